@@ -268,8 +268,9 @@ impl Ingress {
         };
         // A cached state may be wrong: then a second attempt reads the kernel's.
         let attempts = if cached.is_some() { 2 } else { 1 };
-        let mut failed = Vec::new();
+        let (mut failed, mesh_link) = (Vec::new(), self.host.names.mesh());
         for _ in 0..attempts {
+            let configured = cached.as_ref().and_then(|cached| cached.indices.get(&mesh_link).copied());
             let observed = match cached.take().map_or_else(|| self.observe_tunnels(networks), Ok) {
                 Ok(observed) => observed,
                 Err(error) => return report.failed.push(error),
@@ -277,6 +278,10 @@ impl Ingress {
             let plan = tunnel::plan(&desired, &observed.setup);
             let mut indices = observed.indices;
             failed = install::execute(&self.host, &plan, &mut indices);
+            // A link that is new or recreated has another index.
+            if let Some(index) = indices.get(&mesh_link).filter(|index| configured != Some(**index)) {
+                failed.extend(mesh::configure_link(&self.host, *index).err());
+            }
             if failed.is_empty() {
                 report.done.extend(plan.iter().map(ToString::to_string));
                 cluster.installed = Some(Installed { setup: desired, indices });

@@ -11,7 +11,7 @@ use std::net::IpAddr;
 
 use nix::errno::Errno;
 use rtnetlink::packet_core::{NetlinkSerializable, Parseable};
-use rtnetlink::packet_route::address::{AddressAttribute, AddressFlags, AddressMessage};
+use rtnetlink::packet_route::address::{AddressAttribute, AddressFlags, AddressMessage, AddressScope};
 use rtnetlink::packet_route::link::{
     InfoBridgePort, InfoData, InfoKind, InfoPortData, InfoPortKind, InfoVeth, LinkAttribute, LinkFlags, LinkInfo,
     LinkLayerType, LinkMessage, LinkMode, State,
@@ -188,7 +188,12 @@ impl LinkBatch {
     pub(crate) fn add_address(&mut self, index: u32, address: IpAddr, length: u8) {
         let message = match address {
             IpAddr::V4(v4) => {
-                AddressMessageBuilder::<std::net::Ipv4Addr>::new().index(index).address(v4, length).build()
+                let mut message =
+                    AddressMessageBuilder::<std::net::Ipv4Addr>::new().index(index).address(v4, length).build();
+                if v4.is_loopback() {
+                    message.header.scope = AddressScope::Host;
+                }
+                message
             }
             IpAddr::V6(v6) => {
                 let mut message =

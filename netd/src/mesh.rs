@@ -16,10 +16,12 @@
 //! node's connections begin in a conntrack zone of their own. Replies share one zone, where the kernel gives the later connection another
 //! source port.
 //!
-//! Nodes have no addresses of their own on the tunnel: next hops are their underlay addresses, with static neighbour entries.
+//! Nodes have no reachable addresses on the tunnel: next hops are their underlay addresses, with static neighbour entries.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
+
+use nix::errno::Errno;
 
 use crate::address::Mac;
 use crate::cluster::{ClusterReport, DesiredCluster, Mesh, MeshBackend, MeshPort};
@@ -28,6 +30,7 @@ use crate::conntrack::PortForward;
 use crate::error::NetdError;
 use crate::held_port::{HeldPort, TargetAddresses};
 use crate::host::Host;
+use crate::link::LinkBatch;
 use crate::name::Names;
 use crate::nft::Element;
 use crate::nft::ruleset::{self, MARK_SHIFT, MESH_MARKS, Set};
@@ -44,6 +47,11 @@ const FIRST_ROUTE_TABLE: u32 = 0x6f72_0000;
 const FIRST_RULE_PREFERENCE: u32 = 14_000;
 /// The number of nodes that a mark can distinguish, and so the maximum number of other nodes in a cluster.
 pub(crate) const MAX_PEERS: u16 = 4095;
+/// The source of a node's own connections through the mesh when nodes reach each other by IPv6: the IPv4 dummy address (RFC 7600). All
+/// nodes can share it, because marks route the replies.
+const DUMMY_SOURCE: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 8);
+/// On a link without an address, even the kernel's loose reverse path filter is strict. A loopback address is never chosen as a source.
+const LINK_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 8);
 
 /// Identifies a port that every node publishes.
 pub(crate) type PortKey = (Option<IpAddr>, Protocol, u16);
@@ -148,6 +156,11 @@ pub(crate) fn add_tunnel(
             action: RouteAction::Table(table),
         });
     }
+    if let Some((peer @ IpAddr::V6(_), number)) = numbers.iter().next() {
+        // Only for the reverse path filter of a host without an IPv4 default route.
+        let node = next_hop(*peer, *number);
+        setup.routes.insert(Route { table: FIRST_ROUTE_TABLE, to: Some(DUMMY_SOURCE), node, link: link.clone() });
+    }
     let last = FIRST_RULE_PREFERENCE + u32::from(MAX_PEERS) + 1;
     // Packets without a mark of ours, which are nearly all, skip the rules for single nodes.
     let skip =
@@ -177,9 +190,11 @@ pub(crate) fn elements(
     let (Some(mesh), Some(underlay)) = (&desired.mesh, desired.underlay) else { return Vec::new() };
     let link = names.mesh();
     let mut elements = vec![(Set::MeshLinks, ruleset::interface(&link))];
-    if let IpAddr::V4(source) = underlay.address {
-        elements.push((Set::MeshSource, ruleset::interface_source(&link, source)));
-    }
+    let source = match underlay.address {
+        IpAddr::V4(address) => address,
+        IpAddr::V6(_) => DUMMY_SOURCE,
+    };
+    elements.push((Set::MeshSource, ruleset::interface_source(&link, source)));
     for (peer, number) in numbers {
         let mark = u32::from(*number) << MARK_SHIFT;
         elements.push((Set::Ingress, ruleset::ingress(tunnel_mac(*peer), mark)));
@@ -228,8 +243,18 @@ pub(crate) fn removed_forwards(before: &DesiredCluster, after: &DesiredCluster) 
     all(before).difference(&all(after)).copied().collect()
 }
 
+/// Lets the mesh's link accept and forward the packets of clients.
+pub(crate) fn configure_link(host: &Host, index: u32) -> Result<(), NetdError> {
+    host.run(|| write_sysctls(&host.names.mesh()))??;
+    let mut batch = LinkBatch::new();
+    batch.add_address(index, LINK_ADDRESS.into(), 32);
+    let errors = host.links().send(batch).err().unwrap_or_default();
+    let error = errors.into_iter().find(|error| error.errno != Errno::EEXIST);
+    error.map_or(Ok(()), |error| Err(NetdError::link("add the address of the mesh's tunnel")(error)))
+}
+
 /// Settings of the mesh's link, in the calling thread's namespace.
-fn configure_link(link: &str) -> Result<(), SysctlError> {
+fn write_sysctls(link: &str) -> Result<(), SysctlError> {
     let name = sysctl::interface(link);
     // Clients may have any source address. The higher of this and the setting for all links counts, and 2 (loose) is laxer than 1 (strict).
     let all = sysctl::read("net.ipv4.conf.all.rp_filter");
@@ -250,7 +275,7 @@ pub(crate) struct MeshPorts {
 }
 
 impl MeshPorts {
-    /// Reserves new ports, and configures the tunnel and the host for forwarding. Ports that are in use are reported, and not forwarded.
+    /// Reserves new ports, and configures the host for forwarding. Ports that are in use are reported, and not forwarded.
     pub(crate) fn reserve_missing(
         &mut self,
         host: &Host,
@@ -259,16 +284,10 @@ impl MeshPorts {
         report: &mut ClusterReport,
     ) {
         let Some(mesh) = &desired.mesh else { return };
-        let link = host.names.mesh();
         if !mesh.ports.is_empty()
             && let Err(error) = host.enable_forwarding(true, false, bridges)
         {
             report.failed.push(error);
-        }
-        match host.run(|| configure_link(&link)) {
-            Ok(Ok(())) => {}
-            Ok(Err(error)) => report.failed.push(error.into()),
-            Err(error) => report.failed.push(error),
         }
         for port in &mesh.ports {
             if self.held.contains_key(&key(port)) {

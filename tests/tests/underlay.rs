@@ -20,9 +20,8 @@ services:
     deploy: {mode: global}
 ";
 
-/// Waits until the service's name leads to the containers of all nodes, from the container of this host, and its port to a container.
+/// Waits until the containers of all nodes answer the container of this host by their names, and the host at the published port.
 fn reaches_all(hosts: &Hosts, from: usize) {
-    let host = hosts.host(from);
     eventually(WAIT_TIMEOUT, &format!("host{from} reaches the containers of all nodes"), || {
         let tasks = hosts.host(1).ps();
         let id = hosts.id(from);
@@ -34,12 +33,36 @@ fn reaches_all(hosts: &Hosts, from: usize) {
         let pages: BTreeSet<&str> = read.lines().into_iter().collect();
         if pages.len() == hosts.hosts.len() { Ok(()) } else { Err(read.transcript()) }
     });
-    eventually(WAIT_TIMEOUT, &format!("the published port answers on host{from}"), || {
-        match host.page(Place::Host, std::net::Ipv4Addr::LOCALHOST, 8080, "/") {
-            Ok(page) if !page.is_empty() => Ok(()),
-            other => Err(format!("{other:?}")),
-        }
+    for url in ["http://127.0.0.1:8080/", "http://[::1]:8080/"] {
+        port_reaches_all(hosts, from, url);
+    }
+}
+
+/// Waits until the containers of all nodes have answered requests of a host.
+fn port_reaches_all(hosts: &Hosts, from: usize, url: &str) {
+    let mut pages = BTreeSet::new();
+    eventually(WAIT_TIMEOUT, &format!("all containers answer host{from} at {url}"), || {
+        let page = hosts.host(from).sh(Place::Host, &format!("curl -gfs --noproxy '*' -m 2 '{url}' || true"));
+        pages.extend((!page.is_empty()).then_some(page));
+        if pages.len() == hosts.hosts.len() { Ok(()) } else { Err(format!("{pages:?}")) }
     });
+}
+
+#[test]
+fn published_ports_work_on_hosts_that_filter_by_the_reverse_path() {
+    let hosts = Hosts::cluster(&["worker", "worker"]);
+    // Loose as on Ubuntu, and strict as on Red Hat's systems.
+    for (host, mode) in hosts.hosts.iter().zip([2, 1, 2]) {
+        host.sh(Place::Host, &format!("echo {mode} | tee /proc/sys/net/ipv4/conf/*/rp_filter"));
+    }
+    hosts.wait_for_nodes(1);
+    hosts.load("busybox");
+    hosts.host(1).stack(WEB);
+    hosts.host(1).up();
+    for (from, to) in [(1, 2), (2, 3), (3, 1)] {
+        reaches_all(&hosts, from);
+        port_reaches_all(&hosts, from, &format!("http://{}:8080/", address(to)));
+    }
 }
 
 fn set_ipv6(host: &Host, former: Option<&str>, address: &str) {
@@ -54,6 +77,7 @@ fn cluster_works_over_ipv6_and_follows_changed_addresses() {
     for (number, host) in (1..).zip(&hosts.hosts) {
         set_ipv6(host, None, &ip(number));
         host.sh(Place::Host, "ip address flush dev eth0 scope global to 192.0.2.0/24");
+        host.sh(Place::Host, "ip -4 route del default; echo 2 >/proc/sys/net/ipv4/conf/all/rp_filter");
     }
     hosts.host(1).orch(&["cluster", "init", "--advertise-addr", &ip(1)]).ok();
     for number in 2..=3 {
