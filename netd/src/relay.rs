@@ -155,9 +155,8 @@ async fn serve_datagrams(socket: UdpSocket, target: SocketAddr, alive: mpsc::Sen
     let socket = Arc::new(socket);
     let mut clients: HashMap<SocketAddr, Arc<UdpSocket>> = HashMap::new();
     let mut replies = JoinSet::new();
-    let mut datagram = vec![0; 64 << 10];
     loop {
-        let Ok((length, client)) = socket.recv_from(&mut datagram).await else { continue };
+        let Ok((datagram, client)) = receive(&socket).await else { continue };
         while let Some(ended) = replies.try_join_next() {
             if let Ok(ended) = ended {
                 clients.remove(&ended);
@@ -172,8 +171,16 @@ async fn serve_datagrams(socket: UdpSocket, target: SocketAddr, alive: mpsc::Sen
             clients.insert(client, Arc::clone(&server));
             replies.spawn(relay_replies(Arc::clone(&socket), server, client));
         }
-        let _ = clients[&client].send(&datagram[..length]).await;
+        let _ = clients[&client].send(&datagram).await;
     }
+}
+
+/// The next datagram. Its buffer is allocated when it has arrived: a range of ports has thousands of sockets that wait.
+async fn receive(socket: &UdpSocket) -> io::Result<(Vec<u8>, SocketAddr)> {
+    socket.peek_sender().await?;
+    let mut datagram = Vec::with_capacity(usize::from(u16::MAX));
+    let (_, sender) = socket.recv_buf_from(&mut datagram).await?;
+    Ok((datagram, sender))
 }
 
 async fn connect_datagrams(target: SocketAddr) -> io::Result<UdpSocket> {
@@ -185,9 +192,8 @@ async fn connect_datagrams(target: SocketAddr) -> io::Result<UdpSocket> {
 
 /// Returns replies to a client until none arrive for a while, then returns the client's address.
 async fn relay_replies(socket: Arc<UdpSocket>, server: Arc<UdpSocket>, client: SocketAddr) -> SocketAddr {
-    let mut datagram = vec![0; 64 << 10];
-    while let Ok(Ok(length)) = tokio::time::timeout(DATAGRAM_IDLE_TIMEOUT, server.recv(&mut datagram)).await {
-        if socket.send_to(&datagram[..length], client).await.is_err() {
+    while let Ok(Ok((datagram, _))) = tokio::time::timeout(DATAGRAM_IDLE_TIMEOUT, receive(&server)).await {
+        if socket.send_to(&datagram, client).await.is_err() {
             break;
         }
     }
