@@ -20,6 +20,8 @@ pub struct StackTail {
     volumes: BTreeSet<String>,
     /// Replicas of the services with one on each node: their number is part of the service's view.
     replicas_of_global: BTreeMap<String, u32>,
+    /// Tasks whose node is down: their views say so, and their records do not change.
+    unreachable: BTreeSet<TaskId>,
 }
 
 impl StackTail {
@@ -35,17 +37,20 @@ impl StackTail {
             return (lines, true);
         };
         let (networks, volumes) = view::objects(state, name);
+        let unreachable = state.stack_tasks(name).filter(|task| view::down_node(state, task).is_some());
         let now = StackTail {
             index: Some(index),
             tasks: state.stack_tasks(name).map(|task| (task.id.clone(), task.container_name.clone())).collect(),
             networks: networks.iter().map(|network| network.name.0.clone()).collect(),
             volumes: volumes.iter().map(|volume| volume.name.clone()).collect(),
             replicas_of_global: view::replicas_of_global(state, name),
+            unreachable: unreachable.map(|task| task.id.clone()).collect(),
         };
         let former = std::mem::replace(self, now);
         match former.index {
             Some(since) if stack.changed <= since && former.replicas_of_global == self.replicas_of_global => {
-                let tasks = state.stack_tasks(name).filter(|task| task.changed > since);
+                let node_changed = |id| former.unreachable.contains(id) != self.unreachable.contains(id);
+                let tasks = state.stack_tasks(name).filter(|task| task.changed > since || node_changed(&task.id));
                 lines.extend(tasks.map(|task| StackChange::Task { index, task: Box::new(view::task(state, task)) }));
                 let networks = networks.iter().filter(|network| network.changed > since);
                 lines.extend(
