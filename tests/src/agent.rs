@@ -28,8 +28,13 @@ impl Host {
     #[track_caller]
     pub fn start_agent_with(&self, arguments: &[&str]) {
         self.start_agent_without_waiting(arguments);
+        // An agent that a command has started answers until the new one takes over.
+        let stays = |agent: Identity| {
+            let command = self.processes().command(agent.pid);
+            command.contains("agent") && command.contains("--idle-exit") == arguments.contains(&"--idle-exit")
+        };
         eventually(WAIT_TIMEOUT, "the agent answers", || {
-            if self.agent().is_some() { Ok(()) } else { Err(self.agent_log()) }
+            if self.agent().is_some_and(stays) { Ok(()) } else { Err(self.agent_log()) }
         });
     }
 

@@ -237,7 +237,9 @@ volumes: {data: {}}
     );
     host.orch(&["up", "-d", "--wait", "--force-recreate", "--no-deps", "-t", "0", "--scale", "web=1", "web"]).ok();
     assert_eq!(steps().lines().filter(|line| *line == "schema").count(), 2, "recreated containers run them again");
-    assert_eq!(host.orch(&["container", "ls", "-aq"]).ok().lines().len(), 2);
+    assert_eq!(host.orch(&["container", "ls", "-q"]).ok().lines().len(), 2);
+    let all = host.orch(&["container", "ls", "-aq"]).ok();
+    assert_eq!(all.lines().len(), 4, "the two shared steps of the last update keep their logs");
     host.orch(&["down", "-v", "-t", "0"]).ok();
 
     host.stack(&stack.replace("nc db 5432 |", "echo no table; exit 17;"));

@@ -78,12 +78,15 @@ fn jobs_respect_their_limits(before: &State, state: &State) {
             tasks().filter(|task| task.released && !has_ended(state, task) && is_up(task)).collect();
         let starts = |task: &&&Task| before.tasks.get(&task.id).is_none_or(|former| !former.released);
         for task in running.iter().filter(starts) {
-            // Tasks of former specifications have their own limit.
-            let limit = state.revision(task.revision).spec.job_settings().max_concurrent;
-            let (name, count) = (&task.container_name, running.len());
+            // Tasks of former specifications have their own limit. One with a higher limit may start later in the same entry.
+            let limit =
+                |task: &Task| state.revision(task.revision).spec.job_settings().max_concurrent.unwrap_or(u32::MAX);
+            let count = running.iter().filter(|other| !starts(other) || limit(other) <= limit(task)).count();
             assert!(
-                limit.is_none_or(|limit| count <= limit as usize),
-                "O8: {name} started: {count} run, {limit:?} may"
+                count <= limit(task) as usize,
+                "O8: {} started: {count} run, {} may",
+                task.container_name,
+                limit(task)
             );
         }
     }
