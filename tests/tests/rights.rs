@@ -89,6 +89,12 @@ fn bound_client_works_in_its_stacks_without_access_to_hosts() {
     alice(&["service", "update", "--env-add", "A=b", "shop_web"]).ok();
     assert_eq!(alice(&["exec", "-T", "web", "sh", "-c", "echo $A"]).ok().text(), "b");
     alice(&["logs"]).ok();
+    assert_eq!(alice(&["volume", "ls", "-q"]).ok().text(), "shop_data");
+    alice(&["volume", "ls"]).ok().prints(&["host", "shop-web-1"]);
+    alice(&["volume", "inspect", "shop_data"]).ok().prints(&["shop-web-1"]);
+    alice(&["volume", "inspect", "blog_data"]).fails().says(&["no such volume"]);
+    alice(&["volumes"]).ok().prints(&["shop_data"]);
+    alice(&["service", "explain", "shop_web"]).ok();
     assert_eq!(alice(&["ls", "-q"]).ok().text(), "shop");
     let events = alice(&["-p", "shop", "events", "--no-follow", "--since-index", "0", "--json"]).ok().json_lines();
     assert!(!events.is_empty() && events.iter().all(|event| event["attributes"]["stack"] == "shop"), "{events:?}");
@@ -130,7 +136,12 @@ fn bound_client_works_in_its_stacks_without_access_to_hosts() {
     call(&hosts, &carol, &["up", "-d", "--wait"]).ok();
     assert_eq!(call(&hosts, &carol, &["ls", "-q"]).ok().lines(), ["blog", "shop"]);
     laptop.stack(&shop(VOLUME));
+    alice(&["down", "-t", "1"]).ok();
+    alice(&["volume", "rm", "blog_data"]).fails();
+    alice(&["volume", "rm", "shop_data"]).ok();
+    alice(&["up", "-d"]).ok();
     alice(&["down", "-v", "-t", "1"]).ok();
+    assert_eq!(admin.orch(&["volume", "ls", "-q"]).ok().text(), "blog_data");
 }
 
 #[test]

@@ -10,6 +10,7 @@ use orch_api::control::{NodeView, VolumeView as ControlVolume};
 use orch_api::error::ErrorDetail;
 use orch_api::node::VolumeView;
 
+use super::timestamp;
 use crate::printer;
 
 /// How long a node may take to list its volumes: five seconds to connect, and as long again for a busy disk.
@@ -69,7 +70,12 @@ impl Copies {
         let is_member = cluster.open && !cluster.removed;
         let nodes: Vec<NodeView> = match only {
             Some(name) => vec![client.get(&format!("/v1/nodes/{}", escape(name))).await?],
-            None if is_member && cluster.role != "worker" => client.get("/v1/nodes").await?,
+            None if is_member && cluster.role != "worker" => match client.get("/v1/nodes").await {
+                Err(ClientError::Refused(refusal)) if refusal.code == "forbidden" => {
+                    return Self::recorded(client).await;
+                }
+                nodes => nodes?,
+            },
             None => {
                 if is_member {
                     printer::message(
@@ -93,6 +99,25 @@ impl Copies {
         }
         copies.found.sort_by(|a, b| (&a.volume.name, &a.volume.node).cmp(&(&b.volume.name, &b.volume.node)));
         Ok(copies)
+    }
+
+    /// The volumes as the managers record them, for a client that is bound to stacks: it may not ask nodes.
+    async fn recorded(client: &Client) -> Result<Self> {
+        let volumes: Vec<ControlVolume> = client.get("/v1/volumes").await?;
+        let copy = |volume: ControlVolume| Copy {
+            node: volume.node,
+            volume: VolumeView {
+                name: volume.name,
+                driver: volume.driver,
+                created_at: timestamp(Some(volume.created_at)),
+                labels: volume.labels,
+                options: volume.driver_opts,
+                used_by: volume.users,
+                node: volume.hostname,
+                ..VolumeView::default()
+            },
+        };
+        Ok(Self { found: volumes.into_iter().map(copy).collect(), clustered: true, ..Self::default() })
     }
 
     /// Names the nodes that did not answer.

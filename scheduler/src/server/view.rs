@@ -331,6 +331,7 @@ pub(crate) fn network(state: &State, network: &Network) -> NetworkView {
 
 /// A volume.
 pub(crate) fn volume(state: &State, volume: &Volume) -> VolumeView {
+    let node = volume.pinned.as_ref().and_then(|node| state.nodes.get(node));
     VolumeView {
         name: volume.name.clone(),
         stack: volume.stack.clone(),
@@ -343,6 +344,7 @@ pub(crate) fn volume(state: &State, volume: &Volume) -> VolumeView {
         users: volume.users.iter().filter_map(|id| state.tasks.get(id)).map(|t| t.container_name.clone()).collect(),
         created_at: volume.created_at,
         node: volume.pinned.as_ref().map(|node| node.0.clone()).unwrap_or_default(),
+        hostname: node.map(|node| node.facts.hostname.clone()).unwrap_or_default(),
         moving_to: volume.moving.as_ref().map(|moving| moving.to.0.clone()).unwrap_or_default(),
         move_id: volume.moving.as_ref().map(|moving| state.move_id(moving.since)).unwrap_or_default(),
         moved_from: volume.moved_from.as_ref().map(|node| node.0.clone()).unwrap_or_default(),

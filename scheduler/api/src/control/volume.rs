@@ -1,0 +1,80 @@
+//! Volumes as the control plane records them.
+
+use std::collections::BTreeMap;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// A named volume.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct VolumeView {
+    /// Full name.
+    pub name: String,
+    /// Its stack; empty if created manually.
+    pub stack: String,
+    /// Its key in the file.
+    pub key: String,
+    /// `local`.
+    pub driver: String,
+    /// Driver options.
+    pub driver_opts: BTreeMap<String, String>,
+    /// Labels.
+    pub labels: BTreeMap<String, String>,
+    /// It is being removed.
+    pub removing: bool,
+    /// Why a node could not remove it; empty when nothing is wrong.
+    pub error: String,
+    /// Containers that use it.
+    pub users: Vec<String>,
+    /// When it was made, in milliseconds since the epoch.
+    pub created_at: u64,
+    /// Node that has its data, and therefore runs all containers that use it; empty if any may.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub node: String,
+    /// Host name of that node.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub hostname: String,
+    /// Node that it is being moved to.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub moving_to: String,
+    /// Name of this move.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub move_id: String,
+    /// Node that still has the copy from which it was moved.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub moved_from: String,
+    /// How its last move has ended.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_move: Option<VolumeMoveView>,
+    /// Volumes that services mount together with it, and that move with it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub joined: Vec<String>,
+}
+
+/// The end of a volume's move.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct VolumeMoveView {
+    /// Name of the move: [`VolumeView::move_id`].
+    pub id: String,
+    /// Why it was given up; empty when the volume has been moved.
+    pub error: String,
+    /// Files and directories that were copied.
+    pub files: u64,
+    /// Their bytes.
+    pub bytes: u64,
+}
+
+/// Request to create a volume.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct VolumeCreate {
+    /// Full name.
+    pub name: String,
+    /// `local`, or empty for it.
+    pub driver: String,
+    /// Driver options.
+    pub driver_opts: BTreeMap<String, String>,
+    /// Labels.
+    pub labels: BTreeMap<String, String>,
+}
