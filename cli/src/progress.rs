@@ -53,7 +53,9 @@ impl ObservedStack {
                 TaskState::Exited => code(task) != 0,
                 _ => task.status.health == Health::Unhealthy,
             };
-            bad && self.is_updated_to(task)
+            // The failure that starts a rollback makes its task out of date in the same step; the message names the task.
+            let is_named = |update: &UpdateView| update.message.split(' ').any(|word| word == task.container_name);
+            bad && (self.is_updated_to(task) || self.update(&task.service).is_some_and(is_named))
         })
     }
 

@@ -94,6 +94,8 @@ pub struct DnsStats {
     pub refused: u64,
     /// Of the forwarded, answered SERVFAIL because no server answered in time.
     pub failed: u64,
+    /// Answers by their response code.
+    pub answers: [u64; 16],
     /// Upstream answers in the cache.
     pub cache_entries: usize,
 }
@@ -260,13 +262,14 @@ impl Dns {
 
     /// Statistics.
     pub fn stats(&self) -> DnsStats {
-        let Counters { queries, cached, forwarded, refused, failed } = &self.shared.counters;
+        let Counters { queries, cached, forwarded, refused, failed, answers } = &self.shared.counters;
         DnsStats {
             queries: queries.load(Ordering::Relaxed),
             cached: cached.load(Ordering::Relaxed),
             forwarded: forwarded.load(Ordering::Relaxed),
             refused: refused.load(Ordering::Relaxed),
             failed: failed.load(Ordering::Relaxed),
+            answers: answers.each_ref().map(|count| count.load(Ordering::Relaxed)),
             cache_entries: self.shared.cache.len(),
         }
     }

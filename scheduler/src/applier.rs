@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender};
+use std::time::Duration;
 
 use bytes::Bytes;
 use orch_core::{Assignments, State};
@@ -122,7 +123,10 @@ impl Applier {
             }
             batch
         };
-        let Batch { applied, answers, changes } = batch;
+        let Batch { applied, answers, changes, start_delays_ms } = batch;
+        for delay in start_delays_ms {
+            self.shared.counters.task_starts.observe(Duration::from_millis(delay));
+        }
         if !changes.is_empty() {
             self.publish();
         }

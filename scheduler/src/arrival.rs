@@ -1,7 +1,9 @@
 //! Limits of size and time for clients' requests: a client that connects, or announces a body, and then sends nothing would occupy its
 //! place indefinitely.
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::sync::Mutex;
 use std::time::Duration;
 
 use axum::body::{Body, Bytes, HttpBody};
@@ -16,10 +18,19 @@ use orch_api::openapi::takes_bytes;
 use tokio::io::{AsyncBufReadExt, AsyncRead, BufReader};
 use tower::Service;
 
+use crate::lock::lock;
 use crate::refused::{MAX_JSON_BYTES, too_large};
 
 /// How much of an oversized body is read and discarded before the refusal, bytes: a client does not read the response while it is sending.
 const MAX_DISCARDED_BYTES: usize = 256 << 20;
+
+/// How many requests this process has answered, by status code.
+static ANSWERED: Mutex<BTreeMap<StatusCode, u64>> = Mutex::new(BTreeMap::new());
+
+/// See [`ANSWERED`].
+pub(crate) fn answered() -> BTreeMap<StatusCode, u64> {
+    lock(&ANSWERED).clone()
+}
 
 /// Waits for a client's first byte, for at most `timeout`: hyper's header timeout only starts then.
 pub async fn begun<S: AsyncRead + Unpin>(stream: S, timeout: Duration) -> Option<BufReader<S>> {
@@ -33,12 +44,21 @@ pub async fn begun<S: AsyncRead + Unpin>(stream: S, timeout: Duration) -> Option
 ///
 /// # Errors
 /// Never: a refusal is a response.
-pub async fn answer<B>(mut router: Router, request: Request<B>, timeout: Duration) -> Result<Response, Infallible>
+pub async fn answer<B>(router: Router, request: Request<B>, timeout: Duration) -> Result<Response, Infallible>
 where
     B: HttpBody<Data = Bytes> + Send + 'static,
     B::Error: Into<BoxError>,
 {
-    let mut request = request.map(Body::new);
+    let response = answer_within_limits(router, request.map(Body::new), timeout).await?;
+    *lock(&ANSWERED).entry(response.status()).or_default() += 1;
+    Ok(response)
+}
+
+async fn answer_within_limits(
+    mut router: Router,
+    mut request: Request<Body>,
+    timeout: Duration,
+) -> Result<Response, Infallible> {
     // Replaces the default limits of all routes.
     DefaultBodyLimit::disable().apply(&mut request);
     if takes_bytes(request.method().as_str(), request.uri().path()) {

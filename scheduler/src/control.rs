@@ -23,7 +23,7 @@ use crate::random::random;
 use crate::replica::Leadership;
 use crate::request;
 use crate::start::{Bootstrap, Invitation};
-use crate::threads::{MAX_INBOX_BYTES, Message, Shared, gone, spawn};
+use crate::threads::{Counters, MAX_INBOX_BYTES, Message, Shared, gone, spawn};
 use crate::transport::{NoTransport, Transport};
 
 /// Proposals that wait for the raft thread; further callers wait.
@@ -316,6 +316,10 @@ impl Control {
     pub(crate) fn send_assignments(&self, node: NodeId, assignments: watch::Sender<Arc<Assignment>>) {
         // When the driver has stopped, the node learns that from its next report.
         let _ = self.inbox.0.send(Message::Connect { node, assignments });
+    }
+
+    pub(crate) fn counters(&self) -> &Counters {
+        &self.shared.counters
     }
 
     /// Whether the control plane has stopped.

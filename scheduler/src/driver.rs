@@ -32,7 +32,7 @@ use crate::replica::{
 };
 use crate::start::{self, Bootstrap, Invitation};
 use crate::stopwatch::Stopwatch;
-use crate::threads::{Message, Reply, Shared, gone, panic_text, spawn};
+use crate::threads::{Counters, Message, Reply, Shared, gone, panic_text, spawn};
 use crate::transport::Transport;
 
 /// Messages that are handled in one batch.
@@ -145,11 +145,12 @@ impl Driver {
             gone: Mutex::default(),
             leadership: watch::Sender::default(),
             time: Stopwatch::default(),
+            counters: Counters::default(),
         });
         let (writes, jobs) = channel();
         let (tasks, todo) = channel();
-        let (log_events, log) = (events.clone(), opened.log);
-        let keeping = spawn("raft-log", move || log_writer::run(log, &jobs, &log_events))?;
+        let (log_events, log, log_shared) = (events.clone(), opened.log, shared.clone());
+        let keeping = spawn("raft-log", move || log_writer::run(log, &jobs, &log_events, &log_shared.counters.fsyncs))?;
         let (state, term, apply_events) = (shared.clone(), opened.term, events);
         let applying = spawn("raft-apply", move || applier::run(state, term, &todo, &apply_events))?;
         let driver = Self {
@@ -306,6 +307,9 @@ impl Driver {
     /// Does the replica's work.
     fn work(&mut self) {
         let Work { messages, writes, tasks, failed, reads, leadership } = self.replica.work();
+        let counters = &self.shared.counters;
+        counters.commit_index.store(self.replica.raft().raft_log.committed, Ordering::Relaxed);
+        counters.failed_proposals.fetch_add(failed.len() as u64, Ordering::Relaxed);
         for (to, message) in messages {
             self.transport.send(&to, message);
         }
@@ -340,6 +344,7 @@ impl Driver {
             if leadership.leader.is_some() && leadership.leader != self.shared.leadership.borrow().leader {
                 let leader = leadership.leader.as_ref().map_or("", |leader| leader.0.as_str());
                 tracing::info!(leader, term = leadership.term, "the control plane has a leader");
+                counters.leader_changes.fetch_add(1, Ordering::Relaxed);
             }
             self.shared.leadership.send_replace(leadership);
         }

@@ -2,9 +2,10 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::mpsc::{Receiver, Sender};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use orch_api::error::chain;
+use orch_api::histogram::Histogram;
 
 use crate::error::StartError;
 use crate::log::{Log, LogError};
@@ -17,10 +18,10 @@ const MAX_APPENDS_PER_FSYNC: usize = 256;
 const FULL_DISK_RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// Runs until all senders of jobs are dropped, and closes the log.
-pub(crate) fn run(mut log: Log, jobs: &Receiver<Write>, events: &Sender<Message>) {
+pub(crate) fn run(mut log: Log, jobs: &Receiver<Write>, events: &Sender<Message>, fsyncs: &Histogram) {
     // The raft thread would hand the leadership over while this one waits for a processor.
     crate::urgency::raise_priority();
-    let done = catch_unwind(AssertUnwindSafe(|| write(&mut log, jobs, events)));
+    let done = catch_unwind(AssertUnwindSafe(|| write(&mut log, jobs, events, fsyncs)));
     let failed = match done {
         Ok(Ok(())) => {
             if let Err(error) = log.append(std::iter::empty(), true) {
@@ -37,7 +38,7 @@ pub(crate) fn run(mut log: Log, jobs: &Receiver<Write>, events: &Sender<Message>
     let _ = events.send(Message::Failed(failed));
 }
 
-fn write(log: &mut Log, jobs: &Receiver<Write>, events: &Sender<Message>) -> Result<(), LogError> {
+fn write(log: &mut Log, jobs: &Receiver<Write>, events: &Sender<Message>, fsyncs: &Histogram) -> Result<(), LogError> {
     let mut next = None;
     loop {
         let first = match next.take() {
@@ -57,8 +58,14 @@ fn write(log: &mut Log, jobs: &Receiver<Write>, events: &Sender<Message>) -> Res
             }
         }
         let space = loop {
+            let began = Instant::now();
             match write.job.run(log) {
-                Ok(space) => break Some(space),
+                Ok(space) => {
+                    if write.is_synced_append() {
+                        fsyncs.observe(began.elapsed());
+                    }
+                    break Some(space);
+                }
                 Err(error @ LogError::Full { .. }) if !log.is_poisoned() => {
                     let reported = events.send(Message::Full { number: write.number, why: error.to_string() });
                     if reported.is_err() || write.is_reservation() {

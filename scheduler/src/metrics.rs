@@ -1,18 +1,19 @@
 //! Metrics of the control plane: raft, nodes, services and certificates.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::SystemTime;
 
 use orch_api::control::ServiceView;
 use orch_api::exposition::{Column, Exposition, Kind, Labels, gauge};
-use orch_core::{MemberRole, NodeState, State};
+use orch_core::{MemberRole, NodeState, State, state_word};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use crate::Standing;
 use crate::peer::Peers;
 use crate::peer::forward::{Leader, Place};
 use crate::peer::link::ClusterInfo;
 use crate::server::view;
+use crate::{Standing, arrival};
 
 const SERVICES: &[Column<ServiceView>] = &[
     gauge("orch_service_tasks_desired", "Replicas that the service should have.", |s| Some(f64::from(s.desired))),
@@ -37,6 +38,8 @@ pub fn write(leader: &Leader, out: &mut Exposition) {
         (state.index, voters.len(), voters.iter().filter(|node| is_silent(**node)).count())
     });
     let is_voter = leadership.standing == Standing::Voter;
+    let counters = leader.control.counters();
+    let number = |counter: &AtomicU64| counter.load(Ordering::Relaxed) as f64;
     for (name, kind, help, value) in [
         (
             "orch_raft_has_leader",
@@ -47,6 +50,24 @@ pub fn write(leader: &Leader, out: &mut Exposition) {
         ("orch_raft_is_leader", Kind::Gauge, "Whether this manager leads.", flag(leads)),
         ("orch_raft_is_voter", Kind::Gauge, "Whether this manager votes.", flag(is_voter)),
         ("orch_raft_term", Kind::Gauge, "Raft's term: it grows with each election.", leadership.term as f64),
+        (
+            "orch_raft_leader_changes_total",
+            Kind::Counter,
+            "New leaders that this manager has seen.",
+            number(&counters.leader_changes),
+        ),
+        (
+            "orch_raft_proposals_failed_total",
+            Kind::Counter,
+            "Proposals of this manager that were not committed.",
+            number(&counters.failed_proposals),
+        ),
+        (
+            "orch_raft_commit_index",
+            Kind::Gauge,
+            "Index of the last committed log entry.",
+            number(&counters.commit_index),
+        ),
         ("orch_raft_applied_index", Kind::Gauge, "Index of the last applied log entry.", index as f64),
         ("orch_raft_voters", Kind::Gauge, "Managers that vote.", voters as f64),
         ("orch_raft_voters_silent", Kind::Gauge, "Managers that vote and are silent.", silent as f64),
@@ -59,6 +80,10 @@ pub fn write(leader: &Leader, out: &mut Exposition) {
     ] {
         out.value(name, kind, help, value);
     }
+    out.histogram("orch_raft_fsync_duration_seconds", "Time to write log entries to the disk.", &counters.fsyncs);
+    let help = "Time from the creation of a task to its first start, while this manager leads.";
+    out.histogram("orch_scheduling_latency_seconds", help, &counters.task_starts);
+    requests(out);
     if leads {
         leader.control.read(|state| cluster(state, out));
     }
@@ -73,7 +98,33 @@ pub fn write(leader: &Leader, out: &mut Exposition) {
 pub fn write_worker(peers: &Peers, cluster: &ClusterInfo, out: &mut Exposition) {
     let connected = flag(*cluster.connected.borrow());
     out.value("orch_worker_connected", Kind::Gauge, "Whether this worker is connected to a manager.", connected);
+    requests(out);
     write_certificates(&own_certificate(peers), out);
+}
+
+fn requests(out: &mut Exposition) {
+    let mut requests = out.metric("orch_api_requests_total", Kind::Counter, "Answered requests of clients and nodes.");
+    for (code, count) in arrival::answered() {
+        requests.sample(&Labels::new(&[("code", code.as_str())]), count as f64);
+    }
+}
+
+/// The states of each service's tasks, and the restarts of the tasks that have any.
+fn tasks(state: &State, out: &mut Exposition) {
+    let mut counts: BTreeMap<(&str, &str, &str), u32> = BTreeMap::new();
+    let mut restarts = out.metric("orch_task_restarts_total", Kind::Counter, "Restarts of a task that has had any.");
+    for task in state.tasks.values() {
+        let word = if view::down_node(state, task).is_some() { "unreachable" } else { state_word(task.status.state) };
+        *counts.entry((&task.stack, &task.service, word)).or_default() += 1;
+        if task.status.restarts > 0 {
+            let labels = Labels::new(&[("stack", &task.stack), ("service", &task.service), ("task", task.id.as_str())]);
+            restarts.sample(&labels, f64::from(task.status.restarts));
+        }
+    }
+    let mut states = out.metric("orch_task_state", Kind::Gauge, "Tasks by service and state.");
+    for ((stack, service, word), count) in counts {
+        states.sample(&Labels::new(&[("stack", stack), ("service", service), ("state", word)]), f64::from(count));
+    }
 }
 
 /// What the leader knows about nodes and services.
@@ -103,6 +154,7 @@ fn cluster(state: &State, out: &mut Exposition) {
         })
         .collect();
     out.table(&rows, SERVICES);
+    tasks(state, out);
     if let Some(backups) = &state.backups {
         let (failed, help) = (!backups.unresolved().is_empty(), "Whether the latest scheduled backup has failed.");
         out.value("orch_backup_failed", Kind::Gauge, help, flag(failed));

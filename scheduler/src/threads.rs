@@ -1,10 +1,12 @@
 //! What the threads of the control plane share: their messages, and the published state.
 
 use std::any::Any;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, RwLock};
 use std::thread::JoinHandle;
 
 use bytes::Bytes;
+use orch_api::histogram::Histogram;
 use orch_api::quorum::LogPosition;
 use orch_core::{Answer, Members, State};
 use orch_spec::assignment::{Assignment, NodeId};
@@ -31,6 +33,21 @@ pub(crate) struct Shared {
     pub(crate) leadership: watch::Sender<Leadership>,
     /// The log's time.
     pub(crate) time: Stopwatch,
+    /// For metrics.
+    pub(crate) counters: Counters,
+}
+
+/// What the threads count for metrics, since the start of this process.
+#[derive(Debug, Default)]
+pub(crate) struct Counters {
+    pub(crate) commit_index: AtomicU64,
+    pub(crate) leader_changes: AtomicU64,
+    /// Proposals that raft did not commit. A command that the state machine refuses is committed.
+    pub(crate) failed_proposals: AtomicU64,
+    /// Appends to the log that waited for the disk.
+    pub(crate) fsyncs: Histogram,
+    /// From the creation of a task to the report of its first start.
+    pub(crate) task_starts: Histogram,
 }
 
 pub(crate) type Reply = oneshot::Sender<Result<(u64, Answer), ProposeError>>;

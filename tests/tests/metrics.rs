@@ -9,7 +9,7 @@ use orch_tests::http;
 use orch_tests::machine::{ADDRESS, Place};
 use orch_tests::wait::{WAIT_TIMEOUT, eventually};
 
-/// Metric → labels and value of each sample.
+/// Metric → labels and value of each sample; of a histogram, its count.
 type Metrics = BTreeMap<String, Vec<(BTreeMap<String, String>, f64)>>;
 
 fn parse(text: &str) -> Metrics {
@@ -17,6 +17,7 @@ fn parse(text: &str) -> Metrics {
     let number = |value: &PrometheusValue| match value {
         PrometheusValue::Gauge(number) | PrometheusValue::Unknown(number) => number.as_f64(),
         PrometheusValue::Counter(counter) => counter.value.as_f64(),
+        PrometheusValue::Histogram(histogram) => histogram.count.unwrap_or_default() as f64,
         other => panic!("{other:?}"),
     };
     let mut metrics = Metrics::new();
@@ -68,7 +69,7 @@ services:
 "#;
 
 /// The metrics that two public dashboards query: one of cAdvisor and one of the node exporter. Without those of hardware that not every host
-/// has, and of the node exporter's optional collectors.
+/// has, of UDP-Lite, which newer kernels lack, and of the node exporter's optional collectors.
 const OF_DASHBOARDS: [(&str, &str); 14] = [
     ("cadvisor", "version_info"),
     (
@@ -103,7 +104,7 @@ const OF_DASHBOARDS: [(&str, &str); 14] = [
         "Icmp_InErrors Icmp_InMsgs Icmp_OutMsgs IpExt_InOctets IpExt_OutOctets Ip_Forwarding TcpExt_ListenDrops \
         TcpExt_ListenOverflows TcpExt_SyncookiesFailed TcpExt_SyncookiesRecv TcpExt_TCPOFOQueue TcpExt_TCPRcvQDrop \
         TcpExt_TCPSynRetrans Tcp_ActiveOpens Tcp_CurrEstab Tcp_InErrs Tcp_InSegs Tcp_MaxConn Tcp_OutRsts Tcp_OutSegs \
-        Tcp_PassiveOpens Tcp_RetransSegs UdpLite_InErrors Udp_InDatagrams Udp_InErrors Udp_NoPorts Udp_OutDatagrams \
+        Tcp_PassiveOpens Tcp_RetransSegs Udp_InDatagrams Udp_InErrors Udp_NoPorts Udp_OutDatagrams \
         Udp_RcvbufErrors Udp_SndbufErrors",
     ),
     (
@@ -118,7 +119,7 @@ const OF_DASHBOARDS: [(&str, &str); 14] = [
     ),
     (
         "node_sockstat",
-        "FRAG_inuse FRAG_memory RAW_inuse TCP_alloc TCP_inuse TCP_mem TCP_mem_bytes TCP_orphan TCP_tw UDPLITE_inuse \
+        "FRAG_inuse FRAG_memory RAW_inuse TCP_alloc TCP_inuse TCP_mem TCP_mem_bytes TCP_orphan TCP_tw \
         UDP_inuse UDP_mem UDP_mem_bytes sockets_used",
     ),
     ("node_softnet", "dropped_total processed_total times_squeezed_total"),
@@ -197,6 +198,43 @@ fn metrics_have_the_names_and_values_of_cadvisor_and_node_exporter() {
     let left: Vec<String> =
         metrics(&host)["container_last_seen"].iter().map(|(labels, _)| labels["id"].clone()).collect();
     assert_eq!(left, ["/"], "the host itself");
+    host.leaves_no_trace();
+}
+
+#[test]
+fn metrics_count_the_work_of_the_agent() {
+    let host = Host::with_busybox();
+    host.stack(
+        "name: shop
+services:
+  web: {image: busybox, command: [sleep, infinity], init: true, scale: 2}
+  crash: {image: busybox, command: 'sh -c \"until [ -e /crash ]; do sleep 0.1; done; exit 1\"', init: true, restart: 'on-failure:2'}",
+    );
+    host.up();
+    // The container may exit before the command does.
+    let _ = host.orch(&["exec", "-T", "crash", "touch", "/crash"]);
+    host.becomes("crash", "exited", |container| container["state"] == "exited");
+    let before = metrics(&host);
+    assert_eq!(sum(&before, "orch_task_state", &[("service", "web"), ("state", "running")]), 2.0);
+    assert_eq!(sum(&before, "orch_task_state", &[("service", "crash"), ("state", "exited")]), 1.0);
+    assert_eq!(sum(&before, "orch_task_restarts_total", &[("stack", "shop")]), 2.0);
+    assert_eq!(sum(&before, "orch_scheduling_latency_seconds", &[]), 3.0, "restarts do not count");
+    assert_eq!(sum(&before, "orch_raft_leader_changes_total", &[]), 1.0);
+    assert_eq!(sum(&before, "orch_raft_proposals_failed_total", &[]), 0.0);
+    assert!(sum(&before, "container_file_descriptors", &[("orch_stack", "shop"), ("orch_service", "web")]) >= 6.0);
+
+    host.exec("web", "nslookup -type=a web. && nslookup -type=a web.");
+    http::get_at_socket(&host.path(format!("{RUN}/orch.sock")), "/v1/stacks/none").expect_err("there is no such stack");
+    let after = metrics(&host);
+    let answers = |metrics| sum(metrics, "orch_dns_queries_total", &[("rcode", "NOERROR")]);
+    assert_eq!(answers(&after) - answers(&before), 2.0);
+    assert!(sum(&after, "orch_api_requests_total", &[("code", "404")]) >= 1.0);
+    host.down();
+    let after = metrics(&host);
+    for name in ["orch_raft_commit_index", "orch_raft_fsync_duration_seconds", "orch_reconcile_duration_seconds"] {
+        assert!(sum(&after, name, &[]) > sum(&before, name, &[]), "{name}");
+    }
+    assert!(!after.contains_key("orch_task_state"));
     host.leaves_no_trace();
 }
 

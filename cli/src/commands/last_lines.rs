@@ -2,12 +2,14 @@
 //! containers are read from their creation on.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
-use orch_api::client::Client;
+use orch_api::client::{Client, escape};
 use orch_api::control::TaskView;
 use orch_api::node::LogLine;
 use orch_spec::assignment::Health;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout_at};
 
 use crate::printer;
 use crate::progress::ObservedStack;
@@ -18,6 +20,8 @@ pub(super) const LAST_LINES_MAX: usize = 20;
 const LOG_READERS_MAX: usize = 16;
 /// Containers whose logs are shown: usually the first failures show the reason.
 const FAILED_CONTAINERS_MAX: usize = 4;
+/// How long the first lines may take to arrive from a busy node. A container that printed nothing delays the error by as much.
+const FIRST_LINES_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Collects the last log lines of new containers.
 pub(super) struct LastLines {
@@ -32,7 +36,7 @@ pub(super) struct LastLines {
 struct Reader {
     task: String,
     container: String,
-    lines: Arc<Mutex<VecDeque<String>>>,
+    lines: watch::Receiver<VecDeque<String>>,
     reading: tokio::task::JoinHandle<()>,
 }
 
@@ -50,18 +54,25 @@ impl LastLines {
 
     /// Starts reading the logs of new tasks, and stops for healthy ones.
     pub(super) fn update(&mut self, observed: &ObservedStack) {
-        for task in observed.failed_in_update().map(|task| &task.id) {
+        for task in observed.failed_in_update() {
             if self.failed.len() < FAILED_CONTAINERS_MAX {
-                self.failed.insert(task.clone());
+                self.failed.insert(task.id.clone());
+                self.follow(task);
             }
         }
         for task in observed.tasks.values().filter(|task| observed.is_updated_to(task)) {
             if task.status.health == Health::Healthy {
                 self.readers.retain(|reader| reader.task != task.id);
-            } else if !task.status.container.is_empty() && self.followed.insert(task.id.clone()) {
-                self.readers.push_back(read(self.client.clone(), task));
-                self.drop_excess_reader();
+            } else {
+                self.follow(task);
             }
+        }
+    }
+
+    fn follow(&mut self, task: &TaskView) {
+        if !task.status.container.is_empty() && self.followed.insert(task.id.clone()) {
+            self.readers.push_back(read(self.client.clone(), task));
+            self.drop_excess_reader();
         }
     }
 
@@ -75,11 +86,13 @@ impl LastLines {
     }
 
     /// Prints the last lines of failed containers. If no failure was observed because it was too short, those of the newest containers.
-    pub(super) fn print(&self) {
+    pub(super) async fn print(&self) {
+        let deadline = Instant::now() + FIRST_LINES_TIMEOUT;
         let relevant = |reader: &&Reader| self.failed.is_empty() || self.failed.contains(&reader.task);
         for reader in self.readers.iter().rev().filter(relevant).take(FAILED_CONTAINERS_MAX) {
-            let lines = reader.lines.lock().unwrap_or_else(PoisonError::into_inner);
-            print(&reader.container, lines.iter());
+            let mut lines = reader.lines.clone();
+            let _ = timeout_at(deadline, lines.wait_for(|lines| !lines.is_empty())).await;
+            print(&reader.container, lines.borrow().iter());
         }
     }
 }
@@ -94,18 +107,19 @@ pub(super) fn print<'l>(container: &str, lines: impl ExactSizeIterator<Item = &'
 
 /// Reads a log until its container is removed.
 fn read(client: Client, task: &TaskView) -> Reader {
-    let lines = Arc::new(Mutex::new(VecDeque::new()));
-    let kept = Arc::clone(&lines);
+    let (kept, lines) = watch::channel(VecDeque::new());
+    let (container, node) = (&task.status.container, escape(&task.node));
     let path =
-        format!("/v1/containers/{}/logs?tail={LAST_LINES_MAX}&follow=true&until_end=removal", task.status.container);
+        format!("/v1/containers/{container}/logs?tail={LAST_LINES_MAX}&follow=true&until_end=removal&node={node}");
     let reading = tokio::spawn(async move {
         let Ok(mut log) = client.lines::<LogLine>(&path).await else { return };
         while let Ok(Some(line)) = log.next().await {
-            let mut kept = kept.lock().unwrap_or_else(PoisonError::into_inner);
-            kept.push_back(line.log);
-            while kept.len() > LAST_LINES_MAX {
-                kept.pop_front();
-            }
+            kept.send_modify(|kept| {
+                kept.push_back(line.log);
+                while kept.len() > LAST_LINES_MAX {
+                    kept.pop_front();
+                }
+            });
         }
     });
     Reader { task: task.id.clone(), container: task.container_name.clone(), lines, reading }

@@ -39,6 +39,7 @@ mod reconcile;
 pub mod record;
 mod refusal;
 mod removal;
+mod removed_logs;
 mod report;
 mod retry_delay;
 mod room;
@@ -59,6 +60,7 @@ use std::time::Duration;
 use orch_api::control::NodeLink;
 pub(crate) use orch_api::error::chain;
 use orch_api::exposition::Exposition;
+use orch_api::histogram::Histogram;
 use orch_api::image::NamedImage;
 use orch_api::plane::ControlPlane;
 use orch_engine::cdi::Registry;
@@ -142,6 +144,7 @@ pub struct Shared {
     control: Arc<dyn ControlPlane>,
     records: Records,
     removals: removal::Removals,
+    removed_logs: removed_logs::RemovedLogs,
     state: Mutex<State>,
     /// Held from reading a container's state in the engine until it is stored in `state`, so that an older reading never replaces a newer
     /// one.
@@ -163,6 +166,8 @@ pub struct Shared {
     sent_archives: build::SentArchives,
     /// The latest events of containers.
     journal: journal::Journal,
+    /// Durations of planning rounds.
+    plan_times: Histogram,
     /// Wakes the reconcile loop after a change.
     dirty: Notify,
     /// Incremented with every change, for requests that wait for one.
@@ -231,6 +236,7 @@ impl Agent {
             control,
             records,
             removals: removal::Removals::default(),
+            removed_logs: removed_logs::RemovedLogs::default(),
             state: Mutex::new(state),
             observing: Mutex::default(),
             names: Mutex::default(),
@@ -241,6 +247,7 @@ impl Agent {
             builder: std::sync::OnceLock::new(),
             build_numbers: build::Numbers::default(),
             sent_archives: build::SentArchives::default(),
+            plan_times: Histogram::default(),
             dirty: Notify::new(),
             version: watch::Sender::new(0),
         });

@@ -1,5 +1,5 @@
 //! Metrics of this node and its containers, under the names of Prometheus' node exporter and of cAdvisor, so that their dashboards and
-//! alerts work. Everything is read when a client asks; nothing is measured in between.
+//! alerts work. The kernel's numbers are read when a client asks; nothing is sampled in between.
 
 mod agent;
 mod container;
@@ -11,7 +11,7 @@ mod whole_host;
 use std::path::Path;
 use std::sync::Arc;
 
-use orch_api::exposition::{Exposition, Labels};
+use orch_api::exposition::{Exposition, Kind, Labels};
 
 use crate::Shared;
 
@@ -22,6 +22,19 @@ pub(crate) fn write(shared: &Arc<Shared>, out: &mut Exposition) {
     network::write(out);
     disk::write(&shared.config, out);
     agent::write(out);
+    out.histogram("orch_reconcile_duration_seconds", "Time of one planning round of the agent.", &shared.plan_times);
+    out.histogram("orch_image_pull_seconds", "Time to pull an image.", &shared.pulls.times);
+    dns_answers(&shared.dns.stats().answers, out);
+}
+
+/// Writes the name server's answers, which are counted by the number of their response code.
+fn dns_answers(answers: &[u64], out: &mut Exposition) {
+    const NAMES: [&str; 6] = ["NOERROR", "FORMERR", "SERVFAIL", "NXDOMAIN", "NOTIMP", "REFUSED"];
+    let mut queries = out.metric("orch_dns_queries_total", Kind::Counter, "Answered DNS queries of containers.");
+    let others = answers.iter().skip(NAMES.len()).sum();
+    for (name, count) in NAMES.into_iter().zip(answers.iter().copied()).chain([("other", others)]) {
+        queries.sample(&Labels::new(&[("rcode", name)]), count as f64);
+    }
 }
 
 /// A file of procfs or sysfs; empty where the kernel has none.

@@ -5,8 +5,10 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
+use std::time::Instant;
 
 use orch_api::error::ErrorDetail;
+use orch_api::histogram::Histogram;
 use orch_api::registry::{PullImage, PullWhen, TransferEvent, TransferStage};
 use orch_engine::image::{Digest, Offer, Platform, Reference};
 use orch_registry::{Logins, Registries};
@@ -23,11 +25,18 @@ pub(crate) struct Pulls {
     pub(crate) registries: Registries,
     running: Mutex<BTreeMap<String, watch::Sender<TransferEvent>>>,
     pub(crate) layers: Semaphore,
+    /// Durations of the pulls that have transferred an image.
+    pub(crate) times: Histogram,
 }
 
 impl Pulls {
     pub(crate) fn new(registries: Registries) -> Self {
-        Self { registries, running: Mutex::default(), layers: Semaphore::new(MAX_CONCURRENT_LAYERS) }
+        Self {
+            registries,
+            running: Mutex::default(),
+            layers: Semaphore::new(MAX_CONCURRENT_LAYERS),
+            times: Histogram::default(),
+        }
     }
 }
 
@@ -49,6 +58,7 @@ pub(crate) fn start(
     let (shared, logins) = (shared.clone(), logins.clone());
     tokio::spawn(async move {
         let transfer = Transfer { shared: &shared, image: &image, logins: &logins, progress: &progress };
+        let began = Instant::now();
         let mut work = std::pin::pin!(transfer.run());
         let outcome = loop {
             tokio::select! {
@@ -68,6 +78,9 @@ pub(crate) fn start(
             return;
         };
         lock(&shared.pulls.running).remove(&key);
+        if outcome.as_ref().is_ok_and(|pulled| pulled.transferred) {
+            shared.pulls.times.observe(began.elapsed());
+        }
         finish(&progress, outcome);
         shared.touch();
     });

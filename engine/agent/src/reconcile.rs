@@ -198,6 +198,7 @@ async fn run(shared: Arc<Shared>) {
             });
         }
         watch_health(&shared, &probes, &mut watched);
+        shared.plan_times.observe(began.elapsed());
         next_plan = next_plan.max(began) + began.elapsed() * PLAN_PAUSE_FACTOR;
     }
 }

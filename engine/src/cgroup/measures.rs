@@ -47,6 +47,8 @@ pub struct Measures {
     pub oom_kills: u64,
     /// Processes.
     pub processes: u64,
+    /// Their IDs.
+    pub pids: BTreeSet<i32>,
     /// Processes and threads.
     pub threads: u64,
     /// Limit of processes and threads.
@@ -106,11 +108,10 @@ impl Cgroup {
             v2.as_deref().map(measures_v2).unwrap_or_default()
         };
         // One hierarchy is enough: the first one has every process.
-        let mut processes = BTreeSet::new();
         if let Some(directory) = self.directories().next() {
-            let _ = collect_procs(&directory, &mut processes);
+            let _ = collect_procs(&directory, &mut measures.pids);
         }
-        measures.processes = processes.len() as u64;
+        measures.processes = measures.pids.len() as u64;
         measures.threads = measures.threads.max(measures.processes);
         // Hybrid hosts have them too: they need no controller.
         for (resource, file) in [("cpu", "cpu.pressure"), ("memory", "memory.pressure"), ("io", "io.pressure")] {
@@ -313,6 +314,7 @@ mod tests {
             major_page_faults: 2,
             oom_kills: 1,
             processes: 2,
+            pids: [10, 11].into(),
             threads: 3,
             threads_limit: Some(100),
             io: [("8:0".to_owned(), io)].into(),

@@ -64,7 +64,7 @@ impl Forwarder {
         let now = Instant::now();
         if let Some(reply) = self.shared.cache.get(&forward.question, now) {
             let answer = reply.render(&forward.query, now);
-            return forward.reply.send(answer);
+            return forward.reply.send(answer, &self.shared.counters);
         }
         if self.waiting.len() >= MAX_UPSTREAM_QUESTIONS || forward.question.upstreams.servers.is_empty() {
             return self.fail(forward);
@@ -86,13 +86,13 @@ impl Forwarder {
         let now = Instant::now();
         for forward in waiting {
             let answer = reply.render(&forward.query, now);
-            forward.reply.send(answer);
+            forward.reply.send(answer, &self.shared.counters);
         }
     }
 
     fn fail(&self, forward: Forward) {
         Counters::count(&self.shared.counters.failed);
         let answer = forward.query.failure(ResponseCode::ServFail);
-        forward.reply.send(answer);
+        forward.reply.send(answer, &self.shared.counters);
     }
 }

@@ -36,11 +36,19 @@ pub(crate) struct Counters {
     pub(crate) forwarded: AtomicU64,
     pub(crate) refused: AtomicU64,
     pub(crate) failed: AtomicU64,
+    /// Answers by the response code in their header, which has four bits.
+    pub(crate) answers: [AtomicU64; 16],
 }
 
 impl Counters {
     pub(crate) fn count(counter: &AtomicU64) {
         counter.fetch_add(1, Ordering::Relaxed);
+    }
+
+    fn count_answer(&self, answer: &[u8]) {
+        if let Some(flags) = answer.get(3) {
+            Self::count(&self.answers[usize::from(flags & 0x0f)]);
+        }
     }
 }
 
@@ -66,7 +74,8 @@ pub(crate) enum ReplyTo {
 }
 
 impl ReplyTo {
-    pub(crate) fn send(self, answer: Vec<u8>) {
+    pub(crate) fn send(self, answer: Vec<u8>, counters: &Counters) {
+        counters.count_answer(&answer);
         match self {
             ReplyTo::Udp(socket, peer) => {
                 if let Some(socket) = socket.upgrade() {
@@ -92,6 +101,17 @@ impl Shared {
         reply: impl FnOnce() -> ReplyTo,
     ) -> Option<Vec<u8>> {
         Counters::count(&self.counters.queries);
+        self.resolve(client, packet, transport, shuffle, reply).inspect(|answer| self.counters.count_answer(answer))
+    }
+
+    fn resolve(
+        &self,
+        client: &DnsClient,
+        packet: &[u8],
+        transport: Transport,
+        shuffle: &mut Shuffle,
+        reply: impl FnOnce() -> ReplyTo,
+    ) -> Option<Vec<u8>> {
         let query = match ClientQuery::read(packet, transport) {
             Ok(query) => query,
             Err(Reject::Drop) => return None,
@@ -155,7 +175,7 @@ impl Shared {
             Err(mpsc::error::TrySendError::Full(forward) | mpsc::error::TrySendError::Closed(forward)) => {
                 Counters::count(&self.counters.failed);
                 let answer = forward.query.failure(ResponseCode::ServFail);
-                forward.reply.send(answer);
+                forward.reply.send(answer, &self.counters);
             }
         }
         None

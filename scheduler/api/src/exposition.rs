@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
+use crate::histogram::Histogram;
+
 /// The two formats.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Format {
@@ -164,6 +166,24 @@ impl Exposition {
         }
     }
 
+    /// A histogram of durations in seconds.
+    pub fn histogram(&mut self, name: &str, help: &str, histogram: &Histogram) {
+        self.describe(name, "histogram", help);
+        let mut total = 0;
+        for (bound, count) in histogram.buckets() {
+            let bound = if bound.is_finite() { format!("{bound:?}") } else { "+Inf".to_owned() };
+            let _ = writeln!(self.text, "{name}_bucket{{le=\"{bound}\"}} {count}");
+            total = count;
+        }
+        let _ = writeln!(self.text, "{name}_sum {}\n{name}_count {total}", histogram.sum().as_secs_f64());
+    }
+
+    fn describe(&mut self, name: &str, kind: &str, help: &str) {
+        let _ = write!(self.text, "# HELP {name} ");
+        escape(help, self.format == Format::OpenMetrics, &mut self.text);
+        let _ = writeln!(self.text, "\n# TYPE {name} {kind}");
+    }
+
     /// The whole text.
     pub fn finish(mut self) -> String {
         if self.format == Format::OpenMetrics {
@@ -214,10 +234,7 @@ impl Metric<'_> {
             (Format::OpenMetrics, Kind::Counter, Some(name)) => (name, "counter"),
             (Format::OpenMetrics, Kind::Counter, None) => (self.name, "unknown"),
         };
-        let text = &mut self.exposition.text;
-        let _ = write!(text, "# HELP {name} ");
-        escape(self.help, self.exposition.format == Format::OpenMetrics, text);
-        let _ = writeln!(text, "\n# TYPE {name} {kind}");
+        self.exposition.describe(name, kind, self.help);
     }
 }
 
@@ -254,6 +271,24 @@ mod tests {
              requests_total{code=\"200\"} 1000000000000000000000\nrequests_total{code=\"500\"} 0.5\n\
              # HELP limit Limit.\n# TYPE limit gauge\nlimit +Inf\n# HELP hits Hits.\n# TYPE hits unknown\nhits 3\n# EOF\n"
         );
+    }
+
+    #[test]
+    fn buckets_of_a_histogram_include_their_bound_and_all_lower_ones() {
+        let histogram = Histogram::default();
+        for millis in [0, 250, 251, 999, 3_600_000] {
+            histogram.observe(std::time::Duration::from_millis(millis));
+        }
+        let mut out = Exposition::new(Format::OpenMetrics);
+        out.histogram("pull_seconds", "Pulls.", &histogram);
+        let text = out.finish();
+        for (bound, count) in
+            [("0.0005", 1), ("0.1", 1), ("0.25", 2), ("0.5", 3), ("1.0", 4), ("600.0", 4), ("+Inf", 5)]
+        {
+            assert!(text.contains(&format!("pull_seconds_bucket{{le=\"{bound}\"}} {count}\n")), "{bound}: {text}");
+        }
+        assert!(text.ends_with("pull_seconds_sum 3601.5\npull_seconds_count 5\n# EOF\n"), "{text}");
+        openmetrics::parse_openmetrics(&text).unwrap();
     }
 
     #[test]

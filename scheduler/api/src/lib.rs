@@ -15,6 +15,7 @@ pub mod control;
 pub mod docker;
 pub mod error;
 pub mod exposition;
+pub mod histogram;
 pub mod image;
 pub mod job;
 pub mod lease;

@@ -71,5 +71,5 @@ pub use state::{
     MemberChange, MemberRefusal, MemberRole, Members, MeshPort, Network, NetworkDefinition, NetworkPhase, Node,
     NodeRole, NodeState, ObjectKind, Predecessor, Removing, ReportOrder, Requests, Reservation, Revision, RevisionId,
     Rollout, RolloutRules, RolloutState, Security, SecurityCommand, SecurityFault, Service, Serving, SlotReplacement,
-    Stack, State, Task, TaskIndex, Tasks, Timer, Usage, Vip, Volume, VolumeMove, VolumeMoveEnd, Wait,
+    Stack, State, Task, TaskIndex, Tasks, Timer, Usage, Vip, Volume, VolumeMove, VolumeMoveEnd, Wait, state_word,
 };

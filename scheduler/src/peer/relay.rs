@@ -53,7 +53,9 @@ struct NodeQuery {
 
 /// Separates the node that a request names from its URI; `None` = it names none.
 fn named_node(uri: &Uri) -> Option<(String, Uri)> {
-    if !NODE_ROUTES.iter().any(|route| uri.path().starts_with(route)) {
+    // The state does not know the node of a removed container, which may still have its last lines.
+    let is_log = uri.path().starts_with(CONTAINER_ROUTES) && uri.path().ends_with("/logs");
+    if !is_log && !NODE_ROUTES.iter().any(|route| uri.path().starts_with(route)) {
         return None;
     }
     let Query(NodeQuery { node: Some(name) }) = Query::try_from_uri(uri).ok()? else { return None };

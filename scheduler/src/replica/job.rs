@@ -69,6 +69,11 @@ impl Write {
         }
     }
 
+    /// Whether it appends records and waits for the disk.
+    pub(crate) fn is_synced_append(&self) -> bool {
+        matches!(self.job, Job::Append { sync: true, .. })
+    }
+
     /// Whether it only reserves space, which is not retried when the disk is full.
     pub fn is_reservation(&self) -> bool {
         matches!(self.job, Job::Reserve(_))

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use orch_core::{Answer, Changes, Command, MemberChange, Members, Refusal, State};
+use orch_spec::assignment::{NodeReport, TaskStatus};
 use raft::eraftpb::{Entry, EntryType};
 
 use crate::replica::record::{self, Unreadable};
@@ -70,6 +71,8 @@ pub struct Batch {
     pub answers: Vec<Outcome>,
     /// For data that is derived from the state.
     pub changes: Changes,
+    /// For metrics: the age of each task whose first start a local proposal reports, milliseconds.
+    pub start_delays_ms: Vec<u64>,
 }
 
 /// Applies at least one entry.
@@ -100,6 +103,9 @@ fn apply_one(state: &mut State, entry: Committed, batch: &mut Batch) -> Result<(
     if let Command::Member(MemberChange::Rules { newest }) = entry.command {
         record::check_rules(format!("entry {index}"), newest)?;
     }
+    if let (Command::Report { report: NodeReport::Tasks(statuses), .. }, Some(_)) = (&entry.command, number) {
+        batch.start_delays_ms.extend(statuses.iter().filter_map(|status| start_delay_ms(state, status, entry.now_ms)));
+    }
     let outcome = state.apply(index, &entry);
     batch.changes.merge(outcome.changes);
     if let (Command::Member(change), true) = (entry.command, outcome.result.is_ok()) {
@@ -112,6 +118,12 @@ fn apply_one(state: &mut State, entry: Committed, batch: &mut Batch) -> Result<(
         batch.answers.push((number, outcome.result.map(|answer| (index, answer))));
     }
     Ok(())
+}
+
+/// The age of a task, if this status is the first one with a start.
+fn start_delay_ms(state: &State, status: &TaskStatus, now_ms: u64) -> Option<u64> {
+    let task = state.tasks.get(&status.task)?;
+    (status.started_at.is_some() && task.status.started_at.is_none()).then(|| now_ms.saturating_sub(task.created_at))
 }
 
 #[cfg(test)]

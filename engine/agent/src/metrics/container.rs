@@ -20,13 +20,16 @@ const SECONDS_PER_US: f64 = 1e-6;
 const DEFAULT_CPU_SHARES: u64 = 1024;
 const DEFAULT_CPU_PERIOD_US: u64 = 100_000;
 
-/// Labels of Compose that every metric of a container has, with their names in cAdvisor. All labels of a container stand in one metric,
+/// Labels that every metric of a container has; those of Compose are named as in cAdvisor. All labels of a container stand in one metric,
 /// because repeating them everywhere would multiply the size of the answer.
-const COMPOSE_LABELS: [(&str, &str); 4] = [
+const COMMON_LABELS: [(&str, &str); 7] = [
     ("com.docker.compose.project", "container_label_com_docker_compose_project"),
     ("com.docker.compose.service", "container_label_com_docker_compose_service"),
     ("com.docker.compose.container-number", "container_label_com_docker_compose_container_number"),
     ("com.docker.compose.oneoff", "container_label_com_docker_compose_oneoff"),
+    (label::STACK, "orch_stack"),
+    (label::SERVICE, "orch_service"),
+    (label::TASK, "orch_task"),
 ];
 
 /// A running container.
@@ -94,6 +97,13 @@ fn number(value: u64) -> Option<f64> {
     Some(value as f64)
 }
 
+/// The number of a process's open file descriptors. Since Linux 6.2 it is the size of their directory.
+fn descriptors(pid: i32) -> u64 {
+    let path = format!("/proc/{pid}/fd");
+    let size = std::fs::metadata(&path).ok().map(|directory| directory.len()).filter(|size| *size > 0);
+    size.unwrap_or_else(|| std::fs::read_dir(&path).map_or(0, |open| open.count() as u64))
+}
+
 fn waited(running: &Running, resource: &str, time: fn(&Pressure) -> u64) -> Option<f64> {
     running.measures.pressure.get(resource).map(|pressure| time(pressure) as f64 * SECONDS_PER_US)
 }
@@ -126,6 +136,9 @@ const CONTAINERS: &[Column<Running>] = &[
     }),
     counter("container_oom_events_total", "Processes killed for lack of memory.", |c| number(c.measures.oom_kills)),
     gauge("container_processes", "Processes.", |c| number(c.measures.processes)),
+    gauge("container_file_descriptors", "Open file descriptors.", |c| {
+        c.measures.pids.iter().map(|pid| descriptors(*pid)).reduce(|a, b| a + b).and_then(number)
+    }),
     gauge("container_threads", "Processes and threads.", |c| number(c.measures.threads)),
     gauge("container_threads_max", "Limit of processes and threads; 0 = none.", |c| {
         number(c.measures.threads_limit.unwrap_or(0))
@@ -212,11 +225,13 @@ const KNOWN: &[Column<Known>] = &[
 
 pub(super) fn write(shared: &Arc<Shared>, out: &mut Exposition) {
     let (mut all, mut known) = (Vec::new(), Vec::new());
-    let mut running = vec![(container_labels("/", "", "", &BTreeMap::new()), Running::host())];
+    let node = super::read("/proc/sys/kernel/hostname");
+    let on_node = |labels: Labels| labels.with("orch_node", node.trim());
+    let mut running = vec![(on_node(container_labels("/", "", "", &BTreeMap::new())), Running::host())];
     for info in shared.engine.list() {
         // Removed meanwhile.
         let Ok((group, measures)) = shared.engine.measures(&info.config.id) else { continue };
-        let labels = labels(&info, &format!("/{group}"));
+        let labels = on_node(labels(&info, &format!("/{group}")));
         let of_task = Known::new(shared, &info);
         if let Some(measures) = measures {
             running.push((labels.clone(), Running::new(&info, measures, of_task.has_own_network)));
@@ -227,7 +242,7 @@ pub(super) fn write(shared: &Arc<Shared>, out: &mut Exposition) {
     let mut of_all = out.metric("orch_container_info", Kind::Gauge, "Every container with all of its labels.");
     // All samples of a metric have the same labels. Those of Compose stand there already.
     let keys: BTreeSet<&String> = all.iter().flat_map(|(_, info)| info.config.labels.keys()).collect();
-    let taken = COMPOSE_LABELS.map(|(_, name)| name);
+    let taken = COMMON_LABELS.map(|(_, name)| name);
     for (labels, info) in &all {
         let value = |key: &String| info.config.labels.get(key).map_or("", String::as_str);
         let others = keys.iter().map(|key| (key.as_str(), value(key)));
@@ -263,7 +278,7 @@ fn labels(info: &ContainerInfo, group: &str) -> Labels {
 }
 
 fn container_labels(group: &str, name: &str, image: &str, labels: &BTreeMap<String, String>) -> Labels {
-    let of_compose = COMPOSE_LABELS.map(|(key, name)| (name, labels.get(key).map_or("", String::as_str)));
+    let common = COMMON_LABELS.map(|(key, name)| (name, labels.get(key).map_or("", String::as_str)));
     let own = [("id", group), ("name", name), ("image", image)];
-    Labels::new(&own.into_iter().chain(of_compose).collect::<Vec<_>>())
+    Labels::new(&own.into_iter().chain(common).collect::<Vec<_>>())
 }

@@ -10,7 +10,7 @@ use orch_api::error::ErrorDetail;
 use orch_api::node::{FollowEnd, LogLine, LogQuery};
 use orch_engine::config::ContainerId;
 use orch_engine::container::Phase;
-use orch_engine::logs::entry::{format_time, parse_time};
+use orch_engine::logs::entry::{LogLine as StoredLine, format_time, parse_time};
 use orch_engine::logs::reader::{LogQuery as EngineQuery, LogReader, Next};
 
 use orch_engine::engine::EngineError;
@@ -31,7 +31,19 @@ pub(super) async fn logs(
     Path(id): Path<String>,
     Query(query): Query<LogQuery>,
 ) -> Result<Response<Body>, Refusal> {
-    let container = find(&shared, &id)?;
+    let (until, tail) = (query.until_end, query.tail);
+    let stored = stored(shared.clone(), &id, query).await;
+    // Checked afterwards: the container may be removed while its log is being opened.
+    let Some(lines) = shared.removed_logs.of(&id).filter(|_| until == FollowEnd::Removal) else { return stored };
+    let skipped = tail.map_or(0, |tail| lines.len().saturating_sub(usize::try_from(tail).unwrap_or(usize::MAX)));
+    let mut body = Vec::new();
+    lines.into_iter().skip(skipped).for_each(|line| append(line, &mut body));
+    Ok(Response::new(body.into()))
+}
+
+/// The log from a container's files.
+async fn stored(shared: Arc<Shared>, id: &str, query: LogQuery) -> Result<Response<Body>, Refusal> {
+    let container = find(&shared, id)?;
     let time = |text: &Option<String>| {
         text.as_deref()
             .map(|t| {
@@ -100,10 +112,7 @@ fn send(mut reader: LogReader, to: &tokio::sync::mpsc::Sender<std::io::Result<By
         };
         let more = line.is_some();
         if let Some(line) = line {
-            let line = LogLine { time: format_time(line.time), stream: line.stream.name().to_owned(), log: line.text };
-            if serde_json::to_writer(&mut chunk, &line).is_ok() {
-                chunk.push(b'\n');
-            }
+            append(line, &mut chunk);
         }
         if !chunk.is_empty()
             && (!more || chunk.len() >= LOG_CHUNK_BYTES)
@@ -114,5 +123,12 @@ fn send(mut reader: LogReader, to: &tokio::sync::mpsc::Sender<std::io::Result<By
         if end || to.is_closed() {
             return;
         }
+    }
+}
+
+fn append(line: StoredLine, chunk: &mut Vec<u8>) {
+    let line = LogLine { time: format_time(line.time), stream: line.stream.name().to_owned(), log: line.text };
+    if serde_json::to_writer(&mut *chunk, &line).is_ok() {
+        chunk.push(b'\n');
     }
 }

@@ -247,7 +247,7 @@ impl Task {
 }
 
 /// The state as a word for messages.
-pub(crate) fn state_word(state: TaskState) -> &'static str {
+pub fn state_word(state: TaskState) -> &'static str {
     match state {
         TaskState::Pending => "pending",
         TaskState::Assigned => "assigned",
