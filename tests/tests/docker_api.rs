@@ -4,8 +4,11 @@ use std::io::{Read as _, Write as _};
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
+use orch_tests::cluster::Hosts;
 use orch_tests::host::{Host, RUN};
 use orch_tests::http::{Answer, call_at_socket};
+use orch_tests::machine::Place;
+use orch_tests::registry::Registry;
 use orch_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::{Value, json};
 
@@ -491,4 +494,135 @@ fn links_of_docker_clients_follow_a_replaced_container() {
     assert_eq!(call(&host, "DELETE", "/networks/Own.net", &Value::Null).status, 204);
     host.orch(&["system", "docker-socket", "off"]).ok();
     host.leaves_no_trace();
+}
+
+/// Creates and starts a container.
+#[track_caller]
+fn run(host: &Host, name: &str, body: &Value) {
+    create(host, name, body);
+    succeeds(host, "POST", &format!("/containers/{name}/start"));
+}
+
+/// The body of the answer to a request without a body.
+#[track_caller]
+fn succeeds(host: &Host, method: &str, path: &str) -> String {
+    let answer = call(host, method, path, &Value::Null);
+    assert!(answer.status < 300 && !answer.body.contains("errorDetail"), "{path}: {} {}", answer.status, answer.body);
+    answer.body
+}
+
+#[test]
+fn docker_clients_send_compressed_archives_and_import_from_addresses() {
+    let host = host();
+    let ports = json!({ "PortBindings": { "80/tcp": [{ "HostPort": "8080" }] } });
+    run(&host, "web", &json!({ "Image": "busybox", "Cmd": ["httpd", "-f", "-h", "/tmp"], "HostConfig": ports }));
+    for (name, compress) in [("plain", "cat"), ("gzip", "gzip"), ("xz", "xz")] {
+        let file = host.folder().join(name).display().to_string();
+        let put =
+            format!("curl -fsS --unix-socket {RUN}/docker.sock -T - 'http://docker/containers/web/archive?path=/'");
+        host.sh(Place::Host, &format!("echo {name} >{file}; tar c {file} | {compress} | {put}"));
+        assert_eq!(host.orch(&["container", "exec", "web", "cat", &file]).ok().text(), name);
+    }
+    host.orch(&["container", "exec", "web", "tar", "czf", "/tmp/root.tgz", "bin"]).ok();
+    succeeds(&host, "POST", "/images/create?repo=imported&fromSrc=http://127.0.0.1:8080/root.tgz");
+    assert_eq!(host.orch(&["container", "run", "--rm", "imported", "echo", "it runs"]).ok().text(), "it runs");
+    host.orch(&["image", "import", "http://127.0.0.1:8080/none", "none"]).fails().says(&["404"]);
+    let publishing = |port: u16| get(&host, &format!("/containers/json?filters=%7B%22publish%22:[%22{port}%22]%7D"));
+    assert_eq!((&publishing(8080)[0]["Names"], publishing(80)), (&json!(["/web"]), json!([])));
+}
+
+#[test]
+fn docker_clients_describe_images_of_registries_and_pull_all_tags() {
+    let host = host();
+    let registry = Registry::open(&host);
+    host.registries(&format!("[registry.\"docker.io\"]\nserver = \"{}\"\n", registry.url()));
+    let repository = format!("{}/app", registry.address());
+    let [one, two] = ["1", "2"].map(|tag| format!("{repository}:{tag}"));
+    for name in [&one, &two] {
+        host.orch(&["image", "tag", "busybox", name]).ok();
+        host.orch(&["image", "push", name]).ok();
+    }
+    let manifest = registry.skopeo(&["inspect", "--raw", &format!("docker://{one}")]).ok();
+    let descriptor = json!({ "mediaType": manifest.json()["mediaType"], "digest": registry.digest("app:1"), "size": manifest.stdout.len() });
+    let expected = json!({ "Descriptor": descriptor, "Platforms": [{ "os": "linux", "architecture": "amd64" }] });
+    assert_eq!(get(&host, &format!("/distribution/{one}/json")), expected);
+    assert_eq!(call(&host, "GET", &format!("/distribution/{repository}:3/json"), &Value::Null).status, 404);
+
+    host.orch(&["image", "rm", &one, &two]).ok();
+    succeeds(&host, "POST", &format!("/images/create?fromImage={repository}"));
+    host.orch(&["image", "rm", &one, &two]).ok();
+    host.orch(&["image", "pull", "--all-tags", &repository]).ok().prints(&[&one, &two]);
+    let other = call(&host, "POST", "/containers/create?platform=linux/arm64", &json!({ "Image": one }));
+    assert!(other.status == 404 && other.body.contains("does not match the specified platform"), "{}", other.body);
+}
+
+#[test]
+fn docker_clients_see_counters_processes_and_signals_of_a_container() {
+    let host = host();
+    assert_eq!(call(&host, "POST", "/networks/create", &json!({ "Name": "own" })).status, 201);
+    let settings = json!({ "NetworkMode": "own", "PidsLimit": 77 });
+    let command = ["sh", "-c", "echo begun; exec sleep 1000"];
+    run(
+        &host,
+        "one",
+        &json!({ "Image": "busybox", "Cmd": command, "MacAddress": "02:00:00:00:00:07", "HostConfig": settings }),
+    );
+    let endpoint = &get(&host, "/containers/one/json")["NetworkSettings"]["Networks"]["own"];
+    assert_eq!(endpoint["MacAddress"], "02:00:00:00:00:07");
+    host.orch(&["container", "exec", "one", "ping", "-c1", endpoint["Gateway"].as_str().expect("an address")]).ok();
+    let stats = get(&host, "/containers/one/stats?stream=0&one-shot=1");
+    assert!(
+        stats["networks"]["eth0"]["tx_packets"].as_u64() > Some(0) && stats["pids_stats"]["limit"] == 77,
+        "{stats}"
+    );
+    let top = get(&host, "/containers/one/top?ps_args=-o+user,tty,comm,args");
+    assert_eq!(top["Processes"], json!([["root", "?", "sleep", "sleep 1000"]]));
+
+    assert_eq!(call(&host, "DELETE", "/networks/own", &Value::Null).status, 403);
+    succeeds(&host, "POST", "/containers/one/kill?signal=HUP");
+    succeeds(&host, "POST", "/containers/one/stop?t=0");
+    let events = succeeds(&host, "GET", &format!("/events?until={}", host.sh(Place::Host, "date +%s.%N").trim()));
+    let events: Vec<Value> = events.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
+    let signals: Vec<&str> =
+        events.iter().filter_map(|event| event["Actor"]["Attributes"]["signal"].as_str()).collect();
+    assert_eq!(signals, ["1", "15"]);
+    assert_eq!(output(&mut hijack(&host, "/containers/one/attach?logs=1&stdout=1", "")), "1:begun\n");
+    // A stopped container does not keep its network.
+    succeeds(&host, "DELETE", "/networks/own");
+}
+
+#[test]
+fn routers_find_services_of_other_nodes_as_in_a_swarm() {
+    let hosts = Hosts::cluster(&["worker"]);
+    hosts.wait_for_nodes(1);
+    hosts.load("busybox");
+    let (manager, worker) = (hosts.host(1), hosts.host(2));
+    manager.stack(
+        "name: shop
+services:
+  web:
+    image: busybox
+    command: sleep infinity
+    volumes: ['data:/data']
+    deploy: {labels: {route: shop.example}, placement: {constraints: [node.role == worker]}}
+networks: {default: {ipam: {config: [{subnet: 10.99.0.0/20}]}}}
+volumes: {data: {}}",
+    );
+    manager.up();
+    for host in [manager, worker] {
+        host.orch(&["system", "docker-socket", "on"]).ok();
+    }
+    let network = &get(manager, "/networks?filters=%7B%22scope%22:[%22swarm%22]%7D")[0];
+    assert_eq!((&network["Name"], &network["Driver"]), (&json!("shop_default"), &json!("overlay")));
+    let service = &get(manager, "/services")[0];
+    assert_eq!(service["Spec"]["Labels"]["route"], "shop.example");
+    assert_eq!(service["Endpoint"]["VirtualIPs"][0]["NetworkID"], network["Id"]);
+    let task = &get(manager, "/tasks?filters=%7B%22label%22:[%22com.docker.stack.namespace=shop%22]%7D")[0];
+    assert_eq!(task["NetworksAttachments"][0]["Network"]["ID"], network["Id"]);
+
+    assert_eq!(get(worker, "/info")["Swarm"]["NodeID"], task["NodeID"]);
+    let address = &get(worker, "/containers/json")[0]["NetworkSettings"]["Networks"]["shop_default"]["IPAddress"];
+    assert_eq!(task["NetworksAttachments"][0]["Addresses"][0], format!("{}/20", address.as_str().expect("an address")));
+    assert_eq!(get(worker, "/volumes")["Volumes"][0]["Name"], "shop_data");
+    run(worker, "own", &json!({ "Image": "busybox", "Cmd": ["true"] }));
 }

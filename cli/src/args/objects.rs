@@ -230,7 +230,7 @@ pub(crate) enum ImageCommand {
         /// Platform of the image, such as `linux/arm64` [default: that of the host]
         #[arg(long, value_name = "OS/ARCH")]
         platform: Option<String>,
-        /// Tar file; `-` reads standard input
+        /// Tar file or its URL; `-` reads standard input
         file: String,
         /// Name of the image
         reference: String,

@@ -39,8 +39,8 @@ pub(crate) struct ImagePull {
     /// Platform of the image, such as `linux/arm64` [default: that of the host]
     #[arg(long, value_name = "OS/ARCH")]
     pub platform: Option<String>,
-    /// Docker's `--all-tags`, not supported
-    #[arg(short = 'a', long, hide = true)]
+    /// Pull all tags of the repositories
+    #[arg(short = 'a', long)]
     pub all_tags: bool,
     /// Images: [REGISTRY/]NAME[:TAG][@DIGEST]
     #[arg(required = true)]

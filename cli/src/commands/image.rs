@@ -59,8 +59,11 @@ pub(super) async fn run(settings: &Settings, command: ImageCommand) -> Result<Ex
             change.iter().for_each(|c| path.push_str(&format!("&change={}", escape(c))));
             message.iter().for_each(|m| path.push_str(&format!("&message={}", escape(m))));
             platform.iter().for_each(|p| path.push_str(&format!("&platform={}", escape(p))));
-            let file = (file != "-").then(|| PathBuf::from(file));
-            let image: ImageView = send(&client, &path, file.as_ref()).await?;
+            let image: ImageView = if file.starts_with("http://") || file.starts_with("https://") {
+                client.post(&format!("{path}&url={}", escape(&file)), &()).await?
+            } else {
+                send(&client, &path, (file != "-").then(|| PathBuf::from(file)).as_ref()).await?
+            };
             printer::line(&image.id);
         }
         ImageCommand::Load { input } => {

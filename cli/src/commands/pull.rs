@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
 use orch_api::client::Client;
-use orch_api::registry::{PullImage, PullRequest, PullWhen};
+use orch_api::registry::{LookupRequest, PullImage, PullRequest, PullWhen};
 use orch_engine::image::Reference;
 use orch_spec::model::{PullPolicy, ServiceSpec, StackSpec};
 
 use super::client;
-use super::transfer::{Outcome, local_image_names, transfer};
+use super::transfer::{Outcome, checked_name, local_image_names, transfer};
 use crate::args::{ImagePull, StackPull};
-use crate::exit::{Exit, Failure};
+use crate::exit::Exit;
 use crate::progress::transfer::Direction;
 use crate::settings::Settings;
 use crate::{credentials, printer, stack_file};
@@ -170,17 +170,20 @@ pub(super) async fn stack(settings: &Settings, args: StackPull) -> Result<Exit> 
 
 /// `image pull`.
 pub(super) async fn images(settings: &Settings, client: &Client, args: ImagePull) -> Result<Exit> {
-    if args.all_tags {
-        return Err(Failure::new(Exit::Failed, "--all-tags is not supported yet")
-            .hint("name the tags: `orch image pull NAME:1 NAME:2`")
-            .into());
-    }
-    for image in &args.images {
-        Reference::parse(image).map_err(|e| Failure::usage(e.to_string()))?;
+    let mut names = Vec::new();
+    for name in args.images {
+        checked_name(&name, args.all_tags)?;
+        if args.all_tags {
+            let request = LookupRequest { logins: credentials::for_images([name.as_str()]).await, name };
+            let tags: Vec<String> = client.post("/v1/registry/tags", &request).await?;
+            names.extend(tags.iter().map(|tag| format!("{}:{tag}", request.name)));
+        } else {
+            names.push(name);
+        }
     }
     let platform = args.platform.unwrap_or_default();
     let image = |name: String| PullImage { name, platform: platform.clone(), when: PullWhen::Always };
-    let outcome = pull(settings, client, args.images.into_iter().map(image).collect(), false).await?;
+    let outcome = pull(settings, client, names.into_iter().map(image).collect(), false).await?;
     outcome.done.iter().for_each(|event| printer::line(&event.image));
     outcome.check(settings)?;
     Ok(Exit::Done)

@@ -9,7 +9,7 @@ use orch_engine::image::Reference;
 
 use super::client;
 use super::pull::is_published;
-use super::transfer::{Outcome, local_image_names, transfer};
+use super::transfer::{Outcome, checked_name, local_image_names, transfer};
 use crate::args::{ImagePush, StackPush};
 use crate::exit::{Exit, Failure};
 use crate::progress::transfer::Direction;
@@ -67,13 +67,10 @@ pub(super) async fn stack(settings: &Settings, args: StackPush) -> Result<Exit> 
 pub(super) async fn images(settings: &Settings, client: &Client, args: ImagePush) -> Result<Exit> {
     let mut images = Vec::new();
     for image in args.images {
-        let reference = Reference::parse(&image).map_err(|e| Failure::usage(e.to_string()))?;
+        let reference = checked_name(&image, args.all_tags)?;
         if !args.all_tags {
             images.push(image);
             continue;
-        }
-        if reference.tag().is_some() || reference.digest().is_some() {
-            return Err(Failure::usage(format!("--all-tags: remove the tag or digest from {image}")).into());
         }
         let same_repository =
             |name: &String| Reference::parse(name).is_ok_and(|found| found.repository() == reference.repository());

@@ -147,6 +147,15 @@ fn failure(image: &str, error: ErrorDetail, near: &[String]) -> Failure {
         .hint(hints.join("\n      "))
 }
 
+/// The name of an image as a user has typed it; with `--all-tags`, that of a repository.
+pub(super) fn checked_name(name: &str, all_tags: bool) -> Result<Reference> {
+    let reference = Reference::parse(name).map_err(|e| Failure::usage(e.to_string()))?;
+    if all_tags && (reference.tag().is_some() || reference.digest().is_some()) {
+        return Err(Failure::usage(format!("--all-tags: remove the tag or digest from {name}")).into());
+    }
+    Ok(reference)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -12,6 +12,7 @@ mod session;
 mod standard;
 mod system;
 mod transfer;
+mod usage;
 mod volume;
 
 use std::sync::Arc;
@@ -68,8 +69,8 @@ pub fn routes(shared: Arc<Shared>) -> Router {
         .route("/v1/containers/{id}/commit", post(changes::commit))
         .route("/v1/containers/{id}/update", post(changes::update))
         .route("/v1/containers/{id}/logs", get(log::logs))
-        .route("/v1/containers/{id}/stats", get(system::stats))
-        .route("/v1/containers/{id}/top", get(system::top))
+        .route("/v1/containers/{id}/stats", get(usage::stats))
+        .route("/v1/containers/{id}/top", get(usage::top))
         .route("/v1/containers/{id}/archive", get(container::archive_out).put(container::archive_in))
         .route("/v1/containers/{id}/archive/directory", get(container::is_directory))
         .route("/v1/containers/{id}/archive/stat", get(container::stat))

@@ -8,9 +8,10 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::Request;
-use axum::http::header::{CONNECTION, UPGRADE};
+use axum::http::header::{CONNECTION, UPGRADE, USER_AGENT};
 use axum::http::{HeaderValue, Response, StatusCode};
 use bytes::{Bytes, BytesMut};
+use futures_util::future::BoxFuture;
 use http_body_util::BodyExt;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
@@ -33,6 +34,8 @@ const CLIENT_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const INPUT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Between the head of the response and the first output. docker-py reads the head through a buffer, and loses output that comes with it.
 const HEAD_DELAY: Duration = Duration::from_millis(20);
+/// How clients with Docker's library for Go name themselves. They keep such output, and need no delay.
+const GO_CLIENTS: [&str; 4] = ["Docker-Client/", "compose/", "Go-http-client/", "tc-go/"];
 /// Ctrl-P Ctrl-Q.
 const DEFAULT_DETACH_KEYS: &[u8] = &[16, 17];
 
@@ -87,17 +90,48 @@ pub(crate) enum End {
 /// The client's connection before the response.
 pub(crate) enum Connection {
     /// It asked for an upgrade.
-    Upgrade(OnUpgrade),
+    Upgrade { on: OnUpgrade, needs_delay: bool },
     /// It did not: the request's body is standard input, and the response's body is the output.
     Bodies(Body),
 }
 
-/// Takes the connection of a request whose body is standard input.
-pub(crate) fn connection(mut request: Request) -> Connection {
-    if request.headers().contains_key(UPGRADE) {
-        Connection::Upgrade(hyper::upgrade::on(&mut request))
-    } else {
-        Connection::Bodies(request.into_body())
+impl Connection {
+    /// Takes the connection of a request whose body is standard input.
+    pub(crate) fn of(mut request: Request) -> Self {
+        Self::upgrade(&mut request).unwrap_or_else(|| Self::Bodies(request.into_body()))
+    }
+
+    /// The connection of a request that asks for an upgrade.
+    pub(crate) fn upgrade(request: &mut Request) -> Option<Self> {
+        let client = request.headers().get(USER_AGENT).map(HeaderValue::as_bytes).unwrap_or_default();
+        let needs_delay = !GO_CLIENTS.iter().any(|name| client.starts_with(name.as_bytes()));
+        request.headers().contains_key(UPGRADE).then(|| Self::Upgrade { on: hyper::upgrade::on(request), needs_delay })
+    }
+
+    /// The response, and both halves of the connection once it is on its way; `None` if the client is gone.
+    fn open(self, tty: bool) -> (Response<Body>, BoxFuture<'static, Option<(Input, Output)>>) {
+        let kind = if tty { RAW } else { MULTIPLEXED };
+        match self {
+            Self::Upgrade { on, needs_delay } => {
+                let mut response = stream::response(kind, Body::empty());
+                *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
+                response.headers_mut().insert(CONNECTION, HeaderValue::from_static("Upgrade"));
+                response.headers_mut().insert(UPGRADE, HeaderValue::from_static("tcp"));
+                let halves = async move {
+                    let halves = split(on.await.ok()?);
+                    if needs_delay {
+                        sleep(HEAD_DELAY).await;
+                    }
+                    Some(halves)
+                };
+                (response, Box::pin(halves))
+            }
+            Self::Bodies(body) => {
+                let (sender, output) = stream::body();
+                let halves = (Input::Body(body, sender.clone()), Output::Pieces(sender));
+                (stream::response(kind, output), Box::pin(std::future::ready(Some(halves))))
+            }
+        }
     }
 }
 
@@ -122,30 +156,29 @@ pub(crate) fn start(
     session: Session,
     ended: impl FnOnce(End) + Send + 'static,
 ) -> Response<Body> {
-    let kind = if session.streams.tty { RAW } else { MULTIPLEXED };
-    match connection {
-        Connection::Upgrade(on) => {
-            tokio::spawn(async move {
-                let Ok(client) = on.await else { return ended(End::Detached) };
-                let (input, output) = split(client);
-                sleep(HEAD_DELAY).await;
-                forward(input, output, process, session, ended).await;
-            });
-            let mut response = stream::response(kind, Body::empty());
-            *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
-            response.headers_mut().insert(CONNECTION, HeaderValue::from_static("Upgrade"));
-            response.headers_mut().insert(UPGRADE, HeaderValue::from_static("tcp"));
-            response
+    let (response, halves) = connection.open(session.streams.tty);
+    tokio::spawn(async move {
+        match halves.await {
+            Some((input, output)) => forward(input, output, process, session, ended).await,
+            None => ended(End::Detached),
         }
-        Connection::Bodies(body) => {
-            let (sender, output) = stream::body();
-            tokio::spawn(async move {
-                let input = Input::Body(body, sender.clone());
-                forward(input, Output::Pieces(sender), process, session, ended).await;
-            });
-            stream::response(kind, output)
+    });
+    response
+}
+
+/// The response to a client that wants only the log so far.
+pub(crate) fn replay(connection: Connection, tty: bool, mut log: Pieces) -> Response<Body> {
+    let (response, halves) = connection.open(tty);
+    tokio::spawn(async move {
+        let Some((_input, mut output)) = halves.await else { return };
+        while !matches!(output, Output::Closed)
+            && let Some(Ok(piece)) = log.recv().await
+        {
+            output.write(piece).await;
         }
-    }
+        output.close().await;
+    });
+    response
 }
 
 /// The client's half of the connection.

@@ -51,6 +51,9 @@ pub(crate) async fn build(State(docker): State<Arc<Docker>>, query: Query, heade
         let mut log = Log { is_quiet: query.flag("q"), tags: request.tags, steps: Vec::new() };
         let mut next = first;
         while let Some(event) = next {
+            if let BuildEvent::Done { id, .. } = &event {
+                log.tags.iter().for_each(|tag| docker.tag_event(id, tag));
+            }
             for message in log.messages(event) {
                 if sender.send(stream::line(&message)).await.is_err() {
                     return;
@@ -73,7 +76,7 @@ fn request(query: &Query) -> Answer<BuildRequest> {
     let text = |name: &str| query.get(name).unwrap_or_default().to_owned();
     let args: BTreeMap<String, Option<String>> = json_of(query, "buildargs")?;
     let mut extra_hosts = BTreeMap::new();
-    for host in query.get("extrahosts").into_iter().flat_map(|hosts| hosts.split(',')) {
+    for host in query.all("extrahosts").flat_map(|hosts| hosts.split_terminator(',')) {
         let (name, address) = host.split_once(':').ok_or_else(|| Refusal::invalid(format!("invalid host {host:?}")))?;
         extra_hosts.insert(name.to_owned(), address.to_owned());
     }
@@ -134,7 +137,15 @@ impl Log {
                 let tags = self.tags.iter().map(|tag| json!({ "stream": format!("Successfully tagged {tag}\n") }));
                 built.into_iter().chain(tags).collect()
             }
-            BuildEvent::Failed { error, .. } => vec![Refusal::from(error).in_stream()],
+            BuildEvent::Failed { error, .. } => {
+                let refusal = Refusal::from(error);
+                let message = refusal.message.replacen("the command `", "The command '/bin/sh -c ", 1).replacen(
+                    "` exited with code ",
+                    "' returned a non-zero code: ",
+                    1,
+                );
+                vec![Refusal { message, ..refusal }.in_stream()]
+            }
             BuildEvent::Pull(_) | BuildEvent::Step { .. } | BuildEvent::Changed => Vec::new(),
         }
     }

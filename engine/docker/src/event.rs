@@ -76,8 +76,11 @@ impl Event {
             self.action == wanted || self.action.split_once(':').is_some_and(|(action, _)| action == wanted)
         };
         let image = |wanted: &str| {
-            let image = if self.kind == "image" { Some(&self.id) } else { self.attributes.get("image") };
-            image.is_some_and(|image| image == wanted || image.split(':').next() == Some(wanted))
+            let name = self.attributes.get(if self.kind == "image" { "name" } else { "image" });
+            let is_it = |image: &String| {
+                image == wanted || image.rsplit_once(':').is_some_and(|(repository, _)| repository == wanted)
+            };
+            name.is_some_and(is_it) || self.kind == "image" && self.id == wanted
         };
         filters.any("type", |kind| kind == self.kind)
             && filters.any("event", action)
@@ -210,13 +213,13 @@ pub(crate) async fn events(State(docker): State<Arc<Docker>>, query: Query) -> A
     let in_time = move |event: &Event| {
         since.is_none_or(|since| event.time >= nanos(since)) && until.is_none_or(|until| event.time <= nanos(until))
     };
-    if since.is_some() {
+    if since.or(until).is_some() {
         let mut is_complete = docker.events.is_complete.subscribe();
         let complete = is_complete.wait_for(|is_complete| *is_complete);
         let _ = tokio::time::timeout(AGENT_TIMEOUT, complete).await;
     }
     let mut news = docker.events.last.subscribe();
-    let mut number = if since.is_some() { 0 } else { *news.borrow() };
+    let mut number = if since.or(until).is_some() { 0 } else { *news.borrow() };
     let (sender, body) = stream::body();
     tokio::spawn(async move {
         let left = until.map(|until| {

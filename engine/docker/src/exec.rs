@@ -64,6 +64,7 @@ enum Phase {
 
 #[derive(Debug, Clone)]
 struct Exec {
+    id: String,
     container: ContainerView,
     config: ExecConfig,
     phase: Phase,
@@ -74,27 +75,23 @@ struct Exec {
 
 /// The latest execs, the oldest first.
 #[derive(Debug, Default)]
-pub(crate) struct Execs(Mutex<VecDeque<(String, Exec)>>);
+pub(crate) struct Execs(Mutex<VecDeque<Exec>>);
 
 impl Execs {
-    fn add(&self, exec: Exec) -> String {
-        // Ids only need to be unique: a client that may use this API may enter every container anyway.
-        let random = || RandomState::new().hash_one(0);
-        let id = (0..4).map(|_| format!("{:016x}", random())).collect::<String>();
+    fn add(&self, exec: Exec) {
         let mut execs = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if execs.len() >= MAX_KEPT_EXECS {
-            let idle = execs.iter().position(|(_, exec)| exec.phase != Phase::Running).unwrap_or(0);
+            let idle = execs.iter().position(|exec| exec.phase != Phase::Running).unwrap_or(0);
             execs.remove(idle);
         }
-        execs.push_back((id.clone(), exec));
-        id
+        execs.push_back(exec);
     }
 
     /// Calls `change` with an exec.
     fn with<T>(&self, id: &str, change: impl FnOnce(&mut Exec) -> T) -> Answer<T> {
         let mut execs = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let found = execs.iter_mut().find(|(known, _)| !id.is_empty() && known.starts_with(id));
-        found.map(|(_, exec)| change(exec)).ok_or_else(|| Refusal::not_found(format!("No such exec instance: {id}")))
+        let found = execs.iter_mut().find(|exec| !id.is_empty() && exec.id.starts_with(id));
+        found.map(change).ok_or_else(|| Refusal::not_found(format!("No such exec instance: {id}")))
     }
 }
 
@@ -122,9 +119,11 @@ pub(crate) async fn create(
         return Err(Refusal::invalid("Invalid escape keys provided"));
     }
     let size = config.console_size;
-    let exec = Exec { container, config, phase: Phase::Created, size, commands: None };
+    // Ids only need to be unique: a client that may use this API may enter every container anyway.
+    let id: String = (0..4).map(|_| format!("{:016x}", RandomState::new().hash_one(0))).collect();
+    let exec = Exec { id: id.clone(), container, config, phase: Phase::Created, size, commands: None };
     docker.exec_event("exec_create", &exec, None);
-    let id = docker.execs.add(exec);
+    docker.execs.add(exec);
     Ok((StatusCode::CREATED, Json(json!({ "Id": id }))).into_response())
 }
 
@@ -132,6 +131,7 @@ impl Docker {
     fn exec_event(&self, action: &str, exec: &Exec, code: Option<i32>) {
         let mut attributes = attributes(&exec.container);
         let command = exec.config.cmd.clone().map(Words::list).unwrap_or_default().join(" ");
+        attributes.insert("execID".to_owned(), exec.id.clone());
         attributes.extend(code.map(|code| ("exitCode".to_owned(), code.to_string())));
         let action = if code.is_some() { action.to_owned() } else { format!("{action}: {command}") };
         self.events.record("container", &action, &exec.container.id, attributes);
@@ -141,7 +141,7 @@ impl Docker {
 /// `POST /exec/{id}/start`.
 pub(crate) async fn start(State(docker): State<Arc<Docker>>, Path(id): Path<String>, mut request: Request) -> Answer {
     // Before the body is read, which ends the request.
-    let upgrade = request.headers().contains_key(axum::http::header::UPGRADE).then(|| hyper::upgrade::on(&mut request));
+    let upgrade = Connection::upgrade(&mut request);
     let options: ExecStart = body::read(request.into_body()).await?;
     let exec = docker.execs.with(&id, |exec| match exec.phase {
         Phase::Created => {
@@ -166,7 +166,7 @@ pub(crate) async fn start(State(docker): State<Arc<Docker>>, Path(id): Path<Stri
     };
     let (sender, commands) = mpsc::channel(4);
     docker.execs.with(&id, |exec| exec.commands = Some(sender))?;
-    let (inner, its_id, its_exec) = (docker.clone(), id.clone(), exec.clone());
+    let (inner, its_exec) = (docker.clone(), exec.clone());
     let ended = move |end: End| {
         let code = match end {
             End::Exited(code) => code,
@@ -174,7 +174,7 @@ pub(crate) async fn start(State(docker): State<Arc<Docker>>, Path(id): Path<Stri
             // Killed with the agent.
             End::Detached => 137,
         };
-        let _ = inner.execs.with(&its_id, |exec| (exec.phase, exec.commands) = (Phase::Ended(code), None));
+        let _ = inner.execs.with(&its_exec.id, |exec| (exec.phase, exec.commands) = (Phase::Ended(code), None));
         inner.exec_event("exec_die", &its_exec, Some(code));
     };
     if options.detach {
@@ -210,7 +210,7 @@ pub(crate) async fn start(State(docker): State<Arc<Docker>>, Path(id): Path<Stri
         outlives_client: true,
         closes_stdin: true,
     };
-    let connection = upgrade.map_or_else(|| Connection::Bodies(axum::body::Body::empty()), Connection::Upgrade);
+    let connection = upgrade.unwrap_or_else(|| Connection::Bodies(axum::body::Body::empty()));
     let process = async move { docker.begin(&exec, &wanted).await };
     Ok(attach::start(connection, process, Session { before: None, streams, commands }, ended))
 }

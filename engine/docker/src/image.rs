@@ -12,7 +12,7 @@ use axum::http::StatusCode;
 use axum::response::IntoResponse;
 use jiff::Timestamp;
 use orch_api::client::{ClientError, escape};
-use orch_api::node::ImageView;
+use orch_api::node::{ContainerView, ImageView};
 use serde_json::{Value, json};
 
 pub(crate) use list::list;
@@ -20,6 +20,7 @@ pub(crate) use transfer::{create, distribution, load, login, logins_for_build, r
 
 use crate::Docker;
 use crate::body::Query;
+use crate::container::list::is_alive;
 use crate::filter::Filters;
 use crate::refusal::{Answer, Refusal};
 
@@ -45,6 +46,11 @@ impl Docker {
     /// All details of an image, with Docker's field names.
     pub(crate) async fn image(&self, name: &str) -> Answer<Value> {
         self.orch.get(&format!("/v1/image?name={}", escape(name))).await.map_err(|e| missing(e, name))
+    }
+
+    /// Records that an image has got a name.
+    pub(crate) fn tag_event(&self, id: &str, name: &str) {
+        self.events.record("image", "tag", id, BTreeMap::from([("name".to_owned(), tagged(familiar(name)))]));
     }
 
     fn image_event(&self, action: &str, name: &str) {
@@ -146,7 +152,7 @@ async fn history(docker: &Docker, name: &str) -> Answer {
                 "Id": if place == 0 { image["Id"].clone() } else { json!("<missing>") },
                 "Created": created,
                 "CreatedBy": text(step, "created_by"),
-                "Tags": if place == 0 { image["RepoTags"].clone() } else { Value::Null },
+                "Tags": if place == 0 { json!(tagged_names(texts(&image["RepoTags"]))) } else { Value::Null },
                 "Size": step["size"].as_u64().unwrap_or(0),
                 "Comment": text(step, "comment"),
             })
@@ -177,8 +183,7 @@ pub(crate) async fn write(
             let path = format!("/v1/image/tag?name={}&target={}", escape(name), escape(&target));
             let _: Value = docker.orch.post(&path, &()).await.map_err(|e| missing(e, name))?;
             let id = docker.image(&target).await?["Id"].as_str().unwrap_or_default().to_owned();
-            let attributes = BTreeMap::from([("name".to_owned(), tagged(familiar(&target)))]);
-            docker.events.record("image", "tag", &id, attributes);
+            docker.tag_event(&id, &target);
             Ok(StatusCode::CREATED.into_response())
         }
         Some((name, "push")) => transfer::push(&docker, name, &query, request.headers()).await,
@@ -193,21 +198,18 @@ pub(crate) async fn remove(State(docker): State<Arc<Docker>>, Path(name): Path<S
 
 impl Docker {
     async fn remove_image(&self, name: &str, force: bool) -> Answer<Vec<Value>> {
-        let layers = self.layers_of(name).await;
+        let image = self.image(name).await?;
+        let id = image["Id"].as_str().unwrap_or_default();
         let path = format!("/v1/image?name={}&force={force}", escape(name));
-        let lines: Vec<String> = self.orch.delete(&path).await.map_err(|error| {
-            let refusal = missing(error, name);
-            let text = format!(
-                "conflict: unable to remove repository reference \"{name}\" (must force) - {}",
-                refusal.message
-            );
-            if refusal.status == StatusCode::CONFLICT { Refusal::conflict(text) } else { refusal }
-        })?;
+        let lines: Vec<String> = match self.orch.delete(&path).await.map_err(|error| missing(error, name)) {
+            Err(refusal) if refusal.status == StatusCode::CONFLICT => return Err(self.in_use(name, id, refusal).await),
+            lines => lines?,
+        };
         let removed = lines.iter().filter_map(|line| {
             let (what, name) = line.split_once(": ")?;
             let (key, action) = if what == "untagged" { ("Untagged", "untag") } else { ("Deleted", "delete") };
             let name = if what == "untagged" { tagged(familiar(name)) } else { name.to_owned() };
-            self.image_event(action, &name);
+            self.image_event(action, id);
             self.parents.forget(&name);
             Some(json!({ key: name }))
         });
@@ -215,10 +217,31 @@ impl Docker {
         if removed.iter().any(|line| line.get("Deleted").is_some()) {
             // As in Docker, layers that no other image has are listed too.
             let kept = self.layers().await?;
-            removed
-                .extend(layers.iter().filter(|layer| !kept.contains(*layer)).map(|layer| json!({ "Deleted": layer })));
+            let layers = texts(&image["RootFS"]["Layers"]);
+            removed.extend(layers.filter(|layer| !kept.contains(*layer)).map(|layer| json!({ "Deleted": layer })));
         }
         Ok(removed)
+    }
+
+    /// Why an image was not removed, in Docker's words.
+    async fn in_use(&self, name: &str, id: &str, refusal: Refusal) -> Refusal {
+        let containers: Vec<ContainerView> = self.orch.get("/v1/containers?all=true").await.unwrap_or_default();
+        let user = containers.iter().filter(|view| view.image_id == id).max_by_key(|view| is_alive(view));
+        let id = id.trim_start_matches("sha256:");
+        let is_by_id = id.starts_with(name.trim_start_matches("sha256:"));
+        let why = match user {
+            _ if refusal.message.contains("several names") => "image is referenced in multiple repositories".to_owned(),
+            Some(user) if !is_by_id => format!("container {:.12} is using its referenced image {id:.12}", user.id),
+            Some(user) => {
+                let state = if is_alive(user) { "running" } else { "stopped" };
+                format!("image is being used by {state} container {:.12}", user.id)
+            }
+            None => refusal.message,
+        };
+        Refusal::conflict(match is_by_id {
+            true => format!("conflict: unable to delete {id:.12} (must be forced) - {why}"),
+            false => format!("conflict: unable to remove repository reference \"{name}\" (must force) - {why}"),
+        })
     }
 }
 

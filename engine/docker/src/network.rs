@@ -1,6 +1,6 @@
 //! Networks. Docker names them by an id too, which orch does not have: it is derived from name and creation time.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -19,6 +19,7 @@ use serde_json::{Map, Value, json};
 use crate::Docker;
 use crate::body::{self, Query};
 use crate::container::endpoint::{hash, id, is_named, links, mac, shown_settings};
+use crate::container::list::is_alive;
 use crate::container::record::own_labels;
 use crate::container::request::EndpointSettings;
 use crate::filter::{Filters, name_matches};
@@ -34,6 +35,8 @@ const INTERFACE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 const INTERFACE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The label of a network with its subnets as its client gave them, which `inspect` must show again.
 const IPAM_LABEL: &str = "orch.docker.ipam";
+/// The label of a network that its client has called attachable. All are, but clients compare the setting.
+const ATTACHABLE_LABEL: &str = "orch.docker.attachable";
 const FILTERS: &[&str] = &["dangling", "driver", "id", "label", "name", "scope", "type"];
 
 /// The settings of endpoints that were connected after the container's creation, by container id and network: for `inspect`.
@@ -67,7 +70,10 @@ impl Docker {
 
     /// All networks. Those that always exist come first.
     pub(crate) async fn networks(&self) -> Answer<Vec<NetworkView>> {
-        let mut networks: Vec<NetworkView> = self.orch.get("/v1/networks").await?;
+        let mut networks: Vec<NetworkView> = match self.of_managers("/v1/networks").await? {
+            Some(networks) => networks,
+            None => self.networks_in_use().await?,
+        };
         for (name, driver) in BUILT_IN.iter().rev() {
             if !networks.iter().any(|network| network.name == *name) {
                 let network = NetworkView { name: (*name).into(), driver: (*driver).into(), ..NetworkView::default() };
@@ -75,6 +81,14 @@ impl Docker {
             }
         }
         Ok(networks)
+    }
+
+    /// The networks of this node's containers, of which a worker knows only the names.
+    async fn networks_in_use(&self) -> Answer<Vec<NetworkView>> {
+        let containers: Vec<ContainerView> = self.orch.get("/v1/containers?all=true").await?;
+        let names: BTreeSet<String> = containers.into_iter().flat_map(|view| view.networks.into_keys()).collect();
+        let others = names.into_iter().filter(|name| name != Self::DEFAULT_NETWORK);
+        Ok(others.map(|name| NetworkView { name, driver: "overlay".to_owned(), ..NetworkView::default() }).collect())
     }
 
     /// A network by name, id, or the beginning of the id.
@@ -108,7 +122,10 @@ fn pools(network: &NetworkView) -> Vec<Value> {
     subnets.filter_map(pool).collect()
 }
 
-fn document(network: &NetworkView, containers: &[ContainerView]) -> Value {
+fn document(network: &NetworkView, containers: &[ContainerView], in_cluster: bool) -> Value {
+    // In a cluster, the networks of stacks span its nodes.
+    let spans_nodes =
+        network.driver == "overlay" || in_cluster && network.driver == "bridge" && !network.stack.is_empty();
     let requested = network.labels.get(IPAM_LABEL).and_then(|text| serde_json::from_str(text).ok());
     // Subnets that the client did not choose are shown as well.
     let mut pools = pools(network);
@@ -120,7 +137,7 @@ fn document(network: &NetworkView, containers: &[ContainerView]) -> Value {
     }
     let attached: Map<String, Value> = containers
         .iter()
-        .filter(|view| crate::container::list::is_alive(view))
+        .filter(|view| is_alive(view))
         .filter_map(|view| {
             let addresses = view.networks.get(&network.name)?;
             let with_prefix =
@@ -148,13 +165,13 @@ fn document(network: &NetworkView, containers: &[ContainerView]) -> Value {
         "Name": network.name,
         "Id": id(network),
         "Created": created.to_string(),
-        "Scope": if network.driver == "overlay" { "swarm" } else { "local" },
-        "Driver": network.driver,
+        "Scope": if spans_nodes { "swarm" } else { "local" },
+        "Driver": if spans_nodes { "overlay" } else { &network.driver },
         "EnableIPv4": true,
         "EnableIPv6": network.subnet6.is_some(),
         "IPAM": { "Driver": "default", "Options": null, "Config": pools },
         "Internal": network.internal,
-        "Attachable": false,
+        "Attachable": network.labels.contains_key(ATTACHABLE_LABEL),
         "Ingress": false,
         "ConfigFrom": { "Network": "" },
         "ConfigOnly": false,
@@ -162,6 +179,11 @@ fn document(network: &NetworkView, containers: &[ContainerView]) -> Value {
         "Options": network.driver_opts,
         "Labels": labels,
     })
+}
+
+/// Whether a container prevents the removal of its networks. In Docker, one that has stopped does not.
+fn keeps_network(view: &ContainerView) -> bool {
+    is_alive(view) || !view.stack.is_empty()
 }
 
 fn is_built_in(network: &NetworkView) -> bool {
@@ -174,7 +196,7 @@ fn matches(network: &NetworkView, shown: &Value, filters: &Filters) -> Answer<bo
     let dangling = filters.flag("dangling")?;
     Ok(filters.any("name", |name| name_matches(&network.name, name))
         && filters.any("id", |wanted| id(network).starts_with(wanted))
-        && filters.any("driver", |driver| driver == network.driver)
+        && filters.any("driver", |driver| shown["Driver"] == *driver)
         && filters.any("scope", |scope| shown["Scope"] == *scope)
         && filters.any("type", |kind| kind == if is_built_in(network) { "builtin" } else { "custom" })
         && dangling.is_none_or(|dangling| dangling != (is_used || is_built_in(network)))
@@ -186,9 +208,9 @@ pub(crate) async fn list(State(docker): State<Arc<Docker>>, query: Query) -> Ans
     let filters = Filters::parse(query.get("filters"), FILTERS)?;
     filters.one_of("type", &["builtin", "custom"])?;
     let containers: Vec<ContainerView> = docker.orch.get("/v1/containers").await?;
-    let mut listed = Vec::new();
+    let (mut listed, in_cluster) = (Vec::new(), docker.cluster().await.is_some());
     for network in docker.networks().await? {
-        let mut shown = document(&network, &containers);
+        let mut shown = document(&network, &containers, in_cluster);
         if matches(&network, &shown, &filters)? {
             // As in Docker, only `inspect` lists the containers.
             shown["Containers"] = json!({});
@@ -202,7 +224,7 @@ pub(crate) async fn list(State(docker): State<Arc<Docker>>, query: Query) -> Ans
 pub(crate) async fn inspect(State(docker): State<Arc<Docker>>, Path(reference): Path<String>) -> Answer {
     let network = docker.network(&reference).await?;
     let containers: Vec<ContainerView> = docker.orch.get("/v1/containers").await?;
-    Ok(Json(document(&network, &containers)).into_response())
+    Ok(Json(document(&network, &containers, docker.cluster().await.is_some())).into_response())
 }
 
 /// The body of `POST /networks/create`.
@@ -275,6 +297,9 @@ pub(crate) async fn create(State(docker): State<Arc<Docker>>, body: body::Json<V
         labels: request.labels,
         ..NetworkCreate::default()
     };
+    if raw["Attachable"] == true {
+        wanted.labels.insert(ATTACHABLE_LABEL.to_owned(), String::new());
+    }
     let pools = &raw["IPAM"]["Config"];
     if pools.as_array().is_some_and(|pools| !pools.is_empty() && pools.iter().all(|pool| pool["Subnet"].is_string())) {
         wanted.labels.insert(IPAM_LABEL.to_owned(), pools.to_string());
@@ -305,9 +330,18 @@ pub(crate) async fn create(State(docker): State<Arc<Docker>>, body: body::Json<V
 }
 
 impl Docker {
-    async fn has_containers(&self, network: &NetworkView) -> Answer<bool> {
-        let containers: Vec<ContainerView> = self.orch.get("/v1/containers?all=true").await?;
-        Ok(containers.iter().any(|view| view.networks.contains_key(&network.name)))
+    /// The containers on a network, running or not.
+    async fn members(&self, network: &NetworkView) -> Answer<Vec<ContainerView>> {
+        let mut containers: Vec<ContainerView> = self.orch.get("/v1/containers?all=true").await?;
+        containers.retain(|view| view.networks.contains_key(&network.name));
+        Ok(containers)
+    }
+
+    async fn disconnect(&self, view: &ContainerView, network: &NetworkView) -> Answer<()> {
+        let (kind, object) = if view.stack.is_empty() { ("containers", &view.id) } else { ("tasks", &view.task) };
+        let _: Value = self.orch.delete(&format!("/v1/{kind}/{object}/networks/{}", escape(&network.name))).await?;
+        self.connections.set(&view.id, &network.name, None);
+        Ok(())
     }
 
     async fn remove_network(&self, network: &NetworkView) -> Answer<()> {
@@ -316,7 +350,7 @@ impl Docker {
         let removed = loop {
             let removed = self.orch.delete::<Value>(&path).await.map_err(Refusal::from);
             let is_in_use = removed.as_ref().is_err_and(|refusal| refusal.status == StatusCode::CONFLICT);
-            if !is_in_use || Instant::now() > deadline || self.has_containers(network).await? {
+            if !is_in_use || Instant::now() > deadline || self.members(network).await?.iter().any(keeps_network) {
                 break removed;
             }
             tokio::time::sleep(INTERFACE_POLL_INTERVAL).await;
@@ -343,6 +377,12 @@ pub(crate) async fn remove(State(docker): State<Arc<Docker>>, Path(reference): P
     if is_built_in(&network) {
         let message = format!("{} is a pre-defined network and cannot be removed", network.name);
         return Err(Refusal::new(StatusCode::FORBIDDEN, message));
+    }
+    let members = docker.members(&network).await?;
+    if network.stack.is_empty() && !members.iter().any(keeps_network) {
+        for view in &members {
+            docker.disconnect(view, &network).await?;
+        }
     }
     docker.remove_network(&network).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
@@ -450,10 +490,7 @@ pub(crate) async fn disconnect(
         let message = format!("container {} is not connected to network {}", view.id, network.name);
         return Err(Refusal::new(StatusCode::FORBIDDEN, message));
     }
-    let (kind, object) = if view.stack.is_empty() { ("containers", &view.id) } else { ("tasks", &view.task) };
-    let path = format!("/v1/{kind}/{object}/networks/{}", escape(&network.name));
-    let _: Value = docker.orch.delete(&path).await?;
-    docker.connections.set(&view.id, &network.name, None);
+    docker.disconnect(&view, &network).await?;
     docker.network_event("disconnect", &network, Some(&view.id));
     Ok(StatusCode::OK.into_response())
 }

@@ -114,6 +114,9 @@ async fn unknown(uri: Uri) -> Refusal {
     let instead = match uri.path().split('/').nth(1) {
         Some("plugins") => "; orch has no plug-ins",
         Some("checkpoints") => "; orch has no checkpoints",
+        Some("containers") if uri.query().is_some_and(|query| query.contains("link=")) => {
+            "; a link is removed with its container"
+        }
         _ => "",
     };
     Refusal::not_found(format!("page not found{instead}"))

@@ -8,7 +8,7 @@ use axum::body::Body;
 use axum::extract::{Path, State};
 use axum::response::IntoResponse;
 use jiff::Timestamp;
-use orch_api::node::{ContainerView, Stats};
+use orch_api::node::{ContainerView, Stats, StatsDetails};
 use serde_json::{Value, json};
 
 use crate::Docker;
@@ -26,15 +26,16 @@ const NANOS_PER_TICK: u64 = 10_000_000;
 #[derive(Debug, Clone, Default)]
 struct Sample {
     stats: Stats,
+    details: StatsDetails,
     /// Processor time of the whole machine, ns.
     system: u64,
 }
 
 async fn sample(docker: &Docker, view: &ContainerView) -> Answer<Sample> {
-    let path = format!("/v1/containers/{}/stats", view.id);
-    let stats: Stats = docker.orch.get(&path).await.map_err(|e| missing(e, &view.name))?;
+    let path = format!("/v1/containers/{}/stats?all=true", view.id);
+    let mut stats: Stats = docker.orch.get(&path).await.map_err(|e| missing(e, &view.name))?;
     let text = tokio::fs::read_to_string("/proc/stat").await.unwrap_or_default();
-    Ok(Sample { stats, system: system_time(&text) })
+    Ok(Sample { details: stats.details.take().unwrap_or_default(), stats, system: system_time(&text) })
 }
 
 /// The sum of the first eight fields of the line `cpu` (proc(5)): the others are parts of them.
@@ -48,16 +49,22 @@ fn document(view: &ContainerView, now: &Sample, before: &Sample, memory: u64) ->
     let cpu = |sample: &Sample| {
         json!({
             "cpu_usage": {
-                "total_usage": sample.stats.cpu_ns, "usage_in_kernelmode": 0, "usage_in_usermode": sample.stats.cpu_ns,
+                "total_usage": sample.stats.cpu_ns,
+                "usage_in_kernelmode": sample.details.cpu_system_ns,
+                "usage_in_usermode": sample.details.cpu_user_ns,
             },
             "system_cpu_usage": sample.system,
             "online_cpus": cpus,
-            "throttling_data": { "periods": 0, "throttled_periods": 0, "throttled_time": 0 },
+            "throttling_data": {
+                "periods": sample.details.periods,
+                "throttled_periods": sample.details.throttled_periods,
+                "throttled_time": sample.details.throttled_ns,
+            },
         })
     };
     let time =
         |sample: &Sample| Timestamp::from_nanosecond(i128::from(sample.stats.time_ns)).unwrap_or_default().to_string();
-    let stats = &now.stats;
+    let Sample { stats, details, .. } = now;
     let block = |op: &str, value: u64| json!({ "major": 0, "minor": 0, "op": op, "value": value });
     json!({
         "id": view.id,
@@ -67,18 +74,18 @@ fn document(view: &ContainerView, now: &Sample, before: &Sample, memory: u64) ->
         "cpu_stats": cpu(now),
         "precpu_stats": cpu(before),
         "memory_stats": {
-            // Without the page cache that can be dropped, which clients subtract.
-            "usage": stats.memory,
-            "stats": { "inactive_file": 0, "total_inactive_file": 0, "cache": 0 },
+            // Clients subtract the inactive page cache themselves.
+            "usage": stats.memory + details.memory_inactive,
+            "max_usage": details.memory_max,
+            // By the names of cgroup v2 and v1.
+            "stats": {
+                "inactive_file": details.memory_inactive, "file": details.memory_cache, "anon": details.memory_rss,
+                "total_inactive_file": details.memory_inactive, "cache": details.memory_cache, "rss": details.memory_rss,
+            },
             "limit": if stats.memory_limit == 0 { memory } else { stats.memory_limit },
         },
-        "pids_stats": { "current": stats.pids },
-        "networks": {
-            "eth0": {
-                "rx_bytes": stats.net_rx, "rx_packets": 0, "rx_errors": 0, "rx_dropped": 0,
-                "tx_bytes": stats.net_tx, "tx_packets": 0, "tx_errors": 0, "tx_dropped": 0,
-            },
-        },
+        "pids_stats": { "current": stats.pids, "limit": details.pids_limit },
+        "networks": details.interfaces,
         "blkio_stats": {
             "io_service_bytes_recursive": [block("read", stats.block_read), block("write", stats.block_write)],
             "io_serviced_recursive": null, "io_queue_recursive": null, "io_service_time_recursive": null,

@@ -1,6 +1,7 @@
 //! The cluster as Docker's Swarm shows it, read-only: for Traefik, Dozzle and others that look for services.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use axum::Json;
@@ -8,18 +9,27 @@ use axum::extract::{Path, State};
 use axum::http::{Method, StatusCode, Uri};
 use axum::response::IntoResponse;
 use jiff::Timestamp;
-use orch_api::control::{NodeView, ServiceView, TaskView};
+use orch_api::client::escape;
+use orch_api::cluster::ClusterView;
+use orch_api::control::{NetworkView, NodeView, ServiceView, TaskView};
 use orch_api::object::ObjectView;
-use orch_spec::assignment::{DesiredTask, TaskState};
+use orch_api::service::ServiceDetail;
+use orch_spec::assignment::{DesiredTask, Health, TaskState};
+use orch_spec::model::{EndpointMode, ServiceSpec};
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use crate::Docker;
 use crate::body::Query;
+use crate::container::endpoint;
+use crate::container::record::keys;
 use crate::filter::{Filters, name_matches};
 use crate::refusal::{Answer, Refusal};
 
 const FILTERS: &[&str] =
     &["desired-state", "id", "label", "membership", "mode", "name", "node", "node.label", "role", "service"];
+
+const STACK_LABEL: &str = "com.docker.stack.namespace";
 
 fn time(millis: u64) -> String {
     Timestamp::from_millisecond(i64::try_from(millis).unwrap_or(0)).unwrap_or_default().to_string()
@@ -29,7 +39,22 @@ fn version() -> Value {
     json!({ "Index": 1 })
 }
 
-fn service(service: &ServiceView, labels: &BTreeMap<String, String>) -> Value {
+/// An address with the length of its network's prefix.
+fn in_network(address: IpAddr, network: &NetworkView) -> Option<String> {
+    let subnet = if address.is_ipv4() { &network.subnet4 } else { &network.subnet6 };
+    Some(format!("{address}/{}", subnet.as_ref()?.split_once('/')?.1))
+}
+
+fn container_spec(spec: &ServiceSpec, image: &str, stack: &str) -> Value {
+    let mut labels = spec.labels.clone();
+    labels.insert(STACK_LABEL.to_owned(), stack.to_owned());
+    let env: Vec<String> =
+        spec.environment.iter().filter_map(|(name, value)| Some(format!("{name}={}", value.as_ref()?))).collect();
+    json!({ "Image": image, "Labels": labels, "Command": spec.entrypoint, "Args": spec.command, "Env": env })
+}
+
+fn service(detail: &ServiceDetail, networks: &[NetworkView]) -> Value {
+    let ServiceDetail { service, spec, .. } = detail;
     let mode = match service.mode.as_str() {
         "global" => json!({ "Global": {} }),
         "replicated-job" => json!({ "ReplicatedJob": { "TotalCompletions": service.desired } }),
@@ -42,41 +67,54 @@ fn service(service: &ServiceView, labels: &BTreeMap<String, String>) -> Value {
         })
     });
     let ports: Vec<Value> = ports.collect();
-    let mut labels = labels.clone();
-    labels.insert("com.docker.stack.namespace".to_owned(), service.stack.clone());
+    let mut labels = spec.deploy.labels.clone();
+    labels.insert(STACK_LABEL.to_owned(), service.stack.clone());
     labels.insert("com.docker.stack.image".to_owned(), service.image.clone());
+    let vips = networks.iter().flat_map(|network| {
+        let addresses = detail.vips.get(&network.name).into_iter().flatten();
+        addresses.map(|address| json!({ "NetworkID": endpoint::id(network), "Addr": in_network(*address, network) }))
+    });
+    let is_dnsrr = spec.deploy.endpoint_mode == Some(EndpointMode::Dnsrr);
+    let endpoint = json!({ "Mode": if is_dnsrr { "dnsrr" } else { "vip" }, "Ports": ports });
+    // orch records no times of a service but those of its tasks.
+    let times = || detail.tasks.iter().map(|task| task.created_at);
+    let completed = service.job.as_ref().map_or(0, |job| job.completed);
     json!({
         "ID": service.id,
         "Version": version(),
-        "CreatedAt": time(0),
-        "UpdatedAt": time(0),
+        "CreatedAt": time(times().min().unwrap_or(0)),
+        "UpdatedAt": time(times().max().unwrap_or(0)),
         "Spec": {
             "Name": service.id,
             "Labels": labels,
-            "TaskTemplate": { "ContainerSpec": { "Image": service.image, "Labels": labels }, "ForceUpdate": 0, "Runtime": "container" },
+            "TaskTemplate": { "ContainerSpec": container_spec(spec, &service.image, &service.stack), "Runtime": "container" },
             "Mode": mode,
-            "EndpointSpec": { "Mode": "vip", "Ports": ports },
+            "EndpointSpec": endpoint,
         },
-        "Endpoint": { "Spec": { "Mode": "vip", "Ports": ports }, "Ports": ports, "VirtualIPs": [] },
-        "ServiceStatus": { "RunningTasks": service.running, "DesiredTasks": service.desired, "CompletedTasks": 0 },
+        "Endpoint": { "Spec": endpoint, "Ports": ports, "VirtualIPs": vips.collect::<Vec<_>>() },
+        "ServiceStatus": { "RunningTasks": service.running, "DesiredTasks": service.desired, "CompletedTasks": completed },
     })
 }
 
-fn task(task: &TaskView) -> Value {
+fn task(task: &TaskView, spec: &ServiceSpec, networks: &[NetworkView]) -> Value {
     let state = match task.status.state {
         TaskState::Pending => "pending",
         TaskState::Assigned => "assigned",
         TaskState::Preparing | TaskState::Created => "preparing",
         TaskState::Starting => "starting",
+        // As in Swarm, so that routers wait for the health check.
+        TaskState::Running if matches!(task.status.health, Health::Starting | Health::Unhealthy) => "starting",
         TaskState::Running | TaskState::Paused | TaskState::Stopping => "running",
         TaskState::Restarting | TaskState::Failed => "failed",
         TaskState::Exited if task.status.exit_code == Some(0) => "complete",
         TaskState::Exited => "failed",
         TaskState::Removed => "remove",
     };
-    let networks = task.networks.values().map(|endpoint| {
-        let address = endpoint.ipv4.map(|address| format!("{address}/24"));
-        json!({ "Network": { "ID": endpoint.network, "Spec": { "Name": endpoint.network } }, "Addresses": address.into_iter().collect::<Vec<_>>() })
+    let networks = task.networks.values().filter_map(|own| {
+        let network = networks.iter().find(|network| network.name == own.network)?;
+        let address = own.ipv4.map(IpAddr::from).or(own.ipv6.map(IpAddr::from))?;
+        let shown = json!({ "ID": endpoint::id(network), "Spec": { "Name": network.name } });
+        Some(json!({ "Network": shown, "Addresses": [in_network(address, network)?] }))
     });
     json!({
         "ID": task.id,
@@ -85,14 +123,14 @@ fn task(task: &TaskView) -> Value {
         "UpdatedAt": time(task.created_at),
         "Name": task.container_name,
         "Labels": {},
-        "Spec": { "ContainerSpec": { "Image": task.image } },
+        "Spec": { "ContainerSpec": container_spec(spec, &task.image, &task.stack) },
         "ServiceID": format!("{}_{}", task.stack, task.service),
         "Slot": task.slot,
         "NodeID": task.node,
         "Status": {
             "Timestamp": time(task.created_at),
             "State": state,
-            "Message": task.status.error,
+            "Err": task.status.error,
             "ContainerStatus": {
                 "ContainerID": task.status.container, "PID": task.status.pid.unwrap_or(0), "ExitCode": task.status.exit_code.unwrap_or(0),
             },
@@ -117,13 +155,18 @@ fn node(node: &NodeView) -> Value {
             "Resources": { "NanoCPUs": u64::from(node.cpus) * 1_000_000_000, "MemoryBytes": node.memory },
             "Engine": { "EngineVersion": node.version, "Labels": node.engine_labels },
         },
-        "Status": { "State": state, "Addr": node.address },
+        "Status": { "State": state, "Addr": host_of(&node.address) },
     });
     if node.role == "manager" {
         let reachability = if state == "ready" { "reachable" } else { "unreachable" };
         shown["ManagerStatus"] = json!({ "Leader": node.leader, "Reachability": reachability, "Addr": node.address });
     }
     shown
+}
+
+/// A node's address without the port.
+fn host_of(address: &str) -> &str {
+    address.rsplit_once(':').map_or(address, |(host, _)| host.trim_matches(['[', ']']))
 }
 
 fn object(object: &ObjectView) -> Value {
@@ -137,21 +180,57 @@ fn object(object: &ObjectView) -> Value {
 }
 
 impl Docker {
-    async fn services(&self) -> Answer<Vec<Value>> {
-        let services: Vec<ServiceView> = self.orch.get("/v1/services").await?;
-        let containers = self.containers().await?;
-        let labels = |wanted: &ServiceView| {
-            let found = containers.iter().find(|(view, _)| view.stack == wanted.stack && view.service == wanted.name);
-            found.map(|(view, _)| crate::container::record::own_labels(&view.labels)).unwrap_or_default()
+    /// The cluster of this host; `None` on a single host.
+    pub(crate) async fn cluster(&self) -> Option<ClusterView> {
+        self.orch.get::<ClusterView>("/v1/cluster").await.ok().filter(|cluster| cluster.open && !cluster.removed)
+    }
+
+    /// What only managers and single hosts know; `None` on a worker.
+    pub(crate) async fn of_managers<T: DeserializeOwned>(&self, path: &str) -> Answer<Option<T>> {
+        match self.orch.get(path).await.map_err(Refusal::from) {
+            Err(refusal) if refusal.status == StatusCode::FORBIDDEN => Ok(None),
+            known => known.map(Some),
+        }
+    }
+
+    /// The cluster as `GET /info` shows it.
+    pub(crate) async fn swarm_info(&self) -> Value {
+        let Some(cluster) = self.cluster().await else {
+            return json!({
+                "NodeID": "", "NodeAddr": "", "LocalNodeState": "inactive", "ControlAvailable": false, "Error": "",
+                "RemoteManagers": null,
+            });
         };
-        Ok(services.iter().map(|one| service(one, &labels(one))).collect())
+        let managers: Vec<Value> =
+            cluster.managers.iter().map(|peer| json!({ "NodeID": peer.node, "Addr": peer.address })).collect();
+        json!({
+            "NodeID": cluster.node, "NodeAddr": host_of(&cluster.address), "LocalNodeState": "active",
+            "ControlAvailable": cluster.role == "manager", "Error": "", "RemoteManagers": managers,
+            "Nodes": cluster.members.len(), "Managers": managers.len(),
+        })
+    }
+
+    /// The services that the filter `service` names, or all.
+    async fn services(&self, filters: &Filters) -> Answer<Vec<ServiceDetail>> {
+        let services: Vec<ServiceView> = self.orch.get("/v1/services").await?;
+        let mut details = Vec::new();
+        for service in services.iter().filter(|service| filters.any("service", |wanted| wanted == service.id)) {
+            match self.orch.get(&format!("/v1/services/{}", escape(&service.id))).await.map_err(Refusal::from) {
+                // Removed meanwhile.
+                Err(refusal) if refusal.is_not_found() => {}
+                detail => details.push(detail?),
+            }
+        }
+        Ok(details)
     }
 
     /// The objects of a kind in Docker's form.
-    async fn swarm_objects(&self, kind: &str) -> Answer<Vec<Value>> {
+    async fn swarm_objects(&self, kind: &str, filters: &Filters) -> Answer<Vec<Value>> {
+        let networks = self.networks().await?;
+        let tasks = |of: &ServiceDetail| of.tasks.iter().map(|one| task(one, &of.spec, &networks)).collect::<Vec<_>>();
         Ok(match kind {
-            "services" => self.services().await?,
-            "tasks" => self.orch.get::<Vec<TaskView>>("/v1/tasks").await?.iter().map(task).collect(),
+            "services" => self.services(filters).await?.iter().map(|one| service(one, &networks)).collect(),
+            "tasks" => self.services(filters).await?.iter().flat_map(tasks).collect(),
             "nodes" => self.orch.get::<Vec<NodeView>>("/v1/nodes").await?.iter().map(node).collect(),
             "secrets" => self.orch.get::<Vec<ObjectView>>("/v1/secrets").await?.iter().map(object).collect(),
             _ => self.orch.get::<Vec<ObjectView>>("/v1/configs").await?.iter().map(object).collect(),
@@ -163,11 +242,17 @@ fn matches(object: &Value, filters: &Filters) -> bool {
     let text = |pointer: &str| object.pointer(pointer).and_then(Value::as_str).unwrap_or_default();
     let name =
         [text("/Spec/Name"), text("/Name"), text("/Description/Hostname")].into_iter().find(|name| !name.is_empty());
-    let labels = object.pointer("/Spec/Labels").cloned().unwrap_or_default();
+    let labels =
+        object.pointer("/Spec/Labels").or(object.pointer("/Spec/ContainerSpec/Labels")).cloned().unwrap_or_default();
     let labels: BTreeMap<String, String> = serde_json::from_value(labels).unwrap_or_default();
     filters.any("id", |id| text("/ID").starts_with(id))
         && filters.any("name", |wanted| name.is_some_and(|name| name_matches(name, wanted)))
-        && filters.any("service", |wanted| text("/ServiceID") == wanted)
+        && filters.any("mode", |wanted| {
+            keys(&object["Spec"]["Mode"]).iter().any(|mode| mode.eq_ignore_ascii_case(&wanted.replace('-', "")))
+        })
+        && filters.any("node.label", |wanted| {
+            labels.iter().any(|(key, value)| wanted == key || wanted.split_once('=') == Some((key, value)))
+        })
         && filters.any("node", |wanted| text("/NodeID") == wanted)
         && filters.any("role", |wanted| text("/Spec/Role") == wanted)
         && filters.any("desired-state", |wanted| text("/DesiredState") == wanted)
@@ -177,7 +262,7 @@ fn matches(object: &Value, filters: &Filters) -> bool {
 /// `GET /services`, `/tasks`, `/nodes`, `/secrets`, `/configs`.
 pub(crate) async fn list(State(docker): State<Arc<Docker>>, uri: Uri, query: Query) -> Answer {
     let filters = Filters::parse(query.get("filters"), FILTERS)?;
-    let mut objects = docker.swarm_objects(uri.path().trim_matches('/')).await?;
+    let mut objects = docker.swarm_objects(uri.path().trim_matches('/'), &filters).await?;
     objects.retain(|object| matches(object, &filters));
     Ok(Json(objects).into_response())
 }
@@ -185,27 +270,30 @@ pub(crate) async fn list(State(docker): State<Arc<Docker>>, uri: Uri, query: Que
 /// One of them, by id, the beginning of an id, or name.
 pub(crate) async fn inspect(State(docker): State<Arc<Docker>>, Path(id): Path<String>, uri: Uri) -> Answer {
     let kind = uri.path().trim_matches('/').split('/').next().unwrap_or_default().to_owned();
-    let objects = docker.swarm_objects(&kind).await?;
+    let objects = docker.swarm_objects(&kind, &Filters::default()).await?;
     let is_it = |object: &&Value| {
         let has = |pointer: &str| object.pointer(pointer).is_some_and(|name| *name == *id);
         has("/ID") || has("/Spec/Name") || has("/Description/Hostname")
     };
-    let found = objects.iter().find(is_it);
+    let begins = |object: &&Value| {
+        matches!(kind.as_str(), "tasks" | "nodes") && object["ID"].as_str().is_some_and(|whole| whole.starts_with(&id))
+    };
+    let found = objects.iter().find(is_it).or_else(|| objects.iter().find(begins));
     let missing = || Refusal::not_found(format!("{} {id} not found", kind.trim_end_matches('s')));
     Ok(Json(found.ok_or_else(missing)?).into_response())
 }
 
 /// `GET /swarm`.
 pub(crate) async fn swarm(State(docker): State<Arc<Docker>>) -> Answer {
-    let nodes: Vec<NodeView> = docker.orch.get("/v1/nodes").await?;
-    if nodes.len() < 2 {
+    let Some(cluster) = docker.cluster().await.filter(|cluster| cluster.role == "manager") else {
         let message =
             "This node is not a swarm manager. `orch cluster init` makes this host the first manager of a cluster.";
         return Err(Refusal::new(StatusCode::SERVICE_UNAVAILABLE, message));
-    }
+    };
+    let nodes: Vec<NodeView> = docker.orch.get("/v1/nodes").await?;
     let since = nodes.iter().map(|node| node.since).min().unwrap_or(0);
     Ok(Json(json!({
-        "ID": "orch", "Version": version(), "CreatedAt": time(since), "UpdatedAt": time(since),
+        "ID": cluster.id, "Version": version(), "CreatedAt": time(since), "UpdatedAt": time(since),
         "Spec": { "Name": "default", "Labels": {} }, "RootRotationInProgress": false,
     }))
     .into_response())

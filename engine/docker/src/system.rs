@@ -8,7 +8,6 @@ use axum::extract::State;
 use axum::http::{HeaderValue, Method, Response};
 use axum::response::IntoResponse;
 use jiff::Timestamp;
-use orch_api::control::NodeView;
 use orch_api::node::{ContainerView, DiskUse, ImageView, Info};
 use serde_json::{Value, json};
 
@@ -116,7 +115,7 @@ pub(crate) async fn info(State(docker): State<Arc<Docker>>) -> Answer {
         "NCPU": info.cpus,
         "MemTotal": info.memory,
         "ServerVersion": info.version,
-        "Swarm": swarm(&docker).await,
+        "Swarm": docker.swarm_info().await,
         "Warnings": info.warnings,
     });
     if let (Some(document), Value::Object(live)) = (document.as_object_mut(), live) {
@@ -143,23 +142,6 @@ const INFO: &str = r#"{
   "BridgeNfIptables": false, "BridgeNfIp6tables": false,
   "InitBinary": "orch", "SecurityOptions": ["name=seccomp,profile=builtin"], "CDISpecDirs": []
 }"#;
-
-/// The cluster as clients look for it. On a single host it is inactive.
-async fn swarm(docker: &Docker) -> Value {
-    let nodes: Vec<NodeView> = docker.orch.get("/v1/nodes").await.unwrap_or_default();
-    let managers: Vec<&NodeView> = nodes.iter().filter(|node| node.role == "manager").collect();
-    if nodes.len() < 2 {
-        return json!({
-            "NodeID": "", "NodeAddr": "", "LocalNodeState": "inactive", "ControlAvailable": false, "Error": "",
-            "RemoteManagers": null,
-        });
-    }
-    json!({
-        "NodeID": "", "NodeAddr": "", "LocalNodeState": "active", "ControlAvailable": true, "Error": "",
-        "RemoteManagers": managers.iter().map(|node| json!({ "NodeID": node.id, "Addr": node.address })).collect::<Vec<_>>(),
-        "Nodes": nodes.len(), "Managers": managers.len(),
-    })
-}
 
 /// What a client can ask the usage of, with its field.
 const KINDS: &[(&str, &str)] =

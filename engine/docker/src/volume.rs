@@ -37,7 +37,7 @@ pub(crate) fn document(volume: &VolumeView) -> Value {
         "Driver": volume.driver,
         "Mountpoint": volume.mountpoint,
         "CreatedAt": volume.created_at,
-        "Labels": volume.labels,
+        "Labels": if volume.labels.is_empty() { Value::Null } else { json!(volume.labels) },
         "Scope": "local",
         "Options": if volume.options.is_empty() { Value::Null } else { json!(volume.options) },
     })
@@ -47,8 +47,11 @@ impl Docker {
     /// The volumes of this node; those of stacks with Compose's labels.
     pub(crate) async fn volumes(&self) -> Answer<Vec<VolumeView>> {
         let mut volumes: Vec<VolumeView> = self.orch.get("/v1/node/volumes").await?;
-        let of_stacks: Vec<control::VolumeView> = self.orch.get("/v1/volumes").await?;
+        let of_stacks: Vec<control::VolumeView> = self.of_managers("/v1/volumes").await?.unwrap_or_default();
         for volume in &mut volumes {
+            if is_anonymous(volume) {
+                volume.labels.insert("com.docker.volume.anonymous".to_owned(), String::new());
+            }
             let Some(known) = of_stacks.iter().find(|known| known.name == volume.name) else { continue };
             volume.labels.extend(known.labels.clone());
             if !known.stack.is_empty() {

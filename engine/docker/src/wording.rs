@@ -18,6 +18,11 @@ const PHRASES: &[Phrase] = &[
         after: "\" is not in the image's /etc/group",
         docker: ["unable to find group ", ": no matching entries in group file"],
     },
+    Phrase {
+        before: "working_dir: \"",
+        after: "\" is not an absolute path",
+        docker: ["the working directory '", "' is invalid, it needs to be an absolute path"],
+    },
     Phrase { before: "invalid signal `", after: "`", docker: ["invalid signal: ", ""] },
     Phrase { before: "unknown stop signal \"", after: "\"", docker: ["invalid signal: ", ""] },
     Phrase {
@@ -27,14 +32,23 @@ const PHRASES: &[Phrase] = &[
     },
 ];
 
+/// Words of orch, and those of Docker that are added to them.
+const ADDITIONS: &[(&str, &str)] = &[
+    ("the archive is truncated", "unexpected EOF"),
+    ("wants a login", "no basic auth credentials"),
+    ("refuses the login", "401 Unauthorized"),
+    ("overlaps with network", "Pool overlaps with other one on this address space"),
+    ("is not a capability", "unknown capability"),
+];
+
 /// Where the kernel's text of an error ends in orch's messages.
 const ERROR_NUMBER: &str = " (os error ";
 
 /// The message for a client of Docker.
 pub(crate) fn in_dockers_words(message: &str) -> String {
     let mut message = kernel_errors(message).replace("no such container: ", "No such container: ");
-    if message.contains("the archive is truncated") {
-        message.push_str(": unexpected EOF");
+    if let Some((_, words)) = ADDITIONS.iter().find(|(own, _)| message.contains(own)) {
+        message = format!("{message}: {words}");
     }
     for phrase in PHRASES {
         let Some((head, rest)) = message.split_once(phrase.before) else { continue };

@@ -1,4 +1,4 @@
-//! Downloads of files that a Dockerfile names: the same proxies, certificates and limits of time as for registries, no credentials.
+//! Downloads of files for builds and imports: the same proxies, certificates and limits of time as for registries, no credentials.
 
 use std::io;
 
@@ -27,7 +27,7 @@ impl Registries {
         let parsed = Url::parse(url).map_err(|error| Failure::Local(format!("invalid address {url:?}: {error}")))?;
         let host = parsed.host_str().unwrap_or_default().trim_matches(['[', ']']).to_owned();
         if host.parse().is_ok_and(|address| !REACH.allows(Zone::of(address))) {
-            return Err(Failure::Local(format!("{host} is a link-local address: builds may not use it")));
+            return Err(Failure::Local(format!("{host} is a link-local address: nothing is downloaded from it")));
         }
         let transport = &self.shared.transport;
         let mut request = Request::new(Method::GET, parsed);

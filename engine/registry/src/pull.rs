@@ -123,6 +123,41 @@ impl Registries {
     }
 
     async fn find(&self, reference: &Reference, platform: &Platform, logins: &Logins) -> Result<RemoteImage, Failure> {
+        let (session, top) = self.first_document(reference, logins).await?;
+        self.assemble(reference, platform, logins, session, top).await
+    }
+
+    /// The index or manifest that a name means, and the platforms of its images.
+    pub async fn describe(
+        &self,
+        reference: &Reference,
+        logins: &Logins,
+    ) -> Result<(Descriptor, Vec<Platform>), PullError> {
+        let described = async {
+            let (session, top) = self.first_document(reference, logins).await?;
+            let document = manifest::read(top.content_type.as_deref(), &top.body);
+            let platforms =
+                match document.map_err(|why| Failure::unusable(&session.endpoint.host, "the manifest", why))? {
+                    Document::Index(entries) => entries.into_iter().filter_map(|entry| entry.platform).collect(),
+                    Document::Image(manifest) => {
+                        let config = Source::new(session, Vec::new(), logins).document(&manifest.config).await?;
+                        serde_json::from_slice::<ConfigView>(&config).map(|view| view.platform).into_iter().collect()
+                    }
+                };
+            let descriptor = Descriptor {
+                media_type: top.content_type.unwrap_or_default(),
+                digest: top.digest,
+                size: top.body.len() as u64,
+                platform: None,
+                annotations: Default::default(),
+            };
+            Ok((descriptor, platforms))
+        };
+        described.await.map_err(|failure| PullError { image: reference.to_string(), failure })
+    }
+
+    /// The index or manifest that a name means, from the first server that has it.
+    async fn first_document(&self, reference: &Reference, logins: &Logins) -> Result<(Session, Fetched), Failure> {
         let (name, purpose) = match reference.digest() {
             Some(digest) => (digest.to_string(), Purpose::Digest),
             None => (reference.tag().unwrap_or("latest").to_owned(), Purpose::Tag),
@@ -136,7 +171,7 @@ impl Registries {
                 Ok((session, top))
             };
             match fetched.await {
-                Ok((session, top)) => return self.assemble(reference, platform, logins, session, top).await,
+                Ok(found) => return Ok(found),
                 Err(failure) => rounds.failed(failure),
             }
         }

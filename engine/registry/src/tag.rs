@@ -2,7 +2,7 @@
 
 use orch_engine::image::Reference;
 use reqwest::Method;
-use reqwest::header::HeaderMap;
+use reqwest::header::{HeaderMap, LINK};
 use serde::Deserialize;
 
 use crate::Registries;
@@ -16,6 +16,9 @@ use crate::session::Session;
 /// Tags per request: Docker Hub's maximum.
 const TAGS_PER_PAGE: usize = 1000;
 
+/// Tags of a repository that is pulled as a whole. More would fill most disks.
+const MAX_TAGS: usize = 1000;
+
 /// Tags that are named beside a wrong one.
 const MAX_SUGGESTED_TAGS: usize = 5;
 
@@ -25,25 +28,43 @@ struct TagList {
 }
 
 impl Registries {
-    /// The first thousand tags of a repository.
+    /// All tags of a repository; an error if there are more than a thousand.
     pub async fn tags(&self, reference: &Reference, logins: &Logins) -> Result<Vec<String>, PullError> {
         let listed = async {
             let endpoints = self.endpoints(reference.registry(), reference.path(), Purpose::Push).await?;
             let Some(registry) = endpoints.last() else { return Ok(Vec::new()) };
-            self.list(registry, logins).await
+            let (mut tags, mut has_more) = (Vec::new(), true);
+            while has_more {
+                let page;
+                (page, has_more) = self.list(registry, logins, tags.last()).await?;
+                has_more &= !page.is_empty();
+                tags.extend(page);
+                if tags.len() > MAX_TAGS {
+                    return Err(Failure::Local(format!("it has more than {MAX_TAGS} tags: name those that you need")));
+                }
+            }
+            Ok(tags)
         };
         listed.await.map_err(|failure| PullError { image: reference.to_string(), failure })
     }
 
-    async fn list(&self, endpoint: &Endpoint, logins: &Logins) -> Result<Vec<String>, Failure> {
+    /// A page of tags, and whether another one follows.
+    async fn list(
+        &self,
+        endpoint: &Endpoint,
+        logins: &Logins,
+        after: Option<&String>,
+    ) -> Result<(Vec<String>, bool), Failure> {
         let session = Session::open(&self.shared, endpoint, logins, "pull").await?;
         let what = "the list of tags";
+        let after = after.map(|tag| format!("&last={tag}")).unwrap_or_default();
         let response =
-            session.get(Method::GET, &format!("tags/list?n={TAGS_PER_PAGE}"), HeaderMap::new(), what).await?;
+            session.get(Method::GET, &format!("tags/list?n={TAGS_PER_PAGE}{after}"), HeaderMap::new(), what).await?;
+        let has_more = response.headers().contains_key(LINK);
         let body = body::read(response, what, &self.shared.transport.limits).await?;
         let list: TagList = serde_json::from_slice(&body)
             .map_err(|error| Failure::unusable(&endpoint.host, what, format!("is damaged: {error}")))?;
-        Ok(list.tags.unwrap_or_default())
+        Ok((list.tags.unwrap_or_default(), has_more))
     }
 
     /// A missing tag's failure with the tags that there are.
@@ -59,8 +80,8 @@ impl Registries {
             failure => failure,
         };
         if let (Failure::Missing { what, advice, .. }, Some(registry), None) = (own, registry, reference.digest()) {
-            match self.list(registry, logins).await {
-                Ok(tags) if !tags.is_empty() => {
+            match self.list(registry, logins, None).await {
+                Ok((tags, _)) if !tags.is_empty() => {
                     let near = nearest(reference.tag().unwrap_or("latest"), tags);
                     *advice = Some(format!("there are {}", near.join(", ")));
                 }

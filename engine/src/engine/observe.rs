@@ -21,6 +21,12 @@ pub struct ProcessInfo {
     pub started_ms: u64,
     /// Resident memory in bytes.
     pub memory: u64,
+    /// Virtual memory in bytes.
+    pub virtual_memory: u64,
+    /// The number of its pseudo terminal.
+    pub terminal: Option<u64>,
+    /// The name of its program.
+    pub name: String,
     /// Its arguments, or its name in brackets when it has none.
     pub command: String,
 }
@@ -82,6 +88,9 @@ fn process_info(pid: i32) -> Option<ProcessInfo> {
         cpu_ms: milliseconds(number(14) + number(15)),
         started_ms: milliseconds(number(22)),
         memory: number(24) * 4096,
+        virtual_memory: number(23),
+        terminal: (number(7) != 0).then(|| nix::sys::stat::minor(number(7))),
+        name: name.to_owned(),
         command: if command.is_empty() { format!("[{name}]") } else { command },
     })
 }

@@ -221,6 +221,8 @@ pub const RULES: &[Rule] = &[
     rule("POST", "/v1/images/outdated", Deploy),
     rule("POST", "/v1/registry/login", Deploy),
     rule("POST", "/v1/registry/search", Deploy),
+    rule("POST", "/v1/registry/tags", Deploy),
+    rule("POST", "/v1/registry/manifest", Deploy),
     rule("POST", "/v1/images/import", Deploy),
     rule("POST", "/v1/images/load", Deploy),
     rule("GET", "/v1/images/save", Deploy),

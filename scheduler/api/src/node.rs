@@ -325,7 +325,7 @@ pub enum FollowEnd {
     Exit,
     /// When the container has exited and its policy does not restart it.
     End,
-    /// When the container is gone.
+    /// When the container is gone. Of one that has just failed and is gone already, the last lines are sent.
     Removal,
 }
 
@@ -354,6 +354,50 @@ pub struct Stats {
     pub block_read: u64,
     /// See `block_read`.
     pub block_write: u64,
+    /// Further counters, with `?all=true`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub details: Option<StatsDetails>,
+}
+
+/// See [`Stats`].
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct StatsDetails {
+    /// Processor time in user mode, ns.
+    pub cpu_user_ns: u64,
+    /// Processor time in the kernel, ns.
+    pub cpu_system_ns: u64,
+    /// Periods with a processor limit.
+    pub periods: u64,
+    /// Periods in which the limit was reached.
+    pub throttled_periods: u64,
+    /// Time held back by the limit, ns.
+    pub throttled_ns: u64,
+    /// Inactive page cache, which [`Stats::memory`] leaves out, bytes.
+    pub memory_inactive: u64,
+    /// All page cache, bytes.
+    pub memory_cache: u64,
+    /// Anonymous memory, bytes.
+    pub memory_rss: u64,
+    /// The highest use of memory, bytes; 0 = not known.
+    pub memory_max: u64,
+    /// Limit of processes and threads; 0 = none.
+    pub pids_limit: u64,
+    /// Network interfaces by name.
+    pub interfaces: BTreeMap<String, InterfaceStats>,
+}
+
+/// What a network interface has received (`rx`) and sent (`tx`).
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[expect(missing_docs, reason = "the kernel's names")]
+pub struct InterfaceStats {
+    pub rx_bytes: u64,
+    pub rx_packets: u64,
+    pub rx_errors: u64,
+    pub rx_dropped: u64,
+    pub tx_bytes: u64,
+    pub tx_packets: u64,
+    pub tx_errors: u64,
+    pub tx_dropped: u64,
 }
 
 /// Processes of one container.

@@ -34,8 +34,8 @@ use crate::object::{ObjectCreate, ObjectUpdate, ObjectView};
 use crate::placement::{DrainedTaskView, TaskMoveRequest, TaskMoveView, VolumeCopy, VolumePlacement};
 use crate::quorum::{RecoveryRequest, RecoveryView};
 use crate::registry::{
-    FoundRepository, LoginRequest, LoginResponse, OutdatedRequest, PullRequest, PushRequest, SearchRequest, TagState,
-    TransferEvent,
+    FoundRepository, LoginRequest, LoginResponse, LookupRequest, OutdatedRequest, PullRequest, PushRequest,
+    RemoteManifest, SearchRequest, TagState, TransferEvent,
 };
 use crate::service::{NodeUpdate, ServiceDetail, ServiceUpdate, TaskExplanation};
 
@@ -408,13 +408,20 @@ const CONTAINERS: &[Operation] = &[
         &[
             ("follow", "`true`: also new lines"),
             ("tail", "number of last lines"),
+            ("node", "the node of a container that has just been removed"),
             ("since", "nothing older (RFC 3339)"),
             ("until", "nothing newer (RFC 3339)"),
             ("until_end", "when following ends: `exit`, `end` (no restart by policy), `removal`"),
         ],
     ),
-    get("/v1/containers/{id}/stats", "The resource usage of a container.", Json(shape::<Stats>)),
-    get("/v1/containers/{id}/top", "The processes of a container.", Json(shape::<Top>)),
+    with(
+        get("/v1/containers/{id}/stats", "The resource usage of a container.", Json(shape::<Stats>)),
+        &[("all", "`true`: more counters")],
+    ),
+    with(
+        get("/v1/containers/{id}/top", "The processes of a container.", Json(shape::<Top>)),
+        &[("all", "`true`: more columns")],
+    ),
     with(
         get("/v1/containers/{id}/archive", "Files of a container.", Tar),
         &[("path", "which"), ("follow", "follow a symbolic link at the end")],
@@ -489,7 +496,12 @@ const STORE: &[Operation] = &[
     ),
     with(
         post("/v1/images/import", "Creates an image from a root file system.", Tar, Json(shape::<ImageView>)),
-        &[("reference", "its name"), ("message", "a comment"), ("change", "a Dockerfile instruction; repeatable")],
+        &[
+            ("reference", "its name"),
+            ("message", "a comment"),
+            ("change", "a Dockerfile instruction; repeatable"),
+            ("url", "where the node downloads the archive, instead of the body"),
+        ],
     ),
     post(
         "/v1/images/load",
@@ -587,6 +599,8 @@ const STORE: &[Operation] = &[
         Json(shape::<SearchRequest>),
         Json(shape::<Vec<FoundRepository>>),
     ),
+    post("/v1/registry/tags", "The tags of a repository.", Json(shape::<LookupRequest>), Json(shape::<Vec<String>>)),
+    post("/v1/registry/manifest", "What a name means.", Json(shape::<LookupRequest>), Json(shape::<RemoteManifest>)),
     with(get("/v1/image/files", "The files of an image.", Tar), &[("name", "name or id")]),
     with(get("/v1/images/save", "Images as `docker load` takes them.", Tar), &[("name", "name or id; repeatable")]),
     with(

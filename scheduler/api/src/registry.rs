@@ -213,3 +213,26 @@ pub struct TagState {
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub error: String,
 }
+
+/// Body of `POST /v1/registry/tags` and `POST /v1/registry/manifest`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct LookupRequest {
+    /// A repository, or an image.
+    pub name: String,
+    /// Logins.
+    #[serde(default)]
+    pub logins: Vec<RegistryLogin>,
+}
+
+/// The index or manifest that a name means in its registry.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct RemoteManifest {
+    /// Its media type.
+    pub media_type: String,
+    /// `sha256:…`.
+    pub digest: String,
+    /// Its own size, bytes.
+    pub size: u64,
+    /// The platforms of its images, such as `linux/arm/v7`.
+    pub platforms: Vec<String>,
+}

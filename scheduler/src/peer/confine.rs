@@ -49,6 +49,7 @@ fn way(method: &str, path: &str) -> Option<Way> {
         // Images belong to no stack. To change or send one could change what others run.
         ("GET" | "HEAD", "/v1/images" | "/v1/image" | "/v1/image/history" | "/v1/images/resolve") => Free,
         ("POST", "/v1/images/pull" | "/v1/images/outdated" | "/v1/registry/login" | "/v1/registry/search") => Free,
+        ("POST", "/v1/registry/tags" | "/v1/registry/manifest") => Free,
         (_, path) if path.starts_with("/v1/stacks/{name}") => Stack,
         ("GET", "/v1/events") => Checked,
         ("GET", "/v1/stacks") => Listed("/name"),

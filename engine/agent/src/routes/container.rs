@@ -1,5 +1,6 @@
 //! Containers: list, create, change, copy files.
 
+use std::io::{BufReader, Cursor, Read};
 use std::sync::Arc;
 
 use axum::Json;
@@ -491,6 +492,22 @@ pub(super) async fn archive_in(
         update: query.update,
         ..CopyIn::default()
     };
-    blocking(move || Ok(shared.engine.copy_in(&container, &query.path, reader, &options)?)).await?;
+    blocking(move || {
+        let archive =
+            uncompressed(reader).map_err(|e| ErrorDetail::new("invalid", format!("cannot read the archive: {e}")))?;
+        Ok(shared.engine.copy_in(&container, &query.path, archive, &options)?)
+    })
+    .await?;
     Ok(Json(()))
+}
+
+/// An archive that may be compressed. A plain one has no limit of size.
+fn uncompressed(mut body: impl Read + Send + 'static) -> std::io::Result<Box<dyn Read>> {
+    /// Where the header of a tar has its magic word.
+    const MAGIC: std::ops::Range<usize> = 257..262;
+    let mut head = Vec::new();
+    (&mut body).take(MAGIC.end as u64).read_to_end(&mut head)?;
+    let is_plain = head.get(MAGIC) == Some(b"ustar");
+    let whole = Cursor::new(head).chain(body);
+    Ok(if is_plain { Box::new(whole) } else { Box::new(orch_engine::image::decompress(BufReader::new(whole))?) })
 }

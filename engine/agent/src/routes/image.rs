@@ -169,12 +169,23 @@ pub(super) async fn import(
         message: first("message"),
         ..ImportOptions::default()
     };
-    let reader = body_reader(body);
+    let reader = body_reader(first("url").map_or(body, |url| downloaded(&shared, url)));
     blocking(move || {
         let image = shared.engine.images().import(reader, &options)?;
         Ok(Json(view(&shared, &image)))
     })
     .await
+}
+
+/// The file at an address, as it arrives.
+fn downloaded(shared: &Shared, url: String) -> Body {
+    let (registries, runtime) = (shared.pulls.registries.clone(), tokio::runtime::Handle::current());
+    // Writing waits for the import, so it must leave the runtime's context.
+    written_body(move |to| {
+        runtime
+            .block_on(registries.download(&url, |piece| tokio::task::block_in_place(|| to.write_all(piece))))
+            .map(drop)
+    })
 }
 
 /// `POST images/load`.

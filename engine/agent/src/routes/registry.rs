@@ -13,8 +13,8 @@ use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, stream};
 use orch_api::error::ErrorDetail;
 use orch_api::registry::{
-    FoundRepository, LoginRequest, LoginResponse, OutdatedRequest, PullImage, PullRequest, PushRequest, SearchRequest,
-    TagState, TransferEvent, TransferStage,
+    FoundRepository, LoginRequest, LoginResponse, LookupRequest, OutdatedRequest, PullImage, PullRequest, PushRequest,
+    RemoteManifest, SearchRequest, TagState, TransferEvent, TransferStage,
 };
 use orch_engine::image::Reference;
 use orch_registry::{Found, Logins};
@@ -44,6 +44,8 @@ pub(super) fn routes() -> Router<Arc<Shared>> {
         .route("/v1/images/outdated", post(outdated))
         .route("/v1/registry/login", post(login))
         .route("/v1/registry/search", post(search))
+        .route("/v1/registry/tags", post(tags))
+        .route("/v1/registry/manifest", post(manifest))
         .layer(DefaultBodyLimit::max(MAX_REQUEST_BYTES))
 }
 
@@ -144,6 +146,30 @@ async fn search(State(shared): State<Arc<Shared>>, Json(request): Json<SearchReq
         official: found.official,
     };
     Ok(Json(found.into_iter().map(repository).collect()))
+}
+
+fn lookup(request: LookupRequest) -> Result<(Reference, Logins), Refusal> {
+    let reference = Reference::parse(&request.name).map_err(|error| ErrorDetail::new("invalid", error.to_string()))?;
+    Ok((reference, logins(request.logins)))
+}
+
+/// `POST registry/tags`.
+async fn tags(State(shared): State<Arc<Shared>>, Json(request): Json<LookupRequest>) -> Answer<Vec<String>> {
+    let (reference, logins) = lookup(request)?;
+    Ok(Json(shared.pulls.registries.tags(&reference, &logins).await.map_err(|error| download::detail(&error))?))
+}
+
+/// `POST registry/manifest`.
+async fn manifest(State(shared): State<Arc<Shared>>, Json(request): Json<LookupRequest>) -> Answer<RemoteManifest> {
+    let (reference, logins) = lookup(request)?;
+    let described = shared.pulls.registries.describe(&reference, &logins).await;
+    let (descriptor, platforms) = described.map_err(|error| download::detail(&error))?;
+    Ok(Json(RemoteManifest {
+        media_type: descriptor.media_type,
+        digest: descriptor.digest.to_string(),
+        size: descriptor.size,
+        platforms: platforms.iter().map(ToString::to_string).collect(),
+    }))
 }
 
 /// `POST images/outdated`.

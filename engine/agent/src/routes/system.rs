@@ -1,17 +1,17 @@
-//! The host: information, disk usage, prune, container statistics.
+//! The host: information, disk usage, prune.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::Json;
-use axum::extract::{Path, State};
+use axum::extract::State;
 use orch_api::error::ErrorDetail;
-use orch_api::node::{DiskUse, Info, PruneRequest, Pruned, Stats, Top};
+use orch_api::node::{DiskUse, Info, PruneRequest, Pruned};
 use orch_engine::engine::EngineError;
 use orch_engine::image::PruneFilter;
 use orch_spec::assignment::{DesiredTask, TaskId};
 
-use super::{Answer, blocking, find};
+use super::{Answer, blocking};
 use crate::task::ContainerState;
 use crate::{Shared, facts, local, view};
 
@@ -176,72 +176,4 @@ fn stopped(shared: &Arc<Shared>) -> Vec<TaskId> {
         })
     };
     state.locals.keys().filter(|id| is_stopped(id)).cloned().collect()
-}
-
-/// `GET containers/{id}/stats`: one sample.
-pub(super) async fn stats(State(shared): State<Arc<Shared>>, Path(id): Path<String>) -> Answer<Stats> {
-    let container = find(&shared, &id)?;
-    blocking(move || {
-        let info = shared.engine.inspect(&container)?;
-        let stats = shared.engine.stats(&container)?;
-        let (net_rx, net_tx) = network_bytes(info.state.pid);
-        let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).map_or(0, |d| d.as_nanos());
-        Ok(Json(Stats {
-            id: container.0.clone(),
-            name: info.config.name.clone(),
-            cpu_ns: stats.cpu_ns,
-            time_ns: u64::try_from(now).unwrap_or(u64::MAX),
-            memory: stats.memory,
-            memory_limit: stats.memory_limit.unwrap_or(0),
-            pids: stats.pids,
-            net_rx,
-            net_tx,
-            block_read: stats.io_read,
-            block_write: stats.io_write,
-        }))
-    })
-    .await
-}
-
-/// Bytes received and sent by all interfaces of a process's namespace but `lo` (proc(5), `net/dev`).
-fn network_bytes(pid: i32) -> (u64, u64) {
-    let text = std::fs::read_to_string(format!("/proc/{pid}/net/dev")).unwrap_or_default();
-    let mut sum = (0, 0);
-    for line in text.lines().skip(2) {
-        let Some((name, rest)) = line.split_once(':') else { continue };
-        if name.trim() == "lo" {
-            continue;
-        }
-        let fields: Vec<u64> = rest.split_whitespace().filter_map(|f| f.parse().ok()).collect();
-        sum.0 += fields.first().copied().unwrap_or(0);
-        sum.1 += fields.get(8).copied().unwrap_or(0);
-    }
-    sum
-}
-
-/// `GET containers/{id}/top`.
-pub(super) async fn top(State(shared): State<Arc<Shared>>, Path(id): Path<String>) -> Answer<Top> {
-    let container = find(&shared, &id)?;
-    blocking(move || {
-        let info = shared.engine.inspect(&container)?;
-        let processes = shared.engine.top(&container)?;
-        let rows = processes
-            .iter()
-            .map(|p| {
-                let seconds = p.cpu_ms / 1000;
-                let time = format!("{:02}:{:02}:{:02}", seconds / 3600, seconds / 60 % 60, seconds % 60);
-                vec![
-                    p.uid.to_string(),
-                    p.pid.to_string(),
-                    p.parent.to_string(),
-                    p.state.to_string(),
-                    time,
-                    p.command.clone(),
-                ]
-            })
-            .collect();
-        let titles = ["UID", "PID", "PPID", "STATE", "TIME", "CMD"].map(str::to_owned).to_vec();
-        Ok(Json(Top { id: container.0.clone(), name: info.config.name.clone(), titles, processes: rows }))
-    })
-    .await
 }

@@ -13,7 +13,7 @@ use super::archive::tar;
 use super::lifecycle::{attributes, path};
 use super::missing;
 use crate::Docker;
-use crate::body::Query;
+use crate::body::{self, Query};
 use crate::refusal::{Answer, Refusal};
 
 /// `GET /containers/{id}/changes`.
@@ -74,7 +74,7 @@ fn settings(config: &Value, image: &Value) -> Vec<String> {
 }
 
 /// `POST /commit`.
-pub(crate) async fn commit(State(docker): State<Arc<Docker>>, query: Query) -> Answer {
+pub(crate) async fn commit(State(docker): State<Arc<Docker>>, query: Query, config: body::Json<Value>) -> Answer {
     let reference = query.get("container").ok_or_else(|| Refusal::invalid("missing query parameter 'container'"))?;
     let view = docker.container(reference).await?;
     let name = match (query.get("repo"), query.get("tag")) {
@@ -87,6 +87,7 @@ pub(crate) async fn commit(State(docker): State<Arc<Docker>>, query: Query) -> A
         Some(record) => settings(&record.config, &docker.image(&view.image_id).await?["Config"]),
         None => Vec::new(),
     };
+    changes.extend(settings(&config.0, &Value::Null));
     changes.extend(query.all("changes").flat_map(str::lines).filter(|line| !line.is_empty()).map(str::to_owned));
     let request = CommitRequest {
         name,
@@ -99,7 +100,12 @@ pub(crate) async fn commit(State(docker): State<Arc<Docker>>, query: Query) -> A
     let image: ImageView =
         docker.orch.post(&path(&view, "commit"), &request).await.map_err(|e| missing(e, reference))?;
     docker.parents.set(&image.id, &view.image_id);
-    docker.events.record("container", "commit", &view.id, attributes(&view));
+    if !request.name.is_empty() {
+        docker.tag_event(&image.id, &request.name);
+    }
+    let more = [("comment", request.comment), ("imageID", image.id.clone()), ("imageRef", request.name)];
+    let attributes = attributes(&view).into_iter().chain(more.map(|(name, value)| (name.to_owned(), value)));
+    docker.events.record("container", "commit", &view.id, attributes.collect());
     Ok((StatusCode::CREATED, Json(json!({ "Id": image.id }))).into_response())
 }
 

@@ -35,6 +35,7 @@ pub(crate) async fn create(State(docker): State<Arc<Docker>>, query: Query, body
         check_name(&name)?;
     }
     let image = docker.image(&request.image).await?;
+    check_platform(&request.image, &image, query.get("platform"))?;
     let mut spec = service::spec(&request)?;
     let endpoints = endpoints(&docker, &request, &mut spec).await.map_err(not_the_image)?;
     links(&docker, &request, &mut spec).await?;
@@ -47,6 +48,7 @@ pub(crate) async fn create(State(docker): State<Arc<Docker>>, query: Query, body
         }
     }
     let record = Record { config: completed(&raw, &image["Config"]), host_config, endpoints };
+    check_volume_driver(&request.host_config.volume_driver, &spec, &record.config)?;
     spec.annotations.insert(ANNOTATION.to_owned(), serde_json::to_string(&record).unwrap_or_default());
     let wanted = ContainerRequest {
         name: name.clone(),
@@ -69,6 +71,29 @@ pub(crate) async fn create(State(docker): State<Arc<Docker>>, query: Query, body
         }
     };
     Ok((StatusCode::CREATED, Json(json!({ "Id": created.id, "Warnings": [] }))).into_response())
+}
+
+/// Refuses an image of another platform than the wanted one. Clients then pull the right one.
+fn check_platform(name: &str, image: &Value, wanted: Option<&str>) -> Answer<()> {
+    let Some(wanted) = wanted else { return Ok(()) };
+    let [os, architecture] = ["Os", "Architecture"].map(|field| image[field].as_str().unwrap_or_default());
+    let usual = wanted.replace("x86_64", "amd64").replace("aarch64", "arm64");
+    if usual.split('/').take(2).all(|part| part == os || part == architecture) {
+        return Ok(());
+    }
+    Err(Refusal::not_found(format!(
+        "image with reference {name} was found but its platform ({os}/{architecture}) does not match the specified platform ({wanted})"
+    )))
+}
+
+/// Refuses a driver of a plug-in for a container that has volumes.
+fn check_volume_driver(driver: &str, spec: &ServiceSpec, config: &Value) -> Answer<()> {
+    let has_volumes =
+        !spec.volumes.is_empty() || config["Volumes"].as_object().is_some_and(|volumes| !volumes.is_empty());
+    if has_volumes && !matches!(driver, "" | "local") {
+        return Err(Refusal::invalid(format!("error looking up volume plugin {driver}: not found")));
+    }
+    Ok(())
 }
 
 /// Something other than the image is missing. Clients pull the image when the status is 404, so this has another one.
@@ -128,7 +153,10 @@ async fn endpoints(
         settings.insert(name, endpoint.clone());
     }
     let mut shown = BTreeMap::new();
-    for (name, endpoint) in settings {
+    for (name, mut endpoint) in settings {
+        if name == own && endpoint.mac_address.is_empty() {
+            endpoint.mac_address.clone_from(&request.mac_address);
+        }
         shown.insert(name.clone(), endpoint::shown_settings(&endpoint));
         spec.networks.insert(name, attachment(&endpoint)?);
     }

@@ -8,6 +8,7 @@ use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::IntoResponse;
 use jiff::Timestamp;
+use nix::sys::signal::Signal;
 use orch_api::client::ClientError;
 use orch_api::node::{AttachRequest, ContainerUpdate, ContainerView, StopRequest};
 use serde_json::{Value, json};
@@ -37,10 +38,28 @@ impl Docker {
         if is_done { Ok(()) } else { self.act(view, operation, request).await }
     }
 
+    /// Records the signal that a container is about to get; `None` = its own stop signal.
+    async fn kill_event(&self, view: &ContainerView, signal: Option<&str>) {
+        let number = match signal {
+            _ if !is_alive(view) => None,
+            Some(text) => signal_number(text),
+            None => self.details(&view.id).await.ok().map(|details| details.engine.stop_signal),
+        };
+        let Some(number) = number else { return };
+        let mut attributes = attributes(view);
+        attributes.insert("signal".to_owned(), number.to_string());
+        self.events.record("container", "kill", &view.id, attributes);
+    }
+
     async fn act(&self, view: &ContainerView, operation: &str, request: &impl serde::Serialize) -> Answer<()> {
         let done = self.orch.post::<Value>(&path(view, operation), request).await;
         done.map(drop).map_err(|e| owned_by_stack(e, view))
     }
+}
+
+fn signal_number(text: &str) -> Option<i32> {
+    let name = format!("SIG{}", text.to_ascii_uppercase().trim_start_matches("SIG"));
+    text.parse().ok().or_else(|| Some(name.parse::<Signal>().ok()? as i32))
 }
 
 /// A container of a stack is changed through its stack: names the command.
@@ -122,6 +141,7 @@ pub(crate) async fn stop(State(docker): State<Arc<Docker>>, Path(reference): Pat
     if !is_alive(&view) {
         return Ok(UNCHANGED.into_response());
     }
+    docker.kill_event(&view, request.signal.as_deref()).await;
     let before = now();
     docker.control(&view, "stop", &request).await.map_err(|refusal| refused("stop", &reference, refusal))?;
     docker.events.record_after("die", before, "stop", &view).await;
@@ -132,6 +152,7 @@ pub(crate) async fn stop(State(docker): State<Arc<Docker>>, Path(reference): Pat
 pub(crate) async fn restart(State(docker): State<Arc<Docker>>, Path(reference): Path<String>, query: Query) -> Answer {
     let request = stop_request(&query)?;
     let view = docker.container(&reference).await?;
+    docker.kill_event(&view, request.signal.as_deref()).await;
     let before = now();
     docker.control(&view, "restart", &request).await.map_err(|refusal| not_started(refusal, &view))?;
     docker.events.record_after("start", before, "restart", &view).await;
@@ -146,8 +167,8 @@ pub(crate) async fn kill(State(docker): State<Arc<Docker>>, Path(reference): Pat
         return Err(Refusal::conflict(message));
     }
     let request = StopRequest { timeout: None, signal: query.get("signal").map(str::to_owned) };
+    docker.kill_event(&view, request.signal.as_deref().or(Some("KILL"))).await;
     docker.control(&view, "kill", &request).await.map_err(|refusal| refused("kill", &reference, refusal))?;
-    docker.events.record("container", "kill", &view.id, attributes(&view));
     Ok(DONE.into_response())
 }
 
@@ -217,6 +238,7 @@ pub(crate) async fn remove(State(docker): State<Arc<Docker>>, Path(reference): P
             state(&view)
         )));
     }
+    docker.kill_event(&view, Some("KILL")).await;
     docker.remove_container(&view, force, query.flag("v")).await?;
     Ok(DONE.into_response())
 }
@@ -263,11 +285,15 @@ pub(crate) async fn rename(State(docker): State<Arc<Docker>>, Path(reference): P
     if name == view.name {
         return Err(Refusal::invalid("Renaming a container with the same name as its current name"));
     }
-    check_name(&name)?;
+    let of_new_name = |refusal: Refusal| Refusal {
+        message: format!("Error when allocating new name: {}", refusal.message),
+        ..refusal
+    };
+    check_name(&name).map_err(of_new_name)?;
     let update = ContainerUpdate { name: Some(name.clone()), ..ContainerUpdate::default() };
     if let Err(refusal) = docker.act(&view, "update", &update).await {
         let taken = if refusal.status == StatusCode::CONFLICT { name_taken(&docker, &name).await } else { None };
-        return Err(taken.unwrap_or(refusal));
+        return Err(taken.map_or(refusal, of_new_name));
     }
     docker.records.forget(&view.id);
     Ok(DONE.into_response())

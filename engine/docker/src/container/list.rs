@@ -100,7 +100,7 @@ impl Docker {
                 ranges.iter().any(|range| range.protocol == port.protocol && is_in(range))
             };
             let publishes =
-                |port: &PublishedPort| is_in_range(&published, &format!("{}/{}", port.target, port.protocol));
+                |port: &PublishedPort| is_in_range(&published, &format!("{}/{}", port.published, port.protocol));
             let keep = filters.any("id", |id| view.id.starts_with(id))
                 && filters.any("name", |name| name_matches(&view.name, name))
                 && filters.any("status", |status| status == state(view))

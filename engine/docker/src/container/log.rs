@@ -79,7 +79,7 @@ pub(crate) async fn logs(State(docker): State<Arc<Docker>>, Path(reference): Pat
 }
 
 /// A response with the text of a log.
-pub(super) fn response(view: &ContainerView, log: Pieces) -> axum::http::Response<Body> {
+fn response(view: &ContainerView, log: Pieces) -> axum::http::Response<Body> {
     stream::response(if view.tty { RAW } else { MULTIPLEXED }, Body::from_stream(stream::received(log)))
 }
 

@@ -209,7 +209,7 @@ impl Details {
     }
 }
 
-fn keys(object: &Value) -> Vec<String> {
+pub(crate) fn keys(object: &Value) -> Vec<String> {
     object.as_object().into_iter().flat_map(|fields| fields.keys().cloned()).collect()
 }
 

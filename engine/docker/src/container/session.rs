@@ -10,7 +10,7 @@ use super::lifecycle::{attributes, path};
 use super::list::state;
 use super::{log, missing};
 use crate::Docker;
-use crate::attach::{self, Session, Streams, detach_keys};
+use crate::attach::{self, Connection, Session, Streams, detach_keys};
 use crate::body::Query;
 use crate::refusal::{Answer, Refusal};
 use crate::stream;
@@ -35,7 +35,7 @@ pub(crate) async fn attach(
         false => None,
     };
     if !query.flag("stream") {
-        return Ok(log::response(&view, before.unwrap_or_else(|| stream::pieces().1)));
+        return Ok(attach::replay(Connection::of(request), view.tty, before.unwrap_or_else(|| stream::pieces().1)));
     }
     let closes_stdin = details.record.as_ref().is_none_or(|record| record.config["StdinOnce"] == true);
     let stdin = query.flag("stdin") && details.engine.process.stdin_open;
@@ -54,5 +54,5 @@ pub(crate) async fn attach(
     // Nothing sends commands: signals and sizes have routes of their own.
     let (_, commands) = mpsc::channel(1);
     let session = Session { before, streams, commands };
-    Ok(attach::start(attach::connection(request), std::future::ready(Ok(process)), session, drop))
+    Ok(attach::start(Connection::of(request), std::future::ready(Ok(process)), session, drop))
 }

@@ -15,33 +15,34 @@ use crate::Docker;
 use crate::body::Query;
 use crate::refusal::{Answer, Refusal};
 
-/// Names of ps(1), its title, and the column of orch's listing; `None`: not known, shown as `-`.
-const COLUMNS: &[(&[&str], &str, Option<&str>)] = &[
-    (&["uid", "euid"], "UID", Some("UID")),
-    (&["user", "euser", "uname"], "USER", Some("UID")),
-    (&["ruser"], "RUSER", Some("UID")),
-    (&["pid", "tgid"], "PID", Some("PID")),
-    (&["ppid"], "PPID", Some("PPID")),
-    (&["c"], "C", None),
-    (&["%cpu", "pcpu"], "%CPU", None),
-    (&["%mem", "pmem"], "%MEM", None),
-    (&["vsz", "vsize"], "VSZ", None),
-    (&["rss", "rssize"], "RSS", None),
-    (&["stime"], "STIME", None),
-    (&["start_time"], "START", None),
-    (&["start", "lstart"], "STARTED", None),
-    (&["tty", "tt"], "TT", None),
-    (&["tname"], "TTY", None),
-    (&["time", "cputime"], "TIME", Some("TIME")),
-    (&["stat"], "STAT", Some("STATE")),
-    (&["state", "s"], "S", Some("STATE")),
-    (&["args", "command"], "COMMAND", Some("CMD")),
-    (&["cmd", "ucmd"], "CMD", Some("CMD")),
-    (&["comm"], "COMMAND", Some("CMD")),
+/// Names of ps(1), its title, and the column of orch's listing.
+const COLUMNS: &[(&[&str], &str, &str)] = &[
+    (&["uid", "euid"], "UID", "UID"),
+    (&["user", "euser", "uname"], "USER", "USER"),
+    (&["ruser"], "RUSER", "USER"),
+    (&["pid", "tgid"], "PID", "PID"),
+    (&["ppid"], "PPID", "PPID"),
+    (&["c"], "C", "C"),
+    (&["%cpu", "pcpu"], "%CPU", "%CPU"),
+    (&["%mem", "pmem"], "%MEM", "%MEM"),
+    (&["vsz", "vsize"], "VSZ", "VSZ"),
+    (&["rss", "rssize"], "RSS", "RSS"),
+    (&["stime"], "STIME", "START"),
+    (&["start_time"], "START", "START"),
+    (&["start", "lstart"], "STARTED", "START"),
+    (&["tty", "tt"], "TT", "TTY"),
+    (&["tname"], "TTY", "TTY"),
+    (&["time", "cputime"], "TIME", "TIME"),
+    (&["stat"], "STAT", "STATE"),
+    (&["state", "s"], "S", "STATE"),
+    (&["args", "command"], "COMMAND", "CMD"),
+    (&["cmd", "ucmd"], "CMD", "CMD"),
+    (&["comm"], "COMMAND", "NAME"),
 ];
 
 /// The columns of `ps -ef`, Docker's default.
 const FULL: &str = "uid,pid,ppid,c,stime,tname,time,cmd";
+const FULL_USER: Column = &(&[], "UID", "USER");
 /// Those of `ps aux`.
 const AUX: &str = "user,pid,%cpu,%mem,vsz,rss,tname,stat,start_time,time,command";
 
@@ -52,10 +53,10 @@ pub(crate) async fn top(State(docker): State<Arc<Docker>>, Path(reference): Path
     if !is_alive(&view) {
         return Err(Refusal::conflict(format!("container {} is not running", view.id)));
     }
-    let top: Top = docker.orch.get(&path(&view, "top")).await.map_err(|e| missing(e, &reference))?;
+    let top: Top = docker.orch.get(&path(&view, "top?all=true")).await.map_err(|e| missing(e, &reference))?;
     docker.events.record("container", "top", &view.id, attributes(&view));
     let places: Vec<Option<usize>> =
-        columns.iter().map(|column| top.titles.iter().position(|title| Some(title.as_str()) == column.2)).collect();
+        columns.iter().map(|column| top.titles.iter().position(|title| title == column.2)).collect();
     let row = |process: &Vec<String>| -> Vec<String> {
         places
             .iter()
@@ -67,7 +68,7 @@ pub(crate) async fn top(State(docker): State<Arc<Docker>>, Path(reference): Path
     Ok(Json(json!({ "Titles": titles, "Processes": processes })).into_response())
 }
 
-type Column = &'static (&'static [&'static str], &'static str, Option<&'static str>);
+type Column = &'static (&'static [&'static str], &'static str, &'static str);
 
 fn columns(arguments: &str) -> Answer<Vec<Column>> {
     let words: Vec<&str> = arguments.split([' ', ',']).filter(|word| !word.is_empty()).collect();
@@ -82,7 +83,9 @@ fn columns(arguments: &str) -> Answer<Vec<Column>> {
         let column = COLUMNS.iter().find(|column| column.0.contains(&name.as_str()));
         column.ok_or_else(|| Refusal::invalid(format!("ps: error: unknown user-defined format specifier \"{name}\"")))
     };
-    names.into_iter().map(find).collect()
+    // `ps -f` shows the user's name below the title of the number.
+    let column = |name| if option.is_none() && name == "uid" { Ok(FULL_USER) } else { find(name) };
+    names.into_iter().map(column).collect()
 }
 
 #[cfg(test)]

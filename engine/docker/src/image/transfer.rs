@@ -14,8 +14,8 @@ use bytes::Bytes;
 use orch_api::client::{Lines, escape};
 use orch_api::node::ImageView;
 use orch_api::registry::{
-    FoundRepository, LoginRequest, LoginResponse, OutdatedRequest, PullImage, PullRequest, PullWhen, PushRequest,
-    RegistryLogin, SearchRequest, TagState, TransferEvent, TransferStage,
+    FoundRepository, LoginRequest, LoginResponse, LookupRequest, PullImage, PullRequest, PullWhen, PushRequest,
+    RegistryLogin, RemoteManifest, SearchRequest, TransferEvent, TransferStage,
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -109,52 +109,83 @@ pub(crate) async fn create(State(docker): State<Arc<Docker>>, query: Query, head
         return import(&docker, source, &query, body).await;
     }
     let name = query.get("fromImage").ok_or_else(|| Refusal::invalid("missing query parameter 'fromImage'"))?;
-    let name = match query.get("tag") {
-        Some(digest) if digest.contains(':') => format!("{name}@{digest}"),
-        Some(tag) => format!("{name}:{tag}"),
-        None => tagged(name),
-    };
-    let request = PullRequest {
-        logins: logins(&headers, &name)?,
-        images: vec![PullImage {
-            name: name.clone(),
-            platform: query.get("platform").unwrap_or_default().to_owned(),
-            when: PullWhen::Always,
-        }],
-    };
-    let mut events: Lines<TransferEvent> = docker.orch.post_lines("/v1/images/pull", &request).await?;
-    let known = docker.layers().await?;
-    // Errors before any progress have a status of their own.
-    let first = loop {
-        match events.next().await? {
-            Some(event) if matches!(event.stage, TransferStage::Waiting | TransferStage::Resolving) => {}
-            other => break other,
+    let logins = logins(&headers, name)?;
+    let names = match query.get("tag") {
+        Some(digest) if digest.contains(':') => vec![format!("{name}@{digest}")],
+        Some(tag) => vec![format!("{name}:{tag}")],
+        None if tagged(name) == name => vec![name.to_owned()],
+        // Without a tag, all of them.
+        None => {
+            let request = LookupRequest { name: name.to_owned(), logins: logins.clone() };
+            let tags = docker.orch.post::<Vec<String>>("/v1/registry/tags", &request).await;
+            tags.map_err(|error| not_transferred(error.into(), name))?
+                .iter()
+                .map(|tag| format!("{name}:{tag}"))
+                .collect()
         }
     };
-    if let Some(error) = first.as_ref().and_then(|event| event.error.clone()) {
-        return Err(not_transferred(error.into(), &name));
-    }
+    let platform = query.get("platform").unwrap_or_default().to_owned();
+    let mut images =
+        names.into_iter().map(move |name| PullImage { name, platform: platform.clone(), when: PullWhen::Always });
+    let first = images.next().ok_or_else(|| Refusal::not_found(format!("repository {name} has no tags")))?;
+    // Errors before any progress have a status of their own.
+    let mut pull = Pull::begin(&docker, first, &logins).await?;
     let (sender, out) = stream::body();
     tokio::spawn(async move {
-        let mut progress = Progress::of_pull(&name);
-        let mut next = first;
-        while let Some(event) = next {
-            if event.stage == TransferStage::Done {
-                progress.layers = docker.layers_of(&event.id).await;
-                progress.known.clone_from(&known);
-            }
-            for message in progress.messages(&event) {
-                if sender.send(stream::line(&message)).await.is_err() {
-                    return;
-                }
-            }
-            if matches!(event.stage, TransferStage::Done | TransferStage::UpToDate) {
-                docker.image_event("pull", &name);
-            }
-            next = stream::next(&mut events, &sender).await;
+        while pull.finish(&docker, &sender).await
+            && let Some(image) = images.next()
+        {
+            pull = match Pull::begin(&docker, image, &logins).await {
+                Ok(pull) => pull,
+                Err(refusal) => return drop(sender.send(stream::line(&refusal.in_stream())).await),
+            };
         }
     });
     Ok(stream::response("application/json", out))
+}
+
+/// The pull of an image that its registry has.
+struct Pull {
+    next: Option<TransferEvent>,
+    events: Lines<TransferEvent>,
+    progress: Progress,
+}
+
+impl Pull {
+    async fn begin(docker: &Docker, image: PullImage, logins: &[RegistryLogin]) -> Answer<Self> {
+        let progress = Progress { known: docker.layers().await?, ..Progress::of_pull(&image.name) };
+        let request = PullRequest { logins: logins.to_vec(), images: vec![image] };
+        let mut events: Lines<TransferEvent> = docker.orch.post_lines("/v1/images/pull", &request).await?;
+        loop {
+            match events.next().await? {
+                Some(event) if matches!(event.stage, TransferStage::Waiting | TransferStage::Resolving) => {}
+                Some(TransferEvent { error: Some(error), .. }) => {
+                    return Err(not_transferred(error.into(), &progress.name));
+                }
+                next => return Ok(Self { next, events, progress }),
+            }
+        }
+    }
+
+    /// Sends the progress. Returns whether the client is there and the image was pulled.
+    async fn finish(mut self, docker: &Docker, sender: &mpsc::Sender<Bytes>) -> bool {
+        while let Some(event) = self.next {
+            if event.stage == TransferStage::Done {
+                self.progress.layers = docker.layers_of(&event.id).await;
+            }
+            for message in self.progress.messages(&event) {
+                if sender.send(stream::line(&message)).await.is_err() {
+                    return false;
+                }
+            }
+            if matches!(event.stage, TransferStage::Done | TransferStage::UpToDate) {
+                docker.image_event("pull", &self.progress.name);
+                return true;
+            }
+            self.next = stream::next(&mut self.events, sender).await;
+        }
+        false
+    }
 }
 
 impl Docker {
@@ -177,6 +208,14 @@ fn not_transferred(refusal: Refusal, name: &str) -> Refusal {
     if refusal.is_not_found() {
         let tag = tagged(name);
         return Refusal::not_found(format!("manifest for {tag} not found: manifest unknown: {}", refusal.message));
+    }
+    // Docker Hub also answers so for a repository that does not exist.
+    if registry_of(name) == "docker.io"
+        && refusal.message.starts_with("cannot pull")
+        && refusal.message.contains("wants a login")
+    {
+        let why = "repository does not exist or may require 'docker login'";
+        return Refusal::not_found(format!("pull access denied for {}, {why}: {}", familiar(name), refusal.message));
     }
     let message = refusal.message.replace("Connection refused", "connection refused");
     Refusal { status: StatusCode::INTERNAL_SERVER_ERROR, message, ..refusal }
@@ -243,7 +282,11 @@ impl Progress {
             }
             TransferStage::Unpacking => messages.push(layer("Extracting")),
             TransferStage::Done | TransferStage::UpToDate if self.is_push => {
-                messages.push(layer("Pushed"));
+                messages.push(layer(if event.stage == TransferStage::Done {
+                    "Pushed"
+                } else {
+                    "Layer already exists"
+                }));
                 messages.push(json!({ "status": format!("{tag}: digest: {} size: {}", event.digest, event.total) }));
                 let aux = json!({ "Tag": tag, "Digest": event.digest, "Size": event.total });
                 messages.push(json!({ "progressDetail": {}, "aux": aux }));
@@ -337,11 +380,11 @@ impl Docker {
 }
 
 async fn import(docker: &Docker, source: &str, query: &Query, body: Body) -> Answer {
-    if source != "-" {
-        return Err(Refusal::unsupported("imports from a URL", "download the file and pipe it to `docker import -`"));
-    }
     let mut path = "/v1/images/import?".to_owned();
     let mut add = |name: &str, value: &str| path.push_str(&format!("{name}={}&", escape(value)));
+    if source != "-" {
+        add("url", source);
+    }
     if let Some(repository) = query.get("repo") {
         add("reference", &query.get("tag").map_or_else(|| repository.to_owned(), |tag| format!("{repository}:{tag}")));
     }
@@ -408,12 +451,22 @@ pub(super) async fn saved(docker: &Docker, names: &[&str]) -> Answer {
 }
 
 /// `GET /images/search`.
-pub(crate) async fn search(State(docker): State<Arc<Docker>>, query: Query) -> Answer {
+pub(crate) async fn search(State(docker): State<Arc<Docker>>, query: Query, headers: HeaderMap) -> Answer {
     let term = query.get("term").ok_or_else(|| Refusal::invalid("missing query parameter 'term'"))?;
-    let request =
-        SearchRequest { term: term.to_owned(), limit: query.number("limit")?.unwrap_or(0), logins: Vec::new() };
+    let request = SearchRequest {
+        term: term.to_owned(),
+        limit: query.number("limit")?.unwrap_or(0),
+        logins: logins(&headers, term)?,
+    };
+    let filters = Filters::parse(query.get("filters"), &["is-automated", "is-official", "stars"])?;
+    let stars = filters.get("stars").first().map_or(Ok(0), |stars| stars.parse::<u64>());
+    let stars = stars.map_err(|_| Refusal::invalid("invalid filter 'stars': not a number"))?;
+    let (official, automated) = (filters.flag("is-official")?, filters.flag("is-automated")? == Some(true));
+    let is_wanted = |found: &FoundRepository| {
+        !automated && found.stars >= stars && official.is_none_or(|official| official == found.official)
+    };
     let found: Vec<FoundRepository> = docker.orch.post("/v1/registry/search", &request).await?;
-    let found = found.into_iter().map(|found| {
+    let found = found.into_iter().filter(is_wanted).map(|found| {
         json!({
             "name": found.name, "description": found.description, "star_count": found.stars,
             "is_official": found.official, "is_automated": false,
@@ -442,19 +495,14 @@ pub(crate) async fn distribution(
     headers: HeaderMap,
 ) -> Answer {
     let Some(name) = path.strip_suffix("/json") else { return Err(Refusal::not_found("page not found")) };
-    let request = OutdatedRequest { images: vec![tagged(name)], logins: logins(&headers, name)? };
-    let states: Vec<TagState> = docker.orch.post("/v1/images/outdated", &request).await?;
-    let state = states.into_iter().next().unwrap_or_default();
-    if state.registry.is_empty() {
-        return Err(Refusal::not_found(format!("manifest unknown: {}", state.error)));
-    }
-    let descriptor: BTreeMap<&str, Value> = [
-        ("mediaType", json!("application/vnd.oci.image.index.v1+json")),
-        ("digest", json!(state.registry)),
-        ("size", json!(0)),
-    ]
-    .into();
-    Ok(Json(json!({ "Descriptor": descriptor, "Platforms": [] })).into_response())
+    let request = LookupRequest { name: tagged(name), logins: logins(&headers, name)? };
+    let found = docker.orch.post::<RemoteManifest>("/v1/registry/manifest", &request).await;
+    let found = found.map_err(|error| not_transferred(error.into(), name))?;
+    let platforms =
+        found.platforms.iter().map(|text| ["os", "architecture", "variant"].into_iter().zip(text.split('/')).collect());
+    let platforms: Vec<BTreeMap<&str, &str>> = platforms.collect();
+    let descriptor = json!({ "mediaType": found.media_type, "digest": found.digest, "size": found.size });
+    Ok(Json(json!({ "Descriptor": descriptor, "Platforms": platforms })).into_response())
 }
 
 #[cfg(test)]

@@ -99,9 +99,6 @@ fn check(host: &HostConfig) -> Answer<()> {
             host.runtime
         )));
     }
-    if !matches!(host.volume_driver.as_str(), "" | "local") {
-        return Err(Refusal::not_found(format!("error looking up volume plugin {}: not found", host.volume_driver)));
-    }
     Ok(())
 }
 
@@ -254,9 +251,14 @@ fn logging(config: &request::LogConfig) -> Answer<Option<LoggingSpec>> {
             let driver = Some(config.kind.clone()).filter(|driver| !driver.is_empty());
             Ok(Some(LoggingSpec { driver, options: config.config.clone() }))
         }
-        other => Err(Refusal::invalid(format!(
-            "error looking up logging plugin {other}: plugin \"{other}\" not found; orch keeps logs itself, and `orch logs` reads them"
-        ))),
+        other @ ("awslogs" | "fluentd" | "gcplogs" | "gelf" | "journald" | "splunk" | "syslog") => {
+            Err(Refusal::invalid(format!(
+                "log driver {other} is not supported: orch keeps logs itself, and `orch logs` reads them"
+            )))
+        }
+        other => {
+            Err(Refusal::invalid(format!("error looking up logging plugin {other}: plugin \"{other}\" not found")))
+        }
     }
 }
 
