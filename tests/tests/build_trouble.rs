@@ -4,7 +4,7 @@ use std::fs;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
-use orch_tests::host::Host;
+use orch_tests::host::{Host, Running};
 use orch_tests::machine::Place;
 use orch_tests::wait::{WAIT_TIMEOUT, until};
 
@@ -134,4 +134,61 @@ RUN --mount=type=bind,target=/in --mount=type=cache,target=/cache echo unfinishe
     assert!(!host.images().iter().any(|image| image.starts_with("try")), "nothing was built");
     build(&host, dockerfile, &["--shell-at=9"]).fails().says(&["there is no step 9: the build has 3"]);
     host.leaves_no_trace();
+}
+
+/// Starts a build, and waits until it runs `sleep 1000`.
+fn start_sleeping<'h>(host: &'h Host, dockerfile: &str) -> Running<'h> {
+    host.write("context/Dockerfile", dockerfile);
+    let running = host.start(&["image", "build", "context"]);
+    until(WAIT_TIMEOUT, "the step runs", || !host.sh(Place::Host, "pgrep -f '^sleep 1000' || true").is_empty());
+    running
+}
+
+fn result(host: &Host) -> String {
+    host.orch(&["container", "run", "--rm", "try", "cat", "/result"]).ok().text().to_owned()
+}
+
+#[test]
+fn build_continues_from_its_finished_steps_after_a_power_failure() {
+    let host = Host::with_busybox();
+    let first = "FROM busybox\nRUN cat /proc/sys/kernel/random/uuid >/result\n";
+    let running = start_sleeping(&host, &format!("{first}RUN [\"sleep\", \"1000\"]\n"));
+    let written = host.sh(Place::Host, "cat /proc/$(pgrep -f '^sleep 1000')/root/result");
+    host.lose_power();
+    running.exits_within(WAIT_TIMEOUT).fails();
+    host.start_agent();
+    until(WAIT_TIMEOUT, "nothing is left of the step", || unfinished(&host) == 0);
+    build(&host, &format!("{first}RUN test -s /result\n"), &[]).ok();
+    assert_eq!(result(&host), written.trim());
+}
+
+#[test]
+fn file_that_is_saved_during_a_step_does_not_spoil_the_cache() {
+    let host = Host::with_busybox();
+    let locked = "--mount=type=cache,target=/b,sharing=locked";
+    let holder = start_sleeping(&host, &format!("FROM busybox\nRUN {locked} [\"sleep\", \"1000\"]\n"));
+    // The step has its key when it copies the first mount, and then waits for the lock.
+    let dockerfile = format!("FROM busybox\nRUN --mount=target=/a {locked} --mount=target=/c cp /c/source /result\n");
+    host.write("context/Dockerfile", &dockerfile);
+    host.write("context/source", "old");
+    let copies = || fs::read_dir(host.data().join("build/tmp")).map_or(0, Iterator::count);
+    let before = copies();
+    let waiting = host.start(&["image", "build", "-t", "try", "context"]);
+    until(WAIT_TIMEOUT, "the step has begun", || copies() > before);
+    host.write("context/source", "new");
+    holder.signal(Signal::SIGINT);
+    waiting.exits_within(WAIT_TIMEOUT).ok();
+    assert_eq!(result(&host), "new");
+    host.write("context/source", "old");
+    build(&host, &dockerfile, &[]).ok();
+    assert_eq!(result(&host), "old");
+}
+
+#[test]
+fn context_may_have_more_linked_files_than_the_agent_has_descriptors() {
+    let host = Host::with_busybox();
+    let (agent, folder) = (host.agent().expect("an agent runs").pid, host.folder().join("context"));
+    let files = format!("mkdir -p {0}/one; cd {0}/one; seq 2000 | xargs touch; cp -al ../one ../two", folder.display());
+    host.sh(Place::Host, &format!("{files}; prlimit --pid {agent} --nofile=1000:"));
+    build(&host, "FROM busybox\nCOPY . /app\nRUN test /app/one/2000 -ef /app/two/2000\n", &[]).ok();
 }

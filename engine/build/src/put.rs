@@ -4,7 +4,7 @@
 //! that exist keep their attributes when a copy only leads through them; those below a copied folder take the source's.
 
 use std::collections::HashMap;
-use std::ffi::{CStr, OsStr, OsString};
+use std::ffi::{CStr, OsStr};
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -231,8 +231,8 @@ struct Copier<'c> {
     target: &'c Target<'c>,
     tree: &'c Tree,
     exclude: &'c Ignore,
-    /// Files with several names: (device, inode) → the folder and name of the first copy.
-    links: HashMap<(u64, u64), (OwnedFd, OsString)>,
+    /// Files with several names: (device, inode) → the path of the first copy. Not a descriptor: pnpm links every file it installs.
+    links: HashMap<(u64, u64), Vec<u8>>,
 }
 
 impl Copier<'_> {
@@ -279,10 +279,11 @@ impl Copier<'_> {
         self.target.clear(to, name, to_path)?;
         if from.stat.st_nlink > 1 {
             let inode = (from.stat.st_dev, from.stat.st_ino);
-            if let Some((folder, first)) = self.links.get(&inode) {
-                return Ok(linkat(folder, first.as_os_str(), to, name, AtFlags::empty())?);
+            if let Some((folder, first)) = self.links.get(&inode).map(|path| split(path)) {
+                let folder = self.target.root.open(OsStr::from_bytes(folder), FOLDER)?;
+                return Ok(linkat(&folder, OsStr::from_bytes(first), to, name, AtFlags::empty())?);
             }
-            self.links.insert(inode, (to.try_clone()?, name.to_owned()));
+            self.links.insert(inode, to_path.to_vec());
         }
         let times = (TimeSpec::UTIME_OMIT, TimeSpec::new(from.stat.st_mtime, from.stat.st_mtime_nsec));
         let (uid, gid) = self.owner(from.stat);

@@ -21,6 +21,7 @@ use crate::known::KnownStage;
 use crate::lock;
 use crate::parts::Parts;
 use crate::stage_files::StageFiles;
+use crate::step::sources;
 use crate::work::{Stopped, Work};
 
 /// A finished build.
@@ -178,16 +179,22 @@ impl Work<'_> {
         };
         let layers = |index: usize| Ok(Some(self.wait(index)?.identity()));
         let recipes = |index: usize| Ok(self.wait(index)?.recipe);
-        let parts = self.parts(stage, action, &layers, &recipes)?;
+        let mut parts = self.parts(stage, action, &layers, &recipes)?;
         // The stages that it uses are there: what others of the same recipe have given does not count.
         let keys = self.keys(&parts.exact(), files);
-        let (result, is_cached) = match action {
+        let (mut result, is_cached) = match action {
             Action::Run(run) => self.run_command(stage, step, run, index, files, keys)?,
             Action::Copy(copy) => self.copy(stage, step, copy, files, &parts, keys)?,
             Action::CreateFolder { path, user } => {
                 self.result(&keys, step, files, false, |root| crate::copy::create_folder(root, path, user, &self.stop))?
             }
         };
+        // A context is read in place. If a file was saved meanwhile, the keys do not describe what the step has read.
+        let reads_context = sources(action).iter().any(|source| matches!(source, Source::Context | Source::Named(_)));
+        if reads_context && self.part(stage, action, &layers).unwrap_or_default() != parts.layers {
+            self.builder.engine.images().forget_steps(&std::mem::take(&mut result.keys))?;
+            parts = Parts::default();
+        }
         if parts.exact().all().ne(parts.all()) {
             cache::record(self.builder.engine.images(), &self.keys(&parts, files), &result);
         }

@@ -179,7 +179,11 @@ impl ImageStore {
         if keys.is_empty() { Ok(0) } else { self.remove_steps(&keys) }
     }
 
-    fn forget_steps(&self, keys: &[Digest]) -> io::Result<()> {
+    /// Removes results by their keys.
+    ///
+    /// # Errors
+    /// When a file cannot be removed.
+    pub fn forget_steps(&self, keys: &[Digest]) -> io::Result<()> {
         for key in keys {
             match self.disk.remove_file(&self.steps.path(*key)) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
