@@ -10,6 +10,7 @@ use orch_api::client::unescape;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
+use crate::any_case;
 use crate::refusal::Refusal;
 
 /// Largest JSON body: a container with thousands of variables and labels takes a few hundred KiB.
@@ -43,7 +44,7 @@ pub(crate) async fn read<T: DeserializeOwned>(body: Body) -> Result<T, Refusal> 
         return Err(Refusal::invalid("invalid JSON: the body is no object"));
     }
     drop_nulls(&mut value);
-    serde_json::from_value(value).map_err(invalid)
+    any_case::read(&mut value).map_err(invalid)
 }
 
 /// Removes fields that are `null`. In `EndpointsConfig`, a network with `null` is one without settings.

@@ -34,7 +34,6 @@ pub(crate) struct ExecConfig {
     attach_stdin: bool,
     attach_stdout: bool,
     attach_stderr: bool,
-    #[serde(alias = "detachKeys")]
     detach_keys: Option<String>,
     tty: bool,
     env: Vec<String>,

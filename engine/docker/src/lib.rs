@@ -9,6 +9,7 @@
 //! Absent on purpose: state of its own that must survive a restart. Events, execs and the aliases of later connections are in memory only.
 #![forbid(unsafe_code)]
 
+mod any_case;
 mod attach;
 mod body;
 mod build;

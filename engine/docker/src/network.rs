@@ -16,7 +16,6 @@ use orch_api::node::ContainerView;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use crate::Docker;
 use crate::body::{self, Query};
 use crate::container::endpoint::{hash, id, is_named, links, mac, shown_settings};
 use crate::container::list::is_alive;
@@ -24,6 +23,7 @@ use crate::container::record::own_labels;
 use crate::container::request::EndpointSettings;
 use crate::filter::{Filters, name_matches};
 use crate::refusal::{Answer, Refusal};
+use crate::{Docker, any_case};
 
 /// Networks that always exist.
 const BUILT_IN: &[(&str, &str)] = &[("bridge", "bridge"), ("host", "host"), ("none", "null")];
@@ -266,9 +266,9 @@ struct Pool {
 
 /// `POST /networks/create`.
 pub(crate) async fn create(State(docker): State<Arc<Docker>>, body: body::Json<Value>) -> Answer {
-    let body::Json(raw) = body;
-    let request: CreateRequest = serde_json::from_value(raw.clone())
-        .map_err(|e| Refusal::invalid(format!("invalid network configuration: {e}")))?;
+    let body::Json(mut raw) = body;
+    let request: CreateRequest =
+        any_case::read(&mut raw).map_err(|e| Refusal::invalid(format!("invalid network configuration: {e}")))?;
     if request.name.is_empty() {
         return Err(Refusal::invalid("invalid network name: name is empty"));
     }

@@ -15,17 +15,17 @@ use serde_json::{Value, json};
 use super::endpoint;
 use super::record::{ANNOTATION, Record};
 use super::request::{CreateRequest, EndpointSettings};
-use crate::Docker;
 use crate::body::{self, Query};
 use crate::refusal::{Answer, Refusal};
+use crate::{Docker, any_case};
 
 mod service;
 
 /// `POST /containers/create`.
 pub(crate) async fn create(State(docker): State<Arc<Docker>>, query: Query, body: body::Json<Value>) -> Answer {
-    let body::Json(raw) = body;
-    let request: CreateRequest = serde_json::from_value(raw.clone())
-        .map_err(|e| Refusal::invalid(format!("invalid container configuration: {e}")))?;
+    let body::Json(mut raw) = body;
+    let request: CreateRequest =
+        any_case::read(&mut raw).map_err(|e| Refusal::invalid(format!("invalid container configuration: {e}")))?;
     if request.image.is_empty() {
         return Err(Refusal::invalid("config cannot be empty in order to create a container"));
     }
@@ -70,7 +70,9 @@ pub(crate) async fn create(State(docker): State<Arc<Docker>>, query: Query, body
             });
         }
     };
-    Ok((StatusCode::CREATED, Json(json!({ "Id": created.id, "Warnings": [] }))).into_response())
+    let has_real_time = request.host_config.cpu_realtime_period != 0 || request.host_config.cpu_realtime_runtime != 0;
+    let warnings = Vec::from_iter(has_real_time.then_some("real-time limits have no effect: cgroup v2 has none"));
+    Ok((StatusCode::CREATED, Json(json!({ "Id": created.id, "Warnings": warnings }))).into_response())
 }
 
 /// Refuses an image of another platform than the wanted one. Clients then pull the right one.

@@ -174,7 +174,8 @@ fn host_config(view: &ContainerView, details: &Details, live: &Value) -> Value {
         config["LogConfig"]["Type"] = json!("json-file");
     }
     for link in config["Links"].as_array_mut().into_iter().flatten() {
-        let (target, alias) = link.as_str().and_then(|link| link.split_once(':')).unwrap_or_default();
+        let (target, alias) =
+            link.as_str().map(|link| link.split_once(':').unwrap_or((link, link))).unwrap_or_default();
         *link = json!(format!("/{}:/{}/{alias}", target.trim_start_matches('/'), view.name));
     }
     let limits = [

@@ -303,10 +303,9 @@ pub(crate) async fn rename(State(docker): State<Arc<Docker>>, Path(reference): P
 pub(crate) async fn update(
     State(docker): State<Arc<Docker>>,
     Path(reference): Path<String>,
-    body: body::Json<Value>,
+    body: body::Json<HostConfig>,
 ) -> Answer {
-    let request: HostConfig = serde_json::from_value(body.0.clone())
-        .map_err(|e| Refusal::invalid(format!("invalid container configuration: {e}")))?;
+    let body::Json(request) = body;
     let view = docker.container(&reference).await?;
     let policy = &request.restart_policy;
     let is_removed =

@@ -101,6 +101,8 @@ pub(crate) struct HostConfig {
     pub(crate) nano_cpus: i64,
     pub(crate) cgroup_parent: String,
     pub(crate) blkio_weight: u16,
+    pub(crate) cpu_realtime_period: i64,
+    pub(crate) cpu_realtime_runtime: i64,
     pub(crate) cpu_period: i64,
     pub(crate) cpu_quota: i64,
     pub(crate) cpuset_cpus: String,

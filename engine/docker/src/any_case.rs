@@ -1,0 +1,88 @@
+//! Reads JSON as Docker does: the names of fields match in any case. Clients send `NanoCPUs` and `NanoCpus`, `HostIP` and `HostIp`.
+
+use serde::de::value::{MapDeserializer, SeqDeserializer};
+use serde::de::{DeserializeOwned, IntoDeserializer, Visitor};
+use serde::{Deserializer, forward_to_deserialize_any};
+use serde_json::{Error, Map, Value};
+
+/// Reads a value, and renames its fields to those of the type. Keys of maps, such as labels, stay as they are.
+pub(crate) fn read<T: DeserializeOwned>(value: &mut Value) -> Result<T, Error> {
+    T::deserialize(AnyCase(value))
+}
+
+/// Renames the fields that differ from one of these names only in case.
+fn rename(fields: &mut Map<String, Value>, names: &[&str]) {
+    let known = |field: &str| names.iter().copied().find(|name| name.eq_ignore_ascii_case(field));
+    let renamed =
+        std::mem::take(fields).into_iter().map(|(field, value)| (known(&field).map_or(field, str::to_owned), value));
+    *fields = renamed.collect();
+}
+
+struct AnyCase<'v>(&'v mut Value);
+
+impl IntoDeserializer<'_, Error> for AnyCase<'_> {
+    type Deserializer = Self;
+
+    fn into_deserializer(self) -> Self {
+        self
+    }
+}
+
+impl<'de> Deserializer<'de> for AnyCase<'_> {
+    type Error = Error;
+
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        match self.0 {
+            Value::Array(items) => SeqDeserializer::new(items.iter_mut().map(AnyCase)).deserialize_any(visitor),
+            Value::Object(fields) => {
+                let fields = fields.iter_mut().map(|(name, value)| (name.as_str(), AnyCase(value)));
+                MapDeserializer::new(fields).deserialize_any(visitor)
+            }
+            plain => plain.clone().deserialize_any(visitor),
+        }
+    }
+
+    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        if self.0.is_null() { visitor.visit_none() } else { visitor.visit_some(self) }
+    }
+
+    fn deserialize_struct<V: Visitor<'de>>(
+        self,
+        _: &'static str,
+        names: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, Error> {
+        if let Value::Object(fields) = self.0 {
+            rename(fields, names);
+        }
+        self.deserialize_any(visitor)
+    }
+
+    forward_to_deserialize_any! {
+        bool i8 i16 i32 i64 u8 u16 u32 u64 f32 f64 char str string bytes byte_buf unit unit_struct newtype_struct seq tuple
+        tuple_struct map enum identifier ignored_any
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use serde_json::json;
+
+    #[derive(Debug, Default, serde::Deserialize)]
+    #[serde(default, rename_all = "PascalCase")]
+    struct Request {
+        nano_cpus: Option<u64>,
+        labels: BTreeMap<String, String>,
+        inner: Vec<Request>,
+    }
+
+    #[test]
+    fn fields_match_in_any_case_and_keys_of_maps_stay() {
+        let mut sent = json!({ "labels": { "nanocpus": "a" }, "INNER": [{ "NanoCPUs": 7 }], "other": 1 });
+        let request: Request = super::read(&mut sent).unwrap();
+        assert_eq!((request.inner[0].nano_cpus, request.labels["nanocpus"].as_str()), (Some(7), "a"));
+        assert_eq!(sent, json!({ "Labels": { "nanocpus": "a" }, "Inner": [{ "NanoCpus": 7 }], "other": 1 }));
+    }
+}
