@@ -12,6 +12,7 @@ use crate::availability;
 use crate::operation::{Changes, Moment};
 use crate::plan::{self, completes};
 use crate::pre_update;
+use crate::rules;
 use crate::state::{
     Former, NodeState, Rollout, RolloutRules, RolloutState, Service, SlotReplacement, State, Task, Timer,
 };
@@ -40,8 +41,14 @@ pub(crate) fn step(state: &mut State, moment: Moment, stack: &str, name: &str, c
         pre_update::Progress::Done => {}
     }
     if rollout.state.is_active() && !matches!(steps, pre_update::Progress::Running { .. }) {
-        let slots = select_slots(state, stack, name, &mut rollout, &mut check_at);
-        acted |= start_slots(state, moment, stack, name, &mut rollout, &slots, changes);
+        let service = state.stacks.get(stack).and_then(|stack| stack.services.get(name));
+        let is_job = service.is_some_and(|service| state.revision(service.revision).spec.deploy.mode.is_job());
+        if is_job && state.follows(rules::JOB_ROLLBACKS) {
+            acted |= replace_job(state, moment, stack, name, &mut rollout, changes);
+        } else {
+            let slots = select_slots(state, stack, name, &mut rollout, &mut check_at);
+            acted |= start_slots(state, moment, stack, name, &mut rollout, &slots, changes);
+        }
         finish(state, moment, stack, name, &mut rollout);
     }
     let next_check =
@@ -321,6 +328,34 @@ fn select_slots(state: &State, stack: &str, name: &str, rollout: &mut Rollout, c
         }
     }
     chosen
+}
+
+/// Replaces all tasks of a job at once. With `max_concurrent` the new tasks wait for the old ones, so these must not wait for them.
+fn replace_job(
+    state: &mut State,
+    moment: Moment,
+    stack: &str,
+    name: &str,
+    rollout: &mut Rollout,
+    changes: &mut Changes,
+) -> bool {
+    let slots = outdated_slots(state, stack, name);
+    start_slots(state, moment, stack, name, rollout, &slots, changes);
+    if !rollout.state.is_active() {
+        return false;
+    }
+    rollout.replacements.clear();
+    rollout.done = rollout.total;
+    let now = state.time;
+    let waits = |task: &&Task| task.hand_over.is_some() && task.hand_over_by.is_none_or(|deadline| deadline > now);
+    let waiting: Vec<TaskId> = state.service_tasks(stack, name).filter(waits).map(|task| task.id.clone()).collect();
+    for id in &waiting {
+        if let Some(task) = state.tasks.get_mut(id) {
+            task.hand_over_by = Some(now);
+        }
+        state.mark_unsettled(id);
+    }
+    !slots.is_empty() || !waiting.is_empty()
 }
 
 /// Starts to replace slots.

@@ -54,9 +54,11 @@ pub(crate) const LEASES: u32 = 23;
 pub(crate) const CLUSTER_WORK: u32 = 24;
 /// Shared `pre_start` steps run before every update, also on a single host without an `update_config`.
 pub(crate) const STEPS_BEFORE_ANY_UPDATE: u32 = 24;
+/// A rollback of a job replaces all of its tasks at once, as `up` does.
+pub(crate) const JOB_ROLLBACKS: u32 = 25;
 
 /// The newest rule of this version. The first release has none.
-pub const NEWEST: u32 = CLUSTER_WORK;
+pub const NEWEST: u32 = JOB_ROLLBACKS;
 
 impl State {
     /// Whether a rule is in force.
