@@ -144,6 +144,8 @@ struct Inner {
     /// Wakes when another manager refuses this node as a manager.
     doubted: Notify,
     leases: watch::Sender<Option<LeaseRenewal>>,
+    /// The managers in another manager's state, and its index.
+    later_managers: Mutex<(u64, Vec<NodeId>)>,
 }
 
 /// See the module. Cheap to clone.
@@ -167,10 +169,24 @@ impl Peers {
             removed: watch::Sender::new(false),
             doubted: Notify::new(),
             leases: watch::Sender::new(alone),
+            later_managers: Mutex::default(),
         };
         let peers = Self(Arc::new(inner));
         peers.reload()?;
         Ok(peers)
+    }
+
+    /// The managers of a later state than that of this index; none if no such state is known.
+    fn later_managers(&self, index: u64) -> Vec<NodeId> {
+        let (later, managers) = &*lock(&self.0.later_managers);
+        if index < *later { managers.clone() } else { Vec::new() }
+    }
+
+    fn set_later_managers(&self, index: u64, managers: Vec<NodeId>) {
+        let mut known = lock(&self.0.later_managers);
+        if known.0 < index {
+            *known = (index, managers);
+        }
     }
 
     /// Loads the stored certificate. Open connections keep the former one.

@@ -83,6 +83,10 @@ const REGRESSIONS: &[(&str, u64)] = &[
     ("Safety+Moves+Versions", 40),
     // A rule came into force while a manager of an older version was being added (W1).
     ("Safety+Moves+Versions", 21),
+    // A manager with an old state had no address of a leader that had joined meanwhile (R14).
+    ("Safety+Moves+Versions", 5749),
+    // In the rollback of a job with `max_concurrent`, old and new tasks waited for each other (O1).
+    ("Safety+Nodes+Leases", 5014),
 ];
 
 fn run(kind: Kind, seed: u64) -> Summary {

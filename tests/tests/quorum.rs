@@ -7,7 +7,7 @@ use std::time::Instant;
 use orch_tests::cluster::Hosts;
 use orch_tests::machine::Place;
 use orch_tests::segment::address;
-use orch_tests::wait::{WAIT_TIMEOUT, eventually, print_note};
+use orch_tests::wait::{WAIT_TIMEOUT, eventually, print_note, until};
 
 /// A web server on each surviving host.
 const STACK: &str = "
@@ -171,4 +171,33 @@ fn surviving_manager_recovers_the_cluster_and_the_others_rejoin() {
         assert!(volumes.text().contains("after-the-recovery"), "host {number}: {}", volumes.text());
     }
     assert_eq!(running(), before, "no container was restarted");
+}
+
+#[test]
+fn returning_manager_follows_a_leader_that_has_joined_meanwhile() {
+    let hosts = Hosts::new(4);
+    hosts.init();
+    for number in 2..=3 {
+        hosts.join(number, &hosts.token(&["manager"])).ok();
+    }
+    hosts.wait_for_voter_count(3);
+    hosts.host(3).kill_agent();
+    hosts.join(4, &hosts.token(&["manager"])).ok();
+    let new = [hosts.id(4)];
+    until(WAIT_TIMEOUT, "the new manager votes", || !voters(&hosts, 1, &new).is_empty());
+    // Only the new manager has the last change, so only it can be elected.
+    let first = hosts.leader(4);
+    if first != 4 {
+        let (first, second) = (hosts.host(first), hosts.host(3 - first));
+        second.kill_agent();
+        first.orch(&["volume", "create", "last"]).ok();
+        first.kill_agent();
+        second.start_agent();
+        until(WAIT_TIMEOUT, "the new manager leads", || hosts.info(4)["leader"] == *new[0]);
+        first.start_agent();
+    }
+    hosts.host(3).start_agent();
+    until(WAIT_TIMEOUT, "the returning manager has the state", || hosts.nodes(3).len() == 4);
+    assert_eq!(hosts.leader(3), 4);
+    hosts.host(3).orch(&["volume", "create", "after-the-return"]).ok();
 }

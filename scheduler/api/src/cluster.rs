@@ -129,6 +129,8 @@ pub struct KnownManagers {
     pub node: String,
     /// The managers with their addresses. A manager's own address is always right, those of others may be former ones.
     pub managers: Vec<PeerView>,
+    /// Index of the state that lists them; 0 from a worker.
+    pub index: u64,
 }
 
 /// Open a single host to further nodes.

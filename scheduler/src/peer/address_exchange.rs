@@ -10,9 +10,10 @@ use futures_util::future::join_all;
 use orch_api::cluster::{KnownManagers, PeerView};
 use orch_api::error::chain;
 use orch_api::tls::node_name;
+use orch_core::State;
 use orch_spec::assignment::NodeId;
 
-use super::forward::Leader;
+use super::forward::{Leader, Place};
 use super::{CallError, Peers, addresses};
 use crate::identity::ManagerAddress;
 
@@ -21,13 +22,14 @@ const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The managers as this one knows them.
 pub fn known(leader: &Leader) -> KnownManagers {
-    KnownManagers { node: leader.peers.node().0.clone(), managers: leader.managers() }
+    let index = leader.control.read(|state| state.index);
+    KnownManagers { node: leader.peers.node().0.clone(), managers: leader.managers(), index }
 }
 
 /// The managers as a worker knows them.
 pub fn known_by_worker(peers: &Peers) -> KnownManagers {
     let managers = peers.membership().borrow().as_ref().map(addresses::stored_managers);
-    KnownManagers { node: peers.node().0.clone(), managers: managers.unwrap_or_default() }
+    KnownManagers { node: peers.node().0.clone(), managers: managers.unwrap_or_default(), index: 0 }
 }
 
 /// Tells the node with a certificate of this name what this one knows, and returns what the other one knows.
@@ -47,6 +49,17 @@ pub async fn exchange(
     Ok(serde_json::from_slice(&answer).map_err(std::io::Error::other)?)
 }
 
+/// On a manager that knows no leader: trusts the managers that a known one lists in a later state, until its own state is as new. One that
+/// has joined while this one was off may lead, and only the leader can bring this one up to date.
+pub(super) fn trust_later_managers(leader: &Leader, from: &NodeId, answer: &KnownManagers) {
+    let is_later =
+        |state: &State| state.index < answer.index && state.security.managers().any(|(node, _)| node == from);
+    if leader.place() == Place::Nowhere && leader.control.read(is_later) {
+        let managers = answer.managers.iter().map(|manager| NodeId(manager.node.clone()));
+        leader.peers.set_later_managers(answer.index, managers.collect());
+    }
+}
+
 /// On a manager: takes over the addresses at which the others prove their identity.
 pub async fn learn(leader: &Leader, managers: Vec<PeerView>) {
     let unknown = addresses::unknown_addresses(leader.peers.node(), &leader.managers(), managers);
@@ -63,8 +76,9 @@ pub async fn learn(leader: &Leader, managers: Vec<PeerView>) {
 /// On a manager: stores the address at which another one has proved its identity.
 pub fn found(leader: &Leader, node: &NodeId, address: &str) {
     let mut moved_from = None;
+    let is_later = leader.control.read(|state| leader.peers.later_managers(state.index).contains(node));
     let kept = leader.peers.change_membership(|membership| {
-        moved_from = leader.control.read(|state| addresses::found(state, membership, node, address));
+        moved_from = leader.control.read(|state| addresses::found(state, membership, node, address, is_later));
     });
     match (kept, moved_from) {
         (Ok(()), Some(recorded)) => {

@@ -61,11 +61,12 @@ pub fn unknown_addresses(own: &NodeId, present: &[PeerView], given: Vec<PeerView
     given.into_iter().filter(is_new).collect()
 }
 
-/// Stores the address at which a manager has proved its identity. Returns the recorded address if this one is new.
-pub fn found(state: &State, known: &mut Membership, node: &NodeId, address: &str) -> Option<String> {
+/// Stores the address at which a manager has proved its identity. Returns the recorded address if this one is new. `is_later`: it
+/// is a manager in a later state than this one.
+pub fn found(state: &State, known: &mut Membership, node: &NodeId, address: &str, is_later: bool) -> Option<String> {
     let Some(recorded) = recorded_address(Some(state), Some(known), node) else {
-        // A manager without the state does not know those that have joined after it, and one of them may lead.
-        if state.members.managers.is_empty() {
+        // A manager without the present state does not know those that have joined since, and one of them may lead.
+        if is_later || state.members.managers.is_empty() {
             known.managers.push(ManagerAddress { node: node.clone(), address: address.to_owned() });
         }
         return None;
@@ -107,8 +108,8 @@ mod tests {
         let (state, own, mut known) = (State::new("c"), NodeId::from("b"), joined());
         let sent = correct(&own, &known, stored_managers(&known));
         assert_eq!((sent[0].address.as_str(), sent[1].address.as_str()), ("a:1", "b:2"));
-        assert_eq!(found(&state, &mut known, &"a".into(), "a:2").as_deref(), Some("a:1"));
-        assert_eq!(found(&state, &mut known, &"a".into(), "a:2"), None, "it is known already");
+        assert_eq!(found(&state, &mut known, &"a".into(), "a:2", false).as_deref(), Some("a:1"));
+        assert_eq!(found(&state, &mut known, &"a".into(), "a:2", false), None, "it is known already");
         assert_eq!(newest_address(Some(&state), Some(&known), &"a".into()).as_deref(), Some("a:2"));
         assert_eq!(recorded_address(Some(&state), Some(&known), &"a".into()).as_deref(), Some("a:1"));
     }

@@ -144,14 +144,12 @@ pub async fn run_on_manager(leader: Leader) {
     let mut membership = leader.peers.membership();
     // The sender lives as long as the peers.
     let _ = membership.wait_for(Option::is_some).await;
-    let (leadership, control) = (leader.control.leadership(), leader.control.clone());
-    // A manager that has just joined may receive the leader's messages without being able to answer: the leader has moved since.
-    let is_lost =
-        move || leadership.borrow().leader.is_none() || control.read(|state| state.members.managers.is_empty());
+    // A manager with an old state, or none, may receive the leader's messages without knowing where to answer.
+    let is_lost = || leader.place() == Place::Nowhere || leader.control.read(|state| state.members.managers.is_empty());
     tokio::join!(
         announce_when_lost(leader.peers.clone(), is_lost, Some(leader.clone())),
         answer_announcements(leader.clone()),
-        contact_lost_nodes(leader),
+        contact_lost_nodes(leader.clone()),
     );
 }
 
@@ -208,6 +206,7 @@ async fn contact(leader: &Leader, node: &NodeId, address: &str) {
     match address_exchange::exchange(&leader.peers, address, &node_name(&node.0), &known).await {
         Ok(answer) => {
             address_exchange::found(leader, node, address);
+            address_exchange::trust_later_managers(leader, node, &answer);
             address_exchange::learn(leader, answer.managers).await;
         }
         Err(error) => {

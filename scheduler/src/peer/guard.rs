@@ -12,6 +12,7 @@ use orch_api::access::{self, Access};
 use orch_api::clock;
 use orch_api::error::{ErrorDetail, REMOVED};
 use orch_api::tls::whenever_valid;
+use orch_spec::assignment::NodeId;
 use orch_spec::role::Role;
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::pki_types::{CertificateDer, UnixTime};
@@ -89,7 +90,18 @@ impl Admission for Members {
             let security = &state.security;
             let admitted = security.admits(&subject.name, subject.role, &certificate.key);
             let is_removed = subject.role.is_node() && security.revoked.contains_key(&subject.name);
-            (security.is_open(), state.cluster.clone(), admitted, is_removed)
+            // A manager that has joined, or was promoted, after this state. A key that the state has still counts.
+            let is_later = |node: NodeId| {
+                self.peers.later_managers(state.index).contains(&node)
+                    && (admitted.is_some() || !security.members.contains_key(&node))
+            };
+            let is_later = subject.role == Role::Manager && !is_removed && is_later(NodeId(subject.name.clone()));
+            (
+                security.is_open(),
+                state.cluster.clone(),
+                if is_later { Some(Role::Manager) } else { admitted },
+                is_removed,
+            )
         });
         if !is_open {
             // A new manager has no state until another one has sent it: until then a manager's certificate is enough.

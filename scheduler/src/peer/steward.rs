@@ -159,8 +159,9 @@ async fn record_own_address(leader: &Leader) -> bool {
 /// Saves the list of managers: a manager that is removed from the log receives nothing more and has to know the others. Returns whether the
 /// list is saved.
 fn save_managers(leader: &Leader) -> bool {
-    if leader.control.read(|state| state.security.managers().next().is_none()) {
-        // A manager that has just joined has no state, and must not forget the managers that it knows.
+    let is_behind = |state: &State| !leader.peers.later_managers(state.index).is_empty();
+    if leader.control.read(|state| state.security.managers().next().is_none() || is_behind(state)) {
+        // A manager with an old state, or none, must not forget the managers that it knows.
         return true;
     }
     let known = leader.managers();

@@ -171,7 +171,7 @@ impl World {
     pub(super) fn search(&mut self, place: usize, life: u64) {
         let now = self.now;
         let Some(up) = self.nodes[place].living(life) else { return };
-        let is_lost = up.replica.raft().leader_id == raft::INVALID_ID || up.state.members.managers.is_empty();
+        let is_lost = !up.state.members.managers.contains_key(&up.replica.raft().leader_id);
         let leads = up.replica.raft().state == StateRole::Leader;
         up.lost_since = is_lost.then(|| up.lost_since.unwrap_or(now));
         let is_due = up.lost_since.is_some_and(|since| now >= since + LOST_AFTER.as_micros() as u64);
@@ -213,24 +213,26 @@ impl World {
         }
         let Some(to) = self.reach(from, node, address) else { return };
         let (ours, theirs) = (self.known_managers(from), self.known_managers(to));
-        self.learn(to, ours);
-        self.find(from, node, address);
-        self.learn(from, theirs);
+        let [own, other] = [from, to].map(|place| self.nodes[place].up.as_ref().expect("both run"));
+        let is_later = own.lost_since.is_some() && own.state.index < other.state.index;
+        self.learn(to, ours, false);
+        self.find(from, node, address, false);
+        self.learn(from, theirs, is_later);
     }
 
-    fn learn(&mut self, place: usize, given: Vec<PeerView>) {
+    fn learn(&mut self, place: usize, given: Vec<PeerView>, is_later: bool) {
         let unknown = addresses::unknown_addresses(&self.nodes[place].name, &self.known_managers(place), given);
         for manager in unknown {
             if self.reach(place, &manager.node, &manager.address).is_some() {
-                self.find(place, &manager.node, &manager.address);
+                self.find(place, &manager.node, &manager.address, is_later);
             }
         }
     }
 
-    fn find(&mut self, place: usize, node: &str, address: &str) {
+    fn find(&mut self, place: usize, node: &str, address: &str, is_later: bool) {
         let finder = &mut self.nodes[place];
         if let Some(up) = &finder.up {
-            let found = addresses::found(&up.state, &mut finder.membership, &node.into(), address);
+            let found = addresses::found(&up.state, &mut finder.membership, &node.into(), address, is_later);
             self.summary.found += u64::from(found.is_some());
         }
     }
