@@ -39,7 +39,7 @@ class Stack:
 
     def __init__(self, side, work, content):
         self.side, self.text = side, json.dumps(content).encode()
-        self.file = Path(work) / f"{content['name']}.json"
+        self.file = Path(work) / f"{side.name}-{content['name']}.json"
         self.file.write_bytes(self.text)
 
     def note(self, verb):
