@@ -139,11 +139,8 @@ impl Log {
             }
             BuildEvent::Failed { error, .. } => {
                 let refusal = Refusal::from(error);
-                let message = refusal.message.replacen("the command `", "The command '/bin/sh -c ", 1).replacen(
-                    "` exited with code ",
-                    "' returned a non-zero code: ",
-                    1,
-                );
+                let message = refusal.message.replacen("the command `", "The command '/bin/sh -c ", 1);
+                let message = message.replacen("` exited with code ", "' returned a non-zero code: ", 1);
                 vec![Refusal { message, ..refusal }.in_stream()]
             }
             BuildEvent::Pull(_) | BuildEvent::Step { .. } | BuildEvent::Changed => Vec::new(),

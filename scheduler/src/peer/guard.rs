@@ -90,18 +90,14 @@ impl Admission for Members {
             let security = &state.security;
             let admitted = security.admits(&subject.name, subject.role, &certificate.key);
             let is_removed = subject.role.is_node() && security.revoked.contains_key(&subject.name);
-            // A manager that has joined, or was promoted, after this state. A key that the state has still counts.
-            let is_later = |node: NodeId| {
-                self.peers.later_managers(state.index).contains(&node)
-                    && (admitted.is_some() || !security.members.contains_key(&node))
-            };
-            let is_later = subject.role == Role::Manager && !is_removed && is_later(NodeId(subject.name.clone()));
-            (
-                security.is_open(),
-                state.cluster.clone(),
-                if is_later { Some(Role::Manager) } else { admitted },
-                is_removed,
-            )
+            // A manager that has joined, or was promoted, after this state. A member must still have its recorded key.
+            let is_it =
+                |node: &NodeId| node.0 == subject.name && (admitted.is_some() || !security.members.contains_key(node));
+            let is_later = subject.role == Role::Manager
+                && !is_removed
+                && self.peers.later_managers(state.index).iter().any(is_it);
+            let role = if is_later { Some(Role::Manager) } else { admitted };
+            (security.is_open(), state.cluster.clone(), role, is_removed)
         });
         if !is_open {
             // A new manager has no state until another one has sent it: until then a manager's certificate is enough.
