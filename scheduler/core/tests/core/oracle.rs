@@ -418,7 +418,12 @@ fn only_replica_is_kept(before: &State, state: &State, command: &Command) {
         let late = former.hand_over_by.is_some_and(|by| by <= state.time);
         // A command that removes everything at once was given.
         let called_off = state.tasks.get(&former.id).is_some_and(|task| task.hand_over.is_none());
-        if !gone || was_assigned || removed || late || called_off || ended.contains(&former.id) {
+        // The rollout of a service that has become a job replaces all tasks at once.
+        let [old, new] = [before, state].map(|state| state.stacks.get(&former.stack)?.services.get(&former.service));
+        let became_job = old.zip(new).is_some_and(|(old, new)| {
+            old.rollout != new.rollout && state.revision(new.revision).spec.deploy.mode.is_job()
+        });
+        if !gone || was_assigned || removed || late || called_off || became_job || ended.contains(&former.id) {
             continue;
         }
         let others = state.service_tasks(&former.stack, &former.service);
