@@ -1,6 +1,7 @@
 //! The effect of a service's attributes inside its containers.
 
 use orch_tests::host::Host;
+use orch_tests::machine::Place;
 use orch_tests::wait::{WAIT_TIMEOUT, eventually};
 
 /// `NAME VALUE` lines as `NAME=VALUE` words, for comparing several in one assertion.
@@ -50,9 +51,15 @@ services:
     assert_eq!(cpu("quota"), "20000 50000");
     assert_eq!(cpu("deployed"), "25000 100000");
     let mib = |n: u64| n << 20;
+    // Newer kernels ignore the soft limit of v1: a group of the test's own shows what this one makes of a value.
+    let soft_limit = |bytes: u64| {
+        let (group, file) = (format!("/sys/fs/cgroup/memory/probe-{}", host.instance()), "memory.soft_limit_in_bytes");
+        let probe = format!("mkdir {group}; echo {bytes} >{group}/{file}; cat {group}/{file}; rmdir {group}");
+        words(&host.sh(Place::Host, &probe))
+    };
     // Under v2, the limit for memory plus swap becomes a limit for swap alone.
     let both = |memory: u64, swap: u64, low: u64| {
-        if v2 { format!("{memory} {swap} {low}") } else { format!("{memory} {} {low}", memory + swap) }
+        if v2 { format!("{memory} {swap} {low}") } else { format!("{memory} {} {}", memory + swap, soft_limit(low)) }
     };
     assert_eq!(memory("own"), both(mib(64), mib(16), mib(32)));
     assert_eq!(memory("deployed"), both(mib(40), mib(40), mib(20)));
