@@ -14,6 +14,7 @@ use std::sync::Arc;
 use orch_api::exposition::{Exposition, Kind, Labels};
 
 use crate::Shared;
+pub(crate) use network::Interface;
 
 /// Writes all metrics of the node. Blocks: it reads some files for the host and a dozen for each running container.
 pub(crate) fn write(shared: &Arc<Shared>, out: &mut Exposition) {

@@ -44,13 +44,12 @@ struct Running {
 
 impl Running {
     fn new(info: &ContainerInfo, measures: Measures, has_own_network: bool) -> Self {
-        let path = format!("/proc/{}/net/dev", info.state.pid);
         Self {
             measures,
             resources: info.config.resources.clone(),
             started_at: info.state.started_at.unwrap_or(0) as f64 * SECONDS_PER_NS,
             now: now_ms() as f64 / 1000.0,
-            interfaces: if has_own_network { Interface::all(path) } else { Vec::new() },
+            interfaces: if has_own_network { Interface::of_process(info.state.pid) } else { Vec::new() },
         }
     }
 

@@ -4,20 +4,26 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use orch_api::exposition::{Column, Exposition, Kind, Labels, counter, gauge};
+use orch_api::node::InterfaceStats;
 use orch_netd::{VETH_PREFIX, is_orch_link};
 
-use super::{device, numbers, read};
+use super::{device, read};
 
 /// One interface's line of `/proc/net/dev`: eight counters of received data and eight of sent data.
-pub(super) struct Interface {
-    pub(super) name: String,
-    counters: Vec<f64>,
+pub(crate) struct Interface {
+    pub(crate) name: String,
+    counters: Vec<u64>,
 }
 
 impl Interface {
     /// The interfaces in a file like `/proc/net/dev`.
-    pub(super) fn all(path: impl AsRef<Path>) -> Vec<Self> {
+    fn all(path: impl AsRef<Path>) -> Vec<Self> {
         Self::parse(&read(path))
+    }
+
+    /// The interfaces of a process's network namespace.
+    pub(crate) fn of_process(pid: i32) -> Vec<Self> {
+        Self::all(format!("/proc/{pid}/net/dev"))
     }
 
     /// The host's interfaces without those that orch has made: their traffic also passes the others, or is that of containers.
@@ -27,7 +33,8 @@ impl Interface {
 
     fn parse(text: &str) -> Vec<Self> {
         let lines = text.lines().skip(2).filter_map(|line| line.split_once(':'));
-        lines.map(|(name, line)| Self { name: name.trim().to_owned(), counters: numbers(line) }).collect()
+        let counters = |line: &str| line.split_whitespace().filter_map(|word| word.parse().ok()).collect();
+        lines.map(|(name, line)| Self { name: name.trim().to_owned(), counters: counters(line) }).collect()
     }
 
     /// What sysfs says about an interface of the host; `None` where the kernel does not know it, for example while the interface is down.
@@ -37,7 +44,23 @@ impl Interface {
 
     /// A counter by its column, from 0.
     pub(super) fn counter(&self, column: usize) -> Option<f64> {
-        self.counters.get(column).copied()
+        self.counters.get(column).map(|count| *count as f64)
+    }
+
+    /// The counters that the API shows.
+    pub(crate) fn stats(&self) -> Option<InterfaceStats> {
+        let [rx_bytes, rx_packets, rx_errors, rx_dropped] = *self.counters.first_chunk()?;
+        let [tx_bytes, tx_packets, tx_errors, tx_dropped] = *self.counters.get(8..)?.first_chunk()?;
+        Some(InterfaceStats {
+            rx_bytes,
+            rx_packets,
+            rx_errors,
+            rx_dropped,
+            tx_bytes,
+            tx_packets,
+            tx_errors,
+            tx_dropped,
+        })
     }
 }
 

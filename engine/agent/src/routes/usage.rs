@@ -13,6 +13,7 @@ use serde::Deserialize;
 
 use super::{Answer, blocking, find};
 use crate::Shared;
+use crate::metrics::Interface;
 
 /// `?all=`.
 #[derive(Debug, Default, Deserialize)]
@@ -64,19 +65,10 @@ pub(super) async fn stats(
     .await
 }
 
-/// The interfaces of a process's namespace but `lo` (proc(5), `net/dev`).
+/// The interfaces of a process's namespace but `lo`.
 fn interfaces(pid: i32) -> BTreeMap<String, InterfaceStats> {
-    let text = std::fs::read_to_string(format!("/proc/{pid}/net/dev")).unwrap_or_default();
-    let interface = |line: &str| {
-        let (name, rest) = line.trim().split_once(':').filter(|(name, _)| *name != "lo")?;
-        let fields: Vec<u64> = rest.split_whitespace().filter_map(|field| field.parse().ok()).collect();
-        let [rx_bytes, rx_packets, rx_errors, rx_dropped] = *fields.first_chunk()?;
-        let [tx_bytes, tx_packets, tx_errors, tx_dropped] = *fields.get(8..)?.first_chunk()?;
-        let stats =
-            InterfaceStats { rx_bytes, rx_packets, rx_errors, rx_dropped, tx_bytes, tx_packets, tx_errors, tx_dropped };
-        Some((name.to_owned(), stats))
-    };
-    text.lines().filter_map(interface).collect()
+    let others = Interface::of_process(pid).into_iter().filter(|interface| interface.name != "lo");
+    others.filter_map(|interface| interface.stats().map(|stats| (interface.name, stats))).collect()
 }
 
 /// A title, and the text of a process below it.
