@@ -81,10 +81,7 @@ impl Filters {
 
     /// Whether all `label` values match, and no `label!` value does.
     pub(crate) fn labels(&self, labels: &BTreeMap<String, String>) -> bool {
-        let has = |wanted: &String| match wanted.split_once('=') {
-            Some((key, value)) => labels.get(key).is_some_and(|found| found == value),
-            None => labels.contains_key(wanted),
-        };
+        let has = |wanted: &String| has_label(labels, wanted);
         self.get("label").iter().all(has) && !self.get("label!").iter().any(has)
     }
 
@@ -93,6 +90,14 @@ impl Filters {
         let Some(text) = self.get("until").first() else { return Ok(true) };
         let until = moment(text).ok_or_else(|| Refusal::invalid(format!("invalid filter 'until={text}'")))?;
         Ok(created < until.as_second())
+    }
+}
+
+/// Whether labels match `KEY` or `KEY=VALUE`.
+pub(crate) fn has_label(labels: &BTreeMap<String, String>, wanted: &str) -> bool {
+    match wanted.split_once('=') {
+        Some((key, value)) => labels.get(key).is_some_and(|found| found == value),
+        None => labels.contains_key(wanted),
     }
 }
 

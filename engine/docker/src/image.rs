@@ -12,7 +12,7 @@ use axum::http::StatusCode;
 use axum::response::IntoResponse;
 use jiff::Timestamp;
 use orch_api::client::{ClientError, escape};
-use orch_api::node::{ContainerView, ImageView};
+use orch_api::node::ImageView;
 use serde_json::{Value, json};
 
 pub(crate) use list::list;
@@ -225,7 +225,7 @@ impl Docker {
 
     /// Why an image was not removed, in Docker's words.
     async fn in_use(&self, name: &str, id: &str, refusal: Refusal) -> Refusal {
-        let containers: Vec<ContainerView> = self.orch.get("/v1/containers?all=true").await.unwrap_or_default();
+        let containers = self.container_views().await.unwrap_or_default();
         let user = containers.iter().filter(|view| view.image_id == id).max_by_key(|view| is_alive(view));
         let id = id.trim_start_matches("sha256:");
         let is_by_id = id.starts_with(name.trim_start_matches("sha256:"));

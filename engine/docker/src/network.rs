@@ -85,7 +85,7 @@ impl Docker {
 
     /// The networks of this node's containers, of which a worker knows only the names.
     async fn networks_in_use(&self) -> Answer<Vec<NetworkView>> {
-        let containers: Vec<ContainerView> = self.orch.get("/v1/containers?all=true").await?;
+        let containers = self.container_views().await?;
         let names: BTreeSet<String> = containers.into_iter().flat_map(|view| view.networks.into_keys()).collect();
         let others = names.into_iter().filter(|name| name != Self::DEFAULT_NETWORK);
         Ok(others.map(|name| NetworkView { name, driver: "overlay".to_owned(), ..NetworkView::default() }).collect())
@@ -332,7 +332,7 @@ pub(crate) async fn create(State(docker): State<Arc<Docker>>, body: body::Json<V
 impl Docker {
     /// The containers on a network, running or not.
     async fn members(&self, network: &NetworkView) -> Answer<Vec<ContainerView>> {
-        let mut containers: Vec<ContainerView> = self.orch.get("/v1/containers?all=true").await?;
+        let mut containers = self.container_views().await?;
         containers.retain(|view| view.networks.contains_key(&network.name));
         Ok(containers)
     }
@@ -391,7 +391,7 @@ pub(crate) async fn remove(State(docker): State<Arc<Docker>>, Path(reference): P
 /// `POST /networks/prune`.
 pub(crate) async fn prune(State(docker): State<Arc<Docker>>, query: Query) -> Answer {
     let filters = Filters::parse(query.get("filters"), &["label", "label!", "until"])?;
-    let containers: Vec<ContainerView> = docker.orch.get("/v1/containers?all=true").await?;
+    let containers = docker.container_views().await?;
     let mut deleted = Vec::new();
     for network in docker.networks().await? {
         let is_used = containers.iter().any(|view| view.networks.contains_key(&network.name));

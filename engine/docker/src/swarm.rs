@@ -23,7 +23,7 @@ use crate::Docker;
 use crate::body::Query;
 use crate::container::endpoint;
 use crate::container::record::keys;
-use crate::filter::{Filters, name_matches};
+use crate::filter::{Filters, has_label, name_matches};
 use crate::refusal::{Answer, Refusal};
 
 const FILTERS: &[&str] =
@@ -226,11 +226,15 @@ impl Docker {
 
     /// The objects of a kind in Docker's form.
     async fn swarm_objects(&self, kind: &str, filters: &Filters) -> Answer<Vec<Value>> {
-        let networks = self.networks().await?;
-        let tasks = |of: &ServiceDetail| of.tasks.iter().map(|one| task(one, &of.spec, &networks)).collect::<Vec<_>>();
         Ok(match kind {
-            "services" => self.services(filters).await?.iter().map(|one| service(one, &networks)).collect(),
-            "tasks" => self.services(filters).await?.iter().flat_map(tasks).collect(),
+            "services" => {
+                let networks = self.networks().await?;
+                self.services(filters).await?.iter().map(|one| service(one, &networks)).collect()
+            }
+            "tasks" => {
+                let (networks, services) = (self.networks().await?, self.services(filters).await?);
+                services.iter().flat_map(|of| of.tasks.iter().map(|one| task(one, &of.spec, &networks))).collect()
+            }
             "nodes" => self.orch.get::<Vec<NodeView>>("/v1/nodes").await?.iter().map(node).collect(),
             "secrets" => self.orch.get::<Vec<ObjectView>>("/v1/secrets").await?.iter().map(object).collect(),
             _ => self.orch.get::<Vec<ObjectView>>("/v1/configs").await?.iter().map(object).collect(),
@@ -250,9 +254,7 @@ fn matches(object: &Value, filters: &Filters) -> bool {
         && filters.any("mode", |wanted| {
             keys(&object["Spec"]["Mode"]).iter().any(|mode| mode.eq_ignore_ascii_case(&wanted.replace('-', "")))
         })
-        && filters.any("node.label", |wanted| {
-            labels.iter().any(|(key, value)| wanted == key || wanted.split_once('=') == Some((key, value)))
-        })
+        && filters.any("node.label", |wanted| has_label(&labels, wanted))
         && filters.any("node", |wanted| text("/NodeID") == wanted)
         && filters.any("role", |wanted| text("/Spec/Role") == wanted)
         && filters.any("desired-state", |wanted| text("/DesiredState") == wanted)

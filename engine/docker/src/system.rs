@@ -89,7 +89,7 @@ pub(crate) async fn version(State(docker): State<Arc<Docker>>) -> Answer {
 /// `GET /info`.
 pub(crate) async fn info(State(docker): State<Arc<Docker>>) -> Answer {
     let info: Info = docker.orch.get("/v1/info").await?;
-    let views: Vec<ContainerView> = docker.orch.get("/v1/containers?all=true").await?;
+    let views = docker.container_views().await?;
     let count = |wanted: &str| views.iter().filter(|view| state(view) == wanted).count();
     let alive = views.iter().filter(|view| is_alive(view)).count();
     let machine = match info.platform.split('/').nth(1).unwrap_or_default() {

@@ -51,9 +51,14 @@ const DAY: i64 = 24 * HOUR;
 pub(crate) type Detailed = (ContainerView, Arc<Details>);
 
 impl Docker {
+    /// All containers, running or not, without their details.
+    pub(crate) async fn container_views(&self) -> Answer<Vec<ContainerView>> {
+        Ok(self.orch.get("/v1/containers?all=true").await?)
+    }
+
     /// All containers, the newest first.
     pub(crate) async fn containers(&self) -> Answer<Vec<Detailed>> {
-        let views: Vec<ContainerView> = self.orch.get("/v1/containers?all=true").await?;
+        let views = self.container_views().await?;
         self.records.keep(&views);
         let details = stream::iter(views).map(|view| async {
             let details = self.details(&view.id).await;
