@@ -181,6 +181,10 @@ fn metrics_have_the_names_and_values_of_cadvisor_and_node_exporter() {
         .flat_map(|(prefix, names)| names.split_whitespace().map(move |name| format!("{prefix}_{name}")));
     let missing: Vec<String> = of_dashboards.filter(|name| !after.contains_key(name)).collect();
     assert!(missing.is_empty(), "{missing:?}");
+    for (file, name) in [("snmp", "node_netstat_UdpLite_InErrors"), ("sockstat", "node_sockstat_UDPLITE_inuse")] {
+        let has_udp_lite = kernel(&format!("grep -ci '^udplite:' /proc/net/{file} || true")) > 0.0;
+        assert_eq!(after.contains_key(name), has_udp_lite, "{name}");
+    }
     // As in cAdvisor, the host is a container, too.
     let of_host = |name: &str| sum(&after, name, &[("id", "/"), ("name", "")]);
     assert!(of_host("container_cpu_usage_seconds_total") > used(&after));
