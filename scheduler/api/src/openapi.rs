@@ -600,7 +600,7 @@ const STORE: &[Operation] = &[
         Json(shape::<Vec<FoundRepository>>),
     ),
     post("/v1/registry/tags", "The tags of a repository.", Json(shape::<LookupRequest>), Json(shape::<Vec<String>>)),
-    post("/v1/registry/manifest", "What a name means.", Json(shape::<LookupRequest>), Json(shape::<RemoteManifest>)),
+    post("/v1/registry/manifest", "An image's manifest.", Json(shape::<LookupRequest>), Json(shape::<RemoteManifest>)),
     with(get("/v1/image/files", "The files of an image.", Tar), &[("name", "name or id")]),
     with(get("/v1/images/save", "Images as `docker load` takes them.", Tar), &[("name", "name or id; repeatable")]),
     with(
