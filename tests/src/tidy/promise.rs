@@ -6,7 +6,7 @@ use super::File;
 use super::source::split;
 
 /// The page of promises.
-pub const TEST_COVERAGE: &str = "docs/test-coverage.md";
+pub const TEST_COVERAGE: &str = "tests/coverage.md";
 
 /// Heading of the tables that are checked. Other tables of the page explain words.
 const HEADING: &str = "| promise | shown by |";
