@@ -11,13 +11,17 @@ pub const TEST_COVERAGE: &str = "tests/coverage.md";
 /// Heading of the tables that are checked. Other tables of the page explain words.
 const HEADING: &str = "| promise | shown by |";
 
-/// Every function name of the repository's Rust files.
-fn functions(files: &[File]) -> BTreeSet<String> {
+/// Attributes that make the next function a test, also inside `proptest!`.
+const TEST_ATTRIBUTES: &[&str] = &["#[test]", "#[tokio::test"];
+
+/// The names of all tests in the repository's Rust files.
+fn test_names(files: &[File]) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
     for file in files.iter().filter(|f| f.is_rust()) {
         let (code, _) = split(&file.text);
-        for (at, _) in code.match_indices("fn ") {
-            let name: String = code[at + 3..].chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect();
+        for (at, _) in TEST_ATTRIBUTES.iter().flat_map(|attribute| code.match_indices(*attribute)) {
+            let Some((_, rest)) = code[at..].split_once("fn ") else { continue };
+            let name: String = rest.chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect();
             if !name.is_empty() {
                 names.insert(name);
             }
@@ -38,7 +42,7 @@ pub fn unproven(files: &[File]) -> Vec<String> {
     let Some(page) = files.iter().find(|f| f.path == TEST_COVERAGE) else {
         return vec![format!("{TEST_COVERAGE} is missing: it lists what orch promises, and the tests")];
     };
-    let functions = functions(files);
+    let tests = test_names(files);
     let mut findings = Vec::new();
     let (mut rows, mut is_promise) = (0, false);
     for (n, line) in page.text.lines().enumerate() {
@@ -58,7 +62,7 @@ pub fn unproven(files: &[File]) -> Vec<String> {
         for name in names {
             let function = name.rsplit("::").next().unwrap_or(name);
             let path = name.split(' ').next().unwrap_or(name);
-            if !functions.contains(function) && !files.iter().any(|f| f.path == path) {
+            if !tests.contains(function) && !files.iter().any(|f| f.path == path && f.text.starts_with("#!")) {
                 findings.push(format!("{TEST_COVERAGE}:{}: there is no test or program `{name}`", n + 1));
             }
         }
@@ -73,11 +77,26 @@ pub fn unproven(files: &[File]) -> Vec<String> {
 mod tests {
     use super::*;
 
+    const SOURCE: &str = r#"
+#[test]
+fn it_starts() {}
+fn fixture() {}
+// #[test]
+fn commented_out() {}
+#[tokio::test(flavor = "multi_thread")]
+#[expect(clippy::print_stdout, reason = "fn in_a_string")]
+async fn it_answers() {}
+proptest! {
+    #[test]
+    fn it_ends(seed in any::<u64>()) {}
+}
+"#;
+
     fn page(rows: &str) -> Vec<File> {
         let text = format!("| letter | subject |\n|---|---|\n| R | log |\n\n{HEADING}\n|---|---|\n{rows}");
         vec![
             File::new(TEST_COVERAGE, &text),
-            File::new("tests/tests/a.rs", "#[test]\nfn it_starts() {}\n"),
+            File::new("tests/tests/a.rs", SOURCE),
             File::new("tests/bench", "#!/bin/sh\n"),
         ]
     }
@@ -90,6 +109,17 @@ mod tests {
     #[test]
     fn rows_without_an_existing_test_are_found() {
         assert_eq!(unproven(&page("| it starts | pending |\n| it stops | `it_stops` |\n")).len(), 2);
+    }
+
+    #[test]
+    fn async_and_property_tests_are_accepted() {
+        assert_eq!(unproven(&page("| it works | `it_answers`, `it_ends` |\n")), Vec::<String>::new());
+    }
+
+    #[test]
+    fn plain_functions_and_source_files_are_no_proof() {
+        let row = "| it works | `fixture`, `commented_out`, `in_a_string`, `tests/tests/a.rs` |\n";
+        assert_eq!(unproven(&page(row)).len(), 4);
     }
 
     #[test]

@@ -7,6 +7,7 @@ use super::promise::quoted;
 use super::source::split;
 
 const VARIABLES: &str = "docs/configuration.md";
+const TEST_VARIABLES: &str = "CONTRIBUTING.md";
 const COMMANDS: &str = "docs/commands.md";
 const KEYS: &str = "docs/stack-file.md";
 
@@ -23,11 +24,11 @@ fn is_word(c: char) -> bool {
     c.is_ascii_alphanumeric() || c == '_'
 }
 
-/// Variables of programs and scripts that the configuration page lacks.
+/// Variables of programs and scripts that neither the configuration page nor the table of the tests' variables has.
 #[must_use]
 pub fn unlisted_variables(files: &[File]) -> Vec<String> {
-    let listed: BTreeSet<&str> =
-        listed(files, VARIABLES).into_iter().flat_map(|text| text.split(|c| !is_word(c))).collect();
+    let cells = listed(files, VARIABLES).into_iter().chain(listed(files, TEST_VARIABLES));
+    let listed: BTreeSet<&str> = cells.flat_map(|text| text.split(|c| !is_word(c))).collect();
     let mut findings = BTreeMap::new();
     for file in files.iter().filter(|f| !f.path.ends_with(".md")) {
         for (at, _) in file.text.match_indices(PREFIX) {
@@ -37,7 +38,7 @@ pub fn unlisted_variables(files: &[File]) -> Vec<String> {
             }
         }
     }
-    findings.iter().map(|(name, path)| format!("{VARIABLES} lacks {name} of {path}")).collect()
+    findings.iter().map(|(name, path)| format!("{VARIABLES} or {TEST_VARIABLES} lacks {name} of {path}")).collect()
 }
 
 /// Keys of the stack file's tables that the page of keys lacks.
@@ -181,5 +182,12 @@ pub(crate) enum ImageCommand {
         let rows = format!("| `{PREFIX}HOST` |");
         assert_eq!(unlisted_variables(&tree(VARIABLES, &rows)).len(), 1);
         assert_eq!(unlisted_keys(&tree(KEYS, "| `healthcheck.test` |")).len(), 1);
+    }
+
+    #[test]
+    fn variables_may_stand_on_either_page() {
+        let mut files = tree(VARIABLES, &format!("| `{PREFIX}HOST` |"));
+        files.push(File::new(TEST_VARIABLES, &format!("| `{PREFIX}LOG` |")));
+        assert_eq!(unlisted_variables(&files), Vec::<String>::new());
     }
 }
