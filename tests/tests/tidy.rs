@@ -1,5 +1,8 @@
 //! The rules of the house, applied to this repository. What they are and that they can fail: `orch_tests::tidy`.
 
+use std::path::Path;
+use std::process::{Command, Output};
+
 use orch_tests::tidy::{
     File, circles, files, manifest, page, program, promise, reference, repository, source, wording,
 };
@@ -101,4 +104,31 @@ fn sibling_modules_import_in_one_direction() {
 #[test]
 fn indirect_words_only_become_fewer() {
     check("pages and code use the field's words", wording::indirect_words(&tree(), wording::MOST));
+}
+
+/// Runs `deploy/notices` with the licences that `policy` allows.
+fn notices(policy: &Path) -> Output {
+    let mut script = Command::new(repository().join("deploy/notices"));
+    script.arg("--policy").arg(policy).output().expect("the script starts")
+}
+
+#[test]
+fn every_linked_crate_has_an_allowed_licence_and_a_notice() {
+    let output = notices(&repository().join("deny.toml"));
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let text = String::from_utf8_lossy(&output.stdout);
+    for part in ["\ntokio ", " (zstd/)\n", "\nRust standard library ", "\nGNU C library "] {
+        assert!(text.contains(part), "the notices lack {part:?}");
+    }
+}
+
+#[test]
+fn crate_with_a_licence_that_is_not_allowed_is_named() {
+    let policy = tempfile::NamedTempFile::new().expect("a temporary file can be created");
+    std::fs::write(policy.path(), "licenses.allow = ['Apache-2.0']").expect("the file can be written");
+    let output = notices(policy.path());
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success());
+    // `Apache-2.0 AND ISC` needs both licences, `MIT OR Apache-2.0` one of them.
+    assert!(errors.contains("does not allow ring:") && !errors.contains("does not allow serde:"), "{errors}");
 }
