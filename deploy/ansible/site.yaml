@@ -1,6 +1,6 @@
 # Creates one cluster of all hosts in the groups orch_managers and orch_workers. A second run changes nothing.
 #
-#   ansible-playbook -i inventory.yaml site.yaml -e orch_package=orch_0.1.0_amd64.deb
+#   ansible-playbook -i inventory.yaml site.yaml -e orch_package=orch_VERSION_amd64.deb
 - name: A cluster of orch
   hosts: orch_managers:orch_workers
   become: true
