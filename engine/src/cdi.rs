@@ -13,9 +13,6 @@ use std::fs::{self, File};
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-/// The folders of the specification. The second one takes precedence: drivers write there while the host runs.
-pub const DEFAULT_FOLDERS: [&str; 2] = ["/etc/cdi", "/var/run/cdi"];
-
 /// Largest file that is read. The largest known ones have some hundred KiB.
 const MAX_CDI_FILE_BYTES: u64 = 8 << 20;
 

@@ -7,12 +7,10 @@
 
 mod applier;
 pub mod arrival;
-pub mod backup;
 pub mod control;
 pub mod disk;
 mod driver;
 mod error;
-pub mod identity;
 mod io_error;
 pub mod lease;
 mod lock;

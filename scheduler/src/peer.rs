@@ -2,38 +2,32 @@
 //!
 //! [`Peers`] holds a node's certificate and opens connections to other nodes. [`listener`] accepts connections and [`guard`] authorises
 //! their requests. [`session`] and [`link`] are the manager's and the node's side of a session. [`heartbeat`] reports that a node is alive,
-//! [`reach`] probes the host of a silent one, and [`steward`] acts on both. [`transport`] carries raft's messages, [`forward`] forwards
-//! requests to the leader and [`relay`] those about a container to its node. [`images`] and [`volumes`] transfer their content between
-//! nodes. [`renewal`] renews the certificate, [`authority`] replaces what issues it, and [`address_change`] updates the node's address.
-//! After address changes, nodes exchange the addresses of the managers ([`address_exchange`]) that they find on their link ([`discovery`])
-//! or are given ([`reconnect`]). [`recovery`] makes one manager the only voter, and [`restore`] starts a cluster from a backup.
+//! [`reach`] probes the host of a silent one, and the work of the [`leader`] acts on both. [`transport`] carries raft's messages,
+//! [`forward`] forwards requests to the leader and [`relay`] those about a container to its node. [`images`] and [`volumes`] transfer their
+//! content between nodes. [`renewal`] renews the certificate, and [`authority`] replaces what issues it. [`address`] reconnects nodes whose
+//! addresses have changed. [`recovery`] makes one manager the only voter, and [`restore`] starts a cluster from a backup.
 
-pub mod address_change;
-pub mod address_exchange;
+pub mod address;
 pub mod addresses;
 pub mod authority;
-pub mod backups;
 mod confine;
-pub mod discovery;
 pub mod entry;
 pub mod forward;
 pub mod guard;
 pub mod heartbeat;
 pub mod images;
 mod interface;
+pub mod leader;
 pub mod link;
 pub mod listener;
 pub mod reach;
-pub mod reconnect;
 pub mod recovery;
 pub mod relay;
 pub mod renewal;
 pub mod restore;
 pub mod session;
 mod slots;
-pub mod steward;
 pub mod transport;
-pub mod volume_moves;
 pub mod volumes;
 
 use std::io;
@@ -53,6 +47,8 @@ use orch_api::error::{ErrorBody, REMOVED};
 use orch_api::lease::LeaseRenewal;
 use orch_api::session::AuthorityPhase;
 use orch_api::tls::{self, Credentials, TlsError, Trust};
+use orch_identity::certificate::{Certificate, Unreadable};
+use orch_identity::{Identity, IdentityError, Membership};
 use orch_spec::assignment::NodeId;
 use rustls::server::WebPkiClientVerifier;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
@@ -60,8 +56,6 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio_rustls::client::TlsStream;
 
-use crate::identity::certificate::{Certificate, Unreadable};
-use crate::identity::{self, Identity, IdentityError, Membership};
 use crate::lease::boot_time_ms;
 use crate::lock::lock;
 
@@ -204,7 +198,7 @@ impl Peers {
             urgent,
             server: server_config(&credentials)?,
             certificate: Certificate::read(credentials.chain.first().map_or(&[], |first| first.as_ref()))?,
-            phase: identity::phase(&credentials),
+            phase: orch_identity::phase(&credentials),
         };
         *lock(&self.0.present) = Some(Arc::new(present));
         Ok(())

@@ -47,6 +47,7 @@ mod rights;
 mod rollout;
 pub mod rules;
 mod settle;
+pub mod snapshot;
 mod start_run;
 mod state;
 mod suggest;

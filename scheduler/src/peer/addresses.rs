@@ -1,16 +1,15 @@
 //! Where the managers are, according to the replicated state and this node's membership. Pure.
 //!
 //! The state has the address that each manager has last recorded. The membership has the managers that were found elsewhere since
-//! ([`MovedManagers`](crate::identity::moved::MovedManagers)).
+//! ([`MovedManagers`](orch_identity::moved::MovedManagers)).
 
 use std::collections::BTreeSet;
 
 use orch_api::cluster::PeerView;
 use orch_core::State;
+use orch_identity::{ManagerAddress, Membership};
 use orch_spec::assignment::NodeId;
 use orch_spec::role::Role;
-
-use crate::identity::{ManagerAddress, Membership};
 
 /// The recorded address of a manager: that of the log's managers, or of the cluster's members, or, while the state is unknown or has none,
 /// of the membership.
@@ -85,8 +84,9 @@ pub fn save_managers(known: &mut Membership, managers: Vec<PeerView>, recorded: 
 
 #[cfg(test)]
 mod tests {
+    use orch_identity::moved::MovedManagers;
+
     use super::*;
-    use crate::identity::moved::MovedManagers;
 
     /// What a manager knows that has joined through `a` and has not received the state yet.
     fn joined() -> Membership {

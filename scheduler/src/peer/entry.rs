@@ -17,21 +17,24 @@ use orch_api::cluster::{
 use orch_api::error::{ErrorDetail, chain};
 use orch_api::tls::{CLOCK_SKEW, MANAGER_NAME, Trust, client_config, node_name};
 use orch_core::security::Candidate;
-use orch_core::{Command, MemberChange, SecurityCommand, State};
+use orch_core::{Command, SecurityCommand, State};
 use orch_spec::role::Role;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::client::TlsStream;
 
+use super::leader::steward::announce;
+
 pub use super::Host;
-use super::backups;
+use orch_identity::authority::Authority;
+use orch_identity::moved::MovedManagers;
+use orch_identity::token::JoinToken;
+use orch_identity::{Authorities, ManagerAddress, Membership, write_private};
+
 use super::interface::{self, is_own};
+use super::leader::backups;
 use super::renewal::renew_here;
 use super::{CallError, Peers, post};
 use crate::control::Control;
-use crate::identity::authority::Authority;
-use crate::identity::moved::MovedManagers;
-use crate::identity::token::JoinToken;
-use crate::identity::{Authorities, ManagerAddress, Membership, write_private};
 use crate::refused::Refused;
 use crate::replica::FIRST_ID;
 use crate::start::Invitation;
@@ -142,27 +145,6 @@ pub async fn init(host: &Host, control: &Control, request: &InitRequest) -> Resu
     host.peers.set_membership(membership).map_err(|e| failed("remember the cluster", &e))?;
     let _ = host.listeners.send(listener).await;
     Ok(())
-}
-
-/// Records this manager's address in the log.
-///
-/// # Errors
-/// The state machine's refusal.
-pub async fn announce(
-    control: &Control,
-    node: &orch_spec::assignment::NodeId,
-    address: &str,
-) -> Result<(), ErrorDetail> {
-    let (is_empty, known) = control.read(|state| {
-        let member = state.members.managers.values().find(|member| member.node == *node);
-        (state.members.managers.is_empty(), member.map(|member| member.address.clone()))
-    });
-    if known.as_deref() == Some(address) {
-        return Ok(());
-    }
-    let (node, address) = (node.clone(), address.to_owned());
-    let change = if is_empty { MemberChange::Found { node, address } } else { MemberChange::Address { node, address } };
-    propose(control, Command::Member(change)).await
 }
 
 async fn propose(control: &Control, command: Command) -> Result<(), ErrorDetail> {

@@ -12,6 +12,7 @@ use orch_api::access::{self, Access};
 use orch_api::clock;
 use orch_api::error::{ErrorDetail, REMOVED};
 use orch_api::tls::whenever_valid;
+use orch_identity::certificate::{Certificate, Validity};
 use orch_spec::assignment::NodeId;
 use orch_spec::role::Role;
 use rustls::client::danger::HandshakeSignatureValid;
@@ -21,7 +22,6 @@ use rustls::{DigitallySignedStruct, DistinguishedName, SignatureScheme};
 
 use super::{Peers, confine};
 use crate::control::Control;
-use crate::identity::certificate::{Certificate, Validity};
 use crate::lock::read;
 use crate::refused::Refused;
 
@@ -279,8 +279,9 @@ impl ClientCertVerifier for WheneverValid {
 
 #[cfg(test)]
 mod tests {
+    use orch_identity::certificate::Subject;
+
     use super::*;
-    use crate::identity::certificate::Subject;
 
     struct Everyone;
 

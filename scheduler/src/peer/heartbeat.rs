@@ -11,11 +11,11 @@ use std::time::{Duration, Instant};
 use orch_api::session::{self, Beat, HEARTBEAT};
 use orch_api::tls::{MANAGER_NAME, node_name};
 use orch_core::State;
+use orch_identity::ManagerAddress;
 use orch_spec::assignment::NodeId;
 
 use super::forward::{Leader, Place, place_in};
 use super::{Lane, Peers, Upgraded};
-use crate::identity::ManagerAddress;
 use crate::lease::{Confirmation, boot_time_ms};
 use crate::lock::lock;
 

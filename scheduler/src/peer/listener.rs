@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use axum::Router;
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use orch_identity::certificate::Certificate;
 use rustls::server::Acceptor;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
@@ -13,7 +14,6 @@ use super::Peers;
 use super::guard::Caller;
 use super::slots::{Slot, Slots};
 use crate::arrival;
-use crate::identity::certificate::Certificate;
 
 /// Connections of nodes at the same time: each node keeps a handful.
 const MAX_NODE_CONNECTIONS: usize = 4096;

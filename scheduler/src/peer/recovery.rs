@@ -12,15 +12,16 @@ use orch_api::error::{ErrorDetail, chain};
 use orch_api::quorum::{LogPosition, ManagerView, Quorum, RecoveryRequest, RecoveryView, SurvivorView};
 use orch_api::tls::node_name;
 use orch_core::{MemberRole, State};
+use orch_identity::{Membership, write_private};
 use orch_spec::assignment::NodeId;
 use serde::{Deserialize, Serialize};
 
+use super::address::change;
 use super::heartbeat::LastHeartbeats;
 use super::interface::is_own;
-use super::{Host, Peers, address_change, entry};
+use super::{Host, Peers, entry};
 use crate::control::Control;
 use crate::disk::Directory;
-use crate::identity::{Membership, write_private};
 use crate::node_name::hostname;
 use crate::replica::Standing;
 
@@ -212,7 +213,7 @@ fn moved(membership: Membership, node: &NodeId, advertise: &str) -> Membership {
     if former == address {
         return membership;
     }
-    let mut membership = address_change::with_address(&membership, &node.0, former, address.ip());
+    let mut membership = change::with_address(&membership, &node.0, former, address.ip());
     advertise.clone_into(&mut membership.advertise);
     for own in membership.managers.iter_mut().filter(|manager| manager.node == *node) {
         advertise.clone_into(&mut own.address);
@@ -230,11 +231,11 @@ fn moved(membership: Membership, node: &NodeId, advertise: &str) -> Membership {
 
 #[cfg(test)]
 mod tests {
+    use orch_identity::ManagerAddress;
+    use orch_identity::moved::MovedManagers;
     use orch_spec::role::Role;
 
     use super::*;
-    use crate::identity::ManagerAddress;
-    use crate::identity::moved::MovedManagers;
 
     fn view(position: (u64, u64), others: &[Option<(u64, u64)>]) -> RecoveryView {
         let at = |(term, index)| LogPosition { term, index, changed_at: 0 };

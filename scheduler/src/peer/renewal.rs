@@ -10,6 +10,9 @@ use orch_api::cluster::{CertificateAnswer, CertificateRequest};
 use orch_api::session::AuthorityPhase;
 use orch_api::tls::{MANAGER_NAME, node_name};
 use orch_core::{AuthorityCommand, Command, SecurityCommand};
+use orch_identity::Authorities;
+use orch_identity::authority::{Authority, NODE_LIFE, Request};
+use orch_identity::certificate::Subject;
 use orch_spec::role::Role;
 use ring::rand::{SecureRandom, SystemRandom};
 use tokio::sync::watch;
@@ -18,9 +21,6 @@ use super::Peers;
 use super::authority::phase;
 use super::forward::Leader;
 use crate::control::Control;
-use crate::identity::Authorities;
-use crate::identity::authority::{Authority, NODE_LIFE, Request};
-use crate::identity::certificate::Subject;
 use crate::replica::{Leadership, Standing};
 
 /// Pause after a failed renewal.
@@ -44,10 +44,10 @@ pub enum RenewalError {
     Closed,
     /// The authority.
     #[error(transparent)]
-    Authority(#[from] crate::identity::authority::AuthorityError),
+    Authority(#[from] orch_identity::authority::AuthorityError),
     /// The files of the identity.
     #[error(transparent)]
-    Identity(#[from] crate::identity::IdentityError),
+    Identity(#[from] orch_identity::IdentityError),
     /// TLS.
     #[error(transparent)]
     Peer(#[from] super::PeerError),

@@ -12,13 +12,13 @@ use bytes::Bytes;
 use orch_api::session::{self, RAFT};
 use orch_api::tls::node_name;
 use orch_core::State;
+use orch_identity::Membership;
 use orch_spec::assignment::NodeId;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
 use super::{CallError, Lane, Peers, addresses};
 use crate::control::Control;
-use crate::identity::Membership;
 use crate::lock::lock;
 use crate::transport::{MAX_MESSAGE_BYTES, Transport};
 

@@ -1,11 +1,12 @@
 //! Applies committed entries to the state.
 
 use bytes::Bytes;
+use orch_core::snapshot::{Unreadable, check_rules};
 use orch_core::{Answer, Changes, Command, MemberChange, Members, Refusal, State};
 use orch_spec::assignment::{NodeReport, TaskStatus};
 use raft::eraftpb::{Entry, EntryType};
 
-use crate::replica::record::{self, Unreadable};
+use crate::replica::record;
 
 /// A committed entry.
 #[derive(Debug, Clone)]
@@ -101,7 +102,7 @@ fn apply_one(state: &mut State, entry: Committed, batch: &mut Batch) -> Result<(
     };
     let entry = record::decode_command(index, &data)?;
     if let Command::Member(MemberChange::Rules { newest }) = entry.command {
-        record::check_rules(format!("entry {index}"), newest)?;
+        check_rules(format!("entry {index}"), newest)?;
     }
     if let (Command::Report { report: NodeReport::Tasks(statuses), .. }, Some(_)) = (&entry.command, number) {
         batch.start_delays_ms.extend(statuses.iter().filter_map(|status| start_delay_ms(state, status, entry.now_ms)));

@@ -1,6 +1,6 @@
 //! The encoding of raft's data in the log, and its recovery at start.
 
-use orch_core::rules::NEWEST;
+use orch_core::snapshot::{Unreadable, check_known, decode_snapshot, unreadable};
 use orch_core::{Command, Entry as CoreEntry, MemberChange, Members, State};
 use raft::eraftpb::{ConfState, Entry, HardState};
 use serde::{Deserialize, Serialize};
@@ -31,65 +31,6 @@ pub(crate) struct Found {
     pub(crate) hard_state: HardState,
     /// The log has entries of another history than the snapshot, and must be replaced before anything is appended.
     pub(crate) is_stale: bool,
-}
-
-/// The log has content that this version cannot read.
-#[derive(Debug, thiserror::Error)]
-#[error("{what}: {why}")]
-pub struct Unreadable {
-    /// The unreadable part.
-    pub what: String,
-    /// The reason.
-    pub why: String,
-}
-
-fn unreadable(what: impl Into<String>, why: &dyn std::fmt::Display) -> Unreadable {
-    Unreadable { what: what.into(), why: why.to_string() }
-}
-
-/// A snapshot, on disk and between replicas: JSON, so that a later version can read it.
-///
-/// Once a rule is in force, the field `state` is called `governed`. A version that knows no rules then misses `state` and refuses the
-/// snapshot, instead of continuing by its own rules.
-#[derive(Debug, Serialize, Deserialize)]
-struct Snapshot<S> {
-    index: u64,
-    term: u64,
-    #[serde(alias = "governed")]
-    state: S,
-}
-
-/// A [`Snapshot`] of a state with a rule in force.
-#[derive(Debug, Serialize)]
-struct GovernedSnapshot<'s> {
-    index: u64,
-    term: u64,
-    /// The newest rule in force, for versions that cannot read the state.
-    rules: u32,
-    governed: &'s State,
-}
-
-/// The part of a snapshot that is readable when its state is not.
-#[derive(Debug, Deserialize)]
-struct SnapshotRules {
-    #[serde(default)]
-    rules: u32,
-}
-
-/// Refuses a log with a rule in force that this version does not know: it would compute another state than the other managers.
-pub(crate) fn check_rules(what: impl Into<String>, newest: u32) -> Result<(), Unreadable> {
-    check_known(what, newest, NEWEST)
-}
-
-/// The same for a version that knows the rules up to `known`.
-fn check_known(what: impl Into<String>, newest: u32, known: u32) -> Result<(), Unreadable> {
-    if newest <= known {
-        return Ok(());
-    }
-    let why = format!(
-        "rule {newest} is in force, but this version of orch only knows rules up to {known}; install a newer one"
-    );
-    Err(unreadable(what, &why))
 }
 
 /// Refuses a log in which a committed entry has put a rule in force that this version does not know. Without this check, a replica of an
@@ -128,29 +69,6 @@ struct OldHardState {
 /// For our own types, which always serialise.
 fn encode(value: &impl Serialize) -> Vec<u8> {
     serde_json::to_vec(value).expect("types with text keys and finite numbers serialise")
-}
-
-/// Encodes a snapshot.
-pub fn encode_snapshot(index: u64, term: u64, state: &State) -> Vec<u8> {
-    match state.members.rules {
-        0 => encode(&Snapshot { index, term, state }),
-        rules => encode(&GovernedSnapshot { index, term, rules, governed: state }),
-    }
-}
-
-/// Index, term and state of a snapshot.
-///
-/// # Errors
-/// [`Unreadable`].
-pub fn decode_snapshot(bytes: &[u8]) -> Result<(u64, u64, State), Unreadable> {
-    let snapshot: Snapshot<State> = serde_json::from_slice(bytes).map_err(|error| {
-        let rules = serde_json::from_slice(bytes).map_or(0, |found: SnapshotRules| found.rules);
-        check_rules("the snapshot", rules).err().unwrap_or_else(|| unreadable("the snapshot", &error))
-    })?;
-    let mut state = snapshot.state;
-    check_rules("the snapshot", state.members.rules)?;
-    state.rebuild_indexes();
-    Ok((snapshot.index, snapshot.term, state))
 }
 
 /// Encodes a command for the log; see [`CoreEntry`].
@@ -304,6 +222,9 @@ fn replay(records: &[Record], index: u64, term: u64) -> Result<Replayed, Unreada
 
 #[cfg(test)]
 mod tests {
+    use orch_core::rules::NEWEST;
+    use orch_core::snapshot::encode_snapshot;
+
     use super::*;
     use crate::replica::{Job, Replica, Settings, Space};
 

@@ -1,11 +1,12 @@
 //! Rewrites the members of a control log, so that one manager can decide alone.
 
 use orch_api::quorum::LogPosition;
+use orch_core::snapshot::{Unreadable, encode_snapshot};
 use orch_spec::assignment::NodeId;
 use raft::eraftpb::{Entry, HardState};
 
 use super::machine::{self, Committed};
-use super::record::{self, Identity, Unreadable};
+use super::record::{self, Identity};
 use super::{OpenError, Records, Replica};
 use crate::log::Recovered;
 
@@ -59,5 +60,5 @@ pub fn survivor(recovered: &Recovered, node: &NodeId, address: &str, now_ms: u64
     state.skip(index);
     let hard_state = HardState { term, commit: index, ..HardState::default() };
     let keep = vec![record::identity_record(&found.identity), record::hard_state_record(&hard_state)];
-    Ok(Rewritten { snapshot: record::encode_snapshot(index, term, &state), identity: found.identity, keep })
+    Ok(Rewritten { snapshot: encode_snapshot(index, term, &state), identity: found.identity, keep })
 }

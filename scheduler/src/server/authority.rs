@@ -11,10 +11,10 @@ use orch_api::clock;
 use orch_api::cluster::{CertificateAnswer, CertificateRequest};
 use orch_api::error::{ErrorDetail, chain};
 use orch_core::{AuthorityCommand, Command, Refusal, SecurityCommand, SecurityFault};
+use orch_identity::authority::Request as CertificateSigning;
+use orch_identity::certificate::Subject;
 
 use super::{Body, Refused, Reply};
-use crate::identity::authority::Request as CertificateSigning;
-use crate::identity::certificate::Subject;
 use crate::peer::forward::{Leader, to_leader};
 use crate::peer::guard::Admitted;
 use crate::peer::renewal::{Issuer, issuer, renewed};

@@ -10,14 +10,13 @@ use axum::routing::{get, post};
 use axum::{Json, Router};
 use orch_api::backup::{BackupSchedule, BackupsView, RestoreQuery, Restored};
 use orch_api::error::{ErrorDetail, chain};
+use orch_backup::Backup;
 
 use super::{Asked, Body, Refused, Reply};
-use crate::backup::Backup;
-use crate::peer::Host;
-use crate::peer::backups::{self, ScheduleError};
 use crate::peer::forward::{Leader, to_leader};
 use crate::peer::heartbeat::LastHeartbeats;
-use crate::peer::{recovery, restore as restoring};
+use crate::peer::leader::backups::{self, ScheduleError};
+use crate::peer::{Host, recovery, restore as restoring};
 
 /// Largest backup, bytes: far more than the largest cluster has, and little enough for the memory of its managers.
 const MAX_BACKUP_BYTES: usize = 1 << 30;

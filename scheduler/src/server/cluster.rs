@@ -24,26 +24,28 @@ use orch_api::session::{HEARTBEAT, RAFT, SESSION};
 use orch_api::tls::digest;
 use orch_core::security::{Candidate, Token};
 use orch_core::{Command, MemberRole, Refusal, SecurityCommand, State};
+use orch_identity::authority::Request as CertificateSigning;
+use orch_identity::certificate::Subject;
+use orch_identity::token::{JoinToken, secret_digest};
+use orch_identity::{Membership, hex};
 use orch_spec::assignment::NodeId;
 use orch_spec::role::Role;
 use serde::Deserialize;
 
 use super::{Asked, Body, Refused, Reply};
-use crate::identity::authority::Request as CertificateSigning;
-use crate::identity::certificate::Subject;
-use crate::identity::token::{JoinToken, secret_digest};
-use crate::identity::{Membership, hex};
 use crate::lock::read;
 use crate::node_name::hostname;
+use crate::peer::address::{exchange, reconnect};
 use crate::peer::authority::phase;
 use crate::peer::entry::{self, Host};
 use crate::peer::forward::{Leader, managers, to_leader};
 use crate::peer::guard::Admitted;
 use crate::peer::heartbeat::{self, LastHeartbeats};
+use crate::peer::leader::backups;
 use crate::peer::link::ClusterInfo;
-use crate::peer::renewal::{Issuer, issuer, millis};
+use crate::peer::renewal::{self, Issuer, issuer, millis};
 use crate::peer::session::{self, switching, upgrade};
-use crate::peer::{CallError, address_exchange, backups, reconnect, recovery, renewal, transport};
+use crate::peer::{CallError, recovery, transport};
 use crate::refused::MAX_JSON_BYTES;
 use crate::replica::Standing;
 use crate::version;
@@ -197,10 +199,10 @@ async fn join(Inject(manager): Injected, body: Body<JoinRequest>) -> Reply<Joine
 /// `POST /v1/peer/managers`: another node tells where the managers are, and learns it.
 async fn exchange_addresses(Inject(manager): Injected, body: Body<KnownManagers>) -> Reply<KnownManagers> {
     let Json(given) = body?;
-    let known = address_exchange::known(&manager.leader);
+    let known = exchange::known(&manager.leader);
     // The caller needs the answer soon, and addresses of hosts that are down take seconds to check.
     let leader = manager.leader.clone();
-    tokio::spawn(async move { address_exchange::learn(&leader, given.managers).await });
+    tokio::spawn(async move { exchange::learn(&leader, given.managers).await });
     Ok(Json(known))
 }
 
@@ -681,7 +683,7 @@ async fn refuse(Inject(worker): Inject<Arc<Worker>>) -> Refused {
 async fn view_of_worker(Inject(worker): Inject<Arc<Worker>>) -> Json<ClusterView> {
     let peers = &worker.host.peers;
     let Some(membership) = peers.membership().borrow().clone() else { return Json(ClusterView::default()) };
-    let view = |manager: &crate::identity::ManagerAddress| PeerView {
+    let view = |manager: &orch_identity::ManagerAddress| PeerView {
         node: manager.node.0.clone(),
         role: Role::Manager.to_string(),
         address: manager.address.clone(),
@@ -726,8 +728,8 @@ async fn exchange_addresses_of_worker(
     body: Body<KnownManagers>,
 ) -> Reply<KnownManagers> {
     let Json(given) = body?;
-    address_exchange::replace(&worker.host.peers, given);
-    Ok(Json(address_exchange::known_by_worker(&worker.host.peers)))
+    exchange::replace(&worker.host.peers, given);
+    Ok(Json(exchange::known_by_worker(&worker.host.peers)))
 }
 
 async fn leave_of_worker(Inject(worker): Inject<Arc<Worker>>, body: Body<LeaveRequest>) -> Reply<()> {

@@ -12,12 +12,12 @@ use orch_api::control::{
 use orch_api::service::UpdateView;
 use orch_api::tls::digest;
 use orch_core::{Network, NetworkPhase, Node, NodeState, Plan, RevisionId, Rollout, Service, State, Task, Volume};
+use orch_identity::hex;
 use orch_spec::assignment::{DesiredTask, Health, NodeId, PortAssignment, TaskState, TaskStatus};
 use orch_spec::model::{DependencyCondition, DeployMode, HealthTest, RestartPolicy, ServiceSpec};
 
 use super::unpublished;
 use crate::control::Control;
-use crate::identity::hex;
 use crate::node_name::hostname;
 use crate::version;
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use orch_api::access;
-use orch_scheduler::identity::Identity;
+use orch_identity::Identity;
 use orch_scheduler::peer::entry::Host;
 use orch_scheduler::peer::forward::Leader;
 use orch_scheduler::peer::heartbeat::LastHeartbeats;

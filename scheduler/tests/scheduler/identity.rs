@@ -14,10 +14,10 @@ use orch_api::session::{self, Beat, HEARTBEAT};
 use orch_api::tls::{Credentials, MANAGER_NAME, Trust, client_config, node_name};
 use orch_core::security::{Candidate, ClientGrant};
 use orch_core::{Command, SecurityCommand};
+use orch_identity::authority::{Authority, Request};
+use orch_identity::certificate::Subject;
+use orch_identity::{Authorities, Identity};
 use orch_scheduler::Control;
-use orch_scheduler::identity::authority::{Authority, Request};
-use orch_scheduler::identity::certificate::Subject;
-use orch_scheduler::identity::{Authorities, Identity};
 use orch_scheduler::peer::entry::{self, Host};
 use orch_scheduler::peer::forward::Leader;
 use orch_scheduler::peer::guard::{Members, guarded};
@@ -92,7 +92,7 @@ impl Cluster {
     async fn credentials(&self, name: &str, role: Role, issued: SystemTime, life: Duration) -> Credentials {
         let Issuer { authority, .. } = issuer(&self.control).expect("the cluster is open");
         let own = credentials(&authority, &self.control.read(|s| s.cluster.clone()), name, role, issued, life);
-        let key = orch_scheduler::identity::certificate::Certificate::read(&own.chain[0]).expect("it is one").key;
+        let key = orch_identity::certificate::Certificate::read(&own.chain[0]).expect("it is one").key;
         if role.is_node() {
             let token =
                 orch_core::security::Token { role, digest: "d".to_owned(), expires_at: 0, once: true, created_at: 0 };

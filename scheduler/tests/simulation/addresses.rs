@@ -2,16 +2,16 @@
 //! at the receiver's present address.
 //!
 //! What managers know about each other's addresses, and what they do with it, is the real code: [`addresses`] and the replica. Only the
-//! connections are simulated: those of raft's messages, and the exchanges of `peer::discovery`.
+//! connections are simulated: those of raft's messages, and the exchanges of `peer::address::discovery`.
 
 use std::collections::BTreeSet;
 
 use orch_api::cluster::PeerView;
 use orch_core::Member;
-use orch_scheduler::identity::Membership;
-use orch_scheduler::identity::moved::MovedManagers;
+use orch_identity::Membership;
+use orch_identity::moved::MovedManagers;
+use orch_scheduler::peer::address::discovery::LOST_AFTER;
 use orch_scheduler::peer::addresses;
-use orch_scheduler::peer::discovery::LOST_AFTER;
 use orch_spec::role::Role;
 use raft::StateRole;
 

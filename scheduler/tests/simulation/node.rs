@@ -4,11 +4,10 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use orch_core::{Assignments, State};
-use orch_scheduler::identity::Membership;
+use orch_identity::Membership;
 use orch_scheduler::replica::machine::{self, Applied, Batch};
 use orch_scheduler::replica::{Job, Replica, Settings, Task, Write, decode_snapshot, encode_snapshot};
-use orch_scheduler::start;
-use orch_scheduler::{Bootstrap, Invitation, StartError};
+use orch_scheduler::{Bootstrap, Invitation, StartError, start};
 use orch_spec::assignment::NodeId;
 
 use crate::oracle::Oracle;

@@ -12,7 +12,9 @@ pub const ARROWS: &[(&str, &[&str])] = &[
     ("orch-spec", &[]),
     ("orch-core", &["orch-spec"]),
     ("orch-api", &["orch-spec"]),
-    ("orch-scheduler", &["orch-core", "orch-api", "orch-spec"]),
+    ("orch-identity", &["orch-api", "orch-core", "orch-spec"]),
+    ("orch-backup", &["orch-core"]),
+    ("orch-scheduler", &["orch-api", "orch-backup", "orch-core", "orch-identity", "orch-spec"]),
     ("orch-docker", &["orch-api", "orch-dockerfile", "orch-spec"]),
     ("orch-dockerfile", &[]),
     ("orch-engine", &["orch-dockerfile"]),
@@ -23,20 +25,36 @@ pub const ARROWS: &[(&str, &[&str])] = &[
         "orch-agent",
         &["orch-api", "orch-build", "orch-dockerfile", "orch-engine", "orch-netd", "orch-registry", "orch-spec"],
     ),
+    ("orch-launch", &["orch-spec"]),
     (
-        "orch",
+        "orch-commands",
+        &[
+            "orch-api",
+            "orch-backup",
+            "orch-docker",
+            "orch-dockerfile",
+            "orch-engine",
+            "orch-identity",
+            "orch-launch",
+            "orch-spec",
+        ],
+    ),
+    (
+        "orch-daemon",
         &[
             "orch-agent",
             "orch-api",
             "orch-core",
             "orch-docker",
-            "orch-dockerfile",
             "orch-engine",
+            "orch-identity",
+            "orch-launch",
             "orch-netd",
             "orch-scheduler",
             "orch-spec",
         ],
     ),
+    ("orch", &["orch-commands", "orch-daemon", "orch-engine", "orch-launch"]),
     // Scenarios see the product as a user does, through its binary.
     ("orch-tests", &[]),
 ];
@@ -188,8 +206,11 @@ mod tests {
 
     #[test]
     fn the_arrows_of_the_house_are_allowed() {
-        let packages =
-            [package("orch-spec", &["serde"]), package("orch-core", &["orch-spec"]), package("orch", &["orch-core"])];
+        let packages = [
+            package("orch-spec", &["serde"]),
+            package("orch-core", &["orch-spec"]),
+            package("orch-backup", &["orch-core"]),
+        ];
         assert_eq!(forbidden_arrows(&packages), Vec::<String>::new());
     }
 

@@ -55,7 +55,8 @@ pub fn unlisted_keys(files: &[File]) -> Vec<String> {
 #[must_use]
 pub fn unlisted_commands(files: &[File]) -> Vec<String> {
     let listed = listed(files, COMMANDS);
-    let grammar = files.iter().filter(|f| f.path == "cli/src/args.rs" || f.path.starts_with("cli/src/args/"));
+    let grammar =
+        files.iter().filter(|f| f.path == "cli/commands/src/args.rs" || f.path.starts_with("cli/commands/src/args/"));
     let grammar: String = grammar.map(|f| split(&f.text).0).collect();
     let types = types(&grammar);
     let mut commands = Vec::new();
@@ -164,7 +165,7 @@ pub(crate) enum ImageCommand {
     fn tree(page: &str, rows: &str) -> Vec<File> {
         vec![
             File::new(page, rows),
-            File::new("cli/src/args.rs", GRAMMAR),
+            File::new("cli/commands/src/args.rs", GRAMMAR),
             File::new("scheduler/spec/src/schema/top.rs", "key(\"image\", TEXT), key(\"test\", ANY)"),
             File::new("tests/run", &format!("{PREFIX}HOST=a {PREFIX}LOG=b")),
         ]

@@ -9,13 +9,13 @@ use orch_api::cluster::{ClientCertificate, ClientRequest, ClientView};
 use orch_api::error::ErrorDetail;
 use orch_core::security::ClientGrant;
 use orch_core::{SecurityCommand, State};
+use orch_identity::authority::CLIENT_LIFE;
+use orch_identity::certificate::Subject;
+use orch_identity::{hex, pem};
 use orch_spec::role::Role;
 use ring::rand::{SecureRandom, SystemRandom};
 
 use super::{Injected, MAX_TOKEN_LIFE, failed, propose};
-use crate::identity::authority::CLIENT_LIFE;
-use crate::identity::certificate::Subject;
-use crate::identity::{hex, pem};
 use crate::peer::forward::managers;
 use crate::peer::renewal::{Issuer, issuer, millis};
 use crate::server::{Body, Reply};

@@ -1,0 +1,238 @@
+//! Dispatches commands: one module per group of commands; each returns an [`Exit`] or an error with its own exit code. No module imports
+//! this one.
+
+mod build;
+mod build_shell;
+mod chunks;
+mod cluster;
+mod container;
+mod context;
+mod copy;
+pub(crate) mod docker;
+mod docker_names;
+mod download;
+mod each;
+mod events;
+mod image;
+mod job;
+mod login;
+mod logs;
+mod lookup;
+mod network;
+mod node;
+mod object;
+mod one_off;
+mod port_text;
+mod prune;
+mod service;
+mod session;
+mod stack;
+mod stack_build;
+mod statistics;
+mod system;
+mod transfer;
+mod versions;
+mod volume;
+
+use std::ffi::OsString;
+use std::process::ExitCode;
+
+use anyhow::Result;
+use orch_api::tls;
+use orch_launch::Daemon;
+
+use crate::args::{Cli, ClusterCommand, Command, Config, NodeCommand};
+use crate::connect::connect;
+use crate::exit::{Exit, Failure};
+use crate::settings::Settings;
+use crate::{grammar, printer, unsupported};
+use cluster::authority;
+use stack::{act, config, down, graph, list, missing_stack, up, watch};
+use transfer::{outdated, pull, push};
+
+/// Parses the command line and runs the command.
+pub fn main(daemon: Daemon) -> ExitCode {
+    if docker::is_called() {
+        return docker::main(|arguments, usage| run_arguments(arguments, usage, daemon));
+    }
+    run_arguments(std::env::args_os().collect(), Exit::Usage, daemon)
+}
+
+/// Runs a command line, whose first argument is the program. `usage` is the exit code if it is invalid.
+fn run_arguments(arguments: Vec<OsString>, usage: Exit, daemon: Daemon) -> ExitCode {
+    let cli = match grammar::parse(&arguments) {
+        Ok(cli) => cli,
+        Err(e) => {
+            let arguments: Vec<String> = arguments.iter().map(|a| a.to_string_lossy().into_owned()).collect();
+            if let Some(failure) = unsupported::explain(&e, &arguments) {
+                return printer::failure(&failure.into(), false).into();
+            }
+            let is_usage = e.use_stderr();
+            // clap knows that help goes to stdout and errors to stderr.
+            if e.print().is_err() && !is_usage {
+                return Exit::Failed.into();
+            }
+            return if is_usage { usage.into() } else { Exit::Done.into() };
+        }
+    };
+    if cli.global.dry_run
+        && let Err(failure) = check_dry_run(&cli.command)
+    {
+        return printer::failure(&failure.into(), false).into();
+    }
+    // Run before the settings are resolved, because a broken context would make that fail.
+    if let Command::Context(command) = cli.command {
+        return context::run(&cli.global, command).unwrap_or_else(|e| printer::failure(&e, false)).into();
+    }
+    let settings = match Settings::new(&cli.global) {
+        Ok(settings) => settings,
+        Err(failure) => return printer::failure(&failure.into(), false).into(),
+    };
+    let color = settings.color_stderr;
+    match run(cli, settings, daemon) {
+        Ok(exit) => exit.into(),
+        Err(e) => printer::failure(&e, color).into(),
+    }
+}
+
+/// Rejects `--dry-run` for commands that would ignore it and make changes.
+fn check_dry_run(command: &Command) -> Result<(), Failure> {
+    match command {
+        Command::Up(_)
+        | Command::Create(_)
+        | Command::Down(_)
+        | Command::Start(_)
+        | Command::Stop(_)
+        | Command::Restart(_)
+        | Command::Kill(_)
+        | Command::Pause(_)
+        | Command::Unpause(_)
+        | Command::Rm(_)
+        | Command::Plan(_)
+        | Command::Config(Config { command: None, .. })
+        | Command::Ps(_)
+        | Command::Ls(_)
+        | Command::Images(_)
+        | Command::Volumes(_)
+        | Command::Outdated(_)
+        | Command::Port(_)
+        | Command::Logs(_)
+        | Command::Graph(_)
+        | Command::Top(_)
+        | Command::Stats(_)
+        | Command::Events(_)
+        | Command::Node(NodeCommand::Drain { .. })
+        | Command::Cluster(ClusterCommand::Rebalance { .. })
+        | Command::Version { .. } => Ok(()),
+        _ => Err(Failure::usage("this command does not support --dry-run; nothing was changed").hint(
+            "use it with up, create, down, start, stop, restart, kill, pause, unpause, rm, node drain or cluster rebalance; \
+             `orch plan` shows what `up` would change, also with `--scale`",
+        )),
+    }
+}
+
+fn run(cli: Cli, settings: Settings, daemon: Daemon) -> Result<Exit> {
+    if cli.global.compatibility {
+        printer::message("note: --compatibility has no effect: container names are always joined by `-`");
+    }
+    if cli.global.parallel.is_some() {
+        printer::message("note: --parallel has no effect: each node runs at most 16 operations at once");
+    }
+    // Commands that need neither an agent nor the async runtime.
+    let command = match cli.command {
+        Command::Agent(args) => return (daemon.run_agent)(&args).map(|()| Exit::Done),
+        Command::Version { short, format } => return system::version(short, format.as_deref()),
+        Command::Explain { code } => return system::explain(&code),
+        Command::Completion { shell } => return system::completion(shell),
+        Command::Man { dir } => return system::man(dir.as_deref()),
+        Command::Config(args) if args.command.is_none() && !args.resolve_image_digests && !args.lock_image_digests => {
+            return config::run(&settings, &args);
+        }
+        Command::Graph(args) => return graph::run(&settings, &args),
+        other => other,
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let services = missing_stack::services(&command);
+    let mut result = runtime.block_on(dispatch(command, &settings, daemon));
+    if let (Err(error), Some(services)) = (&result, services)
+        && missing_stack::is_not_started(error, &settings, &services)
+    {
+        result = Ok(Exit::Done);
+    }
+    if let Some(index) = orch_api::client::stale_index() {
+        let text = "note: the leader of the cluster is unreachable; this is the last state known to the manager";
+        printer::message(&format!("{text} (index {index}) and may be outdated"));
+    }
+    if let (Some(folder), Some(endpoint), true) =
+        (&settings.certificates, &settings.remote, tls::authority_has_changed())
+        && let Err(error) = runtime.block_on(authority::renew_certificate(folder, endpoint))
+    {
+        printer::message(&format!(
+            "warning: the cluster replaces its certificate authority, and the certificate in {} cannot be renewed: {error:#}; \
+             ask an administrator for a new one (`orch cluster client create`)",
+            folder.display()
+        ));
+    }
+    // A pending read of the terminal must not delay the exit.
+    runtime.shutdown_background();
+    result
+}
+
+async fn dispatch(command: Command, settings: &Settings, daemon: Daemon) -> Result<Exit> {
+    match command {
+        Command::Up(args) => up::up(settings, args).await,
+        Command::Create(args) => up::create(settings, args).await,
+        Command::Plan(args) => up::plan(settings, args).await,
+        Command::Scale(args) => up::scale(settings, args).await,
+        Command::Down(args) => down::run(settings, args).await,
+        Command::Start(args) => act::start(settings, args).await,
+        Command::Stop(args) => act::stop(settings, args).await,
+        Command::Restart(args) => act::restart(settings, args).await,
+        Command::Kill(args) => act::kill(settings, args).await,
+        Command::Pause(args) => act::pause(settings, args, true).await,
+        Command::Unpause(args) => act::pause(settings, args, false).await,
+        Command::Rm(args) => act::remove(settings, args).await,
+        Command::Wait(args) => act::wait(settings, args).await,
+        Command::Ps(args) => list::ps(settings, args).await,
+        Command::Ls(args) => list::ls(settings, args).await,
+        Command::Images(args) => list::images(settings, args).await,
+        Command::Volumes(args) => list::volumes(settings, args).await,
+        Command::Build(args) => stack_build::run(settings, args).await,
+        Command::Watch(args) => watch::run(settings, args).await,
+        Command::Pull(args) => pull::stack(settings, args).await,
+        Command::Push(args) => push::stack(settings, args).await,
+        Command::Outdated(args) => outdated::run(settings, args).await,
+        Command::Search(args) => outdated::search(settings, &connect(settings)?, args).await,
+        Command::Login(args) => login::login(settings, args).await,
+        Command::Logout(args) => login::logout(settings, args).await,
+        Command::Port(args) => list::port(settings, args).await,
+        Command::Events(args) => events::run(settings, args).await,
+        Command::Logs(args) => logs::stack(settings, args).await,
+        Command::Exec(args) => one_off::exec(settings, args).await,
+        Command::Attach(args) => one_off::attach(settings, args).await,
+        Command::Run(args) => one_off::run(settings, args).await,
+        Command::Top(args) => statistics::top(settings, args).await,
+        Command::Stats(args) => statistics::stack(settings, args).await,
+        Command::Cp(args) => copy::stack(settings, args).await,
+        Command::Container(command) => container::run(settings, *command).await,
+        Command::Image(command) => image::run(settings, command).await,
+        Command::Volume(command) => volume::run(settings, command).await,
+        Command::Secret(command) => object::run(settings, "secret", command).await,
+        Command::Config(Config { command: Some(command), .. }) => object::run(settings, "config", command).await,
+        Command::Config(args) => config::with_digests(settings, &args).await,
+        Command::Network(command) => network::run(settings, command).await,
+        Command::Cluster(command) => cluster::run(settings, command).await,
+        Command::Node(command) => node::run(settings, command).await,
+        Command::Service(command) => service::run(settings, command).await,
+        Command::Job(command) => job::run(settings, command).await,
+        Command::Task(command) => service::task(settings, command).await,
+        Command::System(command) => system::run(settings, daemon, command).await,
+        Command::Agent(_)
+        | Command::Context(_)
+        | Command::Explain { .. }
+        | Command::Version { .. }
+        | Command::Completion { .. }
+        | Command::Man { .. }
+        | Command::Graph(_) => Ok(Exit::Done),
+    }
+}

@@ -1,0 +1,224 @@
+//! Builds the images of a stack's services: for `build`, and for other commands before they start containers.
+
+mod run;
+mod sources;
+mod stale;
+mod upload;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::Result;
+use orch_api::build::BuildRequest;
+use orch_api::client::Client;
+use orch_api::image::NamedImage;
+use orch_api::node::ImageView;
+use orch_spec::model::{BuildSpec, PullPolicy, ServiceSpec};
+
+pub(super) use self::run::{FailedStep, run as run_builds};
+pub(super) use self::sources::{absolute_cache, ignore_file, named_images, ssh_sockets};
+use orch_api::client::escape;
+
+use crate::args::Building;
+use crate::build::graph::{self, Node};
+use crate::build::request::{BuildOptions, image_names, request};
+use crate::credentials;
+use crate::exit::{Exit, Failure};
+use crate::settings::{Progress, Settings};
+use crate::stack_file::Loaded;
+
+/// The requests for some services, with what they need.
+pub(super) struct Builds {
+    /// The `build` sections of all services.
+    pub specs: BTreeMap<String, BuildSpec>,
+    /// The builds to run.
+    pub requests: BTreeMap<String, BuildRequest>,
+    needs: BTreeMap<String, BTreeSet<String>>,
+    /// Images that the builds use.
+    images: BTreeSet<String>,
+    _folders: sources::Folders,
+}
+
+impl Builds {
+    /// Plans the builds of these services, and of those whose images they use.
+    ///
+    /// # Errors
+    /// When a source cannot be read, or builds use each other's images.
+    pub(super) fn plan(loaded: &Loaded, services: &BTreeSet<String>, options: &BuildOptions) -> Result<Self> {
+        let specs: BTreeMap<String, BuildSpec> = loaded
+            .spec
+            .services
+            .iter()
+            .filter_map(|(name, service)| Some((name.clone(), service.build_spec()?)))
+            .collect();
+        let mut nodes = BTreeMap::new();
+        for (name, spec) in &specs {
+            let names = loaded.spec.services.get(name).map(|service| image_names(service, spec)).unwrap_or_default();
+            let text = match sources::dockerfile(name, spec) {
+                Ok((text, _)) => text,
+                // It may not be needed.
+                Err(_) if !services.contains(name) => String::new(),
+                Err(error) => return Err(error),
+            };
+            let images = sources::images(&text, spec, options);
+            nodes.insert(
+                name.clone(),
+                Node { names, services: spec.used_services().map(str::to_owned).collect(), images },
+            );
+        }
+        let needs = graph::dependencies(&nodes).map_err(|circle| {
+            let text = format!("these builds use each other's images: {}", circle.join(", "));
+            Failure::new(Exit::Usage, text).hint("remove one `additional_contexts` entry or `FROM`")
+        })?;
+        let mut chosen = services.clone();
+        let mut queue: Vec<String> = services.iter().cloned().collect();
+        while let Some(service) = queue.pop() {
+            queue.extend(
+                needs.get(&service).into_iter().flatten().filter(|need| chosen.insert((*need).clone())).cloned(),
+            );
+        }
+        let (mut requests, mut folders) = (BTreeMap::new(), Vec::new());
+        for name in &chosen {
+            let (Some(service), Some(spec)) = (loaded.spec.services.get(name), specs.get(name)) else { continue };
+            let (sources, opened) = sources::sources(loaded, name, spec)?;
+            folders.extend(opened);
+            let mut request = request(&loaded.spec.name, name, service, spec, sources, options);
+            for cache in request.cache_from.iter_mut().chain(&mut request.cache_to) {
+                *cache = absolute_cache(cache);
+            }
+            requests.insert(name.clone(), request);
+        }
+        let images = nodes.iter().filter(|(name, _)| chosen.contains(*name)).flat_map(|(_, node)| node.images.clone());
+        let caches = requests.values().flat_map(|request| request.cache_from.iter().chain(&request.cache_to));
+        let images = images.chain(sources::cache_images(caches)).collect();
+        Ok(Self { requests, needs, images, specs, _folders: folders })
+    }
+
+    /// Runs them. Returns the IDs of the images.
+    ///
+    /// # Errors
+    /// That of the first build that fails.
+    pub(super) async fn run(&mut self, settings: &Settings, client: &Client) -> Result<BTreeMap<String, String>> {
+        let logins = credentials::for_images(self.images.iter().map(String::as_str)).await;
+        self.requests.values_mut().for_each(|request| request.logins.clone_from(&logins));
+        run_builds(settings, client, &self.requests, &self.needs).await
+    }
+}
+
+/// When a command builds the images of a stack.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum BuildWhen {
+    /// `--build`: always.
+    Always,
+    /// When an image is missing, or the pull policy is `build`.
+    Missing,
+    /// `--no-build`.
+    Never,
+}
+
+/// The images that a command can build for some services.
+pub(super) struct StackBuilds<'a> {
+    loaded: &'a Loaded,
+    services: Option<BTreeSet<String>>,
+    /// When they are built.
+    pub when: BuildWhen,
+    policy: Option<PullPolicy>,
+    quiet: bool,
+}
+
+impl<'a> StackBuilds<'a> {
+    /// The images of these services; `None` = all.
+    pub(super) fn new(loaded: &'a Loaded, services: Option<BTreeSet<String>>, options: &Building) -> Self {
+        let when = match options {
+            Building { build: true, .. } => BuildWhen::Always,
+            Building { no_build: true, .. } => BuildWhen::Never,
+            _ => BuildWhen::Missing,
+        };
+        Self { loaded, services, when, policy: None, quiet: options.quiet_build }
+    }
+
+    /// The same with the pull policy of the command line.
+    pub(super) fn with_policy(self, policy: Option<PullPolicy>) -> Self {
+        Self { policy, ..self }
+    }
+
+    fn built(&self) -> impl Iterator<Item = (&String, &ServiceSpec)> {
+        let chosen = |name: &String| self.services.as_ref().is_none_or(|services| services.contains(name));
+        self.loaded.spec.services.iter().filter(move |(name, service)| service.build.is_some() && chosen(name))
+    }
+
+    /// Services whose images are built before anything else.
+    pub(super) fn first(&self) -> BTreeSet<String> {
+        let is_first = |service: &ServiceSpec| match self.when {
+            BuildWhen::Always => true,
+            BuildWhen::Missing => self.policy.or(service.pull_policy) == Some(PullPolicy::Build),
+            BuildWhen::Never => false,
+        };
+        self.built().filter(|(_, service)| is_first(service)).map(|(name, _)| name.clone()).collect()
+    }
+
+    /// The service whose `build` section makes this image.
+    pub(super) fn builder(&self, image: &str) -> Option<String> {
+        self.built().find(|(_, service)| service.image == image).map(|(name, _)| name.clone())
+    }
+
+    /// Builds the images of these services.
+    ///
+    /// # Errors
+    /// As [`build`].
+    pub(super) async fn build(&self, settings: &Settings, client: &Client, services: &BTreeSet<String>) -> Result<()> {
+        let quiet = Settings { progress: Progress::Quiet, ..settings.clone() };
+        let settings = if self.quiet { &quiet } else { settings };
+        build(settings, client, self.loaded, services, &BuildOptions::default()).await.map(drop)
+    }
+}
+
+/// Builds the images of these services and of those that they use. Returns the IDs.
+///
+/// # Errors
+/// When a source cannot be read or a build fails.
+pub(super) async fn build(
+    settings: &Settings,
+    client: &Client,
+    loaded: &Loaded,
+    services: &BTreeSet<String>,
+    options: &BuildOptions,
+) -> Result<BTreeMap<String, String>> {
+    Builds::plan(loaded, services, options)?.run(settings, client).await
+}
+
+/// Builds images again after a change. Returns the IDs of the images that had their names and differ.
+///
+/// # Errors
+/// As [`build`].
+pub(super) async fn rebuild(
+    settings: &Settings,
+    client: &Client,
+    loaded: &Loaded,
+    services: &[String],
+) -> Result<Vec<String>> {
+    let names: Vec<String> =
+        services.iter().filter_map(|name| Some(loaded.spec.services.get(name)?.image.clone())).collect();
+    let before = ids(client, &names).await?;
+    let options = BuildOptions::default();
+    build(settings, client, loaded, &services.iter().cloned().collect(), &options).await?;
+    let after = ids(client, &names).await?;
+    Ok(before.difference(&after).cloned().collect())
+}
+
+async fn ids(client: &Client, names: &[String]) -> Result<BTreeSet<String>> {
+    let query: Vec<String> = names.iter().map(|name| format!("name={}", escape(name))).collect();
+    let path = format!("/v1/images/resolve?{}", query.join("&"));
+    let found: BTreeMap<String, Option<NamedImage>> = client.get(&path).await?;
+    Ok(found.into_values().flatten().map(|image| image.id).collect())
+}
+
+/// Removes images that a rebuild has replaced. Those that containers still use, or that have other names, stay.
+pub(super) async fn remove_replaced(client: &Client, ids: &[String]) {
+    let images: Vec<ImageView> = client.get("/v1/images").await.unwrap_or_default();
+    let is_unnamed = |id: &&String| images.iter().any(|image| image.id == **id && image.references.is_empty());
+    for id in ids.iter().filter(is_unnamed) {
+        if let Err(error) = client.delete::<serde_json::Value>(&format!("/v1/image?name={}", escape(id))).await {
+            tracing::debug!(id, %error, "the replaced image stays");
+        }
+    }
+}

@@ -1,0 +1,327 @@
+//! `cluster …`.
+
+pub(super) mod authority;
+mod backup;
+mod quorum;
+mod rebalance;
+
+use std::io::{Read, Write};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result};
+use orch_api::client::{Client, escape};
+use orch_api::cluster::{
+    ClientCertificate, ClientRequest, ClientView, ClusterView, InitRequest, JoinRequest, Joined, LeaveRequest,
+    PeerView, TokenRequest, TokenText,
+};
+use orch_spec::role::Role;
+
+use super::{each, versions};
+use crate::args::{ClientCommand, ClusterCommand, ClusterInit, ClusterJoin, ClusterToken};
+use crate::connect::connect;
+use crate::exit::{Exit, Failure};
+use crate::printer::{self, Format};
+use crate::settings::Settings;
+
+/// Time for this host's agent to restart as a member and connect to a manager.
+const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(30);
+const MEMBERSHIP_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Runs a `cluster` command.
+pub(super) async fn run(settings: &Settings, command: ClusterCommand) -> Result<Exit> {
+    match command {
+        ClusterCommand::Init(args) => init(settings, args).await?,
+        ClusterCommand::Join(args) => join(settings, args).await?,
+        ClusterCommand::Leave { force } => leave(settings, force).await?,
+        ClusterCommand::Recover(args) => quorum::recover(settings, args).await?,
+        ClusterCommand::Token(args) => token(settings, args).await?,
+        ClusterCommand::Backup(args) => backup::backup(settings, &args).await?,
+        ClusterCommand::Restore(args) => backup::restore(settings, &args).await?,
+        ClusterCommand::Info { format } => info(settings, &format).await?,
+        ClusterCommand::Ls(list) => {
+            let view: ClusterView = connect(settings)?.get("/v1/cluster").await?;
+            let peers = if view.members.is_empty() { view.managers } else { view.members };
+            let cells = |peer: &PeerView| {
+                let leads = if peer.node == view.leader { "leader" } else { "" };
+                vec![peer.node.clone(), peer.role.clone(), peer.address.clone(), leads.to_owned()]
+            };
+            let format = Format::parse(&list.format)?;
+            let titles = ["NODE", "ROLE", "ADDRESS", "LEADER"];
+            printer::listing(&format, settings.quiet, &peers, &titles, cells, |peer| peer.node.clone())?;
+        }
+        ClusterCommand::Ca(args) => authority::run(settings, args).await?,
+        ClusterCommand::Rebalance { max } => return rebalance::run(settings, max).await,
+        ClusterCommand::Client(command) => return clients(settings, command).await,
+    }
+    Ok(Exit::Done)
+}
+
+/// Parses `90s`, `15m`, `24h`, `7d`, or seconds; 0 = unlimited.
+fn parse_duration(text: &str) -> Result<u64, Failure> {
+    let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
+    let factor = match unit {
+        "" | "s" => Some(1),
+        "m" => Some(60),
+        "h" => Some(3600),
+        "d" => Some(86_400),
+        _ => None,
+    };
+    let value = number.parse::<u64>().ok().zip(factor).and_then(|(number, factor)| number.checked_mul(factor));
+    value.ok_or_else(|| Failure::usage(format!("invalid duration: {text}")).hint("use for example 90s, 15m, 24h or 7d"))
+}
+
+async fn init(settings: &Settings, args: ClusterInit) -> Result<()> {
+    let client = connect(settings)?;
+    let request = InitRequest {
+        advertise: args.advertise_addr.unwrap_or_default(),
+        listen: args.listen_addr.unwrap_or_default(),
+        certificate_life: args.cert_expiry.as_deref().map(parse_duration).transpose()?.unwrap_or(0),
+    };
+    let view: ClusterView = client.post("/v1/cluster/init", &request).await?;
+    printer::message(&format!(
+        "cluster {} initialized; this node {} is its manager at {}",
+        view.id, view.node, view.address
+    ));
+    let token = TokenRequest { role: Role::Worker, rotate: false, life: None, once: false };
+    let token: TokenText = client.post("/v1/cluster/tokens", &token).await?;
+    printer::message("to add a worker, run this on the other host within 24 hours:");
+    printer::line(&format!("orch cluster join --token {} {}", token.token, view.address));
+    printer::message("to add a manager, run `orch cluster token manager` here and follow its output");
+    Ok(())
+}
+
+async fn join(settings: &Settings, args: ClusterJoin) -> Result<()> {
+    let token = args.token.unwrap_or_default();
+    let token = if token == "-" {
+        let mut text = String::new();
+        std::io::stdin().take(4096).read_to_string(&mut text).context("read the token from standard input")?;
+        text.trim().to_owned()
+    } else {
+        token
+    };
+    let mut managers = args.managers.into_iter();
+    let request = JoinRequest {
+        token,
+        manager: managers.next().unwrap_or_default(),
+        others: managers.collect(),
+        advertise: args.advertise_addr.unwrap_or_default(),
+        listen: args.listen_addr.unwrap_or_default(),
+    };
+    let client = connect(settings)?;
+    let joined: Joined = client.post("/v1/cluster/join", &request).await?;
+    for warning in &joined.warnings {
+        printer::message(&format!("warning: {warning}"));
+    }
+    let is_there = |view: &ClusterView| {
+        view.id == joined.cluster && view.connected && (joined.role == "worker" || !view.leader.is_empty())
+    };
+    let is_connected = wait_for_membership(&client, is_there).await;
+    if joined.was_member {
+        return reconnected(&joined, is_connected);
+    }
+    if !is_connected {
+        let message = format!("node {} has joined, but is not connected to a manager yet", joined.node);
+        return Err(Failure::new(Exit::Failed, message)
+            .hint("it keeps trying; `orch cluster info` shows its state, and the agent's log the reason")
+            .into());
+    }
+    printer::message(&format!("this host joined cluster {} as {} {}", joined.cluster, joined.role, joined.node));
+    Ok(())
+}
+
+/// The result of `join` on a node that was a member already.
+fn reconnected(joined: &Joined, is_connected: bool) -> Result<()> {
+    if !is_connected {
+        let message = "the managers at these addresses have no leader yet: most managers must reach each other";
+        return Err(Failure::new(Exit::Failed, message)
+            .hint("repeat it with the addresses of all other managers: `orch cluster join ADDRESS…`")
+            .into());
+    }
+    printer::message(&format!("this host is connected to the managers of cluster {}", joined.cluster));
+    Ok(())
+}
+
+/// Waits until the agent, which restarts meanwhile, reports the expected membership.
+async fn wait_for_membership(client: &Client, expected: impl Fn(&ClusterView) -> bool) -> bool {
+    let until = Instant::now() + MEMBERSHIP_TIMEOUT;
+    while Instant::now() < until {
+        // The old process may still answer with the old state.
+        tokio::time::sleep(MEMBERSHIP_POLL_INTERVAL).await;
+        if client.get::<ClusterView>("/v1/cluster").await.is_ok_and(|view| expected(&view)) {
+            return true;
+        }
+    }
+    false
+}
+
+async fn leave(settings: &Settings, force: bool) -> Result<()> {
+    let client = connect(settings)?;
+    let before: ClusterView = client.get("/v1/cluster").await?;
+    client.post::<Option<()>>("/v1/cluster/leave", &LeaveRequest { force }).await?;
+    if !wait_for_membership(&client, |view| view.id != before.id && !view.open).await {
+        let message = format!("this host left cluster {}, but its agent has not restarted yet", before.id);
+        return Err(Failure::new(Exit::Failed, message).hint("check the agent's log").into());
+    }
+    printer::message(&format!("this host left cluster {}", before.id));
+    Ok(())
+}
+
+async fn token(settings: &Settings, args: ClusterToken) -> Result<()> {
+    let client = connect(settings)?;
+    let role: Role = args.role.parse().map_err(|e: orch_spec::role::UnknownRole| Failure::usage(e.to_string()))?;
+    if args.revoke {
+        client.delete::<Option<()>>(&format!("/v1/cluster/tokens?role={role}")).await?;
+        printer::message(&format!("all {role} join tokens are revoked"));
+        return Ok(());
+    }
+    let request = TokenRequest { role, rotate: args.rotate, life: Some(parse_duration(&args.ttl)?), once: args.once };
+    let made: TokenText = client.post("/v1/cluster/tokens", &request).await?;
+    if settings.quiet {
+        printer::line(&made.token);
+    } else {
+        let manager = made.managers.first().cloned().unwrap_or_default();
+        printer::line(&format!("orch cluster join --token {} {manager}", made.token));
+    }
+    Ok(())
+}
+
+async fn info(settings: &Settings, format: &str) -> Result<()> {
+    let view: ClusterView = connect(settings)?.get("/v1/cluster").await?;
+    if format == "json" {
+        return printer::json(&view);
+    }
+    if !view.open {
+        printer::line(&format!("cluster {}: single host", view.id));
+        view.backups.iter().for_each(|backups| printer::line(&backup::describe(backups)));
+        printer::message("run `orch cluster init` to add other hosts");
+        return Ok(());
+    }
+    let managers: Vec<&str> = view.managers.iter().map(|manager| manager.address.as_str()).collect();
+    let leader = if view.leader.is_empty() { "unknown" } else { &view.leader };
+    let (votes, advice) = view.quorum.as_ref().map(quorum::describe).unwrap_or_default();
+    printer::line(&format!(
+        "cluster {}\nnode {} ({}) at {}{}\nleader {leader}\nmanagers {}{}{votes}\nauthority sha256:{}",
+        view.id,
+        view.node,
+        view.role,
+        view.address,
+        match (view.removed, view.connected) {
+            (true, _) => ", removed from the cluster",
+            (false, false) => ", not connected to a manager",
+            (false, true) => "",
+        },
+        managers.join(", "),
+        // Unknown on a worker.
+        if view.voters.is_empty() { String::new() } else { format!("; {} voters", view.voters.len()) },
+        view.authority
+    ));
+    versions::lines(&view).iter().for_each(|line| printer::line(line));
+    if let Some(former) = &view.former_authority {
+        printer::line(&format!(
+            "former authority sha256:{}, still used by {} nodes and {} clients",
+            former.authority,
+            former.nodes.len(),
+            former.clients.len()
+        ));
+    }
+    if !advice.is_empty() && !view.removed {
+        printer::message(&advice);
+    }
+    view.backups.iter().for_each(|backups| printer::line(&backup::describe(backups)));
+    if view.removed {
+        printer::message(
+            "its containers keep running unmanaged; run `orch cluster leave` to remove them and to be able to join again",
+        );
+    }
+    Ok(())
+}
+
+async fn clients(settings: &Settings, command: ClientCommand) -> Result<Exit> {
+    let client = connect(settings)?;
+    match command {
+        ClientCommand::Create { name, role, stacks, ttl, out } => {
+            let role = role.parse().map_err(|e: orch_spec::role::UnknownRole| Failure::usage(e.to_string()))?;
+            let life = match parse_duration(&ttl)? {
+                0 => return Err(Failure::usage("a client certificate cannot be valid without limit").into()),
+                life => Some(life),
+            };
+            let folder = out.unwrap_or_else(|| PathBuf::from(&name));
+            let request = ClientRequest { name, role, life, stacks: stacks.into_iter().collect() };
+            let made: ClientCertificate = client.post("/v1/cluster/clients", &request).await?;
+            write(&folder, &made).with_context(|| format!("write the certificate to {}", folder.display()))?;
+            printer::line(&made.name);
+            let manager = made.managers.first().cloned().unwrap_or_default();
+            printer::message(&format!("use it with ORCH_CERT_PATH={} orch --host tcp://{manager} …", folder.display()));
+        }
+        ClientCommand::Ls(list) => {
+            let views: Vec<ClientView> = client.get("/v1/cluster/clients").await?;
+            let cells = |view: &ClientView| {
+                let stacks: Vec<&str> = view.stacks.iter().map(String::as_str).collect();
+                let stacks = if stacks.is_empty() { "all".to_owned() } else { stacks.join(", ") };
+                vec![view.name.clone(), view.role.to_string(), stacks, format_time(view.expires_at)]
+            };
+            let format = Format::parse(&list.format)?;
+            let titles = ["NAME", "ROLE", "STACKS", "EXPIRES"];
+            printer::listing(&format, settings.quiet, &views, &titles, cells, |view| view.name.clone())?;
+        }
+        ClientCommand::Rm { names } => {
+            let views: Vec<ClientView> = client.get("/v1/cluster/clients").await?;
+            let names: Vec<String> = names.iter().flat_map(|name| matching_certificates(&views, name)).collect();
+            return each::each(settings, &names, async |name| {
+                client.delete::<Option<()>>(&format!("/v1/cluster/clients/{}", escape(name))).await?;
+                printer::line(name);
+                Ok(())
+            })
+            .await;
+        }
+    }
+    Ok(Exit::Done)
+}
+
+/// The certificate with this name, or all certificates of this client (`alice` has `alice.177c19ed`).
+fn matching_certificates(views: &[ClientView], name: &str) -> Vec<String> {
+    let of_client = |view: &&ClientView| view.name.rsplit_once('.').is_some_and(|(client, _)| client == name);
+    let is_one = views.iter().any(|view| view.name == name);
+    let all: Vec<String> = views.iter().filter(of_client).map(|view| view.name.clone()).collect();
+    if is_one || all.is_empty() { vec![name.to_owned()] } else { all }
+}
+
+fn format_time(ms: u64) -> String {
+    let seconds = i64::try_from(ms / 1000).unwrap_or(i64::MAX);
+    jiff::Timestamp::from_second(seconds).map_or_else(|_| "never".to_owned(), |time| time.to_string())
+}
+
+/// Writes the certificates and the key; only the owner can read the key.
+fn write(folder: &Path, made: &ClientCertificate) -> std::io::Result<()> {
+    std::fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
+    for (name, text, mode) in
+        [("ca.pem", &made.ca, 0o644), ("cert.pem", &made.cert, 0o644), ("key.pem", &made.key, 0o600)]
+    {
+        let mut options = std::fs::OpenOptions::new();
+        options
+            .create(true)
+            .truncate(true)
+            .write(true)
+            .mode(mode)
+            .open(folder.join(name))?
+            .write_all(text.as_bytes())?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn durations_are_numbers_with_a_unit() {
+        for (text, expected) in [("90", 90), ("90s", 90), ("15m", 900), ("24h", 86_400), ("7d", 604_800), ("0", 0)] {
+            assert_eq!(parse_duration(text).ok(), Some(expected), "{text}");
+        }
+        for text in ["", "h", "1w", "-1h", "1.5h", "99999999999999999999d"] {
+            assert!(parse_duration(text).is_err(), "{text}");
+        }
+    }
+}

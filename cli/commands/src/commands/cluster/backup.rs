@@ -1,0 +1,285 @@
+//! `cluster backup` and `cluster restore`. Encryption happens here, so that no agent gets a passphrase.
+
+use std::io::{IsTerminal, Read, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+
+use anyhow::{Context, Result};
+use bytes::Bytes;
+use hyper::Method;
+use orch_api::backup::{BackupSchedule, BackupsView, Restored};
+use orch_api::client::{Client, escape};
+use orch_api::cluster::ClusterView;
+use orch_api::node::VolumeView;
+use orch_backup::Backup;
+use orch_backup::age::{self, Lock, PrivateKey, PublicKey, Unlock};
+
+use super::{parse_duration, wait_for_membership};
+use crate::args::{ClusterBackup, ClusterRestore};
+use crate::cells::{ago, timestamp};
+use crate::connect::connect;
+use crate::exit::{Exit, Failure};
+use crate::settings::Settings;
+use crate::{printer, terminal};
+
+/// Longest passphrase, bytes; longer input is another file.
+const MAX_PASSPHRASE_BYTES: u64 = 4 << 10;
+/// Size of the parts in which a backup is sent to the agent, bytes.
+const UPLOAD_PART_BYTES: usize = 1 << 20;
+
+fn is_stdio(path: &Path) -> bool {
+    path == Path::new("-")
+}
+
+/// Writes the state of the cluster to a file.
+pub(super) async fn backup(settings: &Settings, args: &ClusterBackup) -> Result<()> {
+    if let Some(every) = &args.every {
+        return schedule(settings, args, every).await;
+    }
+    let Some(output) = args.output.as_deref() else { return show(settings, args).await };
+    let to_stdout = is_stdio(output);
+    if to_stdout && std::io::stdout().is_terminal() {
+        return Err(Failure::usage("a backup is not text").hint("use -o FILE, or redirect the output").into());
+    }
+    let key = public_key(args)?;
+    let passphrase = match key {
+        Some(_) => String::new(),
+        None => passphrase(args.passphrase_file.as_deref(), true)?,
+    };
+    let content = download(&connect(settings)?).await?;
+    let about = Backup::decode(&content)?;
+    let file = age::encrypt(&content, key.map_or(Lock::Passphrase(&passphrase), Lock::Key));
+    if to_stdout {
+        let mut stdout = std::io::stdout().lock();
+        stdout.write_all(&file).and_then(|()| stdout.flush()).context("write the backup")?;
+    } else {
+        write_private(output, &file).with_context(|| format!("write {}", output.display()))?;
+    }
+    if !settings.quiet {
+        let (stacks, index) = (about.state.stacks.len(), about.state.index);
+        printer::message(&format!(
+            "backed up cluster {} at index {index}: {stacks} stacks, {} bytes",
+            about.state.cluster,
+            file.len()
+        ));
+    }
+    Ok(())
+}
+
+/// Shows the scheduled backups, and where the latest ones are.
+async fn show(settings: &Settings, args: &ClusterBackup) -> Result<()> {
+    if args.passphrase_file.is_some() || args.public_key.is_some() || args.new_key.is_some() {
+        return Err(Failure::usage("a backup needs a file").hint("use -o FILE, or `-o -` for standard output").into());
+    }
+    let view: ClusterView = connect(settings)?.get("/v1/cluster").await?;
+    let Some(backups) = view.backups else {
+        let hint = "-o FILE writes one now, --every TIME has the managers write them";
+        return Err(Failure::new(Exit::Failed, "no backups are scheduled").hint(hint).into());
+    };
+    printer::line(&describe(&backups));
+    for made in backups.made.iter().rev() {
+        printer::line(&format!("{}  {}  {}", timestamp(Some(made.at)), made.node, made.path));
+    }
+    Ok(())
+}
+
+/// The key that encrypts, which may be a new one; `None` for a passphrase.
+fn public_key(args: &ClusterBackup) -> Result<Option<PublicKey>> {
+    if let Some(path) = &args.new_key {
+        if path.exists() {
+            return Err(Failure::usage(format!("{} exists already", path.display())).into());
+        }
+        let key = PrivateKey::generate();
+        write_private(path, key.to_file().as_bytes()).with_context(|| format!("write {}", path.display()))?;
+        let public = key.public();
+        printer::message(&format!("keep {} away from the cluster: only it opens the backups", path.display()));
+        return Ok(Some(public));
+    }
+    let Some(text) = &args.public_key else { return Ok(None) };
+    let invalid = |_| Failure::usage(format!("invalid public key: {text}")).hint("a public key begins with `age1`");
+    Ok(Some(text.parse().map_err(invalid)?))
+}
+
+/// Starts or ends the backups at an interval.
+async fn schedule(settings: &Settings, args: &ClusterBackup, every: &str) -> Result<()> {
+    let every = parse_duration(every)?;
+    let client = connect(settings)?;
+    if every == 0 {
+        client.delete::<Option<()>>("/v1/cluster/backups").await?;
+        printer::message("the managers write no more backups; the present ones stay");
+        return Ok(());
+    }
+    let Some(folder) = &args.folder else {
+        return Err(Failure::usage("--every needs the folder for the backups").into());
+    };
+    // The folder of another host has no relation to this one's working folder.
+    let folder = if settings.remote.is_none() { std::path::absolute(folder)? } else { folder.clone() };
+    let Some(public_key) = public_key(args)? else {
+        return Err(Failure::usage("--every needs a public key, because no passphrase is stored")
+            .hint("--new-key FILE creates a key pair; `orch cluster restore --key FILE` uses it")
+            .into());
+    };
+    let folder = folder.to_string_lossy().into_owned();
+    let schedule = BackupSchedule { every, keep: args.keep, folder, public_key: public_key.to_string() };
+    let view: BackupsView = client.post("/v1/cluster/backups", &schedule).await?;
+    printer::message(&format!("made the first backup; {}", describe(&view)));
+    Ok(())
+}
+
+/// The schedule and its last result, for people.
+pub(super) fn describe(view: &BackupsView) -> String {
+    let BackupSchedule { every, keep, folder, .. } = &view.schedule;
+    let every = match every {
+        seconds if seconds % 86_400 == 0 => format!("{} d", seconds / 86_400),
+        seconds if seconds % 3600 == 0 => format!("{} h", seconds / 3600),
+        seconds => format!("{} min", seconds / 60),
+    };
+    let last = view.last_at.map_or_else(|| "none yet".to_owned(), |last| format!("last {}", ago(Some(last))));
+    let failed = if view.error.is_empty() { String::new() } else { format!("; FAILED: {}", view.error) };
+    format!("backups every {every} to {folder}, {keep} are kept, {last}{failed}")
+}
+
+async fn download(client: &Client) -> Result<Vec<u8>> {
+    let mut stream = client.download("/v1/cluster/backup").await?;
+    let mut content = Vec::new();
+    while let Some(part) = stream.next().await? {
+        content.extend_from_slice(&part);
+    }
+    Ok(content)
+}
+
+/// Writes a file that only its owner can read. A former file of that name stays until the new one is complete.
+fn write_private(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
+    let name = path.file_name().ok_or(std::io::ErrorKind::IsADirectory)?.to_string_lossy();
+    let part = path.with_file_name(format!(".{name}.{}.part", std::process::id()));
+    let write = || {
+        let mut file = std::fs::OpenOptions::new().create_new(true).write(true).mode(0o600).open(&part)?;
+        file.write_all(bytes)?;
+        file.sync_all()?;
+        std::fs::rename(&part, path)?;
+        let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        std::fs::File::open(folder)?.sync_all()
+    };
+    write().inspect_err(|_| drop(std::fs::remove_file(&part)))
+}
+
+/// The passphrase from a file, standard input or the terminal; a new one is asked for twice.
+fn passphrase(file: Option<&Path>, is_new: bool) -> Result<String> {
+    let text = match file {
+        Some(path) => {
+            let mut text = String::new();
+            let read = if is_stdio(path) {
+                std::io::stdin().lock().take(MAX_PASSPHRASE_BYTES).read_to_string(&mut text)
+            } else {
+                std::fs::File::open(path).and_then(|file| file.take(MAX_PASSPHRASE_BYTES).read_to_string(&mut text))
+            };
+            read.with_context(|| format!("read the passphrase from {}", path.display()))?;
+            text.trim_end_matches(['\r', '\n']).to_owned()
+        }
+        None if !std::io::stdin().is_terminal() => {
+            return Err(Failure::usage("cannot ask for the passphrase without a terminal")
+                .hint("use --passphrase-file FILE, or `-` for standard input")
+                .into());
+        }
+        None => {
+            let first = ask("passphrase: ")?;
+            if is_new && ask("the same again: ")? != first {
+                return Err(Failure::new(Exit::Failed, "the passphrases differ").into());
+            }
+            first
+        }
+    };
+    if text.is_empty() { Err(Failure::usage("the passphrase is empty").into()) } else { Ok(text) }
+}
+
+fn ask(prompt: &str) -> Result<String, Failure> {
+    let mut stderr = std::io::stderr().lock();
+    let _ = write!(stderr, "{prompt}").and_then(|()| stderr.flush());
+    let typed = terminal::read_hidden();
+    let _ = writeln!(stderr);
+    typed.ok_or_else(|| Failure::new(Exit::Code(130), "cancelled"))
+}
+
+/// Starts this host with the state of a backup.
+pub(super) async fn restore(settings: &Settings, args: &ClusterRestore) -> Result<()> {
+    let (content, backup) = decrypt(args)?;
+    let client = connect(settings)?;
+    let volumes: Vec<VolumeView> = client.get("/v1/node/volumes").await?;
+    let known = volumes.iter().filter(|volume| backup.state.volumes.contains_key(&volume.name));
+    let volumes: Vec<&str> = known.map(|volume| volume.name.as_str()).collect();
+    let text = |value: &Option<String>| escape(value.as_deref().unwrap_or_default());
+    let path = format!(
+        "/v1/cluster/restore?advertise={}&listen={}&force={}&volumes={}",
+        text(&args.advertise_addr),
+        text(&args.listen_addr),
+        args.force,
+        escape(&volumes.join(","))
+    );
+    let content = Bytes::from(content);
+    let parts = (0..content.len()).step_by(UPLOAD_PART_BYTES);
+    let parts: Vec<_> =
+        parts.map(|from| Ok(content.slice(from..content.len().min(from + UPLOAD_PART_BYTES)))).collect();
+    let restored: Restored = client.upload(Method::POST, &path, futures_util::stream::iter(parts)).await?;
+    let is_up = |view: &ClusterView| {
+        view.id == restored.cluster && view.node == restored.node && (!view.open || view.leader == restored.node)
+    };
+    if !wait_for_membership(&client, is_up).await {
+        let message = format!("cluster {} is restored, but its agent has not restarted yet", restored.cluster);
+        return Err(Failure::new(Exit::Failed, message).hint("check the agent's log").into());
+    }
+    report(&restored);
+    Ok(())
+}
+
+fn decrypt(args: &ClusterRestore) -> Result<(Vec<u8>, Backup)> {
+    let name = args.file.display();
+    let file = if is_stdio(&args.file) {
+        let mut bytes = Vec::new();
+        std::io::stdin().lock().read_to_end(&mut bytes).map(|_| bytes)
+    } else {
+        std::fs::read(&args.file)
+    };
+    let file = file.with_context(|| format!("read {name}"))?;
+    let content = match &args.key {
+        Some(path) => {
+            let text = std::fs::read_to_string(path).with_context(|| format!("read {}", path.display()))?;
+            let key: PrivateKey =
+                text.parse().map_err(|_| Failure::usage(format!("{} has no private key", path.display())))?;
+            age::decrypt(&file, Unlock::Key(&key))
+        }
+        None => age::decrypt(&file, Unlock::Passphrase(&passphrase(args.passphrase_file.as_deref(), false)?)),
+    };
+    let refused = |why: &dyn std::fmt::Display| Failure::new(Exit::Failed, format!("cannot restore {name}: {why}"));
+    let content = content.map_err(|error| {
+        let hint = match error {
+            age::AgeError::NeedsKey => "give the private key with --key FILE",
+            age::AgeError::NeedsPassphrase => "leave --key out",
+            age::AgeError::WrongPassphrase => "a file with a damaged beginning looks the same",
+            _ => return refused(&error),
+        };
+        refused(&error).hint(hint)
+    })?;
+    // Checked before the agent is asked, which may have to be started.
+    let backup = Backup::decode(&content).map_err(|error| refused(&error))?;
+    Ok((content, backup))
+}
+
+fn report(restored: &Restored) {
+    let changed = timestamp(Some(restored.changed_at));
+    printer::message(&format!("restored cluster {} as it was at {changed}", restored.cluster));
+    if restored.address.is_empty() {
+        return;
+    }
+    printer::message(&format!("this node {} is its only manager at {}", restored.node, restored.address));
+    if !restored.others.is_empty() {
+        printer::message(&format!("down until they return: {}", restored.others.join(", ")));
+    }
+    if !restored.found.is_empty() {
+        printer::message(&format!("volumes found on this host: {}", restored.found.join(", ")));
+    }
+    for volume in &restored.waiting {
+        let (name, node) = (&volume.name, &volume.node);
+        printer::message(&format!("services with volume {name} wait for {node}, which has its data"));
+    }
+    printer::message("to add hosts, run `orch cluster token` here and follow its output");
+}

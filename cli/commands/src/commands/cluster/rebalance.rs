@@ -1,0 +1,69 @@
+//! `cluster rebalance`: moves tasks from full to empty nodes, one after the other.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use orch_api::client::{Client, ClientError, escape};
+use orch_api::control::{IndexResponse, TaskView};
+use orch_api::placement::{TaskMoveRequest, TaskMoveView};
+use tokio::time::Instant;
+
+use crate::connect::connect;
+use crate::exit::{Exit, Failure};
+use crate::printer;
+use crate::settings::Settings;
+
+/// How often to check whether a task has been replaced.
+const TASK_POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How long one replacement may take: as long as a drain waits for one.
+const MOVE_TIMEOUT: Duration = Duration::from_secs(600);
+
+async fn plan(client: &Client) -> Result<Vec<TaskMoveView>> {
+    Ok(client.get("/v1/cluster/rebalance").await?)
+}
+
+fn text(next: &TaskMoveView) -> String {
+    format!("{}: {} -> {}", next.container_name, next.from, next.to)
+}
+
+/// Runs the command. At most `most` tasks are moved.
+pub(crate) async fn run(settings: &Settings, most: Option<usize>) -> Result<Exit> {
+    let client = connect(settings)?;
+    let planned = plan(&client).await?;
+    let most = most.unwrap_or(planned.len());
+    if settings.dry_run {
+        planned.iter().take(most).for_each(|next| printer::line(&text(next)));
+        return Ok(Exit::Done);
+    }
+    let mut moved = 0;
+    while moved < most {
+        // Planned again after each move: nodes and services may have changed.
+        let Some(next) = plan(&client).await?.into_iter().next() else { break };
+        let request = TaskMoveRequest { node: next.to_node.clone() };
+        client.post::<IndexResponse>(&format!("/v1/tasks/{}/move", escape(&next.task)), &request).await?;
+        wait_until_replaced(&client, &next).await?;
+        printer::line(&text(&next));
+        moved += 1;
+    }
+    printer::message(&match moved {
+        0 => "the tasks are distributed evenly".to_owned(),
+        1 => "1 task moved".to_owned(),
+        moved => format!("{moved} tasks moved"),
+    });
+    Ok(Exit::Done)
+}
+
+async fn wait_until_replaced(client: &Client, next: &TaskMoveView) -> Result<()> {
+    let deadline = Instant::now() + MOVE_TIMEOUT;
+    while Instant::now() < deadline {
+        match client.get::<TaskView>(&format!("/v1/tasks/{}", escape(&next.task))).await {
+            Err(ClientError::Refused(detail)) if detail.code == "not_found" => return Ok(()),
+            Err(ClientError::Refused(detail)) if detail.code != "unavailable" => {
+                return Err(ClientError::Refused(detail).into());
+            }
+            _ => tokio::time::sleep(TASK_POLL_INTERVAL).await,
+        }
+    }
+    let message = format!("timed out: the replacement of {} on {} is not ready", next.container_name, next.to);
+    Err(Failure::new(Exit::Deadline, message).hint("the old container keeps running until it is").into())
+}

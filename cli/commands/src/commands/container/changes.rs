@@ -1,0 +1,128 @@
+//! `container commit`, `diff`, `export`, `port`, `rename` and `update`.
+
+use std::io::Write;
+use std::str::FromStr;
+
+use anyhow::{Context, Result};
+use orch_api::client::escape;
+use orch_api::node::{CommitRequest, ContainerUpdate, ImageView, PathChange};
+use orch_spec::model::{ByteSize, NanoCpus};
+use serde_json::Value;
+
+use crate::commands::each;
+use crate::commands::lookup::container_view;
+use crate::connect::connect;
+use crate::exit::{Exit, Failure};
+use crate::settings::Settings;
+use crate::{args, printer};
+
+/// `container commit`.
+pub(super) async fn commit(settings: &Settings, args: args::ContainerCommit) -> Result<Exit> {
+    let request = CommitRequest {
+        name: args.image.unwrap_or_default(),
+        author: args.author.unwrap_or_default(),
+        comment: args.message.unwrap_or_default(),
+        changes: args.change,
+        pause: args.pause,
+    };
+    let path = format!("/v1/containers/{}/commit", escape(&args.container));
+    let image: ImageView = connect(settings)?.post(&path, &request).await?;
+    printer::line(&image.id);
+    Ok(Exit::Done)
+}
+
+/// `container diff`.
+pub(super) async fn diff(settings: &Settings, container: &str) -> Result<Exit> {
+    let path = format!("/v1/containers/{}/changes", escape(container));
+    let changes: Vec<PathChange> = connect(settings)?.get(&path).await?;
+    for PathChange { path, kind } in changes {
+        let letter = match kind.as_str() {
+            "added" => 'A',
+            "changed" => 'C',
+            _ => 'D',
+        };
+        printer::line(&format!("{letter} {path}"));
+    }
+    Ok(Exit::Done)
+}
+
+/// `container export`.
+pub(super) async fn export(settings: &Settings, args: args::ContainerExport) -> Result<Exit> {
+    if args.output.is_none() && std::io::IsTerminal::is_terminal(&std::io::stdout()) {
+        let message = "refusing to write an archive to a terminal";
+        return Err(Failure::usage(message).hint("use -o FILE, or redirect the output").into());
+    }
+    let path = format!("/v1/containers/{}/export", escape(&args.container));
+    let mut bytes = connect(settings)?.download(&path).await?;
+    let mut to: Box<dyn Write> = match &args.output {
+        Some(path) => Box::new(std::fs::File::create(path).with_context(|| format!("create {}", path.display()))?),
+        None => Box::new(std::io::stdout()),
+    };
+    while let Some(piece) = bytes.next().await? {
+        to.write_all(&piece).context("write the archive")?;
+    }
+    to.flush().context("write the archive")?;
+    Ok(Exit::Done)
+}
+
+/// `container port`.
+pub(super) async fn port(settings: &Settings, container: &str, wanted: Option<&str>) -> Result<Exit> {
+    let view = container_view(&connect(settings)?, container).await?;
+    let wanted = wanted.map(|port| if port.contains('/') { port.to_owned() } else { format!("{port}/tcp") });
+    let ports = view.ports.iter().map(|port| {
+        let address = if port.host_ip.contains(':') { format!("[{}]", port.host_ip) } else { port.host_ip.clone() };
+        (format!("{}/{}", port.target, port.protocol), format!("{address}:{}", port.published))
+    });
+    let ports: Vec<_> = ports.filter(|(port, _)| wanted.as_ref().is_none_or(|wanted| wanted == port)).collect();
+    if let (Some(wanted), true) = (&wanted, ports.is_empty()) {
+        return Err(
+            Failure::new(Exit::Failed, format!("container {} does not publish port {wanted}", view.name)).into()
+        );
+    }
+    for (port, published) in ports {
+        printer::line(&if wanted.is_some() { published } else { format!("{port} -> {published}") });
+    }
+    Ok(Exit::Done)
+}
+
+/// `container rename`.
+pub(super) async fn rename(settings: &Settings, container: &str, name: String) -> Result<Exit> {
+    let update = ContainerUpdate { name: Some(name), ..ContainerUpdate::default() };
+    let path = format!("/v1/containers/{}/update", escape(container));
+    connect(settings)?.post::<Value>(&path, &update).await?;
+    Ok(Exit::Done)
+}
+
+/// A size or number of an option.
+fn parsed<T: FromStr<Err = impl std::fmt::Display>>(option: &str, text: Option<&String>) -> Result<Option<T>> {
+    let parse = |text: &String| {
+        text.parse::<T>().map_err(|error| Failure::usage(format!("invalid value `{text}` of {option}: {error}")).into())
+    };
+    text.map(parse).transpose()
+}
+
+/// `container update`.
+pub(super) async fn update(settings: &Settings, args: args::ContainerUpdate) -> Result<Exit> {
+    let size = |option, text: &Option<String>| -> Result<Option<i64>> {
+        Ok(parsed::<ByteSize>(option, text.as_ref())?.map(|size| size.0))
+    };
+    let positive = |size: Option<i64>| size.and_then(|size| u64::try_from(size).ok());
+    let request = ContainerUpdate {
+        restart: args.restart,
+        nano_cpus: parsed::<NanoCpus>("--cpus", args.cpus.as_ref())?.map(|cpus| cpus.0),
+        cpu_shares: args.cpu_shares,
+        cpuset: args.cpuset_cpus,
+        memory: positive(size("--memory", &args.memory)?),
+        memory_swap: size("--memory-swap", &args.memory_swap)?,
+        memory_reservation: positive(size("--memory-reservation", &args.memory_reservation)?),
+        pids: args.pids_limit,
+        ..ContainerUpdate::default()
+    };
+    let client = connect(settings)?;
+    each::each(settings, &args.containers, async |container| {
+        client.post::<Value>(&format!("/v1/containers/{}/update", escape(container)), &request).await?;
+        printer::line(container);
+        Ok(())
+    })
+    .await
+}

@@ -1,0 +1,155 @@
+//! `image …`.
+
+mod archive;
+mod build;
+mod output;
+
+use std::path::PathBuf;
+
+use anyhow::{Context, Result};
+use hyper::Method;
+use orch_api::client::{Client, escape};
+use orch_api::node::{ImageView, PruneRequest};
+
+use super::chunks::chunks;
+use super::download::write_archive;
+use super::each;
+use super::transfer::{outdated, pull, push};
+use crate::args::ImageCommand;
+use crate::cells::short;
+use crate::connect::connect;
+use crate::exit::{Exit, Failure};
+use crate::printer::{self, Format};
+use crate::settings::Settings;
+use crate::terminal::confirmed;
+use crate::units::size;
+
+async fn send<T: serde::de::DeserializeOwned>(client: &Client, path: &str, file: Option<&PathBuf>) -> Result<T> {
+    Ok(match file {
+        Some(file) => {
+            let opened = tokio::fs::File::open(file).await.with_context(|| format!("open {}", file.display()))?;
+            client.upload(Method::POST, path, chunks(opened)).await?
+        }
+        None => client.upload(Method::POST, path, chunks(tokio::io::stdin())).await?,
+    })
+}
+
+/// Runs an `image` command.
+pub(super) async fn run(settings: &Settings, command: ImageCommand) -> Result<Exit> {
+    let client = connect(settings)?;
+    match command {
+        ImageCommand::Ls(list) => {
+            let format = Format::parse(&list.format)?;
+            let images = images_to_list(&client, settings.quiet, &format).await?;
+            let on_nodes = images.iter().any(|image| !image.nodes.is_empty());
+            let cells = |i: &ImageView| {
+                let names = if i.references.is_empty() { "<none>".to_owned() } else { i.references.join(", ") };
+                let used = i.containers.to_string();
+                let mut cells = vec![names, short(&i.id, list.no_trunc), i.created.clone(), size(i.size), used];
+                cells.extend(on_nodes.then(|| i.nodes.join(", ")));
+                cells
+            };
+            let titles = ["IMAGE", "ID", "CREATED", "SIZE", "USED BY", "NODES"];
+            let titles = if on_nodes { &titles[..] } else { &titles[..5] };
+            printer::listing(&format, settings.quiet, &images, titles, cells, |i| i.id.clone())?;
+        }
+        ImageCommand::Build(args) => return build::run(settings, &client, *args).await,
+        ImageCommand::Pull(args) => return pull::images(settings, &client, args).await,
+        ImageCommand::Push(args) => return push::images(settings, &client, args).await,
+        ImageCommand::Search(args) => return outdated::search(settings, &client, args).await,
+        ImageCommand::Import { change, message, platform, file, reference } => {
+            let mut path = format!("/v1/images/import?reference={}", escape(&reference));
+            change.iter().for_each(|c| path.push_str(&format!("&change={}", escape(c))));
+            message.iter().for_each(|m| path.push_str(&format!("&message={}", escape(m))));
+            platform.iter().for_each(|p| path.push_str(&format!("&platform={}", escape(p))));
+            let image: ImageView = if file.starts_with("http://") || file.starts_with("https://") {
+                client.post(&format!("{path}&url={}", escape(&file)), &()).await?
+            } else {
+                send(&client, &path, (file != "-").then(|| PathBuf::from(file)).as_ref()).await?
+            };
+            printer::line(&image.id);
+        }
+        ImageCommand::Load { input } => {
+            let images: Vec<ImageView> = send(&client, "/v1/images/load", input.as_ref()).await?;
+            for image in images {
+                let name = image.references.first().cloned().unwrap_or_else(|| image.id.clone());
+                printer::line(&format!("loaded image: {name}"));
+            }
+        }
+        ImageCommand::Save { output, images } => save(&client, output, &images).await?,
+        ImageCommand::Rm { force, images } => {
+            return each::each(settings, &images, async |image| {
+                let path = format!("/v1/image?name={}&force={force}", escape(image));
+                let removed: Vec<String> = client.delete(&path).await?;
+                removed.iter().for_each(|line| printer::line(line));
+                Ok(())
+            })
+            .await;
+        }
+        ImageCommand::Inspect { format, images } => {
+            return each::inspect(settings, &format, &images, async |image| {
+                Ok(client.get::<serde_json::Value>(&format!("/v1/image?name={}", escape(image))).await?)
+            })
+            .await;
+        }
+        ImageCommand::Tag { source, target } => {
+            let path = format!("/v1/image/tag?name={}&target={}", escape(&source), escape(&target));
+            client.post::<()>(&path, &()).await?;
+        }
+        ImageCommand::History { list, image } => {
+            let path = format!("/v1/image/history?name={}", escape(&image));
+            let layers: Vec<serde_json::Value> = client.get(&path).await?;
+            let text = |v: &serde_json::Value, key: &str| v[key].as_str().unwrap_or_default().to_owned();
+            let cells = |v: &serde_json::Value| {
+                vec![
+                    text(v, "created"),
+                    text(v, "created_by"),
+                    size(v["size"].as_u64().unwrap_or(0)),
+                    text(v, "comment"),
+                ]
+            };
+            let titles = ["CREATED", "CREATED BY", "SIZE", "COMMENT"];
+            printer::listing(&Format::parse(&list.format)?, settings.quiet, &layers, &titles, cells, |v| {
+                text(v, "created_by")
+            })?;
+        }
+        ImageCommand::Prune { all, filter, force } => {
+            let images = if all { "all unused images" } else { "unused images without a name" };
+            if !force && !confirmed(&format!("Remove {images}?")) {
+                return Err(Failure::new(Exit::Failed, "nothing removed").hint("answer y, or use -f").into());
+            }
+            let request =
+                PruneRequest { images: true, all_images: all, image_filters: filter, ..PruneRequest::default() };
+            super::prune::here(&client, &request).await?;
+        }
+    }
+    Ok(Exit::Done)
+}
+
+/// Images for `ls`. Tables show those of all nodes; `-q`, JSON and templates show those of the connected node, because scripts pass them on
+/// to commands that run there.
+async fn images_to_list(client: &Client, quiet: bool, format: &Format) -> Result<Vec<ImageView>> {
+    if quiet {
+        return Ok(client.get("/v1/images").await?);
+    }
+    let everywhere: Vec<ImageView> = client.get("/v1/images?all_nodes=true").await?;
+    if matches!(format, Format::Table | Format::Columns(_)) {
+        return Ok(everywhere);
+    }
+    let mut here: Vec<ImageView> = client.get("/v1/images").await?;
+    for image in &mut here {
+        let known = everywhere.iter().find(|other| other.id == image.id);
+        image.nodes = known.map(|known| known.nodes.clone()).unwrap_or_default();
+    }
+    Ok(here)
+}
+
+async fn save(client: &Client, output: Option<PathBuf>, images: &[String]) -> Result<()> {
+    use std::io::IsTerminal;
+    let names: Vec<String> = images.iter().map(|i| format!("name={}", escape(i))).collect();
+    if output.is_none() && std::io::stdout().is_terminal() {
+        return Err(Failure::usage("refusing to write an archive to a terminal").hint("use -o FILE, or a pipe").into());
+    }
+    let archive = client.download(&format!("/v1/images/save?{}", names.join("&"))).await?;
+    write_archive(archive, output.as_deref()).await
+}

@@ -1,0 +1,228 @@
+//! `job …`.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use orch_api::client::{Client, escape};
+use orch_api::control::{ApplyResponse, DownRequest, ServiceView};
+use orch_api::job::{JobRunResponse, JobRunView, ScheduleView};
+use serde::Serialize;
+use tokio::time::Instant;
+
+use super::{logs, service};
+use crate::args::{JobCommand, JobRun, LogSelection, LogStyle, Logs};
+use crate::cells::{ago, timestamp};
+use crate::connect::connect;
+use crate::exit::{Exit, Failure};
+use crate::printer::{self, Format};
+use crate::settings::Settings;
+
+/// How often the state of a run is read while its end is waited for.
+const RUN_POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Runs a `job` command.
+pub(super) async fn run(settings: &Settings, command: JobCommand) -> Result<Exit> {
+    let client = connect(settings)?;
+    match command {
+        JobCommand::Ls { list, job: None } => ls(settings, &client, &list.format).await?,
+        JobCommand::Ls { list, job: Some(job) } => {
+            let job = Job::find(&client, &job).await?;
+            print_runs(settings, &list.format, &job.runs)?;
+        }
+        JobCommand::Run(args) => return start(settings, &client, args).await,
+        JobCommand::Logs { selection, style, run, job } => {
+            let job = Job::find(&client, &job).await?;
+            let run = job.run(run)?;
+            return print_logs(settings, run, selection, style).await;
+        }
+        JobCommand::Rm { force, job, runs } => remove(&client, &job, &runs, force).await?,
+    }
+    Ok(Exit::Done)
+}
+
+/// A job with its runs. Its JSON fields are part of the interface.
+#[derive(Debug, Serialize)]
+struct Job {
+    id: String,
+    name: String,
+    stack: String,
+    schedule: Option<ScheduleView>,
+    /// The oldest first.
+    runs: Vec<Run>,
+}
+
+/// A run of a job.
+#[derive(Debug, Clone, Serialize)]
+struct Run {
+    #[serde(flatten)]
+    run: JobRunView,
+    /// Id of the service that is the run.
+    id: String,
+    #[serde(skip)]
+    service: String,
+    #[serde(skip)]
+    stack: String,
+}
+
+impl Job {
+    async fn all(client: &Client) -> Result<Vec<Self>> {
+        let services: Vec<ServiceView> = client.get("/v1/services").await?;
+        let of_job = |service: &ServiceView| Some((service.clone(), service.job.clone()?));
+        let (mut jobs, mut runs) = (Vec::new(), Vec::new());
+        for (service, job) in services.iter().filter_map(of_job) {
+            let run = job.run.map(|run| Run {
+                run,
+                id: service.id.clone(),
+                service: service.name.clone(),
+                stack: service.stack.clone(),
+            });
+            if run.as_ref().is_none_or(|run| run.run.job == service.name) {
+                let (id, name, stack) = (service.id, service.name, service.stack);
+                jobs.push(Self { id, name, stack, schedule: job.schedule, runs: Vec::new() });
+            }
+            runs.extend(run);
+        }
+        runs.sort_by_key(|run| run.run.number);
+        for job in &mut jobs {
+            let is_own = |run: &&Run| run.stack == job.stack && run.run.job == job.name;
+            job.runs = runs.iter().filter(is_own).cloned().collect();
+        }
+        Ok(jobs)
+    }
+
+    async fn find(client: &Client, name: &str) -> Result<Self> {
+        let found = service::get(client, name).await?.service;
+        let job = Self::all(client).await?.into_iter().find(|job| job.id == found.id);
+        let missing =
+            || Failure::new(Exit::Failed, format!("service {name} is not a job")).hint("`orch job ls` lists jobs");
+        Ok(job.ok_or_else(missing)?)
+    }
+
+    /// The run with this number, or the latest.
+    fn run(&self, number: Option<u64>) -> Result<&Run, Failure> {
+        let found = match number {
+            Some(number) => self.runs.iter().find(|run| run.run.number == number),
+            None => self.runs.last(),
+        };
+        found.ok_or_else(|| {
+            let what = number.map_or_else(|| "no run yet".to_owned(), |number| format!("no run {number}"));
+            let hint = format!("`orch job ls {}` lists the runs that are kept", self.name);
+            Failure::new(Exit::Failed, format!("job {} has {what}", self.name)).hint(hint)
+        })
+    }
+}
+
+/// The result of a run in a word or sentence.
+fn result(run: &JobRunView) -> String {
+    match (run.finished_at, run.exit_code) {
+        (None, _) => "running".to_owned(),
+        (Some(_), _) if !run.error.is_empty() => format!("failed: {}", run.error),
+        (Some(_), Some(0)) => "completed".to_owned(),
+        (Some(_), Some(code)) => format!("failed ({code})"),
+        (Some(_), None) => "failed".to_owned(),
+    }
+}
+
+async fn ls(settings: &Settings, client: &Client, format: &str) -> Result<()> {
+    let jobs = Job::all(client).await?;
+    let cells = |job: &Job| {
+        let schedule = job.schedule.as_ref();
+        let text = schedule.map(|schedule| match schedule.time_zone.as_str() {
+            "UTC" => schedule.cron.clone(),
+            zone => format!("{} {zone}", schedule.cron),
+        });
+        let last = job.runs.last().map(|run| format!("{} {}", result(&run.run), ago(Some(run.run.started_at))));
+        let next = timestamp(schedule.and_then(|schedule| schedule.next));
+        let running = job.runs.iter().filter(|run| run.run.finished_at.is_none()).count().to_string();
+        vec![job.id.clone(), text.unwrap_or_default(), last.unwrap_or_default(), next, running]
+    };
+    let titles = ["ID", "SCHEDULE", "LAST RUN", "NEXT RUN", "RUNNING"];
+    printer::listing(&Format::parse(format)?, settings.quiet, &jobs, &titles, cells, |job| job.id.clone())
+}
+
+fn print_runs(settings: &Settings, format: &str, runs: &[Run]) -> Result<()> {
+    let cells = |run: &Run| {
+        let JobRunView { number, scheduled_at, started_at, finished_at, .. } = run.run;
+        let times = [scheduled_at, Some(started_at), finished_at].map(timestamp);
+        [vec![number.to_string()], times.to_vec(), vec![result(&run.run)]].concat()
+    };
+    let titles = ["RUN", "SCHEDULED", "STARTED", "FINISHED", "RESULT"];
+    printer::listing(&Format::parse(format)?, settings.quiet, runs, &titles, cells, |run| run.run.number.to_string())
+}
+
+async fn start(settings: &Settings, client: &Client, args: JobRun) -> Result<Exit> {
+    let deadline = args.wait_timeout.map(|seconds| Instant::now() + Duration::from_secs(seconds));
+    let job = Job::find(client, &args.job).await?;
+    let done: JobRunResponse = client.post(&format!("/v1/services/{}/run", escape(&job.id)), &()).await?;
+    done.warnings.iter().for_each(|warning| printer::message(&format!("warning: {warning}")));
+    let find = async || -> Result<Run> {
+        let job = Job::find(client, &job.id).await?;
+        let run = job.runs.into_iter().find(|run| run.id == done.id);
+        Ok(run.ok_or_else(|| Failure::new(Exit::Failed, "the run was removed"))?)
+    };
+    let mut run = find().await?;
+    if args.detach {
+        printer::line(&run.run.number.to_string());
+        if !args.wait {
+            return Ok(Exit::Done);
+        }
+    }
+    let number = run.run.number;
+    let timed_out = || Failure::new(Exit::Deadline, format!("run {number} has not ended yet; it continues"));
+    if !args.detach {
+        let selection = LogSelection { follow: true, tail: "all".to_owned(), since: None, until: None };
+        let printed = print_logs(settings, &run, selection, LogStyle::default());
+        match deadline {
+            Some(deadline) => drop(tokio::time::timeout_at(deadline, printed).await.map_err(|_| timed_out())??),
+            None => drop(printed.await?),
+        }
+    }
+    while run.run.finished_at.is_none() {
+        if deadline.is_some_and(|deadline| deadline <= Instant::now()) {
+            return Err(timed_out().into());
+        }
+        tokio::time::sleep(RUN_POLL_INTERVAL).await;
+        run = find().await?;
+    }
+    match run.run.exit_code {
+        Some(0) if run.run.error.is_empty() => Ok(Exit::Done),
+        code => {
+            let exit = code.filter(|code| *code != 0).map_or(Exit::Failed, Exit::Code);
+            Err(Failure::new(exit, format!("run {} of job {} {}", run.run.number, job.name, result(&run.run))).into())
+        }
+    }
+}
+
+async fn print_logs(settings: &Settings, run: &Run, select: LogSelection, style: LogStyle) -> Result<Exit> {
+    let args = Logs {
+        select,
+        timestamps: style.timestamps,
+        no_log_prefix: style.no_log_prefix,
+        no_color: style.no_color,
+        index: None,
+        services: vec![run.service.clone()],
+    };
+    logs::print_stack_logs(settings, &run.stack, args).await
+}
+
+async fn remove(client: &Client, name: &str, numbers: &[u64], force: bool) -> Result<()> {
+    let job = Job::find(client, name).await?;
+    let mut services = Vec::new();
+    for number in numbers {
+        let run = job.run(Some(*number))?;
+        if run.run.finished_at.is_none() && !force {
+            let message = format!("run {number} of job {} is in progress", job.name);
+            return Err(Failure::new(Exit::Failed, message).hint("--force stops and removes it").into());
+        }
+        if run.service == job.name {
+            let message = format!("run {number} belongs to the stack: `orch up` started it");
+            return Err(Failure::new(Exit::Failed, message).hint("`orch rm` removes its containers").into());
+        }
+        services.push(run.service.clone());
+    }
+    // With their anonymous volumes.
+    let request = DownRequest { services, volumes: true, ..DownRequest::default() };
+    let _: ApplyResponse = client.post(&format!("/v1/stacks/{}/down", escape(&job.stack)), &request).await?;
+    numbers.iter().for_each(|number| printer::line(&number.to_string()));
+    Ok(())
+}

@@ -1,0 +1,163 @@
+//! `network …`.
+
+use std::net::IpAddr;
+
+use anyhow::Result;
+use orch_api::client::{Client, ClientError, escape};
+use orch_api::control::{AddressResponse, IndexResponse, NetworkConnect, NetworkCreate, NetworkView};
+use orch_api::node::ContainerView;
+use serde_json::Value;
+
+use super::container::CONTAINER_POLL_INTERVAL;
+use super::lookup::container_view;
+use super::{docker, each};
+use crate::args::NetworkCommand;
+use crate::connect;
+use crate::exit::{Exit, Failure};
+use crate::printer::{self, Format};
+use crate::settings::Settings;
+use crate::terminal::confirmed;
+
+/// Runs a `network` command.
+pub(super) async fn run(settings: &Settings, command: NetworkCommand) -> Result<Exit> {
+    let client = connect::connect(settings)?;
+    match command {
+        NetworkCommand::Ls(list) => {
+            let networks: Vec<NetworkView> = client.get("/v1/networks").await?;
+            let cells = |n: &NetworkView| {
+                let subnets =
+                    [n.subnet4.clone(), n.subnet6.clone()].into_iter().flatten().collect::<Vec<_>>().join(", ");
+                vec![n.name.clone(), n.driver.clone(), n.stack.clone(), subnets]
+            };
+            let titles = ["NAME", "DRIVER", "STACK", "SUBNETS"];
+            let format = Format::parse(&list.format)?;
+            printer::listing(&format, settings.quiet, &networks, &titles, cells, |n| n.name.clone())?;
+        }
+        NetworkCommand::Create { subnet, gateway, ip_range, aux_address, driver, opt, internal, ipv6, label, name } => {
+            let (subnet6, subnet4): (Vec<String>, Vec<String>) =
+                subnet.into_iter().partition(|text| text.contains(':'));
+            let gateways4 = gateway.iter().filter_map(|ip| if let IpAddr::V4(ip) = ip { Some(*ip) } else { None });
+            let gateways6 = gateway.iter().filter_map(|ip| if let IpAddr::V6(ip) = ip { Some(*ip) } else { None });
+            let request = NetworkCreate {
+                name,
+                driver,
+                subnet4: only("--subnet", subnet4)?,
+                ip_range4: ip_range,
+                gateway4: only("--gateway", gateways4)?,
+                subnet6: only("--subnet", subnet6)?,
+                gateway6: only("--gateway", gateways6)?,
+                aux_addresses: aux_address.iter().map(|text| auxiliary(text)).collect::<Result<_>>()?,
+                driver_opts: super::volume::labels(&opt),
+                internal,
+                enable_ipv6: ipv6,
+                labels: super::volume::labels(&label),
+            };
+            let made: NetworkView = client.post("/v1/networks", &request).await?;
+            printer::line(&made.name);
+        }
+        NetworkCommand::Inspect { format, networks } => {
+            return each::inspect(settings, &format, &networks, async |name| {
+                let found: serde_json::Value = client.get(&format!("/v1/networks/{}", escape(name))).await?;
+                docker::with_fields(&client, &format, &format!("/networks/{}", escape(name)), found).await
+            })
+            .await;
+        }
+        NetworkCommand::Rm { networks } => {
+            return each::each(settings, &networks, async |name| {
+                client.delete::<IndexResponse>(&format!("/v1/networks/{}", escape(name))).await?;
+                printer::line(name);
+                Ok(())
+            })
+            .await;
+        }
+        NetworkCommand::Connect { ip, ip6, alias, link: links, gw_priority, network, container } => {
+            let link = |text: &String| {
+                let (target, alias) = text.split_once(':').unwrap_or((text, text));
+                (alias.to_owned(), target.to_owned())
+            };
+            let links = links.iter().map(link).collect();
+            let request =
+                NetworkConnect { network, aliases: alias, ipv4: ip, ipv6: ip6, mac: None, gw_priority, links };
+            connect(&client, &container, &request).await?;
+        }
+        NetworkCommand::Disconnect { force, network, container } => {
+            disconnect(&client, &container, &network, force).await?;
+        }
+        NetworkCommand::Prune { force } => {
+            if !force && !confirmed("Remove all unused networks that belong to no stack?") {
+                return Err(Failure::new(Exit::Failed, "nothing removed").hint("answer y, or use -f").into());
+            }
+            let networks: Vec<NetworkView> = client.get("/v1/networks").await?;
+            for network in networks.iter().filter(|n| n.stack.is_empty() && n.endpoints.is_empty()) {
+                client.delete::<IndexResponse>(&format!("/v1/networks/{}", escape(&network.name))).await?;
+                printer::line(&network.name);
+            }
+        }
+    }
+    Ok(Exit::Done)
+}
+
+/// The only value of an address family.
+fn only<T>(option: &str, values: impl IntoIterator<Item = T>) -> Result<Option<T>> {
+    let mut values = values.into_iter();
+    let first = values.next();
+    if values.next().is_some() {
+        return Err(Failure::usage(format!("{option}: use at most one IPv4 and one IPv6 value")).into());
+    }
+    Ok(first)
+}
+
+fn auxiliary(text: &str) -> Result<(String, IpAddr)> {
+    let parsed = text.split_once('=').and_then(|(name, address)| Some((name.to_owned(), address.parse().ok()?)));
+    Ok(parsed
+        .ok_or_else(|| Failure::usage(format!("--aux-address {text}: use NAME=IP, for example router=10.9.0.5")))?)
+}
+
+async fn connect(client: &Client, container: &str, request: &NetworkConnect) -> Result<()> {
+    let view = container_view(client, container).await?;
+    let network = &request.network;
+    if view.stack.is_empty() {
+        client.post::<Value>(&format!("/v1/containers/{}/networks", escape(&view.id)), request).await?;
+    } else {
+        client.post::<AddressResponse>(&format!("/v1/tasks/{}/networks", escape(&view.task)), request).await?;
+    }
+    loop {
+        let now = container_view(client, &view.id).await?;
+        if now.networks.contains_key(network) {
+            return Ok(());
+        }
+        if let Some(why) = now.network_errors.get(network) {
+            // Remove the failed network again, so that the next start does not use it.
+            let _ = leave(client, &view, network).await;
+            let message = format!("cannot connect container {} to network {network}: {why}", view.name);
+            return Err(Failure::new(Exit::Failed, message).into());
+        }
+        tokio::time::sleep(CONTAINER_POLL_INTERVAL).await;
+    }
+}
+
+async fn disconnect(client: &Client, container: &str, network: &str, force: bool) -> Result<()> {
+    let view = match container_view(client, container).await {
+        Err(ClientError::Refused(detail)) if force && detail.code == "not_found" => return Ok(()),
+        found => found?,
+    };
+    if force && !view.networks.contains_key(network) {
+        return Ok(());
+    }
+    leave(client, &view, network).await?;
+    while container_view(client, &view.id).await?.networks.contains_key(network) {
+        tokio::time::sleep(CONTAINER_POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+async fn leave(client: &Client, view: &ContainerView, network: &str) -> Result<()> {
+    if view.stack.is_empty() {
+        client.delete::<Value>(&format!("/v1/containers/{}/networks/{}", escape(&view.id), escape(network))).await?;
+    } else {
+        client
+            .delete::<IndexResponse>(&format!("/v1/tasks/{}/networks/{}", escape(&view.task), escape(network)))
+            .await?;
+    }
+    Ok(())
+}

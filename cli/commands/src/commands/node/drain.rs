@@ -1,0 +1,94 @@
+//! `node drain`: says what moves and what cannot, and waits until the node is empty.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use orch_api::client::{Client, escape};
+use orch_api::control::{NodeView, TaskView};
+use orch_api::placement::DrainedTaskView;
+use orch_api::service::NodeUpdate;
+
+use super::{NODE_POLL_INTERVAL, get, post};
+use crate::commands::each;
+use crate::exit::{Exit, Failure};
+use crate::printer;
+use crate::settings::Settings;
+
+/// What a drain does to the tasks of a node.
+async fn plan(client: &Client, node: &str) -> Result<Vec<DrainedTaskView>> {
+    Ok(client.get(&format!("/v1/nodes/{}/drain", escape(node))).await?)
+}
+
+/// The effect on one task, for users.
+fn effect(node: &str, task: &DrainedTaskView) -> String {
+    match task.outcome.as_str() {
+        "moves" => format!("moves to {}", task.to),
+        "waits" => match task.volumes.as_slice() {
+            [] => format!("stops and waits: {}", task.why),
+            [first, ..] => format!(
+                "stops and waits: only {node} has volume {}; `orch volume mv {first} NODE` moves them first",
+                task.volumes.join(", ")
+            ),
+        },
+        "ends" => "is removed: its service has a task on every node".to_owned(),
+        _ => "continues until it exits".to_owned(),
+    }
+}
+
+/// `node drain`.
+pub(super) async fn run(
+    settings: &Settings,
+    client: &Client,
+    nodes: &[String],
+    detach: bool,
+    timeout: Option<Duration>,
+) -> Result<Exit> {
+    if settings.dry_run {
+        let mut rows = Vec::new();
+        for name in nodes {
+            let node: NodeView = get(client, name).await?;
+            let tasks = plan(client, name).await?.into_iter();
+            rows.extend(tasks.map(|task| {
+                let effect = effect(&node.hostname, &task);
+                vec![node.hostname.clone(), task.container_name, effect]
+            }));
+        }
+        printer::out(&printer::table(&["NODE", "CONTAINER", "EFFECT"], &rows));
+        return Ok(Exit::Done);
+    }
+    for name in nodes {
+        // An older manager does not know this route; the drain itself reports all other errors.
+        for task in plan(client, name).await.unwrap_or_default().iter().filter(|task| task.outcome == "waits") {
+            printer::message(&format!("warning: {} {}", task.container_name, effect(name, task)));
+        }
+    }
+    // All at once, so that tasks of one node do not move to the next one to be drained.
+    each::concurrently(settings, nodes, async |name| {
+        let request = NodeUpdate { availability: Some("drain".to_owned()), ..NodeUpdate::default() };
+        post(client, name, &request).await?;
+        if detach { Ok(()) } else { wait_until_drained(client, name, timeout).await }
+    })
+    .await
+}
+
+/// Waits until a node has no tasks.
+async fn wait_until_drained(client: &Client, name: &str, timeout: Option<Duration>) -> Result<()> {
+    let begun = tokio::time::Instant::now();
+    loop {
+        let node = get(client, name).await?;
+        if node.tasks == 0 {
+            return Ok(());
+        }
+        if timeout.is_some_and(|timeout| begun.elapsed() >= timeout) {
+            let tasks: Vec<TaskView> = client.get(&format!("/v1/tasks?node={}", escape(&node.id))).await?;
+            let waits = |task: &TaskView| {
+                let waits: Vec<&str> = task.waiting_on.iter().map(|wait| wait.text.as_str()).collect();
+                let name = &task.container_name;
+                if waits.is_empty() { name.clone() } else { format!("{name} is waiting for {}", waits.join(" and ")) }
+            };
+            let message = format!("timed out: node {name} still has {} tasks", node.tasks);
+            return Err(Failure::new(Exit::Deadline, message).details(tasks.iter().map(waits).collect()).into());
+        }
+        tokio::time::sleep(NODE_POLL_INTERVAL).await;
+    }
+}

@@ -1,0 +1,15 @@
+//! Commands that apply, change, list and watch a stack, and the wait for its state.
+
+pub(super) mod act;
+mod apply;
+pub(super) mod collector;
+pub(super) mod config;
+pub(super) mod down;
+pub(super) mod follow;
+pub(super) mod graph;
+mod host_check;
+mod last_lines;
+pub(super) mod list;
+pub(super) mod missing_stack;
+pub(super) mod up;
+pub(super) mod watch;

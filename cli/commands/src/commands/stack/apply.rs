@@ -1,0 +1,128 @@
+//! Applies a stack file: the request, the images that it needs, and the wait for its services.
+
+use std::collections::BTreeMap;
+
+use anyhow::Result;
+use orch_api::client::{Client, escape};
+use orch_api::control::{ApplyOptions, ApplyRequest, ApplyResponse};
+
+use super::follow::{Follow, follow};
+use crate::args::{Building, UpCommon};
+use crate::commands::build::StackBuilds;
+use crate::commands::transfer::provision::Images;
+use crate::commands::transfer::pull::chosen;
+use crate::exit::Failure;
+use crate::printer;
+use crate::progress::DesiredState;
+use crate::settings::Settings;
+use crate::stack_file::Loaded;
+
+/// The request's options from those of the command line.
+///
+/// # Errors
+/// For an invalid `--scale`.
+pub(crate) fn options(loaded: &Loaded, common: &UpCommon, services: &[String]) -> Result<ApplyOptions, Failure> {
+    Ok(ApplyOptions {
+        services: services.to_vec(),
+        no_deps: common.no_deps,
+        force_recreate: common.force_recreate,
+        no_recreate: common.no_recreate,
+        always_recreate_deps: common.always_recreate_deps,
+        renew_anonymous_volumes: common.renew_anon_volumes,
+        remove_orphans: common.remove_orphans || loaded.is_set("COMPOSE_REMOVE_ORPHANS"),
+        no_start: false,
+        scale: scales(&common.scale)?,
+        timeout: common.timeout,
+    })
+}
+
+/// Values of `--scale`.
+///
+/// # Errors
+/// For the first invalid one.
+pub(crate) fn scales(texts: &[String]) -> Result<BTreeMap<String, u32>, Failure> {
+    texts
+        .iter()
+        .map(|text| {
+            text.split_once('=')
+                .and_then(|(service, number)| Some((service.to_owned(), number.parse().ok()?)))
+                .ok_or_else(|| Failure::usage(format!("--scale {text}: use SERVICE=NUMBER, for example web=3")))
+        })
+        .collect()
+}
+
+/// The request of `up`.
+///
+/// # Errors
+/// For a service that is not in the file.
+pub(crate) fn apply_request(loaded: &Loaded, options: ApplyOptions) -> Result<ApplyRequest, Failure> {
+    loaded.chosen(&options.services, false)?;
+    loaded.chosen(&options.scale.keys().cloned().collect::<Vec<_>>(), false)?;
+    Ok(ApplyRequest { spec: loaded.spec.clone(), files: loaded.files.clone(), options })
+}
+
+/// Images of these services and their dependencies.
+///
+/// # Errors
+/// For a service that is not in the file.
+pub(crate) fn images<'a>(loaded: &'a Loaded, common: &UpCommon, services: &[String]) -> Result<Images<'a>, Failure> {
+    let services = loaded.chosen(services, !common.no_deps)?;
+    let images = Images::of(chosen(&loaded.spec, services.as_ref()), common.pull.as_deref(), common.quiet_pull);
+    Ok(images.with_builds(StackBuilds::new(loaded, services, &common.building), common.pull.as_deref()))
+}
+
+/// Applies a stack, and provides the images that it needs.
+///
+/// # Errors
+/// When the agent refuses it, or an image cannot be provided.
+pub(crate) async fn apply(
+    settings: &Settings,
+    client: &Client,
+    loaded: &Loaded,
+    request: &ApplyRequest,
+    images: &Images<'_>,
+) -> Result<ApplyResponse> {
+    let path = format!("/v1/stacks/{}/apply", escape(&request.spec.name));
+    let response: ApplyResponse = images.provide(settings, client, async || client.post(&path, request).await).await?;
+    warn(loaded, &response);
+    Ok(response)
+}
+
+/// Prints the warnings of an answer.
+pub(crate) fn warn(loaded: &Loaded, response: &ApplyResponse) {
+    let known = |warning: &&String| !(loaded.is_set("COMPOSE_IGNORE_ORPHANS") && warning.contains("--remove-orphans"));
+    response.warnings.iter().filter(known).for_each(|warning| printer::message(&format!("warning: {warning}")));
+}
+
+/// Starts services in the background, as `up -d` does: their images are built if they are missing.
+pub(crate) async fn start(settings: &Settings, client: &Client, loaded: &Loaded, services: &[String]) -> Result<()> {
+    start_with(settings, client, loaded, services, &UpCommon::default()).await
+}
+
+/// Recreates the containers of services whose image has changed.
+pub(crate) async fn recreate(settings: &Settings, client: &Client, loaded: &Loaded, services: &[String]) -> Result<()> {
+    let building = Building { no_build: true, ..Building::default() };
+    start_with(settings, client, loaded, services, &UpCommon { no_deps: true, building, ..UpCommon::default() }).await
+}
+
+async fn start_with(
+    settings: &Settings,
+    client: &Client,
+    loaded: &Loaded,
+    services: &[String],
+    common: &UpCommon,
+) -> Result<()> {
+    let request = apply_request(loaded, options(loaded, common, services)?)?;
+    let images = images(loaded, common, services)?;
+    let response = apply(settings, client, loaded, &request, &images).await?;
+    let what = Follow {
+        stack: &loaded.spec.name,
+        services: loaded.chosen(services, !common.no_deps)?,
+        desired: DesiredState::Started,
+        timeout: None,
+        show_logs: true,
+        plan: Some(&response.plan),
+        since: Some(response.index),
+    };
+    follow(client, settings, &what).await.map(drop)
+}

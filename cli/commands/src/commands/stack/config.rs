@@ -1,0 +1,128 @@
+//! `config`: prints the merged stack file in canonical form.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context, Result};
+use orch_engine::image::Reference;
+use orch_spec::Variable;
+use orch_spec::load::Skip;
+
+use crate::args::Config;
+use crate::commands::transfer::outdated;
+use crate::connect::connect;
+use crate::exit::{Exit, Failure};
+use crate::printer;
+use crate::settings::Settings;
+use crate::stack_file::{self, Loaded};
+
+/// `config`.
+pub(crate) fn run(settings: &Settings, args: &Config) -> Result<Exit> {
+    let loaded = load(settings, args)?;
+    print(settings, args, &loaded)
+}
+
+/// `config` with image digests from the registries.
+pub(crate) async fn with_digests(settings: &Settings, args: &Config) -> Result<Exit> {
+    let mut loaded = load(settings, args)?;
+    let tags = loaded.spec.services.values().filter_map(|service| {
+        let reference = Reference::parse(&service.image).ok()?;
+        reference.digest().is_none().then(|| (service.image.clone(), reference.canonical()))
+    });
+    let tags: BTreeMap<String, String> = tags.collect();
+    let mut digests = BTreeMap::new();
+    for state in outdated::states(&connect(settings)?, tags.keys().cloned().collect()).await? {
+        if state.registry.is_empty() {
+            let text = format!("cannot resolve the digest of {}: {}", state.image, state.error);
+            return Err(Failure::new(Exit::Failed, text).into());
+        }
+        let name = format!("{}@{}", tags[&state.image], state.registry);
+        digests.insert(state.image, name);
+    }
+    loaded.name_images(&digests, args.lock_image_digests);
+    print(settings, args, &loaded)
+}
+
+fn load(settings: &Settings, args: &Config) -> Result<Loaded> {
+    // Values with variables cannot be checked without interpolation.
+    let as_written = args.no_interpolate || args.variables;
+    let skip = Skip {
+        interpolation: as_written,
+        consistency: args.no_consistency || as_written,
+        normalization: args.no_normalize,
+        paths: args.no_path_resolution,
+        env_files: args.no_env_resolution,
+        ..Skip::default()
+    };
+    stack_file::load_with(settings, &args.only, skip, args.hash.is_some())
+}
+
+fn print(settings: &Settings, args: &Config, loaded: &Loaded) -> Result<Exit> {
+    let as_written = args.no_interpolate || args.variables;
+    if settings.quiet {
+        return Ok(Exit::Done);
+    }
+    let spec = &loaded.spec;
+    let names = |names: Vec<&String>| names.iter().map(|n| format!("{n}\n")).collect::<String>();
+    let text = if args.services {
+        names(spec.services.keys().collect())
+    } else if args.images {
+        let images: std::collections::BTreeSet<&String> =
+            spec.services.values().map(|s| &s.image).filter(|i| !i.is_empty()).collect();
+        names(images.into_iter().collect())
+    } else if args.volumes {
+        names(spec.volumes.keys().collect())
+    } else if args.networks {
+        names(spec.networks.keys().collect())
+    } else if args.profiles {
+        names(loaded.profiles().iter().filter(|profile| !profile.is_empty()).collect())
+    } else if args.models {
+        names(spec.models.keys().collect())
+    } else if args.environment {
+        loaded.environment().iter().map(|(name, value)| format!("{name}={value}\n")).collect()
+    } else if args.variables {
+        variables(&loaded.variables(), args.format == "json")?
+    } else if let Some(wanted) = &args.hash {
+        let mut text = String::new();
+        for (name, service) in &spec.services {
+            if wanted == "*" || wanted.split(',').any(|w| w == name) {
+                text.push_str(&format!("{name} {}\n", service.digest(spec)));
+            }
+        }
+        text
+    } else {
+        match args.format.as_str() {
+            "yaml" if as_written => loaded.yaml_with_variables(),
+            "yaml" => loaded.canonical_yaml(),
+            "json" => loaded.canonical_json(!as_written),
+            other => return Err(Failure::usage(format!("--format {other}: use `yaml` or `json`")).into()),
+        }
+    };
+    match &args.output {
+        Some(path) => std::fs::write(path, text).with_context(|| format!("write {}", path.display()))?,
+        None => printer::out(&text),
+    }
+    Ok(Exit::Done)
+}
+
+/// Prints variables with the columns of Compose.
+fn variables(list: &[Variable], as_json: bool) -> Result<String> {
+    if as_json {
+        let one = |variable: &Variable| {
+            let fields = serde_json::json!({
+                "Name": variable.name,
+                "DefaultValue": variable.default,
+                "PresenceValue": variable.replacement,
+                "Required": variable.required,
+            });
+            (variable.name.clone(), fields)
+        };
+        let all: serde_json::Map<String, serde_json::Value> = list.iter().map(one).collect();
+        return Ok(serde_json::to_string(&all)? + "\n");
+    }
+    let row = |variable: &Variable| {
+        let required = variable.required.to_string();
+        vec![variable.name.clone(), required, variable.default.clone(), variable.replacement.clone()]
+    };
+    let titles = ["NAME", "REQUIRED", "DEFAULT VALUE", "ALTERNATE VALUE"];
+    Ok(printer::table(&titles, &list.iter().map(row).collect::<Vec<_>>()))
+}

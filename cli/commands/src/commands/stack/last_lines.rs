@@ -1,0 +1,126 @@
+//! The last log lines of containers that fail during an update. A rollback removes a failed container at once, so the logs of new
+//! containers are read from their creation on.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
+
+use orch_api::client::{Client, escape};
+use orch_api::control::TaskView;
+use orch_api::node::LogLine;
+use orch_spec::assignment::Health;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout_at};
+
+use crate::printer;
+use crate::progress::ObservedStack;
+
+/// Log lines shown of a failed container.
+pub(crate) const LAST_LINES_MAX: usize = 20;
+/// Logs that are read at once.
+const LOG_READERS_MAX: usize = 16;
+/// Containers whose logs are shown: usually the first failures show the reason.
+const FAILED_CONTAINERS_MAX: usize = 4;
+/// How long the first lines may take to arrive from a busy node. A container that printed nothing delays the error by as much.
+const FIRST_LINES_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Collects the last log lines of new containers.
+pub(crate) struct LastLines {
+    client: Client,
+    /// Oldest first.
+    readers: VecDeque<Reader>,
+    /// Tasks whose log is or was read.
+    followed: BTreeSet<String>,
+    failed: BTreeSet<String>,
+}
+
+struct Reader {
+    task: String,
+    container: String,
+    lines: watch::Receiver<VecDeque<String>>,
+    reading: tokio::task::JoinHandle<()>,
+}
+
+impl Drop for Reader {
+    fn drop(&mut self) {
+        self.reading.abort();
+    }
+}
+
+impl LastLines {
+    pub(crate) fn new(client: &Client) -> Self {
+        let (readers, followed, failed) = (VecDeque::new(), BTreeSet::new(), BTreeSet::new());
+        Self { client: client.clone(), readers, followed, failed }
+    }
+
+    /// Starts reading the logs of new tasks, and stops for healthy ones.
+    pub(crate) fn update(&mut self, observed: &ObservedStack) {
+        for task in observed.failed_in_update() {
+            if self.failed.len() < FAILED_CONTAINERS_MAX {
+                self.failed.insert(task.id.clone());
+                self.follow(task);
+            }
+        }
+        for task in observed.tasks.values().filter(|task| observed.is_updated_to(task)) {
+            if task.status.health == Health::Healthy {
+                self.readers.retain(|reader| reader.task != task.id);
+            } else {
+                self.follow(task);
+            }
+        }
+    }
+
+    fn follow(&mut self, task: &TaskView) {
+        if !task.status.container.is_empty() && self.followed.insert(task.id.clone()) {
+            self.readers.push_back(read(self.client.clone(), task));
+            self.drop_excess_reader();
+        }
+    }
+
+    /// Drops the oldest reader whose task has not failed: it is the least likely to fail.
+    fn drop_excess_reader(&mut self) {
+        if self.readers.len() > LOG_READERS_MAX
+            && let Some(place) = self.readers.iter().position(|reader| !self.failed.contains(&reader.task))
+        {
+            self.readers.remove(place);
+        }
+    }
+
+    /// Prints the last lines of failed containers. If no failure was observed because it was too short, those of the newest containers.
+    pub(crate) async fn print(&self) {
+        let deadline = Instant::now() + FIRST_LINES_TIMEOUT;
+        let relevant = |reader: &&Reader| self.failed.is_empty() || self.failed.contains(&reader.task);
+        for reader in self.readers.iter().rev().filter(relevant).take(FAILED_CONTAINERS_MAX) {
+            let mut lines = reader.lines.clone();
+            let _ = timeout_at(deadline, lines.wait_for(|lines| !lines.is_empty())).await;
+            print(&reader.container, lines.borrow().iter());
+        }
+    }
+}
+
+/// Prints the last log lines of a container.
+pub(crate) fn print<'l>(container: &str, lines: impl ExactSizeIterator<Item = &'l String>) {
+    if lines.len() > 0 {
+        printer::message(&format!("--- last lines of {container}"));
+        lines.for_each(|line| printer::message(line.trim_end_matches('\n')));
+    }
+}
+
+/// Reads a log until its container is removed.
+fn read(client: Client, task: &TaskView) -> Reader {
+    let (kept, lines) = watch::channel(VecDeque::new());
+    let (container, node) = (&task.status.container, escape(&task.node));
+    let path =
+        format!("/v1/containers/{container}/logs?tail={LAST_LINES_MAX}&follow=true&until_end=removal&node={node}");
+    let reading = tokio::spawn(async move {
+        let Ok(mut log) = client.lines::<LogLine>(&path).await else { return };
+        while let Ok(Some(line)) = log.next().await {
+            kept.send_modify(|kept| {
+                kept.push_back(line.log);
+                while kept.len() > LAST_LINES_MAX {
+                    kept.pop_front();
+                }
+            });
+        }
+    });
+    Reader { task: task.id.clone(), container: task.container_name.clone(), lines, reading }
+}

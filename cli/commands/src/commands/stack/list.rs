@@ -1,0 +1,337 @@
+//! Listings of a stack: `ps`, `ls`, `images`, `volumes`, `port`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::Result;
+use orch_api::client::escape;
+use orch_api::control::{StackSummary, StackView, TaskView};
+use orch_api::node::{ContainerView, ImageView, VolumeView};
+use orch_spec::assignment::{Health, TaskState};
+use serde::Serialize;
+
+use crate::args::{CONTAINER_STATES, Images, Ls, Port, Ps};
+use crate::cells::{ago, short, state_name, timestamp};
+use crate::commands::docker_names::{self, PublishedPort};
+use crate::commands::port_text::port_text;
+use crate::connect::{self, connect};
+use crate::exit::{Exit, Failure};
+use crate::printer::{self, Format};
+use crate::settings::Settings;
+use crate::stack_file;
+use crate::units::size;
+
+/// One row of `ps`. Its JSON fields are part of the interface.
+#[derive(Debug, Serialize)]
+struct PsRow {
+    id: String,
+    name: String,
+    stack: String,
+    service: String,
+    task: String,
+    slot: u32,
+    image: String,
+    node: String,
+    state: TaskState,
+    health: String,
+    exit_code: Option<i32>,
+    pid: Option<i32>,
+    created_at: String,
+    started_at: String,
+    finished_at: String,
+    ports: Vec<PublishedPort>,
+    networks: BTreeMap<String, PsAddress>,
+    restarts: u32,
+    error: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    waiting_on: String,
+    #[serde(flatten)]
+    docker: docker_names::Container,
+    #[serde(skip)]
+    created: Option<u64>,
+}
+
+#[derive(Debug, Serialize)]
+struct PsAddress {
+    ipv4: String,
+    ipv6: String,
+}
+
+fn health(health: Health) -> &'static str {
+    match health {
+        Health::None => "",
+        Health::Starting => "starting",
+        Health::Healthy => "healthy",
+        Health::Unhealthy => "unhealthy",
+    }
+}
+
+/// Published ports of a task: its own on its node, and those of its service on every node.
+fn published_ports(view: &StackView, task: &TaskView) -> Vec<PublishedPort> {
+    let own = task.status.ports.iter().map(|port| PublishedPort {
+        host_ip: port.host_ip.clone(),
+        published: port.published,
+        target: port.target,
+        protocol: port.protocol.clone(),
+    });
+    let service = view.services.iter().find(|service| service.name == task.service && !task.one_off);
+    let tasks = || view.tasks.iter().filter(|other| other.service == task.service);
+    let everywhere = service.into_iter().flat_map(|service| &service.ports);
+    // Without the ports that tasks publish themselves.
+    let everywhere = everywhere.filter(|port| !tasks().any(|task| task.ports.contains(port)));
+    let runs = matches!(task.status.state, TaskState::Running | TaskState::Paused);
+    let everywhere = everywhere.filter(|_| runs).map(|port| PublishedPort {
+        host_ip: port.host_ip.map_or_else(|| "0.0.0.0".to_owned(), |address| address.to_string()),
+        published: port.host_ports.0,
+        target: port.target,
+        protocol: port.protocol.clone(),
+    });
+    own.chain(everywhere).collect()
+}
+
+fn row(view: &StackView, task: &TaskView, containers: &[ContainerView]) -> PsRow {
+    let status = &task.status;
+    let ports = published_ports(view, task);
+    let container = containers.iter().find(|container| container.id == status.container);
+    let waiting = task.waiting_on.iter().map(|w| w.text.as_str()).collect::<Vec<_>>().join(", ");
+    PsRow {
+        id: status.container.clone(),
+        name: task.container_name.clone(),
+        stack: task.stack.clone(),
+        service: task.service.clone(),
+        task: task.id.clone(),
+        slot: task.slot,
+        image: task.image.clone(),
+        node: task.node.clone(),
+        state: status.state,
+        health: health(status.health).to_owned(),
+        exit_code: status.exit_code,
+        pid: status.pid,
+        created_at: timestamp(status.created_at.or(Some(task.created_at))),
+        started_at: timestamp(status.started_at),
+        finished_at: timestamp(status.finished_at),
+        docker: docker_names::Container::new(task, health(status.health), &ports, container),
+        ports,
+        networks: task
+            .networks
+            .iter()
+            .map(|(key, e)| {
+                let text = |a: Option<String>| a.unwrap_or_default();
+                let ipv4 = text(e.ipv4.map(|a| a.to_string()));
+                (key.clone(), PsAddress { ipv4, ipv6: text(e.ipv6.map(|a| a.to_string())) })
+            })
+            .collect(),
+        restarts: status.restarts,
+        error: if task.blocked.is_empty() { status.error.clone() } else { task.blocked.clone() },
+        waiting_on: if status.note.is_empty() { waiting } else { status.note.clone() },
+        created: status.created_at.or(Some(task.created_at)),
+    }
+}
+
+/// `STATE` is orch's state, `STATUS` Docker's text: `Up 3 minutes (healthy)`.
+const PS_TITLES: [&str; 7] = ["NAME", "IMAGE", "SERVICE", "CREATED", "STATE", "STATUS", "PORTS"];
+
+/// `ps`.
+pub(crate) async fn ps(settings: &Settings, args: Ps) -> Result<Exit> {
+    let format = Format::parse(&args.list.format)?;
+    let stack = stack_file::name(settings)?;
+    let Some(client) = connect::connect_existing(settings)? else {
+        return print_empty(&format, settings.quiet, &PS_TITLES);
+    };
+    let view: StackView = match client.get(&format!("/v1/stacks/{}", escape(&stack))).await {
+        Ok(view) => view,
+        Err(orch_api::client::ClientError::Refused(e)) if e.code == "not_found" => StackView::default(),
+        Err(e) => return Err(e.into()),
+    };
+    super::act::check_services(&view, &args.services)?;
+    let mut states = args.status.clone();
+    for filter in &args.filter {
+        match filter.split_once('=') {
+            Some(("status", state)) if CONTAINER_STATES.contains(&state) => states.push(state.to_owned()),
+            _ => {
+                return Err(Failure::usage(format!("--filter {filter}: use status=STATE"))
+                    .hint(format!("states: {}", CONTAINER_STATES.join(", ")))
+                    .into());
+            }
+        }
+    }
+    // Commands and labels must be requested from the nodes; the table does not show them.
+    let containers: Vec<ContainerView> = match format {
+        Format::Table => Vec::new(),
+        _ => client.get("/v1/containers").await.unwrap_or_default(),
+    };
+    let orphans: Vec<&str> =
+        view.services.iter().filter(|s| s.orphan && !args.orphans).map(|s| s.name.as_str()).collect();
+    let alive = |state: TaskState| {
+        !matches!(state, TaskState::Exited | TaskState::Created | TaskState::Removed | TaskState::Failed)
+    };
+    let rows: Vec<PsRow> = view
+        .tasks
+        .iter()
+        .filter(|t| args.services.is_empty() || args.services.contains(&t.service))
+        .filter(|t| !orphans.contains(&t.service.as_str()))
+        .filter(|t| {
+            args.all
+                || !states.is_empty()
+                || (alive(t.status.state) && !t.one_off)
+                || t.status.state == TaskState::Running
+        })
+        .filter(|t| states.is_empty() || states.contains(&state_name(t.status.state)))
+        .map(|task| row(&view, task, &containers))
+        .collect();
+    if args.only_services {
+        let mut names: Vec<&str> = rows.iter().map(|r| r.service.as_str()).collect();
+        names.dedup();
+        names.iter().for_each(|n| printer::line(n));
+        return Ok(Exit::Done);
+    }
+    let cells = |r: &PsRow| {
+        let (status, ports) = (r.docker.status.clone(), port_text(r.ports.iter().map(PublishedPort::shown)));
+        vec![r.name.clone(), r.image.clone(), r.service.clone(), ago(r.created), state_name(r.state), status, ports]
+    };
+    printer::listing(&format, settings.quiet, &rows, &PS_TITLES, cells, |r| r.id.clone())?;
+    Ok(Exit::Done)
+}
+
+fn print_empty(format: &Format, quiet: bool, titles: &[&str]) -> Result<Exit> {
+    printer::listing::<()>(format, quiet, &[], titles, |()| Vec::new(), |()| String::new())?;
+    Ok(Exit::Done)
+}
+
+/// One row of `ls`.
+#[derive(Debug, Serialize)]
+struct StackRow {
+    #[serde(flatten)]
+    stack: StackSummary,
+    #[serde(flatten)]
+    docker: docker_names::Stack,
+}
+
+/// `ls`.
+pub(crate) async fn ls(settings: &Settings, args: Ls) -> Result<Exit> {
+    let format = Format::parse(&args.list.format)?;
+    let titles = ["NAME", "STATUS", "SERVICES", "FILES"];
+    let Some(client) = connect::connect_existing(settings)? else {
+        return print_empty(&format, settings.quiet, &titles);
+    };
+    let mut stacks: Vec<StackSummary> = client.get("/v1/stacks").await?;
+    stacks.retain(|s| args.all || s.status.contains("running") || s.status.contains("paused") || s.removing);
+    for filter in &args.filter {
+        let Some(("name", part)) = filter.split_once('=') else {
+            return Err(Failure::usage(format!("--filter {filter}: use name=PART")).into());
+        };
+        stacks.retain(|s| s.name.contains(part));
+    }
+    let rows: Vec<StackRow> =
+        stacks.into_iter().map(|stack| StackRow { docker: docker_names::Stack::new(&stack), stack }).collect();
+    let cells = |r: &StackRow| {
+        let stack = &r.stack;
+        vec![stack.name.clone(), stack.status.clone(), stack.services.to_string(), stack.files.join(",")]
+    };
+    printer::array_for_compose(&format, settings.quiet, &rows, &titles, cells, |r| r.stack.name.clone())?;
+    Ok(Exit::Done)
+}
+
+/// One row of `images`.
+#[derive(Debug, Serialize)]
+struct ImageRow {
+    container: String,
+    image: String,
+    id: String,
+    size: u64,
+    #[serde(flatten)]
+    docker: docker_names::Image,
+}
+
+/// `images`.
+pub(crate) async fn images(settings: &Settings, args: Images) -> Result<Exit> {
+    let format = Format::parse(&args.list.format)?;
+    let stack = stack_file::name(settings)?;
+    let client = connect(settings)?;
+    let view: StackView = client.get(&format!("/v1/stacks/{}", escape(&stack))).await?;
+    super::act::check_services(&view, &args.services)?;
+    let known: Vec<ImageView> = client.get("/v1/images").await?;
+    let mut rows: Vec<ImageRow> = view
+        .tasks
+        .iter()
+        .filter(|t| args.services.is_empty() || args.services.contains(&t.service))
+        .map(|t| {
+            let id = if t.status.image_id.is_empty() { t.image_id.clone() } else { t.status.image_id.clone() };
+            let image = known.iter().find(|i| i.id == id);
+            let docker = docker_names::Image::new(t, &id, image);
+            let size = image.map_or(0, |image| image.size);
+            ImageRow { container: t.container_name.clone(), image: t.image.clone(), id, size, docker }
+        })
+        .collect();
+    if settings.quiet {
+        let mut seen = BTreeSet::new();
+        rows.retain(|row| seen.insert(row.id.clone()));
+    }
+    let cells =
+        |r: &ImageRow| vec![r.container.clone(), r.image.clone(), short(&r.id, args.list.no_trunc), size(r.size)];
+    let titles = ["CONTAINER", "IMAGE", "IMAGE ID", "SIZE"];
+    printer::array_for_compose(&format, settings.quiet, &rows, &titles, cells, |r| r.id.clone())?;
+    Ok(Exit::Done)
+}
+
+/// One row of `volumes`.
+#[derive(Debug, Serialize)]
+struct VolumeRow {
+    name: String,
+    driver: String,
+    stack: String,
+    key: String,
+    #[serde(flatten)]
+    docker: docker_names::Volume,
+}
+
+/// `volumes`: the volumes of the stack.
+pub(crate) async fn volumes(settings: &Settings, args: Images) -> Result<Exit> {
+    let format = Format::parse(&args.list.format)?;
+    let stack = stack_file::name(settings)?;
+    let client = connect(settings)?;
+    let view: StackView = client.get(&format!("/v1/stacks/{}", escape(&stack))).await?;
+    super::act::check_services(&view, &args.services)?;
+    let here: Vec<VolumeView> = client.get("/v1/node/volumes").await.unwrap_or_default();
+    let mut containers = view.tasks.iter().filter(|task| args.services.contains(&task.service));
+    let names: Vec<&str> = containers.by_ref().map(|task| task.container_name.as_str()).collect();
+    let used = |volume: &&orch_api::control::VolumeView| {
+        args.services.is_empty() || volume.users.iter().any(|user| names.contains(&user.as_str()))
+    };
+    let row = |volume: &orch_api::control::VolumeView| {
+        let mountpoint = here.iter().find(|known| known.name == volume.name).map_or("", |known| &known.mountpoint);
+        VolumeRow {
+            name: volume.name.clone(),
+            driver: volume.driver.clone(),
+            stack: volume.stack.clone(),
+            key: volume.key.clone(),
+            docker: docker_names::Volume::new(volume, mountpoint),
+        }
+    };
+    let rows: Vec<VolumeRow> = view.volumes.iter().filter(used).map(row).collect();
+    let cells = |row: &VolumeRow| vec![row.driver.clone(), row.name.clone()];
+    printer::listing(&format, settings.quiet, &rows, &["DRIVER", "VOLUME NAME"], cells, |row| row.name.clone())?;
+    Ok(Exit::Done)
+}
+
+/// `port`.
+pub(crate) async fn port(settings: &Settings, args: Port) -> Result<Exit> {
+    let (number, protocol) = args.port.split_once('/').unwrap_or((&args.port, &args.protocol));
+    let number: u16 = number.parse().map_err(|_| {
+        Failure::usage(format!("invalid port: {}", args.port)).hint("use the container port: 80, or 53/udp")
+    })?;
+    let stack = stack_file::name(settings)?;
+    let client = connect(settings)?;
+    let view: StackView = client.get(&format!("/v1/stacks/{}", escape(&stack))).await?;
+    super::act::check_services(&view, std::slice::from_ref(&args.service))?;
+    let runs = |task: &&TaskView| matches!(task.status.state, TaskState::Running | TaskState::Paused);
+    let mut tasks = view.tasks.iter().filter(|task| task.service == args.service).filter(runs);
+    let ports = tasks.find(|task| task.slot == args.index).map(|task| published_ports(&view, task)).unwrap_or_default();
+    let Some(port) = ports.iter().find(|port| port.target == number && port.protocol == protocol) else {
+        let (index, service) = (args.index, &args.service);
+        let message = format!("container {index} of service {service} does not publish port {number}/{protocol}");
+        return Err(Failure::new(Exit::Failed, message).into());
+    };
+    let host = if port.host_ip.contains(':') { format!("[{}]", port.host_ip) } else { port.host_ip.clone() };
+    printer::line(&format!("{host}:{}", port.published));
+    Ok(Exit::Done)
+}

@@ -1,0 +1,41 @@
+//! Commands that succeed when the stack of the stack file has no containers yet: scripts clean up before they start, and print logs in any
+//! case.
+
+use orch_api::client::ClientError;
+
+use crate::args::Command;
+use crate::settings::Settings;
+use crate::{printer, stack_file};
+
+/// Service names of a command that succeeds without a stack; `None` for other commands.
+pub(crate) fn services(command: &Command) -> Option<Vec<String>> {
+    Some(match command {
+        Command::Stop(args) => args.services.clone(),
+        Command::Restart(args) => args.services.clone(),
+        Command::Kill(args) => args.services.clone(),
+        Command::Rm(args) => args.services.clone(),
+        Command::Logs(args) => args.services.clone(),
+        Command::Pause(args) | Command::Unpause(args) | Command::Top(args) => args.services.clone(),
+        Command::Images(args) | Command::Volumes(args) => args.services.clone(),
+        Command::Stats(args) => args.services.clone(),
+        _ => return None,
+    })
+}
+
+/// Whether an error means that the requested object does not exist.
+pub(crate) fn is_missing(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(ClientError::Refused(detail)) if detail.code == "not_found")
+}
+
+/// Whether a command failed only because the stack has not been started, while the stack file defines it with all of these services. Prints
+/// a message in that case. A stack that is named by `-p` must exist.
+pub(crate) fn is_not_started(error: &anyhow::Error, settings: &Settings, services: &[String]) -> bool {
+    let missing = settings.project_name.is_none() && is_missing(error);
+    let known = || stack_file::known_services(settings);
+    let Some((stack, known)) = missing.then(known).flatten() else { return false };
+    if !services.iter().all(|service| known.contains(service)) {
+        return false;
+    }
+    printer::message(&format!("stack {stack} has no containers: nothing to do"));
+    true
+}

@@ -1,0 +1,382 @@
+//! `up`, `create`, `plan` and `scale`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use anyhow::Result;
+use orch_api::client::{Client, ClientError, escape};
+use orch_api::control::{
+    ActRequest, Action, ApplyOptions, ApplyRequest, ApplyResponse, PlanView, ScaleRequest, StackChange, StackView,
+    TaskView,
+};
+use orch_spec::assignment::TaskState;
+use tokio::signal::unix::{SignalKind, signal};
+
+use super::apply::{apply, apply_request, images, options, scales, warn};
+use super::collector::{Collector, Style};
+use super::follow::{Follow, Watch, follow};
+use super::host_check;
+use super::watch::Watcher;
+use crate::args::{Create, Plan, Scale, Up};
+use crate::cells::timestamp;
+use crate::commands::transfer::provision::Images;
+use crate::connect::connect;
+use crate::exit::{Exit, Failure};
+use crate::printer;
+use crate::progress::{DesiredState, ObservedStack, has_finished};
+use crate::settings::Settings;
+use crate::stack_file::{self, Loaded};
+
+/// Gets the plan without changing anything.
+async fn planned(
+    client: &Client,
+    loaded: &Loaded,
+    request: &ApplyRequest,
+    images: &Images<'_>,
+) -> Result<ApplyResponse> {
+    let path = format!("/v1/stacks/{}/plan", escape(&request.spec.name));
+    let mut response: ApplyResponse = client.post(&path, request).await?;
+    images.check_plan(&response.plan).map_err(ClientError::Refused)?;
+    images.name_builds(&mut response.plan);
+    warn(loaded, &response);
+    Ok(response)
+}
+
+/// `plan`.
+pub(crate) async fn plan(settings: &Settings, args: Plan) -> Result<Exit> {
+    let loaded = stack_file::load(settings, &args.services)?;
+    let client = connect(settings)?;
+    let request = apply_request(&loaded, options(&loaded, &args.common, &args.services)?)?;
+    let images = images(&loaded, &args.common, &args.services)?;
+    host_check::check(settings, &client, &loaded, loaded.chosen(&args.services, !args.common.no_deps)?.as_ref())
+        .await?;
+    let response = planned(&client, &loaded, &request, &images).await?;
+    print_plan(&response, args.format == "json")?;
+    Ok(if is_empty(&response.plan) { Exit::Done } else { Exit::Changes })
+}
+
+/// Whether `up` would change nothing.
+fn is_empty(plan: &PlanView) -> bool {
+    plan.operations.is_empty() && plan.settings.is_empty()
+}
+
+fn print_plan(response: &ApplyResponse, as_json: bool) -> Result<()> {
+    if as_json {
+        return printer::json(&response.plan);
+    }
+    if is_empty(&response.plan) {
+        printer::line("nothing to do");
+    }
+    response.plan.settings.iter().for_each(|change| printer::line(change));
+    response.plan.operations.iter().for_each(|op| printer::line(&op.to_string()));
+    Ok(())
+}
+
+/// `create`.
+pub(crate) async fn create(settings: &Settings, args: Create) -> Result<Exit> {
+    let loaded = stack_file::load(settings, &args.services)?;
+    let client = connect(settings)?;
+    let options = ApplyOptions { no_start: true, ..options(&loaded, &args.common, &args.services)? };
+    let request = apply_request(&loaded, options)?;
+    let images = images(&loaded, &args.common, &args.services)?;
+    host_check::check(settings, &client, &loaded, loaded.chosen(&args.services, !args.common.no_deps)?.as_ref())
+        .await?;
+    if settings.dry_run {
+        print_plan(&planned(&client, &loaded, &request, &images).await?, false)?;
+        return Ok(Exit::Done);
+    }
+    apply(settings, &client, &loaded, &request, &images).await?;
+    let services = loaded.chosen(&args.services, !args.common.no_deps)?;
+    let stack = &loaded.spec.name;
+    let what = Follow {
+        stack,
+        services,
+        desired: DesiredState::Created,
+        timeout: None,
+        show_logs: false,
+        plan: None,
+        since: None,
+    };
+    follow(&client, settings, &what).await?;
+    Ok(Exit::Done)
+}
+
+/// `scale`.
+pub(crate) async fn scale(settings: &Settings, args: Scale) -> Result<Exit> {
+    let stack = stack_file::name(settings)?;
+    let client = connect(settings)?;
+    let request = ScaleRequest { services: scales(&args.scale)?, no_deps: args.no_deps, timeout: None };
+    let services: BTreeSet<String> = request.services.keys().cloned().collect();
+    let response: ApplyResponse = client.post(&format!("/v1/stacks/{}/scale", escape(&stack)), &request).await?;
+    response.warnings.iter().for_each(|w| printer::message(&format!("warning: {w}")));
+    let desired = if args.wait { DesiredState::Ready } else { DesiredState::Started };
+    let what = Follow {
+        stack: &stack,
+        services: Some(services),
+        desired,
+        timeout: None,
+        show_logs: true,
+        plan: None,
+        since: Some(response.index),
+    };
+    follow(&client, settings, &what).await?;
+    Ok(Exit::Done)
+}
+
+/// `up`.
+pub(crate) async fn up(settings: &Settings, args: Up) -> Result<Exit> {
+    check(&args)?;
+    let loaded = stack_file::load(settings, &args.services)?;
+    let client = connect(settings)?;
+    let options = ApplyOptions { no_start: args.no_start, ..options(&loaded, &args.common, &args.services)? };
+    let request = apply_request(&loaded, options)?;
+    let images = images(&loaded, &args.common, &args.services)?;
+    host_check::check(settings, &client, &loaded, loaded.chosen(&args.services, !args.common.no_deps)?.as_ref())
+        .await?;
+    if settings.dry_run {
+        print_plan(&planned(&client, &loaded, &request, &images).await?, false)?;
+        return Ok(Exit::Done);
+    }
+    // Before anything changes: the stack file may have no rules.
+    let watcher = args.watch.then(|| Watcher::new(settings, &client, &loaded, &args.services, true)).transpose()?;
+    let attached_only = !args.detach && !args.wait && !args.no_start;
+    let before = if attached_only { started_before(&client, &loaded.spec.name).await? } else { BTreeMap::new() };
+    let response = apply(settings, &client, &loaded, &request, &images).await?;
+    images.report_stale(settings, &client).await;
+    if response.plan.operations.is_empty() {
+        printer::message(&format!("stack {} is up to date: nothing to do", loaded.spec.name));
+    } else {
+        host_check::print_host_warnings(&client).await;
+    }
+    let services = loaded.chosen(&args.services, !args.common.no_deps)?;
+    let desired = match () {
+        () if args.no_start => DesiredState::Created,
+        () if args.wait => DesiredState::Ready,
+        () => DesiredState::Started,
+    };
+    let timeout = args.wait_timeout.map(Duration::from_secs);
+    let stack = loaded.spec.name.clone();
+    let (plan, since) = (Some(&response.plan), Some(response.index));
+    let what = Follow { stack: &stack, services: services.clone(), desired, timeout, show_logs: true, plan, since };
+    if !attached_only {
+        follow(&client, settings, &what).await?;
+        return Ok(Exit::Done);
+    }
+    let Some(watcher) = watcher else {
+        return attached(settings, &client, &args, &loaded, services, (&before, &response.plan)).await;
+    };
+    tokio::select! {
+        exit = attached(settings, &client, &args, &loaded, services, (&before, &response.plan)) => exit,
+        never = watcher.run(false) => match never? {},
+    }
+}
+
+/// Existing containers before `up` makes changes, with the time of their last start and whether they are running.
+async fn started_before(client: &Client, stack: &str) -> Result<BTreeMap<String, (Option<u64>, bool)>> {
+    let view: StackView = match client.get(&format!("/v1/stacks/{}", escape(stack))).await {
+        Ok(view) => view,
+        Err(ClientError::Refused(detail)) if detail.code == "not_found" => return Ok(BTreeMap::new()),
+        Err(error) => return Err(error.into()),
+    };
+    let run = |task: TaskView| {
+        let running = matches!(task.status.state, TaskState::Running | TaskState::Paused);
+        (task.status.container, (task.status.started_at, running))
+    };
+    Ok(view.tasks.into_iter().map(run).collect())
+}
+
+fn check(args: &Up) -> Result<(), Failure> {
+    if args.watch && args.wait {
+        return Err(Failure::usage("--watch cannot be combined with --wait")
+            .hint("use `orch up --wait`, then `orch watch --no-up`"));
+    }
+    let attached = args.abort_on_container_exit
+        || args.abort_on_container_failure
+        || args.exit_code_from.is_some()
+        || args.attach_dependencies;
+    if args.wait && attached {
+        return Err(Failure::usage("--wait cannot be combined with options that need attached containers"));
+    }
+    Ok(())
+}
+
+/// Follows the log of a container until it exits and is not restarted by its policy.
+const FOLLOW_UNTIL_EXIT: &str = "follow=true&until_end=end";
+
+/// The attached `up`: prints logs until all containers have exited or the user interrupts.
+async fn attached(
+    settings: &Settings,
+    client: &Client,
+    args: &Up,
+    loaded: &Loaded,
+    services: Option<BTreeSet<String>>,
+    (before, plan): (&BTreeMap<String, (Option<u64>, bool)>, &PlanView),
+) -> Result<Exit> {
+    let stack = &loaded.spec.name;
+    if let Some(from) = &args.exit_code_from
+        && !loaded.spec.services.contains_key(from)
+    {
+        return Err(Failure::new(Exit::Failed, format!("--exit-code-from: no such service: {from}")).into());
+    }
+    let style = Style {
+        prefix: !args.style.no_log_prefix,
+        color: settings.color_stdout && !args.style.no_color,
+        timestamps: args.style.timestamps,
+    };
+    let mut collector = Collector::new(client.clone(), style, true);
+    let shown = |service: &str| {
+        let chosen = if !args.attach.is_empty() {
+            args.attach.iter().any(|s| s == service)
+        } else if args.services.is_empty() || args.attach_dependencies {
+            services.as_ref().is_none_or(|s| s.contains(service))
+        } else {
+            args.services.iter().any(|s| s == service)
+        };
+        let silent =
+            args.attach.is_empty() && loaded.spec.services.get(service).is_some_and(|spec| spec.attach == Some(false));
+        chosen && !silent && !args.no_attach.iter().any(|s| s == service)
+    };
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupts = 0u32;
+    let mut stopping: Option<Exit> = None;
+    let mut observed = ObservedStack::default();
+    let mut ended: BTreeSet<String> = BTreeSet::new();
+    let mut progress = crate::progress::ProgressWriter::new(plain(settings), settings.color_stderr).of_plan(plan);
+    let mut watch = Watch::open(settings, client, stack).await?;
+    loop {
+        tokio::select! {
+            change = watch.next() => {
+                let change = change?;
+                let removed = matches!(change, StackChange::Removed { .. });
+                for step in observed.fold(change) {
+                    progress.show(&step);
+                }
+                if removed {
+                    break;
+                }
+                for task in observed.tasks.values().filter(|t| !t.one_off && shown(&t.service)) {
+                    // Skip containers that have never started: their logs never end.
+                    let Some(started) = task.status.started_at else { continue };
+                    let container = &task.status.container;
+                    // Print only output since this `up`.
+                    let query = match before.get(container) {
+                        None => FOLLOW_UNTIL_EXIT.to_owned(),
+                        Some((last, running)) if *last == Some(started) && *running => format!("{FOLLOW_UNTIL_EXIT}&tail=0"),
+                        Some((last, _)) if *last == Some(started) => continue,
+                        Some(_) => format!("{FOLLOW_UNTIL_EXIT}&since={}", escape(&timestamp(Some(started)))),
+                    };
+                    collector.add_query(&task.service, task.slot, container, &query);
+                }
+                let tasks = observed.tasks.values().filter(|t| !t.one_off);
+                let tasks = tasks.filter(|t| services.as_ref().is_none_or(|s| s.contains(&t.service)));
+                let tasks: Vec<_> = tasks.collect();
+                if tasks.is_empty() {
+                    printer::message(&format!("stack {stack} has no containers to run"));
+                    break;
+                }
+                if stopping.is_none() {
+                    let newly: Vec<_> = tasks.iter().copied().filter(|t| has_finished(t)).filter(|t| !ended.contains(&t.id)).collect();
+                    for task in newly {
+                        ended.insert(task.id.clone());
+                        if let Some(exit) = exit_of_all(args, task) {
+                            stopping = Some(exit);
+                            stop_all(client, stack, &services, args.common.timeout).await?;
+                            break;
+                        }
+                    }
+                }
+                // A watched container is started again when its files change.
+                if tasks.iter().all(|t| has_finished(t)) && (!args.watch || stopping.is_some()) {
+                    let failed = tasks.iter().find(|t| t.status.state == TaskState::Failed || !t.blocked.is_empty());
+                    if stopping.is_none() && let Some(task) = failed {
+                        collector.drain().await;
+                        let why = if task.blocked.is_empty() { &task.status.error } else { &task.blocked };
+                        let exit = task.status.error_code.map_or(Exit::Failed, Exit::Code);
+                        return Err(Failure::new(exit, format!("container {}: {why}", task.container_name)).into());
+                    }
+                    break;
+                }
+            }
+            () = collector.print_next() => {}
+            _ = interrupt.recv() => {
+                interrupts += 1;
+                interrupted(client, stack, &services, interrupts, args.common.timeout).await?;
+                stopping = Some(Exit::Code(130));
+            }
+            _ = terminate.recv() => {
+                interrupts += 1;
+                interrupted(client, stack, &services, interrupts, args.common.timeout).await?;
+                stopping = Some(Exit::Code(143));
+            }
+        }
+    }
+    collector.drain().await;
+    progress.finish();
+    Ok(stopping.unwrap_or(Exit::Done))
+}
+
+/// Log lines would break up redrawn progress, so the attached `up` prints plain lines.
+fn plain(settings: &Settings) -> crate::settings::Progress {
+    use crate::settings::Progress;
+    if settings.progress == Progress::Tty { Progress::Plain } else { settings.progress }
+}
+
+/// The exit code of `up` if the exit of this task stops all others.
+fn exit_of_all(args: &Up, task: &TaskView) -> Option<Exit> {
+    let code = task.status.exit_code.or(task.status.error_code).unwrap_or(1);
+    if let Some(from) = &args.exit_code_from {
+        if task.service == *from {
+            return Some(Exit::Code(code));
+        }
+        let others = args.abort_on_container_exit || (args.abort_on_container_failure && code != 0);
+        // After the failure of a dependency, the service may never run.
+        return (others && code != 0).then_some(Exit::Code(code));
+    }
+    let all = args.abort_on_container_exit || (args.abort_on_container_failure && code != 0);
+    all.then_some(Exit::Code(code))
+}
+
+async fn interrupted(
+    client: &Client,
+    stack: &str,
+    services: &Option<BTreeSet<String>>,
+    times: u32,
+    timeout: Option<i64>,
+) -> Result<()> {
+    if times == 1 {
+        printer::message("stopping; press Ctrl-C again to kill");
+        return stop_all(client, stack, services, timeout).await;
+    }
+    act_all(client, stack, services, Action::Kill, None).await
+}
+
+async fn stop_all(
+    client: &Client,
+    stack: &str,
+    services: &Option<BTreeSet<String>>,
+    timeout: Option<i64>,
+) -> Result<()> {
+    act_all(client, stack, services, Action::Stop, timeout).await
+}
+
+async fn act_all(
+    client: &Client,
+    stack: &str,
+    services: &Option<BTreeSet<String>>,
+    action: Action,
+    timeout: Option<i64>,
+) -> Result<()> {
+    let request = ActRequest {
+        services: services.iter().flatten().cloned().collect(),
+        tasks: Vec::new(),
+        action,
+        timeout,
+        signal: None,
+        no_deps: false,
+        remove_volumes: false,
+        stop: false,
+    };
+    client.post::<ApplyResponse>(&format!("/v1/stacks/{}/act", escape(stack)), &request).await?;
+    Ok(())
+}

@@ -1,0 +1,123 @@
+//! Copies changed files into a container: one archive that also removes files.
+
+use std::collections::BTreeMap;
+use std::io::{self, Read, Write};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result};
+use hyper::Method;
+use orch_api::client::{Client, ClientError, escape};
+use tar::{Builder, EntryType, Header};
+
+use crate::commands::chunks::chunks;
+
+/// Files by absolute path in the container, with the file on this host; removed ones have none.
+pub(super) type Files = BTreeMap<String, Option<PathBuf>>;
+
+/// Copies files into a container.
+///
+/// # Errors
+/// When the agent refuses them or does not answer.
+pub(super) async fn copy(client: &Client, container: &str, files: Files) -> Result<(), ClientError> {
+    let path = format!("/v1/containers/{}/archive?path=%2F&update=true", escape(container));
+    let broken = |source: io::Error| ClientError::Broken { doing: "packing files".to_owned(), source: source.into() };
+    let (reader, writer) = io::pipe().map_err(broken)?;
+    // A closed pipe ends the thread; the answer of the agent then says why.
+    std::thread::spawn(move || pack(writer, &files));
+    let file = tokio::fs::File::from_std(std::fs::File::from(std::os::fd::OwnedFd::from(reader)));
+    client.upload::<(), _>(Method::PUT, &path, chunks(file)).await
+}
+
+fn pack(writer: impl Write, files: &Files) -> Result<()> {
+    let mut builder = Builder::new(writer);
+    // First, because a file may take the place of a folder.
+    for target in files.iter().filter(|(_, file)| file.is_none()).map(|(target, _)| Path::new(target)) {
+        let name = target.file_name().unwrap_or_default().to_string_lossy();
+        add(&mut builder, EntryType::Regular, &target.with_file_name(format!(".wh.{name}")), None, io::empty())?;
+    }
+    for (target, file) in files {
+        let Some(file) = file else { continue };
+        match pack_file(&mut builder, Path::new(target), file) {
+            // Removed since: the next change says so.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            result => result.with_context(|| format!("read {}", file.display()))?,
+        }
+    }
+    Ok(builder.finish()?)
+}
+
+fn pack_file(builder: &mut Builder<impl Write>, target: &Path, file: &Path) -> io::Result<()> {
+    let metadata = file.symlink_metadata()?;
+    let kind = metadata.file_type();
+    if kind.is_symlink() {
+        let mut header = Header::new_gnu();
+        header.set_metadata(&metadata);
+        header.set_size(0);
+        return builder.append_link(&mut header, relative(target), file.read_link()?);
+    }
+    if kind.is_dir() {
+        return add(builder, EntryType::Directory, target, Some(&metadata), io::empty());
+    }
+    if !kind.is_file() {
+        return Ok(());
+    }
+    let content = std::fs::File::open(file)?;
+    let metadata = content.metadata()?;
+    // The archive stays valid when the file changes its size meanwhile; another change follows then.
+    let content = content.chain(io::repeat(0)).take(metadata.len());
+    add(builder, EntryType::Regular, target, Some(&metadata), content)
+}
+
+fn add(
+    builder: &mut Builder<impl Write>,
+    kind: EntryType,
+    target: &Path,
+    metadata: Option<&std::fs::Metadata>,
+    content: impl Read,
+) -> io::Result<()> {
+    let mut header = Header::new_gnu();
+    match metadata {
+        Some(metadata) => header.set_metadata(metadata),
+        None => header.set_mode(0),
+    }
+    header.set_entry_type(kind);
+    header.set_size(if kind == EntryType::Directory { 0 } else { metadata.map_or(0, std::fs::Metadata::len) });
+    builder.append_data(&mut header, relative(target), content)
+}
+
+fn relative(target: &Path) -> &Path {
+    target.strip_prefix("/").unwrap_or(target)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn archive_removes_first_and_skips_what_is_gone() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = |name: &str| folder.path().join(name);
+        std::fs::write(path("a.py"), "one").unwrap();
+        std::fs::create_dir(path("lib")).unwrap();
+        std::os::unix::fs::symlink("a.py", path("link")).unwrap();
+        let files = Files::from([
+            ("/app/a.py".to_owned(), Some(path("a.py"))),
+            ("/app/lib".to_owned(), Some(path("lib"))),
+            ("/app/link".to_owned(), Some(path("link"))),
+            ("/app/missing".to_owned(), Some(path("missing"))),
+            ("/app/old.py".to_owned(), None),
+        ]);
+        let mut archive = Vec::new();
+        pack(&mut archive, &files).unwrap();
+        let mut archive = tar::Archive::new(archive.as_slice());
+        let entries = archive.entries().unwrap().map(|entry| {
+            let mut entry = entry.unwrap();
+            let mut content = String::new();
+            entry.read_to_string(&mut content).unwrap();
+            let link = entry.link_name().unwrap().map(|link| format!("->{}", link.display()));
+            format!("{} {content}{}", entry.path().unwrap().display(), link.unwrap_or_default())
+        });
+        let entries: Vec<String> = entries.collect();
+        assert_eq!(entries, ["app/.wh.old.py ", "app/a.py one", "app/lib ", "app/link ->a.py"]);
+    }
+}

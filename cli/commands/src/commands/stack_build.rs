@@ -1,0 +1,90 @@
+//! `build`: builds the images of services.
+
+use std::collections::BTreeSet;
+
+use anyhow::Result;
+use orch_api::build::ShellAt;
+
+use super::build::{Builds, ssh_sockets};
+use super::build_shell::{self, Shell};
+use super::transfer::push;
+use crate::args::Build;
+use crate::build::bake;
+use crate::build::request::{BuildOptions, image_names};
+use crate::connect::connect;
+use crate::exit::{Exit, Failure};
+use crate::printer;
+use crate::settings::Settings;
+use crate::stack_file::{self, Loaded};
+
+/// `build`.
+pub(super) async fn run(settings: &Settings, args: Build) -> Result<Exit> {
+    let loaded = stack_file::load(settings, &args.services)?;
+    let chosen = loaded.chosen(&args.services, args.with_dependencies)?;
+    let has_build = |name: &String| loaded.spec.services.get(name).is_some_and(|service| service.build.is_some());
+    if let Some(name) = args.services.iter().find(|name| !has_build(name)) {
+        printer::message(&format!("service {name} is skipped: it has no `build` section"));
+    }
+    let services = chosen.unwrap_or_else(|| loaded.spec.services.keys().cloned().collect());
+    let services: BTreeSet<String> = services.into_iter().filter(has_build).collect();
+    if services.is_empty() {
+        printer::message("no service to build: none has a `build` section");
+        return Ok(Exit::Done);
+    }
+    let options = options(&loaded, &args)?;
+    let mut builds = Builds::plan(&loaded, &services, &options)?;
+    if args.print {
+        printer::json_pretty(&bake::file(
+            builds.specs.iter().filter_map(|(name, spec)| Some((name, spec, builds.requests.get(name)?))),
+        ))?;
+        return Ok(Exit::Done);
+    }
+    let settings = &Settings { builder: args.builder.clone(), ..settings.clone() };
+    let client = connect(settings)?;
+    let place = build_shell::place(args.shell_at.as_deref());
+    if let (Some(ShellAt::Step(_) | ShellAt::Stage(_)), true) = (&place, services.len() > 1) {
+        let names: Vec<&str> = services.iter().map(String::as_str).collect();
+        return Err(Failure::usage("--shell-at=STEP needs one service")
+            .hint(format!("choose one of {}", names.join(", ")))
+            .into());
+    }
+    for (_, request) in builds.requests.iter_mut().filter(|(name, _)| services.contains(*name)) {
+        request.shell_at.clone_from(&place);
+    }
+    let built = builds.run(settings, &client).await.map(|built| {
+        // A shell is wanted in the build of a service, not in those that it needs.
+        built.into_iter().filter(|(name, _)| services.contains(name)).collect()
+    });
+    if let Shell::Ended(exit) = build_shell::of(settings, &client, args.shell_at.as_deref(), built).await? {
+        return Ok(exit);
+    }
+    if args.push && !args.check {
+        let names = services.iter().filter_map(|name| {
+            let service = loaded.spec.services.get(name)?;
+            Some(image_names(service, &service.build_spec()?))
+        });
+        push::names(settings, &client, names.flatten().collect()).await?;
+    }
+    Ok(Exit::Done)
+}
+
+fn options(loaded: &Loaded, args: &Build) -> Result<BuildOptions, Failure> {
+    let mut given = BTreeMap::new();
+    for text in &args.build_arg {
+        let (name, value) = match text.split_once('=') {
+            Some((name, value)) => (name, Some(value.to_owned())),
+            None => (text.as_str(), loaded.environment().get(text).cloned()),
+        };
+        // As in a stack file, an argument that is set nowhere is not passed.
+        given.extend(value.map(|value| (name.to_owned(), value)));
+    }
+    let ssh = ssh_sockets(&args.ssh)?;
+    Ok(BuildOptions {
+        args: given,
+        no_cache: args.no_cache,
+        pull: args.pull,
+        check: args.check,
+        ssh,
+        all_platforms: true,
+    })
+}

@@ -1,0 +1,251 @@
+//! `system …`, `version`, `completion`, `man`.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result};
+use orch_api::cluster::ClusterView;
+use orch_api::docker::{DockerSocket, DockerTcp};
+use orch_api::node::{DiskUse, Info, PruneRequest};
+use orch_launch::{Daemon, Finding};
+
+use super::volume::prune;
+use crate::args::SystemCommand;
+use crate::connect::connect;
+use crate::exit::{Exit, Failure};
+use crate::settings::Settings;
+use crate::terminal::confirmed;
+use crate::units::size;
+use crate::{grammar, printer};
+
+/// The version of Docker Compose whose commands and files orch takes. Tools compare it to decide what they may use.
+const COMPOSE_VERSION: &str = "2.40.0";
+
+/// `docker compose version`.
+pub(super) fn compose_version(short: bool) {
+    let orch = env!("CARGO_PKG_VERSION");
+    let long = format!("Docker Compose version v{COMPOSE_VERSION} (orch {orch})");
+    printer::line(if short { COMPOSE_VERSION } else { &long });
+}
+
+/// `version`.
+pub(super) fn version(short: bool, format: Option<&str>) -> Result<Exit> {
+    let number = env!("CARGO_PKG_VERSION");
+    match format {
+        Some("json") => printer::json(&serde_json::json!({ "version": number, "Version": number }))?,
+        _ if printer::is_called_compose() => compose_version(short),
+        _ if short => printer::line(number),
+        _ => printer::line(&format!("orch {number}")),
+    }
+    Ok(Exit::Done)
+}
+
+/// `explain`.
+pub(super) fn explain(code: &str) -> Result<Exit> {
+    let Some(found) = orch_spec::code::Code::find(code) else {
+        return Err(Failure::usage(format!("unknown error code: {code}")).hint("codes look like ORCH0107").into());
+    };
+    printer::line(&format!("{found}: {}", found.explanation().unwrap_or_default()));
+    Ok(Exit::Done)
+}
+
+/// `completion`.
+pub(super) fn completion(shell: clap_complete::Shell) -> Result<Exit> {
+    let mut script = Vec::new();
+    clap_complete::generate(shell, &mut grammar::command(), "orch", &mut script);
+    printer::bytes(&script);
+    Ok(Exit::Done)
+}
+
+/// `man`.
+pub(super) fn man(dir: Option<&Path>) -> Result<Exit> {
+    match dir {
+        Some(dir) => {
+            std::fs::create_dir_all(dir).with_context(|| format!("create {}", dir.display()))?;
+            clap_mangen::generate_to(grammar::command(), dir).with_context(|| format!("write to {}", dir.display()))?;
+        }
+        None => {
+            let mut page = Vec::new();
+            clap_mangen::Man::new(grammar::command()).render(&mut page)?;
+            printer::bytes(&page);
+        }
+    }
+    Ok(Exit::Done)
+}
+
+/// Cluster membership for `system info`; empty for a single host.
+fn membership(view: &ClusterView) -> String {
+    match (view.open, view.removed) {
+        (false, _) => String::new(),
+        (true, false) => format!("{} of cluster {}\n", view.role, view.id),
+        (true, true) => {
+            format!("removed from cluster {}; run `orch cluster leave` to use this host on its own\n", view.id)
+        }
+    }
+}
+
+/// CDI devices for `system info`; empty without any.
+fn devices(info: &Info) -> String {
+    let devices = info.cdi_devices.as_deref().unwrap_or_default();
+    if devices.is_empty() { String::new() } else { format!("\ndevices: {}", devices.join(", ")) }
+}
+
+/// Runs a `system` command.
+pub(super) async fn run(settings: &Settings, daemon: Daemon, command: SystemCommand) -> Result<Exit> {
+    match command {
+        SystemCommand::Info { format } => {
+            let client = connect(settings)?;
+            let info: Info = client.get("/v1/info").await?;
+            if format == "json" {
+                printer::json(&info)?;
+            } else {
+                let states: Vec<String> = info.containers.iter().map(|(state, n)| format!("{n} {state}")).collect();
+                printer::line(&format!(
+                    "orch {}\nnode {} ({})\nkernel {} {}\ncgroup {}\n{} processors, {} of memory\nagent pid {}, data in {}\n{}containers: {}\nimages: {}{}",
+                    info.version,
+                    info.hostname,
+                    info.node,
+                    info.kernel,
+                    info.platform,
+                    info.cgroup,
+                    info.cpus,
+                    size(info.memory),
+                    info.agent_pid,
+                    info.data_dir,
+                    membership(&client.get("/v1/cluster").await?),
+                    if states.is_empty() { "none".to_owned() } else { states.join(", ") },
+                    info.images,
+                    devices(&info)
+                ));
+            }
+            Ok(Exit::Done)
+        }
+        SystemCommand::Df { format } => {
+            let usage: DiskUse = connect(settings)?.get("/v1/df").await?;
+            if format == "json" {
+                printer::json(&usage)?;
+            } else {
+                let row = |name: &str, (total, free): (u64, u64)| vec![name.to_owned(), size(total), size(free)];
+                let rows = [
+                    row("images", usage.images),
+                    row("containers", usage.containers),
+                    row("volumes", usage.volumes),
+                    row("build cache", usage.build_cache),
+                ];
+                printer::out(&printer::table(&["TYPE", "SIZE", "RECLAIMABLE"], &rows));
+            }
+            Ok(Exit::Done)
+        }
+        SystemCommand::Prune { all, volumes, all_nodes, force } => {
+            let what = match (all, volumes) {
+                (true, true) => {
+                    "unused images, the build cache, unused volumes and stopped containers that belong to no stack"
+                }
+                (true, false) => "unused images, the build cache and stopped containers that belong to no stack",
+                (false, true) => {
+                    "images without a name, the build cache, anonymous volumes and stopped containers that belong to no stack"
+                }
+                (false, false) => {
+                    "images without a name, the build cache and stopped containers that belong to no stack"
+                }
+            };
+            if !force && !confirmed(&format!("Remove {what}{}?", if all_nodes { " on all nodes" } else { "" })) {
+                return Err(Failure::new(Exit::Failed, "nothing removed").hint("answer y, or use -f").into());
+            }
+            let request = PruneRequest {
+                containers: true,
+                images: true,
+                all_images: all,
+                volumes,
+                all_volumes: all && volumes,
+                build_cache: true,
+                image_filters: Vec::new(),
+            };
+            let client = connect(settings)?;
+            if all_nodes {
+                return prune::everywhere(&client, &request).await;
+            }
+            prune::here(&client, &request).await?;
+            Ok(Exit::Done)
+        }
+        SystemCommand::Doctor { format } => doctor(&(daemon.check_host)(), &format),
+        SystemCommand::DialStdio => dial_stdio(settings).await,
+        SystemCommand::DockerSocket { state, tcp, tls_ca, tls_cert, tls_key } => {
+            let file = |file: Option<PathBuf>| std::path::absolute(file.unwrap_or_default());
+            let tcp = match tcp {
+                Some(address) => Some(DockerTcp {
+                    address: address.to_string(),
+                    ca: file(tls_ca)?,
+                    certificate: file(tls_cert)?,
+                    key: file(tls_key)?,
+                }),
+                None => None,
+            };
+            docker_socket(settings, state.as_deref(), tcp).await
+        }
+    }
+}
+
+/// Changes or shows the socket for Docker's clients.
+async fn docker_socket(settings: &Settings, state: Option<&str>, tcp: Option<DockerTcp>) -> Result<Exit> {
+    let client = connect(settings)?;
+    let socket: DockerSocket = match state {
+        Some(state) => {
+            let wanted = DockerSocket { on: state == "on", tcp, ..DockerSocket::default() };
+            client.post("/v1/docker-socket", &wanted).await?
+        }
+        None => client.get("/v1/docker-socket").await?,
+    };
+    if socket.on {
+        printer::line(&format!("export DOCKER_HOST=unix://{}", socket.path));
+        if let Some(tcp) = socket.tcp {
+            printer::message(&format!("clients with a certificate are also served at tcp://{}", tcp.address));
+        }
+    } else {
+        printer::message("the Docker socket is off; `orch system docker-socket on` switches it on");
+    }
+    Ok(Exit::Done)
+}
+
+/// Forwards bytes in both directions until the agent closes the connection. The end of standard input ends only the request; the last
+/// response may still be in transfer.
+async fn dial_stdio(settings: &Settings) -> Result<Exit> {
+    let endpoint = connect(settings)?.endpoint().clone();
+    let (mut reader, mut writer) = tokio::io::split(endpoint.connect().await.context("connect to the agent")?);
+    let up = async {
+        tokio::io::copy(&mut tokio::io::stdin(), &mut writer).await?;
+        tokio::io::AsyncWriteExt::shutdown(&mut writer).await
+    };
+    let down = async {
+        let mut stdout = tokio::io::stdout();
+        tokio::io::copy(&mut reader, &mut stdout).await?;
+        tokio::io::AsyncWriteExt::flush(&mut stdout).await
+    };
+    tokio::pin!(up, down);
+    tokio::select! {
+        ended = &mut down => ended.context("forward the agent's response")?,
+        ended = &mut up => {
+            ended.context("forward the request")?;
+            down.await.context("forward the agent's response")?;
+        }
+    }
+    Ok(Exit::Done)
+}
+
+/// Checks the host without an agent, because it must also work when none starts.
+fn doctor(findings: &[Finding], format: &str) -> Result<Exit> {
+    let bad = findings.iter().filter(|f| !f.ok).count();
+    if format == "json" {
+        findings.iter().try_for_each(printer::json)?;
+    } else {
+        for f in findings {
+            printer::line(&format!("{} {}: {}", if f.ok { "ok  " } else { "FAIL" }, f.check, f.found));
+            if !f.ok {
+                printer::line(&format!("     {}", f.remedy));
+            }
+        }
+    }
+    if bad == 0 {
+        return Ok(Exit::Done);
+    }
+    Err(Failure::new(Exit::Failed, format!("{bad} of {} checks failed", findings.len())).into())
+}

@@ -1,0 +1,103 @@
+//! `outdated` and `image search`: queries to registries that transfer no image.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use anyhow::Result;
+use orch_api::client::Client;
+use orch_api::registry::{FoundRepository, OutdatedRequest, SearchRequest, TagState};
+use orch_engine::image::Reference;
+use orch_spec::model::PullPolicy;
+
+use super::local_image_names;
+use super::pull::{chosen, needed};
+use crate::args::{ImageSearch, Outdated};
+use crate::cells::short;
+use crate::connect::connect;
+use crate::credentials::{self, Server};
+use crate::exit::Exit;
+use crate::printer::{self, Format};
+use crate::settings::Settings;
+use crate::stack_file;
+
+/// Longer descriptions are cut, as by Docker, so that a result fits on one line.
+const DESCRIPTION_MAX_CHARS: usize = 45;
+
+/// How long `up` asks whether a missing image that it can also build is in a registry.
+const REGISTRY_ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// `outdated`: the images of the current stack, else all images of the node.
+pub(crate) async fn run(settings: &Settings, args: Outdated) -> Result<Exit> {
+    let format = Format::parse(&args.list.format)?;
+    let in_stack = !args.services.is_empty() || stack_file::name_if_any(settings)?.is_some();
+    let client = connect(settings)?;
+    let names: BTreeSet<String> = if in_stack {
+        let loaded = stack_file::load(settings, &args.services)?;
+        let services = loaded.chosen(&args.services, false)?;
+        let needed = needed(chosen(&loaded.spec, services.as_ref()), Some(PullPolicy::Always), PullPolicy::Always);
+        needed.images.into_iter().map(|image| image.name).collect()
+    } else {
+        local_image_names(&client).await.into_iter().collect()
+    };
+    // The image of a digest never changes.
+    let has_tag = |name: &String| Reference::parse(name).is_ok_and(|reference| reference.digest().is_none());
+    let images: Vec<String> = names.into_iter().filter(has_tag).collect();
+    let states = states(&client, images).await?;
+    let cells = |state: &TagState| {
+        let digest = |digest: &str| if digest.is_empty() { "-".to_owned() } else { short(digest, args.list.no_trunc) };
+        vec![state.image.clone(), state_text(state), digest(&state.here), digest(&state.registry)]
+    };
+    printer::listing(&format, settings.quiet, &states, &["IMAGE", "STATE", "HERE", "REGISTRY"], cells, |s| {
+        s.image.clone()
+    })?;
+    Ok(Exit::Done)
+}
+
+/// Compares tags with their registries.
+pub(crate) async fn states(client: &Client, images: Vec<String>) -> Result<Vec<TagState>> {
+    if images.is_empty() {
+        return Ok(Vec::new());
+    }
+    let logins = credentials::for_images(images.iter().map(String::as_str)).await;
+    Ok(client.post("/v1/images/outdated", &OutdatedRequest { images, logins }).await?)
+}
+
+fn state_text(state: &TagState) -> String {
+    match () {
+        () if !state.error.is_empty() => format!("unknown: {}", state.error),
+        () if state.here.is_empty() => "not pulled".to_owned(),
+        () if state.outdated => "outdated".to_owned(),
+        () => "up to date".to_owned(),
+    }
+}
+
+/// Those of these images that a registry has. One that does not answer in time has none.
+pub(crate) async fn published(client: &Client, images: Vec<String>) -> BTreeSet<String> {
+    let found = tokio::time::timeout(REGISTRY_ANSWER_TIMEOUT, states(client, images)).await;
+    let found = found.ok().and_then(Result::ok).unwrap_or_default();
+    found.into_iter().filter(|state| !state.registry.is_empty()).map(|state| state.image).collect()
+}
+
+/// `image search`.
+pub(crate) async fn search(settings: &Settings, client: &Client, args: ImageSearch) -> Result<Exit> {
+    let format = Format::parse(&args.list.format)?;
+    // Docker Hub allows anonymous searches; other registries may need a login.
+    let named = args
+        .term
+        .split_once('/')
+        .map(|(host, _)| host)
+        .filter(|host| host.contains(['.', ':']) || *host == "localhost");
+    let logins = credentials::for_servers(named.map(Server::of_host).into_iter().collect()).await;
+    let request = SearchRequest { term: args.term, limit: args.limit, logins };
+    let found: Vec<FoundRepository> = client.post("/v1/registry/search", &request).await?;
+    let cells = |repository: &FoundRepository| {
+        let text = repository.description.split_whitespace().collect::<Vec<_>>().join(" ");
+        let is_long = !args.list.no_trunc && text.chars().count() > DESCRIPTION_MAX_CHARS;
+        let text = if is_long { text.chars().take(DESCRIPTION_MAX_CHARS - 1).chain(['…']).collect() } else { text };
+        let official = if repository.official { "yes" } else { "" };
+        vec![repository.name.clone(), text, repository.stars.to_string(), official.to_owned()]
+    };
+    let titles = ["NAME", "DESCRIPTION", "STARS", "OFFICIAL"];
+    printer::listing(&format, settings.quiet, &found, &titles, cells, |repository| repository.name.clone())?;
+    Ok(Exit::Done)
+}

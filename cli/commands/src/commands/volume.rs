@@ -1,0 +1,134 @@
+//! `volume …`: volumes of this host, or of all nodes of a cluster.
+
+mod archive;
+pub(super) mod copies;
+pub(super) mod prune;
+mod relocation;
+mod removal;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use anyhow::Result;
+use orch_api::client::{ClientError, escape};
+use orch_api::control::{IndexResponse, NodeView, VolumeCreate, VolumeView as ControlVolume};
+use orch_api::node::{PruneRequest, VolumeView};
+
+use super::each;
+use crate::args::VolumeCommand;
+use crate::connect::connect;
+use crate::exit::{Exit, Failure};
+use crate::printer::{self, Format};
+use crate::settings::Settings;
+use crate::terminal::confirmed;
+use copies::Copies;
+use removal::remove;
+
+/// Parses `KEY=VALUE` texts.
+pub(super) fn labels(texts: &[String]) -> BTreeMap<String, String> {
+    texts
+        .iter()
+        .map(|text| text.split_once('=').unwrap_or((text, "")))
+        .map(|(key, value)| (key.to_owned(), value.to_owned()))
+        .collect()
+}
+
+/// Runs a `volume` command.
+pub(super) async fn run(settings: &Settings, command: VolumeCommand) -> Result<Exit> {
+    let client = connect(settings)?;
+    match command {
+        VolumeCommand::Ls { list, node } => {
+            let copies = Copies::find(&client, node.as_deref()).await?;
+            copies.warn();
+            let mut volumes: Vec<VolumeView> = copies.found.into_iter().map(|copy| copy.volume).collect();
+            if settings.quiet {
+                // Names are passed on to commands that find every copy.
+                volumes.dedup_by(|a, b| a.name == b.name);
+            }
+            let cells = |v: &VolumeView| {
+                let mut cells = vec![v.driver.clone(), v.name.clone()];
+                cells.extend(copies.clustered.then(|| v.node.clone()));
+                cells.push(v.used_by.join(", "));
+                cells
+            };
+            let titles: &[&str] =
+                if copies.clustered { &["DRIVER", "NAME", "NODE", "USED BY"] } else { &["DRIVER", "NAME", "USED BY"] };
+            let format = Format::parse(&list.format)?;
+            printer::listing(&format, settings.quiet, &volumes, titles, cells, |v| v.name.clone())?;
+        }
+        VolumeCommand::Create { label, name } => {
+            // Registered in the control plane, so that stacks can use it as an external volume.
+            let request = VolumeCreate { name: name.clone(), labels: labels(&label), ..VolumeCreate::default() };
+            let is_new = match client.post::<ControlVolume>("/v1/volumes", &request).await {
+                Ok(_) => true,
+                // As with Docker, an existing volume is not an error.
+                Err(ClientError::Refused(e)) if e.code == "conflict" => false,
+                Err(e) => return Err(e.into()),
+            };
+            // The node would create it on first use; creating it now reports errors.
+            let volume = VolumeView { name: name.clone(), labels: request.labels, ..VolumeView::default() };
+            if let Err(error) = client.post::<VolumeView>("/v1/node/volumes", &volume).await {
+                if is_new {
+                    let _ = client.delete::<IndexResponse>(&format!("/v1/volumes/{}", escape(&name))).await;
+                }
+                return Err(error.into());
+            }
+            printer::line(&name);
+        }
+        VolumeCommand::Inspect { format, node, volumes } => {
+            let copies = Copies::find(&client, node.as_deref()).await?;
+            copies.warn();
+            let mut found: Vec<VolumeView> = Vec::new();
+            let exit = each::each(settings, &volumes, async |name| {
+                let known = found.len();
+                found.extend(copies.of(name).map(|copy| copy.volume.clone()));
+                if found.len() > known { Ok(()) } else { Err(copies.missing(name).into()) }
+            })
+            .await;
+            if !found.is_empty() {
+                printer::details(format.format.as_deref(), &found)?;
+            }
+            return exit;
+        }
+        VolumeCommand::Rm { force, node, volumes } => {
+            // With `--node` too: whether there are other copies decides what is removed.
+            let copies = Copies::find(&client, None).await?;
+            let node: Option<NodeView> = match &node {
+                Some(name) => Some(client.get(&format!("/v1/nodes/{}", escape(name))).await?),
+                None => None,
+            };
+            return each::each(settings, &volumes, async |name| {
+                match remove(&client, &copies, name, node.as_ref()).await {
+                    Ok(()) => printer::line(name),
+                    Err(ClientError::Refused(e)) if force && e.code == "not_found" => {}
+                    Err(e) => return Err(e.into()),
+                }
+                Ok(())
+            })
+            .await;
+        }
+        VolumeCommand::Export { node, output, volume } => {
+            return archive::export(&client, &volume, node.as_deref(), output.as_deref()).await;
+        }
+        VolumeCommand::Import { force, node, volume, file } => {
+            return archive::import(&client, &volume, node.as_deref(), force, &file).await;
+        }
+        VolumeCommand::Mv { wait_timeout, volume, node } => {
+            let timeout = wait_timeout.map(Duration::from_secs);
+            return relocation::mv(settings, &client, &volume, &node, timeout).await;
+        }
+        VolumeCommand::Pin { wait_timeout, volume, node } => {
+            let timeout = wait_timeout.map(Duration::from_secs);
+            return relocation::pin(settings, &client, &volume, &node, timeout).await;
+        }
+        VolumeCommand::Prune { all, force } => {
+            let volumes = if all { "all unused volumes" } else { "unused anonymous volumes" };
+            if !force && !confirmed(&format!("Remove {volumes}?")) {
+                return Err(Failure::new(Exit::Failed, "nothing removed").hint("answer y, or use -f").into());
+            }
+            let request = PruneRequest { volumes: true, all_volumes: all, ..PruneRequest::default() };
+            prune::here(&client, &request).await?;
+        }
+    }
+    Ok(Exit::Done)
+}

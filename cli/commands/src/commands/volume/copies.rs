@@ -1,0 +1,188 @@
+//! The copies of volumes on the nodes of a cluster, or on the only host.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use futures_util::future::join_all;
+use orch_api::client::{Client, ClientError, escape};
+use orch_api::cluster::ClusterView;
+use orch_api::control::{NodeView, VolumeView as ControlVolume};
+use orch_api::error::ErrorDetail;
+use orch_api::node::VolumeView;
+
+use crate::cells::timestamp;
+use crate::printer;
+
+/// How long a node may take to list its volumes: five seconds to connect, and as long again for a busy disk.
+const NODE_QUERY_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A volume on one node.
+#[derive(Debug, Clone)]
+pub(crate) struct Copy {
+    /// The node's id; empty on a single host.
+    pub(crate) node: String,
+    /// The volume. `node` is the host name.
+    pub(crate) volume: VolumeView,
+}
+
+impl Copy {
+    /// The volume's name.
+    pub(crate) fn name(&self) -> &str {
+        &self.volume.name
+    }
+
+    /// Path of a request about it, which a manager relays to its node.
+    pub(crate) fn path(&self) -> String {
+        volume_path(&self.volume.name, &self.node)
+    }
+
+    /// ` on host1`, or nothing on a single host.
+    pub(crate) fn place(&self) -> String {
+        if self.volume.node.is_empty() { String::new() } else { format!(" on {}", self.volume.node) }
+    }
+}
+
+/// Path of a request about a volume on a node.
+pub(crate) fn volume_path(name: &str, node: &str) -> String {
+    format!("/v1/node/volumes/{}{}", escape(name), on_node('?', node))
+}
+
+/// The query that has a manager relay a request to a node.
+pub(crate) fn on_node(separator: char, node: &str) -> String {
+    if node.is_empty() { String::new() } else { format!("{separator}node={}", escape(node)) }
+}
+
+/// Volumes and where they are.
+#[derive(Debug, Default)]
+pub(crate) struct Copies {
+    /// By name, then by node.
+    pub(crate) found: Vec<Copy>,
+    /// Host names of the nodes that did not answer, with the reason.
+    pub(crate) silent: Vec<(String, String)>,
+    /// Several nodes were asked.
+    pub(crate) clustered: bool,
+}
+
+impl Copies {
+    /// Asks all nodes, or only one, for their volumes.
+    pub(crate) async fn find(client: &Client, only: Option<&str>) -> Result<Self> {
+        let cluster: ClusterView = client.get("/v1/cluster").await?;
+        let is_member = cluster.open && !cluster.removed;
+        let nodes: Vec<NodeView> = match only {
+            Some(name) => vec![client.get(&format!("/v1/nodes/{}", escape(name))).await?],
+            None if is_member && cluster.role != "worker" => match client.get("/v1/nodes").await {
+                Err(ClientError::Refused(refusal)) if refusal.code == "forbidden" => {
+                    return Self::recorded(client).await;
+                }
+                nodes => nodes?,
+            },
+            None => {
+                if is_member {
+                    printer::message(
+                        "note: this host is a worker: only its own volumes are known here; managers know all",
+                    );
+                }
+                let volumes: Vec<VolumeView> = client.get("/v1/node/volumes").await?;
+                let here = |volume| Copy { node: String::new(), volume };
+                return Ok(Self { found: volumes.into_iter().map(here).collect(), ..Self::default() });
+            }
+        };
+        let mut copies = Self { clustered: is_member, ..Self::default() };
+        for (node, answer) in join_all(nodes.into_iter().map(|node| ask(client, node))).await {
+            match answer {
+                Ok(volumes) => copies.found.extend(volumes.into_iter().map(|volume| Copy {
+                    node: node.id.clone(),
+                    volume: VolumeView { node: node.hostname.clone(), ..volume },
+                })),
+                Err(why) => copies.silent.push((node.hostname, why)),
+            }
+        }
+        copies.found.sort_by(|a, b| (&a.volume.name, &a.volume.node).cmp(&(&b.volume.name, &b.volume.node)));
+        Ok(copies)
+    }
+
+    /// The volumes as the managers record them, for a client that is bound to stacks: it may not ask nodes.
+    async fn recorded(client: &Client) -> Result<Self> {
+        let volumes: Vec<ControlVolume> = client.get("/v1/volumes").await?;
+        let copy = |volume: ControlVolume| Copy {
+            node: volume.node,
+            volume: VolumeView {
+                name: volume.name,
+                driver: volume.driver,
+                created_at: timestamp(Some(volume.created_at)),
+                labels: volume.labels,
+                options: volume.driver_opts,
+                used_by: volume.users,
+                node: volume.hostname,
+                ..VolumeView::default()
+            },
+        };
+        Ok(Self { found: volumes.into_iter().map(copy).collect(), clustered: true, ..Self::default() })
+    }
+
+    /// Names the nodes that did not answer.
+    pub(crate) fn warn(&self) {
+        for (host, why) in &self.silent {
+            printer::message(&format!("warning: the volumes of {host} are missing here: {why}"));
+        }
+    }
+
+    /// Host names of the nodes that did not answer.
+    pub(crate) fn silent_hosts(&self) -> String {
+        self.silent.iter().map(|(host, _)| host.as_str()).collect::<Vec<_>>().join(", ")
+    }
+
+    /// The copies of one volume.
+    pub(crate) fn of<'c>(&'c self, name: &str) -> impl Iterator<Item = &'c Copy> {
+        self.found.iter().filter(move |copy| copy.volume.name == name)
+    }
+
+    /// The error for a volume that no node has.
+    pub(crate) fn missing(&self, name: &str) -> ClientError {
+        let silent = match self.silent_hosts() {
+            hosts if hosts.is_empty() => hosts,
+            hosts => format!(" on the nodes that answer; {hosts} may have it"),
+        };
+        let detail = ErrorDetail::new("not_found", format!("no such volume: {name}{silent}"));
+        ClientError::Refused(detail.with_hint("`orch volume ls` lists the volumes that exist"))
+    }
+}
+
+async fn ask(client: &Client, node: NodeView) -> (NodeView, Result<Vec<VolumeView>, String>) {
+    if node.state == "down" {
+        return (node, Err("the node is down".to_owned()));
+    }
+    let path = format!("/v1/node/volumes{}", on_node('?', &node.id));
+    let answer = match tokio::time::timeout(NODE_QUERY_TIMEOUT, client.get(&path)).await {
+        Ok(answer) => answer.map_err(|error| error.to_string()),
+        Err(_) => Err("the node does not answer".to_owned()),
+    };
+    (node, answer)
+}
+
+/// Names the nodes that have other data of the volumes that these containers mount. A host that was removed from the cluster and has joined
+/// again brings its volumes back.
+pub(crate) async fn print_unused(client: &Client, containers: &[&str]) -> Result<()> {
+    let volumes: Vec<ControlVolume> = client.get("/v1/volumes").await?;
+    let is_mounted = |volume: &&ControlVolume| volume.users.iter().any(|user| containers.contains(&user.as_str()));
+    let mounted: Vec<&ControlVolume> = volumes
+        .iter()
+        .filter(|volume| !volume.stack.is_empty() && !volume.node.is_empty())
+        .filter(is_mounted)
+        .collect();
+    if mounted.is_empty() {
+        return Ok(());
+    }
+    let copies = Copies::find(client, None).await?;
+    for volume in mounted.into_iter().filter(|_| copies.clustered) {
+        let is_other = |copy: &&Copy| copy.node != volume.node && copy.node != volume.moved_from;
+        for copy in copies.of(&volume.name).filter(is_other) {
+            let (name, node) = (&volume.name, &copy.volume.node);
+            printer::message(&format!(
+                "note: {node} has another volume {name}, created at {}: `orch volume pin {name} {node}` gives it to the service",
+                copy.volume.created_at
+            ));
+        }
+    }
+    Ok(())
+}

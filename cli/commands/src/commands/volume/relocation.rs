@@ -1,0 +1,222 @@
+//! `volume mv` and `volume pin`: which node has the data of a volume.
+//!
+//! The managers carry out a move: it continues when the command ends.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use anyhow::Result;
+use orch_api::client::{Client, ClientError, escape};
+use orch_api::control::{NodeView, TaskView, VolumeMoveView, VolumeView as ControlVolume};
+use orch_api::node::VolumeView;
+use orch_api::placement::VolumePlacement;
+use orch_spec::assignment::DesiredTask;
+
+use super::copies::volume_path;
+use crate::commands::stack::follow::{Follow, follow};
+use crate::exit::{Exit, Failure};
+use crate::printer;
+use crate::progress::DesiredState;
+use crate::settings::Settings;
+use crate::units::size;
+
+/// How often to ask how far a move is.
+const MOVE_POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How long to wait until the former copy is removed: its agent has to notice first that the volume is no longer assigned to it.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(10);
+
+async fn get(client: &Client, name: &str) -> Result<ControlVolume> {
+    Ok(client.get(&format!("/v1/volumes/{}", escape(name))).await?)
+}
+
+async fn node(client: &Client, name: &str) -> Result<NodeView> {
+    Ok(client.get(&format!("/v1/nodes/{}", escape(name))).await?)
+}
+
+async fn place(client: &Client, name: &str, step: &VolumePlacement) -> Result<ControlVolume> {
+    Ok(client.post(&format!("/v1/volumes/{}/place", escape(name)), step).await?)
+}
+
+/// The volume and those that move with it.
+fn together(volume: &ControlVolume) -> Vec<&str> {
+    std::iter::once(&volume.name).chain(&volume.joined).map(String::as_str).collect()
+}
+
+/// `volume mv`. The managers move the volume; the command shows what they do.
+pub(super) async fn mv(
+    settings: &Settings,
+    client: &Client,
+    name: &str,
+    to: &str,
+    timeout: Option<Duration>,
+) -> Result<Exit> {
+    let target = node(client, to).await?;
+    let mut volume = get(client, name).await?;
+    if volume.moving_to.is_empty() && !volume.moved_from.is_empty() {
+        // An earlier move has copied everything and waits for the service.
+        finish(settings, client, &volume, timeout).await?;
+        volume = get(client, name).await?;
+    }
+    if volume.node == target.id {
+        if !volume.moving_to.is_empty() {
+            place(client, name, &VolumePlacement::Release).await?;
+        }
+        printer::message(&format!("volume {name} is on {}", target.hostname));
+        return Ok(Exit::Done);
+    }
+    if volume.moving_to.is_empty() {
+        check_standalone_containers(client, &volume).await?;
+    }
+    let volume = place(client, name, &VolumePlacement::Move { node: target.id.clone() }).await?;
+    let source = node(client, &volume.node).await?;
+    let (names, from) = (together(&volume).join(", "), &source.hostname);
+    printer::message(&format!("moving {names} from {from} to {}; containers that use it are stopped", target.hostname));
+    let moved = tokio::select! {
+        moved = wait_for_copy(client, &volume, &target) => moved,
+        _ = tokio::signal::ctrl_c() => {
+            place(client, name, &VolumePlacement::Release).await?;
+            Err(Failure::new(Exit::Code(130), "interrupted").into())
+        }
+    };
+    let volume = match moved {
+        Ok(volume) => volume,
+        Err(error) if error.downcast_ref::<Failure>().is_some() => {
+            printer::message(&format!("the data of {names} stays on {from}; its containers start there again"));
+            return Err(error);
+        }
+        Err(error) => {
+            printer::message(&format!(
+                "note: the managers continue the move; `orch volume inspect {name}` shows where it is"
+            ));
+            return Err(error);
+        }
+    };
+    finish(settings, client, &volume, timeout).await?;
+    printer::line(name);
+    Ok(Exit::Done)
+}
+
+/// Waits until the managers have copied the volumes of a move. A [`Failure`] says why they have given it up.
+async fn wait_for_copy(client: &Client, begun: &ControlVolume, target: &NodeView) -> Result<ControlVolume> {
+    let volume = loop {
+        let volume = get(client, &begun.name).await?;
+        if volume.move_id != begun.move_id {
+            break volume;
+        }
+        tokio::time::sleep(MOVE_POLL_INTERVAL).await;
+    };
+    if volume.node != target.id {
+        let last = volume.last_move.filter(|last| last.id == begun.move_id && !last.error.is_empty());
+        let why = last.map_or_else(|| "another command has ended the move".to_owned(), |last| last.error);
+        return Err(Failure::new(Exit::Failed, why).into());
+    }
+    for name in together(begun) {
+        let VolumeMoveView { files, bytes, .. } = get(client, name).await?.last_move.unwrap_or_default();
+        printer::message(&format!("{name}: {files} files, {}: both copies are equal", size(bytes)));
+    }
+    Ok(ControlVolume { joined: begun.joined.clone(), ..volume })
+}
+
+/// Refuses to move a volume that containers outside of stacks use: they would not be started again.
+async fn check_standalone_containers(client: &Client, volume: &ControlVolume) -> Result<()> {
+    if volume.node.is_empty() {
+        return Ok(());
+    }
+    let tasks: Vec<TaskView> = client.get(&format!("/v1/tasks?node={}", escape(&volume.node))).await?;
+    for name in together(volume) {
+        let copy: VolumeView = client.get(&volume_path(name, &volume.node)).await?;
+        let is_task = |user: &&String| tasks.iter().any(|task| task.container_name == **user);
+        if let Some(user) = copy.used_by.iter().find(|user| !is_task(user)) {
+            let message = format!("volume {name} is in use by container {user}, which belongs to no stack");
+            return Err(Failure::new(Exit::Failed, message).hint("stop and remove the container first").into());
+        }
+    }
+    Ok(())
+}
+
+/// Waits until the containers run on the new node and the managers have removed the former copy.
+async fn finish(settings: &Settings, client: &Client, volume: &ControlVolume, timeout: Option<Duration>) -> Result<()> {
+    let (name, from) = (&volume.name, &volume.moved_from);
+    let from =
+        if from.is_empty() { String::new() } else { node(client, from).await.map_or(from.clone(), |it| it.hostname) };
+    if let Err(error) = wait_for_services(settings, client, volume, timeout).await {
+        printer::message(&format!("note: {from} keeps its copy of {name} until the containers run"));
+        return Err(error);
+    }
+    let begun = tokio::time::Instant::now();
+    for name in together(volume) {
+        while !get(client, name).await?.moved_from.is_empty() {
+            if begun.elapsed() > REMOVAL_TIMEOUT {
+                printer::message(&format!("note: {from} does not answer; its copy of {name} is removed when it does"));
+                return Ok(());
+            }
+            tokio::time::sleep(MOVE_POLL_INTERVAL).await;
+        }
+    }
+    Ok(())
+}
+
+async fn wait_for_services(
+    settings: &Settings,
+    client: &Client,
+    volume: &ControlVolume,
+    timeout: Option<Duration>,
+) -> Result<()> {
+    let mut users: BTreeSet<String> = BTreeSet::new();
+    for name in together(volume) {
+        users.extend(get(client, name).await?.users);
+    }
+    let tasks: Vec<TaskView> = client.get("/v1/tasks").await?;
+    let mut stacks: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    let runs = |task: &TaskView| matches!(task.desired, DesiredTask::Running | DesiredTask::Paused);
+    for task in tasks.into_iter().filter(|task| users.contains(&task.container_name) && runs(task)) {
+        stacks.entry(task.stack).or_default().insert(task.service);
+    }
+    for (stack, services) in &stacks {
+        let what = Follow {
+            stack,
+            services: Some(services.clone()),
+            desired: DesiredState::Ready,
+            timeout,
+            show_logs: true,
+            plan: None,
+            since: None,
+        };
+        follow(client, settings, &what).await?;
+    }
+    Ok(())
+}
+
+/// `volume pin`: the copy of this node becomes the data of the volume.
+pub(super) async fn pin(
+    settings: &Settings,
+    client: &Client,
+    name: &str,
+    to: &str,
+    timeout: Option<Duration>,
+) -> Result<Exit> {
+    let (target, volume) = (node(client, to).await?, get(client, name).await?);
+    if volume.node == target.id {
+        printer::message(&format!("volume {name} is on {} already", target.hostname));
+        return Ok(Exit::Done);
+    }
+    for name in together(&volume) {
+        let copy = client.get::<VolumeView>(&volume_path(name, &target.id)).await;
+        if matches!(&copy, Err(ClientError::Refused(detail)) if detail.code == "not_found") {
+            let message = format!("node {} has no volume {name}", target.hostname);
+            let hint = format!("`orch volume ls` shows where volumes are; `orch volume mv {name} {to}` moves it there");
+            return Err(Failure::new(Exit::Failed, message).hint(hint).into());
+        }
+        copy?;
+    }
+    let placed = place(client, name, &VolumePlacement::Pin { node: target.id }).await?;
+    wait_for_services(settings, client, &placed, timeout).await?;
+    if !volume.node.is_empty() {
+        let other = node(client, &volume.node).await.map_or(volume.node, |node| node.hostname);
+        printer::message(&format!(
+            "note: the copy on {other} stays; `orch volume rm --node {other} {name}` removes it"
+        ));
+    }
+    printer::line(name);
+    Ok(Exit::Done)
+}

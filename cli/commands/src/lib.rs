@@ -1,0 +1,29 @@
+//! The commands of orch, and those of Docker: args → settings → command → printer.
+//!
+//! Commands are clients of the API. Deliberately absent: the engine, the agent and raft.
+#![forbid(unsafe_code)]
+
+mod args;
+mod build;
+mod cells;
+mod commands;
+mod connect;
+mod contexts;
+mod credentials;
+mod diagnostics;
+mod exit;
+mod flag_values;
+mod grammar;
+mod printer;
+mod progress;
+mod settings;
+mod shown_warnings;
+mod stack_file;
+mod template;
+mod terminal;
+mod units;
+mod unsupported;
+mod watch;
+
+pub use commands::docker::is_called as is_called_docker;
+pub use commands::main;

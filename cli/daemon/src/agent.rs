@@ -1,0 +1,213 @@
+//! `orch agent`: control plane and node in one process, with their API on a unix socket and, for other hosts, on a TCP port.
+//!
+//! Start: directories and node identity, then the [`composition`] (the control plane's log, and the agent, which adopts running
+//! containers), then the socket. The agent exits on SIGTERM or SIGINT, or when idle if it was auto-started; its containers keep running.
+
+mod boot;
+mod clients;
+mod composition;
+mod control_plane;
+mod docker_socket;
+mod instance;
+mod local_user;
+mod metrics;
+mod node_id;
+mod port;
+mod socket;
+mod supervisor;
+
+use std::io::Write;
+use std::os::unix::fs::PermissionsExt;
+use std::os::unix::process::CommandExt;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result};
+use orch_launch::{AgentOptions, READY_LINE, data_lock};
+use orch_scheduler::Control;
+use orch_scheduler::peer::{entry, restore};
+use tokio::signal::unix::{SignalKind, signal};
+
+use crate::unix_socket;
+use clients::Activity;
+use composition::Composition;
+use node_id::OtherNode;
+use supervisor::Supervisor;
+
+/// Time for the last response to reach a client on this host before the process restarts.
+const RESPONSE_DELIVERY_TIME: Duration = Duration::from_millis(100);
+/// How long the agent waits for open requests of this host before it exits. Before a restart, one of them may have caused it.
+const OPEN_REQUESTS_TIMEOUT: Duration = Duration::from_secs(3);
+/// One per worker thread. Blocking threads allocate little, and only briefly.
+const MALLOC_ARENAS: u8 = 2;
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Runs the agent until it exits.
+///
+/// # Errors
+/// When it cannot start or restart.
+pub fn run(args: &AgentOptions) -> Result<()> {
+    orch_engine::memory::limit_arenas(MALLOC_ARENAS);
+    orch_engine::open_files::raise_limit();
+    tracing_subscriber::fmt()
+        .with_env_filter(
+            tracing_subscriber::EnvFilter::try_from_env("ORCH_LOG")
+                .unwrap_or_else(|_| tracing_subscriber::EnvFilter::new("info")),
+        )
+        .with_writer(std::io::stderr)
+        .with_ansi(false)
+        .init();
+    // Commands start the agent by /proc/self/exe, so tools such as `ps` and `ss` would show it as "exe".
+    let _ = nix::sys::prctl::set_name(c"orch");
+    // A session of its own, independent of the terminal. Fails for a session leader, which is fine.
+    let _ = nix::unistd::setsid();
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        // Threads for blocking calls: the limit is well above the number of concurrent operations and streams, and idle threads exit.
+        .max_blocking_threads(512)
+        .thread_keep_alive(Duration::from_secs(2))
+        .thread_stack_size(2 << 20)
+        .enable_all()
+        .build()?;
+    let result = runtime.block_on(serve(args));
+    runtime.shutdown_timeout(Duration::from_secs(2));
+    match result? {
+        End::Exit => Ok(()),
+        End::Restart => Err(restart()),
+    }
+}
+
+/// Why the agent has stopped.
+enum End {
+    /// The process exits.
+    Exit,
+    /// The process restarts, because the node has joined or left a cluster or its role has changed.
+    Restart,
+}
+
+async fn serve(args: &AgentOptions) -> Result<End> {
+    for (dir, mode) in [(&args.data_dir, 0o700), (&args.run_dir, 0o755)] {
+        std::fs::create_dir_all(dir).with_context(|| format!("create {}", dir.display()))?;
+        std::fs::set_permissions(dir, std::fs::Permissions::from_mode(mode))
+            .with_context(|| format!("set the permissions of {}", dir.display()))?;
+    }
+    node_id::check_data_dir(&args.data_dir)?;
+    let lock = data_lock::acquire(&args.data_dir, args.idle_exit == 0)?;
+    if entry::has_left(&args.data_dir) {
+        entry::finish_leaving(&args.data_dir).context("remove the state of the previous cluster")?;
+    }
+    restore::finish(&args.data_dir).context("put the restored state in place")?;
+    let args = &AgentOptions { instance: instance::name(&args.data_dir, &args.instance)?, ..args.clone() };
+    let _instance = instance::reserve(&args.instance)?;
+    let composition = compose(args).await?;
+    let docker = docker_socket::Switch::open(args)?;
+    let router = composition.router.clone().merge(docker.routes());
+    let socket = args.run_dir.join("orch.sock");
+    let listener = unix_socket::listen(&socket)?;
+    tracing::info!(socket = %socket.display(), pid = std::process::id(), "ready");
+    ready();
+    let supervisor = Supervisor::from_environment();
+    supervisor.ready();
+    let activity = Arc::new(Activity::default());
+    let end = tokio::select! {
+        () = socket::serve(&socket, listener, &router, &activity) => End::Exit,
+        () = docker.keep_running() => End::Exit,
+        never = supervisor.watch(&composition.router, &composition.agent) => match never {},
+        reason = exit_reason(args.idle_exit, &composition, &activity) => {
+            tracing::info!(reason, "exiting");
+            supervisor.stopping();
+            let _ = tokio::time::timeout(OPEN_REQUESTS_TIMEOUT, activity.answered()).await;
+            let agent = composition.agent.clone();
+            let _ = tokio::task::spawn_blocking(move || {
+                if supervisor::host_is_shutting_down() {
+                    tracing::info!("the host is shutting down: stopping containers");
+                    agent.stop_for_host_shutdown();
+                }
+            })
+            .await;
+            End::Exit
+        }
+        () = composition.restart.notified() => {
+            // The response to the request that caused the restart may still be in transfer.
+            let _ = tokio::time::timeout(OPEN_REQUESTS_TIMEOUT, activity.answered()).await;
+            tokio::time::sleep(RESPONSE_DELIVERY_TIME).await;
+            End::Restart
+        }
+    };
+    // Accept no new clients. Their earlier requests are already in the log.
+    let _ = std::fs::remove_file(&socket);
+    if entry::has_left(&args.data_dir) || restore::replaces_cluster(&args.data_dir) {
+        composition.evict().await;
+    }
+    let releasing = composition.agent.clone();
+    let _ = tokio::task::spawn_blocking(move || releasing.release()).await;
+    if let Some(control) = &composition.control {
+        control.shutdown().await;
+    }
+    drop(lock);
+    Ok(end)
+}
+
+/// Starts all parts as the node that owns the data directory.
+async fn compose(args: &AgentOptions) -> Result<Composition> {
+    let node = node_id::find(&args.data_dir)?;
+    let started = match Composition::start(args, node).await {
+        Err(error) => match error.downcast::<OtherNode>()? {
+            OtherNode(node) => Composition::start(args, node).await,
+        },
+        started => started,
+    };
+    let composition = started?;
+    node_id::repair(&args.data_dir, composition.peers.node())?;
+    Ok(composition)
+}
+
+/// Replaces this process with a new one, so that its PID does not change for the supervisor.
+fn restart() -> anyhow::Error {
+    let mut command = std::process::Command::new("/proc/self/exe");
+    command.arg0("orch").args(std::env::args_os().skip(1));
+    // The command that started the agent is notified only once.
+    command.env_remove("ORCH_READY_STDOUT");
+    anyhow::Error::new(command.exec()).context("restart the agent")
+}
+
+/// Notifies the command that started the agent.
+fn ready() {
+    if std::env::var_os("ORCH_READY_STDOUT").is_some() {
+        let mut stdout = std::io::stdout();
+        let _ = stdout.write_all(READY_LINE.as_bytes());
+        let _ = stdout.flush();
+        // The command closes the pipe, so nothing else may be written to it.
+        if let Ok(null) = std::fs::OpenOptions::new().write(true).open("/dev/null") {
+            let _ = nix::unistd::dup2_stdout(null);
+        }
+    }
+}
+
+/// Waits for a reason to exit.
+async fn exit_reason(idle_exit: u64, composition: &Composition, activity: &Activity) -> &'static str {
+    let (Ok(mut terminate), Ok(mut interrupt)) = (signal(SignalKind::terminate()), signal(SignalKind::interrupt()))
+    else {
+        return std::future::pending().await;
+    };
+    let mut idle_since = Instant::now();
+    let interval = IDLE_CHECK_INTERVAL.max(Duration::from_secs(idle_exit) / 20);
+    loop {
+        tokio::select! {
+            _ = terminate.recv() => return "SIGTERM",
+            _ = interrupt.recv() => return "SIGINT",
+            () = tokio::time::sleep(interval), if idle_exit > 0 => {
+                // A member of a cluster never exits when idle, nor does an agent with scheduled backups.
+                let is_alone = composition.peers.membership().borrow().is_none();
+                let has_backups = |control: &Control| control.read(|state| state.backups.is_some());
+                let makes_backups = composition.control.as_ref().is_some_and(has_backups);
+                if !is_alone || makes_backups || !composition.agent.is_idle() || activity.connections.load(Ordering::Relaxed) > 0 {
+                    idle_since = Instant::now();
+                } else if idle_since.elapsed() >= Duration::from_secs(idle_exit) {
+                    return "idle";
+                }
+            }
+        }
+    }
+}

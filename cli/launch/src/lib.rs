@@ -1,0 +1,76 @@
+//! The contract between the commands and the agent that they start: its options, its line of readiness, the lock of its data directory, and
+//! the checks of its host. Both sides depend on this crate and not on each other, so they compile side by side.
+#![forbid(unsafe_code)]
+
+pub mod data_lock;
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use orch_spec::model::ByteSize;
+
+/// Default of `ORCH_DATA_DIR`.
+pub const DEFAULT_DATA_DIR: &str = "/var/lib/orch";
+/// Default of `ORCH_RUN_DIR`.
+pub const DEFAULT_RUN_DIR: &str = "/run/orch";
+/// Line that the agent prints when its socket is ready.
+pub const READY_LINE: &str = "ready\n";
+/// The folders of the CDI specification. The second one takes precedence: drivers write there while the host runs.
+const CDI_FOLDERS: [&str; 2] = ["/etc/cdi", "/var/run/cdi"];
+
+/// The entry points of the daemon, which `main` passes to the commands.
+#[derive(Debug, Clone, Copy)]
+pub struct Daemon {
+    /// Runs the agent in this process until it exits.
+    pub run_agent: fn(&AgentOptions) -> anyhow::Result<()>,
+    /// Checks whether this host can run the agent.
+    pub check_host: fn() -> Vec<Finding>,
+}
+
+/// Result of one check of `system doctor`.
+#[derive(Debug, serde::Serialize)]
+pub struct Finding {
+    /// Name of the check.
+    pub check: &'static str,
+    /// Whether the host has passed it.
+    pub ok: bool,
+    /// The state of the host.
+    pub found: String,
+    /// The step that makes a failed check pass.
+    pub remedy: String,
+}
+
+#[allow(missing_docs, reason = "clap would show the comment as the description of the command")]
+#[derive(Debug, Clone, clap::Args)]
+pub struct AgentOptions {
+    /// Folder of persistent state
+    #[arg(long, value_name = "DIR", env = "ORCH_DATA_DIR", default_value = DEFAULT_DATA_DIR)]
+    pub data_dir: PathBuf,
+    /// Folder of sockets and namespaces
+    #[arg(long, value_name = "DIR", env = "ORCH_RUN_DIR", default_value = DEFAULT_RUN_DIR)]
+    pub run_dir: PathBuf,
+    /// Instance name, if several agents run on one kernel
+    #[arg(long, value_name = "NAME", env = "ORCH_INSTANCE", default_value = "")]
+    pub instance: String,
+    /// Registry configuration: mirrors, certificates and other options
+    #[arg(long, value_name = "FILE", env = "ORCH_REGISTRIES", default_value = "/etc/orch/registries.toml")]
+    pub registries: PathBuf,
+    /// Process limit of containers that set none; 0 = unlimited [default: an eighth of the host's limit]
+    #[arg(long, value_name = "N", env = "ORCH_DEFAULT_PIDS_LIMIT", allow_negative_numbers = true)]
+    pub default_pids_limit: Option<i64>,
+    /// Size of a build context that a client sends, and of all that are kept [default: a tenth of the disk]
+    #[arg(long, value_name = "SIZE", env = "ORCH_BUILD_CONTEXT_LIMIT")]
+    pub build_context_limit: Option<ByteSize>,
+    /// Folder of CDI device specifications; the last one takes precedence; repeatable
+    #[arg(long = "cdi-spec-dir", value_name = "DIR", env = "ORCH_CDI_SPEC_DIRS", value_delimiter = ':', default_values = CDI_FOLDERS)]
+    pub cdi_spec_dirs: Vec<PathBuf>,
+    /// Serve metrics for Prometheus at this address, to everyone who reaches it [default: only on the socket]
+    #[arg(long, value_name = "ADDRESS:PORT", env = "ORCH_METRICS_ADDR")]
+    pub metrics_addr: Option<SocketAddr>,
+    /// Serve Docker's clients at docker.sock in the run folder, as `orch system docker-socket on` does
+    #[arg(long, env = "ORCH_DOCKER_SOCKET", value_parser = clap::builder::FalseyValueParser::new())]
+    pub docker_socket: bool,
+    /// Exit after this many idle seconds without a container; 0 = never
+    #[arg(long, value_name = "SECONDS", default_value_t = 0)]
+    pub idle_exit: u64,
+}

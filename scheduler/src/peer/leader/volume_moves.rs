@@ -1,0 +1,201 @@
+//! Leader-only: carries out the moves of volumes.
+//!
+//! The state says which steps are due. A new leader starts them again: a node replaces an incomplete copy of the same move. A move that keeps
+//! failing is given up, and the service starts again where its data is.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use orch_api::error::{ErrorDetail, chain};
+use orch_core::volume_move::Due;
+use orch_core::{Command, CopiedFiles, PlaceVolume, State, VolumeStep};
+use orch_spec::assignment::NodeId;
+use tokio::time::{Instant, sleep};
+
+use crate::error::ProposeError;
+use crate::peer::forward::Leader;
+use crate::peer::link::AbortOnDrop;
+use crate::peer::volumes::{Place, copy_files};
+
+/// How long a move may keep failing before it is given up: an agent restarts and managers elect a leader in far less, and the service is
+/// stopped meanwhile.
+const FAILURE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Pause after a failure.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Longest pause between attempts to remove a former copy: its node may be off for days.
+const MAX_REMOVAL_DELAY: Duration = Duration::from_secs(60);
+/// How often to check whether the containers that use a volume have stopped.
+const USE_POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Shortest time between two reads of what is due, however often the state changes.
+const DUE_READ_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a client of an older version, which copies by itself, may need before the managers continue its move.
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// Runs until the control plane stops.
+pub async fn run(leader: Leader) {
+    let (mut applied, mut leadership) = (leader.control.watch(), leader.control.leadership());
+    let mut running: BTreeMap<Due, AbortOnDrop> = BTreeMap::new();
+    loop {
+        applied.mark_unchanged();
+        let leads = leadership.borrow_and_update().is_leader;
+        let due = if leads { leader.control.read(State::due_volume_steps) } else { BTreeSet::new() };
+        // What is no longer due is aborted: its connections close, and the nodes discard what they have received.
+        let over: Vec<Due> = running.keys().filter(|step| !due.contains(*step)).cloned().collect();
+        for step in over {
+            running.remove(&step);
+            if leads {
+                tokio::spawn(discard(leader.clone(), step));
+            }
+        }
+        for step in due {
+            let carrying_out = |step: &Due| AbortOnDrop(tokio::spawn(carry_out(leader.clone(), step.clone())));
+            running.entry(step).or_insert_with_key(carrying_out);
+        }
+        let changed = tokio::select! {
+            changed = applied.changed() => changed.is_ok(),
+            changed = leadership.changed() => changed.is_ok(),
+        };
+        if !changed {
+            return;
+        }
+        sleep(DUE_READ_INTERVAL).await;
+    }
+}
+
+async fn carry_out(leader: Leader, step: Due) {
+    if let Due::Copy { by_client: true, .. } | Due::Remove { by_client: true, .. } = &step {
+        sleep(CLIENT_TIMEOUT).await;
+    }
+    match step {
+        Due::Copy { since, from, to, volumes, .. } => {
+            let Some(volume) = volumes.first().cloned() else { return };
+            let end = match copy_all(&leader, since, from.as_ref(), &to, &volumes).await {
+                Ok(copies) => VolumeStep::Arrive { since, copies },
+                Err(error) => {
+                    tracing::warn!(volume, error = error.message, "gave up the move of a volume");
+                    VolumeStep::GiveUp { since, why: error.message }
+                }
+            };
+            propose(&leader, volume, end).await;
+        }
+        Due::Remove { volume, from, .. } => {
+            let mut pause = USE_POLL_INTERVAL;
+            while let Err(error) = remove(&leader, &volume, &from).await {
+                // At first its agent has not received the new assignment yet.
+                tracing::debug!(volume, error = error.message, "cannot remove the former copy of a volume yet");
+                sleep(pause).await;
+                pause = (pause * 2).min(MAX_REMOVAL_DELAY);
+            }
+            propose(&leader, volume, VolumeStep::Forget { from }).await;
+        }
+    }
+}
+
+/// Proposes a step until the log has it, or the task is aborted because another manager leads.
+async fn propose(leader: &Leader, volume: String, step: VolumeStep) {
+    let command = Command::PlaceVolume(PlaceVolume { volume, step });
+    loop {
+        match leader.control.propose(command.clone()).await {
+            Ok(_) | Err(ProposeError::Refused(_) | ProposeError::Gone(_)) => return,
+            Err(error) => tracing::info!(error = chain(&error), "cannot record a step of a volume's move, will retry"),
+        }
+        sleep(RETRY_DELAY).await;
+    }
+}
+
+/// Copies all volumes of a move. Each is copied once, however often others fail.
+async fn copy_all(
+    leader: &Leader,
+    since: u64,
+    from: Option<&NodeId>,
+    to: &NodeId,
+    volumes: &BTreeSet<String>,
+) -> Result<BTreeMap<String, CopiedFiles>, ErrorDetail> {
+    let from = from.ok_or_else(|| ErrorDetail::new("conflict", "the node with its data was removed"))?;
+    let copy_of = leader.control.read(|state| state.move_id(since));
+    let mut copies = BTreeMap::new();
+    let mut failing_since = None;
+    for name in volumes {
+        loop {
+            match copy(leader, name, from, to, &copy_of).await {
+                Ok(copied) => {
+                    copies.insert(name.clone(), copied);
+                    break;
+                }
+                Err(error) => {
+                    let is_final = matches!(error.code.as_str(), "conflict" | "not_found");
+                    if is_final || failing_since.get_or_insert_with(Instant::now).elapsed() > FAILURE_TIMEOUT {
+                        return Err(error);
+                    }
+                    tracing::info!(volume = name, error = error.message, "cannot copy a volume, will retry");
+                    sleep(RETRY_DELAY).await;
+                }
+            }
+        }
+    }
+    Ok(copies)
+}
+
+async fn copy(
+    leader: &Leader,
+    name: &str,
+    from: &NodeId,
+    to: &NodeId,
+    copy_of: &str,
+) -> Result<CopiedFiles, ErrorDetail> {
+    let (from, to) = (Place::find(leader, &from.0)?, Place::find(leader, &to.0)?);
+    wait_until_unused(leader, name, &from).await?;
+    let copied = copy_files(leader, name, &from, &to, copy_of).await?;
+    tracing::info!(volume = name, from = from.hostname, to = to.hostname, files = copied.files, "copied a volume");
+    Ok(CopiedFiles { files: copied.files, bytes: copied.bytes })
+}
+
+async fn wait_until_unused(leader: &Leader, name: &str, place: &Place) -> Result<(), ErrorDetail> {
+    loop {
+        let Some(copy) = place.copy(leader, name).await? else {
+            let text = format!("{} has no volume {name}", place.hostname);
+            return Err(ErrorDetail::new("not_found", text));
+        };
+        if copy.used_by.is_empty() {
+            return Ok(());
+        }
+        let is_task = |name: &&String| leader.control.read(|state| state.task_named(name).is_some());
+        if let Some(other) = copy.used_by.iter().find(|name| !is_task(name)) {
+            let text = format!("volume {name} is in use by container {other}, which belongs to no stack");
+            return Err(ErrorDetail::new("conflict", text).with_hint("stop and remove the container first"));
+        }
+        sleep(USE_POLL_INTERVAL).await;
+    }
+}
+
+/// Removes a node's copy. A node that has left the cluster keeps it.
+async fn remove(leader: &Leader, name: &str, node: &NodeId) -> Result<(), ErrorDetail> {
+    match Place::find(leader, &node.0) {
+        Ok(place) => place.remove(leader, name).await,
+        Err(_) => Ok(()),
+    }
+}
+
+/// Removes what an abandoned move has copied, unless the volume is there now. At best: a copy that stays is in the way of nothing but a
+/// later move to the same node, which names it.
+async fn discard(leader: Leader, step: Due) {
+    let Due::Copy { since, to, volumes, .. } = step else { return };
+    let Ok(place) = Place::find(&leader, &to.0) else { return };
+    for name in &volumes {
+        let (copy_of, is_there) = leader.control.read(|state| {
+            let there = |volume: &orch_core::Volume| {
+                volume.pinned.as_ref() == Some(&to) || volume.moving.as_ref().is_some_and(|moving| moving.to == to)
+            };
+            (state.move_id(since), state.volumes.get(name).is_some_and(there))
+        });
+        if is_there {
+            continue;
+        }
+        if let Ok(Some(copy)) = place.copy(&leader, name).await
+            && copy.copy_of == copy_of
+            && let Err(error) = place.remove(&leader, name).await
+        {
+            tracing::info!(volume = name, error = error.message, "cannot remove the copy of an abandoned move");
+        }
+    }
+}
