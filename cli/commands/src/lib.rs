@@ -14,6 +14,7 @@ mod diagnostics;
 mod exit;
 mod flag_values;
 mod grammar;
+mod notation;
 mod printer;
 mod progress;
 mod settings;

@@ -125,13 +125,8 @@ fn publish_all<'i>(spec: &mut ServiceSpec, exposed: impl Iterator<Item = &'i Str
 
 /// Reserves the requested name, or a generated one if none is requested.
 fn claim_name(shared: &Arc<Shared>, wanted: &str, id: &str) -> Result<String, ErrorDetail> {
-    let valid = |name: &str| {
-        let mut bytes = name.bytes();
-        bytes.next().is_some_and(|b| b.is_ascii_alphanumeric())
-            && bytes.all(|b| b.is_ascii_alphanumeric() || b"_.-".contains(&b))
-    };
     let name = if wanted.is_empty() { generated_name(id) } else { wanted.to_owned() };
-    if !valid(&name) {
+    if !orch_spec::name::is_plain(&name) {
         let message = format!(
             "invalid container name `{name}`: use letters, digits, `_`, `.` and `-`, starting with a letter or digit"
         );

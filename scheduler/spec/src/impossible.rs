@@ -30,13 +30,6 @@ const LIMITS: [&str; 16] = [
     "stack",
 ];
 
-/// signal(7), but for the real-time signals.
-const SIGNALS: [&str; 31] = [
-    "HUP", "INT", "QUIT", "ILL", "TRAP", "ABRT", "BUS", "FPE", "KILL", "USR1", "SEGV", "USR2", "PIPE", "ALRM", "TERM",
-    "STKFLT", "CHLD", "CONT", "STOP", "TSTP", "TTIN", "TTOU", "URG", "XCPU", "XFSZ", "VTALRM", "PROF", "WINCH", "IO",
-    "PWR", "SYS",
-];
-
 /// Kernel parameters that a container has of its own, beside those of its network: of each namespace, with the key that shares it.
 const OWN_PARAMETERS: [(&str, &str); 10] = [
     ("kernel.domainname", "uts"),
@@ -266,16 +259,11 @@ impl Service<'_> {
 
     fn signals(&mut self) {
         let Some((span, signal)) = text(self.node, "stop_signal") else { return };
-        let upper = signal.to_ascii_uppercase();
-        let name = upper.strip_prefix("SIG").unwrap_or(&upper);
-        let real_time = |prefix: &str, sign: char| {
-            name.strip_prefix(prefix).is_some_and(|rest| {
-                rest.is_empty() || rest.strip_prefix(sign).is_some_and(|n| n.parse::<u8>().is_ok_and(|n| n <= 30))
-            })
-        };
-        let number = signal.parse::<u8>().is_ok();
-        if !number && !SIGNALS.contains(&name) && !real_time("RTMIN", '+') && !real_time("RTMAX", '-') {
-            let hint = suggest(name, SIGNALS.into_iter()).unwrap_or_else(|| "write for example `SIGINT`".to_owned());
+        if crate::signal::number(signal).is_none() {
+            let upper = signal.to_ascii_uppercase();
+            let name = upper.strip_prefix("SIG").unwrap_or(&upper);
+            let hint = suggest(name, crate::signal::NAMES.into_iter())
+                .unwrap_or_else(|| "write for example `SIGINT`".to_owned());
             self.bad("`stop_signal`", &format!("there is no signal `{signal}`"), span, &hint);
         }
     }

@@ -2,7 +2,7 @@
 //! follows "`key`:".
 
 use crate::model::{ByteSize, Constraint, Duration, ExposeSpec, NanoCpus, Ratio, RestartPolicy};
-use crate::port;
+use crate::{name, port};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 type Canonical = Result<String, String>;
@@ -96,11 +96,7 @@ pub(crate) fn pull_policy(text: &str) -> Canonical {
 }
 
 pub(crate) fn container_name(text: &str) -> Canonical {
-    let mut chars = text.chars();
-    let ok = chars.next().is_some_and(|c| c.is_ascii_alphanumeric())
-        && text.len() > 1
-        && chars.all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '-'));
-    if ok {
+    if name::is_docker_container(text) {
         return Ok(text.to_owned());
     }
     Err(format!(

@@ -44,9 +44,7 @@ pub(super) fn run(global: &Global, command: ContextCommand) -> Result<Exit> {
         }
         ContextCommand::Show => printer::line(&current(global, &known)),
         ContextCommand::Create { cert_path, description, name } => {
-            let valid = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.');
-            let first = name.chars().next().is_some_and(|c| c.is_ascii_alphanumeric());
-            if name == DEFAULT_CONTEXT || !first || !name.chars().all(valid) {
+            if name == DEFAULT_CONTEXT || !orch_spec::name::is_plain(&name) {
                 return Err(Failure::usage(format!("invalid context name: {name}"))
                     .hint("use letters, digits, `.`, `-` and `_`, starting with a letter or digit; `default` is reserved for this host")
                     .into());

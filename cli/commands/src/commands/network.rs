@@ -14,6 +14,7 @@ use super::{docker, each};
 use crate::args::NetworkCommand;
 use crate::connect;
 use crate::exit::{Exit, Failure};
+use crate::notation::labels;
 use crate::printer::{self, Format};
 use crate::settings::Settings;
 use crate::terminal::confirmed;
@@ -47,10 +48,10 @@ pub(super) async fn run(settings: &Settings, command: NetworkCommand) -> Result<
                 subnet6: only("--subnet", subnet6)?,
                 gateway6: only("--gateway", gateways6)?,
                 aux_addresses: aux_address.iter().map(|text| auxiliary(text)).collect::<Result<_>>()?,
-                driver_opts: super::volume::labels(&opt),
+                driver_opts: labels(&opt),
                 internal,
                 enable_ipv6: ipv6,
-                labels: super::volume::labels(&label),
+                labels: labels(&label),
             };
             let made: NetworkView = client.post("/v1/networks", &request).await?;
             printer::line(&made.name);

@@ -9,12 +9,12 @@ use orch_api::client::{Client, escape};
 use orch_api::object::{ObjectCreate, ObjectUpdate, ObjectView};
 use orch_spec::model::ContentBytes;
 
-use super::volume::labels;
 use super::{each, service};
 use crate::args::{ObjectCommand, ServiceWait};
 use crate::cells::ago;
 use crate::connect::connect;
 use crate::exit::Exit;
+use crate::notation::labels;
 use crate::printer::{self, Format};
 use crate::settings::Settings;
 use crate::units::size;

@@ -25,7 +25,7 @@ use crate::connect::connect;
 use crate::exit::{Exit, Failure};
 use crate::progress::DesiredState;
 use crate::settings::Settings;
-use crate::{printer, stack_file};
+use crate::{notation, printer, stack_file};
 
 const REMOVAL_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
 
@@ -255,17 +255,8 @@ fn overridden(service: &ServiceSpec, args: &Run, tty: bool, stdin: bool) -> Resu
     spec.cap_add.extend(typed.cap_add);
     spec.cap_drop.extend(typed.cap_drop);
     spec.environment.extend(typed.environment);
-    for entry in &args.env {
-        let (key, value) = match entry.split_once('=') {
-            Some((key, value)) => (key.to_owned(), Some(value.to_owned())),
-            None => (entry.clone(), std::env::var(entry).ok()),
-        };
-        spec.environment.insert(key, value);
-    }
-    for label in &args.label {
-        let (key, value) = label.split_once('=').unwrap_or((label, ""));
-        spec.labels.insert(key.to_owned(), value.to_owned());
-    }
+    spec.environment.extend(args.env.iter().map(|text| notation::variable(text, |name| std::env::var(name).ok())));
+    spec.labels.extend(notation::labels(&args.label));
     if let Some(user) = &args.user {
         spec.user = Some(user.clone());
     }

@@ -13,9 +13,9 @@ use crate::build::bake;
 use crate::build::request::{BuildOptions, image_names};
 use crate::connect::connect;
 use crate::exit::{Exit, Failure};
-use crate::printer;
 use crate::settings::Settings;
 use crate::stack_file::{self, Loaded};
+use crate::{notation, printer};
 
 /// `build`.
 pub(super) async fn run(settings: &Settings, args: Build) -> Result<Exit> {
@@ -69,18 +69,9 @@ pub(super) async fn run(settings: &Settings, args: Build) -> Result<Exit> {
 }
 
 fn options(loaded: &Loaded, args: &Build) -> Result<BuildOptions, Failure> {
-    let mut given = BTreeMap::new();
-    for text in &args.build_arg {
-        let (name, value) = match text.split_once('=') {
-            Some((name, value)) => (name, Some(value.to_owned())),
-            None => (text.as_str(), loaded.environment().get(text).cloned()),
-        };
-        // As in a stack file, an argument that is set nowhere is not passed.
-        given.extend(value.map(|value| (name.to_owned(), value)));
-    }
     let ssh = ssh_sockets(&args.ssh)?;
     Ok(BuildOptions {
-        args: given,
+        args: notation::build_arguments(&args.build_arg, |name| loaded.environment().get(name).cloned()),
         no_cache: args.no_cache,
         pull: args.pull,
         check: args.check,

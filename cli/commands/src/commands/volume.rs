@@ -6,7 +6,6 @@ pub(super) mod prune;
 mod relocation;
 mod removal;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -18,20 +17,12 @@ use super::each;
 use crate::args::VolumeCommand;
 use crate::connect::connect;
 use crate::exit::{Exit, Failure};
+use crate::notation::labels;
 use crate::printer::{self, Format};
 use crate::settings::Settings;
 use crate::terminal::confirmed;
 use copies::Copies;
 use removal::remove;
-
-/// Parses `KEY=VALUE` texts.
-pub(super) fn labels(texts: &[String]) -> BTreeMap<String, String> {
-    texts
-        .iter()
-        .map(|text| text.split_once('=').unwrap_or((text, "")))
-        .map(|(key, value)| (key.to_owned(), value.to_owned()))
-        .collect()
-}
 
 /// Runs a `volume` command.
 pub(super) async fn run(settings: &Settings, command: VolumeCommand) -> Result<Exit> {

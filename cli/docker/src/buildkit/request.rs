@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use orch_api::build::BuildRequest;
+use orch_spec::model::Ulimit;
 use prost::Message;
 use sha2::{Digest, Sha256};
 
@@ -133,13 +134,9 @@ fn hosts(text: &str) -> Result<Texts, Status> {
 
 /// `name=soft[:hard]`, separated by commas.
 fn ulimits(text: &str) -> Result<BTreeMap<String, (i64, i64)>, Status> {
-    let limit = |part: &str| {
-        let (name, values) = part.split_once('=')?;
-        let (soft, hard) = values.split_once(':').unwrap_or((values, values));
-        Some((name.to_owned(), (soft.parse().ok()?, hard.parse().ok()?)))
-    };
     let parts = text.split(',').filter(|part| !part.is_empty());
-    parts.map(|part| limit(part).ok_or_else(|| invalid("ulimit", part))).collect()
+    let limits = parts.map(|part| Ulimit::parse_named(part).map_err(|_| invalid("ulimit", part)));
+    limits.map(|limit| limit.map(|(name, Ulimit { soft, hard })| (name, (soft, hard)))).collect()
 }
 
 /// A result as other builds take it: the operation that reads the image, and the end of the graph.

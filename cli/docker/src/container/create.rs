@@ -108,9 +108,7 @@ fn not_the_image(refusal: Refusal) -> Refusal {
 
 /// Refuses a name that Docker would not accept.
 pub(super) fn check_name(name: &str) -> Answer<()> {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'.' | b'-');
-    let starts_well = name.starts_with(|first: char| first.is_ascii_alphanumeric());
-    if name.len() > 1 && starts_well && name.bytes().all(is_plain) {
+    if orch_spec::name::is_docker_container(name) {
         return Ok(());
     }
     let message = format!("Invalid container name ({name}), only [a-zA-Z0-9][a-zA-Z0-9_.-] are allowed");

@@ -8,7 +8,6 @@ use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::IntoResponse;
 use jiff::Timestamp;
-use nix::sys::signal::Signal;
 use orch_api::client::ClientError;
 use orch_api::node::{AttachRequest, ContainerUpdate, ContainerView, StopRequest};
 use serde_json::{Value, json};
@@ -42,7 +41,7 @@ impl Docker {
     async fn kill_event(&self, view: &ContainerView, signal: Option<&str>) {
         let number = match signal {
             _ if !is_alive(view) => None,
-            Some(text) => signal_number(text),
+            Some(text) => orch_spec::signal::number(text).map(i32::from),
             None => self.details(&view.id).await.ok().map(|details| details.engine.stop_signal),
         };
         let Some(number) = number else { return };
@@ -55,11 +54,6 @@ impl Docker {
         let done = self.orch.post::<Value>(&path(view, operation), request).await;
         done.map(drop).map_err(|e| owned_by_stack(e, view))
     }
-}
-
-fn signal_number(text: &str) -> Option<i32> {
-    let name = format!("SIG{}", text.to_ascii_uppercase().trim_start_matches("SIG"));
-    text.parse().ok().or_else(|| Some(name.parse::<Signal>().ok()? as i32))
 }
 
 /// A container of a stack is changed through its stack: names the command.

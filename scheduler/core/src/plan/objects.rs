@@ -23,10 +23,7 @@ const MAX_NAME_LENGTH: usize = 200;
 
 /// Letters, digits, `.`, `-`, `_`; starts with a letter or digit.
 pub(crate) fn is_name(name: &str) -> bool {
-    let mut letters = name.chars();
-    name.len() <= MAX_NAME_LENGTH
-        && letters.next().is_some_and(|first| first.is_ascii_alphanumeric())
-        && letters.all(|letter| letter.is_ascii_alphanumeric() || matches!(letter, '.' | '-' | '_'))
+    name.len() <= MAX_NAME_LENGTH && orch_spec::name::is_plain(name)
 }
 
 /// Creates or updates the networks that a specification uses.

@@ -3,7 +3,7 @@
 use super::deploy::{BlkioConfig, DeploySpec, DeviceRequest, RestartPolicy};
 use super::mount::{MountSpec, TmpfsSpec, VolumesFrom};
 use super::network::{NetworkAttachment, NetworkMode, PortSpec, Protocol};
-use super::value::{ByteSize, Data, DataMap, Duration, NanoCpus};
+use super::value::{ByteSize, Data, DataMap, Duration, NanoCpus, ValueError};
 use crate::port;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -368,6 +368,32 @@ pub struct Ulimit {
     pub soft: i64,
     /// The hard limit.
     pub hard: i64,
+}
+
+impl Ulimit {
+    /// Reads `NAME=SOFT[:HARD]`.
+    ///
+    /// # Errors
+    /// When the text has another form. The engine checks name and range.
+    pub fn parse_named(text: &str) -> Result<(String, Self), ValueError> {
+        let (name, limits) = text.split_once('=').ok_or_else(invalid_ulimit)?;
+        Ok((name.to_owned(), limits.parse()?))
+    }
+}
+
+impl FromStr for Ulimit {
+    type Err = ValueError;
+
+    /// Reads `SOFT[:HARD]`; one number sets both limits.
+    fn from_str(text: &str) -> Result<Self, ValueError> {
+        let (soft, hard) = text.split_once(':').unwrap_or((text, text));
+        let number = |text: &str| text.parse().map_err(|_| invalid_ulimit());
+        Ok(Self { soft: number(soft)?, hard: number(hard)? })
+    }
+}
+
+fn invalid_ulimit() -> ValueError {
+    ValueError("use NAME=SOFT[:HARD], for example nofile=1024:4096".to_owned())
 }
 
 /// One device node or CDI device.

@@ -13,13 +13,13 @@ use serde_json::{Value, json};
 
 use super::gpus;
 use crate::args::{ContainerRun, name_and_command};
+use crate::commands::one_off;
 use crate::commands::session::{self, SessionOptions};
 use crate::commands::transfer::provision::Images;
-use crate::commands::{one_off, volume};
 use crate::connect::connect;
 use crate::exit::{Exit, Failure};
 use crate::settings::Settings;
-use crate::{printer, stack_file};
+use crate::{notation, printer, stack_file};
 
 /// `container create`.
 pub(super) async fn create(settings: &Settings, args: ContainerRun) -> Result<Exit> {
@@ -245,10 +245,10 @@ fn structured_options(
         put("stop_grace_period", format!("{seconds}s").into());
     }
     if !args.ulimit.is_empty() {
-        put("ulimits", ulimits(&args.ulimit)?);
+        put("ulimits", json!(notation::ulimits(&args.ulimit)?));
     }
     if !args.log_opt.is_empty() || args.log_driver.is_some() {
-        let options: BTreeMap<String, String> = volume::labels(&args.log_opt);
+        let options: BTreeMap<String, String> = notation::labels(&args.log_opt);
         put("logging", json!({"driver": args.log_driver.as_deref().unwrap_or("json-file"), "options": options}));
     }
     if let Some(gpus) = &args.gpus {
@@ -392,23 +392,6 @@ fn network(args: &ContainerRun, spec: &mut ServiceSpec) -> Result<(), Failure> {
         .hint("use only names of networks; `orch network ls` lists them"));
     }
     Ok(())
-}
-
-fn ulimits(texts: &[String]) -> Result<Value> {
-    let mut map = serde_json::Map::new();
-    for text in texts {
-        let parsed = text.split_once('=').and_then(|(name, limits)| {
-            let (soft, hard) = limits.split_once(':').unwrap_or((limits, limits));
-            Some((name, soft.parse::<i64>().ok()?, hard.parse::<i64>().ok()?))
-        });
-        let Some((name, soft, hard)) = parsed else {
-            return Err(
-                Failure::usage(format!("--ulimit {text}: use NAME=SOFT[:HARD], for example nofile=1024:4096")).into()
-            );
-        };
-        map.insert(name.to_owned(), json!({"soft": soft, "hard": hard}));
-    }
-    Ok(Value::Object(map))
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@ use orch_api::build::{ArchiveAnswer, BuildContext, BuildRequest, SecretBytes};
 use orch_api::client::Client;
 use orch_dockerfile::evaluate::remote_source;
 use orch_dockerfile::plan::CopySource;
+use orch_spec::model::ByteSize;
 
 use super::super::build;
 use super::super::build_shell::{self, Shell};
@@ -21,7 +22,7 @@ use crate::args::ImageBuild;
 use crate::commands::transfer::push;
 use crate::exit::{Exit, Failure};
 use crate::settings::Settings;
-use crate::{credentials, printer};
+use crate::{credentials, notation, printer};
 
 /// What the agent reads while it builds.
 #[derive(Default)]
@@ -96,17 +97,8 @@ fn request(args: &ImageBuild, opened: &mut Opened) -> Result<BuildRequest> {
         let (name, context) = pair("--build-context", text)?;
         request.contexts.insert(name.to_lowercase(), named_context(context, opened)?);
     }
-    for text in &args.build_arg {
-        match text.split_once('=') {
-            Some((name, value)) => drop(request.args.insert(name.to_owned(), value.to_owned())),
-            // As with Docker, an argument that is set nowhere is not passed.
-            None => request.args.extend(std::env::var(text).ok().map(|value| (text.clone(), value))),
-        }
-    }
-    for text in &args.label {
-        let (name, value) = text.split_once('=').unwrap_or((text, ""));
-        request.labels.insert(name.to_owned(), value.to_owned());
-    }
+    request.args = notation::build_arguments(&args.build_arg, |name| std::env::var(name).ok());
+    request.labels = notation::labels(&args.label);
     for text in &args.secret {
         let (id, secret) = secret(text)?;
         request.secrets.insert(id, SecretBytes(secret));
@@ -122,13 +114,8 @@ fn request(args: &ImageBuild, opened: &mut Opened) -> Result<BuildRequest> {
         let (name, address) = found.ok_or_else(|| Failure::usage(format!("--add-host {text}: use HOST:IP")))?;
         request.extra_hosts.insert(name.to_owned(), address.trim_matches(['[', ']']).to_owned());
     }
-    for text in &args.ulimit {
-        let wrong = || Failure::usage(format!("--ulimit {text}: use NAME=SOFT[:HARD], for example nofile=1024:4096"));
-        let (name, limits) = text.split_once('=').ok_or_else(wrong)?;
-        let (soft, hard) = limits.split_once(':').unwrap_or((limits, limits));
-        let limits = (soft.parse().map_err(|_| wrong())?, hard.parse().map_err(|_| wrong())?);
-        request.ulimits.insert(name.to_owned(), limits);
-    }
+    let ulimits = notation::ulimits(&args.ulimit)?.into_iter();
+    request.ulimits = ulimits.map(|(name, limit)| (name, (limit.soft, limit.hard))).collect();
     if let Some(text) = &args.shm_size {
         let wrong = || Failure::usage(format!("--shm-size {text}: use a number of bytes, or one with k, m or g"));
         request.shm_size = bytes(text).ok_or_else(wrong)?;
@@ -140,17 +127,9 @@ fn pair<'t>(option: &str, text: &'t str) -> Result<(&'t str, &'t str), Failure> 
     text.split_once('=').ok_or_else(|| Failure::usage(format!("{option} {text}: use NAME=VALUE")))
 }
 
-/// `64m` and the like.
+/// A size such as `64m` or `+64m`, but not "unlimited".
 fn bytes(text: &str) -> Option<u64> {
-    let text = text.trim().to_ascii_lowercase();
-    let text = text.strip_suffix('b').unwrap_or(&text);
-    let (number, factor) = match text.chars().last()? {
-        'k' => (&text[..text.len() - 1], 1 << 10),
-        'm' => (&text[..text.len() - 1], 1 << 20),
-        'g' => (&text[..text.len() - 1], 1 << 30),
-        _ => (text, 1),
-    };
-    number.parse::<u64>().ok()?.checked_mul(factor)
+    text.trim().trim_start_matches('+').parse::<ByteSize>().ok()?.limit()
 }
 
 /// Reads Dockerfile and ignore file, and opens the context.
@@ -310,8 +289,8 @@ mod tests {
     #[test]
     fn sizes_have_units() {
         assert_eq!(
-            ["64", "64k", "64MB", "1g", "x", ""].map(bytes),
-            [Some(64), Some(65536), Some(64 << 20), Some(1 << 30), None, None]
+            ["64", "64k", "64MB", "1g", "+2k", "-1", "x", ""].map(bytes),
+            [Some(64), Some(65536), Some(64 << 20), Some(1 << 30), Some(2048), None, None, None]
         );
     }
 }
