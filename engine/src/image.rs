@@ -34,10 +34,8 @@
 mod archive;
 mod assembly;
 mod blobs;
-mod change;
 mod commit;
 mod derive;
-mod digest;
 mod disk;
 mod error;
 mod filter;
@@ -58,14 +56,12 @@ mod pipeline;
 #[cfg(test)]
 mod power_loss;
 mod recover;
-mod reference;
 mod refs;
 #[cfg(test)]
 mod remote;
 mod removal;
 mod room;
 mod save;
-mod spec;
 mod steps;
 mod stream;
 mod taking;
@@ -79,11 +75,15 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
+pub use orch_oci::{
+    Descriptor, Digest, DigestError, Empty, Healthcheck, History, ImageConfig, Index, Manifest, Packed, PackedBlob,
+    Platform, Reference, ReferenceError, media,
+};
+use orch_oci::{ImageDocument, chains};
+
 pub use archive::ArchiveError;
 pub use assembly::{Assembly, BuiltLayer, Hold, NewLayer, chain_of};
-pub use change::{Change, ChangeError};
 pub use derive::DeriveOptions;
-pub use digest::{Digest, DigestError};
 pub use error::{ImageError, LoadError, TransferError, is_disk_full};
 pub use filter::{FilterError, PruneFilter};
 pub use give::BlobReader;
@@ -91,11 +91,9 @@ pub use import::ImportOptions;
 pub use load::Loaded;
 pub use make_room::FreedSpace;
 pub use offer::{MissingContent, Naming, Offer};
-pub use pack::{Packed, PackedBlob, PushCompression};
-pub use reference::{Reference, ReferenceError};
+pub use pack::PushCompression;
 pub use removal::{DiskUsage, Pruned, Removed};
 pub use room::Room;
-pub use spec::{Descriptor, Empty, Healthcheck, History, ImageConfig, Index, Manifest, Platform, media};
 pub use steps::{RecordedStep, StepResult};
 pub use stream::decompress;
 pub use taking::Taking;
@@ -103,13 +101,11 @@ pub use unpack::{UnpackError, UnpackLimits};
 
 use crate::lock::lock;
 use blobs::Blobs;
-use digest::chains;
 use disk::Disk;
 use error::store;
 use find::{find, name_of};
 use layers::Layers;
 use refs::{Record, Refs};
-use spec::ImageDocument;
 
 /// Largest manifest, index or configuration: registries have the same limit.
 const MAX_DOCUMENT_BYTES: u64 = 4 << 20;

@@ -4,6 +4,7 @@ use axum::Json;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use orch_api::error::{ErrorBody, ErrorDetail};
+use orch_build::ChangeError;
 use orch_engine::engine::{EngineError, PartError};
 use orch_engine::image::ImageError;
 use orch_engine::volume::VolumeError;
@@ -29,6 +30,12 @@ impl From<ErrorDetail> for Refusal {
 impl From<EngineError> for Refusal {
     fn from(error: EngineError) -> Self {
         Self(detail(&error))
+    }
+}
+
+impl From<ChangeError> for Refusal {
+    fn from(error: ChangeError) -> Self {
+        Self(ErrorDetail::new("invalid", error.to_string()))
     }
 }
 
@@ -75,11 +82,9 @@ pub(crate) fn image_detail(error: &ImageError) -> ErrorDetail {
         }
         ImageError::SeveralNames { .. } => ErrorDetail::new("conflict", text),
         // The client's data is invalid, so sending it again does not help.
-        ImageError::Reference(_)
-        | ImageError::Change(_)
-        | ImageError::Ambiguous { .. }
-        | ImageError::Digest { .. }
-        | ImageError::Load(_) => ErrorDetail::new("invalid", text),
+        ImageError::Reference(_) | ImageError::Ambiguous { .. } | ImageError::Digest { .. } | ImageError::Load(_) => {
+            ErrorDetail::new("invalid", text)
+        }
         ImageError::Unpack { source, .. } if source.io().is_none() => ErrorDetail::new("invalid", text),
         ImageError::Store { .. } | ImageError::Unpack { .. } => ErrorDetail::new("failed", text),
     }

@@ -18,6 +18,7 @@ mod build;
 mod builder;
 mod cache;
 mod cancel;
+mod change;
 mod context;
 mod copy;
 mod error;
@@ -54,6 +55,7 @@ use std::time::Duration;
 
 pub use builder::Builder;
 pub use cancel::Cancel;
+pub use change::{ChangeError, apply_changes};
 pub use context::{ContextAccess, FetchedContext};
 pub use host::{BuildError, Connection, Download, Event, Failure, Host, PlannedStep, RemoteImage, StepState};
 pub use order::{Built, Order, Settings, ShellAt};

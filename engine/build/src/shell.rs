@@ -8,11 +8,11 @@ use std::sync::Arc;
 use orch_dockerfile::evaluate::{BaseImage, Evaluation, Request, evaluate};
 use orch_dockerfile::excerpt::take_shell;
 use orch_dockerfile::ignore::Ignore;
-use orch_dockerfile::image::ImageConfig;
 use orch_dockerfile::parse::Dockerfile;
 use orch_dockerfile::plan::{Copy, ImageRequest, Lines, Mount, MountKind, Plan, Run, Source, Unpack};
 use orch_engine::image::{Assembly, BuiltLayer, Digest, Hold, Image, ImageError, NewLayer};
 use orch_engine::root::Root;
+use orch_oci::ImageConfig;
 
 use crate::builder::Builder;
 use crate::error::StepFailure;

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-use orch_dockerfile::image::History;
 use orch_dockerfile::plan::{Action, Copy, CopySource, Source, Stage, Step, Unpack};
 use orch_engine::image::{BuiltLayer, Digest, NewLayer, StepResult, chain_of};
 use orch_engine::root::Root;
+use orch_oci::History;
 
 use crate::cache;
 use crate::error::StepFailure;

@@ -1,7 +1,7 @@
 //! The files of a stage.
 
-use orch_dockerfile::image::History;
 use orch_engine::image::{BuiltLayer, Digest, chain_of};
+use orch_oci::History;
 
 /// What a stage has after a step.
 #[derive(Debug, Clone, Default)]

@@ -16,9 +16,10 @@ mod variables;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use orch_oci::{ImageConfig, Platform};
+
 use crate::expand::Budget;
 use crate::ignore::Ignore;
-use crate::image::{ImageConfig, Platform};
 use crate::parse::{Dockerfile, foreign_syntax};
 use crate::plan::{Action, CopySource, ImageRequest, Lines, Plan, Source};
 use crate::problem::{Fault, Problem};

@@ -1,6 +1,7 @@
 //! The part of a Dockerfile up to one instruction, for a shell at this place.
 
-use crate::image::ImageConfig;
+use orch_oci::ImageConfig;
+
 use crate::instruction::{Command, Instruction, Kind, Run};
 use crate::parse::Dockerfile;
 use crate::plan::{Action, Lines, Network, Plan};

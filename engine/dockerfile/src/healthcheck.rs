@@ -1,8 +1,9 @@
 //! `HEALTHCHECK`, and Go's durations.
 
+use orch_oci::Healthcheck;
+
 use crate::arguments;
 use crate::flags::{Flags, Takes};
-use crate::image::Healthcheck;
 use crate::instruction::Command;
 use crate::problem::Fault;
 

@@ -1,7 +1,8 @@
 //! Instructions with their arguments in parts. Variables are not replaced yet.
 
+use orch_oci::Healthcheck;
+
 use crate::heredoc::Document;
-use crate::image::Healthcheck;
 use crate::plan::{Lines, Network};
 
 /// An instruction.

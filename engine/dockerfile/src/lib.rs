@@ -16,7 +16,6 @@ mod flags;
 mod healthcheck;
 mod heredoc;
 pub mod ignore;
-pub mod image;
 mod instruction;
 mod lex;
 pub mod parse;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::image::{ImageConfig, Platform};
+use orch_oci::{ImageConfig, Platform};
 
 /// The stages that a target needs, each after those it uses. The last one is the target.
 #[derive(Debug, Clone, Default, PartialEq)]

@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use orch_dockerfile::evaluate::{BaseImage, Evaluation, NamedContext, Request, evaluate, missing_image};
-use orch_dockerfile::image::{ImageConfig, Platform};
 use orch_dockerfile::parse::parse;
 use orch_dockerfile::plan::{ImageRequest, Plan};
 use orch_dockerfile::problem::Problem;
+use orch_oci::{ImageConfig, Platform};
 use serde_json::{Value, json};
 
 fn cases() -> Option<PathBuf> {

@@ -6,11 +6,11 @@ use std::collections::BTreeMap;
 
 use orch_dockerfile::evaluate::{BaseImage, Evaluation, Request, evaluate};
 use orch_dockerfile::ignore::Ignore;
-use orch_dockerfile::image::ImageConfig;
 use orch_dockerfile::parse::parse;
 use orch_dockerfile::plan::Plan;
 use orch_dockerfile::problem::Problem;
 use orch_dockerfile::wildcard::Wildcard;
+use orch_oci::ImageConfig;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 

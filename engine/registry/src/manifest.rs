@@ -1,6 +1,6 @@
 //! Reading manifests and indexes that a registry sent, and refusing what is no image, by its name.
 
-use orch_engine::image::{Descriptor, Manifest, media};
+use orch_oci::{Descriptor, Manifest, media};
 use serde::Deserialize;
 
 /// What an image is asked for with. Registries convert or refuse what is not in the list; the last entry brings answers that can

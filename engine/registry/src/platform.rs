@@ -1,6 +1,6 @@
 //! Which image of an index runs where.
 
-use orch_engine::image::{Descriptor, Platform};
+use orch_oci::{Descriptor, Platform};
 
 /// Why no image of an index was chosen: the platforms that there are.
 #[derive(Debug, PartialEq, Eq)]
@@ -84,7 +84,7 @@ pub(crate) fn choose<'a>(entries: &'a [Descriptor], wanted: &Platform) -> Result
 
 #[cfg(test)]
 mod tests {
-    use orch_engine::image::Digest;
+    use orch_oci::Digest;
 
     use super::*;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use orch_engine::image::Digest;
+use orch_oci::Digest;
 
 /// Shows a push while it runs. Clones show the same push.
 #[derive(Clone, Debug, Default)]

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use orch_engine::image::{Descriptor, Digest, Manifest, Platform, Reference};
+use orch_oci::{Descriptor, Digest, Manifest, Platform, Reference};
 use reqwest::header::{ACCEPT, CONTENT_ENCODING, CONTENT_TYPE, HeaderMap, HeaderValue};
 use reqwest::{Method, Response, StatusCode};
 use serde::Deserialize;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use orch_engine::image::{Descriptor, Digest, Index, Packed, Reference, media};
+use orch_oci::{Descriptor, Digest, Index, Packed, Reference, media};
 use reqwest::Method;
 use reqwest::header::{CONTENT_TYPE, HeaderValue};
 

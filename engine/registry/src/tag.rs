@@ -1,6 +1,6 @@
 //! The tags of a repository, and suggestions for a mistyped one.
 
-use orch_engine::image::Reference;
+use orch_oci::Reference;
 use reqwest::Method;
 use reqwest::header::{HeaderMap, LINK};
 use serde::Deserialize;

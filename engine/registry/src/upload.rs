@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream;
-use orch_engine::image::{Digest, Packed, PackedBlob};
+use orch_oci::{Digest, Packed, PackedBlob};
 use reqwest::header::{CONTENT_RANGE, CONTENT_TYPE, HeaderMap, HeaderValue, LOCATION, RANGE};
 use reqwest::{Body, Method, Response, StatusCode, Url};
 use tokio::sync::mpsc;
@@ -149,7 +149,7 @@ impl<'a> Upload<'a> {
     /// Opens the blob once. A layer that must be compressed again for that takes longer than registries wait for bytes.
     async fn prepare(&self) -> Result<(), Failure> {
         let (image, at) = (Arc::clone(self.image), self.at);
-        let opened = tokio::task::spawn_blocking(move || image.blobs[at].open(0).map(drop)).await;
+        let opened = tokio::task::spawn_blocking(move || image.blobs[at].content.open(0).map(drop)).await;
         opened
             .unwrap_or_else(|error| Err(error.into()))
             .map_err(|error| Failure::Local(unreadable(self.digest, &error)))
@@ -318,7 +318,7 @@ fn body(image: Arc<Packed>, at: usize, range: std::ops::Range<u64>, progress: Pu
     let start = range.start;
     tokio::task::spawn_blocking(move || {
         let read = || -> io::Result<()> {
-            let mut source = image.blobs[at].open(range.start)?.take(range.end - range.start);
+            let mut source = image.blobs[at].content.open(range.start)?.take(range.end - range.start);
             loop {
                 let mut piece = Vec::with_capacity(PIECE_BYTES);
                 source.by_ref().take(PIECE_BYTES as u64).read_to_end(&mut piece)?;

@@ -12,18 +12,16 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use nix::sys::stat::fstat;
+use orch_oci::{Compression, Descriptor, Digest, History, ImageConfig, ImageDocument, Platform, RootFs};
 use serde::{Deserialize, Serialize};
 
 use super::blobs::AT_REST_LEVEL;
 use super::commit::{Draft, NewImage};
-use super::digest::Digest;
 use super::error::{ImageError, store};
 use super::find::{find, name_of};
 use super::import::layer_descriptor;
 use super::layer_tar::{Writing, write_layer};
 use super::layers::LayerDraft;
-use super::spec::{Descriptor, History, ImageConfig, ImageDocument, Platform, RootFs};
-use super::stream::Compression;
 use super::unpack::{copy_directory, hides_all_below};
 use super::{Image, ImageStore, Reference};
 use crate::lock::lock;

@@ -13,7 +13,8 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::SystemTime;
 
-use super::digest::{Digest, Hasher};
+use orch_oci::{Digest, Hasher};
+
 use super::disk::{Disk, DiskFile};
 
 /// zstd's level 1: a Debian root file system shrinks to about 40 %, nearly at the speed of the disk.

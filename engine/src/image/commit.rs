@@ -3,12 +3,12 @@
 use std::io;
 use std::path::PathBuf;
 
+use orch_oci::{Digest, Reference};
+
 use super::blobs::FreshBlob;
-use super::digest::Digest;
 use super::error::{ImageError, store};
 use super::layers::LayerDraft;
 use super::offer::Naming;
-use super::reference::Reference;
 use super::refs::Record;
 use super::stream::{inflate_layer, read_ahead};
 use super::{ImageStore, unpack};

@@ -2,13 +2,12 @@
 
 use std::io::Read;
 
-use super::change::Change;
+use orch_oci::{Digest, History, ImageConfig};
+
 use super::commit::{Draft, NewImage};
-use super::digest::Digest;
 use super::error::ImageError;
 use super::find::name_of;
 use super::import::{Below, layer_descriptor};
-use super::spec::History;
 use super::{Image, ImageStore};
 
 /// Options of a new image.
@@ -16,8 +15,8 @@ use super::{Image, ImageStore};
 pub struct DeriveOptions {
     /// Its name; without one the image can be found by id only.
     pub reference: Option<String>,
-    /// `CMD …`, `ENV …` and so on, as Docker's `--change`.
-    pub changes: Vec<String>,
+    /// Its execution defaults, which replace those of the base image.
+    pub config: ImageConfig,
     /// Who made it.
     pub author: Option<String>,
     /// A comment for its history.
@@ -31,9 +30,7 @@ impl ImageStore {
         let base = self.resolve(base)?;
         let documents = self.documents(&mut self.state(), base.id)?;
         let mut document = documents.config.clone();
-        for change in &options.changes {
-            Change::parse(change)?.apply(&mut document.config);
-        }
+        document.config = options.config.clone();
         let chain = document.rootfs.diff_ids.iter().fold(None, |below, diff_id| Some(Digest::chain(below, *diff_id)));
         let below = Below { chain, layers: base.layers.iter().rev().cloned().collect() };
         let (blob, layer, diff_id, compression) = self.receive(layer, &below)?;

@@ -2,12 +2,10 @@
 
 use std::io;
 
+use orch_oci::{Digest, Platform, ReferenceError};
+
 use super::MAX_BLOBS;
 use super::archive::ArchiveError;
-use super::change::ChangeError;
-use super::digest::Digest;
-use super::reference::ReferenceError;
-use super::spec::Platform;
 use super::unpack::UnpackError;
 
 /// An image operation failed.
@@ -27,9 +25,6 @@ pub enum ImageError {
     /// Not a reference.
     #[error(transparent)]
     Reference(#[from] ReferenceError),
-    /// A `--change` that cannot be applied.
-    #[error(transparent)]
-    Change(#[from] ChangeError),
     /// Containers use the image.
     #[error("image {0} is used by a container: remove the container first, or force")]
     InUse(String),

@@ -1,8 +1,8 @@
 //! Finds images by reference.
 
-use super::digest::Digest;
+use orch_oci::{Digest, Reference, ReferenceError};
+
 use super::error::ImageError;
-use super::reference::{Reference, ReferenceError};
 use super::refs::Refs;
 
 /// A name that can be assigned to an image: a reference without digest.

@@ -2,8 +2,9 @@
 
 use std::io::{self, Read, Seek, SeekFrom};
 
+use orch_oci::Digest;
+
 use super::blobs::AT_REST_LEVEL;
-use super::digest::Digest;
 use super::offer::{Naming, Offer};
 use super::{ImageError, ImageStore, MAX_DOCUMENT_BYTES, Reference, find, store};
 

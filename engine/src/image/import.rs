@@ -6,15 +6,16 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread;
 
+use orch_oci::{
+    Compression, Descriptor, Digest, History, ImageConfig, ImageDocument, Manifest, Platform, RootFs, media, peek,
+};
+
 use super::blobs::{BlobWriter, FreshBlob};
-use super::change::Change;
 use super::commit::{Draft, NewImage};
-use super::digest::Digest;
 use super::error::{ImageError, store};
 use super::find::name_of;
 use super::layers::LayerDraft;
-use super::spec::{Descriptor, History, ImageConfig, ImageDocument, Manifest, Platform, RootFs, media};
-use super::stream::{Compression, inflate, peek};
+use super::stream::inflate;
 use super::unpack::unpack;
 use super::{Image, ImageStore};
 
@@ -29,8 +30,8 @@ const MAX_QUEUED_CHUNKS: usize = 16;
 pub struct ImportOptions {
     /// Its name; without one the image can be found by id only.
     pub reference: Option<String>,
-    /// `CMD …`, `ENV …` and so on, as Docker's `--change`.
-    pub changes: Vec<String>,
+    /// Its execution defaults.
+    pub config: ImageConfig,
     /// A comment for its history.
     pub message: Option<String>,
     /// Its platform; by default this machine's.
@@ -52,10 +53,6 @@ impl ImageStore {
     /// Imports a tar of a root file system, plain or compressed, in one pass.
     pub fn import(&self, source: impl Read, options: &ImportOptions) -> Result<Image, ImageError> {
         let name = options.reference.as_deref().map(name_of).transpose()?;
-        let mut config = ImageConfig::default();
-        for change in &options.changes {
-            Change::parse(change)?.apply(&mut config);
-        }
         let (blob, layer, diff_id, compression) = self.receive(source, &Below::default())?;
         let created = options.created.clone().unwrap_or_else(|| jiff::Timestamp::now().to_string());
         let document = ImageDocument {
@@ -63,7 +60,7 @@ impl ImageStore {
             created: Some(created.clone()),
             author: None,
             platform: options.platform.clone().unwrap_or_else(Platform::host),
-            config,
+            config: options.config.clone(),
             rootfs: RootFs { kind: "layers".into(), diff_ids: vec![diff_id] },
             history: vec![History {
                 created: Some(created),
@@ -105,7 +102,7 @@ impl ImageStore {
     ) -> Result<(FreshBlob, LayerDraft, Digest, Compression), ImageError> {
         let reading = |source| store("read the archive to import", source);
         let (head, source) = peek(io::BufReader::with_capacity(IMPORT_CHUNK_BYTES, source), 6).map_err(reading)?;
-        match Compression::of(&head) {
+        match Compression::detect(&head) {
             // Other tools do not support such layers: store it like a plain tar.
             Compression::Xz | Compression::Bzip2 => {
                 let (tar, _) = inflate(source, false, &self.limits).map_err(reading)?;

@@ -13,9 +13,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::JoinHandle;
 
+use orch_oci::Digest;
 use serde::{Deserialize, Serialize};
 
-use super::digest::Digest;
 use super::disk::Disk;
 use super::unpack::Unpacked;
 use crate::lock::lock;

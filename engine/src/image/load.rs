@@ -7,15 +7,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufReader, Read, Write};
 use std::path::PathBuf;
 
+use orch_oci::{
+    ArchivedImage, Compression, Descriptor, Digest, ImageDocument, Index, Manifest, Platform, chains, media, peek,
+};
+
 use super::archive::{Archive, Entry, Kind};
 use super::blobs::FreshBlob;
 use super::commit::{Draft, NewImage};
-use super::digest::{Digest, chains};
 use super::error::{ImageError, LoadError, store};
 use super::import::{config_descriptor, layer_descriptor, manifest_of};
 use super::offer::check_layers;
-use super::spec::{ArchivedImage, Descriptor, ImageDocument, Index, Manifest, Platform, media};
-use super::stream::{Compression, inflate, inflate_layer, peek};
+use super::stream::{inflate, inflate_layer};
 use super::{ImageStore, MAX_DOCUMENT_BYTES, Reference};
 
 /// Maximum number of members. Docker writes a handful for each layer, and an image has at most 500 layers.
@@ -175,7 +177,7 @@ impl ImageStore {
         for layer in &image.layers {
             let blob = &members.blobs[*layer];
             let (head, _) = blob.open().and_then(|blob| peek(blob, 6)).map_err(failed)?;
-            layers.push(layer_descriptor(blob, Compression::of(&head).for_layer().map_err(failed)?));
+            layers.push(layer_descriptor(blob, Compression::detect(&head).for_layer().map_err(failed)?));
         }
         let config = config_descriptor(&members.blobs[members.by_digest[&image.id]]);
         let bytes = serde_json::to_vec(&manifest_of(config, layers)).map_err(|error| failed(error.into()))?;

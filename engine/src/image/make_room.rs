@@ -12,7 +12,8 @@
 
 use std::collections::BTreeSet;
 
-use super::digest::Digest;
+use orch_oci::Digest;
+
 use super::room::Room;
 use super::{ImageError, ImageStore, store};
 

@@ -1,10 +1,9 @@
 //! The description of an image that is transferred between stores or from a registry, and its validation before any blob is transferred.
 
+use orch_oci::{Digest, ImageDocument, Manifest, Platform, media};
 use serde::{Deserialize, Serialize};
 
-use super::digest::Digest;
 use super::error::{LoadError, TransferError};
-use super::spec::{ImageDocument, Manifest, Platform, media};
 use super::{MAX_DOCUMENT_BYTES, MAX_LAYERS};
 
 /// A name of an image and when it was assigned, milliseconds since the epoch.

@@ -6,19 +6,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, BufWriter, Cursor, Read, Seek, SeekFrom, Write};
+use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
+use orch_oci::{BlobSource, Compression, Descriptor, Digest, Hasher, Manifest, Packed, PackedBlob, media};
 use serde_json::Value;
 
 use super::assembly::BuiltLayer;
 use super::blobs::{AT_REST_LEVEL, decoded};
-use super::digest::{Digest, Hasher};
 use super::refs::{GzipForm, Refs};
-use super::spec::{Descriptor, Manifest, Platform, media};
-use super::stream::Compression;
 use super::{ImageError, ImageStore, MAX_DOCUMENT_BYTES, find, gzip, store};
 use crate::lock::lock;
 
@@ -32,42 +30,12 @@ pub enum PushCompression {
     Zstd,
 }
 
-/// An image that is ready to be pushed.
-#[derive(Debug)]
-pub struct Packed {
-    /// The digest of the manifest.
-    pub digest: Digest,
-    /// The media type of the manifest.
-    pub media_type: String,
-    /// The manifest, byte for byte.
-    pub manifest: Vec<u8>,
-    /// The platform in the configuration.
-    pub platform: Platform,
-    /// The blobs in the manifest, each once; the configuration is last.
-    pub blobs: Vec<PackedBlob>,
-}
-
-/// A blob to be pushed.
-#[derive(Debug)]
-pub struct PackedBlob {
-    /// Its descriptor in the manifest.
-    pub descriptor: Descriptor,
-    /// Repositories (`registry/path`) that are known to have this blob: it can be mounted from there.
-    pub sources: Vec<String>,
-    content: Content,
-}
-
 #[derive(Debug)]
 enum Content {
-    Document(Vec<u8>),
     /// A file with the exact blob.
     File(Arc<File>),
     /// A plain layer whose compressed form is known by its digest only.
-    Gzip {
-        layer: Layer,
-        compressed: Mutex<Option<Arc<File>>>,
-        outdated: Outdated,
-    },
+    Gzip { layer: Layer, expected: Digest, compressed: Mutex<Option<Arc<File>>>, outdated: Outdated },
 }
 
 /// Plain layers whose gzip output no longer matches the remembered digest.
@@ -176,7 +144,10 @@ impl ImageStore {
                         Some(known) => {
                             let descriptor = described(&came, media::LAYER_GZIP, known.digest, known.size);
                             let outdated = Arc::clone(&self.outdated_gzip);
-                            (descriptor, Content::Gzip { layer, compressed: Mutex::default(), outdated })
+                            (
+                                descriptor,
+                                Content::Gzip { layer, expected: known.digest, compressed: Mutex::default(), outdated },
+                            )
                         }
                         None => {
                             let (file, digest, size) = layer.gzip()?;
@@ -192,12 +163,12 @@ impl ImageStore {
             is_changed |= descriptor.digest != came.digest;
             // No registry has the newly compressed layer under the digest of the plain tar.
             let sources = if is_plain { Vec::new() } else { sources };
-            blobs.push(PackedBlob { descriptor, sources, content });
+            blobs.push(PackedBlob { descriptor, sources, content: Box::new(content) });
         }
         let manifest = if is_changed { as_oci(document)? } else { manifest };
         let packed: Manifest = serde_json::from_slice(&manifest)?;
         let platform = serde_json::from_slice(&config)?;
-        blobs.push(PackedBlob { descriptor: packed.config, sources: Vec::new(), content: Content::Document(config) });
+        blobs.push(PackedBlob { descriptor: packed.config, sources: Vec::new(), content: Box::new(config) });
         let media_type = if packed.media_type.is_empty() { media::MANIFEST.to_owned() } else { packed.media_type };
         Ok((Packed { digest: Digest::of(&manifest), media_type, manifest, platform, blobs }, fresh))
     }
@@ -250,7 +221,7 @@ impl Layer {
         }
         let mut head = Vec::new();
         self.plain()?.take(6).read_to_end(&mut head)?;
-        Ok(Compression::of(&head) == Compression::None)
+        Ok(Compression::detect(&head) == Compression::None)
     }
 
     /// Compresses the layer into an unnamed file, which is deleted with its last descriptor.
@@ -279,26 +250,17 @@ impl Layer {
     }
 }
 
-impl PackedBlob {
-    /// Reads the blob from this offset. Several readers are allowed at once.
-    ///
-    /// # Errors
-    /// When the blob, or the disk that is needed to compress it, cannot be read or written.
-    pub fn open(&self, offset: u64) -> io::Result<Box<dyn Read + Send>> {
-        let file = match &self.content {
-            Content::Document(bytes) => {
-                let mut bytes = Cursor::new(bytes.clone());
-                bytes.seek(SeekFrom::Start(offset))?;
-                return Ok(Box::new(bytes));
-            }
+impl BlobSource for Content {
+    fn open(&self, offset: u64) -> io::Result<Box<dyn Read + Send>> {
+        let file = match self {
             Content::File(file) => Arc::clone(file),
-            Content::Gzip { layer, compressed, outdated } => {
+            Content::Gzip { layer, expected, compressed, outdated } => {
                 let mut compressed = lock(compressed);
                 match &*compressed {
                     Some(file) => Arc::clone(file),
                     None => {
                         let (file, digest, _) = layer.gzip()?;
-                        if digest != self.descriptor.digest {
+                        if digest != *expected {
                             lock(outdated).insert(layer.digest);
                             let text = "the layer's compressed form has changed: push the image again";
                             return Err(io::Error::other(text));

@@ -14,8 +14,9 @@ use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
+use orch_oci::Digest;
+
 use super::blobs::decoded;
-use super::digest::Digest;
 use super::disk::Disk;
 use super::growing::GrowingFile;
 use super::layers::{LayerDraft, Layers};

@@ -7,13 +7,13 @@
 use std::io;
 use std::path::Path;
 
+use orch_oci::{Digest, ImageDocument, Manifest};
+
 use super::MAX_DOCUMENT_BYTES;
 use super::blobs::Blobs;
-use super::digest::Digest;
 use super::disk::Disk;
 use super::layers::Layers;
 use super::refs::{Record, Refs, Stored};
-use super::spec::{ImageDocument, Manifest};
 
 /// The list of images of a store.
 ///

@@ -7,13 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use orch_oci::{Digest, Reference};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-use super::digest::Digest;
 use super::disk::Disk;
 use super::offer::Naming;
-use super::reference::Reference;
 
 /// The only supported format version.
 const REFS_VERSION: u32 = 1;

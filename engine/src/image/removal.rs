@@ -8,10 +8,10 @@ use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use orch_oci::{Digest, chains};
 use serde::{Deserialize, Serialize};
 
 use super::assembly::BuiltLayer;
-use super::digest::{Digest, chains};
 use super::filter::PruneFilter;
 use super::layers::Layers;
 use super::{ImageError, ImageStore, Reference, State, find, store};

@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read, Write};
 
-use super::digest::Digest;
-use super::spec::{ArchivedImage, Descriptor, Index, media};
+use orch_oci::{ArchivedImage, Descriptor, Digest, Index, media};
+
 use super::{ImageError, ImageStore, MAX_DOCUMENT_BYTES, Reference, find, store};
 
 const TAR_BLOCK_BYTES: u64 = 512;

@@ -13,10 +13,10 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, SystemTime};
 
+use orch_oci::Digest;
 use serde::{Deserialize, Serialize};
 
 use super::assembly::BuiltLayer;
-use super::digest::Digest;
 use super::disk::Disk;
 use super::error::store;
 use super::{ImageError, ImageStore};

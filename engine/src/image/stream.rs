@@ -1,115 +1,24 @@
 //! Decompresses by magic number, with limits: a few kilobytes must fill neither the disk nor the memory.
 
-use std::io::{self, BufRead, Cursor, Read};
+use std::io::{self, BufRead, Read};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel, sync_channel};
 
-use bzip2::bufread::MultiBzDecoder;
-use flate2::bufread::MultiGzDecoder;
-use lzma_rust2::XzReader;
+use orch_oci::{Compression, Decoder, Digest, Hasher, Peeked, peek};
 
-use super::digest::{Digest, Hasher};
 use super::unpack::UnpackLimits;
-
-/// Largest zstd window, as a power of two: 128 MiB. The format allows 2 GiB, which a decoder must hold in memory.
-const ZSTD_WINDOW_LOG: u32 = 27;
-
-/// Memory for one xz decoder, KiB: the dictionary of `xz -9` has 64 MiB. The format allows 4 GiB.
-const XZ_MEMORY_KIB: u32 = 128 << 10;
 
 /// Smaller outputs are always accepted, regardless of the input's size.
 const MIN_CHECKED_BYTES: u64 = 64 << 20;
 
-/// A compression format.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Compression {
-    None,
-    Gzip,
-    Zstd,
-    Xz,
-    Bzip2,
-}
-
 /// A stream cannot be decompressed; wrapped in `io::Error`.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum StreamError {
-    #[error("a layer compressed with {0} is not supported: compress it with gzip or zstd")]
-    NotForLayers(&'static str),
     #[error("it decompresses to more than the limit of {0} bytes")]
     TooLarge(u64),
     #[error("it is a decompression bomb: more than {ratio} times its size ({consumed} bytes became over {produced})")]
     Bomb { ratio: u64, consumed: u64, produced: u64 },
-}
-
-impl Compression {
-    /// Detects the format from the first bytes.
-    pub(crate) fn of(head: &[u8]) -> Self {
-        match head {
-            [0x1f, 0x8b, ..] => Self::Gzip,
-            // A zstd frame, or a skippable frame in front of one.
-            [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => Self::Zstd,
-            [b'B', b'Z', b'h', ..] => Self::Bzip2,
-            [0xfd, b'7', b'z', b'X', b'Z', 0, ..] => Self::Xz,
-            _ => Self::None,
-        }
-    }
-
-    /// Refuses formats that other tools do not support for layers.
-    pub(crate) fn for_layer(self) -> io::Result<Self> {
-        match self {
-            Self::Xz => Err(io::Error::other(StreamError::NotForLayers("xz"))),
-            Self::Bzip2 => Err(io::Error::other(StreamError::NotForLayers("bzip2"))),
-            other => Ok(other),
-        }
-    }
-}
-
-/// A stream whose first bytes were read ahead.
-pub(crate) type Peeked<R> = io::Chain<Cursor<Vec<u8>>, R>;
-
-/// Reads the first bytes of a stream without consuming them.
-pub(crate) fn peek<R: BufRead>(mut source: R, wanted: usize) -> io::Result<(Vec<u8>, Peeked<R>)> {
-    let mut head = Vec::with_capacity(wanted);
-    source.by_ref().take(wanted as u64).read_to_end(&mut head)?;
-    Ok((head.clone(), Cursor::new(head).chain(source)))
-}
-
-/// A decompressed stream. All formats may consist of several concatenated streams; all are read.
-pub(crate) enum Inflate<R: BufRead> {
-    Plain(R),
-    Gzip(Box<MultiGzDecoder<R>>),
-    Zstd(zstd::stream::read::Decoder<'static, R>),
-    Xz(Box<XzReader<R>>),
-    Bzip2(Box<MultiBzDecoder<R>>),
-}
-
-impl<R: BufRead> Inflate<R> {
-    pub(crate) fn new(source: R, compression: Compression) -> io::Result<Self> {
-        Ok(match compression {
-            Compression::None => Self::Plain(source),
-            Compression::Gzip => Self::Gzip(Box::new(MultiGzDecoder::new(source))),
-            Compression::Zstd => {
-                let mut decoder = zstd::stream::read::Decoder::with_buffer(source)?;
-                decoder.window_log_max(ZSTD_WINDOW_LOG)?;
-                Self::Zstd(decoder)
-            }
-            Compression::Xz => Self::Xz(Box::new(XzReader::new_mem_limit(source, true, XZ_MEMORY_KIB))),
-            Compression::Bzip2 => Self::Bzip2(Box::new(MultiBzDecoder::new(source))),
-        })
-    }
-}
-
-impl<R: BufRead> Read for Inflate<R> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        match self {
-            Self::Plain(source) => source.read(buffer),
-            Self::Gzip(source) => source.read(buffer),
-            Self::Zstd(source) => source.read(buffer),
-            Self::Xz(source) => source.read(buffer),
-            Self::Bzip2(source) => source.read(buffer),
-        }
-    }
 }
 
 /// Counts the bytes read from a compressed stream, for the ratio.
@@ -246,7 +155,7 @@ impl<R: Read> Read for Meter<R> {
 }
 
 /// The decompressed content of a source.
-pub(crate) type Inflated<R> = Meter<Inflate<Counted<Peeked<R>>>>;
+pub(crate) type Inflated<R> = Meter<Decoder<Counted<Peeked<R>>>>;
 
 /// Decompresses a source within the limits; also returns its format.
 pub(crate) fn inflate<R: BufRead>(
@@ -255,9 +164,9 @@ pub(crate) fn inflate<R: BufRead>(
     limits: &UnpackLimits,
 ) -> io::Result<(Inflated<R>, Compression)> {
     let (head, source) = peek(source, 6)?;
-    let compression = Compression::of(&head);
+    let compression = Compression::detect(&head);
     let (source, consumed) = Counted::new(source);
-    Ok((Meter::new(Inflate::new(source, compression)?, consumed, hash, limits), compression))
+    Ok((Meter::new(Decoder::new(source, compression)?, consumed, hash, limits), compression))
 }
 
 /// The content of a source, decompressed if it is compressed, within the limits of layers.

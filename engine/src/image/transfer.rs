@@ -14,9 +14,10 @@ use std::path::PathBuf;
 use std::sync::MutexGuard;
 use std::time::Instant;
 
+use orch_oci::{Digest, chains};
+
 use super::blobs::FreshBlob;
 use super::commit::{Draft, NewImage};
-use super::digest::{Digest, chains};
 use super::error::{ImageError, TransferError, store};
 use super::load::check_diff_id;
 use super::offer::{Checked, MissingContent, Offer, check};

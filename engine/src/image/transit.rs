@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use orch_oci::Digest;
+
 use super::blobs::FreshBlob;
-use super::digest::Digest;
 use super::pipeline::{Place, Ticket};
 
 /// How long a blob waits for the rest of its image: longer than the largest layer takes on a slow connection after an interruption.

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use super::digest::Digest;
+use orch_oci::Digest;
+
 use super::refs::Refs;
 use super::{ImageError, ImageStore, Packed, PushCompression, find};
 

@@ -250,7 +250,7 @@ fn images_are_found_by_name_id_and_id_prefix() {
     let store = ImageStore::open(home.path()).unwrap();
     let tar = Tar::new().add(file("a", b"1")).build();
     let options = ImportOptions {
-        changes: vec!["CMD [\"/a\"]".into(), "ENV A=1".into(), "EXPOSE 80".into()],
+        config: serde_json::from_str(r#"{"Cmd": ["/a"], "Env": ["A=1"], "ExposedPorts": {"80/tcp": {}}}"#).unwrap(),
         message: Some("a remark".into()),
         ..named("app:1")
     };

@@ -25,10 +25,10 @@ fn check(packed: &Packed) {
     );
     for blob in &packed.blobs {
         let mut bytes = Vec::new();
-        blob.open(0).unwrap().read_to_end(&mut bytes).unwrap();
+        blob.content.open(0).unwrap().read_to_end(&mut bytes).unwrap();
         assert_eq!((Digest::of(&bytes), bytes.len() as u64), (blob.descriptor.digest, blob.descriptor.size));
         let mut rest = Vec::new();
-        blob.open(5).unwrap().read_to_end(&mut rest).unwrap();
+        blob.content.open(5).unwrap().read_to_end(&mut rest).unwrap();
         assert!(rest == bytes[5..], "from an offset on");
     }
 }
@@ -58,7 +58,7 @@ fn plain_layers_are_compressed_once_with_a_stable_digest() {
     let first = store.pack("app", PushCompression::Gzip).unwrap();
     check(&first);
     let mut back = Vec::new();
-    flate2::read::MultiGzDecoder::new(first.blobs[1].open(0).unwrap()).read_to_end(&mut back).unwrap();
+    flate2::read::MultiGzDecoder::new(first.blobs[1].content.open(0).unwrap()).read_to_end(&mut back).unwrap();
     assert!(back == tars[1]);
     let refs = std::fs::read(home.path().join("refs.json")).unwrap();
     let second = store.pack("app", PushCompression::Gzip).unwrap();
@@ -100,7 +100,7 @@ fn outdated_gzip_digest_is_replaced_at_the_next_push() {
     let store = ImageStore::open(home.path()).unwrap();
     let outdated = store.pack("app", PushCompression::Gzip).unwrap();
     assert_eq!(outdated.blobs[0].descriptor.digest.to_string(), other);
-    let error = outdated.blobs[0].open(0).err().unwrap().to_string();
+    let error = outdated.blobs[0].content.open(0).err().unwrap().to_string();
     assert!(error.contains("push the image again"), "{error}");
     assert_eq!(store.pack("app", PushCompression::Gzip).unwrap().digest, good.digest);
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 
-use orch_engine::image::{Digest, ImageStore, ImportOptions, PruneFilter};
+use orch_engine::image::{Digest, ImageConfig, ImageStore, ImportOptions, PruneFilter};
 
 use crate::pulled::Remote;
 use crate::tar::{Tar, file};
@@ -18,7 +18,10 @@ fn now() -> u64 {
 fn import(store: &ImageStore, name: Option<&str>, created: &str, label: &str) -> Digest {
     let options = ImportOptions {
         reference: name.map(str::to_owned),
-        changes: vec![format!("LABEL {label}")],
+        config: ImageConfig {
+            labels: label.split_once('=').map(|(key, value)| (key.into(), value.into())).into_iter().collect(),
+            ..ImageConfig::default()
+        },
         created: Some(created.to_owned()),
         ..ImportOptions::default()
     };

@@ -16,10 +16,11 @@ pub const ARROWS: &[(&str, &[&str])] = &[
     ("orch-backup", &["orch-core"]),
     ("orch-scheduler", &["orch-api", "orch-backup", "orch-core", "orch-identity", "orch-spec"]),
     ("orch-docker", &["orch-api", "orch-dockerfile", "orch-spec"]),
-    ("orch-dockerfile", &[]),
-    ("orch-engine", &["orch-dockerfile"]),
-    ("orch-build", &["orch-dockerfile", "orch-engine"]),
-    ("orch-registry", &["orch-engine"]),
+    ("orch-oci", &[]),
+    ("orch-dockerfile", &["orch-oci"]),
+    ("orch-engine", &["orch-oci"]),
+    ("orch-build", &["orch-dockerfile", "orch-engine", "orch-oci"]),
+    ("orch-registry", &["orch-oci"]),
     ("orch-netd", &[]),
     (
         "orch-agent",
@@ -60,7 +61,7 @@ pub const ARROWS: &[(&str, &[&str])] = &[
 ];
 
 /// The crates that must be pure: text and values in, values out.
-pub const PURE: &[&str] = &["orch-spec", "orch-core", "orch-dockerfile"];
+pub const PURE: &[&str] = &["orch-spec", "orch-core", "orch-dockerfile", "orch-oci"];
 
 /// What makes a crate impure: an executor, system calls, sockets, the raft library. Direct or not.
 pub const IMPURE: &[&str] = &[
@@ -258,6 +259,7 @@ mod tests {
             node("orch-spec", &["parser"]),
             node("orch-core", &[]),
             node("orch-dockerfile", &[]),
+            node("orch-oci", &[]),
             node("parser", &["io"]),
             node("io", &["mio"]),
         ]);

@@ -71,13 +71,13 @@ pub(super) async fn commit(
 
 fn committed(shared: &Shared, container: &ContainerId, request: CommitRequest) -> Result<ImageView, Refusal> {
     let text = |text: String| Some(text).filter(|text| !text.is_empty());
+    let image_id = shared.engine.inspect(container)?.config.image_id.clone();
     let options = DeriveOptions {
         reference: text(request.name),
-        changes: request.changes,
+        config: orch_build::apply_changes(shared.engine.images().resolve(&image_id)?.config, &request.changes)?,
         author: text(request.author),
         message: text(request.comment),
     };
-    let image_id = shared.engine.inspect(container)?.config.image_id.clone();
     let files = shared.engine.container_files(container)?;
     let (reader, writer) = std::io::pipe().map_err(|e| ErrorDetail::new("failed", e.to_string()))?;
     std::thread::scope(|scope| {

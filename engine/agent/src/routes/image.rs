@@ -165,7 +165,7 @@ pub(super) async fn import(
     let options = ImportOptions {
         platform: platform.transpose()?,
         reference: first("reference"),
-        changes: repeated(query, "change"),
+        config: orch_build::apply_changes(Default::default(), &repeated(query, "change"))?,
         message: first("message"),
         ..ImportOptions::default()
     };

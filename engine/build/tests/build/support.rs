@@ -84,7 +84,7 @@ impl Host for Alone {
         let mut blobs = Vec::new();
         for blob in &image.blobs {
             let mut bytes = Vec::new();
-            blob.open(0).unwrap().read_to_end(&mut bytes).unwrap();
+            blob.content.open(0).unwrap().read_to_end(&mut bytes).unwrap();
             blobs.push(bytes);
         }
         let config = String::from_utf8(blobs.pop().unwrap()).unwrap();

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use orch_oci::ImageConfig;
+
 use crate::expand::Budget;
-use crate::image::ImageConfig;
 use crate::instruction::Kind;
 use crate::plan::Lines;
 use crate::problem::{Fault, Problem};

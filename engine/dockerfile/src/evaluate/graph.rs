@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use orch_oci::Platform;
+
 use crate::expand::Budget;
-use crate::image::Platform;
 use crate::instruction::{Instruction, Kind, StageText};
 use crate::parse::Dockerfile;
 use crate::plan::{ImageRequest, Lines};

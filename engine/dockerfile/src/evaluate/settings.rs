@@ -1,6 +1,7 @@
 //! Instructions that change only the configuration of the image.
 
-use crate::image::{Empty, Healthcheck};
+use orch_oci::{Empty, Healthcheck};
+
 use crate::instruction::{Command, Kind, Pair};
 use crate::path;
 use crate::problem::Fault;

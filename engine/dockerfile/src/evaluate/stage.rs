@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use orch_oci::ImageConfig;
+
 use crate::expand::Budget;
-use crate::image::ImageConfig;
 use crate::instruction::{Instruction, Kind, StageText};
 use crate::parse::{Dockerfile, PROBLEM_LIMIT};
 use crate::plan::{Action, ImageRequest, Lines, Source, Stage, Step};

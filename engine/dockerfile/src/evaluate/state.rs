@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use indexmap::IndexMap;
+use orch_oci::{ImageConfig, Platform};
 
 use crate::expand::{Budget, Reading};
-use crate::image::{ImageConfig, Platform};
 use crate::path;
 use crate::problem::Fault;
 

@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
-use orch_engine::image::{ImageStore, Naming, Offer, PushCompression, Reference};
-use orch_registry::{Login, Logins, PushProgress, RemoteImage};
+use orch_oci::Reference;
+use orch_registry::{Login, Logins, PushProgress};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use ring::rand::SystemRandom;
 use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair};
@@ -86,7 +86,7 @@ async fn there_and_back(client: &Client, host: &str, logins: &Logins) {
     assert_eq!(pulled.digest, image.digest);
     let layer = client.layer(&pulled, 0).await.unwrap();
     assert_eq!(client.layer(&pulled, 50_000).await.unwrap(), layer[50_000..]);
-    assert_eq!(orch_engine::image::Digest::of(&layer), image.blobs[0].descriptor.digest);
+    assert_eq!(orch_oci::Digest::of(&layer), image.blobs[0].descriptor.digest);
 }
 
 fn me(host: &str, secret: &str) -> Login {
@@ -256,35 +256,16 @@ async fn a_token_server_decides_who_may_push() {
     assert_says(&image.warnings.join("\n"), &["continuing without a login"]);
     let error = client.push(&registry.host, &packed(1000), &Logins::default()).await.unwrap_err();
     assert_says(&words(&error), &["wants a login", "authentication required"]);
-    // A layer that came from another repository is taken over there, for which the token must be for both.
-    let home = tempfile::tempdir().unwrap();
-    let store = ImageStore::open(home.path()).unwrap();
-    let name = format!("{}/app:1", registry.host);
-    let remote = client.image(&name, &logins).await.unwrap();
-    adopt(&client, &store, &remote, &name).await;
+    // A cross-repository mount needs a token for both repositories.
     let copy = format!("{}/copy:1", registry.host);
-    store.tag(&name, &copy).unwrap();
-    let image = Arc::new(store.pack(&copy, PushCompression::Gzip).unwrap());
-    assert_eq!(image.blobs[0].sources, [format!("{}/app", registry.host)]);
+    let mut image = packed(100_000);
+    Arc::get_mut(&mut image).unwrap().blobs[0].sources = vec![format!("{}/app", registry.host)];
     let target = Reference::parse(&copy).unwrap();
     client.registries.push(&target, Arc::clone(&image), &logins, &PushProgress::default()).await.unwrap();
     let scopes: Vec<String> =
         tokens.lines().into_iter().filter(|line| line.contains("copy") && line.contains("app")).collect();
     assert_eq!(scopes.len(), 1, "{:?}", tokens.lines());
     assert_eq!(client.image(&copy, &logins).await.unwrap().digest, image.digest);
-}
-
-/// Takes an image that was pulled into a store.
-async fn adopt(client: &Client, store: &ImageStore, remote: &RemoteImage, name: &str) {
-    let naming = Naming { name: name.into(), since: 0, digest: Some(remote.digest), checked: 0 };
-    let (manifest, config) = (remote.manifest.clone(), remote.config.clone());
-    let offer = Offer { id: remote.id, manifest, config, names: vec![naming], any_platform: false };
-    for lack in store.lacks(&offer).unwrap() {
-        let mut taking = store.take(lack.digest, false).unwrap();
-        taking.read(&client.layer(remote, taking.came()).await.unwrap()[..], false).unwrap();
-        store.taken(taking).unwrap();
-    }
-    store.adopt(&offer).unwrap();
 }
 
 #[tokio::test]

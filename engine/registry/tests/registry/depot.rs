@@ -1,10 +1,9 @@
 //! A registry that takes uploads, with the habits of those that there are.
 
 use std::collections::BTreeMap;
-use std::io::Write;
 use std::sync::{Arc, Mutex};
 
-use orch_engine::image::{Digest, ImageStore, ImportOptions, Packed, PushCompression};
+use orch_oci::{Descriptor, Digest, Manifest, Packed, PackedBlob, Platform, media};
 
 use crate::scripted::{Asked, CHUNK, Reply};
 
@@ -126,21 +125,26 @@ impl Depot {
     }
 }
 
-/// An image whose one layer has some more than `bytes` bytes.
+/// An image whose one layer has some more than `bytes` bytes. No registry looks into a layer.
 pub(crate) fn packed(bytes: usize) -> Arc<Packed> {
-    let home = tempfile::tempdir().unwrap();
-    let store = ImageStore::open(home.path()).unwrap();
-    let mut tar = tar::Builder::new(Vec::new());
-    let mut header = tar::Header::new_gnu();
-    header.set_size(bytes as u64);
-    header.set_mode(0o644);
-    header.set_entry_type(tar::EntryType::Regular);
-    let content: Vec<u8> = (0..bytes as u32 / 4 + 1).flat_map(u32::to_le_bytes).take(bytes).collect();
-    tar.append_data(&mut header, "file", &content[..]).unwrap();
-    // Not compressed, but in the form of gzip: the layer is pushed as it came.
-    let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::none());
-    gzip.write_all(&tar.into_inner().unwrap()).unwrap();
-    let options = ImportOptions { reference: Some("app".into()), ..ImportOptions::default() };
-    store.import(&gzip.finish().unwrap()[..], &options).unwrap();
-    Arc::new(store.pack("app", PushCompression::Gzip).unwrap())
+    let blob = |media_type: &str, content: Vec<u8>| {
+        let described =
+            serde_json::json!({"mediaType": media_type, "digest": Digest::of(&content), "size": content.len()});
+        let descriptor: Descriptor = serde_json::from_value(described).unwrap();
+        PackedBlob { descriptor, sources: Vec::new(), content: Box::new(content) }
+    };
+    let layer = blob(media::LAYER_GZIP, (0..bytes as u32 / 4 + 400).flat_map(u32::to_le_bytes).collect());
+    let platform = Platform::host();
+    let rootfs = serde_json::json!({"type": "layers", "diff_ids": [layer.descriptor.digest]});
+    let config = serde_json::json!({"os": platform.os, "architecture": platform.architecture, "rootfs": rootfs});
+    let config = blob(media::CONFIG, config.to_string().into_bytes());
+    let media_type = media::MANIFEST.to_owned();
+    let manifest = Manifest {
+        schema_version: 2,
+        media_type: media_type.clone(),
+        config: config.descriptor.clone(),
+        layers: vec![layer.descriptor.clone()],
+    };
+    let manifest = serde_json::to_vec(&manifest).unwrap();
+    Arc::new(Packed { digest: Digest::of(&manifest), media_type, manifest, platform, blobs: vec![layer, config] })
 }

@@ -1,6 +1,6 @@
 //! Manifests: what is requested, what is refused, and the messages for people.
 
-use orch_engine::image::{Platform, Reference, media};
+use orch_oci::{Platform, Reference, media};
 use orch_registry::{Limits, Logins};
 
 use crate::scripted::{Client, Contents, Part, Reply, Server, assert_says, limits, words};

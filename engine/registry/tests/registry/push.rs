@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use orch_engine::image::Reference;
+use orch_oci::Reference;
 use orch_registry::{Login, Logins, PushProgress};
 
 use crate::depot::{Depot, Habit, packed};

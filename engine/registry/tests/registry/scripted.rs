@@ -12,7 +12,7 @@ use hyper::body::{Frame, Incoming};
 use hyper::service::service_fn;
 use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
-use orch_engine::image::{Descriptor, Digest, Packed, Platform, Reference, media};
+use orch_oci::{Descriptor, Digest, Packed, Platform, Reference, media};
 use orch_registry::{Limits, Logins, Options, PullError, PushError, PushProgress, Pushed, Registries, RemoteImage};
 use tokio::net::TcpListener;
 

@@ -1,12 +1,7 @@
 //! `--change`: single Dockerfile instructions applied to an image's configuration.
 
-use orch_dockerfile::evaluate::change;
-
-use super::spec::ImageConfig;
-
-/// A parsed instruction.
-#[derive(Debug, Clone, PartialEq)]
-pub struct Change(change::Change);
+use orch_dockerfile::evaluate::change::Change;
+use orch_oci::ImageConfig;
 
 /// An invalid instruction.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -18,19 +13,19 @@ pub struct ChangeError {
     pub reason: String,
 }
 
-impl Change {
-    /// Parses `INSTRUCTION arguments`.
-    pub fn parse(text: &str) -> Result<Self, ChangeError> {
-        change::Change::parse(text).map(Self).map_err(|problem| {
+/// Applies instructions of the form `INSTRUCTION arguments` to a configuration, in order.
+///
+/// # Errors
+/// When an instruction is invalid, or changes more than the configuration.
+pub fn apply_changes(mut config: ImageConfig, changes: &[impl AsRef<str>]) -> Result<ImageConfig, ChangeError> {
+    for text in changes.iter().map(AsRef::as_ref) {
+        let change = Change::parse(text).map_err(|problem| {
             let hint = if problem.hint.is_empty() { String::new() } else { format!("; {}", problem.hint) };
             ChangeError { instruction: text.to_owned(), reason: problem.message + &hint }
-        })
+        })?;
+        change.apply(&mut config);
     }
-
-    /// Applies it to a configuration.
-    pub fn apply(self, config: &mut ImageConfig) {
-        self.0.apply(config);
-    }
+    Ok(config)
 }
 
 #[cfg(test)]
@@ -38,9 +33,7 @@ mod tests {
     use super::*;
 
     fn applied(changes: &[&str]) -> serde_json::Value {
-        let mut config = ImageConfig::default();
-        changes.iter().for_each(|change| Change::parse(change).unwrap().apply(&mut config));
-        serde_json::to_value(config).unwrap()
+        serde_json::to_value(apply_changes(ImageConfig::default(), changes).unwrap()).unwrap()
     }
 
     #[test]
@@ -106,7 +99,7 @@ mod tests {
             "HEALTHCHECK --foo=1 CMD a",
             "VOLUME [1]",
         ] {
-            assert!(Change::parse(bad).is_err(), "{bad:?} was accepted");
+            assert!(apply_changes(ImageConfig::default(), &[bad]).is_err(), "{bad:?} was accepted");
         }
     }
 }

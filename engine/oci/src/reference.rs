@@ -4,7 +4,7 @@
 
 use std::fmt;
 
-use super::digest::{Digest, DigestError};
+use crate::digest::{Digest, DigestError};
 
 /// The registry's limit for the length of a name; here it includes tag and digest, which is stricter and simpler.
 const MAX_REFERENCE_BYTES: usize = 255;

@@ -5,10 +5,11 @@
 
 use std::collections::BTreeMap;
 
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 
-use super::digest::Digest;
-pub use orch_dockerfile::image::{Empty, Healthcheck, History, ImageConfig, Platform};
+use crate::config::{History, ImageConfig, null_is_default};
+use crate::digest::Digest;
+use crate::platform::Platform;
 
 /// Media types of manifests, configurations and layers.
 pub mod media {
@@ -32,36 +33,40 @@ pub mod media {
     pub const DOCKER_LIST: &str = "application/vnd.docker.distribution.manifest.list.v2+json";
 }
 
-fn null_is_default<'de, D: Deserializer<'de>, T: Default + Deserialize<'de>>(from: D) -> Result<T, D::Error> {
-    Ok(Option::deserialize(from)?.unwrap_or_default())
-}
-
 /// The configuration blob of an image; its digest is the image's id.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) struct ImageDocument {
+pub struct ImageDocument {
+    /// RFC 3339.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) created: Option<String>,
+    pub created: Option<String>,
+    /// The author, as free text.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) author: Option<String>,
+    pub author: Option<String>,
+    /// Operating system and processor.
     #[serde(flatten)]
-    pub(crate) platform: Platform,
+    pub platform: Platform,
+    /// The execution defaults.
     #[serde(default, deserialize_with = "null_is_default")]
-    pub(crate) config: ImageConfig,
-    pub(crate) rootfs: RootFs,
+    pub config: ImageConfig,
+    /// The layers.
+    pub rootfs: RootFs,
+    /// The build steps, oldest first.
     #[serde(default, deserialize_with = "null_is_default")]
-    pub(crate) history: Vec<History>,
-    /// Results of build steps for other hosts: orch's addition.
+    pub history: Vec<History>,
+    /// The inline build cache: orch's addition.
     #[serde(rename = "orch.build.cache", default, skip_serializing_if = "Option::is_none")]
-    pub(crate) build_cache: Option<serde_json::Value>,
+    pub build_cache: Option<serde_json::Value>,
 }
 
 /// The layers of an image by the digests of their uncompressed tars, lowest first.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) struct RootFs {
+pub struct RootFs {
+    /// Always `layers`.
     #[serde(rename = "type")]
-    pub(crate) kind: String,
+    pub kind: String,
+    /// The digests of the uncompressed tars.
     #[serde(deserialize_with = "null_is_default")]
-    pub(crate) diff_ids: Vec<Digest>,
+    pub diff_ids: Vec<Digest>,
 }
 
 /// A reference to a blob.
@@ -114,9 +119,12 @@ pub struct Index {
 /// One image of docker-archive's `manifest.json`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub(crate) struct ArchivedImage {
-    pub(crate) config: String,
+pub struct ArchivedImage {
+    /// The path of the configuration in the archive.
+    pub config: String,
+    /// The names of the image.
     #[serde(default, deserialize_with = "null_is_default")]
-    pub(crate) repo_tags: Vec<String>,
-    pub(crate) layers: Vec<String>,
+    pub repo_tags: Vec<String>,
+    /// The paths of the layers in the archive, lowest first.
+    pub layers: Vec<String>,
 }

@@ -92,7 +92,7 @@ impl Digest {
 }
 
 /// The chain id of each layer, lowest first.
-pub(crate) fn chains(diff_ids: &[Digest]) -> Vec<Digest> {
+pub fn chains(diff_ids: &[Digest]) -> Vec<Digest> {
     diff_ids
         .iter()
         .scan(None, |parent, diff_id| {
@@ -138,20 +138,20 @@ impl std::str::FromStr for Digest {
 
 /// A running sha256 with a byte count.
 #[derive(Clone, Default)]
-pub(crate) struct Hasher {
+pub struct Hasher {
     state: Sha256,
     bytes: u64,
 }
 
 impl Hasher {
     /// Adds bytes.
-    pub(crate) fn update(&mut self, bytes: &[u8]) {
+    pub fn update(&mut self, bytes: &[u8]) {
         self.state.update(bytes);
         self.bytes += bytes.len() as u64;
     }
 
     /// The digest and the number of bytes.
-    pub(crate) fn finish(self) -> (Digest, u64) {
+    pub fn finish(self) -> (Digest, u64) {
         (Digest(self.state.finalize().into()), self.bytes)
     }
 }
