@@ -11,9 +11,6 @@ use crate::config::{NetworkId, Protocol};
 use crate::error::NetdError;
 use crate::port::PortError;
 
-/// The default UDP port of the tunnels. Not 4789 or 8472: some hypervisors filter them, and Swarm and flannel use them.
-pub const DEFAULT_TUNNEL_PORT: u16 = 14_789;
-
 /// The cluster as one node needs it. The default value: no cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

@@ -2,7 +2,6 @@
 //!
 //! A build runs on threads of its own. It is cancelled when its client disconnects.
 
-mod archive;
 mod context;
 mod host;
 mod network;
@@ -27,11 +26,10 @@ use orch_engine::image::Platform;
 use orch_engine::rights::Rights;
 use tokio::sync::mpsc;
 
-use crate::{DEFAULT_NETWORK, LOCAL_GROUP, Shared, chain, process_limit, room};
-pub(crate) use archive::SentArchives;
+use crate::image::disk_space;
+use crate::{DEFAULT_NETWORK, LOCAL_GROUP, Shared, chain, process_limit};
 use context::ReceivedContexts;
 use host::BuildHost;
-pub(crate) use network::Numbers;
 
 /// Build contexts that clients send take at most a tenth of the disk: results of steps take a fifth, and images need the rest.
 const CONTEXT_DISK_SHARE: u64 = 10;
@@ -126,7 +124,7 @@ fn build(
         return Err(wrong("SSH agents can only be used by builds on the same host"));
     }
     if request.compare.is_empty() {
-        tokio::runtime::Handle::current().block_on(room::free_space(shared, 0));
+        tokio::runtime::Handle::current().block_on(disk_space::free_space(shared, 0));
     }
     host_gateway(shared, &mut request)?;
     let logins = std::mem::take(&mut request.logins);
@@ -148,7 +146,7 @@ fn build(
                 drop(fetched.insert(url.clone(), builder.fetch_context(&host, url, &access, cancel)?))
             }
             BuildContext::Archive(id) => {
-                let archive = shared.sent_archives.take(id);
+                let archive = shared.builds.sent_archives.take(id);
                 let missing = || wrong("the archive of the build context is gone: each serves one build");
                 fetched.insert(id.clone(), archive.ok_or_else(missing)?);
             }
@@ -362,12 +360,12 @@ impl Shared {
 
     /// The builder, opened for the first build.
     pub(crate) fn builder(&self) -> Result<&Builder, BuildError> {
-        if let Some(builder) = self.builder.get() {
+        if let Some(builder) = self.builds.builder.get() {
             return Ok(builder);
         }
         let folder = self.config.data_dir.join("build");
         let opened = Builder::open(self.engine.clone(), &folder);
         let opened = opened.map_err(|error| wrong(format!("cannot open {}: {}", folder.display(), chain(&error))))?;
-        Ok(self.builder.get_or_init(|| opened))
+        Ok(self.builds.builder.get_or_init(|| opened))
     }
 }

@@ -13,9 +13,9 @@ use orch_spec::assignment::{Health, TaskId};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
+use crate::Shared;
 use crate::journal::now_ns;
 use crate::task::{KnownHealth, ProbeResult};
-use crate::{Shared, record};
 
 /// Docker's defaults.
 const DEFAULT_PROBE_INTERVAL: Duration = Duration::from_secs(30);
@@ -138,7 +138,7 @@ pub(crate) async fn report(shared: &Arc<Shared>, run: &Run, course: Course, resu
         shared.journal.record_health(&run.container, course.health);
         let (shared, task) = (shared.clone(), run.task.clone());
         // A failed write is logged; probing continues.
-        let _ = tokio::task::spawn_blocking(move || record::save_task(&shared, &task)).await;
+        let _ = tokio::task::spawn_blocking(move || shared.save_task(&task)).await;
     }
     true
 }

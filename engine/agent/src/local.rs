@@ -13,7 +13,7 @@ use orch_spec::assignment::{
 };
 use orch_spec::model::{ExposeSpec, MountSource, NamespaceMode, NetworkMode, PortSpec, ServiceSpec};
 
-use crate::fetch::fetch_named;
+use crate::image::fetch::fetch_named;
 use crate::random::random_id;
 use crate::record::{LocalTask, RecordError};
 use crate::{DEFAULT_NETWORK, Shared, chain};

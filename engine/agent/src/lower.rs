@@ -116,9 +116,6 @@ pub enum LowerError {
     Devices(#[from] NoDevice),
 }
 
-/// Docker's code for all of them: the engine could not start the container.
-pub const LOWER_EXIT_CODE: i32 = 125;
-
 /// Data that the agent stores with a container to read it again after an agent restart.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]

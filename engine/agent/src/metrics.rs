@@ -24,7 +24,7 @@ pub(crate) fn write(shared: &Arc<Shared>, out: &mut Exposition) {
     disk::write(&shared.config, out);
     agent::write(out);
     out.histogram("orch_reconcile_duration_seconds", "Time of one planning round of the agent.", &shared.plan_times);
-    out.histogram("orch_image_pull_seconds", "Time to pull an image.", &shared.pulls.times);
+    out.histogram("orch_image_pull_seconds", "Time to pull an image.", &shared.images.pull_times);
     dns_answers(&shared.dns.stats().answers, out);
 }
 

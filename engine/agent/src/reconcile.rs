@@ -13,11 +13,13 @@ use orch_spec::ready::Ready;
 use tokio::sync::Semaphore;
 
 use crate::health::{self, Course, Probe};
+use crate::image::fetch;
 use crate::journal::now_ns;
+use crate::network::{cluster, names, underlay};
 use crate::observe::{checks, refresh, refresh_all};
 use crate::plan::Operation;
 use crate::task::{ContainerState, ProbeResult};
-use crate::{Shared, cluster, execute, fetch, lease, names, now_ms, ready, removal, report, underlay};
+use crate::{Shared, execute, lease, now_ms, ready, report};
 
 /// A burst of changes is over after this time without a change; free memory is then returned to the kernel.
 const MEMORY_RELEASE_DELAY: Duration = Duration::from_secs(2);
@@ -125,7 +127,8 @@ pub(crate) fn spawn(shared: &Arc<Shared>, link: NodeLink) {
     tokio::spawn(lease::renew(shared.clone(), leases));
     tokio::spawn(cluster::apply_changes(shared.clone()));
     tokio::spawn(underlay::watch(shared.clone()));
-    tokio::spawn(removal::delete_lingering_links(shared.clone()));
+    let removing = shared.clone();
+    tokio::spawn(async move { removing.network.removals.delete_lingering_links(&removing.netd).await });
     tokio::spawn(run(shared.clone()));
     tokio::spawn(release_free_memory(shared.clone()));
     shared.touch();

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Mutex;
 
 use orch_engine::duplicate::{self, Content};
 use orch_spec::assignment::{TaskAssignment, TaskId};
@@ -15,8 +15,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize as SerializeDerive};
 
-use crate::task::{ObservedTask, TaskRecord};
-use crate::{Shared, chain, lock};
+use crate::lock;
+use crate::task::TaskRecord;
 
 /// A standalone container, which belongs to no stack: an assignment of its own.
 #[derive(Debug, Clone, PartialEq, SerializeDerive, Deserialize)]
@@ -117,22 +117,6 @@ impl Records {
     pub fn remove_local(&self, id: &TaskId) {
         let _turn = lock(&self.saving_locals);
         remove(&self.locals, id);
-    }
-}
-
-/// Writes a task's record if it differs from its file; most tasks never need one.
-pub(crate) fn save_task(shared: &Arc<Shared>, id: &TaskId) {
-    let changed = |t: &ObservedTask| (t.record != t.saved).then(|| t.record.clone());
-    let Some(record) = shared.lock().observed.tasks.get(id).and_then(changed) else { return };
-    match shared.records.write_task(id, &record) {
-        Ok(()) => {
-            let is_known = shared.lock().observed.tasks.get_mut(id).map(|seen| seen.saved = record).is_some();
-            // The task was removed in the meantime, and its record before this write.
-            if !is_known {
-                shared.records.remove_task(id);
-            }
-        }
-        Err(e) => tracing::warn!(task = %id, error = chain(&e), "failed to write the task record"),
     }
 }
 

@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 use orch_spec::assignment::NodeReport;
 use tokio::sync::mpsc;
 
-use crate::{Shared, now_ms, underlay};
+use crate::network::underlay;
+use crate::{Shared, now_ms};
 
 /// Between two reports in a burst of changes: each checks every task and adds an entry to the raft log. The first change is reported
 /// without delay.

@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 
 use super::network::Networks;
 use super::{line, problem};
-use crate::pull::{self, is_final};
+use crate::image::pull::{self, is_final};
 use crate::{DEFAULT_NETWORK, Shared, chain};
 
 /// The surroundings of one build.
@@ -54,7 +54,7 @@ impl BuildHost {
             network: network.to_owned(),
             pull,
             is_silent: false,
-            logins: Arc::new(crate::logins::logins(logins)),
+            logins: Arc::new(crate::image::logins::logins(logins)),
             cancel,
         }
     }
@@ -182,7 +182,7 @@ impl Host for BuildHost {
 
     fn download(&self, url: &str, to: &mut File) -> Result<Download, Failure> {
         let download = async {
-            let downloading = self.shared.pulls.registries.download(url, |piece| {
+            let downloading = self.shared.images.registries.download(url, |piece| {
                 if self.cancel.is_cancelled() {
                     return Err(std::io::Error::other("the build was cancelled"));
                 }
@@ -197,7 +197,7 @@ impl Host for BuildHost {
 
     fn remote_image(&self, name: &str, platform: &Platform) -> Result<Box<dyn RemoteImage>, Failure> {
         let reference = Reference::parse(name).map_err(|error| Failure::new(error.to_string()))?;
-        let registries = self.shared.pulls.registries.clone();
+        let registries = self.shared.images.registries.clone();
         let image = self.wait(registries.image(&reference, platform, &self.logins))?;
         let image = image.map_err(|error| Failure::new(chain(&error)))?;
         Ok(Box::new(FoundImage { registries, image, runtime: self.runtime.clone(), cancel: self.cancel.clone() }))
@@ -206,7 +206,7 @@ impl Host for BuildHost {
     fn push(&self, name: &str, image: Packed) -> Result<(), Failure> {
         let target = Reference::parse(name).map_err(|error| Failure::new(error.to_string()))?;
         let progress = PushProgress::default();
-        let pushed = self.shared.pulls.registries.push(&target, Arc::new(image), &self.logins, &progress);
+        let pushed = self.shared.images.registries.push(&target, Arc::new(image), &self.logins, &progress);
         self.wait(pushed)?.map(drop).map_err(|error| Failure::new(chain(&error)))
     }
 

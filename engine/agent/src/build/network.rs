@@ -3,7 +3,7 @@
 //! Their names and those of their addresses are numbers from 0: what a killed agent has left is found and used again, or removed, by the
 //! next one.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -50,7 +50,7 @@ impl Networks {
         if let Some(free) = lock(&self.state).free.get_mut(network).and_then(Vec::pop) {
             return Ok(free);
         }
-        let id = self.shared.take_build_number();
+        let id = self.shared.builds.reserve_namespace();
         lock(&self.state).made.insert(id.clone(), network.to_owned());
         let failed = |why: String| Failure::new(format!("cannot connect a command to the network {network}: {why}"));
         let request = AddressRequest { holder: id.clone(), name: id.clone(), ..AddressRequest::default() };
@@ -116,29 +116,11 @@ impl Networks {
             let sandbox = SandboxId(id.clone());
             self.shared.dns.detach(&sandbox);
             self.shared.dns.remove_sandbox(&sandbox);
-            self.shared.removals.remove(&self.shared.netd, sandbox);
+            self.shared.network.removals.remove(&self.shared.netd, sandbox);
             if let Err(error) = self.runtime.block_on(self.shared.control.release_address(network, id.clone())) {
                 tracing::warn!(holder = id, error = error.message, "failed to release an address of a build");
             }
-            self.shared.give_build_number(&id);
+            self.shared.builds.release_namespace(&id);
         }
-    }
-}
-
-/// The names of namespaces in use.
-#[derive(Debug, Default)]
-pub(crate) struct Numbers(Mutex<BTreeSet<u32>>);
-
-impl Shared {
-    fn take_build_number(&self) -> String {
-        let mut used = lock(&self.build_numbers.0);
-        let number = (0..).find(|number| !used.contains(number)).unwrap_or_default();
-        used.insert(number);
-        format!("build-{number}")
-    }
-
-    fn give_build_number(&self, id: &str) {
-        let number = id.strip_prefix("build-").and_then(|number| number.parse().ok());
-        number.map(|number| lock(&self.build_numbers.0).remove(&number));
     }
 }

@@ -5,8 +5,10 @@ use std::sync::Arc;
 use orch_netd::{NetworkId, SandboxId};
 use orch_spec::assignment::{NetworkName, TaskAssignment, TaskId, TaskNetwork};
 
-use super::{finish, lower_endpoint};
-use crate::{Shared, chain, names};
+use super::outcome::finish;
+use super::sandbox::lower_endpoint;
+use crate::network::names;
+use crate::{Shared, chain};
 
 /// Connects the namespace to a network that its task is assigned to.
 pub(super) fn connect(shared: &Arc<Shared>, id: &TaskId, network: &NetworkName) -> bool {

@@ -14,11 +14,11 @@ use orch_engine::logs::reader::LogQuery;
 use orch_spec::assignment::{DesiredTask, PreStart, TaskAssignment, TaskId, TaskNetwork};
 use orch_spec::model::{HookSpec, ServiceSpec};
 
-use super::{TaskFailure, configuration};
+use super::configuration::configuration;
+use super::outcome::TaskFailure;
 use crate::lower::{files, lent};
 use crate::observe::refresh;
 use crate::random::random_id;
-use crate::record::save_task;
 use crate::task::{Activity, ContainerState};
 use crate::{Shared, chain};
 
@@ -55,7 +55,7 @@ pub(super) fn run(
     if let Some(seen) = shared.lock().observed.tasks.get_mut(&task.id) {
         seen.record.pre_started = true;
     }
-    save_task(shared, &task.id);
+    shared.save_task(&task.id);
     Ok(())
 }
 

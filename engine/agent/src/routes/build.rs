@@ -42,7 +42,7 @@ async fn receive_archive(State(shared): State<Arc<Shared>>, body: Body) -> Answe
             shared.builder().and_then(|builder| builder.receive_context(reader, shared.build_context_limit()));
         let message = |error: BuildError| error.problems.into_iter().map(|problem| problem.message).collect::<String>();
         let context = context.map_err(|error| ErrorDetail::new("invalid", message(error)))?;
-        shared.sent_archives.add(id.clone(), context, shared.build_context_limit());
+        shared.builds.sent_archives.add(id.clone(), context, shared.build_context_limit());
         Ok(Json(ArchiveAnswer { id }))
     })
     .await

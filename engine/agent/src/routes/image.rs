@@ -179,7 +179,7 @@ pub(super) async fn import(
 
 /// The file at an address, as it arrives.
 fn downloaded(shared: &Shared, url: String) -> Body {
-    let (registries, runtime) = (shared.pulls.registries.clone(), tokio::runtime::Handle::current());
+    let (registries, runtime) = (shared.images.registries.clone(), tokio::runtime::Handle::current());
     // Writing waits for the import, so it must leave the runtime's context.
     written_body(move |to| {
         runtime

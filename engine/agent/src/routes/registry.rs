@@ -21,9 +21,10 @@ use orch_registry::{Found, Logins};
 use tokio::sync::{mpsc, watch};
 
 use super::{Answer, Refusal};
-use crate::logins::{logins, registry_login};
-use crate::pull::{self, is_final};
-use crate::{Shared, chain, download, push};
+use crate::image::logins::{logins, registry_login};
+use crate::image::pull::{self, is_final};
+use crate::image::{download, push};
+use crate::{Shared, chain};
 
 /// Between two progress events of one image: readable for people.
 const PROGRESS_EVENT_INTERVAL: Duration = Duration::from_millis(200);
@@ -129,7 +130,7 @@ async fn push(State(shared): State<Arc<Shared>>, Json(request): Json<PushRequest
 
 /// `POST registry/login`.
 async fn login(State(shared): State<Arc<Shared>>, Json(request): Json<LoginRequest>) -> Answer<LoginResponse> {
-    let accepted = shared.pulls.registries.login(&registry_login(request.login)).await;
+    let accepted = shared.images.registries.login(&registry_login(request.login)).await;
     let accepted = accepted.map_err(|error| ErrorDetail::new(download::code(&error.failure), chain(&error)))?;
     Ok(Json(LoginResponse { identity_token: accepted.identity_token.unwrap_or_default() }))
 }
@@ -137,7 +138,7 @@ async fn login(State(shared): State<Arc<Shared>>, Json(request): Json<LoginReque
 /// `POST registry/search`.
 async fn search(State(shared): State<Arc<Shared>>, Json(request): Json<SearchRequest>) -> Answer<Vec<FoundRepository>> {
     let limit = if request.limit == 0 { DEFAULT_SEARCH_LIMIT } else { request.limit as usize };
-    let found = shared.pulls.registries.search(&request.term, limit, &logins(request.logins)).await;
+    let found = shared.images.registries.search(&request.term, limit, &logins(request.logins)).await;
     let found = found.map_err(|error| ErrorDetail::new(download::code(&error.failure), chain(&error)))?;
     let repository = |found: Found| FoundRepository {
         name: found.name,
@@ -156,13 +157,13 @@ fn lookup(request: LookupRequest) -> Result<(Reference, Logins), Refusal> {
 /// `POST registry/tags`.
 async fn tags(State(shared): State<Arc<Shared>>, Json(request): Json<LookupRequest>) -> Answer<Vec<String>> {
     let (reference, logins) = lookup(request)?;
-    Ok(Json(shared.pulls.registries.tags(&reference, &logins).await.map_err(|error| download::detail(&error))?))
+    Ok(Json(shared.images.registries.tags(&reference, &logins).await.map_err(|error| download::detail(&error))?))
 }
 
 /// `POST registry/manifest`.
 async fn manifest(State(shared): State<Arc<Shared>>, Json(request): Json<LookupRequest>) -> Answer<RemoteManifest> {
     let (reference, logins) = lookup(request)?;
-    let described = shared.pulls.registries.describe(&reference, &logins).await;
+    let described = shared.images.registries.describe(&reference, &logins).await;
     let (descriptor, platforms) = described.map_err(|error| download::detail(&error))?;
     Ok(Json(RemoteManifest {
         media_type: descriptor.media_type,
@@ -187,7 +188,7 @@ async fn tag_state(shared: &Shared, image: String, logins: &Logins) -> TagState 
     };
     let here = reference.digest().or_else(|| Some(shared.engine.images().confirmed(&state.image)?.0));
     state.here = here.map(|digest| digest.to_string()).unwrap_or_default();
-    match shared.pulls.registries.resolve(&reference, logins).await {
+    match shared.images.registries.resolve(&reference, logins).await {
         Ok(digest) => {
             state.registry = digest.to_string();
             state.outdated = here.is_some_and(|here| here != digest);

@@ -16,7 +16,7 @@ use serde::Deserialize;
 use super::image::repeated;
 use super::{Answer, Refusal, blocking, image_detail};
 use crate::body::{body_reader, written_body};
-use crate::fetch::{from_api, missing_blobs, to_api};
+use crate::image::fetch::{from_api, missing_blobs, to_api};
 use crate::{Shared, chain};
 
 /// Largest offer: a manifest and a configuration of 4 MiB each, and as much again because JSON escapes their quotes.
@@ -43,7 +43,7 @@ pub(super) async fn resolve(
     RawQuery(query): RawQuery,
 ) -> Answer<BTreeMap<String, Option<NamedImage>>> {
     let names = repeated(query.as_deref(), "name");
-    blocking(move || Ok(Json(crate::fetch::named(&shared, &names)))).await
+    blocking(move || Ok(Json(crate::image::fetch::named(&shared, &names)))).await
 }
 
 /// `?name=&image=&offset=`.
@@ -67,7 +67,7 @@ pub(super) async fn blob(
     Query(query): Query<TransferQuery>,
 ) -> Result<Response<Body>, Refusal> {
     let digest = digest(&name)?;
-    let turn = shared.transfers.uploads.clone().acquire_owned().await;
+    let turn = shared.images.uploads.clone().acquire_owned().await;
     let turn = turn.map_err(|error| ErrorDetail::new("unavailable", error.to_string()))?;
     let giving = blocking(move || Ok(shared.engine.images().give(&query.image, digest, query.offset)?)).await?;
     let (mut reader, compressed) = (giving.reader, giving.compressed);

@@ -15,18 +15,10 @@ use orch_spec::assignment::{
     Assignment, DesiredTask, NameAssignment, NetworkAssignment, NetworkName, TaskAssignment, TaskId, TaskNetwork,
 };
 
+use crate::shared::ServedNames;
 use crate::state::State;
 use crate::task::{Activity, ContainerState, ObservedTask};
 use crate::{Shared, chain, lock};
-
-/// What was last sent to the name server.
-#[derive(Debug, Default)]
-pub(crate) struct ServedNames {
-    /// Digest of each network's records.
-    digests: BTreeMap<NetworkName, u64>,
-    /// Tasks that were started here and whose names the control plane has not assigned yet.
-    starting: BTreeSet<TaskId>,
-}
 
 /// A task of this node, with what its names depend on.
 struct LocalNames<'a> {
@@ -40,7 +32,7 @@ struct LocalNames<'a> {
 /// Applies the names of a new assignment. Must run before planning, so that containers started by this assignment can resolve their
 /// dependencies.
 pub(crate) fn apply(shared: &Shared, assignment: &Assignment) {
-    let mut served = lock(&shared.names);
+    let mut served = lock(&shared.network.names);
     let is_outdated = {
         let state = shared.lock();
         state.assigned && assignment.version < state.assignment.version
@@ -52,7 +44,7 @@ pub(crate) fn apply(shared: &Shared, assignment: &Assignment) {
 
 /// Adds the names of a container that is about to start. Its network namespace exists already.
 pub(crate) fn add_starting(shared: &Shared, task: &TaskAssignment) {
-    let mut served = lock(&shared.names);
+    let mut served = lock(&shared.network.names);
     served.starting.insert(task.id.clone());
     let (assignment, here) = {
         let state = shared.lock();
@@ -83,7 +75,7 @@ pub(crate) fn add_starting(shared: &Shared, task: &TaskAssignment) {
 
 /// Removes the names of containers that exited before the control plane assigned their names.
 pub(crate) fn remove_exited(shared: &Shared) {
-    let mut served = lock(&shared.names);
+    let mut served = lock(&shared.network.names);
     if served.starting.is_empty() {
         return;
     }

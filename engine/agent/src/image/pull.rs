@@ -1,44 +1,20 @@
 //! Pulls images from registries on request.
 //!
 //! Requests for the same image share one transfer. It is cancelled when no client waits for it; the image store keeps the partial layers,
-//! and the next pull resumes them. If another node has the image, the layers are fetched from there: see [`crate::fetch`].
+//! and the next pull resumes them. If another node has the image, the layers are fetched from there: see [`crate::image::fetch`].
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Instant;
 
 use orch_api::error::ErrorDetail;
-use orch_api::histogram::Histogram;
 use orch_api::registry::{PullImage, PullWhen, TransferEvent, TransferStage};
 use orch_engine::image::{Digest, Offer, Platform, Reference};
-use orch_registry::{Logins, Registries};
-use tokio::sync::{Semaphore, watch};
+use orch_registry::Logins;
+use tokio::sync::watch;
 
-use crate::download::{Download, detail, failed, offer, refused};
-use crate::{Shared, fetch, lock, now_ms};
-
-/// Concurrent layer downloads of all pulls. More would share the same bandwidth and processors without finishing sooner.
-const MAX_CONCURRENT_LAYERS: usize = 6;
-
-/// Running pulls, and the registry client.
-pub(crate) struct Pulls {
-    pub(crate) registries: Registries,
-    running: Mutex<BTreeMap<String, watch::Sender<TransferEvent>>>,
-    pub(crate) layers: Semaphore,
-    /// Durations of the pulls that have transferred an image.
-    pub(crate) times: Histogram,
-}
-
-impl Pulls {
-    pub(crate) fn new(registries: Registries) -> Self {
-        Self {
-            registries,
-            running: Mutex::default(),
-            layers: Semaphore::new(MAX_CONCURRENT_LAYERS),
-            times: Histogram::default(),
-        }
-    }
-}
+use super::download::{Download, detail, failed, offer, refused};
+use super::fetch;
+use crate::{Shared, lock, now_ms};
 
 /// Pulls an image, or joins a running transfer of it; the second value tells which. The receiver shows the progress, and a final stage at
 /// the end.
@@ -48,7 +24,7 @@ pub(crate) fn start(
     logins: &Arc<Logins>,
 ) -> (watch::Receiver<TransferEvent>, bool) {
     let key = format!("{} {} {:?}", image.name, image.platform, image.when);
-    let mut running = lock(&shared.pulls.running);
+    let mut running = lock(&shared.images.pulls);
     if let Some(transfer) = running.get(&key) {
         return (transfer.subscribe(), true);
     }
@@ -64,7 +40,7 @@ pub(crate) fn start(
             tokio::select! {
                 outcome = &mut work => break Some(outcome),
                 () = progress.closed() => {
-                    let mut running = lock(&shared.pulls.running);
+                    let mut running = lock(&shared.images.pulls);
                     // Another request may have joined in the meantime.
                     if progress.receiver_count() == 0 {
                         running.remove(&key);
@@ -77,9 +53,9 @@ pub(crate) fn start(
             tracing::info!(image = image.name, "pull cancelled: all clients disconnected");
             return;
         };
-        lock(&shared.pulls.running).remove(&key);
+        lock(&shared.images.pulls).remove(&key);
         if outcome.as_ref().is_ok_and(|pulled| pulled.transferred) {
-            shared.pulls.times.observe(began.elapsed());
+            shared.images.pull_times.observe(began.elapsed());
         }
         finish(&progress, outcome);
         shared.touch();
@@ -131,7 +107,7 @@ impl Transfer<'_> {
         }
         let download = Download { shared: self.shared, image: &self.image.name, progress: self.progress };
         download.stage(TransferStage::Resolving);
-        let registries = &self.shared.pulls.registries;
+        let registries = &self.shared.images.registries;
         if let Some((id, Some(known))) = local {
             let digest = registries.resolve(&reference, self.logins).await.map_err(|error| detail(&error))?;
             if digest == known {

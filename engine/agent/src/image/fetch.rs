@@ -14,41 +14,20 @@ use orch_api::image::{BlobStream, Holder, ImageName, ImageOffer, MissingBlob, Na
 use orch_engine::image::{Digest, MissingContent, Naming, Offer, Taking, TransferError, is_disk_full};
 use orch_spec::assignment::TaskAssignment;
 use tokio::runtime::Handle;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::mpsc;
 
+use super::download::pull_by_id;
 use crate::body::{MAX_QUEUED_LAYER_CHUNKS, reader};
-use crate::download::pull_by_id;
 use crate::plan::Resource;
 use crate::retry_delay::retry_delay;
 use crate::{Shared, chain, now_ms};
 
-/// Concurrent fetches: a few saturate the network, and each needs a thread that writes.
-const MAX_CONCURRENT_FETCHES: usize = 3;
-/// Layers that are sent to other nodes concurrently.
-const MAX_CONCURRENT_UPLOADS: usize = 16;
 /// A source node that sends nothing for this time is given up. A disk under load needs less for the next chunk.
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay before the first retry in milliseconds, doubled with each further one.
 const FIRST_FETCH_RETRY_MS: u64 = 500;
 /// Longest delay before a retry in milliseconds: short, so that a returning node is soon used.
 const MAX_FETCH_RETRY_MS: u64 = 10_000;
-
-/// Limits of image transfers between nodes.
-#[derive(Debug)]
-pub(crate) struct Transfers {
-    fetches: Semaphore,
-    /// A permit is held while a layer is sent to another node.
-    pub(crate) uploads: Arc<Semaphore>,
-}
-
-impl Default for Transfers {
-    fn default() -> Self {
-        Self {
-            fetches: Semaphore::new(MAX_CONCURRENT_FETCHES),
-            uploads: Arc::new(Semaphore::new(MAX_CONCURRENT_UPLOADS)),
-        }
-    }
-}
 
 /// Why a fetch failed.
 #[derive(Debug)]
@@ -111,7 +90,7 @@ pub(crate) fn missing_blobs(lacks: &[MissingContent]) -> Vec<MissingBlob> {
 
 /// Fetches an image and stores the outcome in the state; the loop then plans again.
 pub(crate) async fn fetch(shared: Arc<Shared>, image: String) {
-    let outcome = match shared.transfers.fetches.acquire().await {
+    let outcome = match shared.images.fetches.acquire().await {
         Ok(_turn) => attempt(&shared, &image).await,
         Err(_) => return,
     };
@@ -143,7 +122,7 @@ pub(crate) async fn fetch(shared: Arc<Shared>, image: String) {
 /// Why the fetch failed.
 pub(crate) async fn fetch_named(shared: &Arc<Shared>, name: &str) -> Result<bool, String> {
     let Some(image) = shared.control.image_named(name.to_owned()).await else { return Ok(false) };
-    let Ok(_turn) = shared.transfers.fetches.acquire().await else { return Ok(false) };
+    let Ok(_turn) = shared.images.fetches.acquire().await else { return Ok(false) };
     attempt(shared, &image).await.map(|()| true).map_err(|error| error.text)
 }
 
@@ -165,7 +144,7 @@ pub(crate) async fn fetch_by_id(shared: &Arc<Shared>, image: &str) -> bool {
     if !holders.is_ok_and(|holders| !holders.have.is_empty()) {
         return false;
     }
-    let Ok(_turn) = shared.transfers.fetches.acquire().await else { return false };
+    let Ok(_turn) = shared.images.fetches.acquire().await else { return false };
     match attempt(shared, image).await {
         Ok(()) => true,
         Err(error) => {
@@ -225,7 +204,7 @@ async fn attempt(shared: &Arc<Shared>, image: &str) -> Result<(), FetchError> {
                 let text = format!(
                     "image {} could not be fetched: the disk of {} is full: {}",
                     fetch.name,
-                    crate::hostname(),
+                    crate::facts::hostname(),
                     error.text
                 );
                 return Err(FetchError { text, ..error });

@@ -7,7 +7,7 @@ use std::time::Duration;
 use orch_netd::{Netd, SandboxId};
 use tokio::sync::Notify;
 
-use crate::{Shared, chain, lock};
+use crate::{chain, lock};
 
 /// The kernel has deleted the links of a removed sandbox after this time, unless something holds its namespace.
 const LINK_DELETION_DELAY: Duration = Duration::from_secs(1);
@@ -19,7 +19,7 @@ const MAX_QUIET_WAIT: Duration = Duration::from_secs(10);
 pub(crate) struct Removals {
     batches: Mutex<Batches>,
     batch_done: Condvar,
-    /// Wakes [`delete_lingering_links`].
+    /// Wakes [`Self::delete_lingering_links`].
     removed: Notify,
 }
 
@@ -56,23 +56,22 @@ impl Removals {
             self.removed.notify_one();
         }
     }
-}
 
-/// Background task: deletes veth links of removed sandboxes that the kernel has not cleaned up. Links disappear with their namespace, which
-/// something can hold for minutes: one TCP connection with an unacknowledged last packet is enough.
-pub(crate) async fn delete_lingering_links(shared: Arc<Shared>) {
-    loop {
-        shared.removals.removed.notified().await;
-        let quiet = async {
-            while tokio::time::timeout(LINK_DELETION_DELAY, shared.removals.removed.notified()).await.is_ok() {}
-        };
-        // If removals never pause, links that the kernel is about to delete are deleted here too.
-        let _ = tokio::time::timeout(MAX_QUIET_WAIT, quiet).await;
-        let netd = shared.netd.clone();
-        match tokio::task::spawn_blocking(move || netd.delete_lingering_links()).await {
-            Ok(Ok(())) => {}
-            Ok(Err(e)) => tracing::warn!(error = chain(&e), "failed to delete the links of removed containers"),
-            Err(e) => tracing::error!(error = %e, "deleting the links of removed containers panicked"),
+    /// Background task: deletes veth links of removed sandboxes that the kernel has not cleaned up. Links disappear with their namespace, which
+    /// something can hold for minutes: one TCP connection with an unacknowledged last packet is enough.
+    pub(crate) async fn delete_lingering_links(&self, netd: &Arc<Netd>) {
+        loop {
+            self.removed.notified().await;
+            let quiet =
+                async { while tokio::time::timeout(LINK_DELETION_DELAY, self.removed.notified()).await.is_ok() {} };
+            // If removals never pause, links that the kernel is about to delete are deleted here too.
+            let _ = tokio::time::timeout(MAX_QUIET_WAIT, quiet).await;
+            let netd = netd.clone();
+            match tokio::task::spawn_blocking(move || netd.delete_lingering_links()).await {
+                Ok(Ok(())) => {}
+                Ok(Err(e)) => tracing::warn!(error = chain(&e), "failed to delete the links of removed containers"),
+                Err(e) => tracing::error!(error = %e, "deleting the links of removed containers panicked"),
+            }
         }
     }
 }

@@ -9,7 +9,8 @@ use orch_engine::image::{PushCompression, Reference};
 use orch_registry::{Logins, PushProgress, Pushed};
 use tokio::sync::watch;
 
-use crate::{Shared, chain, download, now_ms};
+use super::download;
+use crate::{Shared, chain, now_ms};
 
 /// Between two updates of a push's progress.
 const PUSH_PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
@@ -76,7 +77,7 @@ async fn transfer(
     let packed =
         packing.await.map_err(|error| failed(&error))?.map_err(|error| crate::refusal::image_detail(&error))?;
     let packed: Vec<_> = packed.into_iter().map(Arc::new).collect();
-    let pushed = shared.pulls.registries.push_variants(&target, &packed, logins, progress).await;
+    let pushed = shared.images.registries.push_variants(&target, &packed, logins, progress).await;
     let pushed = pushed.map_err(|error| ErrorDetail::new(download::code(&error.failure), chain(&error)))?;
     let (inner, name, digest) = (shared.clone(), image.to_owned(), pushed.digest);
     let noting = tokio::task::spawn_blocking(move || inner.engine.images().confirm(&name, digest, now_ms()));

@@ -1,19 +1,14 @@
-//! Checks that the network between the nodes carries container traffic: probes the path to each node when it joins and periodically, to
-//! find blocked ports, a small MTU or wrong checksums.
+//! The results of probing the network paths to other nodes.
 //!
 //! [`Underlays`] is pure: it decides which path is probed next and which failures are reported. A failure is reported after two equal
 //! verdicts in a row, since the other node may still be creating its tunnel. Nodes that do not answer at all are not reported here.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use orch_netd::{Underlay, UnderlayVerdict};
-use orch_spec::assignment::{Assignment, NodeId, UNPUBLISHED_SEPARATOR};
-
-use crate::{Shared, chain, lock};
+use orch_spec::assignment::NodeId;
 
 /// Delay before the first probe: a node that has joined needs time to create its tunnels.
 const FIRST_PROBE_DELAY: Duration = Duration::from_secs(3);
@@ -23,11 +18,9 @@ const CONFIRMATION_DELAY: Duration = Duration::from_secs(5);
 const FAILING_PATH_INTERVAL: Duration = Duration::from_secs(15);
 /// Between probes of a working path: each costs three packets.
 const WORKING_PATH_INTERVAL: Duration = Duration::from_secs(600);
-/// Shortest time between two checks for due probes.
-const MIN_SCHEDULE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A path to another node: own address, other address.
-type Path = (IpAddr, IpAddr);
+pub(crate) type Path = (IpAddr, IpAddr);
 
 #[derive(Debug)]
 struct ProbedPath {
@@ -44,7 +37,7 @@ struct ProbedPath {
 pub(crate) struct Underlays {
     paths: BTreeMap<NodeId, ProbedPath>,
     /// This host's address if its network card computes wrong checksums inside tunnels, so that the kernel computes them.
-    software_checksums: Option<IpAddr>,
+    pub(crate) software_checksums: Option<IpAddr>,
     /// Name and driver of that card.
     card: String,
     reported: Option<BTreeMap<NodeId, String>>,
@@ -58,7 +51,11 @@ impl Underlays {
     }
 
     /// Updates the set of paths. Returns the path to probe now, or when the next probe is due.
-    fn next(&mut self, paths: &BTreeMap<NodeId, Path>, now: Instant) -> Result<(NodeId, Path), Option<Instant>> {
+    pub(crate) fn next(
+        &mut self,
+        paths: &BTreeMap<NodeId, Path>,
+        now: Instant,
+    ) -> Result<(NodeId, Path), Option<Instant>> {
         self.paths.retain(|node, known| paths.get(node) == Some(&known.path));
         for (node, path) in paths {
             let new = ProbedPath {
@@ -77,7 +74,7 @@ impl Underlays {
     }
 
     /// Stores the verdict of a probe; `None` if the probe failed. Returns whether the kernel must compute checksums from now on.
-    fn store(&mut self, node: &NodeId, path: Path, verdict: Option<UnderlayVerdict>, now: Instant) -> bool {
+    pub(crate) fn store(&mut self, node: &NodeId, path: Path, verdict: Option<UnderlayVerdict>, now: Instant) -> bool {
         let Some(probed) = self.paths.get_mut(node).filter(|known| known.path == path) else { return false };
         probed.was_probed = true;
         let is_confirmed = verdict.is_some() && kind(probed.last) == kind(verdict);
@@ -109,7 +106,11 @@ impl Underlays {
 
     /// The failures by node, and the ports that `own` does not publish, if they differ from the last report. Until every path was probed
     /// once, the previous agent's report is valid unless the ports have changed.
-    fn changed_report(&mut self, own: &NodeId, unpublished: Option<String>) -> Option<BTreeMap<NodeId, String>> {
+    pub(crate) fn changed_report(
+        &mut self,
+        own: &NodeId,
+        unpublished: Option<String>,
+    ) -> Option<BTreeMap<NodeId, String>> {
         let reported = self.reported.as_ref().and_then(|reported| reported.get(own));
         let is_probed = self.paths.values().all(|known| known.was_probed);
         let has_paths = !self.paths.is_empty() || self.reported.is_some();
@@ -141,13 +142,6 @@ fn kind(verdict: Option<UnderlayVerdict>) -> Option<std::mem::Discriminant<Under
     verdict.map(|verdict| std::mem::discriminant(&verdict))
 }
 
-/// The paths from this node to the others.
-fn paths(assignment: &Assignment) -> BTreeMap<NodeId, Path> {
-    let Some(mesh) = &assignment.mesh else { return BTreeMap::new() };
-    let Some(own) = &mesh.own else { return BTreeMap::new() };
-    mesh.peers.iter().map(|peer| (peer.node.clone(), (own.underlay, peer.underlay))).collect()
-}
-
 /// The interface that has an address, with the name of its driver if it has one.
 fn card(address: IpAddr) -> String {
     let name = nix::ifaddrs::getifaddrs().ok().and_then(|mut all| {
@@ -163,65 +157,6 @@ fn card(address: IpAddr) -> String {
         Some(driver) => format!("{name} ({})", driver.to_string_lossy()),
         None => name,
     }
-}
-
-/// This host's address if the kernel must compute the checksums inside tunnels.
-pub(crate) fn software_checksums(shared: &Shared) -> Option<IpAddr> {
-    lock(&shared.underlays).software_checksums
-}
-
-/// The network failures to report to the control plane, and the ports that this node does not publish, if they have changed.
-pub(crate) fn changed_report(shared: &Shared) -> Option<BTreeMap<NodeId, String>> {
-    let unpublished = lock(&shared.applying.refused).join(UNPUBLISHED_SEPARATOR);
-    let unpublished = (!unpublished.is_empty()).then_some(unpublished);
-    lock(&shared.underlays).changed_report(&shared.config.node, unpublished)
-}
-
-/// Background task: probes the paths to other nodes when they are due.
-pub(crate) async fn watch(shared: Arc<Shared>) {
-    let mut version = shared.version.subscribe();
-    loop {
-        // A probe has this node's announced address, which packets of a translated host do not have before they leave.
-        let is_translated = shared.config.translated.load(Relaxed);
-        let paths = if is_translated { BTreeMap::new() } else { paths(&shared.lock().assignment.clone()) };
-        let next = lock(&shared.underlays).next(&paths, Instant::now());
-        match next {
-            Ok((node, path)) => probe(&shared, &node, path).await,
-            Err(due) => {
-                let due = due.map(tokio::time::Instant::from_std);
-                let sleep = async {
-                    match due {
-                        Some(due) => tokio::time::sleep_until(due).await,
-                        None => std::future::pending().await,
-                    }
-                };
-                tokio::select! {
-                    () = sleep => {}
-                    changed = version.changed() => if changed.is_err() { return },
-                }
-                tokio::time::sleep(MIN_SCHEDULE_INTERVAL).await;
-            }
-        }
-    }
-}
-
-async fn probe(shared: &Arc<Shared>, node: &NodeId, path: Path) {
-    let (netd, (_, peer)) = (shared.netd.clone(), path);
-    let verdict = match tokio::task::spawn_blocking(move || netd.probe_underlay(peer)).await {
-        Ok(Ok(verdict)) => Some(verdict),
-        Ok(Err(e)) => {
-            tracing::debug!(node = %node.0, error = chain(&e), "failed to probe the network path to a node");
-            None
-        }
-        Err(e) => {
-            tracing::error!(error = %e, "probing the network path to a node panicked");
-            None
-        }
-    };
-    if lock(&shared.underlays).store(node, path, verdict, Instant::now()) {
-        shared.applying.notify();
-    }
-    shared.touch();
 }
 
 #[cfg(test)]

@@ -12,8 +12,9 @@ use orch_engine::image::{Descriptor, MissingContent, Naming, Offer, Platform, Re
 use orch_registry::{BlobStatus, Failure, Logins, PullError, RemoteImage};
 use tokio::sync::{mpsc, watch};
 
+use super::disk_space;
 use crate::body::{MAX_QUEUED_LAYER_CHUNKS, reader};
-use crate::{Shared, chain, now_ms, room};
+use crate::{Shared, chain, now_ms};
 
 /// Concurrent layer downloads of one image: as many connections as Docker opens to a registry.
 const MAX_LAYERS_PER_IMAGE: usize = 3;
@@ -37,7 +38,7 @@ impl Download<'_> {
     pub(crate) async fn run(&self, offer: Offer, remote: &RemoteImage) -> Result<(), ErrorDetail> {
         let images = self.shared.engine.images();
         let lacks = images.lacks(&offer).map_err(|error| refused(&error))?;
-        room::free_space(self.shared, images.estimate(&lacks)).await;
+        disk_space::free_space(self.shared, images.estimate(&lacks)).await;
         images.check_fits(&lacks).map_err(|error| refused(&error))?;
         self.progress.send_modify(|event| {
             event.stage = TransferStage::Pulling;
@@ -57,7 +58,7 @@ impl Download<'_> {
 
     /// Downloads one layer. If its digest is wrong, it is requested again, from another server if there is one.
     async fn layer(&self, remote: &RemoteImage, lack: &MissingContent) -> Result<(), ErrorDetail> {
-        let Ok(_turn) = self.shared.pulls.layers.acquire().await else { return Ok(()) };
+        let Ok(_turn) = self.shared.images.downloads.acquire().await else { return Ok(()) };
         let Some(layer) = remote.layers.iter().find(|layer| layer.digest == lack.digest) else { return Ok(()) };
         let mut was_damaged = false;
         loop {
@@ -90,7 +91,7 @@ impl Download<'_> {
             Err(error) => return Ok(Err((error, remote.from.clone()))),
         };
         let offset = taking.came();
-        let mut bytes = self.shared.pulls.registries.blob(remote, layer, offset);
+        let mut bytes = self.shared.images.registries.blob(remote, layer, offset);
         let status = bytes.status();
         self.progress.send_modify(|event| event.current += offset);
         let (sender, receiver) = mpsc::channel::<std::io::Result<Bytes>>(MAX_QUEUED_LAYER_CHUNKS);
@@ -167,7 +168,7 @@ pub(crate) async fn pull_by_id(shared: &Arc<Shared>, name: &str, id: &str) -> Re
     let logins = Logins::default();
     let (progress, _) = watch::channel(TransferEvent::default());
     let download = Download { shared, image: name, progress: &progress };
-    let remote = shared.pulls.registries.image(&reference, &Platform::host(), &logins).await;
+    let remote = shared.images.registries.image(&reference, &Platform::host(), &logins).await;
     let remote = remote.map_err(|error| detail(&error))?;
     if remote.id.to_string() != id {
         let text = format!("{name} now refers to another image in its registry");

@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use orch_netd::{
@@ -15,9 +15,8 @@ use orch_netd::{
 };
 use orch_spec::assignment::{Assignment, MeshPortAssignment, NodeId, OverlayAssignment, ServiceAssignment};
 
-use tokio::sync::Notify;
-
-use crate::{Shared, chain, lock, underlay};
+use super::underlay;
+use crate::{Shared, chain, lock};
 
 /// Longest pause after applying, during which changes are collected.
 const MAX_APPLY_PAUSE: Duration = Duration::from_millis(100);
@@ -32,44 +31,10 @@ const MAX_APPLY_RETRY_DELAY: Duration = Duration::from_secs(8);
 /// the node needs some seconds to notice a new one.
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What was applied last.
-#[derive(Debug, Default)]
-pub(crate) struct Applying {
-    /// The version that was applied without any refusal. Locked before the assignment is read and until it is applied, so that two threads
-    /// do not undo each other's changes.
-    complete: Mutex<Option<u64>>,
-    /// The overlay networks that netd knows, with the MTU of their underlay.
-    overlays: Mutex<Vec<(NetworkId, u32)>>,
-    /// Ports that are not published here, because another program uses them, each with the reason.
-    pub(crate) refused: Mutex<Vec<String>>,
-    /// Since when this host lacks the address at which other nodes reach it.
-    address_missing_since: Mutex<Option<Instant>>,
-    /// The failures of the last attempt, which are logged once.
-    failures: Mutex<Vec<String>>,
-    /// Wakes [`apply_changes`].
-    changed: Notify,
-}
-
-impl Applying {
-    /// Requests an update after a change outside the assignment.
-    pub(crate) fn notify(&self) {
-        self.changed.notify_one();
-    }
-
-    /// Logs those failures that the last attempt did not have.
-    fn log(&self, failures: Vec<String>) {
-        let mut known = lock(&self.failures);
-        for error in failures.iter().filter(|error| !known.contains(error)) {
-            tracing::warn!(error, "part of the cluster network configuration failed, will retry");
-        }
-        *known = failures;
-    }
-}
-
 /// Whether networks between nodes cannot be created yet, because this host lacks the address at which other nodes reach it.
 pub(crate) fn waits_for_address(shared: &Shared) -> bool {
     let address = shared.netd.cluster().underlay.map(|underlay| underlay.local());
-    let mut since = lock(&shared.applying.address_missing_since);
+    let mut since = lock(&shared.network.applying.address_missing_since);
     if address.is_none_or(|address| shared.netd.underlay_mtu(address).is_ok()) {
         *since = None;
         return false;
@@ -207,11 +172,11 @@ pub(crate) fn is_affected(shared: &Shared, assignment: &Assignment) -> bool {
 /// there is a new one, this returns after applying. Other changes are applied soon, several at a time.
 pub(crate) async fn update(shared: &Arc<Shared>, assignment: &Assignment) {
     let is_known = |(network, mtu): &(NetworkId, u32)| {
-        let known = lock(&shared.applying.overlays);
+        let known = lock(&shared.network.applying.overlays);
         known.iter().any(|(other, known)| other == network && known == mtu)
     };
     if overlay_networks(assignment).iter().all(is_known) {
-        shared.applying.changed.notify_one();
+        shared.network.applying.changed.notify_one();
     } else {
         apply_on_thread(shared).await;
     }
@@ -228,7 +193,7 @@ pub(crate) async fn apply_changes(shared: Arc<Shared>) {
     let mut retry_delay = None;
     loop {
         tokio::select! {
-            () = shared.applying.changed.notified() => {}
+            () = shared.network.applying.changed.notified() => {}
             () = tokio::time::sleep(retry_delay.unwrap_or_default()), if retry_delay.is_some() => {}
         }
         let began = Instant::now();
@@ -252,7 +217,7 @@ async fn apply_on_thread(shared: &Arc<Shared>) -> bool {
 /// Makes netd's cluster configuration match the assignment. Does nothing if it matches already, unless the last attempt was incomplete.
 /// Returns whether the configuration is in effect.
 pub(crate) fn apply(shared: &Arc<Shared>) -> bool {
-    let mut complete = lock(&shared.applying.complete);
+    let mut complete = lock(&shared.network.applying.complete);
     let (assignment, assigned) = {
         let state = shared.lock();
         (state.assignment.clone(), state.assigned)
@@ -271,7 +236,7 @@ pub(crate) fn apply(shared: &Arc<Shared>) -> bool {
         match shared.netd.apply_cluster(&desired) {
             Ok(report) => {
                 note_refused(shared, report.refused.iter().map(|error| chain(error)).collect());
-                shared.applying.log(report.failed.iter().map(|error| chain(error)).collect());
+                shared.network.applying.log(report.failed.iter().map(|error| chain(error)).collect());
                 if !report.done.is_empty() {
                     tracing::debug!(
                         version = report.version,
@@ -287,19 +252,19 @@ pub(crate) fn apply(shared: &Arc<Shared>) -> bool {
                 }
             }
             Err(e) => {
-                shared.applying.log(vec![chain(&e)]);
+                shared.network.applying.log(vec![chain(&e)]);
                 return false;
             }
         }
     }
-    *lock(&shared.applying.overlays) = overlay_networks(&assignment);
+    *lock(&shared.network.applying.overlays) = overlay_networks(&assignment);
     shared.lock().endpoints_applied = assignment.endpoints_version;
     true
 }
 
 /// Records the ports that are in use, and logs each once while it lasts.
 fn note_refused(shared: &Shared, refused: Vec<String>) {
-    let former = std::mem::replace(&mut *lock(&shared.applying.refused), refused.clone());
+    let former = std::mem::replace(&mut *lock(&shared.network.applying.refused), refused.clone());
     if former == refused {
         return;
     }

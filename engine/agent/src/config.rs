@@ -1,0 +1,45 @@
+//! The settings of an agent, and the names that are fixed.
+
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use orch_spec::assignment::NodeId;
+
+/// The group of standalone containers. Its shim keeps running as long as the agent, ready for the next container.
+pub const LOCAL_GROUP: &str = "containers";
+
+/// The network of standalone containers that specify none.
+pub(crate) const DEFAULT_NETWORK: &str = "bridge";
+
+/// Longest wait for containers to stop when the host shuts down; the systemd unit allows slightly more (`TimeoutStopSec`).
+pub const HOST_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// The configuration of an agent.
+#[derive(Debug, Clone)]
+pub struct AgentConfig {
+    /// State that survives a reboot.
+    pub data_dir: PathBuf,
+    /// Sockets and namespaces.
+    pub run_dir: PathBuf,
+    /// Distinguishes several agents on one kernel; empty if there is only one.
+    pub instance: String,
+    /// orch's configuration file for image registries.
+    pub registries: PathBuf,
+    /// The node's identity.
+    pub node: NodeId,
+    /// The address at which other nodes reach this node's containers; `None` on a single host.
+    pub address: Option<IpAddr>,
+    /// Whether a router translates this host's own address to the one at which other nodes reach it. Changes when a cluster is created.
+    pub translated: Arc<AtomicBool>,
+    /// The command that the engine starts as its shim.
+    pub shim_command: Vec<std::ffi::OsString>,
+    /// Default process limit of a container: 0 or less = no limit, `None` = a share of the host's limit.
+    pub pids_limit: Option<i64>,
+    /// Bytes of a build context that a client sends, and of all that are kept; `None` = a share of the disk.
+    pub build_context_limit: Option<u64>,
+    /// Directories of CDI device files; later ones take precedence.
+    pub cdi_folders: Vec<PathBuf>,
+}

@@ -1,0 +1,126 @@
+//! Collects from the host and the state what a task's container needs, and lowers the task.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use orch_engine::config::{ContainerConfig, ContainerId, Mount};
+use orch_engine::image::Image;
+use orch_netd::dns::resolv_conf;
+use orch_netd::dns::resolv_conf::ResolvOverrides;
+use orch_spec::assignment::{TaskAssignment, TaskNetwork, VolumeAssignment};
+use orch_spec::model::MountSource;
+
+use super::outcome::TaskFailure;
+use super::volume::bound_path;
+use crate::lower::{HostNames, LowerContext, has_own_dns, lower};
+use crate::state::State;
+use crate::{Shared, now_ms};
+
+/// The container for a task, with further mounts.
+pub(super) fn configuration(
+    shared: &Arc<Shared>,
+    task: &TaskAssignment,
+    id: &ContainerId,
+    image: &Image,
+    mut lent: Vec<Mount>,
+) -> Result<ContainerConfig, TaskFailure> {
+    let (containers, bound_volumes, cluster, owner, lenders, ephemeral) = {
+        let state = shared.lock();
+        let bound = |v: &VolumeAssignment| Some((v.name.clone(), bound_path(v)?));
+        let lenders: Vec<_> = crate::plan::lenders(task, state.desired().into_iter())
+            .map(|(lender, read_only)| (lender.id.clone(), read_only))
+            .collect();
+        let owner = network_owner(&state, task);
+        let joined = [task.pid_of.as_ref(), task.ipc_of.as_ref(), owner.as_ref().map(|owner| &owner.id)];
+        (
+            state.containers_of(joined.into_iter().flatten().chain(lenders.iter().map(|(lender, _)| lender))),
+            state.assignment.volumes.iter().filter_map(bound).collect(),
+            state.assignment.cluster.clone(),
+            owner,
+            lenders,
+            state.locals.get(&task.id).is_some_and(|local| local.auto_remove),
+        )
+    };
+    for (lender, read_only) in lenders {
+        let Some(container) = containers.get(&lender) else { continue };
+        let config = shared.engine.inspect(container)?.config;
+        lent.extend(crate::lower::lent(&config.mounts, read_only));
+    }
+    let gateway = gateway(shared, owner.as_ref().unwrap_or(task));
+    let resolv_conf = resolv_conf(shared, task, owner.as_ref());
+    let image_id = image.id.to_string();
+    let mounted_images = mounted_images(shared, task);
+    let cdi_devices = if task.needs_devices { shared.engine.cdi_devices().names() } else { Vec::new() };
+    let context = LowerContext {
+        id: id.clone(),
+        image_id: &image_id,
+        image: &image.config,
+        containers: &containers,
+        host: host_names(),
+        lent,
+        network_owner: owner.as_ref().and_then(|owner| Some((owner, containers.get(&owner.id)?.clone()))),
+        host_gateway: gateway,
+        resolv_conf,
+        bound_volumes: &bound_volumes,
+        mounted_images: &mounted_images,
+        cluster: &cluster,
+        now: i64::try_from(now_ms().saturating_mul(1_000_000)).unwrap_or(i64::MAX),
+        ephemeral,
+        cdi_devices: &cdi_devices,
+        pids_limit: crate::process_limit::default_limit(shared.config.pids_limit)
+            .filter(|_| shared.engine.limits_processes()),
+    };
+    lower(task, &context).map_err(|e| TaskFailure::new(&e))
+}
+
+/// The images whose files a task mounts: name in the stack file → id.
+fn mounted_images(shared: &Arc<Shared>, task: &TaskAssignment) -> BTreeMap<String, String> {
+    let names = task.spec.volumes.iter().filter_map(|mount| match &mount.source {
+        MountSource::Image { image, .. } => Some(image),
+        _ => None,
+    });
+    names.filter_map(|name| Some((name.clone(), shared.engine.images().find(name).ok()?.id.to_string()))).collect()
+}
+
+/// Longest chain of tasks that each join the network of the next one. The control plane and `container run` only let a task join an
+/// existing one, so chains have no loops.
+const MAX_NETWORK_OWNERS: usize = 64;
+
+/// The task that owns the network namespace which this one joins, at the end of the chain.
+fn network_owner(state: &State, task: &TaskAssignment) -> Option<TaskAssignment> {
+    let owner = |task: &TaskAssignment| match &task.network {
+        TaskNetwork::Task(owner) => state.task(owner),
+        _ => None,
+    };
+    std::iter::successors(owner(task), |task| owner(task)).take(MAX_NETWORK_OWNERS).last().cloned()
+}
+
+/// The address for `host-gateway`: that of the bridge on the network with the default route.
+fn gateway(shared: &Arc<Shared>, task: &TaskAssignment) -> Option<IpAddr> {
+    let TaskNetwork::Endpoints { endpoints, .. } = &task.network else { return Some(IpAddr::from([127, 0, 0, 1])) };
+    let best = endpoints.iter().max_by(|a, b| a.gw_priority.cmp(&b.gw_priority).then(b.network.cmp(&a.network)))?;
+    let state = shared.lock();
+    state.assignment.networks.iter().find(|n| n.name == best.network)?.gateway4.map(IpAddr::V4)
+}
+
+/// The host's name and its /etc/hosts; empty if they cannot be read.
+fn host_names() -> HostNames {
+    let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
+    HostNames { hostname: read("/proc/sys/kernel/hostname").trim().to_owned(), hosts: read("/etc/hosts") }
+}
+
+/// The content of /etc/resolv.conf. A task that joins another one's network uses that one's name servers unless it sets its own.
+fn resolv_conf(shared: &Arc<Shared>, task: &TaskAssignment, owner: Option<&TaskAssignment>) -> String {
+    let host = shared.dns.host_resolv_conf();
+    let spec = &[Some(task), owner].into_iter().flatten().find(|task| has_own_dns(task)).unwrap_or(task).spec;
+    let overrides = ResolvOverrides {
+        dns: spec.dns.iter().filter_map(|text| text.parse().ok()).collect(),
+        dns_search: spec.dns_search.clone(),
+        dns_opt: spec.dns_opt.clone(),
+    };
+    match &owner.unwrap_or(task).network {
+        TaskNetwork::Endpoints { .. } | TaskNetwork::Task(_) => resolv_conf::embedded(&host, &overrides),
+        TaskNetwork::None | TaskNetwork::Host => resolv_conf::host(&host, &overrides),
+    }
+}

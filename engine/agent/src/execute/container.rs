@@ -1,0 +1,172 @@
+//! Creates, starts, stops and removes the containers of tasks.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use orch_engine::config::{ContainerId, NetworkNs};
+use orch_engine::container::merge::parse_signal;
+use orch_engine::engine::EngineError;
+use orch_engine::image::ImageError;
+use orch_spec::assignment::{DesiredTask, Health, TaskAssignment, TaskId, TaskNetwork};
+
+use super::configuration::configuration;
+use super::outcome::{TaskFailure, container_of, finish};
+use super::pre_start;
+use super::sandbox::{owner_namespace, remove_sandbox, sandbox};
+use crate::observe::{observed, refresh};
+use crate::plan::{Resource, StartCause, resources};
+use crate::random::random_id;
+use crate::{Shared, chain, hooks, now_ms};
+
+/// Fails when a resource that the task needs is not available.
+fn require_resources(shared: &Arc<Shared>, task: &TaskAssignment) -> Result<(), TaskFailure> {
+    let mut state = shared.lock();
+    let Some(why) = resources(task).find_map(|resource| state.observed.failures.get(&resource).cloned()) else {
+        return Ok(());
+    };
+    // The next attempt fetches the image again.
+    state.observed.failures.remove(&Resource::Image(task.image_id.clone()));
+    Err(TaskFailure { message: why, code: 125 })
+}
+
+pub(super) fn create_container(shared: &Arc<Shared>, task: &TaskAssignment) -> Result<(), TaskFailure> {
+    require_resources(shared, task)?;
+    let reference = if task.image_id.is_empty() { &task.spec.image } else { &task.image_id };
+    let image = match shared.engine.images().resolve(reference) {
+        // The loop fetches the image from another node, once for all tasks that need it.
+        Err(ImageError::NotFound(_)) if !task.image_id.is_empty() && !task.stack.is_empty() => {
+            shared.lock().observed.images.entry(task.image_id.clone()).or_default();
+            return Ok(());
+        }
+        found => found.map_err(|e| TaskFailure::new(&e))?,
+    };
+    crate::image::fetch::fetch_further(shared, task);
+    let id = if task.stack.is_empty() { task.id.to_string() } else { random_id().map_err(|e| TaskFailure::new(&e))? };
+    let id = ContainerId(id);
+    let config = configuration(shared, task, &id, &image, Vec::new())?;
+    shared.engine.create(config)?;
+    refresh(shared, &id);
+    Ok(())
+}
+
+pub(super) fn start_container(
+    shared: &Arc<Shared>,
+    task: &TaskAssignment,
+    cause: StartCause,
+) -> Result<(), TaskFailure> {
+    let Some(container) = container_of(shared, &task.id) else { return Ok(()) };
+    // If the lease runs out before the start, the task may run elsewhere by then.
+    let epoch = shared.lock().observed.lease.epoch;
+    if task.lease_ms.is_some() && shared.lock().task(&task.id).is_none_or(|now| now.desired != task.desired) {
+        return Ok(());
+    }
+    count_start(shared, task, cause);
+    require_resources(shared, task)?;
+    let begun = Instant::now();
+    let network = match &task.network {
+        TaskNetwork::None => NetworkNs::None,
+        TaskNetwork::Host => NetworkNs::Host,
+        TaskNetwork::Task(owner) => {
+            let path = owner_namespace(shared, owner).ok_or_else(|| TaskFailure {
+                message: format!("the network namespace of task {owner}, which this one joins, does not exist"),
+                code: 125,
+            })?;
+            NetworkNs::Path(path)
+        }
+        TaskNetwork::Endpoints { endpoints, ports } => NetworkNs::Path(sandbox(shared, task, endpoints, ports)?),
+    };
+    if let Some(seen) = shared.lock().observed.tasks.get_mut(&task.id) {
+        seen.network_time = u64::try_from(begun.elapsed().as_nanos()).unwrap_or(u64::MAX);
+    }
+    if !task.files.is_empty() {
+        shared.engine.supply_files(&container, &crate::lower::files(task))?;
+    }
+    pre_start::run(shared, task, &container, &network, epoch)?;
+    let started = shared.engine.start_in_epoch(&container, Some(network), epoch);
+    refresh(shared, &container);
+    started?;
+    if let Err(message) = hooks::post_start(shared, task, &container) {
+        let stopped = shared.engine.stop(&container, None, None);
+        refresh(shared, &container);
+        stopped?;
+        return Err(TaskFailure { message, code: 125 });
+    }
+    Ok(())
+}
+
+fn count_start(shared: &Arc<Shared>, task: &TaskAssignment, cause: StartCause) {
+    let mut state = shared.lock();
+    let Some(seen) = state.observed.tasks.get_mut(&task.id) else { return };
+    let record = &mut seen.record;
+    record.stopped_by_request = false;
+    record.error = None;
+    match cause {
+        StartCause::Policy => record.note_attempt(now_ms()),
+        StartCause::Requested | StartCause::Desired => record.note_request(),
+    }
+    record.restart_generation = task.restart_generation;
+    seen.health = Health::None;
+    seen.health_log.clear();
+    seen.health_failures = 0;
+    drop(state);
+    shared.save_task(&task.id);
+}
+
+pub(super) fn stop_container(shared: &Arc<Shared>, id: &TaskId, by_request: bool) -> bool {
+    let task = shared.lock().task(id).cloned();
+    let mut succeeded = true;
+    if let Some(container) = container_of(shared, id) {
+        if by_request {
+            if let Some(seen) = shared.lock().observed.tasks.get_mut(id) {
+                seen.record.stopped_by_request = true;
+            }
+            // A task that is being removed needs no record.
+            if task.as_ref().is_some_and(|task| task.desired != DesiredTask::Removed) {
+                shared.save_task(id);
+            }
+        }
+        hooks::pre_stop(shared, id, &container);
+        // Signal and timeout may have changed while the hooks ran, for example to a kill.
+        let task = shared.lock().task(id).cloned().or(task);
+        let signal = task.as_ref().and_then(|t| t.stop_signal.as_deref()).and_then(parse_signal);
+        let timeout = task.as_ref().and_then(|t| t.stop_timeout);
+        if let Err(e) = shared.engine.stop(&container, signal, timeout)
+            && !matches!(e, EngineError::NotFound { .. })
+        {
+            tracing::warn!(task = %id, error = chain(&e), "failed to stop a container");
+            succeeded = false;
+        }
+        refresh(shared, &container);
+    }
+    finish(shared, id);
+    succeeded
+}
+
+pub(super) fn remove_container(shared: &Arc<Shared>, id: &TaskId) -> bool {
+    let (container, volumes) = {
+        let state = shared.lock();
+        let volumes = state.task(id).is_some_and(|t| t.remove_volumes || t.one_off);
+        (state.observed.tasks.get(id).and_then(|t| t.container.as_ref()).map(|c| c.id.clone()), volumes)
+    };
+    let mut succeeded = remove_sandbox(shared, id);
+    if let Some(container) = container {
+        shared.removed_logs.keep(&shared.engine, &container);
+        match shared.engine.remove(&container, true, volumes) {
+            Ok(()) | Err(EngineError::NotFound { .. }) => {
+                if let Some(seen) = shared.lock().observed.tasks.get_mut(id) {
+                    seen.container = None;
+                }
+            }
+            Err(e) => {
+                succeeded = false;
+                tracing::warn!(task = %id, error = chain(&e), "failed to remove a container");
+                let info = shared.engine.inspect(&container).ok();
+                if let Some(seen) = shared.lock().observed.tasks.get_mut(id) {
+                    seen.container = info.as_ref().and_then(observed);
+                }
+            }
+        }
+    }
+    finish(shared, id);
+    succeeded
+}

@@ -1,0 +1,106 @@
+//! Creates and removes the network namespaces of tasks.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use orch_netd::{EndpointConfig, NetworkId, PortRequest, Protocol, SandboxConfig, SandboxId};
+use orch_spec::assignment::{EndpointAssignment, NetworkName, PortAssignment, PublishedPort, TaskAssignment, TaskId};
+
+use super::outcome::TaskFailure;
+use crate::Shared;
+use crate::network::names;
+
+/// The network namespace of a task, for containers that join it; on the host's network that is the host's.
+pub(super) fn owner_namespace(shared: &Arc<Shared>, owner: &TaskId) -> Option<PathBuf> {
+    if let Some(sandbox) = shared.netd.sandbox(&SandboxId(owner.to_string())) {
+        return Some(sandbox.netns);
+    }
+    let pid = shared.lock().observed.tasks.get(owner)?.container.as_ref()?.pid?;
+    Some(PathBuf::from(format!("/proc/{pid}/ns/net")))
+}
+
+/// Returns the task's network namespace, and creates it if missing, with published ports and a listening name server.
+pub(super) fn sandbox(
+    shared: &Arc<Shared>,
+    task: &TaskAssignment,
+    endpoints: &[EndpointAssignment],
+    ports: &[PortAssignment],
+) -> Result<PathBuf, TaskFailure> {
+    let id = SandboxId(task.id.to_string());
+    let sandbox = match shared.netd.sandbox(&id) {
+        Some(sandbox) => sandbox,
+        None => shared.netd.create_sandbox(&SandboxConfig {
+            id: id.clone(),
+            endpoints: endpoints.iter().map(lower_endpoint).collect::<Result<_, _>>()?,
+            ports: ports.iter().map(lower_port).collect::<Result<_, _>>()?,
+            // Docker's defaults for a private namespace: low ports and ping need no capability.
+            sysctls: vec![
+                ("net.ipv4.ip_unprivileged_port_start".to_owned(), "0".to_owned()),
+                ("net.ipv4.ping_group_range".to_owned(), "0 2147483647".to_owned()),
+            ],
+        })?,
+    };
+    let published = sandbox
+        .ports
+        .iter()
+        .map(|p| PublishedPort {
+            host_ip: p.host_ip.map_or_else(|| "0.0.0.0".to_owned(), |ip| ip.to_string()),
+            published: p.host_port,
+            target: p.target,
+            protocol: p.protocol.to_string(),
+        })
+        .collect();
+    if let Some(seen) = shared.lock().observed.tasks.get_mut(&task.id) {
+        seen.sandbox = true;
+        seen.attached = sandbox.endpoints.iter().map(|endpoint| NetworkName(endpoint.network.0.clone())).collect();
+        seen.unattached.clear();
+        seen.record.ports = published;
+    }
+    shared.dns.set_sandbox(id.clone(), names::sandbox(task));
+    shared.dns.attach(id, &sandbox.netns).map_err(|e| TaskFailure::new(&e))?;
+    names::add_starting(shared, task);
+    Ok(sandbox.netns)
+}
+
+pub(super) fn lower_endpoint(endpoint: &EndpointAssignment) -> Result<EndpointConfig, TaskFailure> {
+    let mac = endpoint.mac.as_deref().map(|text| {
+        text.parse().map_err(|_| TaskFailure { message: format!("invalid MAC address `{text}`"), code: 125 })
+    });
+    Ok(EndpointConfig {
+        network: NetworkId(endpoint.network.0.clone()),
+        ipv4: endpoint.ipv4,
+        ipv6: endpoint.ipv6,
+        mac: mac.transpose()?,
+        interface: endpoint.interface_name.clone(),
+        gateway_priority: endpoint.gw_priority,
+    })
+}
+
+fn lower_port(port: &PortAssignment) -> Result<PortRequest, TaskFailure> {
+    let protocol = match port.protocol.as_str() {
+        "tcp" => Protocol::Tcp,
+        "udp" => Protocol::Udp,
+        "sctp" => Protocol::Sctp,
+        other => {
+            return Err(TaskFailure { message: format!("cannot publish ports of protocol `{other}`"), code: 125 });
+        }
+    };
+    Ok(PortRequest { host_ip: port.host_ip, host_ports: port.host_ports, target: port.target, protocol })
+}
+
+pub(super) fn remove_sandbox(shared: &Arc<Shared>, id: &TaskId) -> bool {
+    let sandbox = SandboxId(id.to_string());
+    shared.dns.detach(&sandbox);
+    shared.dns.remove_sandbox(&sandbox);
+    shared.network.removals.remove(&shared.netd, sandbox.clone());
+    let remains = shared.netd.sandbox(&sandbox).is_some();
+    if let Some(seen) = shared.lock().observed.tasks.get_mut(id) {
+        seen.sandbox = remains;
+        if !seen.sandbox {
+            seen.attached.clear();
+        }
+        seen.unattached.clear();
+        seen.record.ports.clear();
+    }
+    !remains
+}

@@ -1,0 +1,78 @@
+//! Creates and removes volumes.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use orch_engine::engine::EngineError;
+use orch_engine::volume::{FileSystem, VolumeError};
+use orch_spec::assignment::VolumeAssignment;
+
+use crate::plan::Resource;
+use crate::{Shared, chain};
+
+pub(super) fn create_volume(shared: &Arc<Shared>, name: &str) -> bool {
+    let volume = shared.lock().assignment.volumes.iter().find(|v| v.name == *name).cloned();
+    let created = match volume {
+        Some(volume) if volume.external => match shared.engine.volumes().inspect(name) {
+            Ok(_) => Ok(()),
+            Err(_) => Err(format!(
+                "volume {name} is declared external and does not exist; create it with `orch volume create {name}`"
+            )),
+        },
+        Some(volume) if !matches!(volume.driver.as_str(), "" | "local") => {
+            Err(format!("volume {name}: volume driver `{}` is not supported, only `local`", volume.driver))
+        }
+        Some(volume) if bound_path(&volume).is_some() => Ok(()),
+        Some(volume) => create_local_volume(shared, volume),
+        None => Ok(()),
+    };
+    let mut state = shared.lock();
+    state.observed.busy_volumes.remove(name);
+    match created {
+        Ok(()) => {
+            state.observed.volumes.insert(name.to_owned());
+            state.resource_exists(&Resource::Volume(name.to_owned()));
+            true
+        }
+        Err(why) => {
+            state.resource_failed(Resource::Volume(name.to_owned()), why);
+            false
+        }
+    }
+}
+
+fn create_local_volume(shared: &Arc<Shared>, volume: VolumeAssignment) -> Result<(), String> {
+    let name = &volume.name;
+    let file_system = FileSystem::of(&volume.driver_opts).map_err(|why| format!("volume {name}: {why}"))?;
+    match shared.engine.volumes().inspect(name) {
+        Ok(existing) if existing.file_system == file_system => Ok(()),
+        Ok(_) => Err(format!(
+            "volume {name} already exists with other driver options; `orch volume rm {name}` removes it with its data"
+        )),
+        Err(_) => match shared.engine.volumes().create_with(name, volume.labels, file_system) {
+            // Created by another request in the meantime.
+            Ok(_) | Err(VolumeError::Exists { .. }) => Ok(()),
+            Err(e) => Err(chain(&e)),
+        },
+    }
+}
+
+/// The host path that a volume of the local driver binds, if it has one.
+pub(super) fn bound_path(volume: &VolumeAssignment) -> Option<PathBuf> {
+    let bind = volume.driver_opts.get("o").is_some_and(|o| o.split(',').any(|o| matches!(o, "bind" | "rbind")));
+    volume.driver_opts.get("device").filter(|device| bind && device.starts_with('/')).map(PathBuf::from)
+}
+
+/// The volume stays in the assignment until the control plane has the report. Until then the removal does not count as successful, so that
+/// it is repeated with a back-off.
+pub(super) fn remove_volume(shared: &Arc<Shared>, name: &str) -> bool {
+    let removed = match shared.engine.remove_volume(name) {
+        Ok(()) | Err(EngineError::NotFound { .. }) => None,
+        Err(e) => Some(chain(&e)),
+    };
+    let mut state = shared.lock();
+    state.observed.busy_volumes.remove(name);
+    state.observed.volumes.remove(name);
+    state.volumes_removed.push((name.to_owned(), removed));
+    false
+}

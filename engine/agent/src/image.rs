@@ -1,0 +1,8 @@
+//! Moves images between this node, registries and other nodes, and keeps their disk from filling up.
+
+pub(crate) mod disk_space;
+pub(crate) mod download;
+pub(crate) mod fetch;
+pub(crate) mod logins;
+pub(crate) mod pull;
+pub(crate) mod push;
