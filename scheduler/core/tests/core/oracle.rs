@@ -418,11 +418,11 @@ fn only_replica_is_kept(before: &State, state: &State, command: &Command) {
         let late = former.hand_over_by.is_some_and(|by| by <= state.time);
         // A command that removes everything at once was given.
         let called_off = state.tasks.get(&former.id).is_some_and(|task| task.hand_over.is_none());
-        // The rollout of a service that has become a job replaces all tasks at once.
+        // The rollout of a service that has become a job replaces all tasks at once: the job's tasks may have to wait for their end.
+        let is_job = |state: &State, revision| state.revision(revision).spec.deploy.mode.is_job();
         let [old, new] = [before, state].map(|state| state.stacks.get(&former.stack)?.services.get(&former.service));
-        let became_job = old.zip(new).is_some_and(|(old, new)| {
-            old.rollout != new.rollout && state.revision(new.revision).spec.deploy.mode.is_job()
-        });
+        let became_job = !is_job(before, former.revision)
+            && old.zip(new).is_some_and(|(old, new)| old.rollout != new.rollout && is_job(state, new.revision));
         if !gone || was_assigned || removed || late || called_off || became_job || ended.contains(&former.id) {
             continue;
         }

@@ -206,3 +206,21 @@ fn plan_names_changed_update_settings() {
     fleet.up(&changed).expect("it can be brought up");
     assert!(fleet.plan(&changed).expect("it can be planned").plan.settings.is_empty());
 }
+
+#[test]
+fn service_that_becomes_a_job_is_replaced_at_once() {
+    let mut fleet = Fleet::new(3);
+    up(&mut fleet, "services: {app: {image: 'app:1', deploy: {replicas: 3, update_config: {order: start-first}}}}");
+    // An update is under way, so a replica waits for its replacement.
+    let update = "services: {app: {image: 'app:2', deploy: {replicas: 3, update_config: {order: start-first}}}}";
+    fleet.up(&file(update)).expect("it can be updated");
+    assert!(fleet.tasks("app").iter().any(|task| task.hand_over.is_some()));
+    let job = file(
+        "services: {app: {image: 'app:3', deploy: {mode: replicated-job, replicas: 3}, x-job: {max_concurrent: 1}}}",
+    );
+    fleet.up(&job).expect("it can become a job");
+    fleet.settle();
+    assert_eq!(images(&fleet, "app"), ["app:3"; 3]);
+    assert!(fleet.plan(&job).expect("it can be planned").plan.is_empty());
+    fleet.replay();
+}
