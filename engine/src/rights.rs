@@ -93,9 +93,7 @@ mod tests {
 
     #[test]
     fn assumed_rights_end_with_their_guard() {
-        if !nix::unistd::geteuid().is_root() {
-            return;
-        }
+        orch_test_needs::root();
         let other = Rights { uid: 65534, gid: 65534, groups: Vec::new() };
         let assumed = other.assume().unwrap();
         assert!(std::fs::File::open("/etc/shadow").is_err());

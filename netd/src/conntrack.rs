@@ -398,9 +398,7 @@ mod tests {
 
     #[test]
     fn newer_flow_from_the_same_port_to_another_target_is_not_deleted() {
-        if !nix::unistd::geteuid().is_root() {
-            return println!("skipped: needs root");
-        }
+        orch_test_needs::root();
         let inside = || {
             unshare(CloneFlags::CLONE_NEWNET).unwrap();
             run("ip", "link set lo up");

@@ -1,10 +1,5 @@
 //! The embedded DNS with real sockets in real namespaces.
-#![allow(
-    clippy::unwrap_used,
-    clippy::print_stderr,
-    clippy::print_stdout,
-    reason = "helpers of tests may panic, and say why a test was skipped"
-)]
+#![allow(clippy::unwrap_used, clippy::print_stderr, clippy::print_stdout, reason = "helpers of tests may panic")]
 
 #[path = "dns/clients.rs"]
 mod clients;

@@ -243,10 +243,10 @@ fn same_seed_gives_the_same_run() {
     }
 }
 
-/// Runs the seeds in `ORCH_SIM=<kind>:<seed>[+<count>]`; without it, none.
+/// Runs the seeds in `ORCH_SIM=<kind>:<seed>[+<count>]`; without it, one seed that no other test runs.
 #[test]
 fn one_seed() {
-    let Ok(wish) = std::env::var("ORCH_SIM") else { return };
+    let wish = std::env::var("ORCH_SIM").unwrap_or_else(|_| format!("Safety:{SEEDS}"));
     let (kind, seeds) = wish.split_once(':').expect("ORCH_SIM=Safety:17");
     let (seed, count) = seeds.split_once('+').unwrap_or((seeds, "1"));
     let number = |text: &str| text.parse::<u64>().expect("a number");

@@ -14,6 +14,7 @@ use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 use serde_json::Value;
 
+use crate::binary::binary;
 use crate::http;
 use crate::image;
 use crate::machine::{Machine, Place};
@@ -53,26 +54,6 @@ impl Deref for Host {
     fn deref(&self) -> &Machine {
         &self.machine
     }
-}
-
-/// The binary under test.
-///
-/// # Panics
-/// When there is none.
-#[must_use]
-pub fn binary() -> PathBuf {
-    let given = std::env::var_os("ORCH").filter(|v| !v.is_empty()).map(PathBuf::from);
-    let beside = || {
-        // …/debug/deps/scenario-hash: cargo puts binaries of the same build two folders up.
-        let test = std::env::current_exe().ok()?;
-        let target = test.parent()?.parent()?;
-        let release = target.parent()?.join("release/orch");
-        [release, target.join("orch")].into_iter().find(|p| p.exists())
-    };
-    let binary = given
-        .or_else(beside)
-        .expect("no orch binary: build it by `cargo build --release -p orch`, or name it by $ORCH");
-    binary.canonicalize().expect("$ORCH names a file")
 }
 
 impl Host {

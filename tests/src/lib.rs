@@ -4,12 +4,13 @@
 //! and processes; created in milliseconds, deleted with the test) that runs `orch`. Scenarios wait with [`wait::eventually`], never with a
 //! sleep. At the end, [`host::Host::leaves_no_trace`] compares the machine with its state before the scenario.
 //!
-//! The binary is `$ORCH`, else the one in cargo's target folder; images come from `$ORCH_IMAGES`, built by `tests/images/build`. Containers
+//! The binary is `$ORCH`, else the one of the test's own profile; images come from `$ORCH_IMAGES`, built by `tests/images/build`. Containers
 //! are real, so everything but the tidy checks needs root; without it, tests fail with that message.
 #![forbid(unsafe_code)]
 
 pub mod agent;
 pub mod backup;
+pub mod binary;
 pub mod client;
 pub mod cluster;
 pub mod history;
@@ -24,6 +25,7 @@ pub mod power;
 pub mod process;
 pub mod random;
 pub mod registry;
+pub mod released;
 pub mod segment;
 pub mod terminal;
 pub mod tidy;

@@ -12,7 +12,9 @@ pub mod reference;
 pub mod source;
 pub mod wording;
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
+
+pub use orch_test_needs::repository;
 
 /// One text file of the repository.
 #[derive(Debug, Clone)]
@@ -41,12 +43,6 @@ impl File {
     pub fn is_rust(&self) -> bool {
         self.path.ends_with(".rs")
     }
-}
-
-/// The root of this repository.
-#[must_use]
-pub fn repository() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().map(Path::to_path_buf).unwrap_or_default()
 }
 
 /// Every text file below `root`, in order of path; build output, caches and git's own folder left out.

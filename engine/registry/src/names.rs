@@ -193,9 +193,8 @@ mod tests {
     #[tokio::test]
     async fn other_names_come_from_the_name_server_of_resolv_conf() {
         // Name servers have no other port in that file.
-        let Ok(socket) = tokio::net::UdpSocket::bind("127.0.0.77:53").await else {
-            return println!("skipped: needs the right to listen on port 53");
-        };
+        orch_test_needs::root();
+        let socket = tokio::net::UdpSocket::bind("127.0.0.77:53").await.unwrap();
         tokio::spawn(serve_names(socket));
         let root = tempfile::tempdir().unwrap();
         std::fs::create_dir(root.path().join("etc")).unwrap();

@@ -2,7 +2,7 @@
 
 use super::{Digest, ImageStore, Naming, Offer, TransferError};
 
-#[path = "../../tests/image/tar.rs"]
+#[path = "../../tests/engine/image/tar.rs"]
 pub(super) mod tar;
 
 pub(super) struct Remote {

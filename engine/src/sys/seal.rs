@@ -114,10 +114,7 @@ mod tests {
 
     #[test]
     fn sealed_executables_cannot_be_opened_for_writing() {
-        if !nix::unistd::geteuid().is_root() {
-            println!("skipped: needs root");
-            return;
-        }
+        orch_test_needs::root();
         let path = std::fs::read_link("/proc/self/exe").unwrap();
         assert!(refuses_writing(&overlay_view(&path).unwrap()));
         let copy = memory_copy().unwrap();

@@ -29,14 +29,6 @@ impl Drop for Etc {
     }
 }
 
-fn there(program: &str) -> bool {
-    let there = Command::new("sh").args(["-c", &format!("command -v {program}")]).output().unwrap().status.success();
-    if !there {
-        eprintln!("skipped: needs {program}");
-    }
-    there
-}
-
 fn prepared(world: &World) -> (Upstream, Sandbox, Etc) {
     let upstream = Upstream::start("127.0.0.1", |asked, _| {
         match asked.queries[0].name.to_string().to_ascii_lowercase().as_str() {
@@ -59,9 +51,7 @@ fn prepared(world: &World) -> (Upstream, Sandbox, Etc) {
 
 #[test]
 fn glibc_resolves_services_reverse_names_and_public_names() {
-    if !there("getent") {
-        return;
-    }
+    orch_test_needs::program("getent");
     on_a_host(|world| {
         let (upstream, sandbox, _etc) = prepared(world);
         let getent = |database: &str, key: &str| sandbox.command("getent").args([database, key]).output().unwrap();
@@ -82,9 +72,7 @@ fn glibc_resolves_services_reverse_names_and_public_names() {
 
 #[test]
 fn busybox_resolves_services() {
-    if !there("busybox") {
-        return;
-    }
+    orch_test_needs::program("busybox");
     on_a_host(|world| {
         let (_upstream, sandbox, _etc) = prepared(world);
         let text = succeed(sandbox.command("busybox").args(["nslookup", "db", "127.0.0.11"]));
@@ -96,9 +84,7 @@ fn busybox_resolves_services() {
 
 #[test]
 fn dig_accepts_answers_over_udp_and_tcp() {
-    if !there("dig") {
-        return;
-    }
+    orch_test_needs::program("dig");
     on_a_host(|world| {
         let (_upstream, sandbox, _etc) = prepared(world);
         let dig = |arguments: &[&str]| succeed(sandbox.command("dig").args(arguments));

@@ -157,10 +157,8 @@ fn sandboxes_are_attached_and_detached_while_others_are_served() {
     });
 }
 
-/// Not a test: the process that [`next_agent_answers_dns_after_a_kill`] starts and kills.
-#[test]
-fn agent_process() {
-    let Some(path) = std::env::var_os(NAMESPACE) else { return };
+/// The process that [`next_agent_answers_dns_after_a_kill`] starts and kills.
+fn agent_process(path: &std::ffi::OsStr) -> ! {
     let dns = Dns::start(DnsConfig::default()).unwrap();
     dns.set_network("shop".into(), shop());
     dns.set_sandbox("box".into(), SandboxDns { networks: vec!["shop".into()], ..SandboxDns::default() });
@@ -173,10 +171,13 @@ fn agent_process() {
 
 #[test]
 fn next_agent_answers_dns_after_a_kill() {
+    if let Some(path) = std::env::var_os(NAMESPACE) {
+        agent_process(&path);
+    }
     on_a_host(|world| {
         let sandbox = Sandbox::new();
         let mut agent = Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", "life::agent_process", "--nocapture"])
+            .args(["--exact", "life::next_agent_answers_dns_after_a_kill", "--nocapture"])
             .env(NAMESPACE, &sandbox.path)
             .stdout(Stdio::piped())
             .spawn()

@@ -23,10 +23,7 @@ pub(crate) const SERVER: &str = "127.0.0.11:53";
 
 /// Runs a test on a thread in a new network namespace, which is its host.
 pub(crate) fn on_a_host(test: impl FnOnce(&World) + Send) {
-    if !nix::unistd::geteuid().is_root() {
-        eprintln!("skipped: needs root");
-        return;
-    }
+    orch_test_needs::root();
     thread::scope(|scope| {
         let outcome = scope
             .spawn(|| {

@@ -132,9 +132,8 @@ fn ipvlan_uses_the_parents_mac_or_is_refused_with_a_reason() {
             let wanted = sandbox("web", &[("lan", own)], &[]);
             match netd.create_sandbox(&wanted) {
                 Err(error) if error.to_string().contains("kernel has no ipvlan") => {
-                    eprintln!("tested by the refusal only: {error}");
                     assert_eq!(netd.sandboxes(), []);
-                    return;
+                    return orch_test_needs::skip("a kernel with ipvlan");
                 }
                 made => drop(made.unwrap()),
             }
@@ -154,8 +153,7 @@ fn vlan_parent_is_created_and_removed_with_its_last_network() {
         let config = on_lan("up0.20", BRIDGE);
         if let Err(error) = netd.ensure_network(&config) {
             assert!(error.to_string().contains("create VLAN 20 on up0"), "{error}");
-            eprintln!("this kernel has no VLANs: {error}");
-            return;
+            return orch_test_needs::skip("a kernel with VLANs");
         }
         world.lan_ip("link add link lan0 name lan0.20 type vlan id 20");
         world.lan_ip("addr add 203.0.113.2/24 dev lan0.20");

@@ -17,4 +17,5 @@ mod ports;
 mod restart;
 mod scale;
 mod service;
+mod virtual_machine;
 mod world;

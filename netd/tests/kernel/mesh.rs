@@ -277,8 +277,7 @@ fn mesh_works_with_br_netfilter_on() {
         for host in &cluster.hosts {
             let set = || std::fs::write("/proc/sys/net/bridge/bridge-nf-call-iptables", "1");
             if host.namespace.run(set).unwrap().is_err() {
-                eprintln!("this kernel has no br_netfilter: not tested");
-                return;
+                return orch_test_needs::skip("a kernel with br_netfilter");
             }
         }
         let containers = stage(cluster, &[0, 1, 2], &[(0, 1), (1, 1), (2, 1)]);

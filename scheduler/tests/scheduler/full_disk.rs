@@ -74,12 +74,12 @@ fn compacted_log_gives_the_same_state() {
 struct SmallDisk(tempfile::TempDir);
 
 impl SmallDisk {
-    /// `None` without the privilege to mount.
-    fn mount() -> Option<Self> {
+    fn mount() -> Self {
+        orch_test_needs::root();
         let dir = tempfile::tempdir().expect("a directory");
         let flags = nix::mount::MsFlags::empty();
-        nix::mount::mount(Some("none"), dir.path(), Some("tmpfs"), flags, Some("size=3m")).ok()?;
-        Some(Self(dir))
+        nix::mount::mount(Some("none"), dir.path(), Some("tmpfs"), flags, Some("size=3m")).expect("root can mount");
+        Self(dir)
     }
 }
 
@@ -92,10 +92,7 @@ impl Drop for SmallDisk {
 
 #[test]
 fn full_file_system_is_reported_with_its_path() {
-    let Some(disk) = SmallDisk::mount() else {
-        eprintln!("skipped: needs the privilege to mount");
-        return;
-    };
+    let disk = SmallDisk::mount();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     runtime.block_on(async {
         let config = ControlConfig::alone(disk.0.path().join("control"), "node".into());

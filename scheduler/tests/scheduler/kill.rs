@@ -17,12 +17,10 @@ fn config(dir: &Path) -> ControlConfig {
 }
 
 /// The child: creates networks one after the other and prints the acknowledged ones, until it is killed.
-#[test]
-fn child_of_the_kill_test() {
-    let Some(dir) = std::env::var_os(DATA_DIR) else { return };
+fn create_networks(dir: &Path) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     runtime.block_on(async {
-        let control = Control::start(config(Path::new(&dir))).await.expect("it starts after every kill");
+        let control = Control::start(config(dir)).await.expect("it starts after every kill");
         let first = control.read(|state| state.networks.len());
         for number in first..100_000 {
             let name = format!("net-{number:06}").as_str().into();
@@ -51,12 +49,15 @@ impl Drop for Killed {
 
 #[test]
 fn acknowledged_changes_survive_a_killed_process() {
+    if let Some(dir) = std::env::var_os(DATA_DIR) {
+        return create_networks(Path::new(&dir));
+    }
     let dir = tempfile::tempdir().expect("a directory");
     let mut random = Random(std::process::id().into());
     let mut last = None;
     for round in 0..12 {
         let child = Process::new(std::env::current_exe().expect("this test has a file"))
-            .args(["--exact", "kill::child_of_the_kill_test", "--nocapture"])
+            .args(["--exact", "kill::acknowledged_changes_survive_a_killed_process", "--nocapture"])
             .env(DATA_DIR, dir.path())
             .stdout(Stdio::piped())
             .stderr(Stdio::inherit())

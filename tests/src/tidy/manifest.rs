@@ -58,7 +58,11 @@ pub const ARROWS: &[(&str, &[&str])] = &[
     ("orch", &["orch-commands", "orch-daemon", "orch-engine", "orch-launch"]),
     // Scenarios see the product as a user does, through its binary.
     ("orch-tests", &[]),
+    (TEST_NEEDS, &[]),
 ];
+
+/// The crate that the tests of every crate may use.
+const TEST_NEEDS: &str = "orch-test-needs";
 
 /// The crates that must be pure: text and values in, values out.
 pub const PURE: &[&str] = &["orch-spec", "orch-core", "orch-dockerfile", "orch-oci"];
@@ -160,7 +164,7 @@ pub fn forbidden_arrows(packages: &[Package]) -> Vec<String> {
             continue;
         };
         for dependency in package.dependencies.iter().filter(|d| ours.contains(d.as_str())) {
-            if !allowed.contains(&dependency.as_str()) && *dependency != package.name {
+            if !allowed.contains(&dependency.as_str()) && *dependency != package.name && dependency != TEST_NEEDS {
                 findings.push(format!("{} → {dependency}: a forbidden arrow", package.name));
             }
         }

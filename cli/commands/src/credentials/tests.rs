@@ -199,10 +199,7 @@ async fn missing_or_invalid_helper_is_a_warning() {
 
 #[tokio::test]
 async fn with_sudo_a_helper_runs_as_the_user_whose_file_names_it() {
-    if !nix::unistd::geteuid().is_root() {
-        eprintln!("skipped: needs root");
-        return;
-    }
+    orch_test_needs::root();
     let home = Home::new();
     fs::set_permissions(home.folder.path(), fs::Permissions::from_mode(0o755)).unwrap();
     home.helper("who", r#"echo '{"Username":"'$(id -u):$(id -g):$(id -G)'","Secret":"'$HOME'"}'"#);

@@ -6,7 +6,6 @@ use std::time::{Duration, SystemTime};
 use orch_build::Order;
 use orch_dockerfile::cache_place::{CachePlace, CacheTarget};
 
-use crate::needs_root;
 use crate::support::Bench;
 
 const DOCKERFILE: &str =
@@ -14,7 +13,6 @@ const DOCKERFILE: &str =
 
 #[test]
 fn steps_are_repeated_for_new_contents_not_for_new_times() {
-    needs_root!();
     let bench = Bench::new();
     bench.write("a", "1");
     bench.write("b", "2");
@@ -34,7 +32,6 @@ fn steps_are_repeated_for_new_contents_not_for_new_times() {
 
 #[test]
 fn results_survive_a_restart_and_end_with_a_prune() {
-    needs_root!();
     let bench = Bench::new();
     bench.write("a", "1");
     bench.write("b", "2");
@@ -53,7 +50,6 @@ fn results_survive_a_restart_and_end_with_a_prune() {
 
 #[test]
 fn fixed_date_gives_the_same_image_on_every_host() {
-    needs_root!();
     let build = |age: u64| {
         let bench = Bench::new();
         bench.write("a", "1");
@@ -72,7 +68,6 @@ fn fixed_date_gives_the_same_image_on_every_host() {
 
 #[test]
 fn cancelled_build_leaves_no_layer() {
-    needs_root!();
     let bench = Bench::new();
     bench.write("a", "1");
     let cancel = orch_build::Cancel::default();
@@ -92,7 +87,6 @@ fn with_caches(order: Order, from: &str, to: &str) -> Order {
 
 #[test]
 fn other_host_builds_from_the_cache_without_running_a_step() {
-    needs_root!();
     for (to, from) in [
         ("type=registry,ref=r.test/cache", "r.test/cache"),
         ("type=registry,ref=r.test/cache,mode=max", "type=registry,ref=r.test/cache"),
@@ -119,7 +113,6 @@ fn other_host_builds_from_the_cache_without_running_a_step() {
 
 #[test]
 fn image_with_its_own_cache_is_the_same_when_nothing_runs() {
-    needs_root!();
     let (first, second) = (Bench::new(), Bench::new());
     for bench in [&first, &second] {
         bench.write("a", "1");
@@ -136,7 +129,6 @@ fn image_with_its_own_cache_is_the_same_when_nothing_runs() {
 
 #[test]
 fn missing_cache_is_a_warning_unless_it_cannot_be_written() {
-    needs_root!();
     let bench = Bench::new();
     bench.write("a", "1");
     let dockerfile = "FROM scratch\nCOPY a /\n";
@@ -151,7 +143,6 @@ fn missing_cache_is_a_warning_unless_it_cannot_be_written() {
 
 #[test]
 fn repeated_stage_gives_its_new_files_to_later_builds() {
-    needs_root!();
     let bench = Bench::new();
     let dockerfile = "FROM scratch AS one\nADD https://files.example/x /x\nFROM scratch\nCOPY --from=one /x /copy\n";
     bench.build(dockerfile);

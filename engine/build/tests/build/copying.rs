@@ -5,12 +5,10 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 
 use orch_dockerfile::ignore::Ignore;
 
-use crate::needs_root;
 use crate::support::Bench;
 
 #[test]
 fn copied_files_have_the_places_modes_and_owners_of_docker() {
-    needs_root!();
     let bench = Bench::new();
     bench.write("a.txt", "a");
     bench.write("b.txt", "b");
@@ -27,7 +25,6 @@ fn copied_files_have_the_places_modes_and_owners_of_docker() {
 
 #[test]
 fn links_never_lead_out_of_the_context() {
-    needs_root!();
     let bench = Bench::new();
     fs::write(bench.folder.path().join("secret"), "outside").unwrap();
     symlink("../secret", bench.context().join("out")).unwrap();
@@ -47,7 +44,6 @@ fn links_never_lead_out_of_the_context() {
 
 #[test]
 fn ignored_files_do_not_exist_and_the_error_says_why() {
-    needs_root!();
     let bench = Bench::new();
     bench.write("kept", "k");
     bench.write("hidden/a", "a");
@@ -64,7 +60,6 @@ fn ignored_files_do_not_exist_and_the_error_says_why() {
 
 #[test]
 fn archives_are_unpacked_by_add_only() {
-    needs_root!();
     let bench = Bench::new();
     let mut archive = tar::Builder::new(Vec::new());
     let mut header = tar::Header::new_gnu();
@@ -82,7 +77,6 @@ fn archives_are_unpacked_by_add_only() {
 
 #[test]
 fn numeric_mode_counts_for_new_folders_without_special_bits() {
-    needs_root!();
     let bench = Bench::new();
     bench.write("dir/a", "a");
     bench.build(
@@ -95,7 +89,6 @@ fn numeric_mode_counts_for_new_folders_without_special_bits() {
 
 #[test]
 fn unknown_users_are_root_and_unknown_groups_those_of_the_user() {
-    needs_root!();
     let bench = Bench::new();
     bench.write("etc/passwd", "me:x:7:8::/:/bin/sh\n");
     bench.write("etc/group", "us:x:9:\n");
@@ -111,7 +104,6 @@ fn unknown_users_are_root_and_unknown_groups_those_of_the_user() {
 
 #[test]
 fn archive_replaces_what_is_in_its_place_and_leads_nowhere_else() {
-    needs_root!();
     let bench = Bench::new();
     bench.write("below/file/deep", "old");
     symlink("/kept", bench.context().join("below/folder")).unwrap();
@@ -147,7 +139,6 @@ fn archive_replaces_what_is_in_its_place_and_leads_nowhere_else() {
 
 #[test]
 fn file_and_folder_do_not_replace_each_other() {
-    needs_root!();
     let bench = Bench::new();
     bench.write("x", "file");
     bench.write("dir/x/y", "below");
@@ -158,7 +149,6 @@ fn file_and_folder_do_not_replace_each_other() {
 
 #[test]
 fn linked_copy_is_a_layer_that_serves_on_other_bases() {
-    needs_root!();
     let bench = Bench::new();
     bench.write("a", "a");
     bench.write("dir/b", "b");

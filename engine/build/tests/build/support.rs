@@ -17,17 +17,6 @@ use orch_engine::engine::{Engine, EngineConfig};
 use orch_engine::image::{Packed, Platform};
 use orch_engine::rights::Rights;
 
-/// Skips a test with a message where it cannot run.
-#[macro_export]
-macro_rules! needs_root {
-    () => {
-        if !nix::unistd::geteuid().is_root() {
-            println!("skipped: needs root");
-            return;
-        }
-    };
-}
-
 /// Surroundings without base images and networks.
 #[derive(Default)]
 pub(crate) struct Alone {
@@ -106,6 +95,7 @@ pub(crate) struct Bench {
 
 impl Bench {
     pub(crate) fn new() -> Self {
+        orch_test_needs::root();
         let folder = tempfile::Builder::new().prefix("orch-build-").tempdir().unwrap();
         fs::create_dir(folder.path().join("context")).unwrap();
         let (engine, builder) = open(folder.path());

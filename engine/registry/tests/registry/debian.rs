@@ -35,7 +35,8 @@ impl Drop for Registry {
 
 impl Registry {
     /// Starts a registry with these parts of its configuration; `None` where it is not installed.
-    fn start(more: &str) -> Option<Self> {
+    fn start(more: &str) -> Self {
+        orch_test_needs::program("docker-registry");
         let data = tempfile::tempdir().unwrap();
         let file = data.path().join("config.yml");
         let root = data.path().join("data");
@@ -44,16 +45,13 @@ impl Registry {
         let text =
             format!("version: 0.1\nstorage:\n  filesystem:\n    rootdirectory: {}\n{http}{more}", root.display());
         std::fs::write(&file, text).unwrap();
-        let started = Command::new("docker-registry")
+        let mut process = Command::new("docker-registry")
             .arg("serve")
             .arg(&file)
             .stdout(Stdio::null())
             .stderr(Stdio::piped())
-            .spawn();
-        let Ok(mut process) = started else {
-            println!("skipped: needs docker-registry");
-            return None;
-        };
+            .spawn()
+            .unwrap();
         let mut log = BufReader::new(process.stderr.take().unwrap()).lines();
         let mut seen = String::new();
         let host = loop {
@@ -66,7 +64,7 @@ impl Registry {
         };
         // A full pipe would stop it.
         std::thread::spawn(move || log.map_while(Result::ok).for_each(drop));
-        Some(Self { process, host, _data: data })
+        Self { process, host, _data: data }
     }
 }
 
@@ -95,7 +93,7 @@ fn me(host: &str, secret: &str) -> Login {
 
 #[tokio::test]
 async fn a_plain_registry_takes_and_gives_images() {
-    let Some(registry) = Registry::start("") else { return };
+    let registry = Registry::start("");
     let client = Client::new();
     there_and_back(&client, &registry.host, &Logins::default()).await;
     let missing = client.image(&format!("{}/app:2", registry.host), &Logins::default()).await.unwrap_err();
@@ -117,12 +115,12 @@ async fn a_local_registry_may_be_started_again_without_tls() {
     std::fs::write(files.path().join("key"), &key).unwrap();
     let path = files.path().display();
     let tls = format!("  tls:\n    certificate: {path}/cert\n    key: {path}/key\n");
-    let Some(first) = Registry::start(&format!("http:\n  addr: 127.0.0.1:0\n{tls}")) else { return };
+    let first = Registry::start(&format!("http:\n  addr: 127.0.0.1:0\n{tls}"));
     let client = Client::new();
     there_and_back(&client, &first.host, &Logins::default()).await;
     let host = first.host.clone();
     drop(first);
-    let Some(second) = Registry::start(&format!("http:\n  addr: {host}\n")) else { return };
+    let second = Registry::start(&format!("http:\n  addr: {host}\n"));
     there_and_back(&client, &second.host, &Logins::default()).await;
 }
 
@@ -131,11 +129,8 @@ async fn a_registry_with_passwords_wants_the_right_one() {
     // What `htpasswd -nbBC4 me pw` says.
     let users = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(users.path(), "me:$2y$04$enKtP41r9uQrubdyr.iqLeqBwcbEwqnwq/ud6KfMOsrzLqmjHYx/u\n").unwrap();
-    let Some(registry) =
-        Registry::start(&format!("auth:\n  htpasswd:\n    realm: it\n    path: {}\n", users.path().display()))
-    else {
-        return;
-    };
+    let registry =
+        Registry::start(&format!("auth:\n  htpasswd:\n    realm: it\n    path: {}\n", users.path().display()));
     let client = Client::new();
     there_and_back(&client, &registry.host, &vec![me(&registry.host, "pw")].into()).await;
     client.registries.login(&me(&registry.host, "pw")).await.unwrap();
@@ -166,7 +161,7 @@ async fn a_certificate_of_an_own_authority_is_accepted_when_it_is_configured() {
     std::fs::write(files.path().join("key"), &key).unwrap();
     let path = files.path().display();
     let http = format!("http:\n  addr: 127.0.0.1:0\n  tls:\n    certificate: {path}/cert\n    key: {path}/key\n");
-    let Some(registry) = Registry::start(&http) else { return };
+    let registry = Registry::start(&http);
     // By a name that is not this host's own, whose certificates are not checked.
     let host = registry.host.replace("127.0.0.1", "elsewhere.test");
     let error = Client::new().image(&format!("{host}/app:1"), &Logins::default()).await.unwrap_err();
@@ -177,7 +172,7 @@ async fn a_certificate_of_an_own_authority_is_accepted_when_it_is_configured() {
     // Only a registry that requires a client certificate gets it.
     let asking = http.replace("    key:", &format!("    clientcas: [{path}/ca]\n    key:"));
     std::fs::write(files.path().join("ca"), &authority).unwrap();
-    let Some(strict) = Registry::start(&asking) else { return };
+    let strict = Registry::start(&asking);
     let strict = strict.named("elsewhere.test");
     let folder = format!("etc/docker/certs.d/{}", strict.host);
     let (ca, mine, secret) = (format!("{folder}/ca.crt"), format!("{folder}/me.cert"), format!("{folder}/me.key"));
@@ -243,7 +238,7 @@ async fn a_token_server_decides_who_may_push() {
         tokens.host,
         bundle.path().display()
     );
-    let Some(registry) = Registry::start(&auth) else { return };
+    let registry = Registry::start(&auth);
     let client = Client::new();
     let logins: Logins = vec![me(&registry.host, "pw")].into();
     there_and_back(&client, &registry.host, &logins).await;
@@ -270,9 +265,9 @@ async fn a_token_server_decides_who_may_push() {
 
 #[tokio::test]
 async fn a_cache_of_another_registry_serves_its_images() {
-    let Some(upstream) = Registry::start("") else { return };
+    let upstream = Registry::start("");
     there_and_back(&Client::new(), &upstream.host, &Logins::default()).await;
-    let Some(cache) = Registry::start(&format!("proxy:\n  remoteurl: http://{}\n", upstream.host)) else { return };
+    let cache = Registry::start(&format!("proxy:\n  remoteurl: http://{}\n", upstream.host));
     let file = format!(
         "[registry.\"docker.io\"]\nmirrors = [\"http://{}\"]\nserver = \"http://{}\"\n",
         cache.host, upstream.host
@@ -287,13 +282,11 @@ async fn a_cache_of_another_registry_serves_its_images() {
     let rest = client.layer(&image, 60_000).await.unwrap();
     assert_eq!(rest, client.layer(&image, 0).await.unwrap()[60_000..]);
     // Other clients can read its answers.
+    orch_test_needs::program("skopeo");
     let skopeo = Command::new("skopeo")
         .args(["inspect", "--tls-verify=false", &format!("docker://{}/app:1", cache.host)])
         .output();
-    match skopeo {
-        Ok(output) => assert_says(&String::from_utf8_lossy(&output.stdout), &[&image.digest.to_string()]),
-        Err(_) => println!("skipped: needs skopeo"),
-    }
+    assert_says(&String::from_utf8_lossy(&skopeo.unwrap().stdout), &[&image.digest.to_string()]);
 }
 
 /// Passes connections on to a registry, and cuts the first one that brings more than so many bytes.
@@ -326,7 +319,7 @@ async fn relay(to: &str, bytes: u64) -> String {
 
 #[tokio::test]
 async fn an_upload_that_broke_off_is_repeated_in_chunks() {
-    let Some(registry) = Registry::start("") else { return };
+    let registry = Registry::start("");
     let host = relay(&registry.host, 3 * CHUNK as u64).await;
     let image = packed(8 * CHUNK);
     let client = Client::new();

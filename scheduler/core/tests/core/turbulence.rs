@@ -512,13 +512,14 @@ fn try_seed(seed: u64, kind: Kind) {
 const SEEDS: u64 = 160;
 
 /// Seeds that have found a bug.
-const REGRESSIONS: &[u64] = &[
+const REGRESSIONS: &[(Kind, u64)] = &[
     // A drained task that then waited for something else, and missed the confirmation of the nodes.
-    164,
+    (Kind::Nodes, 164),
     // An update failed too early, because its dependency was updated next in the same change; the plan after it was not empty.
-    312,
+    (Kind::Nodes, 312),
     // A port that was no longer published by the service, and a node that still published it when the task behind it stopped.
-    343, 556,
+    (Kind::Nodes, 343),
+    (Kind::Nodes, 556),
 ];
 
 fn try_seeds(seeds: u64, kind: Kind) {
@@ -540,7 +541,11 @@ fn try_seeds(seeds: u64, kind: Kind) {
 #[test]
 fn invariants_hold_under_random_node_failures() {
     try_seeds(SEEDS, Kind::Nodes);
-    REGRESSIONS.iter().for_each(|seed| try_seed(*seed, Kind::Nodes));
+}
+
+#[test]
+fn regression_seeds_keep_the_invariants() {
+    REGRESSIONS.iter().for_each(|(kind, seed)| try_seed(*seed, *kind));
 }
 
 #[test]
@@ -553,10 +558,10 @@ fn jobs_respect_their_limits_under_random_node_failures() {
     try_seeds(SEEDS, Kind::Jobs);
 }
 
-/// Runs the seeds in `ORCH_TURBULENCE=[fails:|jobs:]<seed>[+<count>]`, if set.
+/// Runs the seeds in `ORCH_TURBULENCE=[fails:|jobs:]<seed>[+<count>]`; without it, one seed that no other test runs.
 #[test]
 fn replays_the_seeds_of_orch_turbulence() {
-    let Ok(wish) = std::env::var("ORCH_TURBULENCE") else { return };
+    let wish = std::env::var("ORCH_TURBULENCE").unwrap_or_else(|_| format!("jobs:{SEEDS}"));
     let prefixed = [Kind::Failures, Kind::Jobs].map(|kind| Some((wish.strip_prefix(kind.prefix())?, kind)));
     let (seeds, kind) = prefixed.into_iter().flatten().next().unwrap_or((&wish, Kind::Nodes));
     let (seed, count) = seeds.split_once('+').unwrap_or((seeds, "1"));

@@ -7,7 +7,7 @@ use super::settle;
 use crate::image::disk::Disk;
 use crate::image::remote::tar::{Member, Tar, dir, file, hardlink, member, symlink};
 
-#[path = "../../../../tests/image/tree.rs"]
+#[path = "../../../../tests/engine/image/tree.rs"]
 #[allow(dead_code, reason = "only the listing is used")]
 mod tree;
 

@@ -1,0 +1,28 @@
+//! The binaries of releases, from which upgrades start.
+
+use std::path::PathBuf;
+use std::process::Command;
+
+use crate::tidy::repository;
+
+/// The commit of the first release.
+pub const FIRST: &str = "a386779";
+/// The commit of the latest release.
+pub const LATEST: &str = "7721473";
+
+/// The binary of a release. When this machine has none, the test is listed as skipped, and continues with the binary under test.
+///
+/// # Panics
+/// When it cannot be unpacked.
+#[must_use]
+pub fn binary(commit: &str) -> Option<PathBuf> {
+    let output = Command::new(repository().join("tests/released/binary")).arg(commit).output();
+    let output = output.expect("tests/released/binary can be run");
+    assert!(output.status.success(), "tests/released/binary failed: {}", String::from_utf8_lossy(&output.stderr));
+    let path = String::from_utf8_lossy(&output.stdout).trim().to_owned();
+    if path.is_empty() {
+        orch_test_needs::skip(&format!("../shared/released/{commit}"));
+        return None;
+    }
+    Some(path.into())
+}

@@ -1,0 +1,9 @@
+//! Scenarios that take long: random faults, large images, schedules, upgrades, virtual machines. `tests/quick` leaves them out.
+
+mod crash;
+mod faults;
+mod histories;
+mod public;
+mod schedule;
+mod upgrade;
+mod virtual_machines;
