@@ -5,7 +5,8 @@
 //! managers follow the rules of the oldest one. An entry applies the rules in force at its place in the log, so the code of former rules
 //! stays.
 //!
-//! To change a rule: add a constant here, make it [`NEWEST`], and check [`State::follows`] where the rule is applied.
+//! To change a rule: add a constant here, make it [`NEWEST`], and check [`State::follows`] where the rule is applied. All rules of one
+//! release share one number: no user sees the levels between two releases, but each would be a state to reason about.
 
 use crate::state::State;
 
