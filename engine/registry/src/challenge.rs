@@ -29,7 +29,7 @@ pub(crate) fn choose<'a>(headers: impl IntoIterator<Item = &'a str>) -> Option<C
 
 /// All challenges of one header that this client can answer.
 fn parse(header: &str) -> Vec<Challenge> {
-    let mut rest = Scanner(header.get(..MAX_HEADER_BYTES).unwrap_or(header));
+    let mut rest = Scanner(&header[..header.floor_char_boundary(MAX_HEADER_BYTES)]);
     let mut found: Vec<(String, Vec<(String, String)>)> = Vec::new();
     while let Some(word) = rest.word() {
         // `name=value` is a parameter of the last scheme, a word alone the next scheme.
@@ -162,7 +162,11 @@ mod tests {
 
     #[test]
     fn a_long_header_is_cut() {
-        let header = format!("Bearer realm=\"{}\"", "é".repeat(MAX_HEADER_BYTES));
-        let _ = choose([header.as_str()]);
+        // The limit falls between two characters, then inside one.
+        for head in ["Bearer realm=\"", "Bearer  realm=\""] {
+            let header = format!("{head}{}\",service=late", "é".repeat(MAX_HEADER_BYTES));
+            let realm = "é".repeat((MAX_HEADER_BYTES - head.len()) / 2);
+            assert_eq!(choose([header.as_str()]), bearer(&realm, None, None));
+        }
     }
 }
