@@ -8,14 +8,14 @@ use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
+use nix::fcntl::OFlag;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
-use nix::sys::stat::{Mode, fstat};
+use nix::sys::stat::fstat;
 
 use crate::identity::Identity;
 use crate::ids::IdRange;
 use crate::lock::lock;
-use crate::sys::{overlay_of_single_layers, own, raw};
+use crate::sys::{beneath, overlay_of_single_layers, own, raw};
 
 /// mount(2) takes at most a page of options, including the NUL.
 const MAX_MOUNT_OPTIONS_BYTES: usize = 4095;
@@ -108,16 +108,13 @@ impl Root {
     /// # Errors
     /// Those of openat2(2).
     pub fn open(&self, path: impl AsRef<OsStr>, flags: OFlag) -> io::Result<OwnedFd> {
-        open_below(
-            &self.directory,
-            path.as_ref(),
-            flags,
-            ResolveFlag::RESOLVE_IN_ROOT | ResolveFlag::RESOLVE_NO_MAGICLINKS,
-        )
+        // In a root an absolute path means the same as a relative one; an empty path is the root itself.
+        let path = path.as_ref().as_bytes();
+        let path = text(if path.is_empty() { b"." } else { path })?;
+        let resolve = raw::IN_ROOT | raw::NO_MAGICLINKS;
+        Ok(own(beneath::open(self.directory.as_raw_fd(), &path, flags.bits(), 0, resolve)?))
     }
-}
 
-impl Root {
     /// The ids of the container's own user namespace.
     pub(crate) fn ids(&self) -> Option<IdRange> {
         self.ids
@@ -140,20 +137,6 @@ impl AsFd for Root {
     fn as_fd(&self) -> std::os::fd::BorrowedFd<'_> {
         self.directory.as_fd()
     }
-}
-
-fn open_below(root: &OwnedFd, path: &OsStr, flags: OFlag, resolve: ResolveFlag) -> io::Result<OwnedFd> {
-    // In a root an absolute path means the same as a relative one; an empty path is the root itself.
-    let path = if path.is_empty() { OsStr::new(".") } else { path };
-    let how = OpenHow::new().flags(flags | OFlag::O_CLOEXEC).mode(Mode::empty()).resolve(resolve);
-    // EAGAIN: a rename raced with the resolution of `..`, so the kernel cannot tell whether the path escaped.
-    for _ in 0..128 {
-        match openat2(root, path, how) {
-            Err(nix::errno::Errno::EAGAIN | nix::errno::Errno::EINTR) => {}
-            other => return Ok(other?),
-        }
-    }
-    Err(io::Error::new(io::ErrorKind::ResourceBusy, "the path keeps changing"))
 }
 
 fn open_directory(path: &Path) -> io::Result<OwnedFd> {

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use super::error::{PrepareError, UserError};
 use crate::identity::Identity;
 use crate::root::Root;
-use crate::sys::{overlay_of_single_layers, own, raw};
+use crate::sys::{beneath, overlay_of_single_layers, own, raw};
 
 /// Maximum size of a passwd or group file: 100 000 users fit.
 const MAX_DATABASE_BYTES: u64 = 10 << 20;
@@ -76,7 +76,8 @@ impl View {
         let failed = |source: io::Error| UserError::Read { file, source };
         let path = std::ffi::CString::new(file).map_err(|error| failed(error.into()))?;
         // First with O_PATH, which neither opens a device nor blocks on a FIFO.
-        let handle = match raw::openat2(self.0.as_raw_fd(), &path, libc::O_PATH, 0, raw::IN_ROOT | raw::NO_MAGICLINKS) {
+        let handle = match beneath::open(self.0.as_raw_fd(), &path, libc::O_PATH, 0, raw::IN_ROOT | raw::NO_MAGICLINKS)
+        {
             Ok(fd) => own(fd),
             Err(nix::errno::Errno::ENOENT | nix::errno::Errno::ENOTDIR) => return Ok(None),
             Err(errno) => return Err(failed(errno.into())),

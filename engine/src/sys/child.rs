@@ -19,6 +19,7 @@ use std::os::fd::{OwnedFd, RawFd};
 
 use nix::errno::Errno;
 
+use super::beneath;
 use super::raw::{self, BENEATH, IN_ROOT, MountAttr, NO_MAGICLINKS, NO_SYMLINKS, NO_XDEV, Sys};
 use crate::hook::HookMoment;
 
@@ -241,7 +242,7 @@ impl Child<'_> {
             Place::Directory => (libc::O_PATH | libc::O_DIRECTORY, IN_ROOT | NO_MAGICLINKS),
             Place::File | Place::Replaceable => (libc::O_PATH, IN_ROOT | NO_MAGICLINKS),
         };
-        match open_in(self.root, path, flags, 0, resolve) {
+        match beneath::open(self.root, path, flags, 0, resolve) {
             Err(Errno::ENOENT) => {}
             other => return other,
         }
@@ -285,7 +286,7 @@ impl Child<'_> {
         raw::close(parent);
         // Resolves the whole path again, so that a link to a file that does not exist yet is followed inside the root.
         let flags = libc::O_CREAT | libc::O_RDONLY | libc::O_NOCTTY | libc::O_NONBLOCK;
-        open_in(self.root, path, flags, 0o644, IN_ROOT | NO_MAGICLINKS)
+        beneath::open(self.root, path, flags, 0o644, IN_ROOT | NO_MAGICLINKS)
     }
 
     fn foreign(&self, mount_namespace: RawFd, source: &CStr, attrs: u64, target: &CStr) -> Sys<()> {
@@ -293,9 +294,10 @@ impl Child<'_> {
         // and returning restores "/" as this namespace's root.
         let here = raw::openat(libc::AT_FDCWD, c"/proc/self/ns/mnt", libc::O_RDONLY)?;
         raw::setns(mount_namespace, libc::CLONE_NEWNS)?;
-        let tree = open_in(libc::AT_FDCWD, source, libc::O_PATH | libc::O_DIRECTORY, 0, NO_SYMLINKS).and_then(|fd| {
-            raw::open_tree(fd, c"", raw::OPEN_TREE_CLONE | raw::OPEN_TREE_CLOEXEC | libc::AT_EMPTY_PATH as u32)
-        });
+        let tree =
+            beneath::open(libc::AT_FDCWD, source, libc::O_PATH | libc::O_DIRECTORY, 0, NO_SYMLINKS).and_then(|fd| {
+                raw::open_tree(fd, c"", raw::OPEN_TREE_CLONE | raw::OPEN_TREE_CLOEXEC | libc::AT_EMPTY_PATH as u32)
+            });
         raw::setns(here, libc::CLONE_NEWNS)?;
         raw::close(here);
         let tree = tree?;
@@ -310,7 +312,7 @@ impl Child<'_> {
         if !subpath.is_empty() {
             // It must be attached in this mount namespace: kernels before 6.15 clone no other mounts.
             attach(tree, &root.scratch)?;
-            let found = open_in(tree, subpath, libc::O_PATH, 0, IN_ROOT | NO_MAGICLINKS)?;
+            let found = beneath::open(tree, subpath, libc::O_PATH, 0, IN_ROOT | NO_MAGICLINKS)?;
             part = clone_tree(found, false)?;
             raw::close(found);
         }
@@ -323,7 +325,7 @@ impl Child<'_> {
 
     /// An existing path for masking and making read-only; `None` when there is none.
     fn existing(&self, path: &CStr) -> Sys<Option<RawFd>> {
-        match open_in(self.root, path, libc::O_PATH, 0, IN_ROOT | NO_MAGICLINKS) {
+        match beneath::open(self.root, path, libc::O_PATH, 0, IN_ROOT | NO_MAGICLINKS) {
             Ok(fd) => Ok(Some(fd)),
             Err(Errno::ENOENT | Errno::ENOTDIR) => Ok(None),
             Err(errno) => Err(errno),
@@ -395,7 +397,7 @@ impl Child<'_> {
 
     fn write_proc(&self, path: &CStr, value: &CStr) -> Sys<()> {
         // `self` is a symbolic link of procfs; it stays beneath, and nothing can be mounted on a detached tree.
-        let file = raw::openat2(self.proc, path, libc::O_WRONLY, 0, BENEATH | NO_XDEV | NO_MAGICLINKS)?;
+        let file = beneath::open(self.proc, path, libc::O_WRONLY, 0, BENEATH | NO_XDEV | NO_MAGICLINKS)?;
         let genuine =
             raw::magic(file).and_then(|magic| if magic == raw::PROC_MAGIC { Ok(()) } else { Err(Errno::EPERM) });
         let written = genuine.and_then(|()| raw::write(file, value.to_bytes()).map(drop));
@@ -431,7 +433,7 @@ impl Child<'_> {
 
     /// /dev/null of the container, if it is the real device.
     fn container_null(&self) -> Option<RawFd> {
-        let fd = open_in(
+        let fd = beneath::open(
             self.root,
             c"/dev/null",
             libc::O_RDWR | libc::O_NOCTTY | libc::O_NONBLOCK,
@@ -453,13 +455,13 @@ impl Child<'_> {
     fn make_terminal(&mut self, rows: u16, columns: u16) -> Sys<RawFd> {
         if self.terminals < 0 {
             self.terminals =
-                open_in(self.root, c"/dev/pts", libc::O_PATH | libc::O_DIRECTORY, 0, IN_ROOT | NO_SYMLINKS)?;
+                beneath::open(self.root, c"/dev/pts", libc::O_PATH | libc::O_DIRECTORY, 0, IN_ROOT | NO_SYMLINKS)?;
         }
         if raw::magic(self.terminals)? != raw::DEVPTS_MAGIC {
             return Err(Errno::EPERM);
         }
         let master =
-            raw::openat2(self.terminals, c"ptmx", libc::O_RDWR | libc::O_NOCTTY, 0, BENEATH | NO_SYMLINKS | NO_XDEV)?;
+            beneath::open(self.terminals, c"ptmx", libc::O_RDWR | libc::O_NOCTTY, 0, BENEATH | NO_SYMLINKS | NO_XDEV)?;
         raw::unlock_pty(master)?;
         let slave =
             raw::ioctl(master, libc::TIOCGPTPEER, (libc::O_RDWR | libc::O_NOCTTY | libc::O_CLOEXEC) as u64)? as RawFd;
@@ -498,7 +500,7 @@ impl Child<'_> {
     /// The working directory; created when missing for a container's first process, as with Docker, but not for an exec.
     fn find_working_directory(&self) -> Sys<RawFd> {
         let path = &self.program.directory;
-        match open_in(self.root, path, libc::O_PATH | libc::O_DIRECTORY, 0, IN_ROOT | NO_MAGICLINKS) {
+        match beneath::open(self.root, path, libc::O_PATH | libc::O_DIRECTORY, 0, IN_ROOT | NO_MAGICLINKS) {
             Err(Errno::ENOENT) if self.program.root.is_some() => {
                 make_directories(self.root, path.to_bytes(), IN_ROOT | NO_MAGICLINKS)
             }
@@ -612,23 +614,11 @@ impl Child<'_> {
     }
 }
 
-/// openat2 inside a root. A concurrent rename makes the kernel fail with EAGAIN if the path has `..`: retried a limited number of times,
-/// since a process that renames in a loop could block us here.
-fn open_in(root: RawFd, path: &CStr, flags: c_int, mode: u32, resolve: u64) -> Sys<RawFd> {
-    for _ in 0..128 {
-        match raw::openat2(root, path, flags, mode, resolve) {
-            Err(Errno::EAGAIN) => {}
-            other => return other,
-        }
-    }
-    Err(Errno::EAGAIN)
-}
-
 /// mkdir -p inside a root, mode 0755; returns a handle of the last directory. Each directory is created in and opened from the handle of
 /// its parent without following links, so that swapping a component for a link makes it fail and never escape.
 fn make_directories(root: RawFd, path: &[u8], resolve: u64) -> Sys<RawFd> {
     let flags = libc::O_PATH | libc::O_DIRECTORY;
-    let mut here = open_in(root, c".", flags, 0, resolve)?;
+    let mut here = beneath::open(root, c".", flags, 0, resolve)?;
     let mut end = 0;
     while end < path.len() {
         let start = end + path[end..].iter().take_while(|byte| **byte == b'/').count();
@@ -637,14 +627,14 @@ fn make_directories(root: RawFd, path: &[u8], resolve: u64) -> Sys<RawFd> {
             break;
         }
         let prefix = Name::new(&path[..end])?;
-        let next = match open_in(root, prefix.as_cstr()?, flags, 0, resolve) {
+        let next = match beneath::open(root, prefix.as_cstr()?, flags, 0, resolve) {
             Err(Errno::ENOENT) => {
                 let name = Name::new(&path[start..end])?;
                 match raw::mkdirat(here, name.as_cstr()?, 0o755) {
                     Ok(()) | Err(Errno::EEXIST) => {}
                     Err(errno) => return Err(errno),
                 }
-                open_in(here, name.as_cstr()?, flags | libc::O_NOFOLLOW, 0, BENEATH | NO_SYMLINKS)?
+                beneath::open(here, name.as_cstr()?, flags | libc::O_NOFOLLOW, 0, BENEATH | NO_SYMLINKS)?
             }
             other => other?,
         };

@@ -137,22 +137,16 @@ pub(crate) fn pivot_root(new: &CStr, old: &CStr) -> Sys<()> {
     done(unsafe { libc::syscall(libc::SYS_pivot_root, new.as_ptr(), old.as_ptr()) })
 }
 
-/// `flags` gains O_CLOEXEC; `mode` matters with O_CREAT only (the kernel refuses it otherwise).
-pub(crate) fn openat2(dir: RawFd, path: &CStr, flags: c_int, mode: u32, resolve: u64) -> Sys<RawFd> {
-    #[repr(C)]
-    struct How {
-        flags: u64,
-        mode: u64,
-        resolve: u64,
-    }
-    let how = How { flags: (flags | libc::O_CLOEXEC) as u64, mode: u64::from(mode), resolve };
-    // SAFETY: path and `how` are live for the call, `how` has the size given; the kernel only reads them.
-    fd(unsafe { libc::syscall(libc::SYS_openat2, dir, path.as_ptr(), &raw const how, size_of::<How>()) })
-}
-
 pub(crate) fn openat(dir: RawFd, path: &CStr, flags: c_int) -> Sys<RawFd> {
     // SAFETY: the path is NUL-terminated; the kernel only reads it.
     fd(unsafe { libc::syscall(libc::SYS_openat, dir, path.as_ptr(), flags | libc::O_CLOEXEC, 0) })
+}
+
+/// The target of a link that was opened with O_PATH and O_NOFOLLOW; returns its length.
+pub(crate) fn read_link(link: RawFd, target: &mut [u8]) -> Sys<usize> {
+    // SAFETY: the path is a static empty string; the kernel writes at most the length of the slice.
+    check(unsafe { libc::syscall(libc::SYS_readlinkat, link, c"".as_ptr(), target.as_mut_ptr(), target.len()) })
+        .map(|n| n as usize)
 }
 
 /// Errors of closing do not matter for what is closed here: path handles, mounts, sockets.

@@ -15,7 +15,7 @@ use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, SealFlag, fcntl};
 use nix::sys::memfd::{MFdFlags, memfd_create};
 
-use super::{own, raw};
+use super::{beneath, own, raw};
 
 /// Super block magic of overlayfs (include/uapi/linux/magic.h).
 const OVERLAY_MAGIC: i64 = 0x794c_7630;
@@ -68,7 +68,7 @@ fn overlay_view(path: &Path) -> io::Result<OwnedFd> {
     raw::fsconfig_create(context.as_raw_fd())?;
     let tree = own(raw::fsmount(context.as_raw_fd(), raw::MOUNT_ATTR_RDONLY | raw::MOUNT_ATTR_NODEV)?);
     let executable =
-        raw::openat2(tree.as_raw_fd(), &text(name.as_bytes())?, libc::O_RDONLY, 0, raw::BENEATH | raw::NO_SYMLINKS)?;
+        beneath::open(tree.as_raw_fd(), &text(name.as_bytes())?, libc::O_RDONLY, 0, raw::BENEATH | raw::NO_SYMLINKS)?;
     let executable = own(executable);
     // Check that it is the same file, not one that an upgrade has put in its place.
     let same = |left: libc::stat, right: libc::stat| left.st_ino == right.st_ino && left.st_size == right.st_size;

@@ -16,7 +16,7 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::PathBuf;
 
 use nix::errno::Errno;
-use nix::fcntl::{AtFlags, OFlag, OpenHow, ResolveFlag, openat, openat2, readlinkat};
+use nix::fcntl::{AtFlags, OFlag, openat, readlinkat};
 use nix::sys::stat::{
     FileStat, Mode, SFlag, UtimensatFlags, fchmod, fstat, fstatat, futimens, makedev, mkdirat, mknodat, utimensat,
 };
@@ -25,7 +25,7 @@ use nix::unistd::{Gid, Uid, UnlinkatFlags, fchown, fchownat, symlinkat, unlinkat
 
 use super::OVERLAY_OPAQUE;
 use super::metadata::{copy_directory, copy_xattrs};
-use crate::sys::xattr;
+use crate::sys::{beneath, own, raw, xattr};
 
 /// A path as names below the root of the image, none of them empty, `.` or `..`.
 pub(super) type Names = Vec<Vec<u8>>;
@@ -148,15 +148,11 @@ impl Tree {
         if names.is_empty() {
             return self.root().map(Some);
         }
-        let how =
-            OpenHow::new().flags(OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC).resolve(
-                ResolveFlag::RESOLVE_BENEATH
-                    | ResolveFlag::RESOLVE_NO_SYMLINKS
-                    | ResolveFlag::RESOLVE_NO_MAGICLINKS
-                    | ResolveFlag::RESOLVE_NO_XDEV,
-            );
-        match openat2(&self.top, OsStr::from_bytes(&names.join(&b'/')), how) {
-            Ok(fd) => Ok(Some(fd)),
+        let path = std::ffi::CString::new(names.join(&b'/'))?;
+        let flags = libc::O_RDONLY | libc::O_DIRECTORY | libc::O_NOFOLLOW;
+        let resolve = raw::BENEATH | raw::NO_SYMLINKS | raw::NO_MAGICLINKS | raw::NO_XDEV;
+        match beneath::open(self.top.as_raw_fd(), &path, flags, 0, resolve) {
+            Ok(fd) => Ok(Some(own(fd))),
             Err(Errno::ENOENT | Errno::ELOOP | Errno::ENOTDIR) => Ok(None),
             Err(errno) => Err(errno.into()),
         }

@@ -17,7 +17,7 @@ use super::{Compiler, LaunchError, open_error, text};
 use crate::cgroup::Cgroup;
 use crate::sys::child::{Base, Entry, Op, OverlayOptions, Place, Root};
 use crate::sys::raw::{self, MountAttr};
-use crate::sys::{overlay_of_single_layers, own};
+use crate::sys::{beneath, overlay_of_single_layers, own};
 
 /// fsconfig(2) copies at most this many bytes of a string, including the NUL.
 const MAX_FSCONFIG_BYTES: usize = 256;
@@ -323,7 +323,7 @@ fn open_bind(source: &Path, subpath: &str, recursive: bool) -> Result<OwnedFd, L
         .map_err(|errno| open_error("open the mount's source", source, errno))?);
     if !subpath.is_empty() {
         let resolve = raw::IN_ROOT | raw::NO_MAGICLINKS;
-        let below = raw::openat2(opened.as_raw_fd(), &text("a subpath", subpath)?, libc::O_PATH, 0, resolve);
+        let below = beneath::open(opened.as_raw_fd(), &text("a subpath", subpath)?, libc::O_PATH, 0, resolve);
         opened = own(below.map_err(|errno| open_error("open the mount's source", &source.join(subpath), errno))?);
     }
     let flags = raw::OPEN_TREE_CLONE | raw::OPEN_TREE_CLOEXEC | libc::AT_EMPTY_PATH as u32;
