@@ -15,6 +15,7 @@ mod body;
 pub mod boot;
 mod build;
 mod config;
+mod details;
 mod execute;
 mod facts;
 pub mod health;

@@ -205,6 +205,8 @@ fn invalid_requests_of_docker_clients_get_errors_in_dockers_form() {
     message(call(&host, "POST", "/containers/create", &json!({ "Image": "none" })), 404, "No such image: none:latest");
     message(call(&host, "POST", "/containers/create", &json!({ "Image": 7 })), 400, "invalid");
     message(call(&host, "POST", "/containers/create", &json!("text")), 400, "invalid");
+    let unknown_mode = json!({ "Image": "busybox", "HostConfig": { "PidMode": "hots" } });
+    message(call(&host, "POST", "/containers/create", &unknown_mode), 400, "invalid PID mode: hots");
     message(call(&host, "GET", "/containers/json?filters=%5B", &Value::Null), 400, "invalid filter");
     message(call(&host, "POST", "/services/create", &json!({})), 501, "orch up");
     message(call(&host, "POST", "/build?version=2", &Value::Null), 400, "the build has no id");
@@ -362,6 +364,21 @@ fn attached_docker_clients_end_with_the_agent_and_new_ones_are_served() {
     assert_eq!(call(&host, "DELETE", "/containers/box?force=1", &Value::Null).status, 204);
     host.orch(&["system", "docker-socket", "off"]).ok();
     host.stop_agent();
+    host.leaves_no_trace();
+}
+
+#[test]
+fn inspect_shows_the_host_settings_of_containers_that_orch_created() {
+    let host = host();
+    let options = ["--ulimit", "nofile=64:128", "--dns", "192.0.2.53", "--add-host", "db:192.0.2.7", "--device", "/dev/null:/dev/sink:w"];
+    host.orch(&[&["container", "create", "--name", "own"], &options[..], &["busybox", "true"]].concat()).ok();
+    let shown = &get(&host, "/containers/own/json")["HostConfig"];
+    assert_eq!(shown["Ulimits"], json!([{ "Name": "nofile", "Soft": 64, "Hard": 128 }]));
+    assert_eq!((&shown["Dns"], &shown["ExtraHosts"]), (&json!(["192.0.2.53"]), &json!(["db:192.0.2.7"])));
+    let device = json!({ "PathOnHost": "/dev/null", "PathInContainer": "/dev/sink", "CgroupPermissions": "w" });
+    assert_eq!(shown["Devices"], json!([device]));
+    host.orch(&["container", "rm", "own"]).ok();
+    host.orch(&["system", "docker-socket", "off"]).ok();
     host.leaves_no_trace();
 }
 

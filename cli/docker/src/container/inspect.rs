@@ -7,8 +7,10 @@ use axum::Json;
 use axum::extract::{Path, State};
 use axum::response::IntoResponse;
 use orch_api::control::NetworkView;
+use orch_api::inspect::{ContainerDetails, HealthDetails};
 use orch_api::node::ContainerView;
 use orch_spec::assignment::Health;
+use orch_spec::model::{EffectiveRestart, RestartCondition, ServiceSpec};
 use serde_json::{Map, Value, json};
 
 use super::endpoint;
@@ -24,7 +26,7 @@ const NEVER: &str = "0001-01-01T00:00:00Z";
 /// Docker's size of /dev/shm.
 const DEFAULT_SHM_BYTES: u64 = 64 << 20;
 /// Docker's exit code of a probe that could not run, or not end in time.
-const NO_EXIT_CODE: i64 = -1;
+const NO_EXIT_CODE: i32 = -1;
 
 /// `GET /containers/{id}/json`.
 pub(crate) async fn inspect(State(docker): State<Arc<Docker>>, Path(reference): Path<String>, query: Query) -> Answer {
@@ -41,7 +43,13 @@ pub(crate) async fn inspect(State(docker): State<Arc<Docker>>, Path(reference): 
     Ok(Json(document).into_response())
 }
 
-fn document(docker: &Docker, view: &ContainerView, details: &Details, networks: &[NetworkView], live: &Value) -> Value {
+fn document(
+    docker: &Docker,
+    view: &ContainerView,
+    details: &Details,
+    networks: &[NetworkView],
+    live: &ContainerDetails,
+) -> Value {
     let time = |text: &String| if text.is_empty() { NEVER.to_owned() } else { text.clone() };
     let engine = &details.engine;
     let state = state(view);
@@ -59,7 +67,7 @@ fn document(docker: &Docker, view: &ContainerView, details: &Details, networks: 
         "FinishedAt": time(&view.finished_at),
     });
     let has_started = !view.started_at.is_empty();
-    if view.health != Health::None || (has_started && engine.caller.healthcheck.as_ref().is_some_and(has_probe)) {
+    if view.health != Health::None || (has_started && healthcheck(details).is_some_and(has_probe)) {
         status["Health"] = health_status(view, live);
     }
     let (path, arguments) = engine.process.args.split_first().map_or(("", &[][..]), |(path, rest)| (path, rest));
@@ -90,17 +98,24 @@ fn document(docker: &Docker, view: &ContainerView, details: &Details, networks: 
     })
 }
 
+fn healthcheck(details: &Details) -> Option<&Value> {
+    details.engine.caller.as_ref()?.healthcheck.as_ref()
+}
+
 fn has_probe(check: &Value) -> bool {
     let test = check.get("Test").or_else(|| check.get("test")).and_then(Value::as_array);
     test.is_some_and(|test| !test.is_empty() && test[0] != "NONE")
 }
 
 /// The health with the latest probes.
-fn health_status(view: &ContainerView, live: &Value) -> Value {
-    let failures = live["health"]["failures"].as_u64().unwrap_or(0);
-    let log = live["health"]["log"].as_array().into_iter().flatten().map(|probe| {
-        let code = probe["exit_code"].as_i64().unwrap_or(NO_EXIT_CODE);
-        json!({ "Start": probe["start"], "End": probe["end"], "ExitCode": code, "Output": probe["output"] })
+fn health_status(view: &ContainerView, live: &ContainerDetails) -> Value {
+    let (failures, log) = match &live.health {
+        HealthDetails::Probes { failures, log, .. } => (*failures, &log[..]),
+        HealthDetails::Status(_) => (0, &[][..]),
+    };
+    let log = log.iter().map(|probe| {
+        let code = probe.exit_code.unwrap_or(NO_EXIT_CODE);
+        json!({ "Start": probe.start, "End": probe.end, "ExitCode": code, "Output": probe.output })
     });
     let status = if view.health == Health::None { "starting" } else { health(view) };
     json!({ "Status": status, "FailingStreak": failures, "Log": log.collect::<Vec<_>>() })
@@ -131,7 +146,7 @@ fn config(view: &ContainerView, details: &Details) -> Value {
     if details.record.is_none() && !ports.is_empty() {
         config["ExposedPorts"] = ports.into_iter().map(|port| (port, json!({}))).collect::<Map<_, _>>().into();
     }
-    if let Some(check) = &engine.caller.healthcheck {
+    if let Some(check) = healthcheck(details) {
         config["Healthcheck"] = check.clone();
     }
     let requested = details.record.as_ref().and_then(|record| record.config.as_object());
@@ -155,7 +170,7 @@ fn config(view: &ContainerView, details: &Details) -> Value {
 }
 
 /// The settings of the request, and the limits that hold now: an update may have changed them.
-fn host_config(view: &ContainerView, details: &Details, live: &Value) -> Value {
+fn host_config(view: &ContainerView, details: &Details, live: &ContainerDetails) -> Value {
     let engine = &details.engine;
     let mut config: Value = serde_json::from_str(HOST_CONFIG).unwrap_or_default();
     let requested = details.record.as_ref().and_then(|record| record.host_config.as_object());
@@ -178,28 +193,27 @@ fn host_config(view: &ContainerView, details: &Details, live: &Value) -> Value {
             link.as_str().map(|link| link.split_once(':').unwrap_or((link, link))).unwrap_or_default();
         *link = json!(format!("/{}:/{}/{alias}", target.trim_start_matches('/'), view.name));
     }
+    let resources = &engine.resources;
     let limits = [
-        ("PidsLimit", "pids"),
-        ("BlkioWeight", "blkio_weight"),
-        ("Memory", "memory"),
-        ("MemorySwap", "memory_swap"),
-        ("MemoryReservation", "memory_reservation"),
-        ("NanoCpus", "nano_cpus"),
-        ("CpuShares", "cpu_shares"),
-        ("CpuPeriod", "cpu_period"),
-        ("CpuQuota", "cpu_quota"),
-        ("CpusetCpus", "cpuset"),
+        ("PidsLimit", json!(resources.pids)),
+        ("BlkioWeight", json!(resources.blkio_weight)),
+        ("Memory", json!(resources.memory)),
+        ("MemorySwap", json!(resources.memory_swap)),
+        ("MemoryReservation", json!(resources.memory_reservation)),
+        ("NanoCpus", json!(resources.nano_cpus)),
+        ("CpuShares", json!(resources.cpu_shares)),
+        ("CpuPeriod", json!(resources.cpu_period)),
+        ("CpuQuota", json!(resources.cpu_quota)),
+        ("CpusetCpus", json!(resources.cpuset)),
     ];
-    for (name, limit) in limits {
-        if !engine.resources[limit].is_null() {
-            config[name] = engine.resources[limit].clone();
-        }
+    for (name, limit) in limits.into_iter().filter(|(_, limit)| !limit.is_null()) {
+        config[name] = limit;
     }
     let mut set = |name: &str, value: Value| config[name] = value;
     set("Privileged", json!(engine.privileged));
     set("ReadonlyRootfs", json!(engine.read_only));
     set("ShmSize", json!(if engine.shm_size == 0 { DEFAULT_SHM_BYTES } else { engine.shm_size }));
-    set("RestartPolicy", restart_policy(&live["restart_policy"]));
+    set("RestartPolicy", restart_policy(live.restart_policy));
     set("NetworkMode", details.network_mode(view).into());
     if details.record.is_none() {
         set("PortBindings", port_bindings(view, details));
@@ -207,18 +221,47 @@ fn host_config(view: &ContainerView, details: &Details, live: &Value) -> Value {
         set("Init", json!(engine.init));
         set("CapAdd", json!(engine.process.cap_add));
         set("CapDrop", json!(engine.process.cap_drop));
+        for (name, value) in live.spec.iter().flat_map(|spec| service_settings(spec)) {
+            set(name, value);
+        }
     }
     config
 }
 
+/// The fields of `HostConfig` that only the service has, in Docker's form.
+fn service_settings(spec: &ServiceSpec) -> [(&'static str, Value); 6] {
+    let ulimits =
+        spec.ulimits.iter().map(|(name, limit)| json!({ "Name": name, "Soft": limit.soft, "Hard": limit.hard }));
+    let hosts = spec
+        .extra_hosts
+        .iter()
+        .flat_map(|(name, addresses)| addresses.iter().map(move |address| format!("{name}:{address}")));
+    let hosts: Vec<String> = hosts.collect();
+    let devices = spec.devices.iter().filter(|device| !device.is_cdi()).map(|device| {
+        json!({
+            "PathOnHost": device.source,
+            "PathInContainer": if device.target.is_empty() { &device.source } else { &device.target },
+            "CgroupPermissions": if device.permissions.is_empty() { "rwm" } else { &device.permissions },
+        })
+    });
+    [
+        ("Ulimits", ulimits.collect()),
+        ("Dns", json!(spec.dns)),
+        ("DnsSearch", json!(spec.dns_search)),
+        ("DnsOptions", json!(spec.dns_opt)),
+        ("ExtraHosts", if hosts.is_empty() { Value::Null } else { json!(hosts) }),
+        ("Devices", devices.collect()),
+    ]
+}
+
 /// The policy that orch applies, in Docker's form.
-fn restart_policy(policy: &Value) -> Value {
-    let attempts = policy["max_attempts"].as_u64().unwrap_or(0);
-    let name = match policy["condition"].as_str() {
-        Some("on-failure") => "on-failure",
-        Some("any") if policy["unless_stopped"] == true => "unless-stopped",
-        Some("any") => "always",
-        _ => "no",
+fn restart_policy(policy: Option<EffectiveRestart>) -> Value {
+    let attempts = policy.and_then(|policy| policy.max_attempts).unwrap_or(0);
+    let name = match policy.map(|policy| (policy.condition, policy.unless_stopped)) {
+        Some((RestartCondition::OnFailure, _)) => "on-failure",
+        Some((RestartCondition::Any, true)) => "unless-stopped",
+        Some((RestartCondition::Any, false)) => "always",
+        Some((RestartCondition::None, _)) | None => "no",
     };
     json!({ "Name": name, "MaximumRetryCount": attempts })
 }

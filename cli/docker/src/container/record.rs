@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use orch_api::client::{ClientError, escape};
+use orch_api::inspect::{ContainerDetails, Mount, MountKind, RuntimeConfig};
 use orch_api::node::{ContainerView, Info};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -29,77 +30,10 @@ pub(crate) struct Record {
     pub(crate) endpoints: BTreeMap<String, Value>,
 }
 
-/// What of the engine's configuration is shown.
-#[derive(Debug, Clone, Default, Deserialize)]
-#[serde(default)]
-pub(crate) struct EngineConfig {
-    pub(crate) process: Process,
-    pub(crate) hostname: String,
-    pub(crate) domainname: String,
-    pub(crate) mounts: Vec<Mount>,
-    pub(crate) resources: Value,
-    pub(crate) stop_signal: i32,
-    pub(crate) stop_timeout: i64,
-    pub(crate) privileged: bool,
-    pub(crate) read_only: bool,
-    pub(crate) shm_size: u64,
-    pub(crate) init: bool,
-    pub(crate) annotations: BTreeMap<String, String>,
-    pub(crate) caller: Caller,
-}
-
-/// See [`EngineConfig`].
-#[derive(Debug, Clone, Default, Deserialize)]
-#[serde(default)]
-pub(crate) struct Process {
-    pub(crate) args: Vec<String>,
-    pub(crate) env: Vec<String>,
-    pub(crate) cwd: String,
-    pub(crate) user: String,
-    pub(crate) tty: bool,
-    pub(crate) stdin_open: bool,
-    pub(crate) cap_add: Vec<String>,
-    pub(crate) cap_drop: Vec<String>,
-}
-
-/// See [`EngineConfig`].
-#[derive(Debug, Clone, Deserialize)]
-pub(crate) struct Mount {
-    pub(crate) target: String,
-    pub(crate) kind: MountKind,
-    #[serde(default)]
-    pub(crate) read_only: bool,
-}
-
-/// See [`EngineConfig`].
-#[derive(Debug, Clone, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum MountKind {
-    Bind {
-        source: String,
-        #[serde(default)]
-        propagation: String,
-    },
-    Volume {
-        name: String,
-    },
-    Image {
-        image_id: String,
-    },
-    Tmpfs {},
-}
-
-/// See [`EngineConfig`].
-#[derive(Debug, Clone, Default, Deserialize)]
-#[serde(default)]
-pub(crate) struct Caller {
-    pub(crate) healthcheck: Option<Value>,
-}
-
 /// Everything that does not change while a container exists, except by a request.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone)]
 pub(crate) struct Details {
-    pub(crate) engine: EngineConfig,
+    pub(crate) engine: RuntimeConfig,
     /// `None` of a container that was not created through this API.
     pub(crate) record: Option<Record>,
     /// The agent's data folder.
@@ -109,8 +43,7 @@ pub(crate) struct Details {
 }
 
 impl Details {
-    fn of(inspected: &Value, data_dir: &str) -> Self {
-        let engine: EngineConfig = serde_json::from_value(inspected["config"].clone()).unwrap_or_default();
+    fn new(engine: RuntimeConfig, data_dir: &str) -> Self {
         let record = engine.annotations.get(ANNOTATION).and_then(|text| serde_json::from_str(text).ok());
         Self { engine, record, data_dir: data_dir.to_owned(), image_ports: Vec::new() }
     }
@@ -157,7 +90,7 @@ impl Details {
         let (target, writable) = (&mount.target, !mount.read_only);
         let mode = || self.bind_mode(target);
         Some(match &mount.kind {
-            MountKind::Bind { source, propagation } => json!({
+            MountKind::Bind { source, propagation, .. } => json!({
                 "Type": "bind",
                 "Source": source,
                 "Destination": target,
@@ -165,7 +98,7 @@ impl Details {
                 "RW": writable,
                 "Propagation": if propagation.is_empty() { "rprivate" } else { propagation },
             }),
-            MountKind::Volume { name } => json!({
+            MountKind::Volume { name, .. } => json!({
                 "Type": "volume",
                 "Name": name,
                 "Source": format!("{}/engine/volumes/{name}/data", self.data_dir),
@@ -175,11 +108,12 @@ impl Details {
                 "RW": writable,
                 "Propagation": "",
             }),
-            MountKind::Image { image_id } => json!({
+            MountKind::Image { image_id, .. } => json!({
                 "Type": "image", "Source": image_id, "Destination": target, "Mode": "", "RW": false, "Propagation": "",
             }),
+            MountKind::Other(_) => return None,
             // As in Docker, those of `--tmpfs` are only in the host's part.
-            MountKind::Tmpfs {} => {
+            MountKind::Tmpfs { .. } => {
                 let requested = self.record.as_ref()?.host_config.get("Mounts")?.as_array()?;
                 requested.iter().find(|mount| mount["Target"] == **target)?;
                 json!({ "Type": "tmpfs", "Source": "", "Destination": target, "Mode": "", "RW": true, "Propagation": "" })
@@ -192,8 +126,8 @@ impl Details {
         let binds = self.engine.mounts.iter().filter_map(|mount| {
             let source = match &mount.kind {
                 MountKind::Bind { source, .. } => source,
-                MountKind::Volume { name } => name,
-                MountKind::Image { .. } | MountKind::Tmpfs {} => return None,
+                MountKind::Volume { name, .. } => name,
+                MountKind::Image { .. } | MountKind::Tmpfs { .. } | MountKind::Other(_) => return None,
             };
             Some(format!("{source}:{}{}", mount.target, if mount.read_only { ":ro" } else { "" }))
         });
@@ -250,9 +184,9 @@ impl Docker {
         let data_dir =
             self.data_dir.get_or_try_init(|| async { Ok(self.orch.get::<Info>("/v1/info").await?.data_dir) });
         let data_dir = data_dir.await.map_err(|e: ClientError| missing(e, id))?;
-        let mut details = Details::of(&inspected, data_dir);
+        let mut details = Details::new(inspected.config, data_dir);
         if details.record.is_none() {
-            let image = self.image(inspected["image_id"].as_str().unwrap_or_default()).await;
+            let image = self.image(&details.engine.image_id).await;
             details.image_ports = image.map(|image| keys(&image["Config"]["ExposedPorts"])).unwrap_or_default();
         }
         let details = Arc::new(details);
@@ -260,8 +194,8 @@ impl Docker {
         Ok(details)
     }
 
-    /// What orch's own `inspect` gives.
-    pub(crate) async fn inspected(&self, id: &str) -> Answer<Value> {
+    /// The current details from the agent.
+    pub(crate) async fn inspected(&self, id: &str) -> Answer<ContainerDetails> {
         self.orch.get(&format!("/v1/containers/{}/inspect", escape(id))).await.map_err(|e| missing(e, id))
     }
 }

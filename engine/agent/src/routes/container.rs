@@ -9,6 +9,7 @@ use axum::extract::{Path, Query, Request, State};
 use axum::http::Response;
 use hyper_util::rt::TokioIo;
 use orch_api::error::ErrorDetail;
+use orch_api::inspect::ContainerDetails;
 use orch_api::node::{
     AttachRequest, ContainerRequest, ContainerView, Created, PathView, StopRequest, WaitQuery, WaitUntil,
 };
@@ -22,7 +23,8 @@ use serde::Deserialize;
 use super::session::{attach as attach_session, exit_code, pump_attach, switching, upgrade};
 use super::{Answer, Refusal, blocking, find};
 use crate::body::{body_reader, written_body};
-use crate::task::{ObservedTask, status};
+use crate::details::details;
+use crate::task::status;
 use crate::{Shared, local, now_ms, view};
 
 /// `?all=true`.
@@ -54,60 +56,10 @@ pub(super) async fn show(State(shared): State<Arc<Shared>>, Path(id): Path<Strin
 }
 
 /// `GET containers/{id}/inspect`: the view, and the whole configuration. Secrets are not in it: the engine never stores them.
-pub(super) async fn inspect(State(shared): State<Arc<Shared>>, Path(id): Path<String>) -> Answer<serde_json::Value> {
+pub(super) async fn inspect(State(shared): State<Arc<Shared>>, Path(id): Path<String>) -> Answer<ContainerDetails> {
     let container = find(&shared, &id)?;
     let info = shared.engine.inspect(&container)?;
-    let mut value = serde_json::to_value(view::one(&shared, &info)).unwrap_or_default();
-    value["config"] = serde_json::to_value(&*info.config).unwrap_or_default();
-    let restart = {
-        let state = shared.lock();
-        let task =
-            info.config.labels.get(crate::lower::label::TASK).and_then(|id| state.task(&TaskId::from(id.as_str())));
-        task.map(|t| serde_json::to_value(t.restart_policy()).unwrap_or_default())
-    };
-    value["restart_policy"] = restart.unwrap_or_default();
-    let task = info.config.labels.get(crate::lower::label::TASK).map_or(container.0.as_str(), String::as_str);
-    if let Some(seen) = shared.lock().observed.tasks.get(&TaskId::from(task)) {
-        value["health"] = health(seen);
-    }
-    value["start_times"] = start_times(&shared, &info).unwrap_or_default();
-    Ok(Json(value))
-}
-
-/// The latest health probes: the last one with its output if it failed, and all that are kept.
-fn health(seen: &ObservedTask) -> serde_json::Value {
-    let log = seen.health_log.iter().map(|probe| {
-        serde_json::json!({
-            "start": view::time(Some(probe.start)),
-            "end": view::time(Some(probe.end)),
-            "exit_code": probe.exit_code,
-            "output": probe.output,
-        })
-    });
-    serde_json::json!({
-        "output": seen.failed_probe().map_or("", |probe| &probe.output),
-        "failures": seen.health_failures,
-        "at": view::time(seen.health_log.back().map(|probe| probe.end)),
-        "log": log.collect::<Vec<_>>(),
-    })
-}
-
-/// Durations of the steps of the last start, in ns; null if another agent started it.
-fn start_times(shared: &Shared, info: &orch_engine::engine::ContainerInfo) -> Option<serde_json::Value> {
-    let times = shared.engine.start_times(&info.config.id).ok()??;
-    let task = TaskId::from(info.config.labels.get(crate::lower::label::TASK)?.clone());
-    let network = shared.lock().observed.tasks.get(&task)?.network_time;
-    Some(serde_json::json!({
-        "network": network,
-        "prepare": times.prepare,
-        // Starting the shim if there was none, and its earlier requests.
-        "queue": times.ask.saturating_sub(times.shim.whole),
-        "cgroup": times.shim.cgroup,
-        "compile": times.shim.compile,
-        "clone": times.shim.clone,
-        "child": times.shim.child,
-        "total": network + times.prepare + times.ask,
-    }))
+    Ok(Json(details(&shared, &info)?))
 }
 
 /// `POST containers`.

@@ -74,11 +74,11 @@ pub(super) fn spec(request: &CreateRequest) -> Answer<ServiceSpec> {
         security_opt: security(host)?,
         device_cgroup_rules: host.device_cgroup_rules.clone(),
         gpus: host.device_requests.iter().map(device_request).collect(),
-        pid: namespace(&host.pid_mode),
-        ipc: namespace(&host.ipc_mode),
-        uts: namespace(&host.uts_mode),
-        cgroup: namespace(&host.cgroupns_mode),
-        userns_mode: namespace(&host.userns_mode),
+        pid: namespace("PID", &host.pid_mode)?,
+        ipc: namespace("IPC", &host.ipc_mode)?,
+        uts: namespace("UTS", &host.uts_mode)?,
+        cgroup: namespace("cgroup namespace", &host.cgroupns_mode)?,
+        userns_mode: namespace("USER", &host.userns_mode)?,
         logging: logging(&host.log_config)?,
         ..ServiceSpec::default()
     };
@@ -227,17 +227,18 @@ fn device_request(request: &request::DeviceRequest) -> DeviceRequest {
     }
 }
 
-fn namespace(mode: &str) -> NamespaceMode {
-    match mode {
-        "" => NamespaceMode::Default,
-        "host" => NamespaceMode::Host,
-        "none" => NamespaceMode::None,
-        "shareable" => NamespaceMode::Shareable,
-        _ => match mode.strip_prefix("container:") {
-            Some(other) => NamespaceMode::Container(other.to_owned()),
-            None => NamespaceMode::Private,
-        },
-    }
+/// The mode of a namespace; `kind` is Docker's name for it in messages.
+fn namespace(kind: &str, mode: &str) -> Answer<NamespaceMode> {
+    let joined = mode.strip_prefix("container:").filter(|other| !other.is_empty());
+    Ok(match (kind, mode, joined) {
+        (_, "", _) => NamespaceMode::Default,
+        (_, "host", _) => NamespaceMode::Host,
+        (_, "private", _) | ("USER", "auto", _) => NamespaceMode::Private,
+        ("IPC", "none", _) => NamespaceMode::None,
+        ("IPC", "shareable", _) => NamespaceMode::Shareable,
+        ("PID" | "IPC", _, Some(other)) => NamespaceMode::Container(other.to_owned()),
+        _ => return Err(Refusal::invalid(format!("invalid {kind} mode: {mode}"))),
+    })
 }
 
 fn logging(config: &request::LogConfig) -> Answer<Option<LoggingSpec>> {
@@ -463,6 +464,19 @@ mod tests {
         assert!(spec.volumes[0].read_only && matches!(spec.volumes[0].source, MountSource::Bind { .. }));
         assert!(service(json!({ "HostConfig": { "Binds": ["a:b"] } })).is_err());
         assert!(service(json!({ "HostConfig": { "Binds": ["/a:/b:odd"] } })).is_err());
+    }
+
+    #[test]
+    fn unknown_namespace_mode_is_refused() {
+        let with = |field: &str, mode: &str| service(json!({ "HostConfig": { field: mode } }));
+        for field in ["PidMode", "IpcMode", "UTSMode", "CgroupnsMode", "UsernsMode"] {
+            assert!(["", "host", "private"].iter().all(|mode| with(field, mode).is_ok()), "{field}");
+            assert!(["hots", "container:"].iter().all(|mode| with(field, mode).is_err()), "{field}");
+        }
+        assert_eq!(with("IpcMode", "shareable").unwrap().ipc, NamespaceMode::Shareable);
+        assert_eq!(with("PidMode", "container:a").unwrap().pid, NamespaceMode::Container("a".into()));
+        assert_eq!(with("UsernsMode", "auto").unwrap().userns_mode, NamespaceMode::Private);
+        assert_eq!(with("PidMode", "none").unwrap_err().message, "invalid PID mode: none");
     }
 
     #[test]
