@@ -159,7 +159,7 @@ pub struct ImageStore {
     transit: Arc<Mutex<transit::Transit>>,
     pipeline: pipeline::Pipeline,
     outdated_gzip: pack::Outdated,
-    /// Results of build steps.
+    /// The build cache.
     steps: steps::Steps,
     /// Layers that running builds need.
     held: assembly::Held,

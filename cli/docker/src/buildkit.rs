@@ -41,7 +41,7 @@ use crate::refusal::{Answer, Refusal};
 /// HTTP/2 without TLS.
 const PROTOCOL: &str = "h2c";
 
-/// What the calls of clients share.
+/// The state that all calls share.
 #[derive(Debug, Default)]
 pub(crate) struct BuildKit {
     sessions: session::Sessions,

@@ -1,4 +1,4 @@
-//! Builds an image: asks for the base images, carries out the stages, writes the image.
+//! Builds an image: requests the base images, runs the stages, writes the image.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,11 +19,11 @@ use crate::shell::{self, KnownImages};
 use crate::stage_files::StageFiles;
 use crate::work::Work;
 
-/// What a build works with.
+/// The inputs that all phases of a build need.
 struct Means<'b> {
     host: &'b dyn Host,
     cancel: &'b Cancel,
-    /// Keeps its layers.
+    /// Protects the build's layers from removal.
     hold: &'b Hold,
 }
 

@@ -1,4 +1,4 @@
-//! The builder of one host: its folder, its limits, and what it keeps for later builds.
+//! The builder of one host: its folder, its limits and its caches.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Condvar, Mutex, PoisonError};
@@ -12,7 +12,7 @@ use crate::folder::CacheFolders;
 use crate::run::BUILD_LABEL;
 use crate::{CANCEL_CHECK_INTERVAL, lock};
 
-/// The cache of builds takes at most a fifth of the disk.
+/// The build cache uses at most a fifth of the disk.
 const CACHE_DISK_SHARE: u64 = 5;
 
 /// Builds images on one host.
@@ -52,7 +52,7 @@ impl Drop for Slot<'_> {
 }
 
 impl Builder {
-    /// Opens the builder's folder, and removes what a killed agent has left: containers, temporary files.
+    /// Opens the builder's folder, and removes the containers and temporary files of a killed agent.
     ///
     /// # Errors
     /// Those of the disk.
@@ -84,7 +84,7 @@ impl Builder {
         })
     }
 
-    /// Keeps the cache below its share of the disk. What this build has used is the newest.
+    /// Keeps the build cache below its share of the disk. The entries of this build are the newest, so they stay.
     pub(crate) fn limit_cache(&self) {
         let images = self.engine.images();
         let trimmed = images.room().and_then(|room| images.trim_steps(room.bytes / CACHE_DISK_SHARE));
@@ -93,7 +93,7 @@ impl Builder {
         }
     }
 
-    /// Bytes of the cache folders of commands.
+    /// Bytes of all cache mounts.
     ///
     /// # Errors
     /// Those of the disk.
@@ -101,7 +101,7 @@ impl Builder {
         Ok(self.folders.list()?.iter().map(|(_, bytes, _)| bytes).sum())
     }
 
-    /// Removes results of steps and cache folders that no build has used for so long. Returns the bytes freed.
+    /// Removes the cache entries and cache mounts that no build has used for this time. Returns the bytes freed.
     ///
     /// # Errors
     /// Those of the disk.

@@ -1,4 +1,4 @@
-//! The results of steps: looked up by key, and made once even if several builds need them at the same time.
+//! The build cache: finds entries by key. A step runs once, even if several builds need it at the same time.
 
 use std::collections::BTreeSet;
 use std::sync::{Condvar, Mutex, PoisonError};
@@ -8,14 +8,14 @@ use orch_engine::image::{Digest, ImageStore, StepResult};
 use crate::cancel::Cancel;
 use crate::lock;
 
-/// Steps that are being carried out.
+/// The steps that run now.
 #[derive(Default)]
 pub(crate) struct Running {
     keys: Mutex<BTreeSet<Digest>>,
     changed: Condvar,
 }
 
-/// The exclusive right to carry out a step.
+/// The exclusive right to run a step.
 pub(crate) struct Turn<'r> {
     running: &'r Running,
     key: Digest,
@@ -29,7 +29,7 @@ impl Drop for Turn<'_> {
 }
 
 impl Running {
-    /// Waits while another build carries out the step.
+    /// Locks a step; waits while another build runs it.
     pub(crate) fn turn(&self, key: Digest, cancel: &Cancel) -> std::io::Result<Turn<'_>> {
         let mut keys = lock(&self.keys);
         while !keys.insert(key) {
@@ -41,10 +41,10 @@ impl Running {
     }
 }
 
-/// The result of a step under any of its keys; it is then recorded under all.
+/// Finds a step's cache entry by any of its keys, and records it under all of them.
 ///
-/// A step has a key by the identity of its sources, which costs nothing, and one by their contents, which also finds the result when other
-/// files of a source have changed.
+/// A step has two keys. The key from the identity of its sources costs nothing. The key from their contents still matches when other files
+/// of a source have changed.
 pub(crate) fn find(images: &ImageStore, keys: &[Digest]) -> Option<StepResult> {
     let at = keys.iter().position(|key| images.step(*key).is_some())?;
     let result = images.step(keys[at])?;
@@ -52,7 +52,7 @@ pub(crate) fn find(images: &ImageStore, keys: &[Digest]) -> Option<StepResult> {
     Some(result)
 }
 
-/// Records a result. Without it the step runs again in the next build, so a failure is no error.
+/// Records a cache entry. A failure is no error: the step runs again in the next build.
 pub(crate) fn record(images: &ImageStore, keys: &[Digest], result: &StepResult) {
     for key in keys {
         if let Err(error) = images.record_step(*key, result.clone()) {

@@ -4,11 +4,11 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Ends a build from another thread: its containers are killed, and nothing is left of its unfinished steps.
+/// Cancels a build from another thread: kills its containers and discards its unfinished steps.
 #[derive(Debug, Clone, Default)]
 pub struct Cancel {
     own: Arc<AtomicBool>,
-    /// Cancelled with it.
+    /// Cancelling the parent cancels this one too.
     parent: Option<Arc<AtomicBool>>,
 }
 
@@ -24,7 +24,7 @@ impl Cancel {
         self.own.load(Ordering::Relaxed) || self.parent.as_ref().is_some_and(|parent| parent.load(Ordering::Relaxed))
     }
 
-    /// One that is cancelled with this, but also alone.
+    /// A handle that is cancelled with this one, and can also be cancelled alone.
     pub(crate) fn child(&self) -> Self {
         Self { own: Arc::default(), parent: Some(Arc::clone(&self.own)) }
     }

@@ -1,4 +1,4 @@
-//! Build contexts from elsewhere: git repositories, archives, single Dockerfiles.
+//! Remote build contexts: git repositories, archives, single Dockerfiles.
 
 use std::fs::File;
 use std::io::{self, BufReader, Read};
@@ -27,7 +27,7 @@ const MAX_DOCKERFILE_BYTES: u64 = 16 << 20;
 /// The file in a download's folder that is unpacked.
 const ARCHIVE: &str = "download";
 
-/// How a context is fetched.
+/// Credentials and options for fetching a context.
 pub struct ContextAccess<'a> {
     /// The socket of the SSH agent `default`.
     pub ssh: Option<&'a String>,
@@ -47,12 +47,12 @@ pub struct FetchedContext {
 }
 
 impl FetchedContext {
-    /// Whether the build sees its files: those of a single Dockerfile are none.
+    /// Whether the build sees any files. A single Dockerfile has none.
     pub fn has_files(&self) -> bool {
         !self.is_dockerfile
     }
 
-    /// Bytes of what was received and unpacked.
+    /// Bytes received and unpacked.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -136,7 +136,7 @@ impl Builder {
         self.unpack(downloads, u64::MAX)
     }
 
-    /// Takes a context that a client sends: an archive, or a single Dockerfile. It may have so many bytes, also unpacked.
+    /// Receives a client's context: an archive, or a single Dockerfile. The size limit also applies after unpacking.
     ///
     /// # Errors
     /// Those of the disk, and of an archive that cannot be unpacked.

@@ -22,10 +22,10 @@ use crate::select::{Piece, split};
 use crate::tree::{Found, Tree, is_folder, join, kind};
 use crate::{mode, owner};
 
-/// What Docker gives to here-documents.
+/// Docker's mode for here-documents.
 const TEXT_MODE: u32 = 0o644;
 
-/// What can be missing at the end of an archive that is accepted: two blocks, the first begun.
+/// Bytes that an accepted archive may lack at its end: all but the first byte of its two closing blocks.
 pub(crate) const ARCHIVE_END_BYTES: u64 = 2 * 512 - 1;
 
 /// The part of a copy's keys that its instruction decides.
@@ -40,7 +40,7 @@ pub(crate) fn describe(key: &mut Key, copy: &Copy) {
     key.texts(copy.exclude.iter().map(String::as_str));
 }
 
-/// Adds what is copied to a key.
+/// Adds the copied files to a key.
 pub(crate) fn add_pieces(key: &mut Key, pieces: &[Piece], exclude: &Ignore, contents: &Contents) -> io::Result<()> {
     for piece in pieces {
         match piece {
@@ -177,7 +177,7 @@ impl Downloads {
 
 impl Drop for Downloads {
     fn drop(&mut self) {
-        // What remains is removed when the next agent starts.
+        // The next agent removes any leftovers when it starts.
         std::fs::remove_dir_all(&self.path).ok();
     }
 }

@@ -1,4 +1,4 @@
-//! Why a step failed, before its place in the Dockerfile is added.
+//! The failure of a step, before its position in the Dockerfile is known.
 
 use orch_dockerfile::plan::Lines;
 use orch_dockerfile::problem::Problem;
@@ -15,7 +15,7 @@ pub(crate) struct StepFailure {
     pub(crate) message: String,
     pub(crate) hint: String,
     pub(crate) exit_code: Option<i32>,
-    /// The layers of the stage with what the step has written, if a shell is wanted there.
+    /// The layers of the stage with the step's writes, if a debug shell was requested.
     pub(crate) layers: Option<Vec<BuiltLayer>>,
 }
 

@@ -1,22 +1,22 @@
-//! Limits the output of a command: its beginning and its end are reported, so that the reason of a failure is always among it.
+//! Limits the output of a command. Its beginning and its end are reported, because the end has the reason of a failure.
 
 /// Clients keep the output in a file. The logs of large projects that compile for an hour are shorter.
 const MAX_OUTPUT_BYTES: usize = 32 << 20;
-/// Of what follows, so much of the end is reported: more than people read.
+/// Bytes that are reported from the end of a longer output: more than people read.
 const END_BYTES: usize = 64 << 10;
 
 /// The output of one command.
 #[derive(Default)]
 pub(crate) struct Excess {
     passed: usize,
-    /// The end of what was not passed.
+    /// The end of the output beyond the limit.
     end: String,
-    /// Bytes that are in neither.
+    /// Bytes between the reported beginning and `end`.
     dropped: usize,
 }
 
 impl Excess {
-    /// Takes output, and returns it if it is not too much.
+    /// Returns the text while the output is within the limit.
     pub(crate) fn pass(&mut self, text: String) -> String {
         if self.passed < MAX_OUTPUT_BYTES {
             self.passed += text.len();
@@ -38,7 +38,7 @@ impl Excess {
         self.end.drain(..from);
     }
 
-    /// The end of an output that was too much, with a line that says what is missing.
+    /// The end of an output beyond the limit, after a line that says how much was dropped.
     pub(crate) fn end(mut self) -> String {
         if self.end.len() > END_BYTES {
             self.shorten();

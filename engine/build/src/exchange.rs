@@ -1,7 +1,7 @@
-//! Results of steps for builds on other hosts: `--cache-to` and `--cache-from`.
+//! Cache import and export: `--cache-from` and `--cache-to`.
 //!
-//! A result comes without the layers below it, which its keys name: a build has them already, perhaps in another form. Nothing from elsewhere
-//! is trusted: layers are checked by their digests.
+//! An entry does not include the layers below it. Its keys name them, and a build has them already, perhaps in another form. Imported
+//! layers are verified by their digests.
 
 mod folder;
 mod registry;
@@ -22,20 +22,20 @@ use crate::order::Order;
 
 pub(crate) use self::registry::inline;
 
-/// The result of a step, for other hosts.
+/// A cache entry as it is exported.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct SharedStep {
     /// Its keys on top of the layers below.
     pub(crate) keys: Vec<Digest>,
-    /// The layer that it has made; `None` if no file has changed.
+    /// The step's layer; `None` if no file has changed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) layer: Option<BuiltLayer>,
-    /// When it ended, RFC 3339.
+    /// The step's end, RFC 3339.
     pub(crate) created: String,
     /// Bytes of its files.
     #[serde(default)]
     pub(crate) bytes: u64,
-    /// How long it took, in ms.
+    /// The step's duration, in ms.
     #[serde(default)]
     pub(crate) millis: u64,
     /// The instruction, for people.
@@ -43,18 +43,18 @@ pub(crate) struct SharedStep {
     pub(crate) text: String,
 }
 
-/// A result with the stage that it belongs to.
+/// A cache entry with its stage.
 pub(crate) struct StageStep {
     pub(crate) stage: usize,
     pub(crate) step: SharedStep,
 }
 
-/// The results of a build.
+/// The cache entries of a build.
 #[derive(Default)]
 pub(crate) struct Results {
-    /// Those of the stages that the image is built on.
+    /// The entries of the stages that the image is built on.
     pub(crate) image: Vec<SharedStep>,
-    /// Those of stages that it only takes files from.
+    /// The entries of stages that it only copies files from.
     pub(crate) others: Vec<SharedStep>,
 }
 
@@ -65,13 +65,13 @@ impl Results {
     }
 }
 
-/// The caches that a build takes results from.
+/// The locations that a build imports cache entries from.
 pub(crate) struct Caches<'c> {
     builder: &'c Builder,
     order: &'c Order,
     host: &'c dyn Host,
     hold: &'c Hold,
-    /// The images of `cache_from`, fetched when the first result is missing; `None` for one that cannot be used.
+    /// The images of `cache_from`, fetched at the first cache miss; `None` for an unusable one.
     images: Vec<OnceLock<Option<CacheImage>>>,
 }
 
@@ -85,7 +85,7 @@ impl<'c> Caches<'c> {
         self.builder.engine.images()
     }
 
-    /// The result of a step on top of these layers.
+    /// Imports the cache entry of a step on top of these layers.
     pub(crate) fn find(&self, keys: &[Digest], below: &[BuiltLayer]) -> Option<StepResult> {
         let settings = &self.order.settings;
         let found = settings.cache_from.iter().zip(&self.images).find_map(|(place, image)| match place {
@@ -116,7 +116,7 @@ impl<'c> Caches<'c> {
     }
 }
 
-/// Writes results to all places of `--cache-to`.
+/// Exports the cache to all locations of `--cache-to`.
 pub(crate) fn export(builder: &Builder, order: &Order, host: &dyn Host, results: &Results) -> Result<(), StepFailure> {
     let (images, rights) = (builder.engine.images(), &order.settings.rights);
     for target in &order.settings.cache_to {

@@ -1,7 +1,7 @@
 //! Digests of files to copy: names, types, modes, owners, contents. Never times.
 //!
-//! Contents are read again only when the kernel's record of a file has changed: device, inode, size and time of the last change, which no
-//! program can set. Size and modification time alone would take another file for the same.
+//! A file is read again only when its device, inode, size or change time differs; no program can set the change time. Size and modification
+//! time alone could match for different contents.
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -50,7 +50,7 @@ impl Version {
 /// Known contents of the files of one context.
 pub(crate) struct Contents {
     known: Mutex<Known>,
-    /// `None`: they are not kept.
+    /// `None` if the table is not stored.
     path: Option<PathBuf>,
 }
 
@@ -65,7 +65,7 @@ struct Known {
 const ENTRY_BYTES: usize = 72;
 
 impl Contents {
-    /// Reads what earlier builds have learnt of the context with this root; a damaged table is empty.
+    /// Reads the table that earlier builds stored for this context; a damaged table is empty.
     pub(crate) fn open(folder: &Path, root: Option<&OwnedFd>) -> Self {
         let stat = root.and_then(|root| fstat(root).ok());
         let path = stat.map(|stat| folder.join(format!("{:x}-{:x}", stat.st_dev, stat.st_ino)));

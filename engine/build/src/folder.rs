@@ -1,4 +1,4 @@
-//! Cache folders of `RUN --mount=type=cache`: later builds see them again, images never have them.
+//! Cache mounts (`RUN --mount=type=cache`): folders that later builds see again, and that no image contains.
 //!
 //! ```text
 //! <root>/<digest of the id>[-n]/data    one folder; n > 0 for further ones of `sharing=private`
@@ -18,7 +18,7 @@ use crate::cancel::Cancel;
 use crate::error::StepFailure;
 use crate::lock;
 
-/// All cache folders of this host.
+/// All cache mounts of this host.
 pub(crate) struct CacheFolders {
     root: PathBuf,
     users: Arc<Users>,
@@ -26,7 +26,7 @@ pub(crate) struct CacheFolders {
 
 #[derive(Default)]
 struct Users {
-    /// How many steps use each folder; `None` = one step alone.
+    /// The number of steps that use each folder; `None` for exclusive use.
     counts: Mutex<BTreeMap<PathBuf, Option<usize>>>,
     changed: Condvar,
 }
@@ -53,7 +53,7 @@ impl Drop for Used {
         }
         drop(counts);
         self.users.changed.notify_all();
-        // The order of removal depends on it.
+        // Pruning goes by the last-used time.
         let now = std::fs::File::open(&self.home).and_then(|home| home.set_modified(SystemTime::now()));
         if let Err(error) = now {
             tracing::debug!(%error, "cannot note the use of a cache folder");
@@ -66,7 +66,7 @@ impl CacheFolders {
         Self { root, users: Arc::default() }
     }
 
-    /// Takes the folder with this id; a new one is filled first.
+    /// Acquires the folder with this id; a new one is filled first.
     pub(crate) fn take(
         &self,
         id: &str,
@@ -99,7 +99,7 @@ impl CacheFolders {
             (Sharing::Shared, _) => drop(counts.insert(home.clone(), Some(1))),
             _ => drop(counts.insert(home.clone(), None)),
         }
-        // A new folder is filled while no other step can take it.
+        // No other step can acquire a new folder while it is filled.
         let used = Used { home, users: Arc::clone(&self.users) };
         let made = self.make(&used, permissions, fill);
         drop(counts);
@@ -138,7 +138,7 @@ impl CacheFolders {
         Ok(found)
     }
 
-    /// Removes folders that were not used for so long and that no step uses now. Returns the bytes freed.
+    /// Removes the folders that are not in use and were unused for this time. Returns the bytes freed.
     pub(crate) fn prune(&self, unused: Duration) -> io::Result<u64> {
         let mut freed = 0;
         for (home, bytes, used) in self.list()? {
@@ -153,7 +153,7 @@ impl CacheFolders {
     }
 }
 
-/// Bytes on disk. What vanishes meanwhile does not count.
+/// Bytes on disk. Files that vanish meanwhile do not count.
 fn bytes_below(path: &Path) -> u64 {
     use std::os::unix::fs::MetadataExt;
     let Ok(entries) = std::fs::read_dir(path) else { return 0 };

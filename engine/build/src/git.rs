@@ -18,7 +18,7 @@ const GIT_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 /// Only the agent and `ssh`, which has its rights, use the socket.
 const SOCKET_PERMISSIONS: Permissions = Permissions { mode: 0o600, uid: 0, gid: 0 };
 
-/// What a build wants of a repository.
+/// A repository and the revision to fetch.
 pub(crate) struct Repository<'r> {
     /// May end in `#reference:folder`.
     pub(crate) url: &'r str,
@@ -27,7 +27,7 @@ pub(crate) struct Repository<'r> {
     pub(crate) keep_git_dir: bool,
 }
 
-/// How repositories are reached.
+/// Credentials and known hosts for git.
 pub(crate) struct GitAccess<'a> {
     /// The builder's folder: it keeps the keys of the SSH servers that were seen before.
     folder: &'a Path,
@@ -66,7 +66,7 @@ impl<'a> GitAccess<'a> {
             if failure.message.contains("Permission denied") && self.agent.is_none() {
                 return Err(failure.hint("`--ssh default` lets the build use your SSH agent"));
             }
-            // Some servers give no single commits.
+            // Some servers refuse to send a single commit.
             let all = if is_commit { "+refs/heads/*:refs/remotes/origin/*" } else { reference };
             git(&["fetch", "--quiet", "--", address, all])?;
         }

@@ -1,4 +1,4 @@
-//! What a build needs of its surroundings, and what it tells them.
+//! The services that a build needs from its host, and the events that it reports.
 
 use std::fs::File;
 
@@ -7,13 +7,13 @@ use orch_dockerfile::problem::Problem;
 use orch_engine::config::NetworkNs;
 use orch_engine::image::{Digest, Packed, Platform};
 
-/// Something outside of the build has failed.
+/// A failure of the host.
 #[derive(Debug, Clone, Default, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct Failure {
-    /// What failed.
+    /// The failed operation and its cause.
     pub message: String,
-    /// What helps; may be empty.
+    /// A remedy; may be empty.
     pub hint: String,
 }
 
@@ -27,7 +27,7 @@ impl Failure {
 /// A network namespace for one command.
 #[derive(Debug, Clone)]
 pub struct Connection {
-    /// By which the host finds it again.
+    /// The host's id for the namespace.
     pub id: String,
     /// The namespace.
     pub namespace: NetworkNs,
@@ -38,11 +38,11 @@ pub struct Connection {
 /// A downloaded file.
 #[derive(Debug, Clone, Default)]
 pub struct Download {
-    /// When the server's file was changed, seconds since the epoch.
+    /// The file's modification time on the server, seconds since the epoch.
     pub modified: Option<i64>,
 }
 
-/// The surroundings of a build. All calls block.
+/// The services that a build needs from its host. All calls block.
 pub trait Host: Sync {
     /// Makes an image available and returns its id.
     ///
@@ -56,7 +56,7 @@ pub trait Host: Sync {
     /// When the network does not exist.
     fn connect(&self, network: Network) -> Result<Connection, Failure>;
 
-    /// Takes a network back.
+    /// Releases a command's network.
     fn disconnect(&self, connection: Connection);
 
     /// Downloads a file.
@@ -77,7 +77,7 @@ pub trait Host: Sync {
     /// Those of the network and the registry.
     fn push(&self, name: &str, image: Packed) -> Result<(), Failure>;
 
-    /// Called with everything that happens.
+    /// Receives every event of the build.
     fn report(&self, event: Event);
 }
 
@@ -93,7 +93,7 @@ pub trait RemoteImage: Send + Sync {
     fn layer(&self, index: usize, to: &mut File) -> Result<(), Failure>;
 }
 
-/// What happens in a build.
+/// An event of a build.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Event {
     /// The steps are known.
@@ -102,7 +102,7 @@ pub enum Event {
     Step {
         /// Its index in the plan.
         index: usize,
-        /// What it does now.
+        /// The new state.
         state: StepState,
         /// Milliseconds since it began.
         millis: u64,
@@ -125,16 +125,16 @@ pub struct PlannedStep {
     pub stage: String,
     /// The instruction on one line.
     pub text: String,
-    /// Where it stands.
+    /// Its lines in the Dockerfile.
     pub lines: Lines,
 }
 
-/// What a step does.
+/// The state of a step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StepState {
     /// It runs.
     Running,
-    /// Its result was there already.
+    /// The build cache had its result.
     Cached,
     /// It has run.
     Done,
@@ -142,17 +142,17 @@ pub enum StepState {
     Failed,
 }
 
-/// Why there is no image.
+/// A failed build.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 #[error("{}", problems.first().map(ToString::to_string).unwrap_or_default())]
 pub struct BuildError {
-    /// What is wrong, at least one.
+    /// At least one.
     pub problems: Vec<Problem>,
     /// The exit code of the command that failed.
     pub exit_code: Option<i32>,
     /// The build was cancelled.
     pub is_cancelled: bool,
-    /// An image without a name that has the files and settings of the step as they were when it failed, if a shell was wanted.
+    /// An unnamed image with the files and settings of the failed step, if a debug shell was requested.
     pub image: Option<Digest>,
 }
 

@@ -3,7 +3,7 @@
 use orch_engine::image::Digest;
 use sha2::{Digest as _, Sha256};
 
-/// Changes when a step of the same description gives another result than before.
+/// Increase it when an unchanged step starts to give a different result.
 const KEY_VERSION: u8 = 3;
 
 /// A key being written. Every field is preceded by its length, so that no two descriptions give the same bytes.

@@ -1,8 +1,8 @@
-//! Finds out what need not run, before anything does.
+//! Finds the cached steps before any step runs.
 //!
-//! First each stage is followed as far as the results of its steps are here. Then, from the target down, those that are still missing are
-//! looked for in the caches of `--cache-from`, and the stages are marked whose files a missing step uses. A stage that only known steps have
-//! used need not be there at all: the recipes of such steps contain what has decided its files, not the files.
+//! First each stage is followed while the local cache has its steps. Then, from the target down, missing steps are looked up in
+//! `--cache-from`, and the stages that a missing step reads are marked as needed. A stage that only cached steps read is not needed: the
+//! recipes of those steps contain its inputs, not its files.
 
 use orch_dockerfile::plan::{Action, Source, Stage};
 use orch_engine::image::Digest;
@@ -13,23 +13,23 @@ use crate::stage_files::StageFiles;
 use crate::step::{is_remote, sources};
 use crate::work::Work;
 
-/// What is known of a stage before it runs.
+/// The cached part of a stage.
 #[derive(Default)]
 pub(crate) struct KnownStage {
-    /// Its files after the steps with known results; `None` if even its base must be built.
+    /// The stage's files after its cached steps; `None` if even its base must be built.
     pub(crate) files: Option<StageFiles>,
-    /// How many steps that are.
+    /// The number of cached steps.
     pub(crate) count: usize,
     /// A step that must run uses its files, or it is the target.
     pub(crate) is_needed: bool,
-    /// Of all its steps.
+    /// The input digests of each step.
     parts: Vec<Option<Parts>>,
     /// The recipe of its files.
     recipe: Option<Digest>,
 }
 
 impl KnownStage {
-    /// Whether the results of all steps are known.
+    /// Whether all steps are cached.
     pub(crate) fn is_complete(&self, stage: &Stage) -> bool {
         self.files.is_some() && self.count == stage.steps.len()
     }
@@ -45,7 +45,7 @@ fn repeats(action: &Action) -> bool {
 }
 
 impl Work<'_> {
-    /// What is known of each stage.
+    /// Looks up the cached part of each stage.
     pub(crate) fn look_up(&self) -> Vec<KnownStage> {
         let stages = &self.plan.stages;
         let mut known: Vec<KnownStage> = Vec::with_capacity(stages.len());
@@ -62,7 +62,7 @@ impl Work<'_> {
             if !known[index].is_needed {
                 continue;
             }
-            // The stages below it come first, down to one whose beginning is known.
+            // Base stages come first, down to one whose initial files are known.
             let mut way = Vec::new();
             let mut next = Some(index);
             while let Some(index) = next.filter(|index| !was_tried[*index]) {
@@ -133,7 +133,7 @@ impl Work<'_> {
         KnownStage { files, count: 0, is_needed: false, parts, recipe }
     }
 
-    /// Follows a stage as long as the results of its steps are known.
+    /// Follows a stage while its steps are cached.
     fn advance(&self, index: usize, known: &mut KnownStage, with_caches: bool) {
         let Some(files) = &mut known.files else { return };
         for (step, parts) in self.plan.stages[index].steps.iter().zip(&known.parts).skip(known.count) {

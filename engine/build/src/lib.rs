@@ -1,8 +1,8 @@
-//! Carries out the steps of a Dockerfile.
+//! Runs the steps of a Dockerfile.
 //!
-//! [`Builder::build`] evaluates the Dockerfile, runs its stages side by side, and writes the image. A step's new layer is the upper directory
-//! of an overlay mount: `COPY` writes to the mount, `RUN` is a container on it. The result of each step is found again by a digest of
-//! everything that decides it: see [`mod@cache`].
+//! [`Builder::build`] evaluates the Dockerfile, runs its stages in parallel, and writes the image. A step's new layer is the upper
+//! directory of an overlay mount: `COPY` writes to the mount, `RUN` is a container on it. The build cache finds a step's result by a digest
+//! of all its inputs: see [`mod@cache`].
 //!
 //! ```text
 //! <folder>/mounts/      cache folders of commands
@@ -62,7 +62,7 @@ pub use order::{Built, Order, Settings, ShellAt};
 pub use size::{ContextTooLarge, Limited};
 pub use tree::Tree;
 
-/// How often a waiting thread looks whether its build was cancelled: people notice longer times.
+/// Interval at which a waiting thread checks for cancellation: people notice a longer one.
 const CANCEL_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Locks a mutex even after a panic in another thread, which has ended that build; the data are plain.

@@ -50,8 +50,8 @@ fn way(root: &Root, path: &[u8]) -> io::Result<Vec<Folder>> {
 }
 
 impl Work<'_> {
-    /// Copies into a layer of its own, or takes one that an earlier build has made on other layers. `contents` are digests of what is
-    /// copied; `keys` are those of the step on these files.
+    /// Copies into an independent layer, or reuses one that an earlier build made on other layers. `contents` are digests of the copied
+    /// files; `keys` are the step's keys on top of the stage's files.
     pub(crate) fn copy_linked(
         &self,
         step: &Step,
@@ -97,7 +97,7 @@ impl Work<'_> {
             cache::record(images, keys, &found);
             return Ok((found, true));
         }
-        // A step without another key is only known by its own.
+        // A step without other keys is recorded under the key of its layer.
         let keys = if keys.is_empty() { &own } else { keys };
         let (mut made, is_cached) = self.cached_or(keys, step, files, is_repeated, |_, new| {
             for folder in &folders {

@@ -30,8 +30,8 @@ pub(crate) fn apply(mode: Option<&Mode>, old: u32, is_folder: bool) -> u32 {
     }
 }
 
-/// The permission bits of a folder that only leads to a copy. As in BuildKit, a number also counts for it, but neither set-id bits nor
-/// rights of others to write.
+/// The permission bits of a parent folder that a copy creates. As in BuildKit, a numeric mode applies to it, except set-id bits and write
+/// permission for others.
 pub(crate) fn of_new_folder(mode: Option<&Mode>) -> u32 {
     match mode {
         Some(Mode::Octal(bits)) => bits & 0o755,

@@ -1,4 +1,4 @@
-//! The mounts of a command: files of other stages, cache folders, secrets, agents.
+//! The mounts of a command: files of other stages, cache mounts, secrets, SSH agents.
 
 use std::io;
 use std::os::unix::ffi::OsStrExt;
@@ -23,7 +23,7 @@ use crate::tree::{SharedTree, Tree, is_folder};
 /// Any user of the image may run a here-document.
 const SCRIPT_MODE: u32 = 0o755;
 
-/// What a command gets. Dropping it removes temporary files and gives cache folders back.
+/// The mounts and variables of a command. Dropping them removes temporary files and releases cache mounts.
 #[derive(Default)]
 pub(crate) struct Mounts {
     pub(crate) mounts: Vec<Mount>,
@@ -35,7 +35,7 @@ pub(crate) struct Mounts {
     _agents: Vec<AgentSocket>,
 }
 
-/// Where mounts come from.
+/// The sources of mounts.
 pub(crate) struct Sources<'s> {
     pub(crate) settings: &'s Settings,
     pub(crate) folders: &'s CacheFolders,
@@ -105,7 +105,7 @@ impl Sources<'_> {
                     }
                 }
                 MountKind::Ssh { id, required, permissions } => {
-                    // As in BuildKit, that of the first one, also if the build has no agent.
+                    // As in BuildKit, the variable names the first SSH mount, even if the build has no agent.
                     if !mounts.env.iter().any(|variable| variable.starts_with("SSH_AUTH_SOCK=")) {
                         mounts.env.push(format!("SSH_AUTH_SOCK={target}"));
                     }
@@ -166,7 +166,7 @@ fn with(file: InjectedFile, permissions: Permissions) -> InjectedFile {
     InjectedFile { uid: permissions.uid, gid: permissions.gid, mode: permissions.mode, ..file }
 }
 
-/// A file of root that only this step sees. Its digest is not recorded: it could give a short secret away.
+/// A file of root that only this step sees. Its digest is not recorded: it could reveal a short secret.
 fn file(target: &str, content: Vec<u8>) -> InjectedFile {
     InjectedFile {
         target: target.to_owned(),

@@ -1,4 +1,4 @@
-//! What is to be built, and the result.
+//! The request for a build, and its result.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,14 +9,14 @@ use orch_engine::rights::Rights;
 
 use crate::tree::Tree;
 
-/// What a build needs besides the Dockerfile's plan.
+/// The options of a build beside its Dockerfile and contexts.
 #[derive(Debug, Clone, Default)]
 pub struct Settings {
     /// The group of the containers: see [`orch_engine::config::ContainerConfig::group`].
     pub group: String,
     /// The user who asked for the build.
     pub rights: Rights,
-    /// The network of commands that ask for none: empty for the default one.
+    /// The network of commands without `--network`; empty for the default one.
     pub network: String,
     /// Further names in `/etc/hosts`: name → address.
     pub extra_hosts: BTreeMap<String, String>,
@@ -30,22 +30,22 @@ pub struct Settings {
     pub secrets: BTreeMap<String, Vec<u8>>,
     /// Sockets of SSH agents by name.
     pub ssh: BTreeMap<String, String>,
-    /// Repeat the commands and downloads of all stages.
+    /// Run the commands and downloads of all stages again.
     pub no_cache: bool,
-    /// Results of steps from other hosts.
+    /// Locations to import the cache from.
     pub cache_from: Vec<CachePlace>,
-    /// What gets the results of this build.
+    /// Locations to export the cache to.
     pub cache_to: Vec<CacheTarget>,
-    /// Repeat those of these stages.
+    /// As `no_cache`, for these stages only.
     pub no_cache_stages: BTreeSet<String>,
 }
 
-/// A build.
+/// A request for a build.
 #[derive(Debug)]
 pub struct Order {
     /// The Dockerfile.
     pub dockerfile: Vec<u8>,
-    /// How it is evaluated. The image of its platform gets the names.
+    /// Options of the evaluation. The image for this platform gets the tags.
     pub request: Request,
     /// Further platforms to build for.
     pub variants: Vec<Platform>,
@@ -53,20 +53,20 @@ pub struct Order {
     pub context: Option<Tree>,
     /// Named contexts that are files.
     pub contexts: BTreeMap<String, Tree>,
-    /// Everything else.
+    /// The remaining options.
     pub settings: Settings,
     /// Names for the image.
     pub tags: Vec<String>,
     /// Only look for problems.
     pub check: bool,
-    /// Where an image for a shell is wanted instead.
+    /// The position of a debug shell, whose image is built instead.
     pub shell_at: Option<ShellAt>,
 }
 
-/// The place of a shell in a build. If an earlier step fails, the shell opens there.
+/// The position of a debug shell in a build. If an earlier step fails, the shell opens there.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ShellAt {
-    /// Where it fails.
+    /// At the step that fails.
     Failure,
     /// After a step, by its index in the plan.
     Step(usize),
@@ -81,6 +81,6 @@ pub struct Built {
     pub id: Option<Digest>,
     /// Bytes of its files.
     pub size: u64,
-    /// Steps whose result was there already.
+    /// The number of cached steps.
     pub cached: usize,
 }

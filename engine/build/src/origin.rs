@@ -1,4 +1,4 @@
-//! What an image was built from: tells later, without building, whether its sources have changed since.
+//! Records the sources of an image, to tell later without a build whether they have changed.
 //!
 //! ```text
 //! <folder>/origins/<hex of the image's ID>
@@ -19,7 +19,7 @@ use crate::order::Order;
 use crate::parts::Parts;
 use crate::work::Work;
 
-/// A digest of all instructions, with their variables, and of what decides the files of the image.
+/// A digest of all instructions, with their variables, and of the inputs of the image's files.
 fn origin(plan: &Plan, sources: Digest) -> Digest {
     let steps = plan.stages.iter().flat_map(|stage| &stage.steps);
     let instructions: Vec<&str> = steps.map(|step| step.created_by.as_ref().unwrap_or(&step.text).as_str()).collect();
@@ -29,8 +29,7 @@ fn origin(plan: &Plan, sources: Digest) -> Digest {
 }
 
 impl Work<'_> {
-    /// A digest of everything that decides the files of the target. What would have to be downloaded counts by its address. `None` if the
-    /// target is built on a folder.
+    /// A digest of all inputs of the target's files. A download counts by its address. `None` if the target is built on a folder.
     pub(crate) fn sources(&self) -> Result<Option<Digest>, StepFailure> {
         let mut recipes: Vec<Option<Digest>> = Vec::new();
         for stage in &self.plan.stages {
@@ -73,8 +72,8 @@ impl Builder {
         }
     }
 
-    /// Whether a build would find other sources than the one that gave this image. Reads only files that have changed, and builds, pulls
-    /// and downloads nothing. `None` if that is unknown: the image was not built here, or an image that it is built on is gone.
+    /// Whether the sources have changed since this image was built. Reads only changed files, and never builds, pulls or downloads. `None`
+    /// if that is unknown: the image was not built here, or a base image is gone.
     ///
     /// # Errors
     /// Mistakes in the Dockerfile.

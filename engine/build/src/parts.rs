@@ -1,20 +1,20 @@
-//! What decides the result of a step.
+//! Digests of the inputs of a step.
 
 use orch_engine::image::Digest;
 
 use crate::key::Key;
 
-/// Digests of what decides the result of a step besides the files below it. `None`: it is not known before the step runs.
+/// Digests of a step's inputs beside the files below it. `None`: unknown before the step runs.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Parts {
-    /// With the files of the stages that the step uses.
+    /// Includes the files of the stages that the step reads.
     pub(crate) layers: Option<Digest>,
-    /// With the recipes of these stages, which need not be there.
+    /// Includes the recipes of those stages instead, so they need not be built.
     pub(crate) recipe: Option<Digest>,
 }
 
 impl Parts {
-    /// Of a step that is only described.
+    /// The digests of a step whose recipe alone is known.
     pub(crate) fn of_recipe(recipe: Digest) -> Self {
         Self { layers: None, recipe: Some(recipe) }
     }
@@ -24,7 +24,7 @@ impl Parts {
         self.layers.into_iter().chain(self.recipe.filter(|recipe| self.layers != Some(*recipe)))
     }
 
-    /// Without the recipes of other stages.
+    /// Drops the digest that relies on recipes.
     pub(crate) fn exact(self) -> Self {
         Self { recipe: self.layers, ..self }
     }

@@ -34,7 +34,7 @@ const MAX_DEPTH: usize = 256;
 
 const FOLDER: OFlag = OFlag::O_RDONLY.union(OFlag::O_DIRECTORY).union(OFlag::O_NOFOLLOW).union(OFlag::O_CLOEXEC);
 
-/// Where and how files are written.
+/// The destination and the attributes of copied files.
 pub(crate) struct Target<'t> {
     /// The stage's files.
     pub(crate) root: &'t Root,
@@ -115,7 +115,7 @@ impl Target<'_> {
         })
     }
 
-    /// Where a file goes: the folder, and the file's whole path.
+    /// The destination of a file: its folder, and its whole path.
     fn place(&self, destination: &[u8], name: &[u8]) -> io::Result<(OwnedFd, Vec<u8>)> {
         let is_named = !destination.ends_with(b"/") && !destination.ends_with(b"/.");
         let parent = if is_named { split(destination).0 } else { destination };
@@ -200,7 +200,7 @@ impl Target<'_> {
         Ok(folder)
     }
 
-    /// Removes what a new file replaces.
+    /// Removes the entry that a new file replaces.
     fn clear(&self, folder: &OwnedFd, name: &OsStr, path: &[u8]) -> io::Result<()> {
         match fstatat(folder, name, AtFlags::AT_SYMLINK_NOFOLLOW) {
             Ok(stat) if is_folder(&stat) => {

@@ -1,4 +1,4 @@
-//! `ADD` of files from elsewhere.
+//! `ADD` of downloaded files.
 
 use std::fs::{File, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -10,7 +10,7 @@ use orch_engine::image::Digest;
 use crate::error::StepFailure;
 use crate::host::Host;
 
-/// What Docker gives to downloaded files.
+/// Docker's mode for downloaded files.
 const DOWNLOAD_MODE: u32 = 0o600;
 
 /// Downloads a file into a folder and returns its name.

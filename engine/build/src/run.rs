@@ -1,4 +1,4 @@
-//! `RUN`: a command in a container on the stage's layers. What it writes is the next layer.
+//! `RUN`: a command in a container on the stage's layers. Its writes are the next layer.
 
 use std::fs::{File, Permissions};
 use std::io;
@@ -25,19 +25,19 @@ use crate::order::Settings;
 
 /// Marks the containers of builds: those of an agent that was killed are removed by the next one.
 pub(crate) const BUILD_LABEL: &str = "io.orch.build";
-/// Output that waits for a slow client, twice: the newest part and the one before.
+/// Size of each of the two log files that buffer output for a slow client.
 const LOG_FILE_BYTES: u64 = 64 << 20;
 /// Lines that come within this time are reported together.
 const OUTPUT_INTERVAL: Duration = Duration::from_millis(50);
-/// Output is reported at the latest when there is so much of it.
+/// Output is reported at once when it reaches this size.
 const OUTPUT_BYTES: usize = 16 << 10;
 /// Lines between the log and the report: enough for both to work at once.
 const WAITING_LINES: usize = 256;
-/// The same for all commands, since programs write it into files: that of BuildKit.
+/// BuildKit's host name. It is fixed, because programs write it into files.
 const HOST_NAME: &str = "buildkitsandbox";
 /// The build argument that sets another one.
 pub(crate) const HOST_NAME_ARGUMENT: &str = "BUILDKIT_SANDBOX_HOSTNAME";
-/// What execve(2) says about a program for another processor.
+/// The error of execve(2) for a program of another processor.
 const FOREIGN_PROGRAM: &str = "exec format error";
 
 /// The part of a command's keys that its instruction decides. Proxies, secrets and host names have no part in it.
@@ -62,7 +62,7 @@ pub(crate) struct Command<'c> {
     pub(crate) cancel: &'c Cancel,
     pub(crate) run: &'c Run,
     pub(crate) platform: &'c Platform,
-    /// If the build sets it.
+    /// The host name, if the build sets one.
     pub(crate) host_name: Option<&'c String>,
     /// The step's index in the plan.
     pub(crate) index: usize,
@@ -87,7 +87,7 @@ impl Drop for StepContainer<'_> {
     }
 }
 
-/// A network that is given back when this is dropped.
+/// A network that is released when this is dropped.
 struct Connected<'c> {
     host: &'c dyn Host,
     connection: Option<Connection>,
@@ -102,7 +102,7 @@ impl Drop for Connected<'_> {
 }
 
 impl<'c> Command<'c> {
-    /// Runs the command to its end. The container has its files, also if it has failed.
+    /// Runs the command until it exits. The container keeps its files, also after a failure.
     pub(crate) fn carry_out(
         &self,
         mounts: Mounts,
@@ -119,7 +119,7 @@ impl<'c> Command<'c> {
         env.extend(mounts.env.iter().cloned());
         let ended = std::thread::scope(|scope| {
             let started = self.engine.start_with(&container.id, Some(network), env);
-            // Also of a command that ended at once.
+            // A command that exits at once has output, too.
             let following = started.is_ok().then(|| scope.spawn(|| self.follow(&container.id)));
             let ended = started.map_err(|error| self.not_started(error)).and_then(|_| self.wait(&container.id));
             if ended.is_err() {

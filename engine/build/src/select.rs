@@ -22,7 +22,7 @@ pub(crate) enum Piece {
         parents: Option<Vec<u8>>,
         /// It is unpacked if it is an archive.
         may_unpack: bool,
-        /// Stands for the content in keys.
+        /// Replaces the content in cache keys.
         revision: Option<Digest>,
     },
     /// A here-document.

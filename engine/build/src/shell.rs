@@ -1,4 +1,4 @@
-//! Images for a shell in the middle of a build: the files and settings of a chosen step, or of the one that failed.
+//! Images for a debug shell: the files and settings of a chosen step, or of the step that failed.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -28,7 +28,7 @@ pub(crate) type Place = (Plan, ImageConfig);
 /// The images that the Dockerfile asked for.
 pub(crate) type KnownImages = BTreeMap<ImageRequest, BaseImage>;
 
-/// The chosen place of a shell in a plan; `None` if none was chosen.
+/// The plan up to the requested shell; `None` if no position was chosen.
 pub(crate) fn chosen(
     dockerfile: &Dockerfile,
     order: &Order,
@@ -97,16 +97,16 @@ impl Builder {
     ) -> Result<Image, ImageError> {
         hold.add(layers);
         let platform = plan.stages.last().map(|stage| stage.platform.clone()).unwrap_or_default();
-        // A time of its own, so that removing it never removes another image.
+        // A unique time gives it a unique id, so that removing it never removes another image.
         let created = Some(jiff::Timestamp::now().to_string());
         self.engine.images().write_image(Assembly { created, platform, config, ..Assembly::default() }, layers, &[])
     }
 }
 
 impl Work<'_> {
-    /// Copies what a failed command had mounted into its layer: the shell has no mounts. Never secrets and agents.
+    /// Copies the mounts of a failed command into its layer, because the shell has no mounts. Secrets and SSH agents are never copied.
     pub(crate) fn copy_mounts(&self, run: &Run, lower: &[PathBuf], new: &NewLayer) {
-        // Once for all: the directories of a view that may be lost in a power cut cannot be mounted again.
+        // One mount serves all copies: the directories of a volatile overlay cannot be mounted again.
         let root = Root::of_new_layer(lower, &new.directory(), &new.work(), &self.builder.engine.scratch());
         let root = match root {
             Ok(root) => root,
@@ -144,7 +144,7 @@ impl Work<'_> {
         copy::run(root, &copy, &pieces, &Ignore::default(), None, &self.stop)
     }
 
-    /// Keeps what a failed step has written, if a shell is wanted there.
+    /// Keeps the writes of a failed step, if a debug shell was requested.
     pub(crate) fn keep_written(&self, failure: StepFailure, new: NewLayer, below: &[BuiltLayer]) -> StepFailure {
         if self.order.shell_at.is_none() || self.stop.is_cancelled() {
             return failure;

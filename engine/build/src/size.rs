@@ -1,8 +1,8 @@
-//! The limit for what clients send.
+//! The size limit of build contexts that clients send.
 
 use std::io::{self, Read};
 
-/// A build context has more bytes than this host takes.
+/// A build context exceeds this host's limit.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "the build context is larger than {} MB, the limit of this node: exclude files with .dockerignore, or raise \
@@ -20,7 +20,7 @@ impl From<ContextTooLarge> for io::Error {
     }
 }
 
-/// Fails when more comes than is allowed.
+/// A reader that fails beyond a limit.
 pub struct Limited<R> {
     content: R,
     left: u64,
@@ -28,7 +28,7 @@ pub struct Limited<R> {
 }
 
 impl<R: Read> Limited<R> {
-    /// Reads at most so many bytes.
+    /// Reads at most `most` bytes.
     pub fn new(content: R, most: u64) -> Self {
         Self { content, left: most, most }
     }

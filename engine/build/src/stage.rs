@@ -1,5 +1,5 @@
-//! Carries out the stages of a build, each on a thread of its own. A step waits for the stages that it needs files of. Stages whose files
-//! nothing needs do not run: see [`mod@crate::known`].
+//! Runs the stages of a build, each on its own thread. A step waits for the stages that it reads. Stages that no step reads do not run: see
+//! [`mod@crate::known`].
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -28,14 +28,14 @@ use crate::work::{Stopped, Work};
 pub(crate) struct Finished {
     /// The files of the last stage.
     pub(crate) files: Arc<StageFiles>,
-    /// Steps whose results were there.
+    /// The number of cached steps.
     pub(crate) cached: usize,
     /// For `--cache-to`.
     pub(crate) results: Results,
 }
 
 impl Work<'_> {
-    /// Carries out the stages that the target needs. A failure comes with the place in the build.
+    /// Runs the stages that the target needs. A failure includes its position in the build.
     pub(crate) fn run(&self) -> Result<Finished, (BuildError, Option<Stopped>)> {
         let known = self.look_up();
         std::thread::scope(|scope| {
@@ -81,7 +81,7 @@ impl Work<'_> {
         self.changed.notify_all();
     }
 
-    /// Carries out the steps of a stage whose results are not known.
+    /// Runs the steps of a stage that are not cached.
     fn stage(&self, index: usize, stage: &Stage, first: usize, known: KnownStage) {
         let begun = known.files.map_or_else(|| self.begin(index, stage), Ok);
         let mut files = match begun.map_err(|failure| failure.at(stage.lines, self.cancel.is_cancelled())) {
@@ -99,7 +99,7 @@ impl Work<'_> {
         self.changed.notify_all();
     }
 
-    /// The files that a stage begins with, as far as they are there: `None` for those of another stage and of a context.
+    /// The initial files of a stage; `None` if they come from another stage or a context.
     pub(crate) fn base(&self, stage: &Stage) -> Result<Option<StageFiles>, StepFailure> {
         let mut files = match &stage.base {
             Source::Image(request) => {
@@ -165,7 +165,7 @@ impl Work<'_> {
         Ok(())
     }
 
-    /// Adds a step to the files of its stage; returns whether its result was there.
+    /// Adds a step to the files of its stage; returns whether it was cached.
     fn carry_out(
         &self,
         (number, stage): (usize, &Stage),
@@ -180,7 +180,7 @@ impl Work<'_> {
         let layers = |index: usize| Ok(Some(self.wait(index)?.identity()));
         let recipes = |index: usize| Ok(self.wait(index)?.recipe);
         let mut parts = self.parts(stage, action, &layers, &recipes)?;
-        // The stages that it uses are there: what others of the same recipe have given does not count.
+        // The stages that it reads are built, so only their actual files count, not their recipes.
         let keys = self.keys(&parts.exact(), files);
         let (mut result, is_cached) = match action {
             Action::Run(run) => self.run_command(stage, step, run, index, files, keys)?,
@@ -243,7 +243,7 @@ impl Work<'_> {
         });
     }
 
-    /// A key that begins with what every step depends on.
+    /// Begins a key with the inputs that every step has.
     pub(crate) fn key(&self, kind: &str, below: &[BuiltLayer]) -> Key {
         let mut key = Key::new(kind);
         key.digest(chain_of(below)).text(&format!("{:?}", self.plan.created));
@@ -320,7 +320,7 @@ impl Work<'_> {
         Ok((result, false))
     }
 
-    /// A known result on top of these files: from here, or from a cache of `--cache-from`.
+    /// A cached result on top of these files: local, or imported from `--cache-from`.
     pub(crate) fn find(&self, keys: &[Digest], files: &StageFiles) -> Option<StepResult> {
         let images = self.builder.engine.images();
         if let Some(found) = cache::find(images, keys) {
@@ -331,7 +331,7 @@ impl Work<'_> {
         Some(found)
     }
 
-    /// The results for `--cache-to`.
+    /// The cache entries for `--cache-to`.
     fn results(&self) -> Results {
         let results = std::mem::take(&mut *lock(&self.results));
         // The target is built on these stages.

@@ -3,14 +3,14 @@
 use orch_engine::image::{BuiltLayer, Digest, chain_of};
 use orch_oci::History;
 
-/// What a stage has after a step.
+/// The layers and history of a stage after a step.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct StageFiles {
     /// Lowest first.
     pub(crate) layers: Vec<BuiltLayer>,
     /// Oldest first, with those of the base.
     pub(crate) history: Vec<History>,
-    /// A digest of everything that has decided these files, without looking at them; `None` if only a download can tell.
+    /// A digest of all inputs of these files, computed without reading them; `None` if it depends on a download.
     pub(crate) recipe: Option<Digest>,
 }
 

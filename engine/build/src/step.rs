@@ -1,4 +1,4 @@
-//! What steps do, and what decides their results.
+//! The actions of steps, and their inputs.
 
 use std::sync::Arc;
 
@@ -23,7 +23,7 @@ use crate::work::Work;
 /// A digest of the files of another stage.
 type StageDigest<'d> = &'d dyn Fn(usize) -> Result<Option<Digest>, StepFailure>;
 
-/// The places that a step takes files from.
+/// The sources that a step reads files from.
 pub(crate) fn sources(action: &Action) -> Vec<&Source> {
     match action {
         Action::Copy(copy) => vec![&copy.from],
@@ -50,7 +50,7 @@ pub(crate) fn is_remote(copy: &Copy) -> bool {
 }
 
 impl Work<'_> {
-    /// What decides the result of a step besides the files below it.
+    /// The digests of a step's inputs beside the files below it.
     pub(crate) fn parts(
         &self,
         stage: &Stage,
@@ -64,7 +64,7 @@ impl Work<'_> {
         Ok(Parts { layers: exact, recipe })
     }
 
-    /// A digest of what decides the result of a step; `None` if it is not known.
+    /// One digest of a step's inputs; `None` if an input is unknown.
     pub(crate) fn part(
         &self,
         stage: &Stage,
@@ -142,7 +142,7 @@ impl Work<'_> {
             }
             MountKind::Cache { id, .. } => drop(key.text("cache").text(id)),
             MountKind::Tmpfs { .. } => drop(key.text("tmpfs")),
-            // Only that there is one, never what it says.
+            // The key has a secret's id, never its value.
             MountKind::Secret { id, env, .. } => {
                 key.text("secret").text(id).text(env.as_deref().unwrap_or_default());
             }
@@ -151,7 +151,7 @@ impl Work<'_> {
         Ok(true)
     }
 
-    /// Finds what a copy takes. What it downloads is removed with the second value.
+    /// Finds the sources of a copy. Dropping the second value removes the downloads.
     fn pieces(&self, copy: &Copy) -> Result<(Vec<Piece>, Vec<Downloads>), StepFailure> {
         let (mut pieces, mut downloads) = (Vec::new(), Vec::new());
         let (tree, _) = self.tree(&copy.from)?;
@@ -187,7 +187,7 @@ impl Work<'_> {
         Ok((pieces, downloads))
     }
 
-    /// Adds the contents of what is copied to a key.
+    /// Adds the contents of the copied files to a key.
     fn add_pieces(&self, key: &mut Key, copy: &Copy, pieces: &[Piece]) -> Result<(), StepFailure> {
         let (tree, _) = self.tree(&copy.from)?;
         Ok(copy::add_pieces(key, pieces, &excluded(copy)?, &self.contents(&copy.from, &tree))?)
@@ -241,7 +241,7 @@ impl Work<'_> {
             MountKind::Cache { from: Some((source, _)), .. } => Some(source),
             _ => None,
         }) {
-            // Waits for the stage now: a command that waits for one would keep it from running.
+            // Waits for the stage now: a command that waited later would block a slot that the stage needs.
             self.tree(source)?;
         }
         self.cached_or(&keys, step, files, self.is_repeated(stage), |lower, new| {

@@ -28,9 +28,9 @@ const MAX_LINKS: usize = 40;
 pub struct Tree {
     /// The root.
     pub root: OwnedFd,
-    /// With whose rights it is read.
+    /// The rights with which it is read.
     pub rights: Rights,
-    /// What does not exist.
+    /// Excluded paths, which count as missing.
     pub ignore: Ignore,
     /// All files belong to root in the image, as those of a context do.
     pub owned_by_root: bool,
@@ -92,7 +92,7 @@ impl Tree {
         Self { root, rights, ignore, owned_by_root: false, identity }
     }
 
-    /// The tree without what an ignore file in it excludes.
+    /// Applies the tree's own ignore file.
     ///
     /// # Errors
     /// When the file cannot be read, or has a mistake.

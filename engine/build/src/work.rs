@@ -1,4 +1,4 @@
-//! One build at work: what its stages share, on threads of their own.
+//! The state that the stages of a running build share between their threads.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicUsize;
@@ -20,16 +20,16 @@ use crate::order::Order;
 use crate::stage_files::{StageFiles, identity};
 use crate::tree::{SharedTree, Tree};
 
-/// Where a build has failed.
+/// The position at which a build failed.
 #[derive(Debug)]
 pub(crate) struct Stopped {
     /// The instruction.
     pub(crate) lines: Lines,
-    /// The layers of its stage, with what the step has written.
+    /// The layers of its stage, with the step's writes.
     pub(crate) layers: Vec<BuiltLayer>,
 }
 
-/// One build at work.
+/// A running build.
 pub(crate) struct Work<'w> {
     pub(crate) builder: &'w Builder,
     pub(crate) order: &'w Order,

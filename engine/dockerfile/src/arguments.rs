@@ -3,7 +3,7 @@
 use crate::instruction::{Command, Pair};
 use crate::problem::Fault;
 
-/// What separates arguments. A line has no line end any more.
+/// Whether a character separates arguments. Line ends were removed before.
 fn is_blank(character: char) -> bool {
     matches!(character, ' ' | '\t' | '\r' | '\u{b}' | '\u{c}')
 }

@@ -1,8 +1,8 @@
-//! Where results of steps are exchanged with other hosts: `--cache-from` and `--cache-to`, in the notation of `docker build`.
+//! Locations for cache import and export: `--cache-from` and `--cache-to`, in the syntax of `docker buildx`.
 
 use std::path::PathBuf;
 
-/// A place with results of steps.
+/// The location of a build cache.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CachePlace {
     /// `type=local`: a folder.
@@ -13,18 +13,18 @@ pub enum CachePlace {
     Inline,
 }
 
-/// A place that gets results.
+/// The destination of a cache export.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CacheTarget {
-    /// The place.
+    /// The location that is written.
     pub place: CachePlace,
-    /// `mode=max`: those of all stages, not only of the ones that the image is built on.
+    /// `mode=max`: export all stages, not only those that the image is built on.
     pub has_all_stages: bool,
-    /// `ignore-error`: the build succeeds even if they cannot be written.
+    /// `ignore-error`: the build succeeds even if the export fails.
     pub ignores_errors: bool,
 }
 
-/// Why a place cannot be used.
+/// An unusable cache location.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CachePlaceError {
     /// A service that orch does not use.
@@ -41,7 +41,7 @@ pub enum CachePlaceError {
 }
 
 impl CachePlace {
-    /// A place of `--cache-from`. A name alone is an image.
+    /// Parses a value of `--cache-from`. A name alone is an image.
     ///
     /// # Errors
     /// A mistake, or a service that is not supported.
@@ -76,7 +76,7 @@ impl CachePlace {
 }
 
 impl CacheTarget {
-    /// A place of `--cache-to`.
+    /// Parses a value of `--cache-to`.
     ///
     /// # Errors
     /// A mistake, or a service that is not supported.

@@ -1,4 +1,4 @@
-//! Which warnings the user wants: `# check=skip=A,B;error=true`.
+//! The selection of checks: `# check=skip=A,B;error=true`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,7 +39,7 @@ impl Checks {
     /// Parses the value of the directive.
     pub(crate) fn parse(value: &str) -> Result<Self, String> {
         let mut checks = Self::default();
-        // What follows a blank is a comment.
+        // The text after a blank is a comment.
         let value = value.split_whitespace().next().unwrap_or_default();
         for option in value.split(';') {
             match option.split_once('=') {

@@ -1,4 +1,4 @@
-//! From a Dockerfile and the wishes for a build to its steps.
+//! Evaluates a Dockerfile with the options of a build into steps.
 
 mod advice;
 pub mod change;
@@ -28,7 +28,7 @@ use graph::Graph;
 use stage::Evaluator;
 use variables::Globals;
 
-/// What is wanted of a build.
+/// The options of an evaluation.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Request {
     /// The stage to build; empty for the last one.
@@ -56,7 +56,7 @@ pub enum NamedContext {
     Files,
 }
 
-/// What a Dockerfile must know of an image.
+/// The properties of an image that an evaluation needs.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct BaseImage {
     /// Its execution defaults.
@@ -81,7 +81,7 @@ pub enum Evaluation {
     },
 }
 
-/// Works out the steps of a build. `images` has what is known of the images that earlier calls asked for.
+/// Computes the steps of a build. `images` has the images that earlier calls asked for.
 ///
 /// # Errors
 /// All mistakes in the stages that the target needs; with `# check=error=true` also warnings.
@@ -110,7 +110,7 @@ pub fn evaluate(
     Ok(Evaluation::Plan { plan: Plan { stages, created }, warnings })
 }
 
-/// What an address names: a git repository or a file to download. `None` if it is no address.
+/// Parses an address as a git repository or a file to download. `None` if it is no address.
 ///
 /// # Errors
 /// A wrong option in the address of a repository.
@@ -118,7 +118,7 @@ pub fn remote_source(text: &str) -> Result<Option<CopySource>, String> {
     remote::source(text, "", None).map_err(|fault| fault.at(Lines::default()).message)
 }
 
-/// Where a build names an image, for the error when it cannot be fetched. The hint says which stage may be meant.
+/// The problem for an image that cannot be fetched, at the line that names it. The hint suggests a stage with a similar name.
 pub fn missing_image(
     dockerfile: &Dockerfile,
     request: &Request,

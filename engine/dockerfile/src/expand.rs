@@ -10,10 +10,10 @@ use std::str::Chars;
 /// Expressions nested deeper than this are refused, because each level takes space on the stack.
 const NESTING_LIMIT: u32 = 50;
 
-/// How much text the values of one build may take together. A few lines that double a variable would take all memory otherwise.
+/// Total size of all expanded values of one build. A few lines that double a variable would otherwise use all memory.
 const WORK_LIMIT_BYTES: usize = 64 << 20;
 
-/// What an evaluation may still produce.
+/// The bytes that an evaluation may still produce.
 #[derive(Debug)]
 pub(crate) struct Budget(Cell<usize>);
 
@@ -24,7 +24,7 @@ impl Default for Budget {
 }
 
 impl Budget {
-    /// Takes `bytes` from what is left.
+    /// Subtracts `bytes`; fails when the budget is used up.
     pub(crate) fn take(&self, bytes: usize) -> Result<(), String> {
         let left = self.0.get().checked_sub(bytes);
         self.0.set(left.unwrap_or(0));
@@ -32,7 +32,7 @@ impl Budget {
     }
 }
 
-/// How to read a text.
+/// The variables and the syntax of an expansion.
 #[derive(Clone, Copy)]
 pub(crate) struct Reading<'a> {
     /// The values.
@@ -131,7 +131,7 @@ impl Expansion<'_, '_> {
         }
     }
 
-    /// What follows `$`.
+    /// Reads the text after `$`.
     fn variable(&mut self) -> Result<String, String> {
         let value = if self.rest.next_if_eq(&'{').is_some() {
             self.depth += 1;
@@ -179,7 +179,7 @@ impl Expansion<'_, '_> {
         value.map(str::to_owned)
     }
 
-    /// What follows `${`.
+    /// Reads the text after `${`.
     fn braced(&mut self) -> Result<String, String> {
         let name = match self.rest.peek() {
             None => return Err("} is missing".into()),

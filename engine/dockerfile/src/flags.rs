@@ -2,7 +2,7 @@
 
 use crate::problem::{Fault, closest};
 
-/// What follows the name.
+/// The kind of value that a flag has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Takes {
     /// `true`, `false` or nothing.

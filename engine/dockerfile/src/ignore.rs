@@ -22,7 +22,7 @@ struct Rule {
 #[derive(Debug, Clone, PartialEq)]
 struct Pattern {
     tokens: Vec<Token>,
-    /// What a match begins with, ends with and contains: most paths do not.
+    /// The literal start, end and middle of a match, which rule out most paths quickly.
     start: String,
     end: String,
     inside: String,
@@ -95,8 +95,8 @@ impl Ignore {
         self.decide(path).map(|rule| rule.line)
     }
 
-    /// Judges the folders above `path` first, as BuildKit does while it walks: what has matched a folder also matches all in it. A pattern that
-    /// would change nothing is not tried.
+    /// Checks the parents of `path` first, as BuildKit does while it walks: a pattern that matches a folder matches its content too. A
+    /// pattern that would change nothing is skipped.
     fn decide(&self, path: &[u8]) -> Option<&Rule> {
         let mut rules: Vec<(&Rule, bool)> =
             self.0.iter().filter(|rule| rule.pattern.may_match_in(path)).map(|rule| (rule, false)).collect();
@@ -223,7 +223,7 @@ impl Pattern {
         self.reached(start).contains(&true)
     }
 
-    /// Which places in the pattern `text` can lead to. The last one is behind it: a match.
+    /// The positions in the pattern that `text` can reach. The position after the last token is a match.
     fn reached(&self, text: &[u8]) -> Vec<bool> {
         let mut places = vec![false; self.tokens.len() + 1];
         places[0] = true;

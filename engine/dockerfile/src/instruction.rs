@@ -16,7 +16,7 @@ pub(crate) struct Instruction {
     pub(crate) kind: Kind,
 }
 
-/// What an instruction does.
+/// The kinds of instructions, with their arguments.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Kind {
     Add(Transfer),

@@ -8,7 +8,7 @@ use crate::problem::Fault;
 use crate::problem::Problem;
 use crate::wildcard;
 
-/// The largest Dockerfile: what BuildKit can receive.
+/// The largest Dockerfile that BuildKit can receive.
 const TEXT_LIMIT_BYTES: usize = 16 << 20;
 
 /// The longest line, as in BuildKit.
@@ -43,7 +43,7 @@ pub(crate) struct Directive {
 pub(crate) struct Parts {
     /// By lower-case name: `syntax`, `escape`, `check`.
     pub(crate) directives: BTreeMap<String, Directive>,
-    /// What escapes characters and continues lines.
+    /// The character that escapes others and continues lines.
     pub(crate) escape: char,
     pub(crate) statements: Vec<Statement>,
     pub(crate) problems: Vec<Problem>,
@@ -66,7 +66,7 @@ pub(crate) fn split(text: &[u8]) -> Parts {
 
 struct Reader<'a, I: Iterator<Item = &'a [u8]>> {
     lines: I,
-    /// Of the line read last.
+    /// The number of the line read last.
     number: u32,
 }
 
@@ -152,7 +152,7 @@ fn statements<'a>(reader: &mut Reader<'a, impl Iterator<Item = &'a [u8]>>, parts
             Ok(true) => {}
             Ok(false) => return,
             Err(problem) => {
-                // Where the next instruction begins is unknown.
+                // The start of the next instruction is unknown.
                 parts.problems.push(problem);
                 return;
             }

@@ -131,7 +131,7 @@ impl Parser {
             Ok(instruction) => instruction,
             Err(mut fault) => {
                 let keyword = statement.text.split_whitespace().next().unwrap_or_default();
-                // What follows an invalid FROM is no mistake of its own.
+                // The instructions after an invalid FROM are not reported too.
                 self.has_no_stage |= keyword.eq_ignore_ascii_case("FROM");
                 if !syntax::is_keyword(keyword) {
                     self.before.1 = true;

@@ -1,4 +1,4 @@
-//! The steps of a build, complete: what a builder must do, in which order, without knowing the Dockerfile language.
+//! The complete steps of a build, in order. A builder needs no knowledge of the Dockerfile language for them.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ pub struct Stage {
     pub name: String,
     /// Its `FROM` instruction.
     pub lines: Lines,
-    /// What it begins with.
+    /// Its initial files.
     pub base: Source,
     /// The platform of its image.
     pub platform: Platform,
@@ -41,7 +41,7 @@ pub struct Lines {
     pub last: u32,
 }
 
-/// Where files come from.
+/// A source of files.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Source {
     /// No files.
@@ -68,17 +68,17 @@ pub struct ImageRequest {
 /// One instruction.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Step {
-    /// Where it stands. An instruction of the base's `ONBUILD` stands where `FROM` does.
+    /// Its lines in the Dockerfile. An `ONBUILD` instruction of the base has the lines of `FROM`.
     pub lines: Lines,
     /// The instruction on one line, for progress and errors: `COPY . /app`.
     pub text: String,
     /// The entry `created_by` of the image's history, without secrets; `None` for instructions that leave none (`ARG` does leave one).
     pub created_by: Option<String>,
-    /// What changes files; `None` when only the configuration changes.
+    /// The change to the files; `None` when only the configuration changes.
     pub action: Option<Action>,
 }
 
-/// What a step does to the files of its stage. Each action makes one layer.
+/// A step's change to the files of its stage. Each action makes one layer.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Action {
     /// `RUN`.
@@ -134,16 +134,16 @@ pub enum Network {
 pub struct Mount {
     /// Absolute path.
     pub target: String,
-    /// What is mounted.
+    /// The source and its options.
     pub kind: MountKind,
 }
 
-/// What is mounted.
+/// The source of a mount.
 #[derive(Debug, Clone, PartialEq)]
 pub enum MountKind {
     /// Files of the context, a stage or an image.
     Bind {
-        /// Whose files.
+        /// The source of the files.
         from: Source,
         /// A path in them, relative to their root; `.` is the root.
         path: String,
@@ -154,9 +154,9 @@ pub enum MountKind {
     Cache {
         /// Its name.
         id: String,
-        /// Who may use it at the same time.
+        /// The rule for concurrent use.
         sharing: Sharing,
-        /// Whose files it begins with, and the path in them.
+        /// The source of its initial files, and the path in it.
         from: Option<(Source, String)>,
         /// Mode and owner of a new folder.
         permissions: Permissions,
@@ -190,10 +190,10 @@ pub enum MountKind {
     },
 }
 
-/// Who may use a cache folder at the same time.
+/// The rule for concurrent use of a cache mount.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Sharing {
-    /// Everybody.
+    /// Any number of steps.
     #[default]
     Shared,
     /// One step; another one gets a folder of its own.
@@ -216,9 +216,9 @@ pub struct Permissions {
 /// Files to put into the stage.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Copy {
-    /// Whose files [`CopySource::Path`] names.
+    /// The source in which [`CopySource::Path`] is resolved.
     pub from: Source,
-    /// What to copy.
+    /// The files to copy.
     pub sources: Vec<CopySource>,
     /// Absolute path; it ends with `/` if the instruction's does, or names a folder in another way (`.`).
     pub destination: String,
@@ -263,14 +263,14 @@ pub enum CopySource {
     },
     /// A file to download.
     Url {
-        /// Where from.
+        /// Its address.
         url: String,
         /// `sha256:…`.
         checksum: Option<String>,
     },
     /// A git repository.
     Git {
-        /// Where from, with `#reference:folder`.
+        /// Its address, with `#reference:folder`.
         url: String,
         /// The expected commit.
         checksum: Option<String>,

@@ -9,11 +9,11 @@ use crate::plan::Lines;
 pub struct Problem {
     /// The name of the check that found it, as in `# check=skip=…`. Empty for a mistake.
     pub rule: &'static str,
-    /// Where it is; line 0 if it is about the whole file or the request.
+    /// The lines that it is about; line 0 for the whole file or the request.
     pub lines: Lines,
-    /// What is wrong.
+    /// The mistake, as a sentence.
     pub message: String,
-    /// What to do; may be empty.
+    /// A remedy; may be empty.
     pub hint: String,
 }
 

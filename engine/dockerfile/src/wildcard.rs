@@ -114,7 +114,7 @@ impl Wildcard {
     /// Whether the whole name matches. A path matches a pattern with as many slashes.
     pub fn matches(&self, name: &[u8]) -> bool {
         let (mut piece, mut at) = (0, 0);
-        // Where the last star stands, and where the text after it begins.
+        // The position of the last star, and the start of the text after it.
         let mut star = None;
         loop {
             let step = match self.0.get(piece) {

@@ -59,7 +59,7 @@ impl Platform {
         self.distance(wanted).is_some()
     }
 
-    /// How well an image for `self` runs on `wanted`: 0 is the best match, `None` means not at all. A processor also runs programs for
+    /// Ranks an image for `self` on `wanted`: 0 is the best match, `None` means that it does not run. A processor also runs programs for
     /// its earlier versions and for its 32-bit mode, as in containerd's `platformVector`.
     pub fn distance(&self, wanted: &Platform) -> Option<u32> {
         /// Any version of the processor's own mode is preferred to its 32-bit mode.

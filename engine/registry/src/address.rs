@@ -1,4 +1,4 @@
-//! Which addresses a registry may send this client to, by a redirect or by the realm of its tokens.
+//! The addresses to which a registry may send this client, by a redirect or by the realm of its tokens.
 //!
 //! The agent runs as root inside a private network. A registry on the Internet must not make it call services that only this
 //! host or this network can reach, such as a cloud's metadata service. What the user configured is reached wherever it is.
@@ -15,7 +15,7 @@ pub(crate) enum Zone {
     LinkLocal,
 }
 
-/// Which zones a request may go to.
+/// The zones that a request may reach.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Reach {
     /// The user configured the host.

@@ -11,7 +11,7 @@ use crate::failure::Failure;
 /// Characters of a registry's message that are shown. Docker Hub's longest message has 160.
 const MAX_MESSAGE_CHARS: usize = 300;
 
-/// What is missing when a registry does not know the name at all.
+/// The missing object in the message for an unknown repository.
 pub(crate) const MISSING_REPOSITORY: &str = "a repository of this name";
 
 /// Retry delay for a registry that reports too many requests without a time.
@@ -65,7 +65,7 @@ pub(crate) fn said(status: StatusCode, body: &[u8]) -> String {
     let text = String::from_utf8_lossy(body);
     let words = match serde_json::from_str::<ErrorDocument>(&text) {
         Ok(document) => words_of(document),
-        // The page of a proxy or a web server in between: its markup says nothing to people.
+        // The page of a proxy or a web server in between: its markup does not help people.
         Err(_) if text.trim_start().starts_with('<') => title(&text).unwrap_or_default().to_owned(),
         Err(_) => text.into_owned(),
     };
@@ -138,7 +138,7 @@ fn rate_limit(host: String, user: Option<&str>, headers: &HeaderMap, said: Strin
         None => format!("log in with `orch login {login}`, or configure a mirror in /etc/orch/registries.toml"),
         Some(_) => "wait, or configure a mirror in /etc/orch/registries.toml".to_owned(),
     };
-    // Hours must pass until a quota is there again. Other limits are per second, and often come without a time.
+    // A quota takes hours to recover. Other limits are per second, and often have no retry time.
     let quota = limit.is_some() || said.contains("pull rate limit");
     let retry_after = retry_after(headers).or_else(|| (!quota).then_some(THROTTLE_DELAY));
     Failure::RateLimit { host, limit, said, retry_after, advice }

@@ -13,14 +13,13 @@ use crate::rounds::combined;
 use crate::source::Source;
 use crate::transport::{Request, unreachable};
 
-/// A connection that brought so much was a good one: what comes after it counts as the first try again. A server that breaks off
-/// after a few bytes each time ends the pull.
+/// A connection that delivers this much resets the count of attempts. A server that always breaks off after a few bytes ends the pull.
 const PROGRESS_BYTES: u64 = 64 << 10;
 
 /// Pauses after which the user is informed.
 const SILENCE_REPORT_DELAY: Duration = Duration::from_secs(3);
 
-/// A layer on its way. Ask [`BlobStream::next`] until it gives `None`.
+/// The download of a layer. Call [`BlobStream::next`] until it returns `None`.
 pub struct BlobStream {
     source: Arc<Source>,
     image: String,
@@ -32,12 +31,12 @@ pub struct BlobStream {
     servers: Vec<Server>,
     /// The server to try next.
     at: usize,
-    /// Tries in a row that brought nothing.
+    /// Consecutive attempts without progress.
     failures: u32,
     status: BlobStatus,
 }
 
-/// What a server did so far.
+/// The record of one server in this download.
 #[derive(Default, Clone)]
 struct Server {
     /// Its last failure; a final one ends its use.
@@ -48,7 +47,7 @@ struct Server {
 
 struct Connection {
     response: Response,
-    /// Bytes that came before and must be dropped, because the server began at the start.
+    /// Bytes to drop, because the server ignored `Range` and began at the start.
     skip: u64,
     came: u64,
 }
@@ -81,7 +80,7 @@ impl BlobStatus {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).host.clone()
     }
 
-    /// What the stream waits for, once that takes longer than a moment: `no data from registry.example for 12 s`.
+    /// The reason of a long wait: `no data from registry.example for 12 s`.
     pub fn note(&self) -> Option<String> {
         let standing = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         match &standing.state {
@@ -114,7 +113,7 @@ impl BlobStream {
         self.status.clone()
     }
 
-    /// The next bytes; `None` when all have come. An error is final: everything that could be tried was tried.
+    /// The next bytes; `None` at the end. An error is final: all servers and retries have failed.
     pub async fn next(&mut self) -> Result<Option<Bytes>, PullError> {
         let next = self.advance().await;
         self.status.set(State::Idle);
@@ -166,7 +165,7 @@ impl BlobStream {
         Ok(None)
     }
 
-    /// Asks the current server for what is missing.
+    /// Requests the remaining bytes from the current server.
     async fn connect(&mut self) -> Result<Connection, Failure> {
         let host = self.source.endpoints[self.at].host.clone();
         *self.status.0.lock().unwrap_or_else(PoisonError::into_inner) =
@@ -245,7 +244,7 @@ fn length(headers: &HeaderMap) -> Option<u64> {
     headers.get(CONTENT_LENGTH)?.to_str().ok()?.parse().ok()
 }
 
-/// Whether `Content-Range: bytes 10-99/100` is what was asked for. The end may be missing in the answers of simple servers.
+/// Whether `Content-Range: bytes 10-99/100` starts at the offset. Simple servers may omit the end.
 fn starts_at(headers: &HeaderMap, offset: u64, size: u64) -> bool {
     let Some(range) = headers.get(CONTENT_RANGE).and_then(|value| value.to_str().ok()) else { return false };
     let Some((range, total)) = range.trim().strip_prefix("bytes").unwrap_or_default().trim().split_once('/') else {

@@ -32,7 +32,7 @@ pub(crate) async fn read(mut response: Response, what: &str, limits: &Limits) ->
     }
 }
 
-/// The beginning of an error's body; what cannot be read is nothing.
+/// The beginning of an error's body; empty if it cannot be read.
 pub(crate) async fn read_error(response: Response, limits: &Limits) -> Bytes {
     read(response, "an error message", limits).await.unwrap_or_default()
 }

@@ -1,4 +1,4 @@
-//! `WWW-Authenticate`: what a registry wants to see before it answers.
+//! `WWW-Authenticate`: the authentication that a registry requires.
 
 /// One way to authenticate.
 #[derive(Debug, Clone, PartialEq, Eq)]

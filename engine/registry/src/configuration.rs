@@ -1,4 +1,4 @@
-//! Which servers have the repositories of a registry, by the files that people already have.
+//! Maps a registry to its servers, by the configuration files of orch, containerd, Podman and Docker.
 //!
 //! [`Configuration::read`] reads orch's own file, containerd's `certs.d`, `registries.conf`, Docker's `daemon.json` and the folders
 //! of certificates. Of the first three and Docker's, **the first that has a rule for a registry decides** its mirrors and its place;
@@ -38,7 +38,7 @@ pub(crate) const DOCKER_HUB: &str = "registry-1.docker.io";
 #[derive(Debug)]
 pub(crate) struct Configuration {
     pub(crate) stamp: Stamp,
-    /// One list a source, the source that decides first.
+    /// One list for each source, in order of precedence.
     sources: Vec<Vec<Rule>>,
     insecure_hosts: Vec<String>,
     insecure_networks: Vec<IpNet>,
@@ -48,7 +48,7 @@ pub(crate) struct Configuration {
     pub(crate) warnings: Vec<String>,
 }
 
-/// Where the files are.
+/// The paths of the configuration files.
 #[derive(Debug, Clone)]
 pub(crate) struct Files {
     own: PathBuf,
@@ -113,7 +113,7 @@ impl Configuration {
         this
     }
 
-    /// What a reader makes of a file, unless it is missing or damaged.
+    /// Parses a configuration file; `None` if it is missing or invalid.
     fn take<T>(&mut self, file: &Path, read: impl FnOnce(&Source) -> Result<T, Damaged>) -> Option<T> {
         let result = Source::read(file).and_then(|source| source.as_ref().map(read).transpose());
         result.unwrap_or_else(|damaged| {

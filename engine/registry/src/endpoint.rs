@@ -2,7 +2,7 @@
 
 use crate::tls::Trust;
 
-/// How a server speaks.
+/// The protocol of a server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Scheme {
     Https,
@@ -11,12 +11,12 @@ pub(crate) enum Scheme {
     Either,
 }
 
-/// What a request wants, for mirrors that serve only some requests.
+/// The purpose of a request, for mirrors that serve only some.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Purpose {
-    /// What a tag means.
+    /// Resolving a tag.
     Tag,
-    /// Something with a digest, which proves that a mirror tells the truth.
+    /// Fetching by digest, which verifies a mirror's answer.
     Digest,
     /// Writing. Also login and search, which only the registry itself answers.
     Push,
@@ -28,7 +28,7 @@ pub(crate) struct Endpoint {
     /// `host[:port]`.
     pub(crate) host: String,
     pub(crate) scheme: Scheme,
-    /// What comes before the repository in paths: `/v2`, or something else for gateways.
+    /// The path before the repository: `/v2`, or another one for gateways.
     pub(crate) prefix: String,
     pub(crate) repository: String,
     /// The registry that a mirror must answer for, as `?ns=`.

@@ -23,7 +23,7 @@ impl PullError {
 /// One refused or failed request. The error of an operation has it as its source.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Failure {
-    /// The host's configuration forbids the registry, or is damaged where it speaks of it.
+    /// The host's configuration blocks the registry, or a damaged file mentions it.
     #[error("{0}")]
     Configuration(String),
     /// Something on this host cannot be read.
@@ -48,7 +48,7 @@ pub enum Failure {
         host: String,
         /// The proxy that was used, without its password.
         proxy: Option<String>,
-        /// How long.
+        /// The time that this client waited.
         waited: Duration,
     },
     /// The registry wants a login, another one, or one with more rights.
@@ -68,7 +68,7 @@ pub enum Failure {
         host: String,
         /// The requested object.
         what: String,
-        /// What may help: tags that exist.
+        /// A hint: tags that exist.
         advice: Option<String>,
     },
     /// Too many requests came from this host or user.
@@ -80,12 +80,12 @@ pub enum Failure {
         limit: Option<String>,
         /// The registry's message.
         said: String,
-        /// When to come back; `None` when the registry's window is hours.
+        /// The delay before a retry; `None` when the registry's window is hours.
         retry_after: Option<Duration>,
-        /// What helps.
+        /// A remedy.
         advice: String,
     },
-    /// Another answer than the protocol has.
+    /// An answer that the protocol does not allow.
     #[error("{host} answers {status}: {said}")]
     Answer {
         /// The registry.
@@ -95,7 +95,7 @@ pub enum Failure {
         /// The registry's message.
         said: String,
     },
-    /// What came is not what it should be, or not for this client.
+    /// A document or blob is invalid, or not supported.
     #[error("{what} from {host} {reason}")]
     Unusable {
         /// The registry.
@@ -116,9 +116,9 @@ pub enum Failure {
     /// The registry failed, and its mirrors did before it.
     #[error("{failure} (before it, {})", mirrors.join("; "))]
     AfterMirrors {
-        /// The registry's.
+        /// The failure of the registry itself.
         failure: Box<Failure>,
-        /// One sentence a mirror.
+        /// One sentence for each mirror.
         mirrors: Vec<String>,
     },
 }
@@ -136,7 +136,7 @@ impl Failure {
         }
     }
 
-    /// How long the registry wants this client to wait.
+    /// The delay that the registry asks for.
     pub(crate) fn retry_after(&self) -> Option<Duration> {
         match self {
             Self::RateLimit { retry_after, .. } => *retry_after,

@@ -1,8 +1,8 @@
 //! The client of image registries: pull, push, login and search by the OCI distribution protocol.
 //!
-//! [`Registries`] is the entry: a cheaply cloned handle, one an agent. It knows from the host's configuration files which servers have
-//! a registry's images (`configuration`), speaks to them (`transport`) with the tokens that they want (`session`, `token`), and
-//! gives manifests ([`RemoteImage`]) and layers ([`BlobStream`]).
+//! [`Registries`] is the entry: a cheaply cloned handle, one for each agent. It finds a registry's servers in the host's configuration
+//! files (`configuration`), sends them requests (`transport`) with the required tokens (`session`, `token`), and returns manifests
+//! ([`RemoteImage`]) and layers ([`BlobStream`]).
 //!
 //! *Invariants: credentials go to the host they are for, and to its token server if no third party can read them there (`realm`).
 //! Everything that is read has a limit of size and of time. Nothing is stored on disk. Names are never resolved by the C library.
@@ -63,7 +63,7 @@ use proxy::Proxies;
 use session::Shared;
 use transport::Transport;
 
-/// Where the configuration is.
+/// The location of the configuration, and the limits.
 #[derive(Debug, Clone)]
 pub struct Options {
     /// The folder below which `etc/…` is looked for; `/` except in tests.
@@ -82,7 +82,7 @@ impl Default for Options {
     }
 }
 
-/// See the crate.
+/// The client of all registries. Clones share connections and tokens.
 #[derive(Clone)]
 pub struct Registries {
     files: Arc<Files>,
@@ -91,7 +91,7 @@ pub struct Registries {
 }
 
 impl Registries {
-    /// Reads the configuration. What is damaged in it is in [`Registries::warnings`].
+    /// Reads the configuration. [`Registries::warnings`] lists its mistakes.
     pub fn open(options: Options) -> Self {
         let files = Files::below(&options.root, options.file);
         let proxies = match options.environment {
@@ -110,7 +110,7 @@ impl Registries {
         }
     }
 
-    /// What is wrong with the configuration files, each with file and line.
+    /// The mistakes in the configuration files, each with file and line.
     pub async fn warnings(&self) -> Vec<String> {
         self.configuration().await.warnings.clone()
     }

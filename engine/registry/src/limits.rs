@@ -1,4 +1,4 @@
-//! How long this crate waits, how often it tries, how much it reads.
+//! Timeouts, retries and size limits.
 
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
@@ -12,7 +12,7 @@ pub struct Limits {
     pub response_timeout: Duration,
     /// Without a single byte of a layer. Shorter pauses are normal on mobile and satellite lines.
     pub stall_timeout: Duration,
-    /// From the last byte of an upload to its answer. Registries that copy what came to object storage need minutes for gigabytes.
+    /// From the last byte of an upload to its answer. Registries that copy uploads to object storage need minutes for gigabytes.
     pub commit_timeout: Duration,
     /// For a whole manifest, configuration or token: at most four megabytes.
     pub document_timeout: Duration,

@@ -1,17 +1,16 @@
-//! Reading manifests and indexes that a registry sent, and refusing what is no image, by its name.
+//! Parses the manifests and indexes of a registry. Refuses other artifacts, and names their type.
 
 use orch_oci::{Descriptor, Manifest, media};
 use serde::Deserialize;
 
-/// What an image is asked for with. Registries convert or refuse what is not in the list; the last entry brings answers that can
-/// at least be named.
+/// The `Accept` header for images. Registries convert or refuse other types; the last entry lets an error name the actual type.
 pub(crate) const ACCEPT: &str = "application/vnd.oci.image.index.v1+json, application/vnd.oci.image.manifest.v1+json, \
      application/vnd.docker.distribution.manifest.list.v2+json, application/vnd.docker.distribution.manifest.v2+json, */*";
 
 /// Docker's type of configurations.
 const DOCKER_CONFIG: &str = "application/vnd.docker.container.image.v1+json";
 
-/// What a tag or digest stands for.
+/// The document that a tag or digest names.
 #[derive(Debug)]
 pub(crate) enum Document {
     Index(Vec<Descriptor>),
@@ -30,7 +29,7 @@ struct View {
     manifests: Option<Vec<Descriptor>>,
 }
 
-/// Understands a document; an error says what it is instead.
+/// Parses a document; the error names its actual type.
 pub(crate) fn read(content_type: Option<&str>, body: &[u8]) -> Result<Document, String> {
     let content_type =
         content_type.map(|value| value.split(';').next().unwrap_or_default().trim().to_ascii_lowercase());
@@ -84,7 +83,7 @@ fn check_config(kind: &str) -> Result<(), String> {
     }
 }
 
-/// Types say little about compression, which is found out from the bytes; they tell what no layer of files is.
+/// Refuses media types that are no file system layers. Compression is detected from the bytes, not from the type.
 fn check_layer(kind: &str) -> Result<(), String> {
     let refuse = |what: &str| Err(format!("has a layer that {what} ({})", crate::answer::printable(kind)));
     match kind {

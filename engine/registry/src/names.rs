@@ -25,12 +25,12 @@ pub(crate) enum NameError {
     /// The name servers did not answer, or there are none.
     #[error("cannot look up {host}: {reason}")]
     Lookup { host: String, reason: String },
-    /// All addresses are where the sender may not send us.
+    /// All addresses are in zones that the request may not reach.
     #[error("{host} is at {address}, where a registry must not send its clients")]
     Refused { host: String, address: IpAddr },
 }
 
-/// See the module.
+/// The resolver of host names.
 pub(crate) struct Names {
     hosts_file: PathBuf,
     resolv_conf: PathBuf,
@@ -69,7 +69,7 @@ impl Names {
         }
     }
 
-    /// All addresses of a host; of an address itself.
+    /// All addresses of a host; an IP address resolves to itself.
     pub(crate) async fn addresses(&self, host: &str) -> Result<Vec<IpAddr>, NameError> {
         let host = host.trim_start_matches('[').trim_end_matches(']');
         if let Ok(address) = host.parse() {

@@ -1,4 +1,4 @@
-//! Which image of an index runs where.
+//! Chooses the image of an index for a platform.
 
 use orch_oci::{Descriptor, Platform};
 

@@ -1,4 +1,4 @@
-//! How far a push is.
+//! The progress of a push.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -27,12 +27,12 @@ impl PushProgress {
         self.with(|standing| standing.total)
     }
 
-    /// Bytes that the registry has, those included that it had before.
+    /// Bytes that the registry has, including blobs that it had before.
     pub fn sent(&self) -> u64 {
         self.with(|standing| standing.sent.values().sum())
     }
 
-    /// What went wrong and is being tried again.
+    /// The failure that is being retried.
     pub fn note(&self) -> Option<String> {
         self.with(|standing| standing.notes.values().next().cloned())
     }

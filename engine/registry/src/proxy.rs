@@ -5,7 +5,7 @@ use reqwest::Url;
 
 use crate::address::Zone;
 
-/// Which requests go through which proxy.
+/// The proxy settings of the environment.
 pub(crate) struct Proxies {
     matcher: Matcher,
     http: String,

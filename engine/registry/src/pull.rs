@@ -1,4 +1,4 @@
-//! From a name to an image: what a tag means, and the manifest and configuration for one platform.
+//! Resolves a name to an image: its digest, and the manifest and configuration for one platform.
 
 use std::sync::Arc;
 
@@ -27,9 +27,9 @@ const MAX_INDEX_DEPTH: usize = 2;
 /// An image in a registry, for one platform. Its layers come by [`Registries::blob`].
 #[derive(Debug, Clone)]
 pub struct RemoteImage {
-    /// As it was asked for.
+    /// The requested reference.
     pub reference: Reference,
-    /// What the tag means: the digest of the index, or of the manifest when there is no index.
+    /// The digest of the index, or of the manifest when there is no index.
     pub digest: Digest,
     /// The digest of the manifest.
     pub manifest_digest: Digest,
@@ -69,7 +69,7 @@ struct ConfigView {
 }
 
 impl Registries {
-    /// What a tag means now. Docker Hub does not count this as a pull.
+    /// Resolves a tag to its current digest. Docker Hub does not count this as a pull.
     pub async fn resolve(&self, reference: &Reference, logins: &Logins) -> Result<Digest, PullError> {
         if let Some(digest) = reference.digest() {
             return Ok(digest);

@@ -25,7 +25,7 @@ const MAX_PARALLEL_UPLOADS: usize = 3;
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("cannot push {image}")]
 pub struct PushError {
-    /// The name that it should have got.
+    /// The target name.
     pub image: String,
     /// What went wrong.
     #[source]
@@ -39,7 +39,7 @@ impl PushError {
     }
 }
 
-/// An image that a registry has taken.
+/// An image that a registry has accepted.
 #[derive(Debug, Clone)]
 pub struct Pushed {
     /// The digest of its manifest.

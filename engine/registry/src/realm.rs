@@ -16,7 +16,7 @@ pub(crate) struct Asker<'a> {
     pub(crate) insecure: bool,
 }
 
-/// How a realm may be asked for a token.
+/// The decision whether a realm may be asked for a token.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Verdict {
     /// With credentials, as far as its name resolves to an address within this reach.

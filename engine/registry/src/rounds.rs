@@ -1,10 +1,10 @@
-//! In which order servers are tried, and when to stop.
+//! Retries a request: the order of servers, the delays, and when to stop.
 
 use crate::endpoint::Endpoint;
 use crate::failure::Failure;
 use crate::limits::Limits;
 
-/// Goes through mirrors and the registry, again after a while when some failure may pass.
+/// Tries the mirrors and the registry in turn, and repeats that after a delay while a failure is transient.
 ///
 /// [`Rounds::next`] returns the next server, [`Rounds::failed`] records its failure, and [`Rounds::into_failure`] sums them up.
 pub(crate) struct Rounds<'a> {
@@ -58,13 +58,13 @@ impl<'a> Rounds<'a> {
             && failure.retry_after().is_none_or(|wait| wait <= self.limits.retry_after_max)
     }
 
-    /// What to report: the registry's failure, with those of its mirrors.
+    /// The registry's failure, with those of its mirrors.
     pub(crate) fn into_failure(self) -> Failure {
         combined(self.failures.into_iter().flatten().collect())
     }
 }
 
-/// Of the failures of several servers, the last one with the others beside it.
+/// Combines the failures of several servers: the last one, with the others as details.
 pub(crate) fn combined(mut failures: Vec<Failure>) -> Failure {
     let Some(failure) = failures.pop() else {
         return Failure::Configuration("no server is configured that may be asked for this".to_owned());

@@ -25,7 +25,7 @@ const MAX_PAGES: usize = 10;
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("cannot search for {term:?}")]
 pub struct SearchError {
-    /// What was searched for.
+    /// The search term.
     pub term: String,
     /// What went wrong.
     #[source]
@@ -42,7 +42,7 @@ impl SearchError {
 /// A repository.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Found {
-    /// As it is pulled.
+    /// The name to pull it by.
     pub name: String,
     /// Its description.
     pub description: String,

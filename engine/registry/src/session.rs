@@ -22,11 +22,11 @@ use crate::transport::{Request, Transport, shown};
 /// Authorizations tried for one request: a kept token, a fresh one, one with the scope that the registry then asks for.
 const MAX_AUTHORIZATIONS: usize = 3;
 
-/// What all sessions share.
+/// The state that all sessions share.
 pub(crate) struct Shared {
     pub(crate) transport: Transport,
     pub(crate) tokens: Tokens,
-    /// What registries asked for last time, by address: their next request takes the token along at once.
+    /// The last challenge of each registry, by address, so that the next request has its token at once.
     challenges: Mutex<BTreeMap<String, Challenge>>,
 }
 
@@ -36,7 +36,7 @@ impl Shared {
     }
 }
 
-/// See the module.
+/// Requests to one endpoint for one repository.
 pub(crate) struct Session {
     pub(crate) shared: Arc<Shared>,
     pub(crate) endpoint: Endpoint,
@@ -50,7 +50,7 @@ pub(crate) struct Session {
 #[derive(Default)]
 struct Notes {
     warnings: Vec<String>,
-    /// The login was refused; what is public is asked for without it.
+    /// The login was refused, so public images are requested without it.
     anonymous: bool,
     /// Resource → actions: the session's own scopes, and those that the registry asked for.
     scopes: BTreeMap<String, BTreeSet<String>>,
@@ -66,7 +66,7 @@ struct Ticket {
 struct SentToken {
     value: String,
     grant: Grant,
-    /// It came for this request. If the registry refuses it, another one will not be better.
+    /// It was fetched for this request. If the registry refuses it, a new one will not help.
     fresh: bool,
 }
 
@@ -195,7 +195,7 @@ impl Session {
         }
     }
 
-    /// An authorization as the registry wanted it last time.
+    /// The authorization for the registry's last challenge.
     async fn ahead(&self) -> Result<Option<Ticket>, Failure> {
         let known =
             self.shared.challenges.lock().unwrap_or_else(PoisonError::into_inner).get(self.origin.as_str()).cloned();
@@ -264,7 +264,7 @@ impl Session {
         let (transport, tokens) = (&self.shared.transport, &self.shared.tokens);
         let (value, fresh) = match tokens.get(transport, &server, &grant, login, refused).await {
             Err(failure @ Failure::Login { .. }) if login.is_some() && !self.writes() => {
-                // What is public needs no login, and an old password must not stand in its way.
+                // Public images need no login, and an outdated password must not block them.
                 let anonymous = tokens.get(transport, &server, &grant, None, refused).await.map_err(|_| failure)?;
                 self.go_on_without_login();
                 anonymous
@@ -286,14 +286,14 @@ impl Session {
             let (resource, actions) = scope.rsplit_once(':').unwrap_or((scope, ""));
             notes.scopes.entry(resource.to_owned()).or_default().extend(actions.split(',').map(str::to_owned));
         }
-        // The same rights always in the same words: some registries say them in another order each time.
+        // Scopes are sorted, because some registries list them in a different order each time.
         let scope = |(resource, actions): (&String, &BTreeSet<String>)| {
             format!("{resource}:{}", actions.iter().map(String::as_str).collect::<Vec<_>>().join(","))
         };
         notes.scopes.iter().map(scope).collect()
     }
 
-    /// How the token server of a challenge may be asked, and why it must not get credentials, if that is so.
+    /// The token server of a challenge, and the reason if it must not get credentials.
     pub(crate) async fn token_server(&self, realm: &str) -> Result<(Server, Option<String>), Failure> {
         let host = &self.endpoint.host;
         let Ok(url) = Url::parse(realm) else {
@@ -314,7 +314,7 @@ impl Session {
         Ok((Server { trust, reach, registry: host.clone() }, obstacle))
     }
 
-    /// Where the registry is, which decides where it may send us.
+    /// The registry's zone, which limits its redirects.
     pub(crate) async fn zone(&self) -> Zone {
         *self.zone.get_or_init(|| self.shared.transport.zone(&self.origin)).await
     }
@@ -323,7 +323,7 @@ impl Session {
         self.scopes.iter().any(|scope| scope.contains("push")) || self.scopes.is_empty()
     }
 
-    /// Keeps what the registry wants people to read: `Warning: 299 - "text"`.
+    /// Collects the registry's warnings for the user: `Warning: 299 - "text"`.
     fn note_warnings(&self, headers: &HeaderMap) {
         for value in headers.get_all(WARNING) {
             let text = String::from_utf8_lossy(value.as_bytes());

@@ -9,13 +9,13 @@ use crate::failure::Failure;
 use crate::login::Logins;
 use crate::session::{Session, Shared};
 
-/// Where the blobs of one image come from, the best server first.
+/// The servers of one image's blobs, the best first.
 pub(crate) struct Source {
     pub(crate) shared: Arc<Shared>,
     pub(crate) endpoints: Vec<Endpoint>,
     logins: Logins,
     sessions: tokio::sync::Mutex<BTreeMap<usize, Arc<Session>>>,
-    /// Servers that sent something else than they should.
+    /// Servers that sent a blob with the wrong digest.
     distrusted: Mutex<Vec<usize>>,
 }
 

@@ -11,7 +11,7 @@ pub(crate) struct Stamp(Vec<(PathBuf, [i64; 5])>);
 const MAX_FOLDER_DEPTH: usize = 2;
 
 impl Stamp {
-    /// What the files are now. A missing one is a state, too.
+    /// The current state of the files, including which are missing.
     pub(crate) fn of(paths: impl IntoIterator<Item = impl AsRef<Path>>) -> Self {
         let mut seen = Vec::new();
         for path in paths {

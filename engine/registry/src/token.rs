@@ -1,4 +1,4 @@
-//! Tokens of registries: fetched once for all who need the same, kept until they expire.
+//! Tokens of registries: fetched once for concurrent requests, and cached until they expire.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -19,7 +19,7 @@ use crate::login::Login;
 use crate::tls::Trust;
 use crate::transport::{Payload, Request, Transport, shown};
 
-/// What the token specification says a token lives for when the server does not say more.
+/// The lifetime that the token specification guarantees.
 const TOKEN_SECONDS_MIN: u64 = 60;
 
 /// Tokens are not used in their last seconds: the registry would see them expired.
@@ -31,7 +31,7 @@ const MAX_TOKENS: usize = 1000;
 /// The user that Docker's configuration gives to identity tokens.
 const TOKEN_USER: &str = "<token>";
 
-/// Where to get a token, and for what.
+/// The server and the scopes of a token.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Grant {
     pub(crate) realm: String,
@@ -40,7 +40,7 @@ pub(crate) struct Grant {
     pub(crate) scopes: Vec<String>,
 }
 
-/// How to reach the token server.
+/// A token server with its connection settings.
 pub(crate) struct Server {
     pub(crate) trust: Trust,
     pub(crate) reach: Reach,
@@ -52,7 +52,7 @@ pub(crate) struct Server {
 struct Key {
     registry: String,
     grant: Grant,
-    /// Of user and secret: the user's name alone must not give access to the user's token.
+    /// A digest of user and secret: the user's name alone must not give access to the user's token.
     login: Option<Digest>,
 }
 
@@ -61,7 +61,7 @@ struct Token {
     until: Instant,
 }
 
-/// See the module.
+/// The cache of tokens.
 #[derive(Default)]
 pub(crate) struct Tokens {
     kept: Mutex<BTreeMap<Key, Arc<tokio::sync::Mutex<Option<Token>>>>>,
@@ -118,7 +118,7 @@ impl Tokens {
         *place = None;
         let document = fetch(transport, server, grant, login, false).await?;
         let seconds = document.expires_in.as_ref().and_then(serde_json::Number::as_f64).unwrap_or_default() as u64;
-        // Counted from now by this host's stopwatch: `issued_at` is of another clock, which may be wrong.
+        // Measured by this host's monotonic clock: `issued_at` comes from another clock, which may be wrong.
         let life = Duration::from_secs(seconds.max(TOKEN_SECONDS_MIN)).saturating_sub(TOKEN_MARGIN);
         let value = token_of(document, server)?;
         // A time too far away for the clock is as good as an hour.

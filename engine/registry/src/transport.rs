@@ -75,7 +75,7 @@ impl Request {
 #[error("{0}")]
 pub(crate) struct LocalError(pub(crate) String);
 
-/// What clients differ by. There are few: one for most registries, one more for where they redirect to.
+/// The settings that need a separate HTTP client. There are few: one for most registries, one more for their redirects.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct ClientKey {
     trust: Trust,
@@ -83,7 +83,7 @@ struct ClientKey {
     proxy: Option<String>,
 }
 
-/// See the module.
+/// The HTTP clients for all registries.
 pub(crate) struct Transport {
     pub(crate) limits: Limits,
     pub(crate) names: Arc<Names>,
@@ -272,7 +272,7 @@ pub(crate) fn unreachable(host: String, proxy: Option<String>, error: &reqwest::
     Failure::Unreachable { host, proxy, reason, transient: true }
 }
 
-/// What is inside of an `io::Error`, which its source skips.
+/// The error inside an `io::Error`, which `source` skips.
 fn unwrapped<'a>(mut error: &'a (dyn Error + 'static)) -> &'a (dyn Error + 'static) {
     while let Some(inner) = error.downcast_ref::<std::io::Error>().and_then(std::io::Error::get_ref) {
         error = inner;

@@ -1,8 +1,8 @@
-//! One blob on its way to a registry.
+//! Uploads one blob to a registry.
 //!
-//! It is not sent when the registry has it, or can take it from another of its repositories. Otherwise it goes in one PUT, which
-//! every registry takes. Only when that breaks off, or is too much at once for a proxy, the rest goes in chunks. Registries differ in
-//! what they keep of a broken request: the reference implementation forgets the whole upload, others go on in the middle.
+//! A blob is skipped if the registry has it, or accepts a cross-repository mount. Otherwise it is sent in one PUT, which every registry
+//! supports. If that breaks off, or is too large for a proxy, the rest is sent in chunks. After a broken request the reference
+//! implementation forgets the whole upload; other registries resume it.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -32,7 +32,7 @@ const MAX_BUFFERED_PIECES: usize = 4;
 /// Amazon's registry takes no smaller chunks than 5 MB, except for the last one.
 const CHUNK_BYTES_AMAZON: u64 = 8 << 20;
 
-/// Repositories that a blob may be taken from, as far as they are in the registry that is pushed to.
+/// The source repositories for cross-repository mounts must be in the target's registry.
 pub(crate) struct Mounts {
     registry: String,
     logins: Logins,
@@ -49,7 +49,7 @@ impl Mounts {
     }
 }
 
-/// See the module.
+/// The upload of one blob, with its retries.
 pub(crate) struct Upload<'a> {
     session: &'a Session,
     image: &'a Arc<Packed>,
@@ -86,7 +86,7 @@ impl<'a> Upload<'a> {
         }
     }
 
-    /// Brings the blob to the registry.
+    /// Uploads the blob.
     pub(crate) async fn run(mut self, mounts: &Mounts) -> Result<(), Failure> {
         let limits = &self.session.shared.transport.limits;
         let (mut failures, mut before) = (0, 0);
@@ -127,9 +127,9 @@ impl<'a> Upload<'a> {
             self.prepare().await?;
             self.begun = self.begin(mounts).await?;
         }
-        // Without an upload, the registry took the blob from another repository.
+        // No upload was begun after a cross-repository mount.
         let Some(mut upload) = self.begun.take() else { return Ok(()) };
-        // What breaks off once may do so each time, at a proxy's limit of time or size: chunks are shorter.
+        // A proxy's limit of time or size would break every attempt, so the next one uses chunks.
         let in_chunks = std::mem::replace(&mut self.in_chunks, true);
         let sent = if in_chunks { self.send_chunks(&mut upload).await } else { self.send_whole(&mut upload).await };
         self.begun = Some(upload);
@@ -162,7 +162,7 @@ impl<'a> Upload<'a> {
         Ok(response.status() == StatusCode::OK)
     }
 
-    /// Begins an upload; `None` when the registry took the blob from another repository.
+    /// Begins an upload; `None` after a cross-repository mount.
     async fn begin(&self, mounts: &Mounts) -> Result<Option<Begun>, Failure> {
         let url = self.session.url("blobs/uploads/");
         let repository = &self.session.endpoint.repository;
@@ -203,7 +203,7 @@ impl<'a> Upload<'a> {
         Ok(Begun { location, chunk: usual.max(least.unwrap_or_default()), offset: 0, range: None })
     }
 
-    /// Where the upload continues: each answer may change it.
+    /// The address at which the upload continues: each answer may change it.
     async fn location(&self, response: &Response) -> Result<Option<Url>, Failure> {
         let Some(location) = response.headers().get(LOCATION) else { return Ok(None) };
         let location = String::from_utf8_lossy(location.as_bytes());
@@ -251,13 +251,13 @@ impl<'a> Upload<'a> {
                 return Err(self.refusal(response).await);
             }
             upload.location = self.location(&response).await?.unwrap_or_else(|| upload.location.clone());
-            // Amazon's `Range` stays where it was although the chunk was taken. One that moved may mean that only a part was.
+            // Amazon's `Range` does not advance after an accepted chunk. A `Range` that advances may show that only a part was accepted.
             let range = received(response.headers());
             let part = range.filter(|range| upload.range != Some(*range) && (start + 1..end).contains(range));
             (upload.range, upload.offset) = (range, part.unwrap_or(end));
             self.progress.set(self.digest, upload.offset);
         }
-        // Registries differ in whether the end may come without bytes; with the last chunk all take it.
+        // Some registries refuse a final request without bytes; all accept one with the last chunk.
         let response = self.send(self.last(upload)?, upload.offset).await?;
         if response.status().is_success() { Ok(()) } else { Err(self.refusal(response).await) }
     }
@@ -284,7 +284,7 @@ impl<'a> Upload<'a> {
         request
     }
 
-    /// Sends a part of the blob, as long as the registry takes bytes, and then for the time that it needs to store them.
+    /// Sends a part of the blob. Waits while the registry accepts bytes, and then for the time that it needs to store them.
     async fn send(&self, request: Request, start: u64) -> Result<Response, Failure> {
         let limits = &self.session.shared.transport.limits;
         let sending = self.session.send(request);
@@ -334,7 +334,7 @@ fn body(image: Arc<Packed>, at: usize, range: std::ops::Range<u64>, progress: Pu
     Body::wrap_stream(stream::unfold((receiver, start), move |(mut receiver, sent)| {
         let progress = progress.clone();
         async move {
-            // Asked for the next piece, the connection has taken the last one.
+            // The connection asks for the next piece only after it has sent the last one.
             progress.set(digest, sent);
             let piece = receiver.recv().await?;
             let sent = sent + piece.as_ref().map_or(0, |piece| piece.len() as u64);
@@ -352,7 +352,7 @@ fn range(start: u64, end: u64) -> HeaderValue {
     HeaderValue::try_from(format!("{start}-{}", end - 1)).expect("digits are valid in headers")
 }
 
-/// How many bytes `Range: 0-99` says that came. A new upload says `0-0`, and has nothing.
+/// The number of received bytes in `Range: 0-99`. A new upload says `0-0`, and has none.
 fn received(headers: &HeaderMap) -> Option<u64> {
     let value = headers.get(RANGE)?.to_str().ok()?;
     let (_, last) = value.trim().trim_start_matches("bytes=").split_once('-')?;

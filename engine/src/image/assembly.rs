@@ -1,8 +1,8 @@
 //! Images made layer by layer, by a builder.
 //!
 //! A new layer is written in place: its directory is the upper directory of an overlay mount, and becomes a lower directory as it is. One
-//! walk over it writes the blob. What a running build needs is held in memory ([`Hold`]), what later builds may need is recorded as the
-//! result of a step ([`super::steps`]); everything else is swept as usual.
+//! walk over it writes the blob. A [`Hold`] protects the layers of a running build, and the build cache ([`super::build_cache`]) those for
+//! later builds; everything else is swept as usual.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -68,7 +68,7 @@ pub struct Assembly {
     pub config: ImageConfig,
     /// The build steps, oldest first.
     pub history: Vec<History>,
-    /// Results of steps for builds on other hosts.
+    /// The inline build cache.
     pub build_cache: Option<serde_json::Value>,
 }
 
@@ -89,7 +89,7 @@ impl NewLayer {
         self.draft.root().with_file_name("work")
     }
 
-    /// Takes over the own layer of a container that has exited.
+    /// Moves the upper directory of an exited container into this layer.
     ///
     /// # Errors
     /// Those of rename(2).
@@ -113,7 +113,7 @@ impl Drop for Hold {
 }
 
 impl ImageStore {
-    /// Begins to hold layers.
+    /// Creates a hold, which protects layers from removal until it is dropped.
     pub fn hold(&self) -> Hold {
         let mut held = lock(&self.held);
         let number = held.last_key_value().map_or(0, |(last, _)| last + 1);
@@ -290,7 +290,7 @@ impl ImageStore {
         encoder.finish()?.flush()
     }
 
-    /// Takes the blob of a layer from elsewhere, if it has the right digest.
+    /// Imports the blob of a layer, if it has the right digest.
     ///
     /// # Errors
     /// A full disk, a source that cannot be read, another digest.

@@ -17,7 +17,7 @@ pub struct DeriveOptions {
     pub reference: Option<String>,
     /// Its execution defaults, which replace those of the base image.
     pub config: ImageConfig,
-    /// Who made it.
+    /// The author, as free text.
     pub author: Option<String>,
     /// A comment for its history.
     pub message: Option<String>,

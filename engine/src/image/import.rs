@@ -40,7 +40,7 @@ pub struct ImportOptions {
     pub created: Option<String>,
 }
 
-/// What is below a new layer; nothing in an image of one layer.
+/// The layers below a new layer; none in an image of one layer.
 #[derive(Debug, Default)]
 pub(super) struct Below {
     /// Their chain id.

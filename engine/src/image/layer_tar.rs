@@ -30,7 +30,7 @@ const OVERLAY_OPAQUE: &CStr = c"trusted.overlay.opaque";
 /// Set when a directory of a lower layer was renamed or only the attributes of a file were copied: such a layer is not complete.
 const INCOMPLETE_MARKS: [&CStr; 2] = [c"trusted.overlay.redirect", c"trusted.overlay.metacopy"];
 
-/// How a layer is written.
+/// Options for writing a layer.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Writing {
     /// Later times become this one, seconds since the epoch, also in the directory.

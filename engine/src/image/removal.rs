@@ -58,7 +58,7 @@ pub struct DiskUsage {
     /// Bytes of both that no image needs, only later builds.
     #[serde(default)]
     pub build_cache: u64,
-    /// Recorded results of build steps.
+    /// Entries of the build cache.
     #[serde(default)]
     pub build_steps: usize,
 }
@@ -264,7 +264,7 @@ impl ImageStore {
         Ok(needed)
     }
 
-    /// What running builds need, and the results of earlier ones.
+    /// The layers and blobs that running builds and the build cache need.
     fn needed_by_builds(&self) -> Needed {
         let mut needed = Needed::default();
         let held: Vec<Vec<BuiltLayer>> = lock(&self.held).values().flatten().cloned().collect();

@@ -18,7 +18,7 @@ impl ImageStore {
         let mut archived: Vec<(Digest, ArchivedImage)> = Vec::new();
         let mut index = Index { schema_version: 2, media_type: media::INDEX.into(), manifests: Vec::new() };
         let mut blobs: BTreeMap<Digest, u64> = BTreeMap::new();
-        // Of images for several platforms.
+        // The indexes of images for several platforms.
         let mut indexes: BTreeMap<Digest, Vec<u8>> = BTreeMap::new();
         let mut state = self.state();
         for reference in references {

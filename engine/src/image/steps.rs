@@ -1,11 +1,11 @@
-//! Results of build steps: which layers a step has made, by a digest of everything that decides its result.
+//! The build cache: the layers that a step has made, by a digest of all its inputs.
 //!
 //! ```text
 //! <root>/steps/<hex>    one result; its modification time is that of its last use
 //! ```
 //!
-//! Each file is complete: it names all layers up to the step, which therefore stay in the store. A result is a cache: if it is damaged or
-//! lost, the step runs again. So files are replaced atomically, but not synced.
+//! Each entry is complete: it names all layers up to the step, which therefore stay in the store. If it is damaged or lost, the step runs
+//! again. So files are replaced atomically, but not synced.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -22,17 +22,17 @@ use super::error::store;
 use super::{ImageError, ImageStore};
 use crate::lock::lock;
 
-/// The result of a build step.
+/// An entry of the build cache: the result of one step.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct StepResult {
     /// All layers up to and with the step's own, lowest first.
     pub layers: Vec<BuiltLayer>,
-    /// When the step ended, RFC 3339.
+    /// The step's end, RFC 3339.
     pub created: String,
     /// Bytes of the files in its own layer.
     #[serde(default)]
     pub bytes: u64,
-    /// How long the step took, in ms.
+    /// The step's duration, in ms.
     #[serde(default)]
     pub millis: u64,
     /// The instruction, for people.
@@ -94,7 +94,7 @@ impl Steps {
     }
 }
 
-/// The results to remove so that the rest take at most this many bytes. A layer that several results have counts once.
+/// The entries to remove so that the rest use at most this many bytes. A layer of several entries counts once.
 fn surplus(mut steps: Vec<RecordedStep>, most: u64) -> Vec<Digest> {
     steps.sort_by_key(|step| std::cmp::Reverse((step.used, step.key)));
     let mut seen = BTreeSet::new();
@@ -110,7 +110,7 @@ fn surplus(mut steps: Vec<RecordedStep>, most: u64) -> Vec<Digest> {
 }
 
 impl ImageStore {
-    /// The result of a step, if all its layers are still here. Marks it as used.
+    /// The cache entry of a step, if all its layers still exist. Marks it as used.
     pub fn step(&self, key: Digest) -> Option<StepResult> {
         let mut known = self.steps.known();
         let (result, used) = known.get_mut(&key)?;
@@ -127,7 +127,7 @@ impl ImageStore {
         Some(result)
     }
 
-    /// Records the result of a step.
+    /// Records a cache entry.
     ///
     /// # Errors
     /// A full disk.
@@ -141,7 +141,7 @@ impl ImageStore {
         Ok(())
     }
 
-    /// All recorded results.
+    /// All cache entries.
     pub fn steps(&self) -> Vec<RecordedStep> {
         let known = self.steps.known();
         known
@@ -170,7 +170,7 @@ impl ImageStore {
         if keys.is_empty() { Ok(0) } else { self.remove_steps(&keys) }
     }
 
-    /// Removes the results that were not used for longest until the rest take at most this many bytes. Returns the bytes freed.
+    /// Removes the least recently used entries until the rest use at most this many bytes. Returns the bytes freed.
     ///
     /// # Errors
     /// When files cannot be removed.

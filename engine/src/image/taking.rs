@@ -12,7 +12,7 @@ use super::transit::Transit;
 use super::{Digest, ImageStore};
 use crate::lock::lock;
 
-/// How often a transfer extends the deadline of its image: far more often than needed.
+/// Interval at which a transfer extends the deadline of its image: far shorter than needed.
 const DEADLINE_EXTENSION_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Size of one read of the source.

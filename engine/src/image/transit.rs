@@ -8,7 +8,7 @@ use orch_oci::Digest;
 use super::blobs::FreshBlob;
 use super::pipeline::{Place, Ticket};
 
-/// How long a blob waits for the rest of its image: longer than the largest layer takes on a slow connection after an interruption.
+/// Longest wait of a blob for the rest of its image: longer than the largest layer takes on a slow connection after an interruption.
 pub(super) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
 /// The state of all transfers.

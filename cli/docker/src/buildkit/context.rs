@@ -1,6 +1,7 @@
 //! Build contexts of clients: the names and digests of all files go to the agent, and the contents that it lacks.
 //!
-//! Digests are remembered by project, so that an unchanged file is neither read nor sent again. As in BuildKit, size and time tell.
+//! Digests are cached by project, so that an unchanged file is neither read nor sent again. As in BuildKit, size and modification time
+//! identify a version.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, PoisonError};
@@ -18,7 +19,7 @@ use crate::Docker;
 
 /// Files whose digests are remembered, of all projects together: some 15 MB.
 const MAX_KNOWN_FILES: usize = 100_000;
-/// Of a Dockerfile or ignore file: that of the request to the agent.
+/// The limit of a Dockerfile or ignore file in a request to the agent.
 const MAX_TEXT_BYTES: usize = 16 << 20;
 
 /// Size and time of a file: it has not changed if these are the same.
@@ -127,7 +128,7 @@ pub(super) async fn send(
         let archive = spool.archive(answer.missing).await?;
         let _: Value = docker.upload(Method::PUT, &format!("/v1/build/contexts/{}", answer.id), archive).await?;
     }
-    // Without a key, nothing tells the next build of this folder from another one.
+    // Without a shared key, the next build cannot be matched to this folder.
     if !session.shared_key.is_empty() {
         let known = files.into_iter().filter_map(|(number, (path, version))| {
             let digest = digests.remove(&number)?;

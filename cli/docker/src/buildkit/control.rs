@@ -21,7 +21,7 @@ use crate::Docker;
 
 /// The label by which clients find the address for `host-gateway`.
 const GATEWAY_LABEL: &str = "org.mobyproject.buildkit.worker.moby.host-gateway-ip";
-/// What the bridge can do. Clients read this before they ask for more.
+/// The capabilities of the bridge. Clients check them before they use a feature.
 const FRONTEND_CAPABILITIES: &[&str] = &[
     "frontend.inputs",
     "gateway.evaluate",
@@ -33,7 +33,7 @@ const FRONTEND_CAPABILITIES: &[&str] = &[
     "solve.base",
     "solve.inlinereturn",
 ];
-/// Operations that stand in results of orch, or in what clients make of them.
+/// The operations that occur in orch's results, or in graphs that clients derive from them.
 const OPERATION_CAPABILITIES: &[&str] = &["constraints", "platform", "source.image", "source.local", "source.http"];
 
 /// Answers one call.
@@ -70,7 +70,7 @@ pub(super) async fn answer(docker: Arc<Docker>, request: Request<Incoming>) -> R
     })
 }
 
-/// Runs a build to its end. A client that says what to build by the bridge names no frontend here.
+/// Runs a build until it ends. A client that builds through the bridge names no frontend here.
 async fn solve(docker: &Docker, request: SolveRequest) -> Result<SolveResponse, Status> {
     let request = Arc::new(request);
     let job = docker.buildkit.jobs.open(&request.build)?;
@@ -165,7 +165,7 @@ async fn bridge(docker: &Docker, id: &str, request: BridgeRequest) -> Result<Bri
     Ok(BridgeResponse { result: Some(BuildResult { reference: Some(reference), references: None }) })
 }
 
-/// The client says which result of the bridge is that of the build, or why there is none.
+/// `Return`: the client names the final result of its build, or an error.
 fn returned(docker: &Docker, id: &str, request: ReturnRequest) -> Result<Empty, Status> {
     let result = request.result.unwrap_or_default();
     let many = result.references.into_iter().flat_map(|references| references.references.into_values());

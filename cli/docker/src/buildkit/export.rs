@@ -1,4 +1,4 @@
-//! What happens with the image of a build: names, a push, or an archive for the client.
+//! Exports the image of a build: names, a push, or an archive for the client.
 
 use axum::http::HeaderMap;
 use orch_api::client::{ByteStream, Lines, escape};
@@ -16,7 +16,7 @@ use crate::Docker;
 use crate::image::tagged;
 use crate::refusal::Refusal;
 
-/// What the client wants of the image, by number.
+/// The client's exporters, in order.
 fn exporters(solve: &SolveRequest) -> Vec<Exporter> {
     if solve.exporters.is_empty() && !solve.exporter.is_empty() {
         return vec![Exporter { kind: solve.exporter.clone(), attributes: solve.exporter_attributes.clone() }];
@@ -38,7 +38,7 @@ pub(super) fn names(solve: &SolveRequest) -> Vec<String> {
     names
 }
 
-/// Carries out what the client wants. Returns the answer about the image.
+/// Runs the client's exporters. Returns the response about the image.
 pub(super) async fn export(docker: &Docker, job: &Job, solve: &SolveRequest, image: &str) -> Result<Texts, Status> {
     let mut exported = Texts::new();
     for (number, exporter) in exporters(solve).iter().enumerate() {

@@ -18,7 +18,7 @@ use super::session::{Session, add_metadata, input};
 use super::spool::Spool;
 
 const DIFF_COPY: &str = "/moby.filesync.v1.FileSync/DiffCopy";
-/// The same the other way round.
+/// The method for the opposite direction.
 pub(super) const SEND: &str = "/moby.filesync.v1.FileSend/DiffCopy";
 /// Files, folders and links of a context. Their list is in memory, and the agent takes lists up to 64 MiB.
 const MAX_ENTRIES: usize = 300_000;
@@ -63,12 +63,12 @@ pub(super) struct Entry {
     /// Nanoseconds since the epoch.
     #[prost(int64, tag = "6")]
     pub(super) modified: i64,
-    /// Of a link, or the first name of a file with several.
+    /// The target of a link, or the first name of a file with several.
     #[prost(string, tag = "7")]
     pub(super) target: String,
 }
 
-/// What an entry is, by the bits of Go's `os.FileMode`.
+/// The type of an entry, from the bits of Go's `os.FileMode`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Type {
     Folder,
@@ -109,7 +109,7 @@ impl Entry {
     }
 }
 
-/// What of a client's folder is wanted.
+/// The requested part of a client's folder.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Selection {
     /// The name that the client gave the folder.
@@ -138,7 +138,7 @@ pub(super) struct Listing {
 }
 
 impl Listing {
-    /// Takes the next entry. Each path must be new, and directly below a folder that was listed before.
+    /// Adds the next entry. Each path must be new, and directly below a folder that was listed before.
     fn add(&mut self, entry: Entry) -> Result<(), Status> {
         let path = &entry.path;
         let is_plain = path.split('/').all(|part| !matches!(part, "" | "." | "..")) && !path.contains('\0');

@@ -21,7 +21,7 @@ const MAX_MESSAGE_BYTES: usize = 16 << 20;
 /// A flag for compression, and the length.
 const PREFIX_BYTES: usize = 5;
 
-/// What kind of error ended a call.
+/// The status code of a call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(i32)]
 pub(crate) enum Code {
@@ -60,7 +60,7 @@ impl Status {
         Self { code: code as i32, message: message.into(), details: Vec::new() }
     }
 
-    /// What orch does another way.
+    /// The error for an unsupported feature, with orch's alternative.
     pub(crate) fn unsupported(what: &str, instead: &str) -> Self {
         Self::new(Code::Unimplemented, Refusal::unsupported(what, instead).message)
     }

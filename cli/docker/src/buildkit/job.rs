@@ -12,9 +12,9 @@ use super::message::{SolveRequest, StatusResponse};
 
 /// Builds at the same time, with those whose calls have not all come.
 const MAX_JOBS: usize = 256;
-/// How long a build without calls is kept: the calls of a client come within a second.
+/// Lifetime of a build without calls: the calls of a client arrive within a second.
 const UNUSED_JOB_KEPT: Duration = Duration::from_secs(60);
-/// How long a call of the bridge waits for the `Solve` of its build.
+/// Longest wait of a bridge call for the `Solve` of its build.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// Messages for a client that has not asked for them yet, or reads slowly; then the build waits.
 const MAX_QUEUED_MESSAGES: usize = 1024;
@@ -89,7 +89,7 @@ impl Job {
         is_first.then(|| Running(self.clone())).ok_or_else(repeated)
     }
 
-    /// What `Solve` asked for.
+    /// The request of `Solve`.
     pub(super) async fn request(&self) -> Result<Arc<SolveRequest>, Status> {
         let mut request = self.request.subscribe();
         let missing = || Status::new(Code::NotFound, format!("there is no build {}", self.id));

@@ -40,7 +40,7 @@ pub(crate) struct SolveRequest {
     pub(crate) build: String,
     #[prost(message, optional, tag = "2")]
     pub(crate) definition: Option<Definition>,
-    /// Of older clients, which have one exporter.
+    /// Exporter of clients that support only one.
     #[prost(string, tag = "3")]
     pub(crate) exporter: String,
     #[prost(btree_map = "string, string", tag = "4")]
@@ -79,7 +79,7 @@ pub(crate) struct StatusRequest {
     pub(crate) build: String,
 }
 
-/// What has happened in a build.
+/// Progress of a build.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct StatusResponse {
     #[prost(message, repeated, tag = "1")]
@@ -109,7 +109,7 @@ pub(crate) struct Vertex {
     pub(crate) error: String,
 }
 
-/// How far a part of a step is.
+/// Progress of a part of a step.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct VertexStatus {
     #[prost(string, tag = "1")]

@@ -1,4 +1,4 @@
-//! What a Dockerfile will ask the client for: images, whose registries may need a login, secrets, SSH agents, and files.
+//! Finds the inputs that a Dockerfile needs from the client: logins for its images, secrets, SSH agents, and files.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +7,7 @@ use orch_dockerfile::evaluate::{BaseImage, Evaluation, NamedContext, Request, ev
 use orch_dockerfile::parse::parse;
 use orch_dockerfile::plan::{Action, CopySource, MountKind, Plan, Source, Step};
 
-/// What a build needs of its client.
+/// The inputs that a build needs from its client.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Needs {
     pub(super) images: BTreeSet<String>,

@@ -113,7 +113,7 @@ impl Steps {
         self.steps.get(index)?.name.split_once("] ").map(|(_, text)| text)
     }
 
-    /// Reports what an event says.
+    /// Reports an event of the agent.
     pub(super) async fn report(&mut self, event: &BuildEvent) {
         if matches!(event, BuildEvent::Plan { .. }) {
             self.end_pulls().await;

@@ -1,4 +1,4 @@
-//! What a client wants built: the attributes of the frontend `dockerfile.v0`, which are texts.
+//! Parses a client's build request: the text attributes of the frontend `dockerfile.v0`.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use super::message::{Definition, Input, Operation, SourceOperation, Texts};
 const UPLOAD: &str = "http://buildkit-session/";
 const IMAGE: &str = "docker-image://";
 
-/// Where files come from.
+/// The source of a context's files.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Origin {
     /// A folder of the client, by the name that it gave it.
@@ -139,7 +139,7 @@ fn ulimits(text: &str) -> Result<BTreeMap<String, (i64, i64)>, Status> {
     limits.map(|limit| limit.map(|(name, Ulimit { soft, hard })| (name, (soft, hard)))).collect()
 }
 
-/// A result as other builds take it: the operation that reads the image, and the end of the graph.
+/// A result as an input of other builds: the operation that reads the image, and the end of the graph.
 pub(super) fn definition(image: &str) -> Definition {
     let source = Some(SourceOperation { identifier: format!("{IMAGE}{image}") });
     let read = Operation { source, inputs: Vec::new() }.encode_to_vec();

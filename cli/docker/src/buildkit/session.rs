@@ -21,7 +21,7 @@ use super::hijack;
 use crate::Docker;
 use crate::refusal::{Answer, Refusal};
 
-/// How long a build waits for its session, which the client opens at the same time.
+/// Longest wait of a build for its session, which the client opens at the same time.
 const SESSION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The open sessions by id.

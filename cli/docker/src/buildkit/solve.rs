@@ -1,4 +1,4 @@
-//! One build: takes what it needs from the client, has the agent's builder carry it out, and reports the progress.
+//! One build: fetches its inputs from the client, runs it in the agent's builder, and reports the progress.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -15,7 +15,7 @@ use super::grpc::{Code, Status};
 const FOLDER: &str = "/var/tmp";
 /// Bytes that are read at once.
 const BUFFER_BYTES: usize = 256 << 10;
-/// Of a tar.
+/// The block size of a tar.
 const BLOCK_BYTES: u64 = 512;
 
 /// Start and length of a part of a content: several come at the same time.
@@ -25,7 +25,7 @@ pub(super) type Piece = (u64, u64);
 pub(super) struct Spool {
     file: File,
     length: u64,
-    /// Digest → where its content is.
+    /// Digest → the parts of its content.
     contents: BTreeMap<String, Vec<Piece>>,
 }
 

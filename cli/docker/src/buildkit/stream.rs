@@ -1,4 +1,4 @@
-//! `POST /build` with a session: how Docker's own command builds by BuildKit without `buildx`, until version 22. The progress is in the answer.
+//! `POST /build` with a session: Docker's command up to version 22 uses it for BuildKit without `buildx`. The response has the progress.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! A folder with results of steps. Several builds may write to it.
+//! A build cache in a folder. Several builds may write to it.
 //!
 //! ```text
 //! <folder>/steps/<key>    the result of a step
@@ -17,10 +17,10 @@ use orch_engine::rights::Rights;
 use super::SharedStep;
 use crate::error::StepFailure;
 
-/// A result names one layer, and has the text of one instruction.
+/// An entry names one layer, and has the text of one instruction.
 const MAX_RESULT_BYTES: u64 = 1 << 20;
 
-/// Writes results with their layers.
+/// Writes cache entries with their layers.
 pub(super) fn export(
     images: &ImageStore,
     folder: &Path,
@@ -59,7 +59,7 @@ pub(super) fn export(
     write_all().map_err(|error| StepFailure::new(format!("cannot write the cache to {}: {error}", folder.display())))
 }
 
-/// Takes the result of a step, if its layer is there, too. What is damaged counts as missing.
+/// Imports the cache entry of a step, if its layer exists. A damaged entry counts as missing.
 pub(super) fn import(
     images: &ImageStore,
     folder: &Path,

@@ -1,5 +1,5 @@
-//! Results of steps in a registry: an image whose configuration lists them, and whose layers are theirs. With `type=inline` that is the built
-//! image itself, otherwise one that only holds results.
+//! A build cache in a registry: an image whose configuration lists the entries, and whose layers are theirs. With `type=inline` it is the
+//! built image itself.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -15,7 +15,7 @@ use crate::copy::Downloads;
 use crate::error::StepFailure;
 use crate::host::{Host, RemoteImage};
 
-/// The results in an image's configuration.
+/// The cache entries in an image's configuration.
 #[derive(Serialize, Deserialize)]
 struct Results {
     steps: Vec<SharedStep>,
@@ -38,14 +38,13 @@ struct Layers {
     diff_ids: Vec<Digest>,
 }
 
-/// The list for the configuration of an image that these steps have made. The same steps always give the same list, whether they ran or
-/// not: the image has the same id.
+/// The inline cache for an image's configuration. The same steps always give the same list, cached or not, so the image keeps its id.
 pub(crate) fn inline(steps: Vec<SharedStep>) -> Result<Value, StepFailure> {
     let stable = |step: SharedStep| SharedStep { keys: step.keys.last().copied().into_iter().collect(), ..step };
     Ok(serde_json::to_value(Results { steps: steps.into_iter().map(stable).collect() })?)
 }
 
-/// Pushes an image with these results.
+/// Pushes an image with these cache entries.
 pub(super) fn export(
     images: &ImageStore,
     host: &dyn Host,
@@ -67,7 +66,7 @@ pub(super) fn export(
     })
 }
 
-/// An image with results.
+/// An image with cache entries.
 pub(super) struct CacheImage {
     image: Box<dyn RemoteImage>,
     diff_ids: Vec<Digest>,
@@ -86,12 +85,12 @@ impl CacheImage {
         Ok(Self { image, diff_ids: configuration.rootfs.diff_ids, steps })
     }
 
-    /// The result under one of these keys.
+    /// The entry under one of these keys.
     pub(super) fn find(&self, keys: &[Digest]) -> Option<&SharedStep> {
         keys.iter().find_map(|key| self.steps.get(key))
     }
 
-    /// Takes a result with its layer, which is downloaded if it is not here.
+    /// Imports an entry, and downloads its layer if the store lacks it.
     pub(super) fn take(
         &self,
         step: &SharedStep,

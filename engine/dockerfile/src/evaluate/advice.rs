@@ -4,10 +4,10 @@ use crate::instruction::{Command, Kind, Pair};
 
 use super::state::State;
 
-/// The name of a check, what it found, and what to do.
+/// The name of a check, its finding, and the remedy.
 pub(super) type Advice = (&'static str, String, String);
 
-/// What is valid but probably not meant.
+/// Warnings about an instruction that is valid but probably a mistake.
 pub(super) fn advice(kind: &Kind, state: &State) -> Vec<Advice> {
     match kind {
         Kind::Cmd(Command::Shell(line)) => shell_form("CMD", line, state),
@@ -30,7 +30,7 @@ pub(super) fn advice(kind: &Kind, state: &State) -> Vec<Advice> {
 }
 
 fn shell_form(keyword: &str, line: &str, state: &State) -> Vec<Advice> {
-    // Who chooses a shell wants one.
+    // A stage that sets `SHELL` uses the shell form on purpose.
     if !state.config.shell.is_empty() {
         return Vec::new();
     }

@@ -80,7 +80,7 @@ pub(super) fn copy(
     Ok((copy, shown))
 }
 
-/// A path of `--parents`: what stands before `/./` is not kept.
+/// A path of `--parents`: the part before `/./` is dropped.
 fn kept_path(text: &str) -> String {
     match text.split_once("/./") {
         Some((base, kept)) => format!("{}/./{}", path::relative(base), path::relative(kept)),

@@ -1,4 +1,4 @@
-//! Which stages a target needs, and which images.
+//! Finds the stages and images that a target needs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,7 @@ use crate::{lex, reference, syntax};
 use super::variables::Globals;
 use super::{BaseImage, NamedContext, Request};
 
-/// Where the files of a stage or of a copy come from.
+/// The source of the files of a stage or a copy.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Origin {
     Scratch,
@@ -43,12 +43,12 @@ pub(super) struct Graph<'a> {
     pub(super) warnings: Vec<Problem>,
 }
 
-/// What a target needs.
+/// The stages and images that a target needs.
 #[derive(Default)]
 pub(super) struct Reached {
     /// Stages in order, each with the `ONBUILD` triggers of its base.
     pub(super) stages: BTreeMap<usize, Vec<Instruction>>,
-    /// Where each image is named first.
+    /// The first lines that name each image.
     pub(super) named: BTreeMap<ImageRequest, Lines>,
     /// Images that are not known yet.
     pub(super) missing: BTreeSet<ImageRequest>,
@@ -175,7 +175,7 @@ impl<'a> Graph<'a> {
         self.names.keys().map(String::as_str)
     }
 
-    /// What `--from=name` of a copy means: a stage by name or number, a context or an image.
+    /// Resolves `--from=name` of a copy: a stage by name or number, a context or an image.
     pub(super) fn copy_origin(&self, name: &str) -> Result<Origin, Fault> {
         if name.contains('$') {
             return Err(syntax::no_variables("--from"));
@@ -189,7 +189,7 @@ impl<'a> Graph<'a> {
         }
     }
 
-    /// What `from=name` of a mount means: as for a copy, but without numbers.
+    /// Resolves `from=name` of a mount: as for a copy, but without numbers.
     pub(super) fn mount_origin(&self, name: &str) -> Result<Origin, Fault> {
         match self.names.get(&name.to_lowercase()) {
             Some(stage) => Ok(Origin::Stage(*stage)),
@@ -197,7 +197,7 @@ impl<'a> Graph<'a> {
         }
     }
 
-    /// Where an instruction takes files from, beside the context.
+    /// The sources of an instruction's files, beside the context.
     fn origins(&self, instruction: &Instruction) -> Result<Vec<Origin>, Fault> {
         match &instruction.kind {
             Kind::Copy(copy) => copy.from.iter().map(|from| self.copy_origin(from)).collect(),

@@ -3,7 +3,7 @@
 use crate::plan::CopySource;
 use crate::problem::Fault;
 
-/// What `text` names if it is no path: a file to download or a git repository.
+/// Parses `text` as a file to download or a git repository; `None` for a path.
 pub(super) fn source(text: &str, checksum: &str, keep_git_dir: Option<bool>) -> Result<Option<CopySource>, Fault> {
     let scheme = text.split_once("://").map(|(scheme, _)| scheme.to_ascii_lowercase());
     let path = text.split(['?', '#']).next().unwrap_or_default();

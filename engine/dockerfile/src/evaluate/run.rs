@@ -11,10 +11,10 @@ use super::advice::is_secret;
 use super::mount;
 use super::state::Scope;
 
-/// Where here-documents that are programs lie.
+/// The folder of here-documents that run as programs.
 const SCRIPT_FOLDER: &str = "/dev/pipes";
 
-/// What a command may have besides its stage.
+/// The inputs of a command beside its stage.
 pub(super) struct Surroundings<'a> {
     pub(super) proxies: &'a BTreeMap<String, String>,
     pub(super) entitlements: &'a BTreeSet<String>,

@@ -9,7 +9,7 @@ use crate::problem::Fault;
 use super::state::{Scope, State};
 use super::{ports, signal};
 
-/// What Linux accepts.
+/// Linux's limit.
 const PATH_LIMIT_BYTES: usize = 4096;
 
 /// The instruction with the values of its variables. `None` for instructions that do more than change the configuration.

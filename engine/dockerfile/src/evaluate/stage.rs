@@ -112,7 +112,7 @@ impl<'a> Evaluator<'a> {
     /// The state after `FROM`.
     fn base(&mut self, origin: &Origin, text: &StageText) -> Result<State, String> {
         let wanted = &self.request.platform;
-        // What Docker begins with where there is no image.
+        // Docker's initial configuration without a base image.
         let config = ImageConfig { working_dir: "/".into(), ..ImageConfig::default() };
         let empty = BaseImage { config, platform: wanted.clone(), author: String::new() };
         let image = match origin {

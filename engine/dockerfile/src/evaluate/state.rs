@@ -14,7 +14,7 @@ use super::BaseImage;
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 const DEFAULT_SHELL: [&str; 2] = ["/bin/sh", "-c"];
 
-/// What the next instruction finds.
+/// The state of a stage before its next instruction.
 #[derive(Debug, Clone, Default)]
 pub(super) struct State {
     /// Without its variables: see `env`.
@@ -66,7 +66,7 @@ impl State {
         Ok(child)
     }
 
-    /// What a copy of the variables takes.
+    /// The bytes that a copy of the variables needs.
     pub(super) fn size(&self) -> usize {
         self.variables.iter().map(|(name, value)| name.len() + value.len()).sum()
     }

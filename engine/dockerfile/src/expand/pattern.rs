@@ -76,7 +76,7 @@ impl Pattern {
         Ok(result)
     }
 
-    /// Where the match that begins at `start` ends.
+    /// The end of the match that begins at `start`.
     fn end_of_match(
         &self,
         value: &[char],
@@ -112,7 +112,7 @@ fn matches_at(value: &[char], part: &[Option<char>], at: usize) -> bool {
 
 fn find(value: &[char], part: &[Option<char>], from: usize, budget: &Budget) -> Result<Option<usize>, String> {
     let found = (from..=value.len()).find(|at| matches_at(value, part, *at));
-    // What a search over repetitive text may take.
+    // The worst case of a search over repetitive text.
     budget.take(found.unwrap_or(value.len()).saturating_sub(from) * part.len() / 64)?;
     Ok(found)
 }

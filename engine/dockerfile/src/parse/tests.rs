@@ -4,7 +4,7 @@ use super::*;
 use crate::arguments;
 use crate::flags::Flags;
 
-/// What BuildKit's parser says about a statement, from ours.
+/// Our parser's result for a statement, in the format of BuildKit's.
 fn reading(statement: &Statement, escape: char) -> Result<Value, Fault> {
     let (instruction, rest) = arguments::first_word(statement.text.trim());
     let (flags, mut rest) = Flags::split(rest, escape);

@@ -131,7 +131,7 @@ fn site(url: &str, host: &Host, folder: &Path) -> Result<Site, String> {
     Ok(site)
 }
 
-/// Where a registry of this name is.
+/// The default address of a registry.
 fn address_of(registry: &str) -> String {
     if registry == "docker.io" { super::DOCKER_HUB.to_owned() } else { registry.to_owned() }
 }

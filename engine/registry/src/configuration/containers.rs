@@ -68,7 +68,7 @@ pub(crate) fn read(source: &Source) -> Result<Vec<Rule>, Damaged> {
             };
             rule.mirrors.push(place(&mirror.location, mirror.insecure, uses).map_err(wrong)?);
         }
-        // Of `*.host` a location is the same for all: without one the names are kept.
+        // A location applies to all hosts of `*.host`; without one, each keeps its name.
         if !registry.location.is_empty() && Pattern::new(&registry.location) != rule.pattern {
             rule.server = Some(place(&registry.location, registry.insecure, Uses::ALL).map_err(wrong)?);
         }

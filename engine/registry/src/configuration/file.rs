@@ -13,7 +13,7 @@ pub(crate) struct Damaged {
     pub(crate) file: PathBuf,
     /// With file and line.
     pub(crate) message: String,
-    /// What is in it, to see which registries it speaks of.
+    /// The file's content, to find the registries that it mentions.
     pub(crate) text: String,
 }
 
@@ -59,7 +59,7 @@ impl Source {
         serde_json::from_str(text).map_err(|error| self.damaged(Some(error.line()), &error.to_string()))
     }
 
-    /// What is wrong with this file.
+    /// An error for this file.
     pub(crate) fn damaged(&self, line: Option<usize>, reason: &str) -> Damaged {
         let line = line.map(|line| format!(":{line}")).unwrap_or_default();
         Damaged {

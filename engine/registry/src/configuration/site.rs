@@ -81,7 +81,7 @@ impl Site {
     }
 }
 
-/// Which repositories a rule is for.
+/// The repositories that a rule applies to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Pattern {
     /// `host[:port]`, or the end of host names with its first dot when `any_host_below`.
@@ -102,7 +102,7 @@ impl Pattern {
         }
     }
 
-    /// What is left of the repository below the rule's path.
+    /// The rest of the repository's path below the rule's path.
     pub(crate) fn rest<'a>(&self, registry: &str, repository: &'a str) -> Option<&'a str> {
         let host = if self.any_host_below { registry.ends_with(&self.host) } else { registry == self.host };
         let rest = repository.strip_prefix(self.path.as_str()).filter(|_| host)?;
@@ -114,7 +114,7 @@ impl Pattern {
         (!self.any_host_below, self.host.len() + self.path.len())
     }
 
-    /// Whether it speaks of this host.
+    /// Whether it matches this host.
     pub(crate) fn is_host(&self, host: &str) -> bool {
         !self.any_host_below && self.path.is_empty() && self.host == crate::login::canonical_host(host)
     }

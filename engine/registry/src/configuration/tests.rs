@@ -1,4 +1,4 @@
-//! Files as people have them, and the servers that come of them.
+//! Typical configuration files, and the servers that result from them.
 
 use super::*;
 
@@ -14,7 +14,7 @@ fn read(files: &[(&str, &[u8])]) -> (tempfile::TempDir, Configuration) {
     (root, configuration)
 }
 
-/// What is asked for an image, one server a line: `https://host/v2/path`, and what is special about it.
+/// The servers for an image, one a line: `https://host/v2/path`, and their options.
 fn lines(files: &[(&str, &[u8])], image: &str, purpose: Purpose) -> Vec<String> {
     let (root, configuration) = read(files);
     assert_eq!(configuration.warnings, [""; 0]);
