@@ -22,24 +22,21 @@ pub use pack::PathStat;
 
 /// A copy failed.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the fields")]
 pub enum CopyError {
     /// The container's root could not be opened.
     #[error("open the file system of container {container}")]
     Root {
         /// The container's name.
         container: String,
-        /// The cause.
         #[source]
         source: io::Error,
     },
     /// An operation on a path in the container failed.
     #[error("{doing} {path} in the container")]
     Inside {
-        /// The operation.
         doing: &'static str,
-        /// The path.
         path: PathBuf,
-        /// The cause.
         #[source]
         source: io::Error,
     },

@@ -80,6 +80,7 @@ pub struct EngineConfig {
 
 /// An operation of the engine failed.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the fields")]
 pub enum EngineError {
     /// No such object.
     #[error("no such {kind}: {name}")]
@@ -97,9 +98,7 @@ pub enum EngineError {
     Phase {
         /// The container's name.
         name: String,
-        /// Its phase.
         phase: Phase,
-        /// The operation.
         wanted: &'static str,
     },
     /// An invalid request.
@@ -118,7 +117,6 @@ pub enum EngineError {
     Stuck {
         /// The container's name.
         name: String,
-        /// Its process.
         pid: i32,
         /// Where in the kernel it sleeps.
         wchan: String,

@@ -6,7 +6,7 @@
 //! <root>/blobs/sha256/<hex>[.zst]    configurations, manifests, layers as received
 //! <root>/layers/<id>/fs              an unpacked layer: a lower directory for overlayfs
 //! <root>/layers/<id>/layer.json      its chain id, diff id and size
-//! <root>/steps/<hex>                results of build steps
+//! <root>/steps/<hex>                 the entries of the build cache
 //! <root>/boot-id                     the boot in which the store was last opened
 //! <root>/ingest/<n>                  blobs being written
 //! <root>/ingest/<hex>.part           the received part of a blob
@@ -33,23 +33,25 @@
 
 mod archive;
 mod assembly;
+mod blob_transfer;
 mod blobs;
+mod build_cache;
 mod commit;
 mod derive;
 mod disk;
+mod disk_space;
 mod error;
+mod eviction;
 mod filter;
 mod find;
 #[cfg(test)]
 mod full_disk;
-mod give;
 mod growing;
 mod gzip;
 mod import;
 mod layer_tar;
 mod layers;
 mod load;
-mod make_room;
 mod offer;
 mod pack;
 mod pipeline;
@@ -60,11 +62,9 @@ mod refs;
 #[cfg(test)]
 mod remote;
 mod removal;
-mod room;
 mod save;
-mod steps;
+mod source;
 mod stream;
-mod taking;
 mod transfer;
 mod transit;
 mod unpack;
@@ -83,20 +83,20 @@ use orch_oci::{ImageDocument, chains};
 
 pub use archive::ArchiveError;
 pub use assembly::{Assembly, BuiltLayer, Hold, NewLayer, chain_of};
+pub use blob_transfer::BlobTransfer;
+pub use build_cache::{CacheEntry, RecordedEntry};
 pub use derive::DeriveOptions;
+pub use disk_space::DiskSpace;
 pub use error::{ImageError, LoadError, TransferError, is_disk_full};
+pub use eviction::FreedSpace;
 pub use filter::{FilterError, PruneFilter};
-pub use give::BlobReader;
 pub use import::ImportOptions;
 pub use load::Loaded;
-pub use make_room::FreedSpace;
 pub use offer::{MissingContent, Naming, Offer};
 pub use pack::PushCompression;
 pub use removal::{DiskUsage, Pruned, Removed};
-pub use room::Room;
-pub use steps::{RecordedStep, StepResult};
+pub use source::BlobReader;
 pub use stream::decompress;
-pub use taking::Taking;
 pub use unpack::{UnpackError, UnpackLimits};
 
 use crate::lock::lock;
@@ -154,13 +154,13 @@ pub struct ImageStore {
     limits: UnpackLimits,
     state: Mutex<State>,
     /// Held while relying on layers that `refs.json` may not reference yet, and while removing layers. Taken before `state`.
-    turn: Mutex<()>,
+    lock_layers: Mutex<()>,
     /// Blobs that are being transferred.
     transit: Arc<Mutex<transit::Transit>>,
     pipeline: pipeline::Pipeline,
     outdated_gzip: pack::Outdated,
     /// The build cache.
-    steps: steps::Steps,
+    build_cache: build_cache::BuildCache,
     /// Layers that running builds need.
     held: assembly::Held,
 }
@@ -217,16 +217,16 @@ impl ImageStore {
         let (blobs, layers) = (Blobs::new(&root, disk.clone()), Layers::new(&root, disk.clone()));
         let refs = recover::open(&root, &blobs, &layers, &disk)
             .map_err(|source| store(format!("read {}", root.join("refs.json").display()), source))?;
-        let steps = steps::Steps::open(&root, &disk).map_err(failed)?;
+        let build_cache = build_cache::BuildCache::open(&root, &disk).map_err(failed)?;
         let image_store = Self {
             blobs,
             layers: Arc::new(layers),
             state: Mutex::new(State { refs, documents: BTreeMap::new() }),
-            turn: Mutex::new(()),
+            lock_layers: Mutex::new(()),
             transit: Arc::default(),
             pipeline: pipeline::Pipeline::default(),
             outdated_gzip: pack::Outdated::default(),
-            steps,
+            build_cache,
             held: assembly::Held::default(),
             root,
             disk,
@@ -253,8 +253,8 @@ impl ImageStore {
         lock(&self.state)
     }
 
-    fn turn(&self) -> MutexGuard<'_, ()> {
-        lock(&self.turn)
+    fn lock_layers(&self) -> MutexGuard<'_, ()> {
+        lock(&self.lock_layers)
     }
 
     /// All images, newest first.

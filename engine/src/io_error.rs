@@ -5,13 +5,12 @@ use std::path::{Path, PathBuf};
 
 /// A file operation failed.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the fields")]
 #[error("{doing} {path}")]
 pub struct IoError {
-    /// The operation.
     pub doing: &'static str,
     /// The file or directory.
     pub path: PathBuf,
-    /// The cause.
     #[source]
     pub source: io::Error,
 }

@@ -17,6 +17,7 @@ const MAX_CACHED_FILTERS: usize = 64;
 
 /// An invalid or unsupported profile.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the fields")]
 pub enum ProfileError {
     /// Not in Docker's JSON format.
     #[error("the profile is not in Docker's format")]
@@ -26,15 +27,11 @@ pub enum ProfileError {
     Word {
         /// `action`, `comparison` or `argument`.
         what: &'static str,
-        /// The value.
         word: String,
     },
     /// Larger than the kernel allows.
     #[error("the profile compiles to {instructions} instructions; the kernel allows 4096")]
-    Size {
-        /// Its length.
-        instructions: usize,
-    },
+    Size { instructions: usize },
 }
 
 /// By the profile's text (`None`: the default) and capabilities.

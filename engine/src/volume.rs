@@ -32,33 +32,23 @@ const INCOMPLETE_VOLUME_PREFIX: &str = ".new-";
 
 /// A volume operation failed.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the fields")]
 pub enum VolumeError {
     /// No such volume.
     #[error("no such volume: {name}")]
-    NotFound {
-        /// The requested name.
-        name: String,
-    },
+    NotFound { name: String },
     /// The volume already exists.
     #[error("volume {name:?} exists already")]
-    Exists {
-        /// Its name.
-        name: String,
-    },
+    Exists { name: String },
     /// An invalid name.
     #[error("{name:?} is not a valid volume name: letters, digits, `_`, `.` and `-`, the first a letter or digit")]
-    Name {
-        /// The name.
-        name: String,
-    },
+    Name { name: String },
     /// The volume's own file system could not be mounted.
     #[error("mount {device} as volume {name}")]
     Mount {
         /// The volume's name.
         name: String,
-        /// The device.
         device: String,
-        /// The cause.
         #[source]
         source: io::Error,
     },
@@ -78,16 +68,10 @@ pub enum VolumeError {
     },
     /// The volume has files, which an archive would replace.
     #[error("volume {name} has files already")]
-    HasFiles {
-        /// Its name.
-        name: String,
-    },
+    HasFiles { name: String },
     /// The files of the volume are on a file system of its own, which cannot be replaced.
     #[error("volume {name} has a file system of its own; `orch cp` copies files into a container that mounts it")]
-    Foreign {
-        /// Its name.
-        name: String,
-    },
+    Foreign { name: String },
     /// Packing or unpacking failed.
     #[error("copy the files of a volume")]
     Copy(#[from] CopyError),

@@ -16,9 +16,9 @@ use bytes::Bytes;
 use orch_api::build::{BuildContext, BuildEvent, BuildProblem, BuildRequest};
 use orch_api::error::ErrorDetail;
 use orch_build::{
-    BuildError, Builder, Built, Cancel, ContextAccess, Event, FetchedContext, Host, Order, Settings, ShellAt, Tree,
+    BuildError, Builder, Built, Cancel, ContextAccess, Event, FetchedContext, Host, Settings, ShellAt, Tree,
 };
-use orch_dockerfile::cache_place::{CachePlace, CachePlaceError, CacheTarget};
+use orch_dockerfile::cache_location::{CacheLocation, CacheLocationError, CacheTarget};
 use orch_dockerfile::evaluate::{NamedContext, Request};
 use orch_dockerfile::ignore::Ignore;
 use orch_dockerfile::problem::Problem;
@@ -31,7 +31,7 @@ use crate::{DEFAULT_NETWORK, LOCAL_GROUP, Shared, chain, process_limit};
 use context::ReceivedContexts;
 use host::BuildHost;
 
-/// Build contexts that clients send take at most a tenth of the disk: results of steps take a fifth, and images need the rest.
+/// Build contexts that clients send take at most a tenth of the disk: the build cache takes a fifth, and images need the rest.
 const CONTEXT_DISK_SHARE: u64 = 10;
 
 /// The process at the other end of a connection to the unix socket.
@@ -215,11 +215,11 @@ fn build(
     if let Some(epoch) = request.source_date_epoch {
         args.entry("SOURCE_DATE_EPOCH".into()).or_insert_with(|| epoch.to_string());
     }
-    let order = Order {
+    let build = orch_build::BuildRequest {
         context: open(&request.context, &ignore)?,
         contexts,
         dockerfile: request.dockerfile.into_bytes(),
-        request: Request {
+        evaluation: Request {
             target: request.target,
             args,
             platform,
@@ -239,8 +239,8 @@ fn build(
                 .filter(|_| shared.engine.limits_processes()),
             secrets: request.secrets.into_iter().map(|(name, secret)| (name, secret.0)).collect(),
             ssh: request.ssh,
-            cache_from: caches(&request.cache_from, CachePlace::parse, |place| place, caller, &host)?,
-            cache_to: caches(&request.cache_to, CacheTarget::parse, |target| &target.place, caller, &host)?,
+            cache_from: caches(&request.cache_from, CacheLocation::parse, |place| place, caller, &host)?,
+            cache_to: caches(&request.cache_to, CacheTarget::parse, |target| &target.location, caller, &host)?,
             no_cache: request.no_cache,
             no_cache_stages: request.no_cache_filter.into_iter().collect(),
         },
@@ -254,12 +254,12 @@ fn build(
         }),
     };
     if !request.compare.is_empty() {
-        if builder.has_changed_sources(&order, &host, cancel, &request.compare)? == Some(true) {
+        if builder.has_changed_sources(&build, &host, cancel, &request.compare)? == Some(true) {
             let _ = events.blocking_send(line(&BuildEvent::Changed));
         }
         return Ok(Built { id: None, size: 0, cached: 0 });
     }
-    let built = builder.build(&order, &host, cancel);
+    let built = builder.build(&build, &host, cancel);
     host.close();
     shared.touch();
     built
@@ -301,8 +301,8 @@ fn platforms(text: &str) -> Result<(Platform, Vec<Platform>), BuildError> {
 /// The places of `--cache-from` or `--cache-to`. Those that cannot be used are reported, as a build also succeeds without them.
 fn caches<T>(
     texts: &[String],
-    parse: impl Fn(&str) -> Result<T, CachePlaceError>,
-    place: impl Fn(&T) -> &CachePlace,
+    parse: impl Fn(&str) -> Result<T, CacheLocationError>,
+    place: impl Fn(&T) -> &CacheLocation,
     caller: Option<LocalProcess>,
     host: &BuildHost,
 ) -> Result<Vec<T>, BuildError> {
@@ -311,11 +311,11 @@ fn caches<T>(
     for text in texts {
         match parse(text) {
             // With the agent's own rights any folder of this host could be reached.
-            Ok(cache) if caller.is_none() && matches!(place(&cache), CachePlace::Folder(_)) => {
+            Ok(cache) if caller.is_none() && matches!(place(&cache), CacheLocation::Folder(_)) => {
                 warn(format!("the cache {text:?} is not used: folders serve only builds on the same host"));
             }
             Ok(cache) => caches.push(cache),
-            Err(error @ CachePlaceError::Unsupported(_)) => warn(error.to_string()),
+            Err(error @ CacheLocationError::Unsupported(_)) => warn(error.to_string()),
             Err(error) => return Err(wrong(error.to_string())),
         }
     }
@@ -354,7 +354,8 @@ impl Shared {
 
     /// Bytes of a build context that a client may send.
     pub(crate) fn build_context_limit(&self) -> u64 {
-        let of_disk = || self.engine.images().room().map_or(u64::MAX, |room| room.bytes / CONTEXT_DISK_SHARE);
+        let of_disk =
+            || self.engine.images().disk_space().map_or(u64::MAX, |disk_space| disk_space.bytes / CONTEXT_DISK_SHARE);
         self.config.build_context_limit.unwrap_or_else(of_disk)
     }
 

@@ -34,10 +34,10 @@ pub(crate) async fn create(
     if request.publish_all {
         publish_all(&mut request.spec, image.config.exposed_ports.keys());
     }
-    for lender in &mut request.spec.volumes_from {
-        let found = find(shared, &lender.source)?;
-        lender.source.clone_from(&shared.engine.inspect(&found).map_err(|e| failed(&e))?.config.name);
-        lender.container = true;
+    for from in &mut request.spec.volumes_from {
+        let found = find(shared, &from.source)?;
+        from.source.clone_from(&shared.engine.inspect(&found).map_err(|e| failed(&e))?.config.name);
+        from.container = true;
     }
     let [pid_of, ipc_of] = [&request.spec.pid, &request.spec.ipc].map(|mode| match mode {
         NamespaceMode::Container(other) => namespace_owner(shared, other, at_once).map(Some),

@@ -50,8 +50,8 @@ pub struct LowerContext<'a> {
     pub containers: &'a BTreeMap<TaskId, ContainerId>,
     /// The host's names, for containers in its network.
     pub host: HostNames,
-    /// Mounts taken over from other containers (`volumes_from`).
-    pub lent: Vec<Mount>,
+    /// Mounts inherited from source containers (`volumes_from`).
+    pub inherited_mounts: Vec<Mount>,
     /// The task whose network this one joins, with its container: they share host name, /etc/hosts and name servers.
     pub network_owner: Option<(&'a TaskAssignment, ContainerId)>,
     /// The address for `host-gateway` in `extra_hosts`.
@@ -85,6 +85,7 @@ pub struct HostNames {
 
 /// Why no container can be created for a task.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the fields")]
 pub enum LowerError {
     /// The service conflicts with the image's defaults.
     #[error("{0}")]
@@ -94,7 +95,6 @@ pub enum LowerError {
     NoOwner {
         /// `network`, `pid`, `ipc`.
         what: &'static str,
-        /// The task.
         task: TaskId,
     },
     /// A mount type that is not supported.
@@ -414,24 +414,24 @@ fn mounts(task: &TaskAssignment, context: &LowerContext<'_>) -> Result<Vec<Mount
         mounts.push(Mount { target: tmpfs.target.clone(), kind, read_only: false });
     }
     // Own mounts take precedence, then those of the first container in `volumes_from` (Docker's rule).
-    for lent in &context.lent {
-        if !mounts.iter().any(|mount| mount.target.trim_end_matches('/') == lent.target.trim_end_matches('/')) {
-            mounts.push(lent.clone());
+    for inherited in &context.inherited_mounts {
+        if !mounts.iter().any(|mount| mount.target.trim_end_matches('/') == inherited.target.trim_end_matches('/')) {
+            mounts.push(inherited.clone());
         }
     }
     Ok(mounts)
 }
 
-/// The mounts of a container that others can take over with `volumes_from`: all but tmpfs, which ends with the container.
-pub fn lent(mounts: &[Mount], read_only: bool) -> impl Iterator<Item = Mount> {
+/// The mounts of a container that others can inherit with `volumes_from`: all but tmpfs, which ends with the container.
+pub fn inherited_mounts(mounts: &[Mount], read_only: bool) -> impl Iterator<Item = Mount> {
     let lasting = |mount: &&Mount| !matches!(mount.kind, MountKind::Tmpfs { .. });
     mounts.iter().filter(lasting).map(move |mount| {
-        let mut lent = Mount { read_only: mount.read_only || read_only, ..mount.clone() };
-        if let MountKind::Volume { nocopy, .. } = &mut lent.kind {
+        let mut inherited = Mount { read_only: mount.read_only || read_only, ..mount.clone() };
+        if let MountKind::Volume { nocopy, .. } = &mut inherited.kind {
             // The container that declares the volume copies the image's data into it.
             *nocopy = true;
         }
-        lent
+        inherited
     })
 }
 

@@ -305,8 +305,8 @@ fn task_operation(
     let restart_requested = is_restart_requested(task, &seen.record);
     let Some(container) = &seen.container else {
         let may_create = task.desired != DesiredTask::Stopped && is_due(next_attempt(task, &seen.record), now, out);
-        let lending = lenders(task, by_id.values().copied()).map(|(lender, _)| &lender.id);
-        if may_create && has_resources(task, observed) && have_containers(owners(task).chain(lending), observed) {
+        let sources = source_containers(task, by_id.values().copied()).map(|(source, _)| &source.id);
+        if may_create && has_resources(task, observed) && have_containers(owners(task).chain(sources), observed) {
             out.operations.push(Operation::CreateContainer(id()));
         }
         return;
@@ -450,22 +450,22 @@ pub(crate) fn owners(task: &TaskAssignment) -> impl Iterator<Item = &TaskId> {
     [network, task.pid_of.as_ref(), task.ipc_of.as_ref()].into_iter().flatten()
 }
 
-/// The tasks whose mounts a task takes over (`volumes_from`), and whether read-only. Of a service, the replica with the same number, else
+/// The tasks whose mounts a task inherits (`volumes_from`), and whether read-only. Of a service, the replica with the same number, else
 /// the first one.
-pub fn lenders<'t>(
+pub fn source_containers<'t>(
     task: &'t TaskAssignment,
     all: impl Iterator<Item = &'t TaskAssignment> + Clone,
 ) -> impl Iterator<Item = (&'t TaskAssignment, bool)> {
     task.spec.volumes_from.iter().filter_map(move |from| {
         let candidates = all.clone().filter(|other| other.id != task.id && other.desired != DesiredTask::Removed);
-        let lender = if from.container {
+        let source = if from.container {
             candidates.clone().find(|other| other.container_name == from.source)
         } else {
             let of_service =
                 |other: &&TaskAssignment| other.stack == task.stack && other.service == from.source && !other.one_off;
             candidates.filter(of_service).min_by_key(|other| (other.slot != task.slot, other.slot))
         };
-        Some((lender?, from.read_only))
+        Some((source?, from.read_only))
     })
 }
 

@@ -31,11 +31,11 @@ pub struct LocalTask {
 
 /// Could not read or write a record.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the fields")]
 #[error("{doing} {path}")]
 pub struct RecordError {
     /// `write`, `read`, `remove`.
     pub doing: &'static str,
-    /// The file.
     pub path: PathBuf,
     /// The system's error.
     #[source]

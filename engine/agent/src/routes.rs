@@ -84,7 +84,7 @@ pub fn routes(shared: Arc<Shared>) -> Router {
             "/v1/images/offer",
             get(transfer::offer).post(transfer::take_offer).layer(DefaultBodyLimit::max(transfer::MAX_OFFER_BYTES)),
         )
-        .route("/v1/images/blobs/{digest}", get(transfer::blob).put(transfer::take_blob))
+        .route("/v1/images/blobs/{digest}", get(transfer::blob).put(transfer::import_blob))
         .merge(registry::routes())
         .merge(build::routes())
         .route("/v1/images/import", post(image::import))

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use orch_dockerfile::cache_place::CachePlace;
+use orch_dockerfile::cache_location::CacheLocation;
 use orch_dockerfile::evaluate::{self, BaseImage, Evaluation, Request, evaluate};
 use orch_dockerfile::parse::{Dockerfile, parse};
 use orch_dockerfile::plan::{ImageRequest, Lines, Plan};
@@ -10,17 +10,17 @@ use orch_dockerfile::problem::Problem;
 use orch_engine::image::{Assembly, Hold, Image, Reference};
 
 use crate::builder::Builder;
+use crate::cache_transfer::{self, CacheExport, ExportedEntry};
 use crate::cancel::Cancel;
 use crate::error::StepFailure;
-use crate::exchange::{self, Results, SharedStep};
 use crate::host::{BuildError, Event, Host, PlannedStep};
-use crate::order::{Built, Order, ShellAt};
+use crate::request::{BuildRequest, Built, ShellAt};
 use crate::shell::{self, KnownImages};
 use crate::stage_files::StageFiles;
 use crate::work::Work;
 
 /// The inputs that all phases of a build need.
-struct Means<'b> {
+struct BuildInputs<'b> {
     host: &'b dyn Host,
     cancel: &'b Cancel,
     /// Protects the build's layers from removal.
@@ -32,34 +32,34 @@ impl Builder {
     ///
     /// # Errors
     /// Mistakes in the Dockerfile, a step that fails.
-    pub fn build(&self, order: &Order, host: &dyn Host, cancel: &Cancel) -> Result<Built, BuildError> {
-        for tag in &order.tags {
+    pub fn build(&self, request: &BuildRequest, host: &dyn Host, cancel: &Cancel) -> Result<Built, BuildError> {
+        for tag in &request.tags {
             if let Err(error) = Reference::parse(tag) {
                 return Err(StepFailure::from(error).at(Lines::default(), false));
             }
         }
-        let dockerfile = parse(&order.dockerfile)?.with_checks_of(&order.request.args)?;
-        let hold = self.engine.images().hold();
-        let with = Means { host, cancel, hold: &hold };
-        if order.shell_at.is_some() {
-            return self.build_one(&dockerfile, order, &order.request, &[], &mut Results::default(), &with);
+        let dockerfile = parse(&request.dockerfile)?.with_checks_of(&request.evaluation.args)?;
+        let hold = self.engine.images().hold_layers();
+        let with = BuildInputs { host, cancel, hold: &hold };
+        if request.shell_at.is_some() {
+            return self.build_one(&dockerfile, request, &request.evaluation, &[], &mut CacheExport::default(), &with);
         }
-        let mut results = Results::default();
+        let mut entries = CacheExport::default();
         let (mut variants, mut cached) = (BTreeSet::new(), usize::MAX);
-        for platform in &order.variants {
-            let request = Request { platform: platform.clone(), ..order.request.clone() };
-            let built = self.build_one(&dockerfile, order, &request, &[], &mut results, &with)?;
+        for platform in &request.variants {
+            let evaluation = Request { platform: platform.clone(), ..request.evaluation.clone() };
+            let built = self.build_one(&dockerfile, request, &evaluation, &[], &mut entries, &with)?;
             variants.extend(built.id);
             cached = cached.min(built.cached);
         }
-        let (request, tags) = (&order.request, &order.tags);
-        let built = self.build_one(&dockerfile, order, request, tags, &mut results, &with)?;
+        let (evaluation, tags) = (&request.evaluation, &request.tags);
+        let built = self.build_one(&dockerfile, request, evaluation, tags, &mut entries, &with)?;
         let general = |failure: StepFailure| failure.at(Lines::default(), cancel.is_cancelled());
         if let Some(id) = built.id {
             variants.remove(&id);
             self.engine.images().set_variants(id, &variants).map_err(|error| general(error.into()))?;
         }
-        exchange::export(self, order, host, &results).map_err(general)?;
+        cache_transfer::export(self, request, host, &entries).map_err(general)?;
         self.limit_cache();
         Ok(Built { cached: built.cached.min(cached), ..built })
     }
@@ -68,22 +68,22 @@ impl Builder {
     fn build_one(
         &self,
         dockerfile: &Dockerfile,
-        order: &Order,
-        request: &Request,
+        request: &BuildRequest,
+        evaluation: &Request,
         tags: &[String],
-        results: &mut Results,
-        with: &Means<'_>,
+        entries: &mut CacheExport,
+        with: &BuildInputs<'_>,
     ) -> Result<Built, BuildError> {
-        let Means { host, cancel, hold } = *with;
-        let mut request = request.clone();
-        if let Some(ShellAt::Stage(name)) = &order.shell_at {
-            request.target.clone_from(name);
+        let BuildInputs { host, cancel, hold } = *with;
+        let mut evaluation = evaluation.clone();
+        if let Some(ShellAt::Stage(name)) = &request.shell_at {
+            evaluation.target.clone_from(name);
         }
-        let (plan, images, known) = self.plan(dockerfile, &request, host)?;
-        if order.check {
+        let (plan, images, known) = self.plan(dockerfile, &evaluation, host)?;
+        if request.check {
             return Ok(Built { id: None, size: 0, cached: 0 });
         }
-        let (plan, shell) = match shell::chosen(dockerfile, order, &plan, &known)? {
+        let (plan, shell) = match shell::chosen(dockerfile, request, &plan, &known)? {
             Some((plan, config)) => (plan, Some(config)),
             None => (plan, None),
         };
@@ -96,10 +96,10 @@ impl Builder {
             stage.steps.iter().map(planned)
         });
         host.report(Event::Plan(steps.collect()));
-        let work = Work::new(self, order, &plan, &images, host, hold, cancel.clone());
+        let work = Work::new(self, request, &plan, &images, host, hold, cancel.clone());
         let finished = work.run().map_err(|(mut error, stopped)| {
-            if let Some(stopped) = stopped.filter(|_| order.shell_at.is_some() && !error.is_cancelled) {
-                error.image = self.failed_image(dockerfile, order, &known, &stopped, hold);
+            if let Some(stopped) = stopped.filter(|_| request.shell_at.is_some() && !error.is_cancelled) {
+                error.image = self.failed_image(dockerfile, request, &known, &stopped, hold);
             }
             error
         })?;
@@ -108,9 +108,9 @@ impl Builder {
             let image = image.map_err(|error| StepFailure::from(error).at(Lines::default(), false))?;
             return Ok(Built { id: Some(image.id), size: image.size, cached: finished.cached });
         }
-        let has_results = order.settings.cache_to.iter().any(|target| target.place == CachePlace::Inline);
-        let own = has_results.then(|| finished.results.image.clone());
-        results.add(finished.results);
+        let has_inline_cache = request.settings.cache_to.iter().any(|target| target.location == CacheLocation::Inline);
+        let own = has_inline_cache.then(|| finished.entries.image.clone());
+        entries.add(finished.entries);
         let files = finished.files;
         let written = self.write(&plan, &files, tags, own, hold);
         let image = written.map_err(|failure| failure.at(Lines::default(), false))?;
@@ -124,12 +124,12 @@ impl Builder {
     pub(crate) fn plan(
         &self,
         dockerfile: &Dockerfile,
-        request: &Request,
+        evaluation: &Request,
         host: &dyn Host,
     ) -> Result<(Plan, BTreeMap<ImageRequest, String>, KnownImages), BuildError> {
         let (mut known, mut ids) = (BTreeMap::new(), BTreeMap::new());
         loop {
-            match evaluate(dockerfile, request, &known)? {
+            match evaluate(dockerfile, evaluation, &known)? {
                 Evaluation::Plan { plan, warnings } => {
                     warnings.into_iter().for_each(|warning| host.report(Event::Warning(warning)));
                     return Ok((plan, ids, known));
@@ -137,7 +137,7 @@ impl Builder {
                 Evaluation::NeedsImages(needed) => {
                     for wanted in needed {
                         let missing = |reason: String, hint: String| {
-                            let problem = evaluate::missing_image(dockerfile, request, &known, &wanted, &reason);
+                            let problem = evaluate::missing_image(dockerfile, evaluation, &known, &wanted, &reason);
                             let hint = if problem.hint.is_empty() { hint } else { problem.hint.clone() };
                             BuildError::from(Problem { hint, ..problem })
                         };
@@ -164,7 +164,7 @@ impl Builder {
         plan: &Plan,
         files: &StageFiles,
         tags: &[String],
-        results: Option<Vec<SharedStep>>,
+        entries: Option<Vec<ExportedEntry>>,
         hold: &Hold,
     ) -> Result<Image, StepFailure> {
         let Some(target) = plan.stages.last() else { return Err(StepFailure::new("the Dockerfile has no stage")) };
@@ -175,7 +175,7 @@ impl Builder {
             platform: target.platform.clone(),
             config: target.config.clone(),
             history: files.history.clone(),
-            build_cache: results.map(exchange::inline).transpose()?,
+            build_cache: entries.map(cache_transfer::inline).transpose()?,
         };
         Ok(self.engine.images().write_image(image, &files.layers, tags)?)
     }

@@ -7,8 +7,8 @@ use std::time::Duration;
 use orch_engine::engine::Engine;
 
 use crate::cache::Running;
+use crate::cache_mount::CacheMounts;
 use crate::cancel::Cancel;
-use crate::folder::CacheFolders;
 use crate::run::BUILD_LABEL;
 use crate::{CANCEL_CHECK_INTERVAL, lock};
 
@@ -20,7 +20,7 @@ pub struct Builder {
     pub(crate) engine: Engine,
     pub(crate) folder: PathBuf,
     pub(crate) running: Running,
-    pub(crate) folders: CacheFolders,
+    pub(crate) folders: CacheMounts,
     pub(crate) slots: Slots,
 }
 
@@ -33,7 +33,7 @@ pub(crate) struct Slots {
 pub(crate) struct Slot<'s>(&'s Slots);
 
 impl Slots {
-    pub(crate) fn take(&self, cancel: &Cancel) -> std::io::Result<Slot<'_>> {
+    pub(crate) fn acquire(&self, cancel: &Cancel) -> std::io::Result<Slot<'_>> {
         let mut free = lock(&self.free);
         while *free == 0 {
             cancel.check()?;
@@ -77,7 +77,7 @@ impl Builder {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         Ok(Self {
             engine,
-            folders: CacheFolders::new(folder.join("mounts")),
+            folders: CacheMounts::new(folder.join("mounts")),
             folder: folder.to_owned(),
             running: Running::default(),
             slots: Slots { free: Mutex::new(cores), changed: Condvar::new() },
@@ -87,7 +87,8 @@ impl Builder {
     /// Keeps the build cache below its share of the disk. The entries of this build are the newest, so they stay.
     pub(crate) fn limit_cache(&self) {
         let images = self.engine.images();
-        let trimmed = images.room().and_then(|room| images.trim_steps(room.bytes / CACHE_DISK_SHARE));
+        let trimmed =
+            images.disk_space().and_then(|disk_space| images.trim_build_cache(disk_space.bytes / CACHE_DISK_SHARE));
         if let Err(error) = trimmed {
             tracing::warn!(error = orch_engine::chain(&error), "cannot limit the build cache");
         }
@@ -97,7 +98,7 @@ impl Builder {
     ///
     /// # Errors
     /// Those of the disk.
-    pub fn cache_folder_bytes(&self) -> std::io::Result<u64> {
+    pub fn cache_mount_bytes(&self) -> std::io::Result<u64> {
         Ok(self.folders.list()?.iter().map(|(_, bytes, _)| bytes).sum())
     }
 
@@ -106,9 +107,9 @@ impl Builder {
     /// # Errors
     /// Those of the disk.
     pub fn prune(&self, unused: Duration) -> Result<u64, orch_engine::image::ImageError> {
-        let steps = self.engine.images().prune_steps(unused)?;
+        let steps = self.engine.images().prune_build_cache(unused)?;
         let folders = self.folders.prune(unused).unwrap_or_else(|error| {
-            tracing::warn!(%error, "cannot remove cache folders");
+            tracing::warn!(%error, "cannot remove cache mounts");
             0
         });
         Ok(steps + folders)

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::{Condvar, Mutex, PoisonError};
 
-use orch_engine::image::{Digest, ImageStore, StepResult};
+use orch_engine::image::{CacheEntry, Digest, ImageStore};
 
 use crate::cancel::Cancel;
 use crate::lock;
@@ -16,12 +16,12 @@ pub(crate) struct Running {
 }
 
 /// The exclusive right to run a step.
-pub(crate) struct Turn<'r> {
+pub(crate) struct StepLock<'r> {
     running: &'r Running,
     key: Digest,
 }
 
-impl Drop for Turn<'_> {
+impl Drop for StepLock<'_> {
     fn drop(&mut self) {
         lock(&self.running.keys).remove(&self.key);
         self.running.changed.notify_all();
@@ -30,14 +30,14 @@ impl Drop for Turn<'_> {
 
 impl Running {
     /// Locks a step; waits while another build runs it.
-    pub(crate) fn turn(&self, key: Digest, cancel: &Cancel) -> std::io::Result<Turn<'_>> {
+    pub(crate) fn lock_step(&self, key: Digest, cancel: &Cancel) -> std::io::Result<StepLock<'_>> {
         let mut keys = lock(&self.keys);
         while !keys.insert(key) {
             cancel.check()?;
             let waited = self.changed.wait_timeout(keys, crate::CANCEL_CHECK_INTERVAL);
             keys = waited.unwrap_or_else(PoisonError::into_inner).0;
         }
-        Ok(Turn { running: self, key })
+        Ok(StepLock { running: self, key })
     }
 }
 
@@ -45,17 +45,17 @@ impl Running {
 ///
 /// A step has two keys. The key from the identity of its sources costs nothing. The key from their contents still matches when other files
 /// of a source have changed.
-pub(crate) fn find(images: &ImageStore, keys: &[Digest]) -> Option<StepResult> {
-    let at = keys.iter().position(|key| images.step(*key).is_some())?;
-    let result = images.step(keys[at])?;
+pub(crate) fn find(images: &ImageStore, keys: &[Digest]) -> Option<CacheEntry> {
+    let at = keys.iter().position(|key| images.cache_entry(*key).is_some())?;
+    let result = images.cache_entry(keys[at])?;
     record(images, &keys[..at], &result);
     Some(result)
 }
 
 /// Records a cache entry. A failure is no error: the step runs again in the next build.
-pub(crate) fn record(images: &ImageStore, keys: &[Digest], result: &StepResult) {
+pub(crate) fn record(images: &ImageStore, keys: &[Digest], result: &CacheEntry) {
     for key in keys {
-        if let Err(error) = images.record_step(*key, result.clone()) {
+        if let Err(error) = images.record_cache_entry(*key, result.clone()) {
             tracing::warn!(error = orch_engine::chain(&error), "cannot record the result of a build step");
         }
     }

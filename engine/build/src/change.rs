@@ -5,11 +5,10 @@ use orch_oci::ImageConfig;
 
 /// An invalid instruction.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the fields")]
 #[error("invalid change {instruction:?}: {reason}")]
 pub struct ChangeError {
-    /// The instruction.
     pub instruction: String,
-    /// What is wrong.
     pub reason: String,
 }
 

@@ -166,7 +166,7 @@ impl Builder {
             // Docker's command ends some archives right after the last file.
             let end = io::repeat(0).take(ARCHIVE_END_BYTES);
             extract(&root, "/", (&mut content).chain(end), &CopyIn::default())?;
-            bytes += content.taken();
+            bytes += content.bytes_read();
         } else {
             std::fs::rename(&archive, folder.join("Dockerfile"))?;
         }

@@ -170,7 +170,7 @@ impl Downloads {
 
     /// Its files as a tree.
     pub(crate) fn tree(&self, identity: Option<Digest>) -> io::Result<Tree> {
-        let tree = Tree::of_layers(OwnedFd::from(File::open(&self.path)?), identity);
+        let tree = Tree::from_layers(OwnedFd::from(File::open(&self.path)?), identity);
         Ok(Tree { owned_by_root: true, ..tree })
     }
 }

@@ -2,7 +2,7 @@
 
 use orch_dockerfile::plan::Lines;
 use orch_dockerfile::problem::Problem;
-use orch_engine::image::{BuiltLayer, ImageStore, Room};
+use orch_engine::image::{BuiltLayer, DiskSpace, ImageStore};
 
 use crate::host::{BuildError, Failure};
 
@@ -31,8 +31,10 @@ impl StepFailure {
 
     /// Adds a hint if the disk of the images is full: the message of a command may be lost then.
     pub(crate) fn explain_full_disk(self, images: &ImageStore) -> Self {
-        let is_full = |room: Room| room.free_bytes < FULL_DISK_BYTES || (room.files > 0 && room.free_files == 0);
-        if self.hint.is_empty() && images.room().is_ok_and(is_full) {
+        let is_full = |disk_space: DiskSpace| {
+            disk_space.free_bytes < FULL_DISK_BYTES || (disk_space.files > 0 && disk_space.free_files == 0)
+        };
+        if self.hint.is_empty() && images.disk_space().is_ok_and(is_full) {
             return self.hint("the disk of the images is full: free some, for example with `orch system prune`");
         }
         self

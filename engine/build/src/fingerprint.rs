@@ -36,7 +36,7 @@ struct Version {
 }
 
 impl Version {
-    fn of(stat: &FileStat) -> Self {
+    fn from_stat(stat: &FileStat) -> Self {
         let size = u64::try_from(stat.st_size).unwrap_or(0);
         Self { device: stat.st_dev, inode: stat.st_ino, size, changed: (stat.st_ctime, stat.st_ctime_nsec) }
     }
@@ -91,14 +91,14 @@ impl Contents {
 
     /// The digest of a file's content and attributes.
     fn file(&self, stat: &FileStat, open: impl FnOnce() -> io::Result<File>) -> io::Result<[u8; 32]> {
-        let version = Version::of(stat);
+        let version = Version::from_stat(stat);
         if let Some((digest, is_used)) = lock(&self.known).files.get_mut(&version) {
             *is_used = true;
             return Ok(*digest);
         }
         let mut file = open()?;
         let digest = content(&mut file)?;
-        let after = Version::of(&fstat(&file)?);
+        let after = Version::from_stat(&fstat(&file)?);
         if after == version && version.is_settled() {
             let mut known = lock(&self.known);
             if known.files.len() < MAX_KNOWN_FILES {

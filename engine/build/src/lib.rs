@@ -5,7 +5,7 @@
 //! of all its inputs: see [`mod@cache`].
 //!
 //! ```text
-//! <folder>/mounts/      cache folders of commands
+//! <folder>/mounts/      cache mounts
 //! <folder>/files/       known digests of the files of contexts
 //! <folder>/origins/     what images were built from, to tell whether it has changed since
 //! <folder>/tmp/         downloads and copies for running steps
@@ -17,15 +17,15 @@
 mod build;
 mod builder;
 mod cache;
+mod cache_mount;
+mod cache_transfer;
 mod cancel;
 mod change;
 mod context;
 mod copy;
 mod error;
 mod excess;
-mod exchange;
 mod fingerprint;
-mod folder;
 mod git;
 mod host;
 mod key;
@@ -33,12 +33,12 @@ mod known;
 mod link;
 mod mode;
 mod mount;
-mod order;
 mod origin;
 mod owner;
 mod parts;
 mod put;
 mod remote;
+mod request;
 mod run;
 mod select;
 mod shell;
@@ -58,7 +58,7 @@ pub use cancel::Cancel;
 pub use change::{ChangeError, apply_changes};
 pub use context::{ContextAccess, FetchedContext};
 pub use host::{BuildError, Connection, Download, Event, Failure, Host, PlannedStep, RemoteImage, StepState};
-pub use order::{Built, Order, Settings, ShellAt};
+pub use request::{BuildRequest, Built, Settings, ShellAt};
 pub use size::{ContextTooLarge, Limited};
 pub use tree::Tree;
 

@@ -14,7 +14,7 @@ use nix::sys::stat::{FileStat, fstat};
 use nix::unistd::{Gid, Uid};
 use orch_dockerfile::ignore::Ignore;
 use orch_dockerfile::plan::{Copy, Step};
-use orch_engine::image::{Digest, StepResult};
+use orch_engine::image::{CacheEntry, Digest};
 use orch_engine::root::Root;
 
 use crate::copy;
@@ -34,7 +34,7 @@ struct Folder {
 }
 
 /// The folders on the way to a path without links, the highest first.
-fn way(root: &Root, path: &[u8]) -> io::Result<Vec<Folder>> {
+fn parent_folders(root: &Root, path: &[u8]) -> io::Result<Vec<Folder>> {
     let mut folders = Vec::new();
     let path = Path::new(std::ffi::OsStr::from_bytes(path));
     let mut above: Vec<&Path> = path.ancestors().filter(|path| !path.as_os_str().is_empty()).collect();
@@ -60,7 +60,7 @@ impl Work<'_> {
         (pieces, exclude): (&[Piece], &Ignore),
         (contents, keys): (&[Digest], &[Digest]),
         is_repeated: bool,
-    ) -> Result<(StepResult, bool), StepFailure> {
+    ) -> Result<(CacheEntry, bool), StepFailure> {
         let images = self.builder.engine.images();
         let lower = images.directories(&files.layers)?;
         let empty = [self.builder.folder.join("empty")];
@@ -68,7 +68,7 @@ impl Work<'_> {
         let root = Root::of_layers(below, None, &self.builder.engine.scratch())?;
         let resolver = Target { root: &root, owner: None, mode: None, cancel: &self.stop };
         let real = resolver.resolve(copy.destination.as_bytes())?;
-        let folders = way(&root, &real)?;
+        let folders = parent_folders(&root, &real)?;
         let mut destination = format!("/{}", String::from_utf8_lossy(&real));
         if copy.destination.ends_with('/') && !destination.ends_with('/') {
             destination.push('/');
@@ -88,9 +88,9 @@ impl Work<'_> {
             Key::finish(key)
         };
         let own: Vec<Digest> = contents.iter().map(key).collect();
-        let on_these = |found: StepResult| {
+        let on_these = |found: CacheEntry| {
             let layers = files.layers.iter().cloned().chain(found.layers).collect();
-            StepResult { layers, ..found }
+            CacheEntry { layers, ..found }
         };
         let found = cache::find(images, &own).map(on_these).or_else(|| self.caches.find(&own, &files.layers));
         if let Some(found) = found.filter(|_| !is_repeated) {
@@ -112,7 +112,7 @@ impl Work<'_> {
         made.keys.extend(&own);
         cache::record(images, keys, &made);
         let layers = made.layers.iter().skip(files.layers.len()).cloned().collect();
-        cache::record(images, &own, &StepResult { layers, ..made.clone() });
+        cache::record(images, &own, &CacheEntry { layers, ..made.clone() });
         Ok((made, is_cached))
     }
 }

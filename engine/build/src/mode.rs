@@ -32,7 +32,7 @@ pub(crate) fn apply(mode: Option<&Mode>, old: u32, is_folder: bool) -> u32 {
 
 /// The permission bits of a parent folder that a copy creates. As in BuildKit, a numeric mode applies to it, except set-id bits and write
 /// permission for others.
-pub(crate) fn of_new_folder(mode: Option<&Mode>) -> u32 {
+pub(crate) fn parent_folder_mode(mode: Option<&Mode>) -> u32 {
     match mode {
         Some(Mode::Octal(bits)) => bits & 0o755,
         None | Some(Mode::Symbolic(_)) => 0o755,

@@ -11,12 +11,12 @@ use orch_dockerfile::plan::{MountKind, Permissions, Run, Source};
 use orch_engine::config::{InjectedFile, Mount, MountKind as Kind};
 use orch_engine::root::Root;
 
+use crate::cache_mount::{CacheMounts, Used};
 use crate::cancel::Cancel;
 use crate::copy::Downloads;
 use crate::error::StepFailure;
-use crate::folder::{CacheFolders, Used};
-use crate::order::Settings;
 use crate::put::Target;
+use crate::request::Settings;
 use crate::ssh::AgentSocket;
 use crate::tree::{SharedTree, Tree, is_folder};
 
@@ -38,7 +38,7 @@ pub(crate) struct Mounts {
 /// The sources of mounts.
 pub(crate) struct Sources<'s> {
     pub(crate) settings: &'s Settings,
-    pub(crate) folders: &'s CacheFolders,
+    pub(crate) folders: &'s CacheMounts,
     /// For temporary files.
     pub(crate) temporary: &'s Path,
     pub(crate) scratch: &'s Path,
@@ -81,7 +81,7 @@ impl Sources<'_> {
                             self.copy_content(&tree, path, folder)
                         }
                     };
-                    let used = self.folders.take(id, *sharing, *permissions, self.cancel, fill)?;
+                    let used = self.folders.acquire(id, *sharing, *permissions, self.cancel, fill)?;
                     add(bind(used.path().to_owned()), *read_only);
                     mounts._caches.push(used);
                 }

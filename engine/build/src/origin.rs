@@ -15,8 +15,8 @@ use crate::cancel::Cancel;
 use crate::error::StepFailure;
 use crate::host::{BuildError, Host};
 use crate::key::Key;
-use crate::order::Order;
 use crate::parts::Parts;
+use crate::request::BuildRequest;
 use crate::work::Work;
 
 /// A digest of all instructions, with their variables, and of the inputs of the image's files.
@@ -40,7 +40,7 @@ impl Work<'_> {
             for action in stage.steps.iter().filter_map(|step| step.action.as_ref()) {
                 let own = self.part(stage, action, &|index| Ok(recipes[index]))?;
                 let by_address = || Digest::of(format!("{action:?}").as_bytes());
-                recipe = Parts::of_recipe(own.unwrap_or_else(by_address)).after(recipe);
+                recipe = Parts::from_recipe(own.unwrap_or_else(by_address)).after(recipe);
             }
             recipes.push(recipe);
         }
@@ -79,7 +79,7 @@ impl Builder {
     /// Mistakes in the Dockerfile.
     pub fn has_changed_sources(
         &self,
-        order: &Order,
+        request: &BuildRequest,
         host: &dyn Host,
         cancel: &Cancel,
         image: &str,
@@ -87,10 +87,10 @@ impl Builder {
         let images = self.engine.images();
         let Ok(image) = images.find(image) else { return Ok(None) };
         let Ok(known) = std::fs::read_to_string(self.origin(image.id)) else { return Ok(None) };
-        let dockerfile = orch_dockerfile::parse::parse(&order.dockerfile)?;
-        let Ok((plan, bases, _)) = self.plan(&dockerfile, &order.request, host) else { return Ok(None) };
-        let hold = images.hold();
-        let work = Work::new(self, order, &plan, &bases, host, &hold, cancel.clone());
+        let dockerfile = orch_dockerfile::parse::parse(&request.dockerfile)?;
+        let Ok((plan, bases, _)) = self.plan(&dockerfile, &request.evaluation, host) else { return Ok(None) };
+        let hold = images.hold_layers();
+        let work = Work::new(self, request, &plan, &bases, host, &hold, cancel.clone());
         Ok(match work.sources() {
             Ok(None) => None,
             Ok(Some(sources)) => Some(origin(&plan, sources).to_string() != known),

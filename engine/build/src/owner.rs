@@ -17,18 +17,11 @@ const MAX_DATABASE_BYTES: u64 = 10 << 20;
 pub(crate) enum OwnerError {
     /// No database.
     #[error("cannot find the id of {name}: the image has no {file}")]
-    NoDatabase {
-        /// The name.
-        name: String,
-        /// The missing file.
-        file: &'static str,
-    },
+    NoDatabase { name: String, file: &'static str },
     /// The database cannot be read.
     #[error("cannot read {file} in the image")]
     Read {
-        /// The file.
         file: &'static str,
-        /// The cause.
         #[source]
         source: io::Error,
     },

@@ -15,7 +15,7 @@ pub(crate) struct Parts {
 
 impl Parts {
     /// The digests of a step whose recipe alone is known.
-    pub(crate) fn of_recipe(recipe: Digest) -> Self {
+    pub(crate) fn from_recipe(recipe: Digest) -> Self {
         Self { layers: None, recipe: Some(recipe) }
     }
 

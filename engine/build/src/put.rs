@@ -194,7 +194,7 @@ impl Target<'_> {
             if made {
                 let (uid, gid) = self.owner.unwrap_or((0, 0));
                 fchown(&folder, Some(Uid::from_raw(uid)), Some(Gid::from_raw(gid)))?;
-                fchmod(&folder, Bits::from_bits_truncate(mode::of_new_folder(self.mode)))?;
+                fchmod(&folder, Bits::from_bits_truncate(mode::parent_folder_mode(self.mode)))?;
             }
         }
         Ok(folder)

@@ -21,7 +21,7 @@ use crate::excess::Excess;
 use crate::host::{Connection, Event, Host};
 use crate::key::Key;
 use crate::mount::Mounts;
-use crate::order::Settings;
+use crate::request::Settings;
 
 /// Marks the containers of builds: those of an agent that was killed are removed by the next one.
 pub(crate) const BUILD_LABEL: &str = "io.orch.build";
@@ -103,10 +103,7 @@ impl Drop for Connected<'_> {
 
 impl<'c> Command<'c> {
     /// Runs the command until it exits. The container keeps its files, also after a failure.
-    pub(crate) fn carry_out(
-        &self,
-        mounts: Mounts,
-    ) -> Result<(StepContainer<'c>, Result<(), StepFailure>), StepFailure> {
+    pub(crate) fn execute(&self, mounts: Mounts) -> Result<(StepContainer<'c>, Result<(), StepFailure>), StepFailure> {
         let connected = Connected { host: self.host, connection: Some(self.host.connect(self.run.network)?) };
         let network = connected.connection.as_ref().map_or(NetworkNs::None, |it| it.namespace.clone());
         let resolv_conf = connected.connection.as_ref().and_then(|it| it.resolv_conf.clone());

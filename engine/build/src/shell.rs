@@ -17,7 +17,7 @@ use orch_oci::ImageConfig;
 use crate::builder::Builder;
 use crate::error::StepFailure;
 use crate::host::BuildError;
-use crate::order::{Order, ShellAt};
+use crate::request::{BuildRequest, ShellAt};
 use crate::tree::Tree;
 use crate::work::{Stopped, Work};
 use crate::{copy, select};
@@ -31,11 +31,11 @@ pub(crate) type KnownImages = BTreeMap<ImageRequest, BaseImage>;
 /// The plan up to the requested shell; `None` if no position was chosen.
 pub(crate) fn chosen(
     dockerfile: &Dockerfile,
-    order: &Order,
+    request: &BuildRequest,
     plan: &Plan,
     images: &KnownImages,
 ) -> Result<Option<Place>, BuildError> {
-    let line = match &order.shell_at {
+    let line = match &request.shell_at {
         None | Some(ShellAt::Failure) => return Ok(None),
         Some(ShellAt::Step(index)) => {
             let mut steps = plan.stages.iter().flat_map(|stage| &stage.steps);
@@ -49,19 +49,19 @@ pub(crate) fn chosen(
             last.map_or(0, |stage| stage.steps.last().map_or(stage.lines, |step| step.lines).first)
         }
     };
-    place(dockerfile, order, images, line, false)
+    place(dockerfile, request, images, line, false)
 }
 
 fn place(
     dockerfile: &Dockerfile,
-    order: &Order,
+    request: &BuildRequest,
     images: &KnownImages,
     line: u32,
     before: bool,
 ) -> Result<Option<Place>, BuildError> {
     let Some(part) = dockerfile.up_to(line, before) else { return Ok(None) };
-    let request = Request { target: String::new(), ..order.request.clone() };
-    match evaluate(&part, &request, images)? {
+    let evaluation = Request { target: String::new(), ..request.evaluation.clone() };
+    match evaluate(&part, &evaluation, images)? {
         Evaluation::Plan { mut plan, .. } => Ok(take_shell(&mut plan).map(|config| (plan, config))),
         Evaluation::NeedsImages(_) => Ok(None),
     }
@@ -72,12 +72,12 @@ impl Builder {
     pub(crate) fn failed_image(
         &self,
         dockerfile: &Dockerfile,
-        order: &Order,
+        request: &BuildRequest,
         images: &KnownImages,
         stopped: &Stopped,
         hold: &Hold,
     ) -> Option<Digest> {
-        let (plan, config) = place(dockerfile, order, images, stopped.lines.first, true).ok()??;
+        let (plan, config) = place(dockerfile, request, images, stopped.lines.first, true).ok()??;
         match self.shell_image(&plan, config, &stopped.layers, hold) {
             Ok(image) => Some(image.id),
             Err(error) => {
@@ -123,9 +123,9 @@ impl Work<'_> {
         let (tree, path) = match &mount.kind {
             MountKind::Bind { from, path, .. } => (self.tree(from)?.0, path.as_str()),
             MountKind::Cache { id, sharing, permissions, .. } => {
-                let used = self.builder.folders.take(id, *sharing, *permissions, &self.stop, |_| Ok(()))?;
+                let used = self.builder.folders.acquire(id, *sharing, *permissions, &self.stop, |_| Ok(()))?;
                 let root = File::open(used.path())?;
-                (Arc::new(Tree::of_layers(root.into(), None)), ".")
+                (Arc::new(Tree::from_layers(root.into(), None)), ".")
             }
             MountKind::Tmpfs { .. } | MountKind::Secret { .. } | MountKind::Ssh { .. } => return Ok(()),
         };
@@ -146,7 +146,7 @@ impl Work<'_> {
 
     /// Keeps the writes of a failed step, if a debug shell was requested.
     pub(crate) fn keep_written(&self, failure: StepFailure, new: NewLayer, below: &[BuiltLayer]) -> StepFailure {
-        if self.order.shell_at.is_none() || self.stop.is_cancelled() {
+        if self.request.shell_at.is_none() || self.stop.is_cancelled() {
             return failure;
         }
         match self.builder.engine.images().finish_layer(new, below, self.plan.created, self.hold) {

@@ -34,7 +34,7 @@ impl<R: Read> Limited<R> {
     }
 
     /// Bytes that were read.
-    pub fn taken(&self) -> u64 {
+    pub fn bytes_read(&self) -> u64 {
         self.most - self.left
     }
 }

@@ -8,13 +8,13 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use orch_dockerfile::plan::{Action, Copy, CopySource, Source, Stage, Step, Unpack};
-use orch_engine::image::{BuiltLayer, Digest, NewLayer, StepResult, chain_of};
+use orch_engine::image::{BuiltLayer, CacheEntry, Digest, NewLayer, chain_of};
 use orch_engine::root::Root;
 use orch_oci::History;
 
 use crate::cache;
+use crate::cache_transfer::{CacheExport, ExportedEntry, StageEntry};
 use crate::error::StepFailure;
-use crate::exchange::{Results, SharedStep, StageStep};
 use crate::host::{BuildError, Event, StepState};
 use crate::key::Key;
 use crate::known::KnownStage;
@@ -31,7 +31,7 @@ pub(crate) struct Finished {
     /// The number of cached steps.
     pub(crate) cached: usize,
     /// For `--cache-to`.
-    pub(crate) results: Results,
+    pub(crate) entries: CacheExport,
 }
 
 impl Work<'_> {
@@ -65,7 +65,7 @@ impl Work<'_> {
             return Err(error);
         }
         let files = lock(&self.finished).last().cloned().flatten().unwrap_or_default();
-        Ok(Finished { files, cached: self.cached.load(Ordering::Relaxed), results: self.results() })
+        Ok(Finished { files, cached: self.cached.load(Ordering::Relaxed), entries: self.entries() })
     }
 
     fn report_cached(&self, steps: std::ops::Range<usize>) {
@@ -139,7 +139,7 @@ impl Work<'_> {
         let action = Some(Action::Copy(copy));
         let step = Step { lines: stage.lines, created_by: Some(text.clone()), text, action };
         let mut files = StageFiles::default();
-        self.carry_out((index, stage), &step, 0, &mut files)?;
+        self.apply_step((index, stage), &step, 0, &mut files)?;
         Ok(files)
     }
 
@@ -159,14 +159,14 @@ impl Work<'_> {
         if step.action.is_some() {
             report(StepState::Running);
         }
-        let is_cached = self.carry_out(stage, step, index, files)?;
+        let is_cached = self.apply_step(stage, step, index, files)?;
         self.cached.fetch_add(usize::from(is_cached), Ordering::Relaxed);
         report(if is_cached { StepState::Cached } else { StepState::Done });
         Ok(())
     }
 
     /// Adds a step to the files of its stage; returns whether it was cached.
-    fn carry_out(
+    fn apply_step(
         &self,
         (number, stage): (usize, &Stage),
         step: &Step,
@@ -192,7 +192,7 @@ impl Work<'_> {
         // A context is read in place. If a file was saved meanwhile, the keys do not describe what the step has read.
         let reads_context = sources(action).iter().any(|source| matches!(source, Source::Context | Source::Named(_)));
         if reads_context && self.part(stage, action, &layers).unwrap_or_default() != parts.layers {
-            self.builder.engine.images().forget_steps(&std::mem::take(&mut result.keys))?;
+            self.builder.engine.images().forget_cache_entries(&std::mem::take(&mut result.keys))?;
             parts = Parts::default();
         }
         if parts.exact().all().ne(parts.all()) {
@@ -209,11 +209,11 @@ impl Work<'_> {
         step: &Step,
         parts: &Parts,
         files: &mut StageFiles,
-        result: &StepResult,
+        result: &CacheEntry,
     ) {
         self.hold.add(&result.layers);
-        if !self.order.settings.cache_to.is_empty() {
-            let shared = SharedStep {
+        if !self.request.settings.cache_to.is_empty() {
+            let shared = ExportedEntry {
                 // The last one is the same whether the step ran or not.
                 keys: result.keys.iter().copied().chain(self.keys(parts, files)).collect(),
                 layer: result.layers.get(files.layers.len()).cloned(),
@@ -222,14 +222,14 @@ impl Work<'_> {
                 millis: result.millis,
                 text: result.text.clone(),
             };
-            lock(&self.results).push(StageStep { stage, step: shared });
+            lock(&self.entries).push(StageEntry { stage, step: shared });
         }
         self.add_history(step, files, Some(result));
         files.recipe = parts.after(files.recipe);
         files.layers.clone_from(&result.layers);
     }
 
-    pub(crate) fn add_history(&self, step: &Step, files: &mut StageFiles, result: Option<&StepResult>) {
+    pub(crate) fn add_history(&self, step: &Step, files: &mut StageFiles, result: Option<&CacheEntry>) {
         let Some(created_by) = &step.created_by else { return };
         let former = || files.history.iter().rev().find_map(|step| step.created.clone());
         let created = self.plan.created.and_then(|seconds| jiff::Timestamp::from_second(seconds).ok());
@@ -261,7 +261,7 @@ impl Work<'_> {
     }
 
     pub(crate) fn is_repeated(&self, stage: &Stage) -> bool {
-        let settings = &self.order.settings;
+        let settings = &self.request.settings;
         settings.no_cache || settings.no_cache_stages.contains(&stage.name)
     }
 
@@ -273,7 +273,7 @@ impl Work<'_> {
         files: &StageFiles,
         is_repeated: bool,
         act: impl FnOnce(&Root) -> Result<(), StepFailure>,
-    ) -> Result<(StepResult, bool), StepFailure> {
+    ) -> Result<(CacheEntry, bool), StepFailure> {
         self.cached_or(keys, step, files, is_repeated, |lower, new| {
             let root = Root::of_new_layer(lower, &new.directory(), &new.work(), &self.builder.engine.scratch())?;
             act(&root)
@@ -288,14 +288,14 @@ impl Work<'_> {
         files: &StageFiles,
         is_repeated: bool,
         act: impl FnOnce(&[PathBuf], &NewLayer) -> Result<(), StepFailure>,
-    ) -> Result<(StepResult, bool), StepFailure> {
+    ) -> Result<(CacheEntry, bool), StepFailure> {
         let images = self.builder.engine.images();
         let Some(last) = keys.last() else { return Err(StepFailure::new("a step has no key")) };
-        let _turn = self.builder.running.turn(*last, &self.stop)?;
+        let _lock = self.builder.running.lock_step(*last, &self.stop)?;
         if let Some(found) = self.find(keys, files).filter(|_| !is_repeated) {
             return Ok((found, true));
         }
-        let _slot = self.builder.slots.take(&self.stop)?;
+        let _slot = self.builder.slots.acquire(&self.stop)?;
         let begun = Instant::now();
         let lower = images.directories(&files.layers)?;
         let new = images.begin_layer(&lower)?;
@@ -308,7 +308,7 @@ impl Work<'_> {
             let (layer, bytes) = images.finish_layer(new, &files.layers, self.plan.created, self.hold)?;
             (files.layers.iter().cloned().chain([layer]).collect(), bytes)
         };
-        let result = StepResult {
+        let result = CacheEntry {
             layers,
             created: jiff::Timestamp::now().to_string(),
             bytes,
@@ -321,7 +321,7 @@ impl Work<'_> {
     }
 
     /// A cached result on top of these files: local, or imported from `--cache-from`.
-    pub(crate) fn find(&self, keys: &[Digest], files: &StageFiles) -> Option<StepResult> {
+    pub(crate) fn find(&self, keys: &[Digest], files: &StageFiles) -> Option<CacheEntry> {
         let images = self.builder.engine.images();
         if let Some(found) = cache::find(images, keys) {
             return Some(found);
@@ -332,8 +332,8 @@ impl Work<'_> {
     }
 
     /// The cache entries for `--cache-to`.
-    fn results(&self) -> Results {
-        let results = std::mem::take(&mut *lock(&self.results));
+    fn entries(&self) -> CacheExport {
+        let entries = std::mem::take(&mut *lock(&self.entries));
         // The target is built on these stages.
         let mut own = BTreeSet::new();
         let mut next = self.plan.stages.len().checked_sub(1);
@@ -344,8 +344,8 @@ impl Work<'_> {
                 _ => None,
             };
         }
-        let (image, others): (Vec<_>, Vec<_>) = results.into_iter().partition(|result| own.contains(&result.stage));
-        let steps = |results: Vec<StageStep>| results.into_iter().map(|result| result.step).collect();
-        Results { image: steps(image), others: steps(others) }
+        let (image, others): (Vec<_>, Vec<_>) = entries.into_iter().partition(|result| own.contains(&result.stage));
+        let steps = |entries: Vec<StageEntry>| entries.into_iter().map(|result| result.step).collect();
+        CacheExport { image: steps(image), others: steps(others) }
     }
 }

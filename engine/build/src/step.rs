@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use orch_dockerfile::ignore::Ignore;
 use orch_dockerfile::plan::{Action, Copy, CopySource, Mount, MountKind, Run, Source, Stage, Step, Unpack};
-use orch_engine::image::{Digest, StepResult};
+use orch_engine::image::{CacheEntry, Digest};
 use orch_engine::root::Root;
 
 use crate::copy::{self, Downloads};
@@ -77,7 +77,7 @@ impl Work<'_> {
             Action::Run(run) => {
                 key.text("run").text(&stage.platform.to_string());
                 run::describe(&mut key, run);
-                key.text(&self.order.settings.network);
+                key.text(&self.request.settings.network);
                 self.host_name().map(|name| key.text(name));
                 for mount in &run.mounts {
                     if !self.add_mount(&mut key, mount, stages)? {
@@ -116,7 +116,7 @@ impl Work<'_> {
     }
 
     fn host_name(&self) -> Option<&String> {
-        self.order.request.args.get(run::HOST_NAME_ARGUMENT)
+        self.request.evaluation.args.get(run::HOST_NAME_ARGUMENT)
     }
 
     fn identity_of_image(&self, id: &str) -> Result<Digest, StepFailure> {
@@ -172,7 +172,7 @@ impl Work<'_> {
                 }
                 CopySource::Git { url, checksum, keep_git_dir } => {
                     let folder = Downloads::new(&self.builder.folder.join("tmp"))?;
-                    let settings = &self.order.settings;
+                    let settings = &self.request.settings;
                     let access = GitAccess::new(&self.builder.folder, settings.ssh.get("default"), &settings.rights);
                     let wanted = Repository { url, checksum: checksum.as_deref(), keep_git_dir: *keep_git_dir };
                     let (commit, subfolder) = access.clone_into(&wanted, folder.path(), &self.stop)?;
@@ -201,7 +201,7 @@ impl Work<'_> {
         files: &StageFiles,
         parts: &Parts,
         mut keys: Vec<Digest>,
-    ) -> Result<(StepResult, bool), StepFailure> {
+    ) -> Result<(CacheEntry, bool), StepFailure> {
         let is_repeated = is_remote(copy) && self.is_repeated(stage);
         if let Some(found) = self.find(&keys, files).filter(|_| !is_repeated) {
             return Ok((found, true));
@@ -236,7 +236,7 @@ impl Work<'_> {
         index: usize,
         files: &StageFiles,
         keys: Vec<Digest>,
-    ) -> Result<(StepResult, bool), StepFailure> {
+    ) -> Result<(CacheEntry, bool), StepFailure> {
         for source in run.mounts.iter().filter_map(|mount| match &mount.kind {
             MountKind::Cache { from: Some((source, _)), .. } => Some(source),
             _ => None,
@@ -248,7 +248,7 @@ impl Work<'_> {
             let scratch = self.builder.engine.scratch();
             let tree = |source: &Source| self.tree(source);
             let sources = Sources {
-                settings: &self.order.settings,
+                settings: &self.request.settings,
                 folders: &self.builder.folders,
                 temporary: &self.builder.folder.join("tmp"),
                 scratch: &scratch,
@@ -262,7 +262,7 @@ impl Work<'_> {
             let command = Command {
                 engine: &self.builder.engine,
                 host: self.host,
-                settings: &self.order.settings,
+                settings: &self.request.settings,
                 cancel: &self.stop,
                 run,
                 platform: &stage.platform,
@@ -270,8 +270,8 @@ impl Work<'_> {
                 index,
                 lower: lower.to_vec(),
             };
-            let (container, ended) = command.carry_out(mounts)?;
-            if ended.is_err() && self.order.shell_at.is_none() {
+            let (container, ended) = command.execute(mounts)?;
+            if ended.is_err() && self.request.shell_at.is_none() {
                 return ended;
             }
             self.builder.engine.take_layer(&container.id, new, lower)?;
@@ -286,5 +286,5 @@ impl Work<'_> {
 }
 
 fn excluded(copy: &Copy) -> Result<Ignore, StepFailure> {
-    Ignore::of_patterns(&copy.exclude).map_err(|problem| StepFailure::new(problem.message))
+    Ignore::from_patterns(&copy.exclude).map_err(|problem| StepFailure::new(problem.message))
 }

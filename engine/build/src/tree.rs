@@ -87,7 +87,7 @@ impl Tree {
     }
 
     /// The files of a layer or a merged view of several, which cannot change.
-    pub(crate) fn of_layers(root: OwnedFd, identity: Option<Digest>) -> Self {
+    pub(crate) fn from_layers(root: OwnedFd, identity: Option<Digest>) -> Self {
         let (rights, ignore) = (Rights::default(), Ignore::default());
         Self { root, rights, ignore, owned_by_root: false, identity }
     }

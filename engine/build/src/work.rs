@@ -10,13 +10,13 @@ use orch_engine::root::Root;
 
 use crate::CANCEL_CHECK_INTERVAL;
 use crate::builder::Builder;
+use crate::cache_transfer::{CacheImport, StageEntry};
 use crate::cancel::Cancel;
 use crate::error::StepFailure;
-use crate::exchange::{Caches, StageStep};
 use crate::fingerprint::Contents;
 use crate::host::{BuildError, Host};
 use crate::lock;
-use crate::order::Order;
+use crate::request::BuildRequest;
 use crate::stage_files::{StageFiles, identity};
 use crate::tree::{SharedTree, Tree};
 
@@ -32,7 +32,7 @@ pub(crate) struct Stopped {
 /// A running build.
 pub(crate) struct Work<'w> {
     pub(crate) builder: &'w Builder,
-    pub(crate) order: &'w Order,
+    pub(crate) request: &'w BuildRequest,
     pub(crate) plan: &'w Plan,
     pub(crate) images: &'w BTreeMap<ImageRequest, String>,
     pub(crate) host: &'w dyn Host,
@@ -46,15 +46,15 @@ pub(crate) struct Work<'w> {
     pub(crate) trees: Mutex<BTreeMap<Source, SharedTree>>,
     pub(crate) contents: Mutex<BTreeMap<Source, Arc<Contents>>>,
     pub(crate) cached: AtomicUsize,
-    pub(crate) caches: Caches<'w>,
+    pub(crate) caches: CacheImport<'w>,
     /// For `--cache-to`.
-    pub(crate) results: Mutex<Vec<StageStep>>,
+    pub(crate) entries: Mutex<Vec<StageEntry>>,
 }
 
 impl<'w> Work<'w> {
     pub(crate) fn new(
         builder: &'w Builder,
-        order: &'w Order,
+        request: &'w BuildRequest,
         plan: &'w Plan,
         images: &'w BTreeMap<ImageRequest, String>,
         host: &'w dyn Host,
@@ -63,7 +63,7 @@ impl<'w> Work<'w> {
     ) -> Self {
         Self {
             builder,
-            order,
+            request,
             plan,
             images,
             host,
@@ -76,8 +76,8 @@ impl<'w> Work<'w> {
             trees: Mutex::default(),
             contents: Mutex::default(),
             cached: AtomicUsize::new(0),
-            caches: Caches::new(builder, order, host, hold),
-            results: Mutex::default(),
+            caches: CacheImport::new(builder, request, host, hold),
+            entries: Mutex::default(),
         }
     }
 
@@ -114,8 +114,8 @@ impl<'w> Work<'w> {
             Source::Scratch => Vec::new(),
             Source::Context | Source::Named(_) => {
                 let tree = match source {
-                    Source::Named(name) => self.order.contexts.get(name),
-                    _ => self.order.context.as_ref(),
+                    Source::Named(name) => self.request.contexts.get(name),
+                    _ => self.request.context.as_ref(),
                 };
                 let tree = tree.ok_or_else(|| {
                     StepFailure::new("the build has no context").hint("name a folder: `orch image build FOLDER`")
@@ -129,7 +129,7 @@ impl<'w> Work<'w> {
         let empty = [self.builder.folder.join("empty")];
         let merged = if lower.is_empty() { &empty[..] } else { &lower[..] };
         let root = Root::of_layers(merged, None, &self.builder.engine.scratch())?;
-        let tree = (Arc::new(Tree::of_layers(root.into(), Some(identity(&layers)))), Some(lower));
+        let tree = (Arc::new(Tree::from_layers(root.into(), Some(identity(&layers)))), Some(lower));
         lock(&self.trees).insert(source.clone(), tree.clone());
         Ok(tree)
     }

@@ -59,7 +59,7 @@ impl Checks {
     }
 
     /// The choice in the comments above an instruction.
-    pub(crate) fn of_comments(comments: &[String]) -> Option<Self> {
+    pub(crate) fn from_comments(comments: &[String]) -> Option<Self> {
         comments.iter().find_map(|comment| match lex::directive(&format!("#{comment}")) {
             Some((name, value)) if name == "check" => Self::parse(&value).ok(),
             _ => None,

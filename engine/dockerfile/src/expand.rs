@@ -25,7 +25,7 @@ impl Default for Budget {
 
 impl Budget {
     /// Subtracts `bytes`; fails when the budget is used up.
-    pub(crate) fn take(&self, bytes: usize) -> Result<(), String> {
+    pub(crate) fn spend(&self, bytes: usize) -> Result<(), String> {
         let left = self.0.get().checked_sub(bytes);
         self.0.set(left.unwrap_or(0));
         left.map(drop).ok_or_else(|| format!("the variables of this build take more than {WORK_LIMIT_BYTES} bytes"))
@@ -147,7 +147,7 @@ impl Expansion<'_, '_> {
                 name => self.value(&name).unwrap_or_default(),
             }
         };
-        self.reading.budget.take(value.len())?;
+        self.reading.budget.spend(value.len())?;
         Ok(value)
     }
 

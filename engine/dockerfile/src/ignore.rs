@@ -68,7 +68,7 @@ impl Ignore {
     ///
     /// # Errors
     /// The first pattern that is not valid.
-    pub fn of_patterns(patterns: &[String]) -> Result<Self, Problem> {
+    pub fn from_patterns(patterns: &[String]) -> Result<Self, Problem> {
         let trimmed = patterns.iter().map(|pattern| pattern.trim()).filter(|pattern| !pattern.is_empty());
         let rule = |(number, text): (u32, &str)| Rule::parse(number, text, clean);
         (1..).zip(trimmed).map(rule).collect::<Result<_, _>>().map(Self).map_err(|fault| fault.at(Lines::default()))

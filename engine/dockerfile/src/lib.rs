@@ -7,7 +7,7 @@
 #![forbid(unsafe_code)]
 
 mod arguments;
-pub mod cache_place;
+pub mod cache_location;
 mod checks;
 pub mod evaluate;
 pub mod excerpt;

@@ -124,7 +124,7 @@ impl Parser {
         let (last_line, was_unknown) = self.before;
         let adjacent = last_line > 0 && last_line + 1 == statement.lines.first;
         self.before = (statement.lines.last, false);
-        if let Some(checks) = Checks::of_comments(&statement.comments) {
+        if let Some(checks) = Checks::from_comments(&statement.comments) {
             self.checks.instructions.insert(statement.lines.first, checks);
         }
         let instruction = match syntax::instruction(statement, self.escape) {

@@ -43,17 +43,17 @@ impl Reach {
 
 impl Zone {
     /// The zone of an address.
-    pub(crate) fn of(address: IpAddr) -> Self {
+    pub(crate) fn classify(address: IpAddr) -> Self {
         match address {
-            IpAddr::V4(address) => Self::of_v4(address),
+            IpAddr::V4(address) => Self::from_v4(address),
             IpAddr::V6(address) => match embedded(address) {
-                Some(address) => Self::of_v4(address),
-                None => Self::of_v6(address),
+                Some(address) => Self::from_v4(address),
+                None => Self::from_v6(address),
             },
         }
     }
 
-    fn of_v4(address: Ipv4Addr) -> Self {
+    fn from_v4(address: Ipv4Addr) -> Self {
         let [a, b, ..] = address.octets();
         if address.is_link_local() {
             Self::LinkLocal
@@ -67,7 +67,7 @@ impl Zone {
         }
     }
 
-    fn of_v6(address: Ipv6Addr) -> Self {
+    fn from_v6(address: Ipv6Addr) -> Self {
         /// Amazon's metadata service, which is a unique local address.
         const METADATA: Ipv6Addr = Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254);
         if address.is_unicast_link_local() || address == METADATA {
@@ -119,7 +119,7 @@ mod tests {
             ("64:ff9b::a9fe:a9fe", Zone::LinkLocal),
             ("2002:a00:1::1", Zone::Private),
         ] {
-            assert_eq!(Zone::of(address.parse().unwrap()), zone, "{address}");
+            assert_eq!(Zone::classify(address.parse().unwrap()), zone, "{address}");
         }
     }
 

@@ -9,7 +9,7 @@ use reqwest::header::{CONTENT_LENGTH, CONTENT_RANGE, HeaderMap, HeaderValue, RAN
 use reqwest::{Method, Response, StatusCode};
 
 use crate::failure::{Failure, PullError};
-use crate::rounds::combined;
+use crate::retry::combined;
 use crate::source::Source;
 use crate::transport::{Request, unreachable};
 

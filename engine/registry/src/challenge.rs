@@ -33,7 +33,7 @@ fn parse(header: &str) -> Vec<Challenge> {
     let mut found: Vec<(String, Vec<(String, String)>)> = Vec::new();
     while let Some(word) = rest.word() {
         // `name=value` is a parameter of the last scheme, a word alone the next scheme.
-        if rest.take('=') {
+        if rest.skip_char('=') {
             let value = rest.value();
             if let Some((_, parameters)) = found.last_mut() {
                 parameters.push((word, value));
@@ -71,7 +71,7 @@ impl Scanner<'_> {
     }
 
     /// Whether this character comes next; blanks before and after it are allowed.
-    fn take(&mut self, wanted: char) -> bool {
+    fn skip_char(&mut self, wanted: char) -> bool {
         match self.0.trim_start().strip_prefix(wanted) {
             Some(rest) => {
                 self.0 = rest.trim_start();

@@ -75,7 +75,7 @@ impl Files {
     /// Changes whenever one of the files does.
     pub(crate) fn stamp(&self) -> Stamp {
         let Self { own, containerd, containers, containers_more, daemon, certificates: [one, two] } = self;
-        Stamp::of([own, containerd, containers, containers_more, daemon, one, two])
+        Stamp::read([own, containerd, containers, containers_more, daemon, one, two])
     }
 }
 
@@ -92,12 +92,12 @@ impl Configuration {
             damaged: Vec::new(),
             warnings: Vec::new(),
         };
-        let (rules, options) = this.take(&files.own, own::read).unwrap_or_default();
+        let (rules, options) = this.parse_file(&files.own, own::read).unwrap_or_default();
         this.options = options;
         this.sources.push(rules);
         let default = this.read_containerd(&files.containerd);
         this.read_containers(files);
-        let (rules, insecure) = this.take(&files.daemon, daemon::read).unwrap_or_default();
+        let (rules, insecure) = this.parse_file(&files.daemon, daemon::read).unwrap_or_default();
         this.sources.push(rules);
         for name in insecure {
             match name.parse() {
@@ -114,7 +114,7 @@ impl Configuration {
     }
 
     /// Parses a configuration file; `None` if it is missing or invalid.
-    fn take<T>(&mut self, file: &Path, read: impl FnOnce(&Source) -> Result<T, Damaged>) -> Option<T> {
+    fn parse_file<T>(&mut self, file: &Path, read: impl FnOnce(&Source) -> Result<T, Damaged>) -> Option<T> {
         let result = Source::read(file).and_then(|source| source.as_ref().map(read).transpose());
         result.unwrap_or_else(|damaged| {
             self.damaged.push(damaged);
@@ -128,7 +128,8 @@ impl Configuration {
         for folder in certificates::entries(root) {
             let Some(name) = folder.file_name().and_then(|name| name.to_str()) else { continue };
             let registry = containerd::registry_of(name);
-            let Some(rule) = self.take(&folder.join("hosts.toml"), |source| containerd::read(source, &registry)) else {
+            let Some(rule) = self.parse_file(&folder.join("hosts.toml"), |source| containerd::read(source, &registry))
+            else {
                 continue;
             };
             if registry == "*" { default.push(rule) } else { rules.push(rule) }
@@ -143,7 +144,7 @@ impl Configuration {
         let more = more.into_iter().filter(|file| file.extension().is_some_and(|extension| extension == "conf"));
         let mut rules: Vec<Rule> = Vec::new();
         for file in std::iter::once(files.containers.clone()).chain(more) {
-            let fresh = self.take(&file, containers::read).unwrap_or_default();
+            let fresh = self.parse_file(&file, containers::read).unwrap_or_default();
             rules.retain(|rule| !fresh.iter().any(|newer| newer.pattern == rule.pattern));
             rules.extend(fresh);
         }
@@ -260,7 +261,7 @@ fn address(host: &str) -> Option<IpAddr> {
 }
 
 fn is_loopback(host: &str) -> bool {
-    without_port(host) == "localhost" || address(host).is_some_and(|address| Zone::of(address) == Zone::Loopback)
+    without_port(host) == "localhost" || address(host).is_some_and(|address| Zone::classify(address) == Zone::Loopback)
 }
 
 #[cfg(test)]

@@ -26,7 +26,7 @@ impl Registries {
     ) -> Result<Option<i64>, Failure> {
         let parsed = Url::parse(url).map_err(|error| Failure::Local(format!("invalid address {url:?}: {error}")))?;
         let host = parsed.host_str().unwrap_or_default().trim_matches(['[', ']']).to_owned();
-        if host.parse().is_ok_and(|address| !REACH.allows(Zone::of(address))) {
+        if host.parse().is_ok_and(|address| !REACH.allows(Zone::classify(address))) {
             return Err(Failure::Local(format!("{host} is a link-local address: nothing is downloaded from it")));
         }
         let transport = &self.shared.transport;

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 /// Why an image could not be pulled.
 #[derive(Debug, Clone, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the fields")]
 #[error("cannot pull {image}")]
 pub struct PullError {
     /// The image as it was asked for.
     pub image: String,
-    /// What went wrong.
     #[source]
     pub failure: Failure,
 }
@@ -22,6 +22,7 @@ impl PullError {
 
 /// One refused or failed request. The error of an operation has it as its source.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the fields")]
 pub enum Failure {
     /// The host's configuration blocks the registry, or a damaged file mentions it.
     #[error("{0}")]
@@ -32,11 +33,9 @@ pub enum Failure {
     /// No connection, or a broken one.
     #[error("cannot reach {host}{}: {reason}", via(proxy.as_deref()))]
     Unreachable {
-        /// The registry or mirror.
         host: String,
         /// The proxy that was used, without its password.
         proxy: Option<String>,
-        /// What went wrong.
         reason: String,
         /// Whether it may work a moment later.
         transient: bool,
@@ -44,7 +43,6 @@ pub enum Failure {
     /// The registry accepted the request and did not answer.
     #[error("{host}{} did not answer within {} s", via(proxy.as_deref()), seconds(*waited))]
     Silent {
-        /// The registry or mirror.
         host: String,
         /// The proxy that was used, without its password.
         proxy: Option<String>,
@@ -54,19 +52,15 @@ pub enum Failure {
     /// The registry wants a login, another one, or one with more rights.
     #[error("{host} {}: {said}; {}", refuses(user.as_deref()), login_advice(host, user.as_deref()))]
     Login {
-        /// The registry.
         host: String,
         /// The user; `None` without a login.
         user: Option<String>,
-        /// The registry's message.
         said: String,
     },
     /// The registry does not have it.
     #[error("{host} does not have {what}{}", advice.as_deref().map(|text| format!("; {text}")).unwrap_or_default())]
     Missing {
-        /// The registry.
         host: String,
-        /// The requested object.
         what: String,
         /// A hint: tags that exist.
         advice: Option<String>,
@@ -74,11 +68,9 @@ pub enum Failure {
     /// Too many requests came from this host or user.
     #[error("{host} limits requests{}: {said}; {advice}", limit.as_deref().map(|text| format!(" ({text})")).unwrap_or_default())]
     RateLimit {
-        /// The registry.
         host: String,
         /// The limit with its window, and the address or user that it applies to.
         limit: Option<String>,
-        /// The registry's message.
         said: String,
         /// The delay before a retry; `None` when the registry's window is hours.
         retry_after: Option<Duration>,
@@ -88,17 +80,14 @@ pub enum Failure {
     /// An answer that the protocol does not allow.
     #[error("{host} answers {status}: {said}")]
     Answer {
-        /// The registry.
         host: String,
         /// The status of the answer.
         status: u16,
-        /// The registry's message.
         said: String,
     },
     /// A document or blob is invalid, or not supported.
     #[error("{what} from {host} {reason}")]
     Unusable {
-        /// The registry.
         host: String,
         /// Manifest, configuration, layer, redirect.
         what: String,

@@ -30,7 +30,7 @@ mod pull;
 mod push;
 mod realm;
 mod redirect;
-mod rounds;
+mod retry;
 mod search;
 mod session;
 mod sign_in;

@@ -51,7 +51,7 @@ impl Names {
     }
 
     fn read(&self) -> Arc<Read> {
-        let stamp = Stamp::of([&self.hosts_file, &self.resolv_conf]);
+        let stamp = Stamp::read([&self.hosts_file, &self.resolv_conf]);
         let mut read = self.read.lock().unwrap_or_else(PoisonError::into_inner);
         match &*read {
             Some(read) if read.stamp == stamp => Arc::clone(read),
@@ -103,7 +103,7 @@ impl Names {
     /// The zone of a host: the most public one when it has addresses in several.
     pub(crate) async fn zone(&self, host: &str) -> Zone {
         let addresses = self.addresses(host).await.unwrap_or_default();
-        addresses.into_iter().map(Zone::of).min().unwrap_or(Zone::Public)
+        addresses.into_iter().map(Zone::classify).min().unwrap_or(Zone::Public)
     }
 }
 
@@ -139,8 +139,8 @@ impl Resolve for ReachableNames {
 
 /// Those of a host's addresses that may be connected to.
 pub(crate) fn reachable(host: &str, addresses: Vec<IpAddr>, reach: Reach) -> Result<Vec<IpAddr>, NameError> {
-    let refused = addresses.iter().copied().find(|address| !reach.allows(Zone::of(*address)));
-    let allowed: Vec<IpAddr> = addresses.into_iter().filter(|address| reach.allows(Zone::of(*address))).collect();
+    let refused = addresses.iter().copied().find(|address| !reach.allows(Zone::classify(*address)));
+    let allowed: Vec<IpAddr> = addresses.into_iter().filter(|address| reach.allows(Zone::classify(*address))).collect();
     match refused {
         Some(address) if allowed.is_empty() => Err(NameError::Refused { host: host.to_owned(), address }),
         _ => Ok(allowed),

@@ -31,10 +31,10 @@ impl Proxies {
     }
 
     /// The proxy for a request, with its user and password. This host itself is never asked by a proxy.
-    pub(crate) fn of(&self, url: &Url) -> Option<String> {
+    pub(crate) fn for_url(&self, url: &Url) -> Option<String> {
         let host = url.host_str()?;
         let address = host.trim_start_matches('[').trim_end_matches(']').parse();
-        if host == "localhost" || address.is_ok_and(|address| Zone::of(address) == Zone::Loopback) {
+        if host == "localhost" || address.is_ok_and(|address| Zone::classify(address) == Zone::Loopback) {
             return None;
         }
         let uri = url.as_str().parse().ok()?;
@@ -79,11 +79,11 @@ mod tests {
             ("http://127.0.0.1:5000/v2/", None),
             ("http://localhost:5000/v2/", None),
         ] {
-            assert_eq!(some.of(&Url::parse(url).unwrap()).as_deref(), proxy, "{url}");
+            assert_eq!(some.for_url(&Url::parse(url).unwrap()).as_deref(), proxy, "{url}");
         }
-        assert_eq!(proxies(&[]).of(&Url::parse("https://registry.test/").unwrap()), None);
+        assert_eq!(proxies(&[]).for_url(&Url::parse("https://registry.test/").unwrap()), None);
         let all = proxies(&[("ALL_PROXY", "http://all.test")]);
-        assert_eq!(all.of(&Url::parse("https://registry.test/").unwrap()).as_deref(), Some("http://all.test"));
+        assert_eq!(all.for_url(&Url::parse("https://registry.test/").unwrap()).as_deref(), Some("http://all.test"));
     }
 
     #[test]

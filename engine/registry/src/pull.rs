@@ -16,7 +16,7 @@ use crate::failure::{Failure, PullError};
 use crate::login::Logins;
 use crate::manifest::{self, Document};
 use crate::platform;
-use crate::rounds::Rounds;
+use crate::retry::Retry;
 use crate::session::Session;
 use crate::source::Source;
 use crate::transport::Request;
@@ -76,14 +76,14 @@ impl Registries {
         }
         let resolved = async {
             let endpoints = self.endpoints(reference.registry(), reference.path(), Purpose::Tag).await?;
-            let mut rounds = Rounds::new(&endpoints, &self.shared.transport.limits);
-            while let Some(endpoint) = rounds.next().await {
+            let mut retry = Retry::new(&endpoints, &self.shared.transport.limits);
+            while let Some(endpoint) = retry.next().await {
                 match self.head(endpoint, reference, logins).await {
                     Ok(digest) => return Ok(digest),
-                    Err(failure) => rounds.failed(failure),
+                    Err(failure) => retry.failed(failure),
                 }
             }
-            Err(self.explained(rounds.into_failure(), endpoints.last(), reference, logins).await)
+            Err(self.explained(retry.into_failure(), endpoints.last(), reference, logins).await)
         };
         resolved.await.map_err(|failure| PullError { image: reference.to_string(), failure })
     }
@@ -163,8 +163,8 @@ impl Registries {
             None => (reference.tag().unwrap_or("latest").to_owned(), Purpose::Tag),
         };
         let endpoints = self.endpoints(reference.registry(), reference.path(), purpose).await?;
-        let mut rounds = Rounds::new(&endpoints, &self.shared.transport.limits);
-        while let Some(endpoint) = rounds.next().await {
+        let mut retry = Retry::new(&endpoints, &self.shared.transport.limits);
+        while let Some(endpoint) = retry.next().await {
             let fetched = async {
                 let session = Session::open(&self.shared, endpoint, logins, "pull").await?;
                 let top = fetch_manifest(&session, &name).await?;
@@ -172,10 +172,10 @@ impl Registries {
             };
             match fetched.await {
                 Ok(found) => return Ok(found),
-                Err(failure) => rounds.failed(failure),
+                Err(failure) => retry.failed(failure),
             }
         }
-        Err(self.explained(rounds.into_failure(), endpoints.last(), reference, logins).await)
+        Err(self.explained(retry.into_failure(), endpoints.last(), reference, logins).await)
     }
 
     /// Everything below the first document comes by its digest, from any server.
@@ -254,34 +254,34 @@ fn check_platform(config: &[u8], wanted: &Platform) -> Result<(), Failure> {
 impl Source {
     /// A manifest of an index.
     async fn manifest(&self, entry: &Descriptor) -> Result<Fetched, Failure> {
-        let mut rounds = Rounds::new(&self.endpoints, &self.shared.transport.limits);
-        while rounds.next().await.is_some() {
+        let mut retry = Retry::new(&self.endpoints, &self.shared.transport.limits);
+        while retry.next().await.is_some() {
             let fetched =
-                async { fetch_manifest(&*self.session(rounds.current()).await?, &entry.digest.to_string()).await };
+                async { fetch_manifest(&*self.session(retry.current()).await?, &entry.digest.to_string()).await };
             match fetched.await {
                 Ok(fetched) => return Ok(fetched),
-                Err(failure) => rounds.failed(failure),
+                Err(failure) => retry.failed(failure),
             }
         }
-        Err(rounds.into_failure())
+        Err(retry.into_failure())
     }
 
     /// A small blob, whole.
     async fn document(&self, blob: &Descriptor) -> Result<Bytes, Failure> {
-        let mut rounds = Rounds::new(&self.endpoints, &self.shared.transport.limits);
-        while rounds.next().await.is_some() {
+        let mut retry = Retry::new(&self.endpoints, &self.shared.transport.limits);
+        while retry.next().await.is_some() {
             let fetched = async {
-                let (session, what) = (self.session(rounds.current()).await?, "the configuration");
+                let (session, what) = (self.session(retry.current()).await?, "the configuration");
                 let response =
                     session.get(Method::GET, &format!("blobs/{}", blob.digest), HeaderMap::new(), what).await?;
                 checked(&session, response, what, Some(blob.digest)).await
             };
             match fetched.await {
                 Ok(fetched) => return Ok(fetched.body),
-                Err(failure) => rounds.failed(failure),
+                Err(failure) => retry.failed(failure),
             }
         }
-        Err(rounds.into_failure())
+        Err(retry.into_failure())
     }
 }
 

@@ -23,11 +23,10 @@ const MAX_PARALLEL_UPLOADS: usize = 3;
 
 /// Why an image could not be pushed.
 #[derive(Debug, Clone, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the fields")]
 #[error("cannot push {image}")]
 pub struct PushError {
-    /// The target name.
     pub image: String,
-    /// What went wrong.
     #[source]
     pub failure: Failure,
 }

@@ -36,7 +36,7 @@ pub(crate) fn judge(realm: &Url, asker: &Asker<'_>) -> Verdict {
             crate::answer::printable(realm.as_str())
         ));
     }
-    let literal = host.trim_start_matches('[').trim_end_matches(']').parse().ok().map(Zone::of);
+    let literal = host.trim_start_matches('[').trim_end_matches(']').parse().ok().map(Zone::classify);
     let same_host = asker.url.host_str() == Some(host);
     let (trusted, redirected) = (Reach::Trusted(asker.zone), Reach::Redirected(asker.zone));
     // A registry that the user configured at a link-local address may be its own token server.

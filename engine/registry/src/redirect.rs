@@ -19,7 +19,7 @@ pub(crate) fn target(from: &Url, location: &str, reach: Reach) -> Result<Url, St
     }
     if let Ok(address) = host.trim_start_matches('[').trim_end_matches(']').parse()
         && !same_host(from, &url)
-        && !reach.allows(Zone::of(address))
+        && !reach.allows(Zone::classify(address))
     {
         return Err(format!("to {address}, where a registry must not send its clients"));
     }

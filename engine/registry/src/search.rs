@@ -23,11 +23,10 @@ const MAX_PAGES: usize = 10;
 
 /// Why a search failed.
 #[derive(Debug, Clone, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the fields")]
 #[error("cannot search for {term:?}")]
 pub struct SearchError {
-    /// The search term.
     pub term: String,
-    /// What went wrong.
     #[source]
     pub failure: Failure,
 }

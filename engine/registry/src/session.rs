@@ -167,7 +167,7 @@ impl Session {
             let name = HeaderName::try_from(name.as_str()).map_err(|_| invalid())?;
             request.private.insert(name, HeaderValue::try_from(value.as_str()).map_err(|_| invalid())?);
         }
-        let mut ticket = self.ahead().await?;
+        let mut ticket = self.cached_authorization().await?;
         let mut is_password_untested = ticket.as_ref().is_some_and(|ticket| ticket.token.is_none()) && !self.writes();
         let mut tries = 1;
         loop {
@@ -196,7 +196,7 @@ impl Session {
     }
 
     /// The authorization for the registry's last challenge.
-    async fn ahead(&self) -> Result<Option<Ticket>, Failure> {
+    async fn cached_authorization(&self) -> Result<Option<Ticket>, Failure> {
         let known =
             self.shared.challenges.lock().unwrap_or_else(PoisonError::into_inner).get(self.origin.as_str()).cloned();
         match known {

@@ -16,11 +16,11 @@ use crate::transport::Request;
 
 /// Why a login was not accepted.
 #[derive(Debug, Clone, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the fields")]
 #[error("cannot log in to {server}")]
 pub struct LoginError {
     /// As in the login.
     pub server: String,
-    /// What went wrong.
     #[source]
     pub failure: Failure,
 }

@@ -12,7 +12,7 @@ const MAX_FOLDER_DEPTH: usize = 2;
 
 impl Stamp {
     /// The current state of the files, including which are missing.
-    pub(crate) fn of(paths: impl IntoIterator<Item = impl AsRef<Path>>) -> Self {
+    pub(crate) fn read(paths: impl IntoIterator<Item = impl AsRef<Path>>) -> Self {
         let mut seen = Vec::new();
         for path in paths {
             add(path.as_ref(), MAX_FOLDER_DEPTH, &mut seen);

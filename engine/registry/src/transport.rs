@@ -128,7 +128,7 @@ impl Transport {
     /// The zone of a registry's host, which decides where it may send us.
     pub(crate) async fn zone(&self, url: &Url) -> Zone {
         // Behind a proxy names are the proxy's business, and often unknown here.
-        if self.proxies.of(url).is_some() {
+        if self.proxies.for_url(url).is_some() {
             Zone::Public
         } else {
             self.names.zone(url.host_str().unwrap_or_default()).await
@@ -175,7 +175,7 @@ impl Transport {
     /// Sends one request without its private headers, and waits for the head of its answer.
     async fn once(&self, trust: &Trust, request: Request) -> Result<Response, Failure> {
         let host = shown(&request.url);
-        let proxy = self.proxies.of(&request.url);
+        let proxy = self.proxies.for_url(&request.url);
         // A proxy is where the user put it, and connects by its own rules.
         let reach = if proxy.is_some() { Reach::Configured } else { request.reach };
         let client = self.client(ClientKey { trust: trust.clone(), reach, proxy: proxy.clone() })?;

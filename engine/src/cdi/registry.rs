@@ -27,31 +27,21 @@ pub struct Registry {
 
 /// A requested device cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the fields")]
 pub enum CdiError {
     /// No file describes it.
     #[error("there is no CDI device {name}: {reason}")]
     Unknown {
-        /// Its name.
         name: String,
         /// The available devices, or why there are none.
         reason: String,
     },
     /// Two files of one folder describe it.
     #[error("the CDI device {name} is described twice, by {} and {}; remove one of the two", files[0].display(), files[1].display())]
-    Conflict {
-        /// Its name.
-        name: String,
-        /// The files.
-        files: [PathBuf; 2],
-    },
+    Conflict { name: String, files: [PathBuf; 2] },
     /// Its description uses a feature that orch does not support.
     #[error("{}: {what}", file.display())]
-    Unsupported {
-        /// The file.
-        file: PathBuf,
-        /// The feature.
-        what: String,
-    },
+    Unsupported { file: PathBuf, what: String },
 }
 
 impl Registry {

@@ -12,31 +12,19 @@ pub(super) const ENGINE_LEAF_GROUP: &str = "engine";
 
 /// A control group operation failed.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the fields")]
 pub enum CgroupError {
     /// A file could not be read.
     #[error("cannot read {}", path.display())]
-    Read {
-        /// The file.
-        path: PathBuf,
-        /// The cause.
-        source: io::Error,
-    },
+    Read { path: PathBuf, source: io::Error },
     /// A file could not be written.
     #[error("cannot write {value:?} to {}", path.display())]
-    Write {
-        /// The file.
-        path: PathBuf,
-        /// The value.
-        value: String,
-        /// The cause.
-        source: io::Error,
-    },
+    Write { path: PathBuf, value: String, source: io::Error },
     /// A group could not be created.
     #[error("cannot create the control group {}", path.display())]
     Create {
         /// The group's directory.
         path: PathBuf,
-        /// The cause.
         source: io::Error,
     },
     /// A group could not be removed.
@@ -44,34 +32,22 @@ pub enum CgroupError {
     Remove {
         /// The group's directory.
         path: PathBuf,
-        /// The cause.
         source: io::Error,
     },
     /// A file has unexpected content.
     #[error("{} has unexpected content {content:?}", path.display())]
-    Content {
-        /// The file.
-        path: PathBuf,
-        /// Its content.
-        content: String,
-    },
+    Content { path: PathBuf, content: String },
     /// No hierarchy is mounted.
     #[error("no control group file system is mounted; mount cgroup2 at /sys/fs/cgroup")]
     NotMounted,
     /// The host lacks a controller.
     #[error("{what} needs the {controller} controller, which this host does not have")]
-    NoController {
-        /// The limit.
-        what: String,
-        /// Its controller.
-        controller: &'static str,
-    },
+    NoController { what: String, controller: &'static str },
     /// The device filter was refused.
     #[error("cannot {action} the device filter")]
     DeviceFilter {
         /// `load` or `attach`.
         action: &'static str,
-        /// The cause.
         source: io::Error,
     },
     /// The group did not freeze, thaw or empty in time.
@@ -79,25 +55,15 @@ pub enum CgroupError {
     Timeout {
         /// The group's directory.
         path: PathBuf,
-        /// The expected change.
         what: &'static str,
-        /// The timeout.
         seconds: u64,
     },
     /// An invalid limit.
     #[error("{limit}: {problem}")]
-    Limit {
-        /// Its name.
-        limit: &'static str,
-        /// The problem.
-        problem: String,
-    },
+    Limit { limit: &'static str, problem: String },
     /// A path that would leave the engine's tree.
     #[error("the control group path {path:?} is not a plain relative path")]
-    Path {
-        /// The path.
-        path: String,
-    },
+    Path { path: String },
 }
 
 impl CgroupError {

@@ -17,23 +17,18 @@ const LOCK_FILE: &str = "lock";
 
 /// The data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the fields")]
 pub enum DataDirError {
     /// Another engine uses it.
     #[error("{path} is in use by another orch (pid {holder})")]
     InUse {
-        /// The data directory.
         path: PathBuf,
         /// The pid in the lock file.
         holder: String,
     },
     /// Not a data directory of orch, or one of a later version.
     #[error("{path} is not a data directory that this version of orch can use: {why}")]
-    Foreign {
-        /// The directory.
-        path: PathBuf,
-        /// The reason.
-        why: String,
-    },
+    Foreign { path: PathBuf, why: String },
     /// A file operation.
     #[error(transparent)]
     Io(#[from] IoError),

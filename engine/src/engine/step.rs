@@ -25,7 +25,7 @@ impl Engine {
             return Err(EngineError::Phase { name: container.name(), phase, wanted: "take its files" });
         }
         let upper = container.directory.join("upper");
-        into.take(&upper)
+        into.move_upper(&upper)
             .and_then(|()| self.images().restore_engine_directories(into, lower))
             .map_err(IoError::on("take the files of", &upper))?;
         Ok(())

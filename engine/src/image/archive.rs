@@ -18,13 +18,13 @@ const MAX_EXTENSION_BYTES: u64 = 1 << 20;
 
 /// An archive cannot be read.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the fields")]
 pub enum ArchiveError {
     /// The source failed or ended early.
     #[error("cannot read the archive at byte {offset}")]
     Read {
         /// Bytes of the uncompressed archive read so far.
         offset: u64,
-        /// The cause.
         #[source]
         source: io::Error,
     },
@@ -33,18 +33,12 @@ pub enum ArchiveError {
     Truncated(u64),
     /// A block is not a tar header.
     #[error("not a tar archive, or a damaged one: the header at byte {offset} {reason}")]
-    Header {
-        /// Its position.
-        offset: u64,
-        /// What is wrong.
-        reason: String,
-    },
+    Header { offset: u64, reason: String },
     /// Larger than the limit.
     #[error("{what} at byte {offset} is larger than the limit of {limit}")]
     TooLarge {
         /// The part of the archive.
         what: &'static str,
-        /// Its position.
         offset: u64,
         /// In bytes or parts.
         limit: u64,
@@ -290,7 +284,7 @@ impl<R: Read> Archive<R> {
                         return Err(self.bad("has a sparse map that does not end"));
                     }
                     self.read_stored(&mut block)?;
-                    if let Some(extents) = map.take(&block).map_err(|reason| self.bad(reason))? {
+                    if let Some(extents) = map.add_block(&block).map_err(|reason| self.bad(reason))? {
                         break extents;
                     }
                 }

@@ -93,7 +93,7 @@ impl NewLayer {
     ///
     /// # Errors
     /// Those of rename(2).
-    pub(crate) fn take(&self, upper: &Path) -> io::Result<()> {
+    pub(crate) fn move_upper(&self, upper: &Path) -> io::Result<()> {
         std::fs::remove_dir(self.directory())?;
         std::fs::rename(upper, self.directory())
     }
@@ -114,7 +114,7 @@ impl Drop for Hold {
 
 impl ImageStore {
     /// Creates a hold, which protects layers from removal until it is dropped.
-    pub fn hold(&self) -> Hold {
+    pub fn hold_layers(&self) -> Hold {
         let mut held = lock(&self.held);
         let number = held.last_key_value().map_or(0, |(last, _)| last + 1);
         held.insert(number, Vec::new());
@@ -152,7 +152,7 @@ impl ImageStore {
     pub fn directories(&self, layers: &[BuiltLayer]) -> Result<Vec<PathBuf>, ImageError> {
         let chains: Vec<Digest> = (1..=layers.len()).filter_map(|count| chain_of(&layers[..count])).collect();
         if chains.iter().any(|chain| self.layers.record(*chain).is_none()) {
-            let _turn = self.turn();
+            let _turn = self.lock_layers();
             let layers = layers.iter().zip(&chains).map(|(layer, chain)| (layer.blob.digest, layer.diff_id, *chain));
             self.unpack_missing(layers)?;
         }
@@ -294,7 +294,7 @@ impl ImageStore {
     ///
     /// # Errors
     /// A full disk, a source that cannot be read, another digest.
-    pub fn take_blob(&self, layer: &BuiltLayer, mut from: impl io::Read, hold: &Hold) -> Result<(), ImageError> {
+    pub fn import_blob(&self, layer: &BuiltLayer, mut from: impl io::Read, hold: &Hold) -> Result<(), ImageError> {
         let failed = |source| store("take a cached layer", source);
         let mut writer = self.blobs.writer(layer.blob.digest == layer.diff_id).map_err(failed)?;
         io::copy(&mut io::Read::take(&mut from, layer.blob.size + 1), &mut writer).map_err(failed)?;

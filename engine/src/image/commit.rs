@@ -47,7 +47,7 @@ impl ImageStore {
             refs.images.entry(image.id).or_insert_with(|| Record::new(image.manifest, added.clone()));
             image.names.iter().for_each(|name| refs.name(image.id, &name.canonical(), &name.display()));
         }
-        draft.namings.iter().for_each(|(id, names)| refs.take_names(*id, names));
+        draft.namings.iter().for_each(|(id, names)| refs.assign_names(*id, names));
         // An existing image keeps its manifest, and the layer blobs of that manifest.
         let another_form = draft.images.iter().any(|image| refs.images[&image.id].manifest != image.manifest);
         let result = publish().map_err(failed).and_then(|()| self.write_refs(&mut state, refs));
@@ -61,7 +61,7 @@ impl ImageStore {
 
     /// Unpacks missing layers of an image from its blobs.
     pub(super) fn repair(&self, id: Digest) -> Result<(), ImageError> {
-        let _turn = self.turn();
+        let _turn = self.lock_layers();
         let documents = self.documents(&mut self.state(), id)?;
         let layers = documents.manifest.layers.iter().zip(&documents.config.rootfs.diff_ids).zip(&documents.chains);
         self.unpack_missing(layers.map(|((blob, diff_id), chain)| (blob.digest, *diff_id, *chain)))

@@ -10,18 +10,14 @@ use super::unpack::UnpackError;
 
 /// An image operation failed.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the fields")]
 pub enum ImageError {
     /// No image has this name or id.
     #[error("no such image: {0}")]
     NotFound(String),
     /// An ambiguous id prefix.
     #[error("{prefix:?} is the beginning of several image ids: {}", candidates.join(", "))]
-    Ambiguous {
-        /// The prefix.
-        prefix: String,
-        /// The matching ids.
-        candidates: Vec<String>,
-    },
+    Ambiguous { prefix: String, candidates: Vec<String> },
     /// Not a reference.
     #[error(transparent)]
     Reference(#[from] ReferenceError),
@@ -30,38 +26,28 @@ pub enum ImageError {
     InUse(String),
     /// Removing by id an image with several names would also remove names that were not given.
     #[error("image {id} has several names: {}; remove them one by one, or force", names.join(", "))]
-    SeveralNames {
-        /// The image.
-        id: Digest,
-        /// Its names.
-        names: Vec<String>,
-    },
+    SeveralNames { id: Digest, names: Vec<String> },
     /// The store's files could not be read or written.
     #[error("cannot {doing}{}", hint(source))]
     Store {
         /// The failed operation and its object.
         doing: String,
-        /// The cause.
         #[source]
         source: io::Error,
     },
     /// A layer could not be unpacked.
     #[error("cannot unpack {layer}{}", source.io().map(hint).unwrap_or_default())]
     Unpack {
-        /// The layer.
         layer: String,
-        /// The cause.
         #[source]
         source: UnpackError,
     },
     /// Digest mismatch.
     #[error("{what} has the digest {actual} instead of {expected}: it is damaged or not what it claims to be")]
     Digest {
-        /// The object.
         what: String,
         /// The digest in the document.
         expected: Digest,
-        /// The computed digest.
         actual: Digest,
     },
     /// An archive of images is invalid.
@@ -71,6 +57,7 @@ pub enum ImageError {
 
 /// An archive of images cannot be loaded.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the fields")]
 pub enum LoadError {
     /// The archive itself is unreadable.
     #[error("cannot read the archive of images")]
@@ -82,28 +69,17 @@ pub enum LoadError {
     NotImages,
     /// An invalid document.
     #[error("{document} of the archive {reason}")]
-    Document {
-        /// Its name.
-        document: String,
-        /// What is wrong.
-        reason: String,
-    },
+    Document { document: String, reason: String },
     /// A document references a missing member.
     #[error("{document} of the archive names {member:?}, which is not in it")]
     Missing {
         /// The document's name.
         document: String,
-        /// The missing member.
         member: String,
     },
     /// No image for this machine.
     #[error("the archive has no image for {wanted}; it has {}", found.join(", "))]
-    Platform {
-        /// The requested platform.
-        wanted: Platform,
-        /// The available platforms.
-        found: Vec<String>,
-    },
+    Platform { wanted: Platform, found: Vec<String> },
     /// Too many members.
     #[error("the archive has more than {0} members")]
     TooManyMembers(usize),
@@ -111,21 +87,15 @@ pub enum LoadError {
 
 /// An image cannot be transferred.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the fields")]
 pub enum TransferError {
     /// An inconsistent offer.
     #[error("the description of image {id} {reason}")]
-    Offer {
-        /// The image.
-        id: Digest,
-        /// What is wrong.
-        reason: String,
-    },
+    Offer { id: Digest, reason: String },
     /// An image for another platform.
     #[error("image {id} is for {found}, but this machine is {wanted}")]
     Platform {
-        /// The image.
         id: Digest,
-        /// Its platform.
         found: String,
         /// The platform of this machine.
         wanted: String,
@@ -143,7 +113,7 @@ pub enum TransferError {
         "{} are needed on the disk of {disk}, but only {} are free there: free {}, for example with `orch image prune --all`",
         human_size(*needed), human_size(*free), human_size(needed.saturating_sub(*free))
     )]
-    NoRoom {
+    NoSpace {
         /// Bytes that the transfer needs.
         needed: u64,
         /// Bytes that are free.
@@ -154,22 +124,19 @@ pub enum TransferError {
     /// Digest mismatch.
     #[error("blob {expected} was received with the digest {actual}: it is damaged or not what it claims to be")]
     Digest {
-        /// The requested digest.
         expected: Digest,
-        /// The computed digest.
         actual: Digest,
         /// Whether the transfer was resumed. The whole blob is discarded: transferring it again from the start may help.
         was_resumed: bool,
     },
     /// Size mismatch.
-    #[error("blob {digest} came with {came} bytes, but {promised} were promised")]
+    #[error("blob {digest} came with {received} bytes, but {promised} were promised")]
     Size {
-        /// The blob.
         digest: Digest,
         /// The size in the manifest.
         promised: u64,
         /// The received size; for a blob that is too long, up to where the transfer was aborted.
-        came: u64,
+        received: u64,
     },
     /// The blob does not belong to an offered image.
     #[error("blob {0} is not expected: offer its image first")]
@@ -177,7 +144,6 @@ pub enum TransferError {
     /// Blobs are missing.
     #[error("image {id} is not complete: {missing} blobs are missing")]
     Incomplete {
-        /// The image.
         id: Digest,
         /// Their number.
         missing: usize,
@@ -194,7 +160,7 @@ impl TransferError {
     /// Whether this host has no space left for the image.
     pub fn is_disk_full(&self) -> bool {
         match self {
-            Self::NoRoom { .. } => true,
+            Self::NoSpace { .. } => true,
             Self::Store(ImageError::Store { source, .. }) => is_disk_full(source),
             Self::Store(ImageError::Unpack { source, .. }) => source.io().is_some_and(is_disk_full),
             _ => false,

@@ -21,11 +21,10 @@ pub struct PruneFilter {
 
 /// An invalid filter.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the fields")]
 #[error("invalid filter {filter:?}: {reason}")]
 pub struct FilterError {
-    /// The filter.
     pub filter: String,
-    /// What is wrong.
     pub reason: String,
 }
 

@@ -31,12 +31,12 @@ fn pull_resumes_after_a_full_disk_at_any_operation() {
     for operations in 0.. {
         let home = tempfile::tempdir_in("/dev/shm").unwrap();
         drop(ImageStore::open(home.path()).unwrap());
-        let room = Arc::new(Full(AtomicUsize::new(usize::MAX)));
+        let disk = Arc::new(Full(AtomicUsize::new(usize::MAX)));
         let store =
-            ImageStore::open_on(home.path().to_owned(), UnpackLimits::default(), Disk::watched(room.clone())).unwrap();
-        room.0.store(operations, Ordering::SeqCst);
+            ImageStore::open_on(home.path().to_owned(), UnpackLimits::default(), Disk::watched(disk.clone())).unwrap();
+        disk.0.store(operations, Ordering::SeqCst);
         let result = remote.pull(&store, 2);
-        room.0.store(usize::MAX, Ordering::SeqCst);
+        disk.0.store(usize::MAX, Ordering::SeqCst);
         let Err(error) = result else { break };
         failures += 1;
         let text = error.to_string();

@@ -66,7 +66,7 @@ impl ImageStore {
     pub fn load(&self, source: impl Read) -> Result<Vec<Loaded>, ImageError> {
         let mut members = self.spool(source)?;
         let images = describe(&members)?;
-        let _turn = self.turn();
+        let _turn = self.lock_layers();
         let mut draft = Draft::default();
         let mut loaded = Vec::new();
         let mut keep = BTreeSet::new();

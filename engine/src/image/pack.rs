@@ -132,17 +132,17 @@ impl ImageStore {
         let mut blobs = Vec::new();
         let mut fresh = Vec::new();
         let mut is_changed = false;
-        for ((came, layer), sources) in layers {
+        for ((stored, layer), sources) in layers {
             let is_plain = layer.is_plain()?;
             let (descriptor, content) = match (is_plain, compression) {
-                (false, _) => (came.clone(), Content::File(layer.file)),
-                (true, PushCompression::Zstd) => layer.zstd(&came)?,
+                (false, _) => (stored.clone(), Content::File(layer.file)),
+                (true, PushCompression::Zstd) => layer.zstd(&stored)?,
                 (true, PushCompression::Gzip) => {
-                    let known = refs.images.values().find_map(|record| record.gzip.get(&came.digest));
-                    let is_outdated = lock(&self.outdated_gzip).contains(&came.digest);
+                    let known = refs.images.values().find_map(|record| record.gzip.get(&stored.digest));
+                    let is_outdated = lock(&self.outdated_gzip).contains(&stored.digest);
                     match known.filter(|known| known.form == gzip::GZIP_FORM && !is_outdated) {
                         Some(known) => {
-                            let descriptor = described(&came, media::LAYER_GZIP, known.digest, known.size);
+                            let descriptor = described(&stored, media::LAYER_GZIP, known.digest, known.size);
                             let outdated = Arc::clone(&self.outdated_gzip);
                             (
                                 descriptor,
@@ -151,16 +151,16 @@ impl ImageStore {
                         }
                         None => {
                             let (file, digest, size) = layer.gzip()?;
-                            fresh.push((came.digest, GzipForm { form: gzip::GZIP_FORM, digest, size }));
-                            (described(&came, media::LAYER_GZIP, digest, size), Content::File(Arc::new(file)))
+                            fresh.push((stored.digest, GzipForm { form: gzip::GZIP_FORM, digest, size }));
+                            (described(&stored, media::LAYER_GZIP, digest, size), Content::File(Arc::new(file)))
                         }
                     }
                 }
             };
             if is_plain {
-                rename(&mut document, came.digest, &descriptor);
+                rename(&mut document, stored.digest, &descriptor);
             }
-            is_changed |= descriptor.digest != came.digest;
+            is_changed |= descriptor.digest != stored.digest;
             // No registry has the newly compressed layer under the digest of the plain tar.
             let sources = if is_plain { Vec::new() } else { sources };
             blobs.push(PackedBlob { descriptor, sources, content: Box::new(content) });
@@ -233,7 +233,7 @@ impl Layer {
         Ok((target.file, digest, size))
     }
 
-    fn zstd(self, came: &Descriptor) -> io::Result<(Descriptor, Content)> {
+    fn zstd(self, stored: &Descriptor) -> io::Result<(Descriptor, Content)> {
         let file = if self.is_compressed {
             io::copy(&mut self.checked()?, &mut io::sink())?;
             self.file
@@ -246,7 +246,7 @@ impl Layer {
         let mut hasher = Hasher::default();
         io::copy(&mut BufReader::with_capacity(256 << 10, Positioned { file: Arc::clone(&file), at: 0 }), &mut hasher)?;
         let (digest, size) = hasher.finish();
-        Ok((described(came, media::LAYER_ZSTD, digest, size), Content::File(file)))
+        Ok((described(stored, media::LAYER_ZSTD, digest, size), Content::File(file)))
     }
 }
 
@@ -325,14 +325,14 @@ impl Write for Hashed {
     }
 }
 
-fn described(came: &Descriptor, media_type: &str, digest: Digest, size: u64) -> Descriptor {
-    Descriptor { media_type: media_type.to_owned(), digest, size, ..came.clone() }
+fn described(stored: &Descriptor, media_type: &str, digest: Digest, size: u64) -> Descriptor {
+    Descriptor { media_type: media_type.to_owned(), digest, size, ..stored.clone() }
 }
 
 /// Replaces a layer's descriptor in a manifest by that of another form; other fields of the layer stay.
-fn rename(manifest: &mut Value, came: Digest, descriptor: &Descriptor) {
-    let came = Value::from(came.to_string());
-    for layer in manifest["layers"].as_array_mut().into_iter().flatten().filter(|layer| layer["digest"] == came) {
+fn rename(manifest: &mut Value, stored: Digest, descriptor: &Descriptor) {
+    let stored = Value::from(stored.to_string());
+    for layer in manifest["layers"].as_array_mut().into_iter().flatten().filter(|layer| layer["digest"] == stored) {
         layer["mediaType"] = descriptor.media_type.as_str().into();
         layer["digest"] = descriptor.digest.to_string().into();
         layer["size"] = descriptor.size.into();

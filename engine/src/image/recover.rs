@@ -61,10 +61,10 @@ fn rebuild(root: &Path, blobs: &Blobs) -> io::Result<Refs> {
     for (path, digest, bytes) in blobs.list()? {
         let Some(digest) = digest.filter(|_| bytes <= MAX_DOCUMENT_BYTES) else { continue };
         let Some(id) = image_of(blobs, digest) else { continue };
-        let came = std::fs::metadata(&path).and_then(|meta| meta.modified());
-        let came =
-            came.ok().and_then(|time| jiff::Timestamp::try_from(time).ok()).unwrap_or(jiff::Timestamp::UNIX_EPOCH);
-        refs.images.entry(id).or_insert_with(|| Record::new(digest, came.to_string()));
+        let written = std::fs::metadata(&path).and_then(|meta| meta.modified());
+        let written =
+            written.ok().and_then(|time| jiff::Timestamp::try_from(time).ok()).unwrap_or(jiff::Timestamp::UNIX_EPOCH);
+        refs.images.entry(id).or_insert_with(|| Record::new(digest, written.to_string()));
     }
     Ok(refs)
 }

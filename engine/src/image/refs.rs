@@ -236,7 +236,7 @@ impl Refs {
     }
 
     /// Assigns the names of an offer that no other image has received later, with their registries' answers.
-    pub(crate) fn take_names(&mut self, id: Digest, names: &[Naming]) {
+    pub(crate) fn assign_names(&mut self, id: Digest, names: &[Naming]) {
         for naming in names {
             let Ok(reference) = Reference::parse(&naming.name) else { continue };
             // A name with a digest is not a tag: it only records how the registry knows the image.

@@ -31,16 +31,16 @@ impl Remote {
 
     /// Pulls the image, with this many transfers per blob.
     pub(super) fn pull(&self, store: &ImageStore, transfers: usize) -> Result<(), TransferError> {
-        for lack in store.lacks(&self.offer)? {
-            let blob = self.blobs.iter().find(|blob| Digest::of(blob) == lack.digest);
+        for missing in store.missing_blobs(&self.offer)? {
+            let blob = self.blobs.iter().find(|blob| Digest::of(blob) == missing.digest);
             let blob = blob.expect("only what the offer names is missing");
             for transfer in 1..=transfers {
-                let mut taking = store.take(lack.digest, false)?;
+                let mut incoming = store.begin_transfer(missing.digest, false)?;
                 let end = blob.len() * transfer / transfers;
-                let from = usize::try_from(taking.came()).map_or(end, |came| came.min(end));
-                taking.read(&blob[from..end], false).map_err(|source| super::store("take a blob", source))?;
+                let from = usize::try_from(incoming.received()).map_or(end, |received| received.min(end));
+                incoming.read(&blob[from..end], false).map_err(|source| super::store("take a blob", source))?;
                 if transfer == transfers {
-                    store.taken(taking)?;
+                    store.finish_transfer(incoming)?;
                 }
             }
         }

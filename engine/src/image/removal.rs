@@ -75,7 +75,7 @@ impl ImageStore {
     /// refused. `force` removes all names of an image given by id, and all names of a used one: the files that containers need stay until
     /// [`ImageStore::prune`] finds them unused.
     pub fn remove(&self, reference: &str, used: &BTreeSet<Digest>, force: bool) -> Result<Removed, ImageError> {
-        let _turn = self.turn();
+        let _turn = self.lock_layers();
         let mut state = self.state();
         let id = find(&state.refs, reference)?;
         let mut refs = state.refs.clone();
@@ -116,7 +116,7 @@ impl ImageStore {
 
     /// Removes images that no container uses and that the filter matches.
     pub fn prune_matching(&self, used: &BTreeSet<Digest>, filter: &PruneFilter) -> Result<Pruned, ImageError> {
-        let _turn = self.turn();
+        let _turn = self.lock_layers();
         let mut state = self.state();
         let mut refs = state.refs.clone();
         let mut pruned = Pruned::default();
@@ -155,7 +155,7 @@ impl ImageStore {
         let mut state = self.state();
         let failed = |source| store("measure the image store", source);
         let mut usage = DiskUsage { images: state.refs.images.len(), ..DiskUsage::default() };
-        usage.build_steps = self.steps().len();
+        usage.build_steps = self.cache_entries().len();
         let steps = self.needed_by_builds();
         let ids = state.refs.images.keys().copied().collect();
         let images = self.needed(&mut state, ids)?;
@@ -268,7 +268,7 @@ impl ImageStore {
     fn needed_by_builds(&self) -> Needed {
         let mut needed = Needed::default();
         let held: Vec<Vec<BuiltLayer>> = lock(&self.held).values().flatten().cloned().collect();
-        for layers in held.iter().chain(&self.steps.layers()) {
+        for layers in held.iter().chain(&self.build_cache.layers()) {
             let diff_ids: Vec<Digest> = layers.iter().map(|layer| layer.diff_id).collect();
             needed.chains.extend(chains(&diff_ids));
             needed.blobs.extend(layers.iter().map(|layer| layer.blob.digest));

@@ -1,6 +1,6 @@
 //! Transfers images into the store, blob by blob, from other nodes and from registries.
 //!
-//! An [`Offer`] describes an image. [`ImageStore::lacks`] returns the missing blobs, each is received by a [`Taking`], and
+//! An [`Offer`] describes an image. [`ImageStore::missing_blobs`] returns the missing blobs, each is received by a [`BlobTransfer`], and
 //! [`ImageStore::adopt`] makes the image visible once it is complete. The caller keeps no state between these steps: complete blobs wait
 //! here for the rest of their image, and parts of others are on disk, where the next transfer resumes them, also after a restart. Layers
 //! are unpacked during the transfer (see [`super::pipeline`]).
@@ -16,13 +16,13 @@ use std::time::Instant;
 
 use orch_oci::{Digest, chains};
 
+use super::blob_transfer::{BlobTransfer, Claim};
 use super::blobs::FreshBlob;
 use super::commit::{Draft, NewImage};
 use super::error::{ImageError, TransferError, store};
 use super::load::check_diff_id;
 use super::offer::{Checked, MissingContent, Offer, check};
 use super::pipeline::{EarlyLayer, Place, Ticket};
-use super::taking::{Claim, Taking};
 use super::transit::{Arrived, Expected, TRANSFER_TIMEOUT, Transit};
 use super::unpack::settle;
 use super::{Image, ImageStore, MAX_BLOBS};
@@ -42,25 +42,25 @@ impl ImageStore {
     }
 
     /// Validates an offer and returns the blobs that are neither stored nor waiting. From now on they are expected.
-    pub fn lacks(&self, offer: &Offer) -> Result<Vec<MissingContent>, TransferError> {
+    pub fn missing_blobs(&self, offer: &Offer) -> Result<Vec<MissingContent>, TransferError> {
         let checked = check(offer)?;
-        let lacks = self.missing(offer, &checked);
+        let wanted = self.missing(offer, &checked);
         let places = self.places(&checked);
         let mut transit = self.transit();
         transit.remove_expired();
-        if transit.expected.len() + transit.arrived.len() + lacks.len() > MAX_BLOBS {
+        if transit.expected.len() + transit.arrived.len() + wanted.len() > MAX_BLOBS {
             return Err(TransferError::TooMuch);
         }
         let until = Instant::now() + TRANSFER_TIMEOUT;
-        for lack in &lacks {
-            let place = places.get(&lack.digest).copied().unwrap_or(Place::Known);
-            transit.expected.insert(lack.digest, Expected { size: lack.size, place, until });
+        for missing in &wanted {
+            let place = places.get(&missing.digest).copied().unwrap_or(Place::Known);
+            transit.expected.insert(missing.digest, Expected { size: missing.size, place, until });
         }
-        if !lacks.is_empty() {
+        if !wanted.is_empty() {
             let layers = checked.manifest.layers.iter().map(|layer| layer.digest).collect();
             transit.wanted.insert(offer.id, (layers, until));
         }
-        Ok(lacks)
+        Ok(wanted)
     }
 
     /// The positions of layers that are not unpacked yet, by their blobs.
@@ -89,51 +89,51 @@ impl ImageStore {
         absent.collect()
     }
 
-    /// Starts or resumes the transfer of an expected blob: [`Taking::came`] is the offset of the first missing byte. `compressed`: the
+    /// Starts or resumes the transfer of an expected blob: [`BlobTransfer::received`] is the offset of the first missing byte. `compressed`: the
     /// source sends it compressed with zstd, and it is kept that way; such a transfer always starts with the first byte.
-    pub fn take(&self, digest: Digest, compressed: bool) -> Result<Taking, TransferError> {
+    pub fn begin_transfer(&self, digest: Digest, compressed: bool) -> Result<BlobTransfer, TransferError> {
         let (expected, is_alone) = {
             let mut transit = self.transit();
             let expected = transit.expected.get(&digest).copied().ok_or(TransferError::Unexpected(digest))?;
             // No part is written for a blob that is complete already.
             let is_free = !compressed && !transit.arrived.contains_key(&digest) && !self.blobs.has(digest);
-            (expected, is_free && transit.taken.insert(digest))
+            (expected, is_free && transit.claimed.insert(digest))
         };
-        let lack = MissingContent { digest, size: expected.size };
+        let missing = MissingContent { digest, size: expected.size };
         let claim = is_alone.then(|| Claim::new(&self.transit, digest));
-        let taking = Taking::new(self, lack, compressed, expected.place, claim)
+        let incoming = BlobTransfer::new(self, missing, compressed, expected.place, claim)
             .map_err(|source| store(format!("begin blob {digest}"), source))?;
-        self.check_room(lack.size.saturating_sub(taking.came()))?;
-        Ok(taking)
+        self.check_disk_space(missing.size.saturating_sub(incoming.received()))?;
+        Ok(incoming)
     }
 
     /// Verifies a complete blob, which then waits for the rest of its image.
-    pub fn taken(&self, taking: Taking) -> Result<(), TransferError> {
-        let (lack, came) = (taking.lack(), taking.came());
-        if came != lack.size {
-            return Err(TransferError::Size { digest: lack.digest, promised: lack.size, came });
+    pub fn finish_transfer(&self, incoming: BlobTransfer) -> Result<(), TransferError> {
+        let (missing, received) = (incoming.missing(), incoming.received());
+        if received != missing.size {
+            return Err(TransferError::Size { digest: missing.digest, promised: missing.size, received });
         }
-        let was_resumed = taking.was_resumed();
+        let was_resumed = incoming.was_resumed();
         let (mut blob, layer, _claim) =
-            taking.finish().map_err(|source| store(format!("keep blob {}", lack.digest), source))?;
-        if blob.digest != lack.digest {
+            incoming.finish().map_err(|source| store(format!("keep blob {}", missing.digest), source))?;
+        if blob.digest != missing.digest {
             let actual = blob.digest;
             blob.discard();
-            return Err(TransferError::Digest { expected: lack.digest, actual, was_resumed });
+            return Err(TransferError::Digest { expected: missing.digest, actual, was_resumed });
         }
         // Synced now, while other layers are still being transferred.
-        blob.sync().map_err(|source| store(format!("keep blob {}", lack.digest), source))?;
+        blob.sync().map_err(|source| store(format!("keep blob {}", missing.digest), source))?;
         let mut transit = self.transit();
-        transit.extend_deadline(lack.digest);
-        transit.expected.remove(&lack.digest);
-        if let Some(arrived) = transit.arrived.get_mut(&lack.digest) {
+        transit.extend_deadline(missing.digest);
+        transit.expected.remove(&missing.digest);
+        if let Some(arrived) = transit.arrived.get_mut(&missing.digest) {
             // Another image's transfer has completed it meanwhile.
             arrived.until = Instant::now() + TRANSFER_TIMEOUT;
             drop(transit);
             blob.discard();
             return Ok(());
         }
-        transit.arrived.insert(lack.digest, Arrived { blob, layer, until: Instant::now() + TRANSFER_TIMEOUT });
+        transit.arrived.insert(missing.digest, Arrived { blob, layer, until: Instant::now() + TRANSFER_TIMEOUT });
         Ok(())
     }
 
@@ -141,13 +141,13 @@ impl ImageStore {
     pub fn adopt(&self, offer: &Offer) -> Result<Image, TransferError> {
         let checked = check(offer)?;
         {
-            let _turn = self.turn();
+            let _turn = self.lock_layers();
             let missing = self.missing(offer, &checked).len();
             if missing > 0 {
                 return Err(TransferError::Incomplete { id: offer.id, missing });
             }
             if self.state().refs.images.contains_key(&offer.id) {
-                self.take_names(offer)?;
+                self.assign_names(offer)?;
             } else {
                 let (mut draft, _claims) = self.assemble(offer, &checked)?;
                 draft.namings.push((offer.id, offer.names.clone()));
@@ -169,7 +169,7 @@ impl ImageStore {
             for layer in &checked.manifest.layers {
                 if let Some(arrived) = transit.arrived.remove(&layer.digest) {
                     fresh.insert(layer.digest, arrived.blob);
-                    if transit.taken.insert(layer.digest) {
+                    if transit.claimed.insert(layer.digest) {
                         claims.push(Claim::new(&self.transit, layer.digest));
                     }
                     early.extend(arrived.layer.map(|early| (layer.digest, early)));
@@ -219,10 +219,10 @@ impl ImageStore {
     }
 
     /// Assigns names to an existing image.
-    fn take_names(&self, offer: &Offer) -> Result<(), ImageError> {
+    fn assign_names(&self, offer: &Offer) -> Result<(), ImageError> {
         let mut state = self.state();
         let mut refs = state.refs.clone();
-        refs.take_names(offer.id, &offer.names);
+        refs.assign_names(offer.id, &offer.names);
         if refs == state.refs { Ok(()) } else { self.write_refs(&mut state, refs) }
     }
 }

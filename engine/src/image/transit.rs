@@ -17,7 +17,7 @@ pub(super) struct Transit {
     /// Missing blobs of offered images.
     pub(super) expected: BTreeMap<Digest, Expected>,
     /// Blobs whose part is being written.
-    pub(super) taken: BTreeSet<Digest>,
+    pub(super) claimed: BTreeSet<Digest>,
     /// Complete blobs that wait for their image.
     pub(super) arrived: BTreeMap<Digest, Arrived>,
     /// Images that are being transferred: all of their layers, including existing ones, and the deadline.
@@ -65,6 +65,6 @@ impl Transit {
     pub(super) fn wanted(&mut self) -> BTreeSet<Digest> {
         self.remove_expired();
         let layers = self.wanted.values().flat_map(|(layers, _)| layers);
-        layers.chain(self.arrived.keys()).chain(&self.taken).copied().collect()
+        layers.chain(self.arrived.keys()).chain(&self.claimed).copied().collect()
     }
 }

@@ -31,11 +31,11 @@ const FOLLOW_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A log could not be read.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the fields")]
 #[error("read the log in {directory}")]
 pub struct LogError {
     /// The container's directory.
     pub directory: PathBuf,
-    /// The cause.
     #[source]
     pub source: io::Error,
 }

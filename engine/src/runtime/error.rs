@@ -9,6 +9,7 @@ use crate::seccomp;
 
 /// An invalid or impossible configuration.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the fields")]
 pub enum PrepareError {
     /// An invalid value.
     #[error("{field}: {problem}")]
@@ -23,7 +24,6 @@ pub enum PrepareError {
     NotRunning {
         /// The container's id.
         id: ContainerId,
-        /// The namespace.
         namespace: &'static str,
     },
     /// The user does not exist in the image.
@@ -31,12 +31,7 @@ pub enum PrepareError {
     User(#[from] UserError),
     /// The image's layers or a device could not be read.
     #[error("cannot read {}", path.display())]
-    Read {
-        /// The path.
-        path: PathBuf,
-        /// The cause.
-        source: io::Error,
-    },
+    Read { path: PathBuf, source: io::Error },
     /// The system-call filter is invalid.
     #[error("seccomp")]
     Filter(#[from] seccomp::ProfileError),
@@ -45,10 +40,7 @@ pub enum PrepareError {
     Resources(#[from] CgroupError),
     /// The process to join has exited.
     #[error("the container's process {pid} is no longer running")]
-    Gone {
-        /// Its pid.
-        pid: i32,
-    },
+    Gone { pid: i32 },
 }
 
 impl PrepareError {
@@ -59,6 +51,7 @@ impl PrepareError {
 
 /// A user or group could not be resolved.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the fields")]
 pub enum UserError {
     /// The image's file does not have the name.
     #[error("{kind} {name:?} is not in the image's {file}")]
@@ -67,7 +60,6 @@ pub enum UserError {
         kind: &'static str,
         /// As written.
         name: String,
-        /// The file.
         file: &'static str,
     },
     /// A number above the limit.
@@ -80,58 +72,37 @@ pub enum UserError {
     },
     /// The file is not a regular file, or too large.
     #[error("{file} in the image is not a regular file of at most 10 MiB")]
-    NotPlain {
-        /// The file.
-        file: &'static str,
-    },
+    NotPlain { file: &'static str },
     /// The file cannot be read.
     #[error("cannot read {file} in the image")]
-    Read {
-        /// The file.
-        file: &'static str,
-        /// The cause.
-        source: io::Error,
-    },
+    Read { file: &'static str, source: io::Error },
 }
 
 /// A process could not be started.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the fields")]
 pub enum LaunchError {
     /// The control group could not be set up.
     #[error("cannot set up the control group")]
     Cgroup(#[from] CgroupError),
     /// A path in the plan could not be opened.
     #[error("cannot {action} {}", path.display())]
-    Open {
-        /// The operation.
-        action: &'static str,
-        /// The path.
-        path: PathBuf,
-        /// The cause.
-        source: io::Error,
-    },
+    Open { action: &'static str, path: PathBuf, source: io::Error },
     /// The layers could not be mounted.
     #[error("cannot mount the layers as a root file system ({what})")]
     Overlay {
         /// The option that was refused.
         what: String,
-        /// The cause.
         source: io::Error,
     },
     /// The user namespace could not be created.
     #[error("cannot {doing}: the container's user namespace")]
-    UserNamespace {
-        /// The operation.
-        doing: &'static str,
-        /// The cause.
-        source: io::Error,
-    },
+    UserNamespace { doing: &'static str, source: io::Error },
     /// A mount that does not support idmapping.
     #[error("cannot map the owners of {} to the container's own ids (`userns_mode: auto`); its file system must support idmapped mounts (a tmpfs since Linux 6.3), or it must be mounted read-only", path.display())]
     Unmapped {
         /// The source of the mount.
         path: PathBuf,
-        /// The cause.
         source: io::Error,
     },
     /// An id outside the container's range.
@@ -139,7 +110,6 @@ pub enum LaunchError {
     ForeignId {
         /// The setting with the id.
         what: String,
-        /// The id.
         id: String,
         /// Length of the range.
         length: u32,
@@ -158,10 +128,7 @@ pub enum LaunchError {
     },
     /// The process could not be created.
     #[error("cannot create a process")]
-    Clone {
-        /// The cause.
-        source: io::Error,
-    },
+    Clone { source: io::Error },
     /// The new process failed before it executed.
     #[error("{doing}")]
     Child {
@@ -169,13 +136,11 @@ pub enum LaunchError {
         doing: String,
         /// The exit code for the client: 127 not found, 126 not executable, else 125.
         exit_code: i32,
-        /// The cause.
         source: io::Error,
     },
     /// A hook of one of its devices failed.
     #[error("the hook {path} of a device failed: {reason}")]
     Hook {
-        /// Its program.
         path: String,
         /// Its exit code or error, and its output.
         reason: String,
@@ -188,12 +153,7 @@ pub enum LaunchError {
     Unsealed,
     /// A file of the host that the launcher needs.
     #[error("cannot open {what}")]
-    Host {
-        /// Its path.
-        what: &'static str,
-        /// The cause.
-        source: io::Error,
-    },
+    Host { what: &'static str, source: io::Error },
 }
 
 impl LaunchError {

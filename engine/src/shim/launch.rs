@@ -9,11 +9,10 @@ use crate::runtime::{ExecPlan, LaunchError, LaunchPlan, LaunchTimes, Launched, L
 
 /// A fatal error of the shim.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the fields")]
 #[error("{doing}")]
 pub struct ShimError {
-    /// The failed operation.
     pub doing: &'static str,
-    /// The cause.
     #[source]
     pub source: io::Error,
 }

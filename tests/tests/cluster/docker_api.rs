@@ -370,7 +370,16 @@ fn attached_docker_clients_end_with_the_agent_and_new_ones_are_served() {
 #[test]
 fn inspect_shows_the_host_settings_of_containers_that_orch_created() {
     let host = host();
-    let options = ["--ulimit", "nofile=64:128", "--dns", "192.0.2.53", "--add-host", "db:192.0.2.7", "--device", "/dev/null:/dev/sink:w"];
+    let options = [
+        "--ulimit",
+        "nofile=64:128",
+        "--dns",
+        "192.0.2.53",
+        "--add-host",
+        "db:192.0.2.7",
+        "--device",
+        "/dev/null:/dev/sink:w",
+    ];
     host.orch(&[&["container", "create", "--name", "own"], &options[..], &["busybox", "true"]].concat()).ok();
     let shown = &get(&host, "/containers/own/json")["HostConfig"];
     assert_eq!(shown["Ulimits"], json!([{ "Name": "nofile", "Soft": 64, "Hard": 128 }]));

@@ -77,9 +77,9 @@ impl Rule {
         let mut ignored = vec![Patterns::new(&root, Ignore::parse(IGNORED_EVERYWHERE))?];
         ignored.extend(ignore_file.map(|(folder, text)| Patterns::new(folder, Ignore::parse(text))).transpose()?);
         if !watch.ignore.is_empty() {
-            ignored.push(Patterns::new(&root, Ignore::of_patterns(&watch.ignore))?);
+            ignored.push(Patterns::new(&root, Ignore::from_patterns(&watch.ignore))?);
         }
-        let included = (!watch.include.is_empty()).then(|| Patterns::new(&root, Ignore::of_patterns(&watch.include)));
+        let included = (!watch.include.is_empty()).then(|| Patterns::new(&root, Ignore::from_patterns(&watch.include)));
         Ok(Self { service: service.to_owned(), root, ignored, included: included.transpose()?, watch })
     }
 

@@ -132,7 +132,7 @@ async fn disk_usage(docker: &Docker) -> Result<message::DiskUsage, Status> {
         id: "orch".into(),
         size: i64::try_from(usage.build_cache.0).unwrap_or(i64::MAX),
         created: Some(Time::now()),
-        description: "results of build steps, and cache folders of commands".into(),
+        description: "build cache and cache mounts".into(),
         kind: "regular".into(),
     };
     Ok(message::DiskUsage { records: vec![record] })

@@ -105,7 +105,7 @@ fn context_paths(step: &Step) -> Vec<&str> {
 mod tests {
     use super::*;
 
-    fn of(dockerfile: &str) -> Needs {
+    fn parse(dockerfile: &str) -> Needs {
         needs(&BuildRequest { dockerfile: dockerfile.into(), ..BuildRequest::default() }, BTreeMap::new())
     }
 
@@ -123,12 +123,12 @@ mod tests {
             ssh: set(&["default"]),
             files: Files::Some(set(&[])),
         };
-        assert_eq!(of(dockerfile), expected);
+        assert_eq!(parse(dockerfile), expected);
     }
 
     #[test]
     fn only_used_files_of_the_context_are_needed() {
-        let files = |steps: &str| of(&format!("FROM a\n{steps}\n")).files;
+        let files = |steps: &str| parse(&format!("FROM a\n{steps}\n")).files;
         assert_eq!(files("COPY a /b/*.c /x/"), Files::Some(set(&["a", "b/*.c"])));
         assert_eq!(files("RUN --mount=type=bind,source=src,target=/src make"), Files::Some(set(&["src"])));
         assert_eq!(files("COPY <<E /x\ntext\nE"), Files::Some(set(&[])));
@@ -136,7 +136,7 @@ mod tests {
             assert_eq!(files(all), Files::All, "{all}");
         }
         for wrong in ["COPPY a b", "FROM a\nCOPY"] {
-            assert_eq!(of(wrong).files, Files::Some(set(&[])), "{wrong}");
+            assert_eq!(parse(wrong).files, Files::Some(set(&[])), "{wrong}");
         }
     }
 }

@@ -164,14 +164,14 @@ mod tests {
 
     use super::*;
 
-    fn of(pairs: &[(&str, &str)]) -> Result<Wanted, Status> {
+    fn parse(pairs: &[(&str, &str)]) -> Result<Wanted, Status> {
         let texts = pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
         wanted(&texts, &BTreeMap::from([("0".to_owned(), definition("sha256:ab"))]))
     }
 
     #[test]
     fn attributes_become_a_request() {
-        let wanted = of(&[
+        let wanted = parse(&[
             ("build-arg:X", "1"),
             ("label:com.docker.compose.project", "p"),
             ("add-hosts", "h=10.1.1.1,v6=::1"),
@@ -198,12 +198,12 @@ mod tests {
 
     #[test]
     fn remote_contexts_have_their_dockerfile_unless_the_client_sends_one() {
-        let wanted = of(&[("context", "https://example.com/a.git#main"), ("no-cache", "one,two")]).unwrap();
+        let wanted = parse(&[("context", "https://example.com/a.git#main"), ("no-cache", "one,two")]).unwrap();
         assert_eq!(wanted.context, Origin::Url("https://example.com/a.git#main".into()));
         assert_eq!(wanted.dockerfile, None);
         assert_eq!(wanted.request.no_cache_filter, ["one", "two"]);
         assert!(!wanted.request.no_cache);
-        let wanted = of(&[("context", "http://buildkit-session/abc"), ("dockerfilekey", "dockerfile")]).unwrap();
+        let wanted = parse(&[("context", "http://buildkit-session/abc"), ("dockerfilekey", "dockerfile")]).unwrap();
         assert_eq!(wanted.context, Origin::Upload("/abc".into()));
         assert_eq!(wanted.dockerfile.as_deref(), Some("dockerfile"));
     }
@@ -220,7 +220,7 @@ mod tests {
             ("context:a", "oci-layout://x@sha256:ab"),
             ("requestid", "frontend.lint"),
         ] {
-            assert!(of(&[pair]).is_err(), "{pair:?}");
+            assert!(parse(&[pair]).is_err(), "{pair:?}");
         }
     }
 }

@@ -23,29 +23,29 @@ pub(super) fn configuration(
     task: &TaskAssignment,
     id: &ContainerId,
     image: &Image,
-    mut lent: Vec<Mount>,
+    mut inherited_mounts: Vec<Mount>,
 ) -> Result<ContainerConfig, TaskFailure> {
-    let (containers, bound_volumes, cluster, owner, lenders, ephemeral) = {
+    let (containers, bound_volumes, cluster, owner, source_containers, ephemeral) = {
         let state = shared.lock();
         let bound = |v: &VolumeAssignment| Some((v.name.clone(), bound_path(v)?));
-        let lenders: Vec<_> = crate::plan::lenders(task, state.desired().into_iter())
-            .map(|(lender, read_only)| (lender.id.clone(), read_only))
+        let source_containers: Vec<_> = crate::plan::source_containers(task, state.desired().into_iter())
+            .map(|(source, read_only)| (source.id.clone(), read_only))
             .collect();
         let owner = network_owner(&state, task);
         let joined = [task.pid_of.as_ref(), task.ipc_of.as_ref(), owner.as_ref().map(|owner| &owner.id)];
         (
-            state.containers_of(joined.into_iter().flatten().chain(lenders.iter().map(|(lender, _)| lender))),
+            state.containers_of(joined.into_iter().flatten().chain(source_containers.iter().map(|(source, _)| source))),
             state.assignment.volumes.iter().filter_map(bound).collect(),
             state.assignment.cluster.clone(),
             owner,
-            lenders,
+            source_containers,
             state.locals.get(&task.id).is_some_and(|local| local.auto_remove),
         )
     };
-    for (lender, read_only) in lenders {
-        let Some(container) = containers.get(&lender) else { continue };
+    for (source, read_only) in source_containers {
+        let Some(container) = containers.get(&source) else { continue };
         let config = shared.engine.inspect(container)?.config;
-        lent.extend(crate::lower::lent(&config.mounts, read_only));
+        inherited_mounts.extend(crate::lower::inherited_mounts(&config.mounts, read_only));
     }
     let gateway = gateway(shared, owner.as_ref().unwrap_or(task));
     let resolv_conf = resolv_conf(shared, task, owner.as_ref());
@@ -58,7 +58,7 @@ pub(super) fn configuration(
         image: &image.config,
         containers: &containers,
         host: host_names(),
-        lent,
+        inherited_mounts,
         network_owner: owner.as_ref().and_then(|owner| Some((owner, containers.get(&owner.id)?.clone()))),
         host_gateway: gateway,
         resolv_conf,

@@ -16,7 +16,7 @@ use orch_spec::model::{HookSpec, ServiceSpec};
 
 use super::configuration::configuration;
 use super::outcome::TaskFailure;
-use crate::lower::{files, lent};
+use crate::lower::{files, inherited_mounts};
 use crate::observe::refresh;
 use crate::random::random_id;
 use crate::task::{Activity, ContainerState};
@@ -76,7 +76,7 @@ fn run_step(
         let image = &assignment.spec.image;
         named(format!("needs an image: {}; `orch image pull {image}` fetches it", chain(&e)))
     })?;
-    let mounts = lent(&shared.engine.inspect(container)?.config.mounts, false).collect();
+    let mounts = inherited_mounts(&shared.engine.inspect(container)?.config.mounts, false).collect();
     let mut config = configuration(shared, &assignment, &id, &image, mounts)?;
     config.ephemeral = true;
     // Marked as busy: a container whose task is not assigned would be removed.

@@ -1,4 +1,4 @@
-//! Removes unused images before their disk is full: see the rules in [`orch_engine::image::ImageStore::make_room`].
+//! Removes unused images before their disk is full: see the rules in [`orch_engine::image::ImageStore::free_disk_space`].
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,10 +25,10 @@ pub(crate) async fn free_space(shared: &Arc<Shared>, wanted: u64) {
     let shared = shared.clone();
     let freeing = tokio::task::spawn_blocking(move || {
         let used = used(&shared);
-        match shared.engine.images().make_room(&used, wanted, now_ms()) {
+        match shared.engine.images().free_disk_space(&used, wanted, now_ms()) {
             Ok(cleared) if cleared.is_short => {
                 tracing::warn!(
-                    free = cleared.room.free_bytes,
+                    free = cleared.disk_space.free_bytes,
                     wanted,
                     "the image disk is nearly full and no unused image is left to remove; see `orch system df`"
                 );

@@ -37,14 +37,14 @@ impl Download<'_> {
     /// Downloads the missing layers and adds the image to the store.
     pub(crate) async fn run(&self, offer: Offer, remote: &RemoteImage) -> Result<(), ErrorDetail> {
         let images = self.shared.engine.images();
-        let lacks = images.lacks(&offer).map_err(|error| refused(&error))?;
-        disk_space::free_space(self.shared, images.estimate(&lacks)).await;
-        images.check_fits(&lacks).map_err(|error| refused(&error))?;
+        let wanted = images.missing_blobs(&offer).map_err(|error| refused(&error))?;
+        disk_space::free_space(self.shared, images.estimate(&wanted)).await;
+        images.check_fits(&wanted).map_err(|error| refused(&error))?;
         self.progress.send_modify(|event| {
             event.stage = TransferStage::Pulling;
-            event.total = lacks.iter().map(|lack| lack.size).sum();
+            event.total = wanted.iter().map(|missing| missing.size).sum();
         });
-        let layers: Vec<BoxFuture<'_, _>> = lacks.iter().map(|lack| self.layer(remote, lack).boxed()).collect();
+        let layers: Vec<BoxFuture<'_, _>> = wanted.iter().map(|missing| self.layer(remote, missing).boxed()).collect();
         stream::iter(layers).buffer_unordered(MAX_LAYERS_PER_IMAGE).try_collect::<()>().await?;
         self.stage(TransferStage::Unpacking);
         self.adopt(offer).await
@@ -57,9 +57,9 @@ impl Download<'_> {
     }
 
     /// Downloads one layer. If its digest is wrong, it is requested again, from another server if there is one.
-    async fn layer(&self, remote: &RemoteImage, lack: &MissingContent) -> Result<(), ErrorDetail> {
+    async fn layer(&self, remote: &RemoteImage, missing: &MissingContent) -> Result<(), ErrorDetail> {
         let Ok(_turn) = self.shared.images.downloads.acquire().await else { return Ok(()) };
-        let Some(layer) = remote.layers.iter().find(|layer| layer.digest == lack.digest) else { return Ok(()) };
+        let Some(layer) = remote.layers.iter().find(|layer| layer.digest == missing.digest) else { return Ok(()) };
         let mut was_damaged = false;
         loop {
             match self.attempt(remote, layer).await? {
@@ -86,22 +86,22 @@ impl Download<'_> {
         remote: &RemoteImage,
         layer: &Descriptor,
     ) -> Result<Result<(), (TransferError, String)>, ErrorDetail> {
-        let taking = match self.shared.engine.images().take(layer.digest, false) {
-            Ok(taking) => taking,
+        let incoming = match self.shared.engine.images().begin_transfer(layer.digest, false) {
+            Ok(incoming) => incoming,
             Err(error) => return Ok(Err((error, remote.from.clone()))),
         };
-        let offset = taking.came();
+        let offset = incoming.received();
         let mut bytes = self.shared.images.registries.blob(remote, layer, offset);
         let status = bytes.status();
         self.progress.send_modify(|event| event.current += offset);
         let (sender, receiver) = mpsc::channel::<std::io::Result<Bytes>>(MAX_QUEUED_LAYER_CHUNKS);
         let shared = self.shared.clone();
         let writing = tokio::task::spawn_blocking(move || {
-            let mut taking = taking;
-            let read = taking.read(reader(receiver), false);
-            read.map(|()| shared.engine.images().taken(taking))
+            let mut incoming = incoming;
+            let read = incoming.read(reader(receiver), false);
+            read.map(|()| shared.engine.images().finish_transfer(incoming))
         });
-        let mut came = offset;
+        let mut received = offset;
         let broken = loop {
             match self.next(&mut bytes, &status).await {
                 Ok(Some(piece)) => {
@@ -110,7 +110,7 @@ impl Download<'_> {
                         // The writer has failed and returns the error.
                         break None;
                     }
-                    came += count;
+                    received += count;
                     self.progress.send_modify(|event| event.current += count);
                 }
                 Ok(None) => break None,
@@ -130,7 +130,7 @@ impl Download<'_> {
         match written {
             Err(error) => Err(disk(&error)),
             Ok(Err(error)) => {
-                self.progress.send_modify(|event| event.current = event.current.saturating_sub(came));
+                self.progress.send_modify(|event| event.current = event.current.saturating_sub(received));
                 Ok(Err((error, status.host())))
             }
             Ok(Ok(())) => Ok(Ok(())),

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use orch_api::image::{BlobStream, Holder, ImageName, ImageOffer, MissingBlob, NamedImage};
-use orch_engine::image::{Digest, MissingContent, Naming, Offer, Taking, TransferError, is_disk_full};
+use orch_engine::image::{BlobTransfer, Digest, MissingContent, Naming, Offer, TransferError, is_disk_full};
 use orch_spec::assignment::TaskAssignment;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
@@ -84,8 +84,8 @@ pub(crate) fn from_api(offer: ImageOffer) -> Result<Offer, String> {
 }
 
 /// Converts the list of missing layers to the API's type.
-pub(crate) fn missing_blobs(lacks: &[MissingContent]) -> Vec<MissingBlob> {
-    lacks.iter().map(|lack| MissingBlob { digest: lack.digest.to_string(), size: lack.size }).collect()
+pub(crate) fn missing_blobs(wanted: &[MissingContent]) -> Vec<MissingBlob> {
+    wanted.iter().map(|missing| MissingBlob { digest: missing.digest.to_string(), size: missing.size }).collect()
 }
 
 /// Fetches an image and stores the outcome in the state; the loop then plans again.
@@ -227,7 +227,7 @@ struct Fetch<'s> {
     image: &'s str,
     name: String,
     /// A partially received layer, and from how many nodes it came.
-    partial: Option<(Digest, Taking, u32)>,
+    partial: Option<(Digest, BlobTransfer, u32)>,
 }
 
 impl Fetch<'_> {
@@ -245,20 +245,20 @@ impl Fetch<'_> {
         let mut is_announced = false;
         loop {
             let store = self.shared.engine.images();
-            let lacks = store.lacks(&offer)?;
+            let wanted = store.missing_blobs(&offer)?;
             if !std::mem::replace(&mut is_announced, true) {
-                let bytes = lacks.iter().map(|lack| lack.size).sum();
-                let layers = if lacks.len() == 1 { "1 layer".to_owned() } else { format!("{} layers", lacks.len()) };
+                let bytes = wanted.iter().map(|missing| missing.size).sum();
+                let layers = if wanted.len() == 1 { "1 layer".to_owned() } else { format!("{} layers", wanted.len()) };
                 let text =
                     format!("fetching {} from {} ({layers}, {})", self.name, holder.hostname, format_bytes(bytes));
-                tracing::info!(image = self.image, node = %holder.node, layers = lacks.len(), bytes, "fetching image");
+                tracing::info!(image = self.image, node = %holder.node, layers = wanted.len(), bytes, "fetching image");
                 show_progress(self.shared, self.image, text);
             }
             // A partially received layer first.
             let partly =
-                |lack: &&MissingContent| self.partial.as_ref().is_some_and(|(digest, ..)| *digest == lack.digest);
-            let Some(lack) = lacks.iter().find(partly).or(lacks.first()).copied() else { break };
-            self.blob(&lack, holder).await?;
+                |missing: &&MissingContent| self.partial.as_ref().is_some_and(|(digest, ..)| *digest == missing.digest);
+            let Some(missing) = wanted.iter().find(partly).or(wanted.first()).copied() else { break };
+            self.blob(&missing, holder).await?;
         }
         let inner = self.shared.clone();
         let adopted = tokio::task::spawn_blocking(move || inner.engine.images().adopt(&offer).map(drop)).await;
@@ -270,11 +270,11 @@ impl Fetch<'_> {
     }
 
     /// Receives a layer, or the rest of it.
-    async fn blob(&mut self, lack: &MissingContent, holder: &Holder) -> Result<(), FetchError> {
-        let partial = self.partial.take().filter(|(digest, ..)| *digest == lack.digest);
-        let offset = partial.as_ref().map_or(0, |(_, taking, _)| taking.came());
+    async fn blob(&mut self, missing: &MissingContent, holder: &Holder) -> Result<(), FetchError> {
+        let partial = self.partial.take().filter(|(digest, ..)| *digest == missing.digest);
+        let offset = partial.as_ref().map_or(0, |(_, incoming, _)| incoming.received());
         let request =
-            self.shared.control.image_blob(self.image.to_owned(), lack.digest.to_string(), offset, holder.clone());
+            self.shared.control.image_blob(self.image.to_owned(), missing.digest.to_string(), offset, holder.clone());
         let stream = match tokio::time::timeout(SOURCE_TIMEOUT, request).await {
             Ok(Ok(stream)) => stream,
             failed => {
@@ -286,16 +286,16 @@ impl Fetch<'_> {
                 return Err(FetchError::transient(text));
             }
         };
-        let (taking, sources) = match partial {
-            Some((_, taking, sources)) => (taking, sources + 1),
-            None => (self.shared.engine.images().take(lack.digest, stream.compressed)?.from_start(), 1),
+        let (incoming, sources) = match partial {
+            Some((_, incoming, sources)) => (incoming, sources + 1),
+            None => (self.shared.engine.images().begin_transfer(missing.digest, stream.compressed)?.from_start(), 1),
         };
-        let (taking, read) = receive(taking, stream).await?;
+        let (incoming, read) = receive(incoming, stream).await?;
         if let Err(error) = read {
-            let text = format!("layer {} failed after {}: {error}", lack.digest, format_bytes(taking.came()));
+            let text = format!("layer {} failed after {}: {error}", missing.digest, format_bytes(incoming.received()));
             return Err(match error.kind() {
                 ErrorKind::ConnectionAborted | ErrorKind::TimedOut => {
-                    self.partial = Some((lack.digest, taking, sources));
+                    self.partial = Some((missing.digest, incoming, sources));
                     FetchError::transient(text)
                 }
                 // Space may be free later. The part received so far is deleted.
@@ -304,19 +304,19 @@ impl Fetch<'_> {
                 _ => FetchError::permanent(text),
             });
         }
-        let whole = taking.came() >= lack.size;
+        let whole = incoming.received() >= missing.size;
         if !whole {
             let text = format!(
                 "layer {} ended after {} of {}",
-                lack.digest,
-                format_bytes(taking.came()),
-                format_bytes(lack.size)
+                missing.digest,
+                format_bytes(incoming.received()),
+                format_bytes(missing.size)
             );
-            self.partial = Some((lack.digest, taking, sources));
+            self.partial = Some((missing.digest, incoming, sources));
             return Err(FetchError::transient(text));
         }
         let inner = self.shared.clone();
-        let kept = tokio::task::spawn_blocking(move || inner.engine.images().taken(taking)).await;
+        let kept = tokio::task::spawn_blocking(move || inner.engine.images().finish_transfer(incoming)).await;
         // If several nodes sent parts of a damaged layer, any of them may be at fault: the whole layer is fetched again.
         kept.map_err(|error| FetchError::transient(error.to_string()))?
             .map_err(|error| FetchError { is_transient: sources > 1, ..FetchError::from(error) })
@@ -324,12 +324,15 @@ impl Fetch<'_> {
 }
 
 /// Writes a layer on a thread, while this task receives it and checks the timeout.
-async fn receive(mut taking: Taking, stream: BlobStream) -> Result<(Taking, std::io::Result<()>), FetchError> {
+async fn receive(
+    mut incoming: BlobTransfer,
+    stream: BlobStream,
+) -> Result<(BlobTransfer, std::io::Result<()>), FetchError> {
     let (sender, receiver) = mpsc::channel(MAX_QUEUED_LAYER_CHUNKS);
     let BlobStream { compressed, mut bytes } = stream;
     let writing = tokio::task::spawn_blocking(move || {
-        let read = taking.read(reader(receiver), compressed);
-        (taking, read)
+        let read = incoming.read(reader(receiver), compressed);
+        (incoming, read)
     });
     loop {
         let piece = match tokio::time::timeout(SOURCE_TIMEOUT, bytes.next()).await {

@@ -174,7 +174,7 @@ impl Transfer<'_> {
 
     /// Fetches the image from another node; `false` if none has it.
     async fn fetch_from_node(&self, offer: &Offer) -> Result<bool, ErrorDetail> {
-        let lacks = self.shared.engine.images().lacks(offer).map_err(|error| refused(&error))?;
-        Ok(!lacks.is_empty() && fetch::fetch_by_id(self.shared, &offer.id.to_string()).await)
+        let wanted = self.shared.engine.images().missing_blobs(offer).map_err(|error| refused(&error))?;
+        Ok(!wanted.is_empty() && fetch::fetch_by_id(self.shared, &offer.id.to_string()).await)
     }
 }

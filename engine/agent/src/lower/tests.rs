@@ -41,7 +41,7 @@ fn lowered(task: &TaskAssignment, network_owner: Option<(&TaskAssignment, Contai
         image: &image,
         containers: &BTreeMap::new(),
         host: HostNames::default(),
-        lent: Vec::new(),
+        inherited_mounts: Vec::new(),
         network_owner,
         host_gateway: None,
         resolv_conf: "nameserver 127.0.0.11\n".to_owned(),

@@ -85,7 +85,7 @@ pub(super) async fn disk_use(State(shared): State<Arc<Shared>>) -> Answer<DiskUs
                 stopped.map(|c| c.layer + c.log).sum(),
             ),
             build_cache: {
-                let folders = shared.builder().ok().and_then(|builder| builder.cache_folder_bytes().ok());
+                let folders = shared.builder().ok().and_then(|builder| builder.cache_mount_bytes().ok());
                 let bytes = usage.images.build_cache + folders.unwrap_or(0);
                 (bytes, bytes)
             },

@@ -69,8 +69,8 @@ pub(super) async fn blob(
     let digest = digest(&name)?;
     let turn = shared.images.uploads.clone().acquire_owned().await;
     let turn = turn.map_err(|error| ErrorDetail::new("unavailable", error.to_string()))?;
-    let giving = blocking(move || Ok(shared.engine.images().give(&query.image, digest, query.offset)?)).await?;
-    let (mut reader, compressed) = (giving.reader, giving.compressed);
+    let outgoing = blocking(move || Ok(shared.engine.images().read_blob(&query.image, digest, query.offset)?)).await?;
+    let (mut reader, compressed) = (outgoing.reader, outgoing.compressed);
     let mut response = Response::new(written_body(move |writer| {
         let _turn = turn;
         std::io::copy(&mut reader, writer).map(drop)
@@ -86,18 +86,18 @@ pub(super) async fn take_offer(State(shared): State<Arc<Shared>>, Json(offer): J
     let offer = from_api(offer).map_err(|text| Refusal(ErrorDetail::new("invalid", text)))?;
     blocking(move || {
         let images = shared.engine.images();
-        let lacks = images.lacks(&offer)?;
-        if lacks.is_empty() {
+        let wanted = images.missing_blobs(&offer)?;
+        if wanted.is_empty() {
             let image = images.adopt(&offer)?;
             tracing::info!(image = %image.id, names = image.references.join(", "), "received an image");
         }
-        Ok(Json(Offered { missing: missing_blobs(&lacks) }))
+        Ok(Json(Offered { missing: missing_blobs(&wanted) }))
     })
     .await
 }
 
 /// `PUT images/blobs/{digest}`.
-pub(super) async fn take_blob(
+pub(super) async fn import_blob(
     State(shared): State<Arc<Shared>>,
     Path(name): Path<String>,
     headers: HeaderMap,
@@ -108,10 +108,10 @@ pub(super) async fn take_blob(
     let reader = body_reader(body);
     blocking(move || {
         let images = shared.engine.images();
-        let mut taking = images.take(digest, compressed)?.from_start();
+        let mut incoming = images.begin_transfer(digest, compressed)?.from_start();
         let broken = |error: std::io::Error| ErrorDetail::new("invalid", format!("incomplete layer {digest}: {error}"));
-        taking.read(reader, compressed).map_err(broken)?;
-        images.taken(taking)?;
+        incoming.read(reader, compressed).map_err(broken)?;
+        images.finish_transfer(incoming)?;
         Ok(Json(()))
     })
     .await

@@ -3,8 +3,8 @@
 use std::fs::File;
 use std::time::{Duration, SystemTime};
 
-use orch_build::Order;
-use orch_dockerfile::cache_place::{CachePlace, CacheTarget};
+use orch_build::BuildRequest;
+use orch_dockerfile::cache_location::{CacheLocation, CacheTarget};
 
 use crate::support::Bench;
 
@@ -56,9 +56,9 @@ fn fixed_date_gives_the_same_image_on_every_host() {
         bench.write("b/c", "2");
         let time = SystemTime::now() - Duration::from_secs(age);
         File::options().append(true).open(bench.context().join("a")).unwrap().set_modified(time).unwrap();
-        let mut order = bench.order("FROM scratch\nCOPY . /x/\nCOPY <<EOF /t\nx\nEOF\nWORKDIR /w\n");
-        order.request.args.insert("SOURCE_DATE_EPOCH".into(), "1000000000".into());
-        let built = bench.run(&order).unwrap();
+        let mut request = bench.request("FROM scratch\nCOPY . /x/\nCOPY <<EOF /t\nx\nEOF\nWORKDIR /w\n");
+        request.evaluation.args.insert("SOURCE_DATE_EPOCH".into(), "1000000000".into());
+        let built = bench.run(&request).unwrap();
         let image = bench.engine.images().find("try").unwrap();
         assert_eq!(image.created.as_deref(), Some("2001-09-09T01:46:40Z"));
         built.id
@@ -72,17 +72,17 @@ fn cancelled_build_leaves_no_layer() {
     bench.write("a", "1");
     let cancel = orch_build::Cancel::default();
     cancel.cancel();
-    let error = bench.builder.build(&bench.order("FROM scratch\nCOPY a /\n"), &bench.host, &cancel).unwrap_err();
+    let error = bench.builder.build(&bench.request("FROM scratch\nCOPY a /\n"), &bench.host, &cancel).unwrap_err();
     assert!(error.is_cancelled, "{error}");
     assert_eq!(std::fs::read_dir(bench.folder.path().join("data/images/layers")).unwrap().count(), 0);
 }
 
 /// The same order with caches.
-fn with_caches(order: Order, from: &str, to: &str) -> Order {
-    let mut order = order;
-    order.settings.cache_from = from.split_whitespace().map(|text| CachePlace::parse(text).unwrap()).collect();
-    order.settings.cache_to = to.split_whitespace().map(|text| CacheTarget::parse(text).unwrap()).collect();
-    order
+fn with_caches(request: BuildRequest, from: &str, to: &str) -> BuildRequest {
+    let mut request = request;
+    request.settings.cache_from = from.split_whitespace().map(|text| CacheLocation::parse(text).unwrap()).collect();
+    request.settings.cache_to = to.split_whitespace().map(|text| CacheTarget::parse(text).unwrap()).collect();
+    request
 }
 
 #[test]
@@ -99,14 +99,14 @@ fn other_host_builds_from_the_cache_without_running_a_step() {
             bench.write("a", "1");
             bench.write("b", "2");
         }
-        let built = first.run(&with_caches(first.order(DOCKERFILE), "", &to.replace("CACHE", &folder))).unwrap();
+        let built = first.run(&with_caches(first.request(DOCKERFILE), "", &to.replace("CACHE", &folder))).unwrap();
         let from = from.replace("CACHE", &folder);
-        assert_eq!(second.run(&with_caches(second.order(DOCKERFILE), &from, "")).unwrap().id, built.id, "{to}");
+        assert_eq!(second.run(&with_caches(second.request(DOCKERFILE), &from, "")).unwrap().id, built.id, "{to}");
         assert_eq!(second.carried_out(), 0, "{to}");
         assert_eq!(second.files(), "copy 644 0:0 1");
         // A change in the stage that the target copies from: with `mode=max` its other steps are known.
         second.write("b", "3");
-        second.run(&with_caches(second.order(DOCKERFILE), &from, "")).unwrap();
+        second.run(&with_caches(second.request(DOCKERFILE), &from, "")).unwrap();
         assert_eq!(second.carried_out(), if to.contains("mode=max") { 1 } else { 2 }, "{to}");
     }
 }
@@ -118,12 +118,12 @@ fn image_with_its_own_cache_is_the_same_when_nothing_runs() {
         bench.write("a", "1");
         bench.write("b", "2");
     }
-    let order = |bench: &Bench| with_caches(bench.order(DOCKERFILE), "r.test/app", "type=inline");
-    let built = first.run(&order(&first)).unwrap();
-    assert_eq!(first.run(&order(&first)).unwrap().id, built.id);
+    let request = |bench: &Bench| with_caches(bench.request(DOCKERFILE), "r.test/app", "type=inline");
+    let built = first.run(&request(&first)).unwrap();
+    assert_eq!(first.run(&request(&first)).unwrap().id, built.id);
     let packed = first.engine.images().pack("try", Default::default()).unwrap();
     orch_build::Host::push(&second.host, "r.test/app", packed).unwrap();
-    assert_eq!(second.run(&order(&second)).unwrap().id, built.id);
+    assert_eq!(second.run(&request(&second)).unwrap().id, built.id);
     assert_eq!(second.carried_out(), 0);
 }
 
@@ -132,12 +132,12 @@ fn missing_cache_is_a_warning_unless_it_cannot_be_written() {
     let bench = Bench::new();
     bench.write("a", "1");
     let dockerfile = "FROM scratch\nCOPY a /\n";
-    bench.run(&with_caches(bench.order(dockerfile), "r.test/none", "")).unwrap();
+    bench.run(&with_caches(bench.request(dockerfile), "r.test/none", "")).unwrap();
     assert_eq!(bench.warnings(), ["no cache from r.test/none: no image r.test/none"]);
     bench.write("file", "");
-    let place = format!("type=local,dest={}", bench.context().join("file").display());
-    assert!(bench.run(&with_caches(bench.order(dockerfile), "", &place)).is_err());
-    bench.run(&with_caches(bench.order(dockerfile), "", &format!("{place},ignore-error=true"))).unwrap();
+    let location = format!("type=local,dest={}", bench.context().join("file").display());
+    assert!(bench.run(&with_caches(bench.request(dockerfile), "", &location)).is_err());
+    bench.run(&with_caches(bench.request(dockerfile), "", &format!("{location},ignore-error=true"))).unwrap();
     assert!(bench.warnings()[0].starts_with("cannot write the cache to "));
 }
 
@@ -147,15 +147,15 @@ fn repeated_stage_gives_its_new_files_to_later_builds() {
     let dockerfile = "FROM scratch AS one\nADD https://files.example/x /x\nFROM scratch\nCOPY --from=one /x /copy\n";
     bench.build(dockerfile);
     *bench.host.content.lock().unwrap() = "another".into();
-    let mut order = bench.order(dockerfile);
-    order.settings.no_cache = true;
-    order.request.target = "one".into();
-    bench.run(&order).unwrap();
+    let mut request = bench.request(dockerfile);
+    request.settings.no_cache = true;
+    request.evaluation.target = "one".into();
+    bench.run(&request).unwrap();
     bench.build(dockerfile);
     assert_eq!(bench.files(), "copy 600 0:0 another");
     *bench.host.content.lock().unwrap() = "third".into();
-    let mut order = bench.order(dockerfile);
-    order.settings.no_cache = true;
-    bench.run(&order).unwrap();
+    let mut request = bench.request(dockerfile);
+    request.settings.no_cache = true;
+    bench.run(&request).unwrap();
     assert_eq!(bench.files(), "copy 600 0:0 third");
 }

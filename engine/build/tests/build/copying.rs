@@ -32,7 +32,7 @@ fn links_never_lead_out_of_the_context() {
     bench.write("secret", "inside");
     bench.build("FROM scratch\nCOPY out /x\n");
     assert_eq!(bench.files(), "x 644 0:0 inside");
-    let error = bench.run(&bench.order("FROM scratch\nLABEL a=b\nCOPY absolute /x\n")).unwrap_err();
+    let error = bench.run(&bench.request("FROM scratch\nLABEL a=b\nCOPY absolute /x\n")).unwrap_err();
     assert_eq!((error.problems[0].lines.first, error.problems[0].message.as_str()), (3, "\"/absolute\": not found"));
     // Inside a folder a link stays a link.
     bench.build("FROM scratch\nCOPY . /all\n");
@@ -48,13 +48,13 @@ fn ignored_files_do_not_exist_and_the_error_says_why() {
     bench.write("kept", "k");
     bench.write("hidden/a", "a");
     bench.write("hidden/b", "b");
-    let mut order = bench.order("FROM scratch\nCOPY . /\n");
-    order.context.as_mut().unwrap().ignore = Ignore::parse("# all but one\nhidden\n!hidden/b\n").unwrap();
-    bench.run(&order).unwrap();
+    let mut request = bench.request("FROM scratch\nCOPY . /\n");
+    request.context.as_mut().unwrap().ignore = Ignore::parse("# all but one\nhidden\n!hidden/b\n").unwrap();
+    bench.run(&request).unwrap();
     assert_eq!(bench.files(), "hidden/ 755 0:0\nhidden/b 644 0:0 b\nkept 644 0:0 k");
-    let mut order = bench.order("FROM scratch\nCOPY hidden/a /\n");
-    order.context.as_mut().unwrap().ignore = Ignore::parse("hidden/a\n").unwrap();
-    let error = bench.run(&order).unwrap_err();
+    let mut request = bench.request("FROM scratch\nCOPY hidden/a /\n");
+    request.context.as_mut().unwrap().ignore = Ignore::parse("hidden/a\n").unwrap();
+    let error = bench.run(&request).unwrap_err();
     assert_eq!(error.problems[0].hint, "line 1 of the ignore file excludes it");
 }
 
@@ -142,7 +142,7 @@ fn file_and_folder_do_not_replace_each_other() {
     let bench = Bench::new();
     bench.write("x", "file");
     bench.write("dir/x/y", "below");
-    let error = |text: &str| bench.run(&bench.order(text)).unwrap_err().problems[0].message.clone();
+    let error = |text: &str| bench.run(&bench.request(text)).unwrap_err().problems[0].message.clone();
     assert_eq!(error("FROM scratch\nCOPY dir /\nCOPY x /\n"), "cannot replace the folder /x with a file");
     assert_eq!(error("FROM scratch\nCOPY x /\nCOPY dir /\n"), "cannot copy to non-directory: /x");
 }

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use orch_build::{
-    BuildError, Builder, Built, Cancel, Connection, Download, Event, Failure, Host, Order, RemoteImage, Settings,
-    StepState, Tree,
+    BuildError, BuildRequest, Builder, Built, Cancel, Connection, Download, Event, Failure, Host, RemoteImage,
+    Settings, StepState, Tree,
 };
 use orch_dockerfile::evaluate::Request;
 use orch_dockerfile::ignore::Ignore;
@@ -120,11 +120,11 @@ impl Bench {
         fs::write(path, content).unwrap();
     }
 
-    pub(crate) fn order(&self, dockerfile: &str) -> Order {
+    pub(crate) fn request(&self, dockerfile: &str) -> BuildRequest {
         let platform = Platform::host();
-        Order {
+        BuildRequest {
             dockerfile: dockerfile.into(),
-            request: Request { platform: platform.clone(), build_platform: platform, ..Request::default() },
+            evaluation: Request { platform: platform.clone(), build_platform: platform, ..Request::default() },
             variants: Vec::new(),
             context: Some(Tree {
                 root: File::open(self.context()).unwrap().into(),
@@ -141,13 +141,13 @@ impl Bench {
         }
     }
 
-    pub(crate) fn run(&self, order: &Order) -> Result<Built, BuildError> {
+    pub(crate) fn run(&self, request: &BuildRequest) -> Result<Built, BuildError> {
         self.host.events.lock().unwrap().clear();
-        self.builder.build(order, &self.host, &Cancel::default())
+        self.builder.build(request, &self.host, &Cancel::default())
     }
 
     pub(crate) fn build(&self, dockerfile: &str) -> Built {
-        self.run(&self.order(dockerfile)).unwrap_or_else(|error| panic!("{error}"))
+        self.run(&self.request(dockerfile)).unwrap_or_else(|error| panic!("{error}"))
     }
 
     /// Steps of the last build that were carried out.

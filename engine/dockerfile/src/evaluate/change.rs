@@ -60,7 +60,7 @@ impl Change {
     pub fn apply(self, config: &mut ImageConfig) {
         let args_escaped = config.args_escaped;
         // A command that is there comes from an earlier change, so an entry point does not clear it.
-        let mut state = State::of_config(std::mem::take(config));
+        let mut state = State::from_config(std::mem::take(config));
         state.has_cmd = true;
         let kind = match self.0 {
             Kind::Workdir(path) => Kind::Workdir(settings::working_dir(&state, path)),

@@ -53,7 +53,8 @@ pub(super) fn copy(
         let content = if document.marker.expand { scope.expand_document(&content)? } else { content };
         sources.push(CopySource::Inline { name: name.clone(), content });
     }
-    Ignore::of_patterns(&transfer.exclude).map_err(|problem| Fault::new(format!("--exclude: {}", problem.message)))?;
+    Ignore::from_patterns(&transfer.exclude)
+        .map_err(|problem| Fault::new(format!("--exclude: {}", problem.message)))?;
     let destination = scope.expand(&transfer.destination)?;
     shown.push_str(&format!(" {destination}"));
     let mut absolute = path::absolute(&scope.state.working_dir(), &destination);

@@ -40,7 +40,7 @@ pub(super) fn run(
     }
     let (args, scripts) = command(run, scope)?;
     let state = scope.state;
-    scope.budget.take(state.size()).map_err(Fault::new)?;
+    scope.budget.spend(state.size()).map_err(Fault::new)?;
     let shown = format!("RUN {}{} # buildkit", arguments(scope), args.join(" "));
     let run = Run {
         args,

@@ -163,7 +163,7 @@ fn exposed(texts: &[String], scope: &mut Scope<'_>) -> Result<Vec<String>, Fault
         // One variable may hold several ports.
         for port in scope.expand(text)?.split_whitespace() {
             let (range, protocol) = ports::parse(port)?;
-            scope.budget.take(range.len() * size_of::<String>()).map_err(Fault::new)?;
+            scope.budget.spend(range.len() * size_of::<String>()).map_err(Fault::new)?;
             ports.extend(range.map(|port| format!("{port}/{protocol}")));
         }
     }

@@ -130,8 +130,8 @@ impl<'a> Evaluator<'a> {
                 image
             }
         };
-        let state = State::of_image(image);
-        self.budget.take(state.size())?;
+        let state = State::from_image(image);
+        self.budget.spend(state.size())?;
         Ok(state)
     }
 

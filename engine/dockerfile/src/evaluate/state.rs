@@ -35,7 +35,7 @@ pub(super) struct State {
 
 impl State {
     /// The state that a configuration describes.
-    pub(super) fn of_config(mut config: ImageConfig) -> Self {
+    pub(super) fn from_config(mut config: ImageConfig) -> Self {
         let env = std::mem::take(&mut config.env);
         let env = env.into_iter().map(|entry| (name_of(&entry).to_owned(), entry)).collect();
         let mut state = Self { config, env, ..Self::default() };
@@ -44,8 +44,8 @@ impl State {
     }
 
     /// The state after `FROM` an image.
-    pub(super) fn of_image(image: &BaseImage) -> Self {
-        let mut state = Self::of_config(image.config.clone());
+    pub(super) fn from_image(image: &BaseImage) -> Self {
+        let mut state = Self::from_config(image.config.clone());
         // They have run.
         state.config.on_build = Vec::new();
         if !state.config.working_dir.is_empty() && !state.config.working_dir.starts_with('/') {
@@ -59,7 +59,7 @@ impl State {
 
     /// The state after `FROM` a stage that ended with `self`.
     pub(super) fn child(&self, budget: &Budget) -> Result<Self, String> {
-        budget.take(self.size())?;
+        budget.spend(self.size())?;
         let mut child = Self { has_cmd: false, ..self.clone() };
         child.config.on_build = Vec::new();
         child.see_env();

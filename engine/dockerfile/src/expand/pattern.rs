@@ -58,7 +58,7 @@ impl Pattern {
             let Some(end) = self.end_of_match(&value, start, true, budget)? else { break };
             // An empty match right after another match does not count.
             if end > start || last_end != Some(start) {
-                budget.take(new.len())?;
+                budget.spend(new.len())?;
                 result.extend(&value[copied..start]);
                 result.push_str(new);
                 copied = end;
@@ -113,12 +113,12 @@ fn matches_at(value: &[char], part: &[Option<char>], at: usize) -> bool {
 fn find(value: &[char], part: &[Option<char>], from: usize, budget: &Budget) -> Result<Option<usize>, String> {
     let found = (from..=value.len()).find(|at| matches_at(value, part, *at));
     // The worst case of a search over repetitive text.
-    budget.take(found.unwrap_or(value.len()).saturating_sub(from) * part.len() / 64)?;
+    budget.spend(found.unwrap_or(value.len()).saturating_sub(from) * part.len() / 64)?;
     Ok(found)
 }
 
 fn find_last(value: &[char], part: &[Option<char>], from: usize, budget: &Budget) -> Result<Option<usize>, String> {
     let found = (from..=value.len()).rev().find(|at| matches_at(value, part, *at));
-    budget.take((value.len() - found.unwrap_or(from)) * part.len() / 64)?;
+    budget.spend((value.len() - found.unwrap_or(from)) * part.len() / 64)?;
     Ok(found)
 }

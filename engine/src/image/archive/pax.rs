@@ -72,12 +72,12 @@ impl Records {
             if key.is_empty() {
                 return Err("is followed by a PAX record without a key".to_owned());
             }
-            records.take(key, value)?;
+            records.add_record(key, value)?;
         }
         Ok(records)
     }
 
-    fn take(&mut self, key: &[u8], value: &[u8]) -> Result<(), String> {
+    fn add_record(&mut self, key: &[u8], value: &[u8]) -> Result<(), String> {
         // An empty value removes an earlier record; within one header only its own.
         let given = !value.is_empty();
         match key {

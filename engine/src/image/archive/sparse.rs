@@ -80,7 +80,7 @@ pub(super) struct Text {
 
 impl Text {
     /// Adds a block; returns the map when it is complete.
-    pub(super) fn take(&mut self, block: &[u8; BLOCK_BYTES]) -> Result<Option<Vec<Extent>>, String> {
+    pub(super) fn add_block(&mut self, block: &[u8; BLOCK_BYTES]) -> Result<Option<Vec<Extent>>, String> {
         for byte in block {
             if *byte != b'\n' {
                 self.line.push(*byte);

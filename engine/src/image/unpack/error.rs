@@ -8,6 +8,7 @@ use super::super::archive::{ArchiveError, Entry};
 
 /// A layer cannot be unpacked.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the fields")]
 pub enum UnpackError {
     /// The archive is unreadable.
     #[error(transparent)]
@@ -17,7 +18,6 @@ pub enum UnpackError {
     Limit {
         /// The limit's name.
         what: &'static str,
-        /// Its value.
         limit: u64,
         /// The entry that exceeded it.
         entry: String,
@@ -27,17 +27,14 @@ pub enum UnpackError {
     Entry {
         /// The entry's path as in the archive.
         entry: String,
-        /// What is wrong.
         reason: String,
     },
     /// A system call failed.
     #[error("cannot {doing} {entry:?}")]
     Kernel {
-        /// The operation.
         doing: &'static str,
         /// The entry's path.
         entry: String,
-        /// The cause.
         #[source]
         source: io::Error,
     },

@@ -27,14 +27,14 @@ fn remote() -> Remote {
 
 /// Receives the first bytes of a blob, then the connection breaks.
 fn begin(store: &ImageStore, remote: &Remote, bytes: usize) -> MissingContent {
-    let lack = store.lacks(&remote.offer).unwrap()[0];
-    let mut taking = store.take(lack.digest, false).unwrap();
-    taking.read(&remote.blob(lack.digest)[..bytes], false).unwrap();
-    lack
+    let missing = store.missing_blobs(&remote.offer).unwrap()[0];
+    let mut incoming = store.begin_transfer(missing.digest, false).unwrap();
+    incoming.read(&remote.blob(missing.digest)[..bytes], false).unwrap();
+    missing
 }
 
-fn part(store: &ImageStore, lack: &MissingContent) -> PathBuf {
-    store.root().join("ingest").join(format!("{}.part", lack.digest.hex()))
+fn part(store: &ImageStore, missing: &MissingContent) -> PathBuf {
+    store.root().join("ingest").join(format!("{}.part", missing.digest.hex()))
 }
 
 /// Closes a store as the end of its process would: with all of its threads.
@@ -52,18 +52,18 @@ fn transfer_resumes_after_a_restart() {
     let remote = remote();
     let mut store = ImageStore::open(home.path()).unwrap();
     for restarts in [false, true] {
-        let lack = begin(&store, &remote, 0);
-        let before = store.take(lack.digest, false).unwrap().came();
-        let mut taking = store.take(lack.digest, false).unwrap();
+        let missing = begin(&store, &remote, 0);
+        let before = store.begin_transfer(missing.digest, false).unwrap().received();
+        let mut incoming = store.begin_transfer(missing.digest, false).unwrap();
         let next = before as usize + 100_000;
-        taking.read(&remote.blob(lack.digest)[before as usize..next], false).unwrap();
-        drop(taking);
+        incoming.read(&remote.blob(missing.digest)[before as usize..next], false).unwrap();
+        drop(incoming);
         if restarts {
             close(store);
             store = ImageStore::open(home.path()).unwrap();
-            store.lacks(&remote.offer).unwrap();
+            store.missing_blobs(&remote.offer).unwrap();
         }
-        assert_eq!(store.take(lack.digest, false).unwrap().came(), next as u64);
+        assert_eq!(store.begin_transfer(missing.digest, false).unwrap().received(), next as u64);
     }
     let image = remote.pull(&store).unwrap();
     assert_eq!(fs::read(image.layers[0].join("f1")).unwrap(), noise(1, 300_000));
@@ -75,17 +75,17 @@ fn complete_blob_needs_no_source_after_a_restart() {
     let home = tempfile::tempdir().unwrap();
     let remote = remote();
     let store = ImageStore::open(home.path()).unwrap();
-    let lack = store.lacks(&remote.offer).unwrap()[0];
-    let mut taking = store.take(lack.digest, false).unwrap();
-    taking.read(remote.blob(lack.digest), false).unwrap();
-    store.taken(taking).unwrap();
+    let missing = store.missing_blobs(&remote.offer).unwrap()[0];
+    let mut incoming = store.begin_transfer(missing.digest, false).unwrap();
+    incoming.read(remote.blob(missing.digest), false).unwrap();
+    store.finish_transfer(incoming).unwrap();
     close(store);
     let store = ImageStore::open(home.path()).unwrap();
-    assert_eq!(store.lacks(&remote.offer).unwrap().len(), 2);
-    let taking = store.take(lack.digest, false).unwrap();
-    assert_eq!(taking.came(), lack.size);
-    store.taken(taking).unwrap();
-    assert_eq!(store.lacks(&remote.offer).unwrap().len(), 1);
+    assert_eq!(store.missing_blobs(&remote.offer).unwrap().len(), 2);
+    let incoming = store.begin_transfer(missing.digest, false).unwrap();
+    assert_eq!(incoming.received(), missing.size);
+    store.finish_transfer(incoming).unwrap();
+    assert_eq!(store.missing_blobs(&remote.offer).unwrap().len(), 1);
     remote.pull(&store).unwrap();
 }
 
@@ -94,10 +94,10 @@ fn received_bytes_of_a_non_resumable_source_are_skipped() {
     let home = tempfile::tempdir().unwrap();
     let remote = remote();
     let store = ImageStore::open(home.path()).unwrap();
-    let lack = begin(&store, &remote, 100_000);
-    let mut taking = store.take(lack.digest, false).unwrap().from_start();
-    taking.read(remote.blob(lack.digest), false).unwrap();
-    store.taken(taking).unwrap();
+    let missing = begin(&store, &remote, 100_000);
+    let mut incoming = store.begin_transfer(missing.digest, false).unwrap().from_start();
+    incoming.read(remote.blob(missing.digest), false).unwrap();
+    store.finish_transfer(incoming).unwrap();
     remote.pull(&store).unwrap();
 }
 
@@ -106,15 +106,15 @@ fn corrupt_part_is_discarded_and_the_blob_transferred_again() {
     let home = tempfile::tempdir().unwrap();
     let remote = remote();
     let store = ImageStore::open(home.path()).unwrap();
-    let lack = begin(&store, &remote, 100_000);
-    let mut bytes = fs::read(part(&store, &lack)).unwrap();
+    let missing = begin(&store, &remote, 100_000);
+    let mut bytes = fs::read(part(&store, &missing)).unwrap();
     bytes[70_000] ^= 4;
-    fs::write(part(&store, &lack), bytes).unwrap();
-    let mut taking = store.take(lack.digest, false).unwrap();
-    taking.read(&remote.blob(lack.digest)[100_000..], false).unwrap();
-    assert!(matches!(store.taken(taking), Err(TransferError::Digest { was_resumed: true, .. })));
-    assert!(!part(&store, &lack).exists());
-    assert_eq!(store.take(lack.digest, false).unwrap().came(), 0);
+    fs::write(part(&store, &missing), bytes).unwrap();
+    let mut incoming = store.begin_transfer(missing.digest, false).unwrap();
+    incoming.read(&remote.blob(missing.digest)[100_000..], false).unwrap();
+    assert!(matches!(store.finish_transfer(incoming), Err(TransferError::Digest { was_resumed: true, .. })));
+    assert!(!part(&store, &missing).exists());
+    assert_eq!(store.begin_transfer(missing.digest, false).unwrap().received(), 0);
     remote.pull(&store).unwrap();
 }
 
@@ -123,17 +123,17 @@ fn concurrent_transfers_of_one_blob_do_not_interfere() {
     let home = tempfile::tempdir().unwrap();
     let remote = remote();
     let store = ImageStore::open(home.path()).unwrap();
-    let lack = store.lacks(&remote.offer).unwrap()[0];
-    let mut first = store.take(lack.digest, false).unwrap();
-    let blob = remote.blob(lack.digest);
+    let missing = store.missing_blobs(&remote.offer).unwrap()[0];
+    let mut first = store.begin_transfer(missing.digest, false).unwrap();
+    let blob = remote.blob(missing.digest);
     first.read(&blob[..1000], false).unwrap();
-    let mut second = store.take(lack.digest, false).unwrap();
-    assert_eq!(second.came(), 0);
+    let mut second = store.begin_transfer(missing.digest, false).unwrap();
+    assert_eq!(second.received(), 0);
     second.read(blob, false).unwrap();
     first.read(&blob[1000..], false).unwrap();
-    store.taken(second).unwrap();
-    store.taken(first).unwrap();
-    let late = store.take(lack.digest, false);
+    store.finish_transfer(second).unwrap();
+    store.finish_transfer(first).unwrap();
+    let late = store.begin_transfer(missing.digest, false);
     assert!(matches!(late, Err(TransferError::Unexpected(_))));
     remote.pull(&store).unwrap();
 }
@@ -166,25 +166,25 @@ fn oversized_transfer_is_refused_and_a_full_disk_keeps_parts() {
     let store = ImageStore::open(disk.path()).unwrap();
     let ballast = disk.path().join("ballast");
     fs::write(&ballast, vec![0; 500 << 10]).unwrap();
-    let lack = store.lacks(&remote.offer).unwrap()[0];
-    let refused = store.take(lack.digest, false).err().unwrap().to_string();
+    let missing = store.missing_blobs(&remote.offer).unwrap()[0];
+    let refused = store.begin_transfer(missing.digest, false).err().unwrap().to_string();
     assert!(refused.contains("are needed on the disk of") && refused.contains("image prune"), "{refused}");
-    let lacks = store.lacks(&remote.offer).unwrap();
-    assert!(store.estimate(&lacks) > 1_500_000 && store.check_fits(&lacks).is_err());
+    let wanted = store.missing_blobs(&remote.offer).unwrap();
+    assert!(store.estimate(&wanted) > 1_500_000 && store.check_fits(&wanted).is_err());
     fs::write(&ballast, b"").unwrap();
-    let mut taking = store.take(lack.digest, false).unwrap();
+    let mut incoming = store.begin_transfer(missing.digest, false).unwrap();
     fs::write(&ballast, vec![0; 500 << 10]).unwrap();
     // The disk becomes full in the middle of the blob.
-    let blob = remote.blob(lack.digest);
-    assert!(taking.read(blob, false).is_err());
-    let came = taking.came();
-    assert!(came > 0 && came < lack.size, "{came}");
-    drop(taking);
+    let blob = remote.blob(missing.digest);
+    assert!(incoming.read(blob, false).is_err());
+    let received = incoming.received();
+    assert!(received > 0 && received < missing.size, "{received}");
+    drop(incoming);
     fs::remove_file(&ballast).unwrap();
-    let mut taking = store.take(lack.digest, false).unwrap();
-    assert_eq!(taking.came(), came);
-    taking.read(&blob[came as usize..], false).unwrap();
-    store.taken(taking).unwrap();
+    let mut incoming = store.begin_transfer(missing.digest, false).unwrap();
+    assert_eq!(incoming.received(), received);
+    incoming.read(&blob[received as usize..], false).unwrap();
+    store.finish_transfer(incoming).unwrap();
 }
 
 #[test]
@@ -203,7 +203,7 @@ fn artifacts_are_refused_by_type() {
     ] {
         let mut offer = remote().offer;
         offer.manifest = offer.manifest.replace(from, to);
-        let error = store.lacks(&offer).unwrap_err().to_string();
+        let error = store.missing_blobs(&offer).unwrap_err().to_string();
         assert!(error.contains(why), "{to}: {error}");
     }
 }

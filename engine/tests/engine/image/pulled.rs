@@ -62,11 +62,11 @@ impl Remote {
 
     /// Pulls the missing blobs in sequence.
     pub(crate) fn pull(&self, store: &ImageStore) -> Result<Image, TransferError> {
-        for lack in store.lacks(&self.offer)? {
-            let mut taking = store.take(lack.digest, false)?;
-            let rest = &self.blob(lack.digest)[taking.came() as usize..];
-            taking.read(rest, false).unwrap();
-            store.taken(taking)?;
+        for missing in store.missing_blobs(&self.offer)? {
+            let mut incoming = store.begin_transfer(missing.digest, false)?;
+            let rest = &self.blob(missing.digest)[incoming.received() as usize..];
+            incoming.read(rest, false).unwrap();
+            store.finish_transfer(incoming)?;
         }
         store.adopt(&self.offer)
     }

@@ -61,12 +61,12 @@ fn full_disk_evicts_parts_then_untagged_images() {
     let part = disk.path().join("ingest").join(format!("{}.part", "b".repeat(64)));
     fs::write(&part, vec![1; 100]).unwrap();
 
-    let cleared = store.make_room(&containers, 0, now() + 8 * DAY).unwrap();
+    let cleared = store.free_disk_space(&containers, 0, now() + 8 * DAY).unwrap();
     assert!(cleared.images.is_empty() && part.exists(), "there is room: {cleared:?}");
-    let wanted = store.room().unwrap().free_bytes;
-    let cleared = store.make_room(&containers, wanted, now()).unwrap();
+    let wanted = store.disk_space().unwrap().free_bytes;
+    let cleared = store.free_disk_space(&containers, wanted, now()).unwrap();
     assert!(cleared.images.is_empty() && cleared.parts == 1 && cleared.is_short, "{cleared:?}");
-    let cleared = store.make_room(&containers, wanted, now() + 8 * DAY).unwrap();
+    let cleared = store.free_disk_space(&containers, wanted, now() + 8 * DAY).unwrap();
     assert_eq!((&cleared.images[..], cleared.is_short), (&[idle][..], false), "{cleared:?}");
     assert!(cleared.bytes > 1_000_000);
     let mut left: Vec<Digest> = store.list().unwrap().iter().map(|image| image.id).collect();
@@ -83,10 +83,10 @@ fn layers_needed_by_a_running_pull_are_kept() {
     let base = || Tar::new().add(file("base", "base"));
     let old = Remote::new("example.com/base:1", &[base()]).pull(&store).unwrap().id;
     let coming = Remote::new("example.com/app:1", &[base(), Tar::new().add(file("app", "app"))]);
-    assert_eq!(store.lacks(&coming.offer).unwrap().len(), 1);
-    let cleared = store.make_room(&BTreeSet::new(), 100 << 20, now() + 8 * DAY).unwrap();
+    assert_eq!(store.missing_blobs(&coming.offer).unwrap().len(), 1);
+    let cleared = store.free_disk_space(&BTreeSet::new(), 100 << 20, now() + 8 * DAY).unwrap();
     assert!(cleared.images.is_empty(), "{cleared:?}");
     coming.pull(&store).unwrap();
-    let cleared = store.make_room(&BTreeSet::new(), 100 << 20, now() + 8 * DAY).unwrap();
+    let cleared = store.free_disk_space(&BTreeSet::new(), 100 << 20, now() + 8 * DAY).unwrap();
     assert!(cleared.images.is_empty() || cleared.images.contains(&old));
 }

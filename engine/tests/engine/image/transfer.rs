@@ -43,11 +43,11 @@ fn holding(name: &str, layers: &[u32]) -> Store {
     store
 }
 
-fn carry(from: &ImageStore, to: &ImageStore, offer: &Offer, lack: &MissingContent) -> Result<(), TransferError> {
-    let giving = from.give(&offer.id.to_string(), lack.digest, 0).unwrap();
-    let mut taking = to.take(lack.digest, giving.compressed)?;
-    taking.read(giving.reader, giving.compressed).unwrap();
-    to.taken(taking)
+fn carry(from: &ImageStore, to: &ImageStore, offer: &Offer, missing: &MissingContent) -> Result<(), TransferError> {
+    let outgoing = from.read_blob(&offer.id.to_string(), missing.digest, 0).unwrap();
+    let mut incoming = to.begin_transfer(missing.digest, outgoing.compressed)?;
+    incoming.read(outgoing.reader, outgoing.compressed).unwrap();
+    to.finish_transfer(incoming)
 }
 
 fn files(store: &ImageStore, name: &str) -> Vec<String> {
@@ -65,16 +65,16 @@ fn files(store: &ImageStore, name: &str) -> Vec<String> {
 fn only_missing_layers_are_transferred() {
     let (from, to) = (holding("app", &[1, 2, 3]), holding("base", &[1, 2]));
     let offer = from.offer("app").unwrap();
-    let lacks = to.lacks(&offer).unwrap();
-    assert_eq!(lacks.len(), 1, "{lacks:?}");
+    let wanted = to.missing_blobs(&offer).unwrap();
+    assert_eq!(wanted.len(), 1, "{wanted:?}");
     assert!(matches!(to.adopt(&offer), Err(TransferError::Incomplete { missing: 1, .. })));
-    carry(&from, &to, &offer, &lacks[0]).unwrap();
-    assert_eq!(to.lacks(&offer).unwrap(), [], "what has come waits for its image");
+    carry(&from, &to, &offer, &wanted[0]).unwrap();
+    assert_eq!(to.missing_blobs(&offer).unwrap(), [], "what has come waits for its image");
     assert!(to.find("app").is_err(), "nothing is visible before all is there");
     let image = to.adopt(&offer).unwrap();
     assert_eq!(image.id, offer.id);
     assert_eq!(files(&to, "app"), ["f1", "f2", "f3"]);
-    assert_eq!(to.lacks(&offer).unwrap(), [], "nor is anything missing afterwards");
+    assert_eq!(to.missing_blobs(&offer).unwrap(), [], "nor is anything missing afterwards");
     // It can be transferred further, byte for byte the same.
     assert_eq!(to.offer("app").unwrap().manifest, offer.manifest);
 }
@@ -83,17 +83,17 @@ fn only_missing_layers_are_transferred() {
 fn blob_transfer_resumes_from_another_source() {
     let (first, second, to) = (holding("app", &[7]), holding("app", &[7]), empty());
     let offer = first.offer("app").unwrap();
-    let lack = to.lacks(&offer).unwrap()[0];
-    let giving = first.give("app", lack.digest, 0).unwrap();
-    assert!(giving.compressed, "a plain tar is kept and sent compressed");
-    let mut taking = to.take(lack.digest, true).unwrap();
+    let missing = to.missing_blobs(&offer).unwrap()[0];
+    let outgoing = first.read_blob("app", missing.digest, 0).unwrap();
+    assert!(outgoing.compressed, "a plain tar is kept and sent compressed");
+    let mut incoming = to.begin_transfer(missing.digest, true).unwrap();
     // The connection breaks in the middle of a compressed frame.
-    assert!(taking.read(giving.reader.take(300_000), true).is_err());
-    let came = taking.came();
-    assert!(came > 0 && came < lack.size, "{came}");
-    let giving = second.give("app", lack.digest, came).unwrap();
-    taking.read(giving.reader, giving.compressed).unwrap();
-    to.taken(taking).unwrap();
+    assert!(incoming.read(outgoing.reader.take(300_000), true).is_err());
+    let received = incoming.received();
+    assert!(received > 0 && received < missing.size, "{received}");
+    let outgoing = second.read_blob("app", missing.digest, received).unwrap();
+    incoming.read(outgoing.reader, outgoing.compressed).unwrap();
+    to.finish_transfer(incoming).unwrap();
     to.adopt(&offer).unwrap();
     assert_eq!(files(&to, "app"), ["f7"]);
 }
@@ -102,22 +102,22 @@ fn blob_transfer_resumes_from_another_source() {
 fn blob_with_a_wrong_digest_or_size_is_refused() {
     let (from, to) = (holding("app", &[5]), empty());
     let offer = from.offer("app").unwrap();
-    let lack = to.lacks(&offer).unwrap()[0];
+    let missing = to.missing_blobs(&offer).unwrap()[0];
     let mut bytes = Vec::new();
-    let giving = from.give("app", lack.digest, 0).unwrap();
-    zstd::stream::read::Decoder::new(giving.reader).unwrap().read_to_end(&mut bytes).unwrap();
+    let outgoing = from.read_blob("app", missing.digest, 0).unwrap();
+    zstd::stream::read::Decoder::new(outgoing.reader).unwrap().read_to_end(&mut bytes).unwrap();
     bytes[5000] ^= 1;
-    let mut taking = to.take(lack.digest, false).unwrap();
-    taking.read(&bytes[..], false).unwrap();
-    let refused = to.taken(taking);
+    let mut incoming = to.begin_transfer(missing.digest, false).unwrap();
+    incoming.read(&bytes[..], false).unwrap();
+    let refused = to.finish_transfer(incoming);
     assert!(matches!(refused, Err(TransferError::Digest { .. })), "{refused:?}");
-    let mut taking = to.take(lack.digest, false).unwrap();
-    taking.read(&bytes[..5000], false).unwrap();
-    assert!(matches!(to.taken(taking), Err(TransferError::Size { .. })));
-    let mut taking = to.take(lack.digest, true).unwrap();
+    let mut incoming = to.begin_transfer(missing.digest, false).unwrap();
+    incoming.read(&bytes[..5000], false).unwrap();
+    assert!(matches!(to.finish_transfer(incoming), Err(TransferError::Size { .. })));
+    let mut incoming = to.begin_transfer(missing.digest, true).unwrap();
     bytes.push(0);
-    assert!(taking.read(&bytes[..], false).is_err(), "more than was promised");
-    drop(taking);
+    assert!(incoming.read(&bytes[..], false).is_err(), "more than was promised");
+    drop(incoming);
     let left: Vec<_> = std::fs::read_dir(to.root().join("ingest")).unwrap().collect();
     assert_eq!(left.len(), 1, "only what has come of the blob: {left:?}");
     assert!(to.adopt(&offer).is_err());
@@ -129,7 +129,7 @@ fn inconsistent_offer_is_refused_before_any_transfer() {
     let offer = from.offer("app").unwrap();
     let other = holding("other", &[6]).offer("other").unwrap();
     let refused = |offer: Offer, why: &str| {
-        let error = to.lacks(&offer).unwrap_err().to_string();
+        let error = to.missing_blobs(&offer).unwrap_err().to_string();
         assert!(error.contains(why), "expected `{why}`: {error}");
     };
     refused(Offer { config: other.config.clone(), ..offer.clone() }, "received with the digest");
@@ -145,8 +145,8 @@ fn inconsistent_offer_is_refused_before_any_transfer() {
     );
     // Blobs that were not offered are refused, and so are requests for blobs of other images.
     let foreign = Digest::of(b"foreign");
-    assert!(matches!(to.take(foreign, false), Err(TransferError::Unexpected(_))));
-    assert!(from.give("app", foreign, 0).is_err());
+    assert!(matches!(to.begin_transfer(foreign, false), Err(TransferError::Unexpected(_))));
+    assert!(from.read_blob("app", foreign, 0).is_err());
 }
 
 #[test]
@@ -159,8 +159,8 @@ fn layer_with_a_wrong_diff_id_is_refused() {
     let mut manifest: serde_json::Value = serde_json::from_str(&offer.manifest).unwrap();
     manifest["layers"] = layers(&foreign.manifest);
     let lie = Offer { manifest: manifest.to_string(), ..offer };
-    for lack in to.lacks(&lie).unwrap() {
-        carry(&other, &to, &foreign, &lack).unwrap();
+    for missing in to.missing_blobs(&lie).unwrap() {
+        carry(&other, &to, &foreign, &missing).unwrap();
     }
     let error = to.adopt(&lie).unwrap_err().to_string();
     assert!(error.contains("instead of"), "{error}");
@@ -173,8 +173,8 @@ fn later_image_gets_a_contested_name() {
     let (mut old, mut new) = (old.offer("app").unwrap(), new.offer("app").unwrap());
     (old.names[0].since, new.names[0].since) = (1000, 2000);
     for (from, offer) in [(holding("app", &[2]), &new), (holding("app", &[1]), &old)] {
-        for lack in to.lacks(offer).unwrap() {
-            carry(&from, &to, offer, &lack).unwrap();
+        for missing in to.missing_blobs(offer).unwrap() {
+            carry(&from, &to, offer, &missing).unwrap();
         }
         to.adopt(offer).unwrap();
     }

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use orch_api::build::{BuildContext, BuildRequest, SecretBytes};
-use orch_dockerfile::cache_place::CachePlace;
+use orch_dockerfile::cache_location::CacheLocation;
 use orch_dockerfile::evaluate::{Evaluation, NamedContext, Request, evaluate};
 use orch_dockerfile::parse::parse;
 use orch_spec::model::BuildSpec;
@@ -198,8 +198,8 @@ pub(in super::super) fn absolute_cache(text: &str) -> String {
 
 /// The images in `cache_from` and `cache_to`.
 pub(super) fn cache_images<'c>(caches: impl Iterator<Item = &'c String>) -> impl Iterator<Item = String> {
-    caches.filter_map(|text| match CachePlace::parse(text) {
-        Ok(CachePlace::Registry(name)) => Some(name),
+    caches.filter_map(|text| match CacheLocation::parse(text) {
+        Ok(CacheLocation::Registry(name)) => Some(name),
         _ => None,
     })
 }

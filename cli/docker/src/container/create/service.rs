@@ -61,7 +61,7 @@ pub(super) fn spec(request: &CreateRequest) -> Answer<ServiceSpec> {
         dns: host.dns.clone(),
         dns_search: host.dns_search.clone(),
         dns_opt: host.dns_options.clone(),
-        volumes_from: host.volumes_from.iter().map(|text| lender(text)).collect(),
+        volumes_from: host.volumes_from.iter().map(|text| source_container(text)).collect(),
         read_only: host.readonly_rootfs,
         shm_size: positive(host.shm_size).map(ByteSize),
         healthcheck: request.healthcheck.as_ref().map(healthcheck).transpose()?,
@@ -130,7 +130,7 @@ fn extra_hosts(lines: &[String]) -> Answer<BTreeMap<String, Vec<String>>> {
     Ok(hosts)
 }
 
-fn lender(text: &str) -> VolumesFrom {
+fn source_container(text: &str) -> VolumesFrom {
     let (source, mode) = text.split_once(':').unwrap_or((text, ""));
     VolumesFrom { source: source.to_owned(), container: true, read_only: mode.split(',').any(|word| word == "ro") }
 }

@@ -8,23 +8,23 @@ mod registry;
 
 use std::sync::OnceLock;
 
-use orch_dockerfile::cache_place::CachePlace;
+use orch_dockerfile::cache_location::CacheLocation;
 use orch_dockerfile::plan::Lines;
 use orch_dockerfile::problem::Problem;
-use orch_engine::image::{BuiltLayer, Digest, Hold, ImageStore, StepResult};
+use orch_engine::image::{BuiltLayer, CacheEntry, Digest, Hold, ImageStore};
 use serde::{Deserialize, Serialize};
 
 use self::registry::CacheImage;
 use crate::builder::Builder;
 use crate::error::StepFailure;
 use crate::host::{Event, Host};
-use crate::order::Order;
+use crate::request::BuildRequest;
 
 pub(crate) use self::registry::inline;
 
 /// A cache entry as it is exported.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) struct SharedStep {
+pub(crate) struct ExportedEntry {
     /// Its keys on top of the layers below.
     pub(crate) keys: Vec<Digest>,
     /// The step's layer; `None` if no file has changed.
@@ -44,21 +44,21 @@ pub(crate) struct SharedStep {
 }
 
 /// A cache entry with its stage.
-pub(crate) struct StageStep {
+pub(crate) struct StageEntry {
     pub(crate) stage: usize,
-    pub(crate) step: SharedStep,
+    pub(crate) step: ExportedEntry,
 }
 
 /// The cache entries of a build.
 #[derive(Default)]
-pub(crate) struct Results {
+pub(crate) struct CacheExport {
     /// The entries of the stages that the image is built on.
-    pub(crate) image: Vec<SharedStep>,
+    pub(crate) image: Vec<ExportedEntry>,
     /// The entries of stages that it only copies files from.
-    pub(crate) others: Vec<SharedStep>,
+    pub(crate) others: Vec<ExportedEntry>,
 }
 
-impl Results {
+impl CacheExport {
     pub(crate) fn add(&mut self, more: Self) {
         self.image.extend(more.image);
         self.others.extend(more.others);
@@ -66,19 +66,19 @@ impl Results {
 }
 
 /// The locations that a build imports cache entries from.
-pub(crate) struct Caches<'c> {
+pub(crate) struct CacheImport<'c> {
     builder: &'c Builder,
-    order: &'c Order,
+    request: &'c BuildRequest,
     host: &'c dyn Host,
     hold: &'c Hold,
     /// The images of `cache_from`, fetched at the first cache miss; `None` for an unusable one.
     images: Vec<OnceLock<Option<CacheImage>>>,
 }
 
-impl<'c> Caches<'c> {
-    pub(crate) fn new(builder: &'c Builder, order: &'c Order, host: &'c dyn Host, hold: &'c Hold) -> Self {
-        let images = order.settings.cache_from.iter().map(|_| OnceLock::new()).collect();
-        Self { builder, order, host, hold, images }
+impl<'c> CacheImport<'c> {
+    pub(crate) fn new(builder: &'c Builder, request: &'c BuildRequest, host: &'c dyn Host, hold: &'c Hold) -> Self {
+        let images = request.settings.cache_from.iter().map(|_| OnceLock::new()).collect();
+        Self { builder, request, host, hold, images }
     }
 
     fn store(&self) -> &ImageStore {
@@ -86,26 +86,26 @@ impl<'c> Caches<'c> {
     }
 
     /// Imports the cache entry of a step on top of these layers.
-    pub(crate) fn find(&self, keys: &[Digest], below: &[BuiltLayer]) -> Option<StepResult> {
-        let settings = &self.order.settings;
-        let found = settings.cache_from.iter().zip(&self.images).find_map(|(place, image)| match place {
-            CachePlace::Folder(folder) => {
+    pub(crate) fn find(&self, keys: &[Digest], below: &[BuiltLayer]) -> Option<CacheEntry> {
+        let settings = &self.request.settings;
+        let found = settings.cache_from.iter().zip(&self.images).find_map(|(location, image)| match location {
+            CacheLocation::Folder(folder) => {
                 keys.iter().find_map(|key| folder::import(self.store(), folder, &settings.rights, *key, self.hold))
             }
-            CachePlace::Registry(name) => {
+            CacheLocation::Registry(name) => {
                 let image = image.get_or_init(|| {
-                    let opened = CacheImage::open(self.host, name, &self.order.request.platform);
+                    let opened = CacheImage::open(self.host, name, &self.request.evaluation.platform);
                     opened.map_err(|failure| warn(self.host, format!("no cache from {name}: {}", failure.message))).ok()
                 });
                 let step = image.as_ref()?.find(keys)?;
-                let taken = image.as_ref()?.take(step, self.store(), &self.builder.folder.join("tmp"), self.hold);
+                let taken = image.as_ref()?.import(step, self.store(), &self.builder.folder.join("tmp"), self.hold);
                 taken
                     .map_err(|failure| warn(self.host, format!("no cached layer from {name}: {}", failure.message)))
                     .ok()
             }
-            CachePlace::Inline => None,
+            CacheLocation::Inline => None,
         })?;
-        Some(StepResult {
+        Some(CacheEntry {
             layers: below.iter().cloned().chain(found.layer).collect(),
             created: found.created,
             bytes: found.bytes,
@@ -117,15 +117,20 @@ impl<'c> Caches<'c> {
 }
 
 /// Exports the cache to all locations of `--cache-to`.
-pub(crate) fn export(builder: &Builder, order: &Order, host: &dyn Host, results: &Results) -> Result<(), StepFailure> {
-    let (images, rights) = (builder.engine.images(), &order.settings.rights);
-    for target in &order.settings.cache_to {
-        let others = if target.has_all_stages { &results.others[..] } else { &[] };
-        let steps: Vec<&SharedStep> = results.image.iter().chain(others).collect();
-        let written = match &target.place {
-            CachePlace::Folder(folder) => folder::export(images, folder, rights, &steps),
-            CachePlace::Registry(name) => registry::export(images, host, name, &steps),
-            CachePlace::Inline => Ok(()),
+pub(crate) fn export(
+    builder: &Builder,
+    request: &BuildRequest,
+    host: &dyn Host,
+    entries: &CacheExport,
+) -> Result<(), StepFailure> {
+    let (images, rights) = (builder.engine.images(), &request.settings.rights);
+    for target in &request.settings.cache_to {
+        let others = if target.has_all_stages { &entries.others[..] } else { &[] };
+        let steps: Vec<&ExportedEntry> = entries.image.iter().chain(others).collect();
+        let written = match &target.location {
+            CacheLocation::Folder(folder) => folder::export(images, folder, rights, &steps),
+            CacheLocation::Registry(name) => registry::export(images, host, name, &steps),
+            CacheLocation::Inline => Ok(()),
         };
         match written {
             Err(failure) if target.ignores_errors => warn(host, failure.message),

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 /// The location of a build cache.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum CachePlace {
+pub enum CacheLocation {
     /// `type=local`: a folder.
     Folder(PathBuf),
     /// `type=registry`: an image in a registry.
@@ -17,7 +17,7 @@ pub enum CachePlace {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CacheTarget {
     /// The location that is written.
-    pub place: CachePlace,
+    pub location: CacheLocation,
     /// `mode=max`: export all stages, not only those that the image is built on.
     pub has_all_stages: bool,
     /// `ignore-error`: the build succeeds even if the export fails.
@@ -26,7 +26,8 @@ pub struct CacheTarget {
 
 /// An unusable cache location.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum CachePlaceError {
+#[allow(missing_docs, reason = "the messages describe the fields")]
+pub enum CacheLocationError {
     /// A service that orch does not use.
     #[error("caches of the type {0} are not supported: the build goes on without this one")]
     Unsupported(String),
@@ -35,18 +36,17 @@ pub enum CachePlaceError {
     Invalid {
         /// As it was written.
         text: String,
-        /// What is wrong.
         reason: &'static str,
     },
 }
 
-impl CachePlace {
+impl CacheLocation {
     /// Parses a value of `--cache-from`. A name alone is an image.
     ///
     /// # Errors
     /// A mistake, or a service that is not supported.
-    pub fn parse(text: &str) -> Result<Self, CachePlaceError> {
-        let invalid = |reason| Err(CachePlaceError::Invalid { text: text.to_owned(), reason });
+    pub fn parse(text: &str) -> Result<Self, CacheLocationError> {
+        let invalid = |reason| Err(CacheLocationError::Invalid { text: text.to_owned(), reason });
         if !text.contains('=') {
             return Ok(Self::Registry(text.to_owned()));
         }
@@ -70,7 +70,7 @@ impl CachePlace {
             }
             "inline" => Ok(Self::Inline),
             "" => invalid("`type=registry`, `type=local` or `type=inline` is missing"),
-            other => Err(CachePlaceError::Unsupported(other.to_owned())),
+            other => Err(CacheLocationError::Unsupported(other.to_owned())),
         }
     }
 }
@@ -80,15 +80,15 @@ impl CacheTarget {
     ///
     /// # Errors
     /// A mistake, or a service that is not supported.
-    pub fn parse(text: &str) -> Result<Self, CachePlaceError> {
+    pub fn parse(text: &str) -> Result<Self, CacheLocationError> {
         let has = |wanted: &str| text.split(',').any(|part| part == wanted);
         let mode = text.split(',').find_map(|part| part.strip_prefix("mode="));
         if mode.is_some_and(|mode| !matches!(mode, "min" | "max")) {
             let reason = "`mode` is `min` or `max`";
-            return Err(CachePlaceError::Invalid { text: text.to_owned(), reason });
+            return Err(CacheLocationError::Invalid { text: text.to_owned(), reason });
         }
         Ok(Self {
-            place: CachePlace::parse(text)?,
+            location: CacheLocation::parse(text)?,
             has_all_stages: mode == Some("max"),
             ignores_errors: has("ignore-error=true"),
         })
@@ -100,13 +100,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn places_are_written_as_for_docker() {
-        let place = |text: &str| CachePlace::parse(text).map_err(|error| error.to_string());
-        assert_eq!(place("registry.test/app:cache"), Ok(CachePlace::Registry("registry.test/app:cache".into())));
-        assert_eq!(place("type=registry,ref=r.test/a"), Ok(CachePlace::Registry("r.test/a".into())));
-        assert_eq!(place("type=local,src=/a"), Ok(CachePlace::Folder("/a".into())));
-        assert!(place("type=registry").unwrap_err().contains("`ref=IMAGE` is missing"));
-        assert!(place("type=gha,scope=x").unwrap_err().contains("type gha are not supported"));
+    fn cache_locations_use_buildx_syntax() {
+        let location = |text: &str| CacheLocation::parse(text).map_err(|error| error.to_string());
+        assert_eq!(location("registry.test/app:cache"), Ok(CacheLocation::Registry("registry.test/app:cache".into())));
+        assert_eq!(location("type=registry,ref=r.test/a"), Ok(CacheLocation::Registry("r.test/a".into())));
+        assert_eq!(location("type=local,src=/a"), Ok(CacheLocation::Folder("/a".into())));
+        assert!(location("type=registry").unwrap_err().contains("`ref=IMAGE` is missing"));
+        assert!(location("type=gha,scope=x").unwrap_err().contains("type gha are not supported"));
         let target = |text: &str| CacheTarget::parse(text).map(|target| (target.has_all_stages, target.ignores_errors));
         assert_eq!(target("type=local,dest=/a"), Ok((false, false)));
         assert_eq!(target("type=registry,ref=a,mode=max,ignore-error=true"), Ok((true, true)));

@@ -48,7 +48,7 @@ impl ImageStore {
 
     /// Reads a layer blob of an image from this offset. Blobs of other images are refused: access to one image must not give access to
     /// all.
-    pub fn give(&self, image: &str, digest: Digest, offset: u64) -> Result<BlobReader, ImageError> {
+    pub fn read_blob(&self, image: &str, digest: Digest, offset: u64) -> Result<BlobReader, ImageError> {
         let mut state = self.state();
         let id = find(&state.refs, image)?;
         let documents = self.documents(&mut state, id)?;

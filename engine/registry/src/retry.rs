@@ -6,8 +6,8 @@ use crate::limits::Limits;
 
 /// Tries the mirrors and the registry in turn, and repeats that after a delay while a failure is transient.
 ///
-/// [`Rounds::next`] returns the next server, [`Rounds::failed`] records its failure, and [`Rounds::into_failure`] sums them up.
-pub(crate) struct Rounds<'a> {
+/// [`Retry::next`] returns the next server, [`Retry::failed`] records its failure, and [`Retry::into_failure`] sums them up.
+pub(crate) struct Retry<'a> {
     endpoints: &'a [Endpoint],
     limits: &'a Limits,
     failures: Vec<Option<Failure>>,
@@ -15,7 +15,7 @@ pub(crate) struct Rounds<'a> {
     round: u32,
 }
 
-impl<'a> Rounds<'a> {
+impl<'a> Retry<'a> {
     pub(crate) fn new(endpoints: &'a [Endpoint], limits: &'a Limits) -> Self {
         Self { endpoints, limits, failures: vec![None; endpoints.len()], next: 0, round: 1 }
     }
@@ -67,7 +67,7 @@ impl<'a> Rounds<'a> {
 /// Combines the failures of several servers: the last one, with the others as details.
 pub(crate) fn combined(mut failures: Vec<Failure>) -> Failure {
     let Some(failure) = failures.pop() else {
-        return Failure::Configuration("no server is configured that may be asked for this".to_owned());
+        return Failure::Configuration("no mirror or registry is configured for the image".to_owned());
     };
     if failures.is_empty() {
         return failure;

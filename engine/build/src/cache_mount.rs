@@ -19,7 +19,7 @@ use crate::error::StepFailure;
 use crate::lock;
 
 /// All cache mounts of this host.
-pub(crate) struct CacheFolders {
+pub(crate) struct CacheMounts {
     root: PathBuf,
     users: Arc<Users>,
 }
@@ -56,18 +56,18 @@ impl Drop for Used {
         // Pruning goes by the last-used time.
         let now = std::fs::File::open(&self.home).and_then(|home| home.set_modified(SystemTime::now()));
         if let Err(error) = now {
-            tracing::debug!(%error, "cannot note the use of a cache folder");
+            tracing::debug!(%error, "cannot update the last-used time of a cache mount");
         }
     }
 }
 
-impl CacheFolders {
+impl CacheMounts {
     pub(crate) fn new(root: PathBuf) -> Self {
         Self { root, users: Arc::default() }
     }
 
     /// Acquires the folder with this id; a new one is filled first.
-    pub(crate) fn take(
+    pub(crate) fn acquire(
         &self,
         id: &str,
         sharing: Sharing,

@@ -1,7 +1,7 @@
 //! The build cache: the layers that a step has made, by a digest of all its inputs.
 //!
 //! ```text
-//! <root>/steps/<hex>    one result; its modification time is that of its last use
+//! <root>/steps/<hex>    one entry; its modification time is that of its last use
 //! ```
 //!
 //! Each entry is complete: it names all layers up to the step, which therefore stay in the store. If it is damaged or lost, the step runs
@@ -24,7 +24,7 @@ use crate::lock::lock;
 
 /// An entry of the build cache: the result of one step.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct StepResult {
+pub struct CacheEntry {
     /// All layers up to and with the step's own, lowest first.
     pub layers: Vec<BuiltLayer>,
     /// The step's end, RFC 3339.
@@ -45,22 +45,22 @@ pub struct StepResult {
 
 /// A recorded result and its last use.
 #[derive(Debug, Clone, PartialEq)]
-pub struct RecordedStep {
+pub struct RecordedEntry {
     /// Its key.
     pub key: Digest,
     /// The result.
-    pub result: StepResult,
+    pub result: CacheEntry,
     /// When it was last used.
     pub used: SystemTime,
 }
 
 #[derive(Default)]
-pub(super) struct Steps {
-    known: Mutex<BTreeMap<Digest, (StepResult, SystemTime)>>,
+pub(super) struct BuildCache {
+    known: Mutex<BTreeMap<Digest, (CacheEntry, SystemTime)>>,
     directory: PathBuf,
 }
 
-impl Steps {
+impl BuildCache {
     /// Reads all results; damaged ones are removed.
     pub(super) fn open(root: &Path, disk: &Disk) -> io::Result<Self> {
         let directory = root.join("steps");
@@ -80,7 +80,7 @@ impl Steps {
         Ok(Self { known: Mutex::new(known), directory })
     }
 
-    fn known(&self) -> MutexGuard<'_, BTreeMap<Digest, (StepResult, SystemTime)>> {
+    fn known(&self) -> MutexGuard<'_, BTreeMap<Digest, (CacheEntry, SystemTime)>> {
         lock(&self.known)
     }
 
@@ -95,11 +95,11 @@ impl Steps {
 }
 
 /// The entries to remove so that the rest use at most this many bytes. A layer of several entries counts once.
-fn surplus(mut steps: Vec<RecordedStep>, most: u64) -> Vec<Digest> {
+fn surplus(mut steps: Vec<RecordedEntry>, most: u64) -> Vec<Digest> {
     steps.sort_by_key(|step| std::cmp::Reverse((step.used, step.key)));
     let mut seen = BTreeSet::new();
     let mut total = 0_u64;
-    let mut is_surplus = |step: &RecordedStep| {
+    let mut is_surplus = |step: &RecordedEntry| {
         let own = step.result.layers.last().map(|layer| layer.diff_id);
         if own.is_some_and(|layer| seen.insert(layer)) {
             total = total.saturating_add(step.result.bytes);
@@ -111,18 +111,18 @@ fn surplus(mut steps: Vec<RecordedStep>, most: u64) -> Vec<Digest> {
 
 impl ImageStore {
     /// The cache entry of a step, if all its layers still exist. Marks it as used.
-    pub fn step(&self, key: Digest) -> Option<StepResult> {
-        let mut known = self.steps.known();
+    pub fn cache_entry(&self, key: Digest) -> Option<CacheEntry> {
+        let mut known = self.build_cache.known();
         let (result, used) = known.get_mut(&key)?;
         let result = result.clone();
         *used = SystemTime::now();
         drop(known);
         if result.layers.iter().any(|layer| !self.blobs.has(layer.blob.digest)) {
-            self.forget_steps(&[key]).ok();
+            self.forget_cache_entries(&[key]).ok();
             return None;
         }
         // Only the order of use is lost if this fails.
-        let touched = std::fs::File::options().append(true).open(self.steps.path(key));
+        let touched = std::fs::File::options().append(true).open(self.build_cache.path(key));
         touched.and_then(|file| file.set_modified(SystemTime::now())).ok();
         Some(result)
     }
@@ -131,22 +131,22 @@ impl ImageStore {
     ///
     /// # Errors
     /// A full disk.
-    pub fn record_step(&self, key: Digest, result: StepResult) -> Result<(), ImageError> {
+    pub fn record_cache_entry(&self, key: Digest, result: CacheEntry) -> Result<(), ImageError> {
         let failed = |source| store("record a build step", source);
         let text = serde_json::to_vec(&result).map_err(|error| failed(error.into()))?;
-        let path = self.steps.path(key);
+        let path = self.build_cache.path(key);
         let new = path.with_extension("new");
         self.disk.write(&new, &text).and_then(|()| self.disk.rename(&new, &path)).map_err(failed)?;
-        self.steps.known().insert(key, (result, SystemTime::now()));
+        self.build_cache.known().insert(key, (result, SystemTime::now()));
         Ok(())
     }
 
     /// All cache entries.
-    pub fn steps(&self) -> Vec<RecordedStep> {
-        let known = self.steps.known();
+    pub fn cache_entries(&self) -> Vec<RecordedEntry> {
+        let known = self.build_cache.known();
         known
             .iter()
-            .map(|(key, (result, used))| RecordedStep { key: *key, result: result.clone(), used: *used })
+            .map(|(key, (result, used))| RecordedEntry { key: *key, result: result.clone(), used: *used })
             .collect()
     }
 
@@ -154,9 +154,9 @@ impl ImageStore {
     ///
     /// # Errors
     /// When files cannot be removed.
-    pub fn remove_steps(&self, keys: &[Digest]) -> Result<u64, ImageError> {
-        let _turn = self.turn();
-        self.forget_steps(keys).map_err(|source| store("remove build steps", source))?;
+    pub fn remove_cache_entries(&self, keys: &[Digest]) -> Result<u64, ImageError> {
+        let _turn = self.lock_layers();
+        self.forget_cache_entries(keys).map_err(|source| store("remove entries of the build cache", source))?;
         self.sweep(&mut self.state())
     }
 
@@ -164,30 +164,30 @@ impl ImageStore {
     ///
     /// # Errors
     /// When files cannot be removed.
-    pub fn prune_steps(&self, unused: Duration) -> Result<u64, ImageError> {
-        let is_old = |step: &RecordedStep| step.used.elapsed().is_ok_and(|age| age >= unused);
-        let keys: Vec<Digest> = self.steps().iter().filter(|step| is_old(step)).map(|step| step.key).collect();
-        if keys.is_empty() { Ok(0) } else { self.remove_steps(&keys) }
+    pub fn prune_build_cache(&self, unused: Duration) -> Result<u64, ImageError> {
+        let is_old = |step: &RecordedEntry| step.used.elapsed().is_ok_and(|age| age >= unused);
+        let keys: Vec<Digest> = self.cache_entries().iter().filter(|step| is_old(step)).map(|step| step.key).collect();
+        if keys.is_empty() { Ok(0) } else { self.remove_cache_entries(&keys) }
     }
 
     /// Removes the least recently used entries until the rest use at most this many bytes. Returns the bytes freed.
     ///
     /// # Errors
     /// When files cannot be removed.
-    pub fn trim_steps(&self, most: u64) -> Result<u64, ImageError> {
-        let keys = surplus(self.steps(), most);
-        if keys.is_empty() { Ok(0) } else { self.remove_steps(&keys) }
+    pub fn trim_build_cache(&self, most: u64) -> Result<u64, ImageError> {
+        let keys = surplus(self.cache_entries(), most);
+        if keys.is_empty() { Ok(0) } else { self.remove_cache_entries(&keys) }
     }
 
     /// Removes results by their keys.
     ///
     /// # Errors
     /// When a file cannot be removed.
-    pub fn forget_steps(&self, keys: &[Digest]) -> io::Result<()> {
+    pub fn forget_cache_entries(&self, keys: &[Digest]) -> io::Result<()> {
         for key in keys {
-            match self.disk.remove_file(&self.steps.path(*key)) {
+            match self.disk.remove_file(&self.build_cache.path(*key)) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-                _ => drop(self.steps.known().remove(key)),
+                _ => drop(self.build_cache.known().remove(key)),
             }
         }
         Ok(())
@@ -199,7 +199,7 @@ mod tests {
     use super::*;
     use crate::image::{Descriptor, media};
 
-    fn step(name: &str, bytes: u64, used: u64) -> RecordedStep {
+    fn step(name: &str, bytes: u64, used: u64) -> RecordedEntry {
         let digest = Digest::of(name.as_bytes());
         let blob = Descriptor {
             media_type: media::LAYER.into(),
@@ -210,8 +210,8 @@ mod tests {
         };
         let layers = vec![BuiltLayer { diff_id: digest, blob }];
         let result =
-            StepResult { layers, created: String::new(), bytes, millis: 0, text: name.into(), keys: Vec::new() };
-        RecordedStep { key: digest, result, used: SystemTime::UNIX_EPOCH + Duration::from_secs(used) }
+            CacheEntry { layers, created: String::new(), bytes, millis: 0, text: name.into(), keys: Vec::new() };
+        RecordedEntry { key: digest, result, used: SystemTime::UNIX_EPOCH + Duration::from_secs(used) }
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! A build cache in a folder. Several builds may write to it.
 //!
 //! ```text
-//! <folder>/steps/<key>    the result of a step
+//! <folder>/steps/<key>    the cache entry of a step
 //! <folder>/blobs/<hex>    a layer that a step has made, compressed with zstd
 //! ```
 //!
@@ -14,18 +14,18 @@ use std::path::Path;
 use orch_engine::image::{Digest, Hold, ImageStore, decompress};
 use orch_engine::rights::Rights;
 
-use super::SharedStep;
+use super::ExportedEntry;
 use crate::error::StepFailure;
 
 /// An entry names one layer, and has the text of one instruction.
-const MAX_RESULT_BYTES: u64 = 1 << 20;
+const MAX_ENTRY_BYTES: u64 = 1 << 20;
 
 /// Writes cache entries with their layers.
 pub(super) fn export(
     images: &ImageStore,
     folder: &Path,
     rights: &Rights,
-    steps: &[&SharedStep],
+    steps: &[&ExportedEntry],
 ) -> Result<(), StepFailure> {
     let write = |path: &Path, content: &dyn Fn(File) -> io::Result<()>| -> io::Result<()> {
         let new = path.with_extension("new");
@@ -66,18 +66,18 @@ pub(super) fn import(
     rights: &Rights,
     key: Digest,
     hold: &Hold,
-) -> Option<SharedStep> {
+) -> Option<ExportedEntry> {
     let open = |path: &Path| -> io::Result<File> {
         let _rights = rights.assume()?;
         File::open(path)
     };
     let mut text = Vec::new();
-    open(&folder.join("steps").join(key.hex())).ok()?.take(MAX_RESULT_BYTES).read_to_end(&mut text).ok()?;
-    let step: SharedStep = serde_json::from_slice(&text).ok()?;
+    open(&folder.join("steps").join(key.hex())).ok()?.take(MAX_ENTRY_BYTES).read_to_end(&mut text).ok()?;
+    let step: ExportedEntry = serde_json::from_slice(&text).ok()?;
     if let Some(layer) = step.layer.as_ref().filter(|layer| !images.has_blob(layer)) {
         let file = open(&folder.join("blobs").join(layer.blob.digest.hex())).ok()?;
         let content = decompress(BufReader::new(file)).ok()?;
-        if let Err(error) = images.take_blob(layer, content, hold) {
+        if let Err(error) = images.import_blob(layer, content, hold) {
             tracing::warn!(folder = %folder.display(), error = orch_engine::chain(&error), "cannot use a cached layer");
             return None;
         }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use orch_dockerfile::cache_place::{CachePlace, CacheTarget};
+use orch_dockerfile::cache_location::{CacheLocation, CacheTarget};
 use orch_dockerfile::evaluate::Request;
 use orch_engine::image::{Digest, Platform};
 use orch_engine::rights::Rights;
@@ -33,7 +33,7 @@ pub struct Settings {
     /// Run the commands and downloads of all stages again.
     pub no_cache: bool,
     /// Locations to import the cache from.
-    pub cache_from: Vec<CachePlace>,
+    pub cache_from: Vec<CacheLocation>,
     /// Locations to export the cache to.
     pub cache_to: Vec<CacheTarget>,
     /// As `no_cache`, for these stages only.
@@ -42,11 +42,11 @@ pub struct Settings {
 
 /// A request for a build.
 #[derive(Debug)]
-pub struct Order {
+pub struct BuildRequest {
     /// The Dockerfile.
     pub dockerfile: Vec<u8>,
     /// Options of the evaluation. The image for this platform gets the tags.
-    pub request: Request,
+    pub evaluation: Request,
     /// Further platforms to build for.
     pub variants: Vec<Platform>,
     /// The build context.

@@ -3,7 +3,7 @@
 //! Nothing is removed while more than a tenth of the disk, or 10 GiB, and 5 % of its files are free. Otherwise, until that holds again:
 //!
 //! 1. parts of abandoned transfers, the oldest first;
-//! 2. results of build steps, the least recently used first;
+//! 2. entries of the build cache, the least recently used first;
 //! 3. images without a name that can be pulled again, or whose name a newer image has taken, an hour after their last use,
 //!    the least recently used first.
 //!
@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 
 use orch_oci::Digest;
 
-use super::room::Room;
+use super::disk_space::DiskSpace;
 use super::{ImageError, ImageStore, store};
 
 const HOUR_MS: u64 = 60 * 60 * 1000;
@@ -25,7 +25,7 @@ const UNNAMED_IDLE_MS: u64 = HOUR_MS;
 /// The maximum reserve on large disks.
 const MAX_RESERVE_BYTES: u64 = 10 << 30;
 
-/// The result of [`ImageStore::make_room`].
+/// The result of [`ImageStore::free_disk_space`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FreedSpace {
     /// The removed images.
@@ -37,7 +37,7 @@ pub struct FreedSpace {
     /// Bytes freed.
     pub bytes: u64,
     /// Disk usage afterwards.
-    pub room: Room,
+    pub disk_space: DiskSpace,
     /// The requested space is not available, or the reserve is not free: a user must free space.
     pub is_short: bool,
 }
@@ -58,9 +58,9 @@ struct Candidate {
 }
 
 /// Whether less than the reserve would be free.
-fn is_short(room: &Room, wanted: u64) -> bool {
-    let reserve = (room.bytes / 10).min(MAX_RESERVE_BYTES);
-    room.free_bytes < wanted.saturating_add(reserve) || room.free_files < room.files / 20
+fn is_short(disk_space: &DiskSpace, wanted: u64) -> bool {
+    let reserve = (disk_space.bytes / 10).min(MAX_RESERVE_BYTES);
+    disk_space.free_bytes < wanted.saturating_add(reserve) || disk_space.free_files < disk_space.files / 20
 }
 
 /// The images that may be removed, in the order of removal.
@@ -78,14 +78,14 @@ fn removable(images: &[Candidate], now: u64) -> Vec<Digest> {
 impl ImageStore {
     /// Frees space for `wanted` more bytes if the disk is filling up: see the rules above. `used` are the ids of images that containers
     /// use, `now` is in milliseconds since the epoch. To be called periodically and before a transfer.
-    pub fn make_room(&self, used: &BTreeSet<Digest>, wanted: u64, now: u64) -> Result<FreedSpace, ImageError> {
+    pub fn free_disk_space(&self, used: &BTreeSet<Digest>, wanted: u64, now: u64) -> Result<FreedSpace, ImageError> {
         let failed = |source| store("free space on the disk of the images", source);
         used.iter().for_each(|id| self.blobs.mark_used(*id));
         self.remove_old_parts().map_err(failed)?;
-        let room = self.room()?;
+        let disk_space = self.disk_space()?;
         let mut cleared =
-            FreedSpace { images: Vec::new(), untagged: Vec::new(), parts: 0, bytes: 0, room, is_short: false };
-        if !is_short(&room, wanted) {
+            FreedSpace { images: Vec::new(), untagged: Vec::new(), parts: 0, bytes: 0, disk_space, is_short: false };
+        if !is_short(&disk_space, wanted) {
             return Ok(cleared);
         }
         let in_use = self.transit().wanted();
@@ -96,26 +96,26 @@ impl ImageStore {
             self.disk.remove_file(&part.path).map_err(failed)?;
             cleared.parts += 1;
             cleared.bytes += part.bytes;
-            cleared.room = self.room()?;
-            if !is_short(&cleared.room, wanted) {
+            cleared.disk_space = self.disk_space()?;
+            if !is_short(&cleared.disk_space, wanted) {
                 return Ok(cleared);
             }
         }
         // Half of the build cache at a time: each removal looks at all files.
         loop {
-            let bytes: u64 = self.steps().iter().map(|step| step.result.bytes).sum();
-            let count = self.steps().len();
-            cleared.bytes += self.trim_steps(bytes / 2)?;
-            cleared.room = self.room()?;
-            if !is_short(&cleared.room, wanted) {
+            let bytes: u64 = self.cache_entries().iter().map(|step| step.result.bytes).sum();
+            let count = self.cache_entries().len();
+            cleared.bytes += self.trim_build_cache(bytes / 2)?;
+            cleared.disk_space = self.disk_space()?;
+            if !is_short(&cleared.disk_space, wanted) {
                 return Ok(cleared);
             }
-            if self.steps().len() == count {
+            if self.cache_entries().len() == count {
                 break;
             }
         }
         for id in removable(&self.holdings(used, &in_use)?, now) {
-            let _turn = self.turn();
+            let _turn = self.lock_layers();
             let mut state = self.state();
             let mut refs = state.refs.clone();
             let Some(record) = refs.images.remove(&id) else { continue };
@@ -125,8 +125,8 @@ impl ImageStore {
             tracing::info!(image = %id, names = ?record.names.values(), "removed an unused image: the disk is filling up");
             cleared.images.push(id);
             cleared.untagged.extend(record.names.into_values());
-            cleared.room = self.room()?;
-            if !is_short(&cleared.room, wanted) {
+            cleared.disk_space = self.disk_space()?;
+            if !is_short(&cleared.disk_space, wanted) {
                 return Ok(cleared);
             }
         }
@@ -192,10 +192,11 @@ mod tests {
 
     #[test]
     fn reserve_is_a_tenth_of_the_disk_or_ten_gibibytes() {
-        let room = |bytes: u64, free_bytes| Room { bytes: bytes << 30, free_bytes, files: 100, free_files: 50 };
-        assert!(!is_short(&room(50, 5 << 30), 0) && is_short(&room(50, 5 << 30), 1));
-        assert!(!is_short(&room(5000, 10 << 30), 0) && is_short(&room(5000, 12 << 30), 3 << 30));
-        assert!(is_short(&Room { free_files: 4, ..room(50, 40 << 30) }, 0));
-        assert!(!is_short(&Room { files: 0, free_files: 0, ..room(50, 40 << 30) }, 0), "no limit on files");
+        let disk_space =
+            |bytes: u64, free_bytes| DiskSpace { bytes: bytes << 30, free_bytes, files: 100, free_files: 50 };
+        assert!(!is_short(&disk_space(50, 5 << 30), 0) && is_short(&disk_space(50, 5 << 30), 1));
+        assert!(!is_short(&disk_space(5000, 10 << 30), 0) && is_short(&disk_space(5000, 12 << 30), 3 << 30));
+        assert!(is_short(&DiskSpace { free_files: 4, ..disk_space(50, 40 << 30) }, 0));
+        assert!(!is_short(&DiskSpace { files: 0, free_files: 0, ..disk_space(50, 40 << 30) }, 0), "no limit on files");
     }
 }

@@ -19,10 +19,10 @@ const DEADLINE_EXTENSION_INTERVAL: Duration = Duration::from_secs(60);
 const TRANSFER_READ_BYTES: usize = 128 << 10;
 
 /// A blob that is being transferred, from one or several sources in sequence. If it is dropped early, the received part stays on disk.
-pub struct Taking {
+pub struct BlobTransfer {
     writer: BlobWriter,
-    lack: MissingContent,
-    came: u64,
+    missing: MissingContent,
+    received: u64,
     /// Bytes received in an earlier transfer.
     resumed: u64,
     /// Bytes of the next source to skip, because they have been received.
@@ -41,7 +41,7 @@ enum Unpacking {
     Failed,
 }
 
-/// The exclusive right to write the part of a blob. Its digest is in `taken`.
+/// The exclusive right to write the part of a blob. Its digest is in `claimed`.
 pub(super) struct Claim {
     transit: Arc<Mutex<Transit>>,
     digest: Digest,
@@ -55,21 +55,24 @@ impl Claim {
 
 impl Drop for Claim {
     fn drop(&mut self) {
-        lock(&self.transit).taken.remove(&self.digest);
+        lock(&self.transit).claimed.remove(&self.digest);
     }
 }
 
-impl Taking {
+impl BlobTransfer {
     /// With a claim, writes the blob's part, which is kept; without one, a temporary file.
     pub(super) fn new(
         store: &ImageStore,
-        lack: MissingContent,
+        missing: MissingContent,
         compressed: bool,
         place: Place,
         claim: Option<Claim>,
     ) -> io::Result<Self> {
-        let writer =
-            if claim.is_some() { store.blobs.part(lack.digest, lack.size)? } else { store.blobs.writer(compressed)? };
+        let writer = if claim.is_some() {
+            store.blobs.part(missing.digest, missing.size)?
+        } else {
+            store.blobs.writer(compressed)?
+        };
         let (growth, blob) = growing(writer.reader()?);
         let order = Order {
             blob,
@@ -82,8 +85,8 @@ impl Taking {
         let resumed = writer.earlier();
         Ok(Self {
             writer,
-            lack,
-            came: resumed,
+            missing,
+            received: resumed,
             resumed,
             skip: 0,
             growth,
@@ -94,14 +97,14 @@ impl Taking {
         })
     }
 
-    pub(super) fn lack(&self) -> MissingContent {
-        self.lack
+    pub(super) fn missing(&self) -> MissingContent {
+        self.missing
     }
 
     /// The number of bytes received, including earlier transfers: the offset for the next source. When the blob is complete, no source is
     /// needed.
-    pub fn came(&self) -> u64 {
-        self.came
+    pub fn received(&self) -> u64 {
+        self.received
     }
 
     pub(super) fn was_resumed(&self) -> bool {
@@ -111,7 +114,7 @@ impl Taking {
     /// For a source that always sends the blob from its first byte: skips what has been received.
     #[must_use]
     pub fn from_start(mut self) -> Self {
-        self.skip = self.came;
+        self.skip = self.received;
         self
     }
 
@@ -135,16 +138,16 @@ impl Taking {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 Err(error) => return Err(error),
             };
-            if self.came + count as u64 > self.lack.size {
-                let text = format!("received more than the expected {} bytes", self.lack.size);
+            if self.received + count as u64 > self.missing.size {
+                let text = format!("received more than the expected {} bytes", self.missing.size);
                 return Err(io::Error::new(io::ErrorKind::InvalidData, text));
             }
             self.writer.write_all(&buffer[..count])?;
-            self.came += count as u64;
+            self.received += count as u64;
             self.growth.reached(self.writer.length());
             self.unpack();
             if self.last_extension.elapsed() > DEADLINE_EXTENSION_INTERVAL {
-                lock(&self.transit).extend_deadline(self.lack.digest);
+                lock(&self.transit).extend_deadline(self.missing.digest);
                 self.last_extension = Instant::now();
             }
         }
