@@ -91,7 +91,6 @@ pub enum Failure {
         host: String,
         /// Manifest, configuration, layer, redirect.
         what: String,
-        /// What is wrong with it.
         reason: String,
     },
     /// The image exists, but not for the wanted platform.

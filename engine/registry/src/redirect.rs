@@ -26,7 +26,7 @@ pub(crate) fn target(from: &Url, location: &str, reach: Reach) -> Result<Url, St
     Ok(url)
 }
 
-/// Where an upload continues. Registries behind a proxy with TLS often do not know of it, and name themselves by http.
+/// The next address of an upload. Registries behind a proxy with TLS often do not know of it, and name themselves by http.
 pub(crate) fn upload_target(from: &Url, location: &str, reach: Reach) -> Result<Url, String> {
     let mut named = from.join(location).map_err(|_| "at something that is no address".to_owned())?;
     if from.scheme() == "https" && named.scheme() == "http" && named.host_str() == from.host_str() {

@@ -438,7 +438,7 @@ fn for_this_machine(images: Vec<Described>) -> Result<Vec<Described>, LoadError>
     let host = Platform::host();
     let found: Vec<String> = images.iter().map(|image| image.config.platform.to_string()).collect();
     let distance = |image: &Described| image.config.platform.distance(&host);
-    // Of several images with the same name, the best match.
+    // The best match among the images with one name.
     let is_best = |image: &Described| {
         let own = distance(image);
         let better = |other: &Described| other.names == image.names && distance(other).is_some_and(|it| Some(it) < own);

@@ -89,8 +89,8 @@ impl ImageStore {
         absent.collect()
     }
 
-    /// Starts or resumes the transfer of an expected blob: [`BlobTransfer::received`] is the offset of the first missing byte. `compressed`: the
-    /// source sends it compressed with zstd, and it is kept that way; such a transfer always starts with the first byte.
+    /// Starts or resumes the transfer of an expected blob: [`BlobTransfer::received`] is the offset of the first missing byte.
+    /// `compressed`: the source sends it compressed with zstd, and it is kept that way; such a transfer starts with the first byte.
     pub fn begin_transfer(&self, digest: Digest, compressed: bool) -> Result<BlobTransfer, TransferError> {
         let (expected, is_alone) = {
             let mut transit = self.transit();

@@ -520,7 +520,7 @@ pub struct DiskUse {
     pub containers: (u64, u64),
     /// Volumes.
     pub volumes: (u64, u64),
-    /// Results of build steps that no image needs, and cache folders of commands.
+    /// Entries of the build cache that no image needs, and cache mounts.
     #[serde(default)]
     pub build_cache: (u64, u64),
     /// What each container has written, by id, its log not counted.
@@ -544,7 +544,7 @@ pub struct PruneRequest {
     pub volumes: bool,
     /// Named volumes too.
     pub all_volumes: bool,
-    /// Results of build steps, and cache folders of commands.
+    /// The build cache and cache mounts.
     #[serde(default)]
     pub build_cache: bool,
     /// Of the images, only those that match: `until=24h`, `label=KEY[=VALUE]`, `label!=KEY[=VALUE]`.

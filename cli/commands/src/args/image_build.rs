@@ -58,10 +58,10 @@ pub(crate) struct ImageBuild {
     /// Result: `type=local|tar|oci|docker,dest=PATH`, or a folder; repeatable
     #[arg(short = 'o', long, value_name = "OUTPUT")]
     pub output: Vec<String>,
-    /// Take results of steps from IMAGE, or from a folder with `type=local,src=FOLDER`; repeatable
+    /// Import the build cache from IMAGE, or from a folder with `type=local,src=FOLDER`; repeatable
     #[arg(long, value_name = "SOURCE")]
     pub cache_from: Vec<String>,
-    /// Put results of steps into `type=registry,ref=IMAGE[,mode=max]`, `type=local,dest=FOLDER`, or the image itself: `type=inline`; repeatable
+    /// Export the build cache to `type=registry,ref=IMAGE[,mode=max]`, `type=local,dest=FOLDER`, or the image itself: `type=inline`; repeatable
     #[arg(long, value_name = "TARGET")]
     pub cache_to: Vec<String>,
     /// Push the image after building it
