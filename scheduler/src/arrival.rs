@@ -14,7 +14,7 @@ use axum::response::{IntoResponse, Response};
 use axum::{BoxError, Router};
 use futures_util::{StreamExt, stream};
 use http_body_util::{BodyExt, Limited};
-use orch_api::openapi::takes_bytes;
+use orch_api::routes::takes_bytes;
 use tokio::io::{AsyncBufReadExt, AsyncRead, BufReader};
 use tower::Service;
 
@@ -61,7 +61,7 @@ async fn answer_within_limits(
 ) -> Result<Response, Infallible> {
     // Replaces the default limits of all routes.
     DefaultBodyLimit::disable().apply(&mut request);
-    if takes_bytes(request.method().as_str(), request.uri().path()) {
+    if takes_bytes(request.method(), request.uri().path()) {
         return router.call(request).await;
     }
     let request = request.map(|body| if body.is_end_stream() { body } else { with_timeout(body, timeout) });

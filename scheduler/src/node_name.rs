@@ -1,6 +1,6 @@
 //! Names of nodes for users, in both directions.
 
-use orch_api::error::ErrorDetail;
+use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_core::State;
 use orch_spec::assignment::NodeId;
 
@@ -20,11 +20,12 @@ pub(crate) fn find(state: &State, name: &str) -> Result<NodeId, ErrorDetail> {
     let host = hosts.next();
     if exact.is_none() && hosts.next().is_some() {
         let message = format!("several nodes have the host name {name}");
-        return Err(ErrorDetail::new("conflict", message).with_hint("use the id from `orch node ls`"));
+        return Err(ErrorDetail::new(ErrorCode::Conflict, message).with_hint("use the id from `orch node ls`"));
     }
     let mut begun = state.nodes.keys().filter(|id| !name.is_empty() && id.0.starts_with(name));
     let begun = begun.next().filter(|_| begun.next().is_none());
     exact.or(host).or(begun).cloned().ok_or_else(|| {
-        ErrorDetail::new("not_found", format!("no such node: {name}")).with_hint("`orch node ls` lists the nodes")
+        ErrorDetail::new(ErrorCode::NotFound, format!("no such node: {name}"))
+            .with_hint("`orch node ls` lists the nodes")
     })
 }

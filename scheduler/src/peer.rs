@@ -38,13 +38,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper::header::{CONNECTION, CONTENT_TYPE, HOST, UPGRADE};
-use hyper::{Method, Request, StatusCode};
+use hyper::{Request, StatusCode};
 use hyper_util::rt::TokioIo;
 use nix::sys::socket::{setsockopt, sockopt};
 use orch_api::client::{Endpoint, connect_tls};
 use orch_api::cluster::PeerView;
-use orch_api::error::{ErrorBody, REMOVED};
+use orch_api::error::{ErrorBody, ErrorCode};
 use orch_api::lease::LeaseRenewal;
+use orch_api::route::{Call, Frames, RawCall};
 use orch_api::session::AuthorityPhase;
 use orch_api::tls::{self, Credentials, TlsError, Trust};
 use orch_identity::certificate::{Certificate, Unreadable};
@@ -52,6 +53,7 @@ use orch_identity::{Identity, IdentityError, Membership};
 use orch_spec::assignment::NodeId;
 use rustls::server::WebPkiClientVerifier;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use serde::de::DeserializeOwned;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio_rustls::client::TlsStream;
@@ -327,7 +329,7 @@ impl Peers {
     fn check_membership<T>(&self, answer: Result<T, CallError>) -> Result<T, CallError> {
         let removed = match &answer {
             Ok(_) => false,
-            Err(CallError::Refused(detail)) if detail.code == REMOVED => true,
+            Err(CallError::Refused(detail)) if detail.code == ErrorCode::Removed => true,
             Err(_) => return answer,
         };
         match (self.0.removed.send_replace(removed), removed) {
@@ -368,28 +370,14 @@ impl Peers {
     ///
     /// # Errors
     /// A connection error, or the other node's refusal.
-    pub async fn post(&self, address: &str, name: &str, path: &str, body: Vec<u8>) -> Result<Bytes, CallError> {
+    pub async fn call<Out: DeserializeOwned>(
+        &self,
+        address: &str,
+        name: &str,
+        call: Call<Out>,
+    ) -> Result<Out, CallError> {
         let stream = self.connect(address, name).await?;
-        self.check_membership(post(stream, path, body).await)
-    }
-
-    /// Sends a `DELETE` over its own connection.
-    ///
-    /// # Errors
-    /// The other node's refusal, or `unavailable`.
-    pub async fn delete(&self, address: &str, name: &str, path: &str) -> Result<(), orch_api::error::ErrorDetail> {
-        let sending = async {
-            let stream = self.connect(address, name).await?;
-            send(stream, Method::DELETE, path, Vec::new()).await
-        };
-        match sending.await {
-            Ok(_) => Ok(()),
-            Err(CallError::Refused(detail)) => Err(detail),
-            Err(error) => {
-                let text = format!("{address}: {}", orch_api::error::chain(&error));
-                Err(orch_api::error::ErrorDetail::new("unavailable", text))
-            }
-        }
+        decode(&self.check_membership(send(stream, call.into_raw()).await)?)
     }
 
     /// Connects and upgrades the connection to a protocol.
@@ -401,19 +389,19 @@ impl Peers {
         lane: Lane,
         address: &str,
         name: &str,
-        path: &str,
+        call: Call<Frames>,
         protocol: &'static str,
     ) -> Result<Upgraded, CallError> {
         let stream = self.connect_in(lane, address, name).await?;
-        self.check_membership(upgrade(stream, path, protocol).await)
+        self.check_membership(upgrade(stream, call.into_raw(), protocol).await)
     }
 }
 
-async fn upgrade(stream: TlsStream<TcpStream>, path: &str, protocol: &'static str) -> Result<Upgraded, CallError> {
+async fn upgrade(stream: TlsStream<TcpStream>, call: RawCall, protocol: &'static str) -> Result<Upgraded, CallError> {
     detect_dead_peer(stream.get_ref().0)?;
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
     tokio::spawn(connection.with_upgrades());
-    let request = Request::builder().method(Method::POST).uri(path).header(HOST, "orch");
+    let request = Request::builder().method(&call.rule.method).uri(call.uri).header(HOST, "orch");
     let request = request.header(CONNECTION, "Upgrade").header(UPGRADE, protocol).body(Full::new(Bytes::new()));
     let response = sender.send_request(request.map_err(io::Error::other)?).await?;
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
@@ -445,6 +433,9 @@ pub enum CallError {
     /// HTTP.
     #[error("the connection broke")]
     Http(#[from] hyper::Error),
+    /// The request cannot be encoded, or the answer cannot be decoded.
+    #[error("invalid JSON")]
+    Json(#[source] serde_json::Error),
 }
 
 async fn refused(response: hyper::Response<hyper::body::Incoming>) -> CallError {
@@ -463,15 +454,20 @@ async fn refused(response: hyper::Response<hyper::body::Incoming>) -> CallError 
 ///
 /// # Errors
 /// A connection error, or the other node's refusal.
-pub async fn post(stream: TlsStream<TcpStream>, path: &str, body: Vec<u8>) -> Result<Bytes, CallError> {
-    send(stream, Method::POST, path, body).await
+pub async fn call<Out: DeserializeOwned>(stream: TlsStream<TcpStream>, call: Call<Out>) -> Result<Out, CallError> {
+    decode(&send(stream, call.into_raw()).await?)
 }
 
-async fn send(stream: TlsStream<TcpStream>, method: Method, path: &str, body: Vec<u8>) -> Result<Bytes, CallError> {
+fn decode<Out: DeserializeOwned>(answer: &[u8]) -> Result<Out, CallError> {
+    serde_json::from_slice(answer).map_err(CallError::Json)
+}
+
+async fn send(stream: TlsStream<TcpStream>, call: RawCall) -> Result<Bytes, CallError> {
+    let body = call.body.map_err(CallError::Json)?;
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
     tokio::spawn(connection);
-    let request = Request::builder().method(method).uri(path).header(HOST, "orch");
-    let request = request.header(CONTENT_TYPE, "application/json").body(Full::new(Bytes::from(body)));
+    let request = Request::builder().method(&call.rule.method).uri(call.uri).header(HOST, "orch");
+    let request = request.header(CONTENT_TYPE, "application/json").body(Full::new(body));
     let response = sender.send_request(request.map_err(io::Error::other)?).await?;
     if !response.status().is_success() {
         return Err(refused(response).await);

@@ -4,7 +4,7 @@ use axum::Json;
 use axum::extract::rejection::{JsonRejection, QueryRejection};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use orch_api::error::{ErrorBody, ErrorDetail, LEADER_CHANGED};
+use orch_api::error::{ErrorBody, ErrorCode, ErrorDetail};
 use orch_core::{Hint, Refusal};
 
 use crate::error::ProposeError;
@@ -46,7 +46,7 @@ impl From<ErrorDetail> for Refused {
 
 impl From<Refusal> for Refused {
     fn from(refusal: Refusal) -> Self {
-        let detail = ErrorDetail::new(refusal.code(), refusal.to_string());
+        let detail = ErrorDetail::new(refusal.code().into(), refusal.to_string());
         Self(match refusal.hint() {
             Some(hint) => detail.with_hint(hint),
             None => detail,
@@ -60,20 +60,20 @@ impl From<ProposeError> for Refused {
             ProposeError::Refused(refusal) => refusal.into(),
             other @ ProposeError::Unavailable(_) => {
                 let hint = "containers keep running; repeat the command when this is repaired: `orch cluster info`, `orch node ls`";
-                Self(ErrorDetail::new("unavailable", other.to_string()).with_hint(hint))
+                Self(ErrorDetail::new(ErrorCode::Unavailable, other.to_string()).with_hint(hint))
             }
             other @ ProposeError::ChangePending => {
                 let hint = "repeat the command; `orch cluster info` shows which managers vote";
-                Self(ErrorDetail::new("unavailable", other.to_string()).with_hint(hint))
+                Self(ErrorDetail::new(ErrorCode::Unavailable, other.to_string()).with_hint(hint))
             }
             // `peer::forward` then asks the other manager.
             other @ (ProposeError::NotLeader { .. } | ProposeError::Unknown) => {
-                Self(ErrorDetail::new(LEADER_CHANGED, other.to_string()).with_hint(NO_LEADER))
+                Self(ErrorDetail::new(ErrorCode::LeaderChanged, other.to_string()).with_hint(NO_LEADER))
             }
             other @ ProposeError::Gone(_) => {
                 let hint =
                     "containers keep running; see the agent's log, restart it, and check whether the change was made";
-                Self(ErrorDetail::new("unavailable", other.to_string()).with_hint(hint))
+                Self(ErrorDetail::new(ErrorCode::Unavailable, other.to_string()).with_hint(hint))
             }
         }
     }
@@ -86,7 +86,7 @@ impl From<JsonRejection> for Refused {
         }
         let message = format!("invalid request: {}", rejection.body_text());
         Self(
-            ErrorDetail::new("invalid", message)
+            ErrorDetail::new(ErrorCode::Invalid, message)
                 .with_hint("check that the command and the agent have the same version"),
         )
     }
@@ -94,7 +94,7 @@ impl From<JsonRejection> for Refused {
 
 impl From<QueryRejection> for Refused {
     fn from(rejection: QueryRejection) -> Self {
-        Self(ErrorDetail::new("invalid", format!("invalid query: {}", rejection.body_text())))
+        Self(ErrorDetail::new(ErrorCode::Invalid, format!("invalid query: {}", rejection.body_text())))
     }
 }
 
@@ -103,5 +103,5 @@ pub(crate) fn too_large(length: Option<usize>) -> Refused {
     #[expect(clippy::cast_precision_loss, reason = "a tenth of a MiB is shown")]
     let size = length.map_or_else(|| "more".to_owned(), |length| format!("{:.1} MiB", length as f64 / BYTES_PER_MIB));
     let message = format!("the request is too large: {size} of JSON; the limit is {} MiB", MAX_JSON_BYTES >> 20);
-    ErrorDetail::new("too_large", message).with_hint("split the stack into several").into()
+    ErrorDetail::new(ErrorCode::TooLarge, message).with_hint("split the stack into several").into()
 }

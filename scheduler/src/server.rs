@@ -1,4 +1,4 @@
-//! The control plane's part of the HTTP API; see [`orch_api::control`] for the table. Handlers translate; the state machine decides.
+//! The control plane's part of the HTTP API; see [`orch_api::routes`] for the table. Handlers translate; the state machine decides.
 
 pub mod authority;
 mod backup;
@@ -19,14 +19,16 @@ use std::time::Duration;
 
 use axum::extract::rejection::{JsonRejection, QueryRejection};
 use axum::extract::{DefaultBodyLimit, Path, Query, State as Inject};
-use axum::routing::{delete, get, post};
 use axum::{Json, Router};
 use orch_api::control::{
     ActRequest, Action as ApiAction, AddressRequest, AddressResponse, ApplyRequest, ApplyResponse, DesiredRequest,
     DownRequest, ImageResolver, IndexResponse, NetworkConnect, NetworkCreate, NetworkView, NodeView, Reachability,
     RunRequest, RunResponse, ScaleRequest, StackSummary, StackView, TaskView, VolumeCreate, VolumeView,
 };
-use orch_api::error::ErrorDetail;
+use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_api::query::{HolderQuery, TaskQuery};
+use orch_api::router::Serve;
+use orch_api::routes;
 use orch_core::plan;
 use orch_core::{
     Act, Action, Answer, ApplyStack, AttachTask, Command, DetachTask, Down, NetworkDefinition, NewNetwork, NewVolume,
@@ -34,7 +36,6 @@ use orch_core::{
 };
 use orch_spec::assignment::{NetworkName, NodeId, TaskId};
 use orch_spec::model::{IpamPool, ServiceSpec, StackSpec};
-use serde::Deserialize;
 
 use self::image::{MissingImage, Resolved};
 pub use crate::arrival;
@@ -64,7 +65,7 @@ type Body<T> = Result<Json<T>, JsonRejection>;
 type Asked<T> = Result<Query<T>, QueryRejection>;
 
 fn not_found(kind: &str, name: &str) -> Refused {
-    let detail = ErrorDetail::new("not_found", format!("no such {kind}: {name}"));
+    let detail = ErrorDetail::new(ErrorCode::NotFound, format!("no such {kind}: {name}"));
     let lister = match kind {
         "stack" => "`orch ls` lists the stacks that exist",
         "network" => "`orch network ls` lists the networks that exist",
@@ -79,35 +80,43 @@ fn not_found(kind: &str, name: &str) -> Refused {
 /// All routes.
 pub fn routes(control: Control, images: Arc<dyn ImageResolver>) -> Router {
     Router::new()
-        .route("/v1/stacks", get(stacks))
-        .route("/v1/stacks/{name}", get(stack))
-        .route("/v1/stacks/{name}/watch", get(stream::watch))
-        .route("/v1/stacks/{name}/reachable", get(reachable))
-        .route("/v1/stacks/{name}/plan", post(plan_up))
-        .route("/v1/stacks/{name}/apply", post(apply))
-        .route("/v1/stacks/{name}/down", post(down))
-        .route("/v1/stacks/{name}/act", post(act))
-        .route("/v1/stacks/{name}/scale", post(scale))
-        .route("/v1/stacks/{name}/run", post(run))
-        .route("/v1/tasks", get(tasks))
-        .route("/v1/tasks/{id}", get(task))
-        .route("/v1/tasks/{id}/desired", post(desired))
-        .route("/v1/tasks/{id}/networks", post(connect))
-        .route("/v1/tasks/{id}/networks/{name}", delete(disconnect))
-        .route("/v1/events", get(stream::events))
-        .route("/v1/networks", get(networks).post(create_network))
-        .route("/v1/networks/{name}", get(network).delete(remove_network))
-        .route("/v1/networks/{name}/addresses", post(reserve).merge(delete(release)))
-        .route("/v1/volumes", get(volumes).post(create_volume))
-        .route("/v1/volumes/{name}", get(volume).delete(remove_volume))
-        .route("/v1/tasks/{id}/why", get(service::why))
-        .route("/v1/nodes", get(nodes))
-        .route("/v1/nodes/{id}", get(node::node).post(node::update).delete(node::remove))
-        .route("/v1/services", get(service::services))
-        .route("/v1/services/{id}", get(service::service).delete(service::remove))
-        .route("/v1/services/{id}/update", post(service::update))
-        .route("/v1/services/{id}/rollback", post(service::rollback))
-        .route("/v1/services/{id}/run", post(service::start_run))
+        .serve(&routes::STACKS, stacks)
+        .serve(&routes::STACK, stack)
+        .serve(&routes::WATCH_STACK, stream::watch)
+        .serve(&routes::STACK_REACHABILITY, reachable)
+        .serve(&routes::PLAN_STACK, plan_up)
+        .serve(&routes::APPLY_STACK, apply)
+        .serve(&routes::REMOVE_STACK, down)
+        .serve(&routes::ACT_ON_STACK, act)
+        .serve(&routes::SCALE_STACK, scale)
+        .serve(&routes::RUN_ONE_OFF, run)
+        .serve(&routes::TASKS, tasks)
+        .serve(&routes::TASK, task)
+        .serve(&routes::SET_TASK_DESIRED, desired)
+        .serve(&routes::CONNECT_TASK, connect)
+        .serve(&routes::DISCONNECT_TASK, disconnect)
+        .serve(&routes::EVENTS, stream::events)
+        .serve(&routes::NETWORKS, networks)
+        .serve(&routes::CREATE_NETWORK, create_network)
+        .serve(&routes::NETWORK, network)
+        .serve(&routes::REMOVE_NETWORK, remove_network)
+        .serve(&routes::RESERVE_ADDRESS, reserve)
+        .serve(&routes::RELEASE_ADDRESS, release)
+        .serve(&routes::VOLUMES, volumes)
+        .serve(&routes::CREATE_VOLUME, create_volume)
+        .serve(&routes::VOLUME, volume)
+        .serve(&routes::REMOVE_VOLUME, remove_volume)
+        .serve(&routes::EXPLAIN_TASK, service::why)
+        .serve(&routes::NODES, nodes)
+        .serve(&routes::NODE, node::node)
+        .serve(&routes::UPDATE_NODE, node::update)
+        .serve(&routes::REMOVE_NODE, node::remove)
+        .serve(&routes::SERVICES, service::services)
+        .serve(&routes::SERVICE, service::service)
+        .serve(&routes::REMOVE_SERVICE, service::remove)
+        .serve(&routes::UPDATE_SERVICE, service::update)
+        .serve(&routes::ROLL_BACK_SERVICE, service::rollback)
+        .serve(&routes::RUN_JOB, service::start_run)
         .merge(object::routes())
         .merge(placement::routes())
         .layer(DefaultBodyLimit::max(MAX_JSON_BYTES))
@@ -151,7 +160,7 @@ async fn up_command(
 ) -> Result<(ApplyStack, Vec<MissingImage>), Refused> {
     if request.spec.name != name {
         let message = format!("the stack in the path is {name}, that of the body {}", request.spec.name);
-        return Err(ErrorDetail::new("invalid", message).into());
+        return Err(ErrorDetail::new(ErrorCode::Invalid, message).into());
     }
     wait_until_plannable(&server.control, name).await;
     let options = request.options;
@@ -178,7 +187,6 @@ async fn up_command(
     Ok((command, missing))
 }
 
-/// `POST /v1/stacks/{name}/plan`.
 async fn plan_up(Inject(server): Injected, Path(name): Path<String>, body: Body<ApplyRequest>) -> Reply<ApplyResponse> {
     let Json(request) = body?;
     let (mut command, missing) = up_command(&server, &name, request).await?;
@@ -191,7 +199,6 @@ async fn plan_up(Inject(server): Injected, Path(name): Path<String>, body: Body<
     Ok(Json(response))
 }
 
-/// `POST /v1/stacks/{name}/apply`.
 async fn apply(Inject(server): Injected, Path(name): Path<String>, body: Body<ApplyRequest>) -> Reply<ApplyResponse> {
     let Json(request) = body?;
     let (command, missing) = up_command(&server, &name, request).await?;
@@ -200,7 +207,6 @@ async fn apply(Inject(server): Injected, Path(name): Path<String>, body: Body<Ap
     Ok(Json(response(index, answer)))
 }
 
-/// `POST /v1/stacks/{name}/down`.
 async fn down(Inject(server): Injected, Path(name): Path<String>, body: Body<DownRequest>) -> Reply<ApplyResponse> {
     let Json(request) = body?;
     let command = Down {
@@ -226,7 +232,6 @@ fn action(action: ApiAction) -> Action {
     }
 }
 
-/// `POST /v1/stacks/{name}/act`.
 async fn act(Inject(server): Injected, Path(name): Path<String>, body: Body<ActRequest>) -> Reply<ApplyResponse> {
     let Json(request) = body?;
     let command = Act {
@@ -244,7 +249,6 @@ async fn act(Inject(server): Injected, Path(name): Path<String>, body: Body<ActR
     Ok(Json(response(index, answer)))
 }
 
-/// `POST /v1/stacks/{name}/scale`.
 async fn scale(Inject(server): Injected, Path(name): Path<String>, body: Body<ScaleRequest>) -> Reply<ApplyResponse> {
     let Json(request) = body?;
     let command = Scale { stack: name, services: request.services, no_deps: request.no_deps, timeout: request.timeout };
@@ -252,7 +256,6 @@ async fn scale(Inject(server): Injected, Path(name): Path<String>, body: Body<Sc
     Ok(Json(response(index, answer)))
 }
 
-/// `POST /v1/stacks/{name}/run`.
 async fn run(Inject(server): Injected, Path(name): Path<String>, body: Body<RunRequest>) -> Reply<RunResponse> {
     let Json(request) = body?;
     wait_until_plannable(&server.control, &name).await;
@@ -277,7 +280,7 @@ async fn run(Inject(server): Injected, Path(name): Path<String>, body: Body<RunR
         images,
     };
     let (index, answer) = propose(&server, Command::RunOneOff(command)).await?;
-    let Some(task) = answer.task else { return Err(ErrorDetail::new("failed", "no task was created").into()) };
+    let Some(task) = answer.task else { return Err(ErrorDetail::new(ErrorCode::Failed, "no task was created").into()) };
     let container_name = server.control.read(|state| state.tasks.get(&task).map(|t| t.container_name.clone()));
     Ok(Json(RunResponse {
         index,
@@ -288,7 +291,6 @@ async fn run(Inject(server): Injected, Path(name): Path<String>, body: Body<RunR
     }))
 }
 
-/// `POST /v1/tasks/{id}/desired`.
 async fn desired(Inject(server): Injected, Path(id): Path<String>, body: Body<DesiredRequest>) -> Reply<IndexResponse> {
     let Json(request) = body?;
     let command = SetTaskDesired {
@@ -302,7 +304,6 @@ async fn desired(Inject(server): Injected, Path(id): Path<String>, body: Body<De
     Ok(Json(IndexResponse { index }))
 }
 
-/// `POST /v1/tasks/{id}/networks`.
 async fn connect(
     Inject(server): Injected,
     Path(id): Path<String>,
@@ -311,7 +312,7 @@ async fn connect(
     let Json(request) = body?;
     if request.mac.is_some() || request.gw_priority != 0 || !request.links.is_empty() {
         let message = "a container of a stack cannot be connected with a MAC address, a priority or links";
-        return Err(ErrorDetail::new("invalid", message).with_hint("set them in the stack file").into());
+        return Err(ErrorDetail::new(ErrorCode::Invalid, message).with_hint("set them in the stack file").into());
     }
     let network = NetworkName(request.network);
     ensure_default_network(&server.control, &network).await?;
@@ -321,24 +322,20 @@ async fn connect(
     Ok(Json(AddressResponse { index, ipv4: answer.addresses.0, ipv6: answer.addresses.1 }))
 }
 
-/// `DELETE /v1/tasks/{id}/networks/{name}`.
 async fn disconnect(Inject(server): Injected, Path((id, network)): Path<(String, String)>) -> Reply<IndexResponse> {
     let command = Command::DetachTask(DetachTask { task: id.into(), network: NetworkName(network) });
     let (index, _) = propose(&server, command).await?;
     Ok(Json(IndexResponse { index }))
 }
 
-/// `GET /v1/stacks`.
 async fn stacks(Inject(server): Injected) -> Json<Vec<StackSummary>> {
     Json(server.control.read(|state| state.stacks.keys().filter_map(|name| view::summary(state, name)).collect()))
 }
 
-/// `GET /v1/stacks/{name}`.
 async fn stack(Inject(server): Injected, Path(name): Path<String>) -> Reply<StackView> {
     server.control.read(|state| view::stack(state, &name)).map(Json).ok_or_else(|| not_found("stack", &name))
 }
 
-/// `GET /v1/stacks/{name}/reachable`.
 async fn reachable(Inject(server): Injected, Path(name): Path<String>) -> Reply<Reachability> {
     let there = |state: &State| state.stacks.contains_key(&name).then(|| state.leading(&name));
     let wanted = server.control.read(there).ok_or_else(|| not_found("stack", &name))?;
@@ -350,16 +347,6 @@ async fn reachable(Inject(server): Injected, Path(name): Path<String>) -> Reply<
     })))
 }
 
-/// `?stack=&service=&node=`.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct TaskQuery {
-    stack: Option<String>,
-    service: Option<String>,
-    node: Option<String>,
-}
-
-/// `GET /v1/tasks`.
 async fn tasks(Inject(server): Injected, query: Asked<TaskQuery>) -> Reply<Vec<TaskView>> {
     let Query(query) = query?;
     let fits = |wanted: &Option<String>, is: &str| wanted.as_deref().is_none_or(|w| w == is);
@@ -375,31 +362,27 @@ async fn tasks(Inject(server): Injected, query: Asked<TaskQuery>) -> Reply<Vec<T
     })))
 }
 
-/// `GET /v1/tasks/{id}`.
 async fn task(Inject(server): Injected, Path(id): Path<String>) -> Reply<TaskView> {
     let found = server.control.read(|state| state.tasks.get(&TaskId::from(id.as_str())).map(|t| view::task(state, t)));
     found.map(Json).ok_or_else(|| not_found("task", &id))
 }
 
-/// `GET /v1/networks`.
 async fn networks(Inject(server): Injected) -> Json<Vec<NetworkView>> {
     Json(server.control.read(|state| state.networks.values().map(|n| view::network(state, n)).collect()))
 }
 
-/// `GET /v1/networks/{name}`.
 async fn network(Inject(server): Injected, Path(name): Path<String>) -> Reply<NetworkView> {
     let name = NetworkName(name);
     let found = server.control.read(|state| state.networks.get(&name).map(|n| view::network(state, n)));
     found.map(Json).ok_or_else(|| not_found("network", name.as_str()))
 }
 
-/// `POST /v1/networks`.
 async fn create_network(Inject(server): Injected, body: Body<NetworkCreate>) -> Reply<NetworkView> {
     let Json(request) = body?;
     if !matches!(request.driver.as_str(), "" | "bridge" | "overlay" | "macvlan" | "ipvlan") {
         let message = format!("network driver `{}` is unknown", request.driver);
         let hint = "use `bridge` (the default), `overlay` for containers on several nodes, or `macvlan` or `ipvlan` for a LAN of the host";
-        return Err(ErrorDetail::new("invalid", message).with_hint(hint).into());
+        return Err(ErrorDetail::new(ErrorCode::Invalid, message).with_hint(hint).into());
     }
     let (aux4, aux6): (BTreeMap<_, _>, BTreeMap<_, _>) =
         request.aux_addresses.into_iter().partition(|(_, address)| address.is_ipv4());
@@ -407,7 +390,7 @@ async fn create_network(Inject(server): Injected, body: Body<NetworkCreate>) -> 
         request.subnet4.is_none() && (request.ip_range4.is_some() || request.gateway4.is_some() || !aux4.is_empty());
     if lacks_subnet4 || request.subnet6.is_none() && !aux6.is_empty() {
         let message = "an address range, a gateway or an auxiliary address needs a subnet";
-        return Err(ErrorDetail::new("invalid", message).with_hint("add the subnet").into());
+        return Err(ErrorDetail::new(ErrorCode::Invalid, message).with_hint("add the subnet").into());
     }
     let name = NetworkName(request.name);
     let pool4 =
@@ -436,7 +419,6 @@ async fn create_network(Inject(server): Injected, body: Body<NetworkCreate>) -> 
     network(Inject(server), Path(name.0)).await
 }
 
-/// `DELETE /v1/networks/{name}`.
 async fn remove_network(Inject(server): Injected, Path(name): Path<String>) -> Reply<IndexResponse> {
     let name = NetworkName(name);
     let (index, _) = propose(&server, Command::RemoveNetwork { name: name.clone() }).await?;
@@ -472,7 +454,7 @@ pub async fn reserve_address(
     let name = NetworkName(network);
     ensure_default_network(control, &name).await?;
     if request.holder.is_empty() {
-        return Err(ErrorDetail::new("invalid", "an address needs a holder"));
+        return Err(ErrorDetail::new(ErrorCode::Invalid, "an address needs a holder"));
     }
     let command = ReserveAddress {
         network: name,
@@ -498,7 +480,6 @@ pub async fn release_address(control: &Control, network: String, holder: String)
     control.propose(command).await.map(drop).map_err(|e| Refused::from(e).into_detail())
 }
 
-/// `POST /v1/networks/{name}/addresses`.
 async fn reserve(
     Inject(server): Injected,
     Path(name): Path<String>,
@@ -508,14 +489,6 @@ async fn reserve(
     Ok(Json(reserve_address(&server.control, name, None, request).await?))
 }
 
-/// `?holder=`.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct HolderQuery {
-    holder: String,
-}
-
-/// `DELETE /v1/networks/{name}/addresses`.
 async fn release(
     Inject(server): Injected,
     Path(name): Path<String>,
@@ -526,18 +499,15 @@ async fn release(
     Ok(Json(IndexResponse { index: server.control.read(|state| state.index) }))
 }
 
-/// `GET /v1/volumes`.
 async fn volumes(Inject(server): Injected) -> Json<Vec<VolumeView>> {
     Json(server.control.read(|state| state.volumes.values().map(|v| view::volume(state, v)).collect()))
 }
 
-/// `GET /v1/volumes/{name}`.
 async fn volume(Inject(server): Injected, Path(name): Path<String>) -> Reply<VolumeView> {
     let found = server.control.read(|state| state.volumes.get(&name).map(|v| view::volume_with_joined(state, v)));
     found.map(Json).ok_or_else(|| not_found("volume", &name))
 }
 
-/// `POST /v1/volumes`.
 async fn create_volume(Inject(server): Injected, body: Body<VolumeCreate>) -> Reply<VolumeView> {
     let Json(request) = body?;
     let name = request.name.clone();
@@ -551,20 +521,18 @@ async fn create_volume(Inject(server): Injected, body: Body<VolumeCreate>) -> Re
     volume(Inject(server), Path(name)).await
 }
 
-/// `DELETE /v1/volumes/{name}`.
 async fn remove_volume(Inject(server): Injected, Path(name): Path<String>) -> Reply<IndexResponse> {
     let (index, _) = propose(&server, Command::RemoveVolume { name: name.clone() }).await?;
     let is_settled = |state: &State| state.volumes.get(&name).is_none_or(|volume| !volume.removing);
     server.control.wait_until(REMOVAL_TIMEOUT, is_settled).await;
     match server.control.read(|state| state.volumes.get(&name).map(|volume| volume.error.clone())) {
         Some(error) if !error.is_empty() => {
-            Err(ErrorDetail::new("failed", format!("volume {name} could not be removed: {error}")).into())
+            Err(ErrorDetail::new(ErrorCode::Failed, format!("volume {name} could not be removed: {error}")).into())
         }
         _ => Ok(Json(IndexResponse { index })),
     }
 }
 
-/// `GET /v1/nodes`.
 async fn nodes(Inject(server): Injected) -> Json<Vec<NodeView>> {
     let views: Vec<NodeView> =
         server.control.read(|state| state.nodes.iter().map(|(id, n)| view::node(state, id, n)).collect());

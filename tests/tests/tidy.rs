@@ -61,6 +61,11 @@ fn work_left_for_later_has_an_issue() {
 }
 
 #[test]
+fn api_paths_stand_only_in_the_table_of_routes() {
+    check("a route is declared once", source::literal_routes(&tree()));
+}
+
+#[test]
 fn the_core_is_deterministic() {
     check("pure code depends on its input alone", source::indeterminism(&tree()));
 }

@@ -10,7 +10,7 @@ use serde::Serialize;
 use crate::exit::{Exit, Failure};
 use crate::template::{self, Form, Template};
 use orch_api::client::ClientError;
-use orch_api::error::chain;
+use orch_api::error::{ErrorCode, chain};
 
 /// Writes to stdout. If the reader has closed the pipe (`| head`), the process exits silently.
 pub(crate) fn out(text: &str) {
@@ -274,7 +274,7 @@ pub(crate) fn failure(error: &anyhow::Error, color: bool) -> Exit {
     } else if let Some(ClientError::Refused(refused)) = error.downcast_ref::<ClientError>() {
         if let Some(code) = refused.exit_code {
             exit = Exit::Code(code);
-        } else if refused.code == "timeout" {
+        } else if refused.code == ErrorCode::Timeout {
             exit = Exit::Deadline;
         }
         details.clone_from(&refused.details);

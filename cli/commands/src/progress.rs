@@ -6,7 +6,9 @@ mod writer;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use orch_api::control::{NetworkView, ServiceView, StackChange, StackView, TaskView, VolumeView, WaitView};
+use orch_api::control::{
+    NetworkView, ServiceView, StackChange, StackView, TaskView, UpdateState, VolumeView, WaitView,
+};
 use orch_api::service::UpdateView;
 use orch_spec::assignment::{DesiredTask, Health, TaskState};
 
@@ -142,7 +144,7 @@ impl ObservedStack {
             .services
             .values()
             .filter_map(|s| s.update.as_ref())
-            .filter(|u| UpdateState::of(u).is_active())
+            .filter(|u| matches!(u.state, UpdateState::Updating | UpdateState::RollingBack))
             .map(|u| u.begun)
             .min();
         self.since = self.since.map(|since| active.map_or(since, |begun| begun.min(since)));
@@ -150,37 +152,6 @@ impl ObservedStack {
         self.volumes = stack.volumes.into_iter().map(|v| (v.name.clone(), v)).collect();
         self.tasks = stack.tasks.into_iter().map(|t| (t.id.clone(), t)).collect();
         self.tasks.values().map(task_step).collect()
-    }
-}
-
-/// [`UpdateView::state`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum UpdateState {
-    Updating,
-    Paused,
-    Completed,
-    RollingBack,
-    RollbackPaused,
-    RolledBack,
-    /// A state of a newer agent.
-    Other,
-}
-
-impl UpdateState {
-    fn of(update: &UpdateView) -> Self {
-        match update.state.as_str() {
-            "updating" => Self::Updating,
-            "paused" => Self::Paused,
-            "completed" => Self::Completed,
-            "rollback_started" => Self::RollingBack,
-            "rollback_paused" => Self::RollbackPaused,
-            "rollback_completed" => Self::RolledBack,
-            _ => Self::Other,
-        }
-    }
-
-    fn is_active(self) -> bool {
-        matches!(self, Self::Updating | Self::RollingBack)
     }
 }
 
@@ -211,14 +182,14 @@ impl WaitKind {
 /// Evaluates the rolling update of a service.
 fn judge_update(service: &str, update: &UpdateView) -> Judgement {
     let why = if update.message.is_empty() { String::new() } else { format!(": {}", update.message) };
-    match UpdateState::of(update) {
+    match update.state {
         UpdateState::Paused => Judgement::Bad(format!("the update of service {service} is paused{why}")),
         UpdateState::RollbackPaused => Judgement::Bad(format!("the rollback of service {service} is paused{why}")),
         UpdateState::RolledBack if !update.asked => {
             Judgement::Bad(format!("the update of service {service} was rolled back{why}"))
         }
         UpdateState::Updating | UpdateState::RollingBack => Judgement::Waiting,
-        UpdateState::Completed | UpdateState::RolledBack | UpdateState::Other => Judgement::Good,
+        UpdateState::Completed | UpdateState::RolledBack | UpdateState::Other(_) => Judgement::Good,
     }
 }
 

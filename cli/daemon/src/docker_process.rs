@@ -13,7 +13,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use orch_api::client::Client;
-use orch_api::docker::{DockerSocket, DockerTcp};
+use orch_api::docker::DockerTcp;
+use orch_api::query::SupervisionQuery;
+use orch_api::routes;
 use orch_docker::DockerApi;
 use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::watch;
@@ -172,10 +174,10 @@ async fn serve_tcp(api: &DockerApi, mut wanted: watch::Receiver<Option<DockerTcp
 /// Follows the agent's state. Returns the agent's program if it is another one; `None` when the socket is off.
 async fn follow_agent(run_dir: &Path, is_supervised: bool, tcp: &watch::Sender<Option<DockerTcp>>) -> Option<PathBuf> {
     let agent = Client::unix(run_dir.join("orch.sock"));
-    let watch = format!("/v1/docker-socket/watch?supervised={is_supervised}");
+    let query = SupervisionQuery { supervised: is_supervised };
     let mut last_seen = Instant::now();
     loop {
-        if let Ok(mut lines) = agent.lines::<DockerSocket>(&watch).await {
+        if let Ok(mut lines) = agent.call(&routes::WATCH_DOCKER_SOCKET, [], &query).await {
             while let Ok(Some(state)) = lines.next().await {
                 if !state.on && !is_supervised {
                     return None;

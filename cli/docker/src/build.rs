@@ -6,11 +6,11 @@ use std::sync::Arc;
 use axum::Json;
 use axum::body::Body;
 use axum::extract::State;
-use axum::http::{HeaderMap, Method};
+use axum::http::HeaderMap;
 use axum::response::IntoResponse;
 use orch_api::build::{ArchiveAnswer, BuildContext, BuildEvent, BuildRequest, BuildStep, StepState};
-use orch_api::client::Lines;
-use orch_api::node::{PruneRequest, Pruned};
+use orch_api::node::PruneRequest;
+use orch_api::routes;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
@@ -36,11 +36,11 @@ pub(crate) async fn build(State(docker): State<Arc<Docker>>, query: Query, heade
     request.context = match query.get("remote") {
         Some(url) => BuildContext::Url(url.to_owned()),
         None => {
-            let sent: ArchiveAnswer = docker.upload(Method::POST, "/v1/build/archives", body).await?;
+            let sent: ArchiveAnswer = docker.upload(routes::SEND_BUILD_ARCHIVE.with([], &()), body).await?;
             BuildContext::Archive(sent.id)
         }
     };
-    let mut events: Lines<BuildEvent> = docker.orch.post_lines("/v1/build", &request).await?;
+    let mut events = docker.orch.call(&routes::BUILD, [], &request).await?;
     // A mistake in the Dockerfile has a status of its own.
     let first = events.next().await?;
     if let Some(BuildEvent::Failed { error, .. }) = first {
@@ -151,7 +151,7 @@ impl Log {
 /// `POST /build/prune`.
 pub(crate) async fn prune(State(docker): State<Arc<Docker>>) -> Answer {
     let request = PruneRequest { build_cache: true, ..PruneRequest::default() };
-    let pruned: Pruned = docker.orch.post("/v1/prune", &request).await?;
+    let pruned = docker.orch.call(&routes::PRUNE, [], &request).await?;
     Ok(Json(json!({ "CachesDeleted": null, "SpaceReclaimed": pruned.reclaimed })).into_response())
 }
 

@@ -15,8 +15,9 @@ mod stack;
 pub(crate) mod state;
 pub(crate) mod top;
 
-use orch_api::client::{ClientError, escape};
+use orch_api::client::ClientError;
 use orch_api::node::ContainerView;
+use orch_api::routes;
 
 use crate::Docker;
 use crate::refusal::{Answer, Refusal};
@@ -25,7 +26,7 @@ impl Docker {
     /// Finds a container by id, the beginning of one, or its name.
     pub(crate) async fn container(&self, reference: &str) -> Answer<ContainerView> {
         let name = reference.strip_prefix('/').unwrap_or(reference);
-        self.orch.get(&format!("/v1/containers/{}", escape(name))).await.map_err(|e| missing(e, reference))
+        self.orch.call(&routes::CONTAINER, [name], &()).await.map_err(|e| missing(e, reference))
     }
 }
 

@@ -8,7 +8,8 @@ use std::time::Duration;
 use axum::extract::State;
 use bytes::{BufMut, BytesMut};
 use jiff::Timestamp;
-use orch_api::node::{ContainerEvent, ContainerView};
+use orch_api::node::{ContainerEvent, ContainerView, EventQuery};
+use orch_api::routes;
 use orch_spec::assignment::Health;
 use serde_json::{Value, json};
 use tokio::sync::watch;
@@ -160,11 +161,11 @@ impl Journal {
 pub(crate) async fn follow_agent(api: Weak<Docker>) {
     loop {
         // The earlier events first, since only their end can be seen.
-        if let Some(last) = copy(&api, "/v1/node/events").await {
+        if let Some(last) = copy(&api, EventQuery::default()).await {
             if let Some(docker) = api.upgrade() {
                 docker.events.is_complete.send_replace(true);
             }
-            copy(&api, &format!("/v1/node/events?follow=true&after={last}")).await;
+            copy(&api, EventQuery { follow: true, after: last }).await;
         }
         if api.strong_count() == 0 {
             return;
@@ -174,9 +175,9 @@ pub(crate) async fn follow_agent(api: Weak<Docker>) {
 }
 
 /// Copies the events of one request. Returns the number of the last one; `None` if the agent did not answer.
-async fn copy(api: &Weak<Docker>, path: &str) -> Option<u64> {
+async fn copy(api: &Weak<Docker>, query: EventQuery) -> Option<u64> {
     let orch = api.upgrade()?.orch.clone();
-    let mut lines = orch.lines::<ContainerEvent>(path).await.ok()?;
+    let mut lines = orch.call(&routes::NODE_EVENTS, [], &query).await.ok()?;
     let mut last = 0;
     while let Ok(Some(event)) = lines.next().await {
         last = event.number;

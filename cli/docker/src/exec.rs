@@ -10,6 +10,7 @@ use axum::http::StatusCode;
 use axum::response::IntoResponse;
 use orch_api::client::Upgraded;
 use orch_api::node::{ContainerView, ExecRequest};
+use orch_api::routes;
 use orch_api::stream::{Frame, Kind, read_frame};
 use serde::Deserialize;
 use serde_json::json;
@@ -217,8 +218,7 @@ pub(crate) async fn start(State(docker): State<Arc<Docker>>, Path(id): Path<Stri
 impl Docker {
     /// Starts the process of an exec.
     async fn begin(&self, exec: &Exec, wanted: &ExecRequest) -> Answer<Upgraded> {
-        let path = format!("/v1/containers/{}/exec", exec.container.id);
-        let process = self.orch.upgrade(&path, wanted).await.map_err(|error| {
+        let process = self.orch.call(&routes::EXEC, [&exec.container.id], wanted).await.map_err(|error| {
             let refusal = missing(error, &exec.container.name);
             let words = if refusal.exit_code == Some(127) { ": executable file not found in $PATH" } else { "" };
             let message = format!("OCI runtime exec failed: {}{words}", refusal.message);

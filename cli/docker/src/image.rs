@@ -11,8 +11,9 @@ use axum::extract::{Path, Request, State};
 use axum::http::StatusCode;
 use axum::response::IntoResponse;
 use jiff::Timestamp;
-use orch_api::client::{ClientError, escape};
-use orch_api::node::ImageView;
+use orch_api::client::ClientError;
+use orch_api::query::{ImageListQuery, ImageQuery, ImageRemovalQuery, TagQuery};
+use orch_api::routes;
 use serde_json::{Value, json};
 
 pub(crate) use list::list;
@@ -45,7 +46,7 @@ impl Parents {
 impl Docker {
     /// All details of an image, with Docker's field names.
     pub(crate) async fn image(&self, name: &str) -> Answer<Value> {
-        self.orch.get(&format!("/v1/image?name={}", escape(name))).await.map_err(|e| missing(e, name))
+        self.orch.call(&routes::INSPECT_IMAGE, [], &ImageQuery::new(name)).await.map_err(|e| missing(e, name))
     }
 
     /// Records that an image has got a name.
@@ -131,7 +132,7 @@ pub(crate) fn digests<'n>(names: impl IntoIterator<Item = &'n str>, tags: &[Stri
 impl Docker {
     /// All names with this repository and a tag.
     async fn tags_of(&self, repository: &str) -> Answer<Vec<String>> {
-        let images: Vec<ImageView> = self.orch.get("/v1/images").await?;
+        let images = self.orch.call(&routes::IMAGES, [], &ImageListQuery::default()).await?;
         let names = images.iter().flat_map(|image| tagged_names(image.references.iter().map(String::as_str)));
         let is_its = |name: &String| name.rsplit_once(':').is_some_and(|(path, _)| path == familiar(repository));
         Ok(names.filter(is_its).collect())
@@ -141,7 +142,7 @@ impl Docker {
 async fn history(docker: &Docker, name: &str) -> Answer {
     let image = docker.image(name).await?;
     let steps: Vec<Value> =
-        docker.orch.get(&format!("/v1/image/history?name={}", escape(name))).await.map_err(|e| missing(e, name))?;
+        docker.orch.call(&routes::IMAGE_HISTORY, [], &ImageQuery::new(name)).await.map_err(|e| missing(e, name))?;
     let text = |step: &Value, name: &str| step[name].as_str().unwrap_or_default().to_owned();
     let mut history: Vec<Value> = steps
         .iter()
@@ -180,8 +181,8 @@ pub(crate) async fn write(
                 Some(tag) => format!("{repository}:{tag}"),
                 None => repository.to_owned(),
             };
-            let path = format!("/v1/image/tag?name={}&target={}", escape(name), escape(&target));
-            let _: Value = docker.orch.post(&path, &()).await.map_err(|e| missing(e, name))?;
+            let wanted = TagQuery { name: name.to_owned(), target: target.clone() };
+            docker.orch.call(&routes::TAG_IMAGE, [], &wanted).await.map_err(|e| missing(e, name))?;
             let id = docker.image(&target).await?["Id"].as_str().unwrap_or_default().to_owned();
             docker.tag_event(&id, &target);
             Ok(StatusCode::CREATED.into_response())
@@ -200,8 +201,9 @@ impl Docker {
     async fn remove_image(&self, name: &str, force: bool) -> Answer<Vec<Value>> {
         let image = self.image(name).await?;
         let id = image["Id"].as_str().unwrap_or_default();
-        let path = format!("/v1/image?name={}&force={force}", escape(name));
-        let lines: Vec<String> = match self.orch.delete(&path).await.map_err(|error| missing(error, name)) {
+        let query = ImageRemovalQuery { name: name.to_owned(), force };
+        let lines = match self.orch.call(&routes::REMOVE_IMAGE, [], &query).await.map_err(|error| missing(error, name))
+        {
             Err(refusal) if refusal.status == StatusCode::CONFLICT => return Err(self.in_use(name, id, refusal).await),
             lines => lines?,
         };

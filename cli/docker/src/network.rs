@@ -10,9 +10,10 @@ use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::IntoResponse;
 use jiff::Timestamp;
-use orch_api::client::escape;
 use orch_api::control::{NetworkConnect, NetworkCreate, NetworkView};
 use orch_api::node::ContainerView;
+use orch_api::query::ContainerListQuery;
+use orch_api::routes;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
@@ -70,7 +71,7 @@ impl Docker {
 
     /// All networks. Those that always exist come first.
     pub(crate) async fn networks(&self) -> Answer<Vec<NetworkView>> {
-        let mut networks: Vec<NetworkView> = match self.of_managers("/v1/networks").await? {
+        let mut networks = match self.of_managers(&routes::NETWORKS).await? {
             Some(networks) => networks,
             None => self.networks_in_use().await?,
         };
@@ -207,7 +208,7 @@ fn matches(network: &NetworkView, shown: &Value, filters: &Filters) -> Answer<bo
 pub(crate) async fn list(State(docker): State<Arc<Docker>>, query: Query) -> Answer {
     let filters = Filters::parse(query.get("filters"), FILTERS)?;
     filters.one_of("type", &["builtin", "custom"])?;
-    let containers: Vec<ContainerView> = docker.orch.get("/v1/containers").await?;
+    let containers = docker.orch.call(&routes::CONTAINERS, [], &ContainerListQuery::default()).await?;
     let (mut listed, in_cluster) = (Vec::new(), docker.cluster().await.is_some());
     for network in docker.networks().await? {
         let mut shown = document(&network, &containers, in_cluster);
@@ -223,7 +224,7 @@ pub(crate) async fn list(State(docker): State<Arc<Docker>>, query: Query) -> Ans
 /// `GET /networks/{id}`.
 pub(crate) async fn inspect(State(docker): State<Arc<Docker>>, Path(reference): Path<String>) -> Answer {
     let network = docker.network(&reference).await?;
-    let containers: Vec<ContainerView> = docker.orch.get("/v1/containers").await?;
+    let containers = docker.orch.call(&routes::CONTAINERS, [], &ContainerListQuery::default()).await?;
     Ok(Json(document(&network, &containers, docker.cluster().await.is_some())).into_response())
 }
 
@@ -323,7 +324,7 @@ pub(crate) async fn create(State(docker): State<Arc<Docker>>, body: body::Json<V
         }
         wanted.aux_addresses.extend(pool.auxiliary_addresses);
     }
-    let _: Value = docker.orch.post("/v1/networks", &wanted).await?;
+    docker.orch.call(&routes::CREATE_NETWORK, [], &wanted).await?;
     let network = docker.network(&request.name).await?;
     docker.network_event("create", &network, None);
     Ok((StatusCode::CREATED, Json(json!({ "Id": id(&network), "Warning": "" }))).into_response())
@@ -338,17 +339,19 @@ impl Docker {
     }
 
     async fn disconnect(&self, view: &ContainerView, network: &NetworkView) -> Answer<()> {
-        let (kind, object) = if view.stack.is_empty() { ("containers", &view.id) } else { ("tasks", &view.task) };
-        let _: Value = self.orch.delete(&format!("/v1/{kind}/{object}/networks/{}", escape(&network.name))).await?;
+        if view.stack.is_empty() {
+            self.orch.call(&routes::DISCONNECT_CONTAINER, [&view.id, &network.name], &()).await?;
+        } else {
+            self.orch.call(&routes::DISCONNECT_TASK, [&view.task, &network.name], &()).await?;
+        }
         self.connections.set(&view.id, &network.name, None);
         Ok(())
     }
 
     async fn remove_network(&self, network: &NetworkView) -> Answer<()> {
-        let path = format!("/v1/networks/{}", escape(&network.name));
         let deadline = Instant::now() + ADDRESS_RELEASE_TIMEOUT;
         let removed = loop {
-            let removed = self.orch.delete::<Value>(&path).await.map_err(Refusal::from);
+            let removed = self.orch.call(&routes::REMOVE_NETWORK, [&network.name], &()).await.map_err(Refusal::from);
             let is_in_use = removed.as_ref().is_err_and(|refusal| refusal.status == StatusCode::CONFLICT);
             if !is_in_use || Instant::now() > deadline || self.members(network).await?.iter().any(keeps_network) {
                 break removed;
@@ -444,13 +447,12 @@ pub(crate) async fn connect(
         gw_priority: settings.gw_priority,
         links: links(&docker, &settings.links).await,
     };
-    let path = if view.stack.is_empty() {
-        format!("/v1/containers/{}/networks", view.id)
+    let connected = if view.stack.is_empty() {
+        docker.orch.call(&routes::CONNECT_CONTAINER, [&view.id], &wanted).await
     } else {
-        format!("/v1/tasks/{}/networks", view.task)
+        docker.orch.call(&routes::CONNECT_TASK, [&view.task], &wanted).await.map(drop)
     };
-    let connected = docker.orch.post::<Value>(&path, &wanted).await.map_err(Refusal::from);
-    connected.map_err(|refusal| match refusal.status {
+    connected.map_err(Refusal::from).map_err(|refusal| match refusal.status {
         StatusCode::CONFLICT if view.networks.contains_key(&network.name) => Refusal::new(
             StatusCode::FORBIDDEN,
             format!("endpoint with name {} already exists in network {}", view.name, network.name),

@@ -9,6 +9,8 @@ use axum::extract::{Path, State};
 use axum::response::IntoResponse;
 use jiff::Timestamp;
 use orch_api::node::{ContainerView, Stats, StatsDetails};
+use orch_api::query::DetailQuery;
+use orch_api::routes;
 use serde_json::{Value, json};
 
 use crate::Docker;
@@ -32,8 +34,9 @@ struct Sample {
 }
 
 async fn sample(docker: &Docker, view: &ContainerView) -> Answer<Sample> {
-    let path = format!("/v1/containers/{}/stats?all=true", view.id);
-    let mut stats: Stats = docker.orch.get(&path).await.map_err(|e| missing(e, &view.name))?;
+    let query = DetailQuery { all: true };
+    let mut stats =
+        docker.orch.call(&routes::CONTAINER_STATS, [&view.id], &query).await.map_err(|e| missing(e, &view.name))?;
     let text = tokio::fs::read_to_string("/proc/stat").await.unwrap_or_default();
     Ok(Sample { details: stats.details.take().unwrap_or_default(), stats, system: system_time(&text) })
 }
@@ -101,7 +104,7 @@ fn document(view: &ContainerView, now: &Sample, before: &Sample, memory: u64) ->
 pub(crate) async fn stats(State(docker): State<Arc<Docker>>, Path(reference): Path<String>, query: Query) -> Answer {
     let view = docker.container(&reference).await?;
     let follows = query.get("stream").is_none() || query.flag("stream");
-    let memory = docker.orch.get::<orch_api::node::Info>("/v1/info").await?.memory;
+    let memory = docker.orch.call(&routes::INFO, [], &()).await?.memory;
     if !is_alive(&view) {
         return Ok(Json(document(&view, &Sample::default(), &Sample::default(), memory)).into_response());
     }

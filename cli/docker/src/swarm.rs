@@ -9,10 +9,12 @@ use axum::extract::{Path, State};
 use axum::http::{Method, StatusCode, Uri};
 use axum::response::IntoResponse;
 use jiff::Timestamp;
-use orch_api::client::escape;
 use orch_api::cluster::ClusterView;
-use orch_api::control::{NetworkView, NodeView, ServiceView, TaskView};
+use orch_api::control::{NetworkView, NodeState, NodeView, TaskView};
 use orch_api::object::ObjectView;
+use orch_api::query::ServiceQuery;
+use orch_api::route::Route;
+use orch_api::routes;
 use orch_api::service::ServiceDetail;
 use orch_spec::assignment::{DesiredTask, Health, TaskState};
 use orch_spec::model::{EndpointMode, ServiceSpec};
@@ -142,7 +144,7 @@ fn task(task: &TaskView, spec: &ServiceSpec, networks: &[NetworkView]) -> Value 
 
 fn node(node: &NodeView) -> Value {
     let (os, architecture) = node.platform.split_once('/').unwrap_or(("linux", ""));
-    let state = if node.state == "down" { "down" } else { "ready" };
+    let state = if node.state == NodeState::Down { "down" } else { "ready" };
     let mut shown = json!({
         "ID": node.id,
         "Version": version(),
@@ -182,12 +184,12 @@ fn object(object: &ObjectView) -> Value {
 impl Docker {
     /// The cluster of this host; `None` on a single host.
     pub(crate) async fn cluster(&self) -> Option<ClusterView> {
-        self.orch.get::<ClusterView>("/v1/cluster").await.ok().filter(|cluster| cluster.open && !cluster.removed)
+        self.orch.call(&routes::CLUSTER, [], &()).await.ok().filter(|cluster| cluster.open && !cluster.removed)
     }
 
     /// What only managers and single hosts know; `None` on a worker.
-    pub(crate) async fn of_managers<T: DeserializeOwned>(&self, path: &str) -> Answer<Option<T>> {
-        match self.orch.get(path).await.map_err(Refusal::from) {
+    pub(crate) async fn of_managers<T: DeserializeOwned>(&self, route: &Route<(), T, 0>) -> Answer<Option<T>> {
+        match self.orch.call(route, [], &()).await.map_err(Refusal::from) {
             Err(refusal) if refusal.status == StatusCode::FORBIDDEN => Ok(None),
             known => known.map(Some),
         }
@@ -212,10 +214,10 @@ impl Docker {
 
     /// The services that the filter `service` names, or all.
     async fn services(&self, filters: &Filters) -> Answer<Vec<ServiceDetail>> {
-        let services: Vec<ServiceView> = self.orch.get("/v1/services").await?;
+        let services = self.orch.call(&routes::SERVICES, [], &ServiceQuery::default()).await?;
         let mut details = Vec::new();
         for service in services.iter().filter(|service| filters.any("service", |wanted| wanted == service.id)) {
-            match self.orch.get(&format!("/v1/services/{}", escape(&service.id))).await.map_err(Refusal::from) {
+            match self.orch.call(&routes::SERVICE, [&service.id], &()).await.map_err(Refusal::from) {
                 // Removed meanwhile.
                 Err(refusal) if refusal.is_not_found() => {}
                 detail => details.push(detail?),
@@ -235,9 +237,9 @@ impl Docker {
                 let (networks, services) = (self.networks().await?, self.services(filters).await?);
                 services.iter().flat_map(|of| of.tasks.iter().map(|one| task(one, &of.spec, &networks))).collect()
             }
-            "nodes" => self.orch.get::<Vec<NodeView>>("/v1/nodes").await?.iter().map(node).collect(),
-            "secrets" => self.orch.get::<Vec<ObjectView>>("/v1/secrets").await?.iter().map(object).collect(),
-            _ => self.orch.get::<Vec<ObjectView>>("/v1/configs").await?.iter().map(object).collect(),
+            "nodes" => self.orch.call(&routes::NODES, [], &()).await?.iter().map(node).collect(),
+            "secrets" => self.orch.call(&routes::SECRETS, [], &()).await?.iter().map(object).collect(),
+            _ => self.orch.call(&routes::CONFIGS, [], &()).await?.iter().map(object).collect(),
         })
     }
 }
@@ -292,7 +294,7 @@ pub(crate) async fn swarm(State(docker): State<Arc<Docker>>) -> Answer {
             "This node is not a swarm manager. `orch cluster init` makes this host the first manager of a cluster.";
         return Err(Refusal::new(StatusCode::SERVICE_UNAVAILABLE, message));
     };
-    let nodes: Vec<NodeView> = docker.orch.get("/v1/nodes").await?;
+    let nodes = docker.orch.call(&routes::NODES, [], &()).await?;
     let since = nodes.iter().map(|node| node.since).min().unwrap_or(0);
     Ok(Json(json!({
         "ID": cluster.id, "Version": version(), "CreatedAt": time(since), "UpdatedAt": time(since),

@@ -8,7 +8,9 @@ use axum::extract::State;
 use axum::http::{HeaderValue, Method, Response};
 use axum::response::IntoResponse;
 use jiff::Timestamp;
-use orch_api::node::{ContainerView, DiskUse, ImageView, Info};
+use orch_api::node::{ContainerView, DiskUse, ImageView};
+use orch_api::query::ImageListQuery;
+use orch_api::routes;
 use serde_json::{Value, json};
 
 use crate::body::Query;
@@ -42,7 +44,10 @@ impl Sizes {
 impl Docker {
     /// Measures everything, which takes a while.
     pub(crate) async fn sizes(&self) -> Answer<Sizes> {
-        Ok(Sizes { usage: self.orch.get("/v1/df").await?, images: self.orch.get("/v1/images").await? })
+        Ok(Sizes {
+            usage: self.orch.call(&routes::DISK_USE, [], &()).await?,
+            images: self.orch.call(&routes::IMAGES, [], &ImageListQuery::default()).await?,
+        })
     }
 }
 
@@ -64,7 +69,7 @@ pub(crate) async fn ping(method: Method) -> Response<Body> {
 
 /// `GET /version`.
 pub(crate) async fn version(State(docker): State<Arc<Docker>>) -> Answer {
-    let info: Info = docker.orch.get("/v1/info").await?;
+    let info = docker.orch.call(&routes::INFO, [], &()).await?;
     let architecture = info.platform.split('/').nth(1).unwrap_or_default().to_owned();
     let details = json!({
         "ApiVersion": NEWEST.to_string(), "MinAPIVersion": OLDEST.to_string(), "Os": "linux", "Arch": architecture,
@@ -88,7 +93,7 @@ pub(crate) async fn version(State(docker): State<Arc<Docker>>) -> Answer {
 
 /// `GET /info`.
 pub(crate) async fn info(State(docker): State<Arc<Docker>>) -> Answer {
-    let info: Info = docker.orch.get("/v1/info").await?;
+    let info = docker.orch.call(&routes::INFO, [], &()).await?;
     let views = docker.container_views().await?;
     let count = |wanted: &str| views.iter().filter(|view| state(view) == wanted).count();
     let alive = views.iter().filter(|view| is_alive(view)).count();

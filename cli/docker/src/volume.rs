@@ -8,9 +8,8 @@ use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::IntoResponse;
-use orch_api::client::escape;
-use orch_api::control;
 use orch_api::node::VolumeView;
+use orch_api::routes;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -46,8 +45,8 @@ pub(crate) fn document(volume: &VolumeView) -> Value {
 impl Docker {
     /// The volumes of this node; those of stacks with Compose's labels.
     pub(crate) async fn volumes(&self) -> Answer<Vec<VolumeView>> {
-        let mut volumes: Vec<VolumeView> = self.orch.get("/v1/node/volumes").await?;
-        let of_stacks: Vec<control::VolumeView> = self.of_managers("/v1/volumes").await?.unwrap_or_default();
+        let mut volumes = self.orch.call(&routes::NODE_VOLUMES, [], &()).await?;
+        let of_stacks = self.of_managers(&routes::VOLUMES).await?.unwrap_or_default();
         for volume in &mut volumes {
             if is_anonymous(volume) {
                 volume.labels.insert("com.docker.volume.anonymous".to_owned(), String::new());
@@ -67,7 +66,7 @@ impl Docker {
     }
 
     async fn remove_volume(&self, name: &str) -> Answer<()> {
-        let removed = self.orch.delete::<Value>(&format!("/v1/node/volumes/{}", escape(name))).await;
+        let removed = self.orch.call(&routes::REMOVE_NODE_VOLUME, [name], &()).await;
         removed.map_err(|error| {
             let refusal = Refusal::from(error);
             match refusal.status {
@@ -119,9 +118,9 @@ pub(crate) async fn create(State(docker): State<Arc<Docker>>, body: body::Json<C
         "" => (0..4).map(|_| format!("{:016x}", RandomState::new().hash_one(0))).collect(),
         name => name.to_owned(),
     };
-    let exists = docker.orch.get::<VolumeView>(&format!("/v1/node/volumes/{}", escape(&name))).await.is_ok();
+    let exists = docker.orch.call(&routes::NODE_VOLUME, [&name], &()).await.is_ok();
     let wanted = VolumeView { name, labels: request.labels, options: request.driver_opts, ..VolumeView::default() };
-    let created: VolumeView = docker.orch.post("/v1/node/volumes", &wanted).await?;
+    let created = docker.orch.call(&routes::CREATE_NODE_VOLUME, [], &wanted).await?;
     if !exists {
         docker.volume_event("create", &created.name);
     }

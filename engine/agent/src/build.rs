@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use orch_api::build::{BuildContext, BuildEvent, BuildProblem, BuildRequest};
-use orch_api::error::ErrorDetail;
+use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_build::{
     BuildError, Builder, Built, Cancel, ContextAccess, Event, FetchedContext, Host, Settings, ShellAt, Tree,
 };
@@ -93,7 +93,7 @@ fn failed(error: BuildError, dockerfile: &str) -> BuildEvent {
         0 => problem.message.clone(),
         line => format!("{dockerfile}:{line}: {}", problem.message),
     });
-    let code = if error.is_cancelled { "cancelled" } else { "failed" };
+    let code = if error.is_cancelled { ErrorCode::Cancelled } else { ErrorCode::Failed };
     let hint = first.map(|problem| problem.hint.clone()).unwrap_or_default();
     let mut detail = ErrorDetail::new(code, message.unwrap_or_default()).with_hint(hint);
     detail.exit_code = error.exit_code;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use orch_api::error::ErrorDetail;
+use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::inspect::{ContainerDetails, HealthDetails, ProbeView, StartTimes};
 use orch_engine::engine::ContainerInfo;
 use orch_spec::assignment::TaskId;
@@ -47,7 +47,7 @@ pub(crate) fn details(shared: &Arc<Shared>, info: &ContainerInfo) -> Result<Cont
 /// Converts between two types with the same JSON.
 fn convert<T: DeserializeOwned>(value: &impl Serialize) -> Result<T, ErrorDetail> {
     let converted = serde_json::to_value(value).and_then(serde_json::from_value);
-    converted.map_err(|error| ErrorDetail::new("failed", format!("cannot describe the container: {error}")))
+    converted.map_err(|error| ErrorDetail::new(ErrorCode::Failed, format!("cannot describe the container: {error}")))
 }
 
 fn probes(seen: &ObservedTask) -> HealthDetails {

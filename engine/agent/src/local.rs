@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use orch_api::control::{AddressRequest, NetworkConnect};
-use orch_api::error::ErrorDetail;
+use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::node::{ContainerRequest, Created};
 use orch_engine::config::ContainerId;
 use orch_engine::image::{Image, ImageError};
@@ -93,12 +93,12 @@ async fn image(shared: &Arc<Shared>, name: &str) -> Result<Image, ErrorDetail> {
     if matches!(found, Err(ImageError::NotFound(_))) {
         let text = |why| format!("image {name} could not be fetched from another node: {why}");
         let fetched = fetch_named(shared, name).await;
-        if fetched.map_err(|why| ErrorDetail::new("failed", text(why)).with_exit_code(125))? {
+        if fetched.map_err(|why| ErrorDetail::new(ErrorCode::Failed, text(why)).with_exit_code(125))? {
             found = images.resolve(name);
         }
     }
     found.map_err(|e| {
-        let detail = ErrorDetail::new("image_missing", chain(&e));
+        let detail = ErrorDetail::new(ErrorCode::ImageMissing, chain(&e));
         ErrorDetail { subjects: [name.to_owned()].into(), ..detail }
             .with_exit_code(125)
             .with_hint("`orch image ls` lists the images here; `orch image load` and `orch image import` add images")
@@ -106,7 +106,7 @@ async fn image(shared: &Arc<Shared>, name: &str) -> Result<Image, ErrorDetail> {
 }
 
 fn failed(error: &dyn std::error::Error) -> ErrorDetail {
-    ErrorDetail::new("failed", chain(error)).with_exit_code(125)
+    ErrorDetail::new(ErrorCode::Failed, chain(error)).with_exit_code(125)
 }
 
 /// Publishes the ports that the image and `expose` declare (`80/tcp`, `8000-8010/udp`), except those that are published already.
@@ -130,7 +130,7 @@ fn claim_name(shared: &Arc<Shared>, wanted: &str, id: &str) -> Result<String, Er
         let message = format!(
             "invalid container name `{name}`: use letters, digits, `_`, `.` and `-`, starting with a letter or digit"
         );
-        return Err(ErrorDetail::new("invalid", message).with_exit_code(125));
+        return Err(ErrorDetail::new(ErrorCode::Invalid, message).with_exit_code(125));
     }
     let taken = shared.engine.list().iter().any(|i| i.config.name == name);
     let mut state = shared.lock();
@@ -139,7 +139,7 @@ fn claim_name(shared: &Arc<Shared>, wanted: &str, id: &str) -> Result<String, Er
     let holds = |t: &&TaskAssignment| t.container_name == name && (t.desired != DesiredTask::Removed || exists(&t.id));
     let desired = state.desired().iter().any(holds);
     if taken || desired || !state.names.insert(name.clone()) {
-        return Err(ErrorDetail::new("conflict", format!("a container named {name} already exists"))
+        return Err(ErrorDetail::new(ErrorCode::Conflict, format!("a container named {name} already exists"))
             .with_exit_code(125)
             .with_hint(format!("choose another --name, or remove it with `orch container rm {name}`")));
     }
@@ -186,7 +186,7 @@ async fn assemble(
         NetworkMode::Host => {
             if !spec.ports.is_empty() {
                 let message = "a container on the host's network cannot publish ports";
-                return Err(ErrorDetail::new("invalid", message)
+                return Err(ErrorDetail::new(ErrorCode::Invalid, message)
                     .with_exit_code(125)
                     .with_hint("its ports are the host's ports"));
             }
@@ -256,7 +256,7 @@ pub(crate) async fn connect(shared: &Arc<Shared>, id: &TaskId, request: NetworkC
     let name = check_endpoints(shared, id, |endpoints, name| {
         let is_connected = endpoints.iter().any(|endpoint| endpoint.network.0 == request.network);
         let message = format!("container {name} is already connected to network {}", request.network);
-        if is_connected { Err(ErrorDetail::new("conflict", message)) } else { Ok(name.to_owned()) }
+        if is_connected { Err(ErrorDetail::new(ErrorCode::Conflict, message)) } else { Ok(name.to_owned()) }
     })?;
     let address_request = AddressRequest {
         holder: id.to_string(),
@@ -299,7 +299,7 @@ pub(crate) async fn disconnect(shared: &Arc<Shared>, id: &TaskId, network: &str)
     check_endpoints(shared, id, |endpoints, name| {
         let is_connected = endpoints.iter().any(|endpoint| endpoint.network.0 == network);
         let message = format!("container {name} is not connected to network {network}");
-        if is_connected { Ok(()) } else { Err(ErrorDetail::new("not_found", message)) }
+        if is_connected { Ok(()) } else { Err(ErrorDetail::new(ErrorCode::NotFound, message)) }
     })?;
     change_endpoints(shared, id, |endpoints, _| endpoints.retain(|endpoint| endpoint.network.0 != network)).await?;
     let mut version = shared.version.subscribe();
@@ -357,7 +357,7 @@ fn check_endpoints<T>(
 ) -> Result<T, ErrorDetail> {
     let state = shared.lock();
     let Some(local) = state.locals.get(id) else {
-        return Err(ErrorDetail::new("conflict", format!("container {id} belongs to a stack"))
+        return Err(ErrorDetail::new(ErrorCode::Conflict, format!("container {id} belongs to a stack"))
             .with_hint("the control plane manages its networks: connect its task instead"));
     };
     let name = &local.task.container_name;
@@ -367,7 +367,10 @@ fn check_endpoints<T>(
         TaskNetwork::Task(_) => "the network of another container",
         TaskNetwork::None => "no network",
     };
-    Err(ErrorDetail::new("conflict", format!("container {name} uses {used} and cannot be connected to other networks")))
+    Err(ErrorDetail::new(
+        ErrorCode::Conflict,
+        format!("container {name} uses {used} and cannot be connected to other networks"),
+    ))
 }
 
 /// Changes the endpoints of a standalone container and the networks on which it has reserved an address, and saves its record.
@@ -378,7 +381,7 @@ async fn change_endpoints(
 ) -> Result<(), ErrorDetail> {
     {
         let mut state = shared.lock();
-        let gone = || ErrorDetail::new("not_found", format!("no such container: {id}"));
+        let gone = || ErrorDetail::new(ErrorCode::NotFound, format!("no such container: {id}"));
         let local = state.locals.get_mut(id).filter(|local| local.task.desired != DesiredTask::Removed);
         let LocalTask { task, reserved, .. } = local.ok_or_else(gone)?;
         let TaskNetwork::Endpoints { endpoints, .. } = &mut task.network else { return Err(gone()) };
@@ -399,8 +402,8 @@ async fn save(shared: &Arc<Shared>, id: &TaskId) -> Result<(), ErrorDetail> {
         inner.touch();
         saved
     });
-    let saved = saving.await.map_err(|e| ErrorDetail::new("failed", e.to_string()))?;
-    saved.map_err(|e| ErrorDetail::new("failed", chain(&e)))
+    let saved = saving.await.map_err(|e| ErrorDetail::new(ErrorCode::Failed, e.to_string()))?;
+    saved.map_err(|e| ErrorDetail::new(ErrorCode::Failed, chain(&e)))
 }
 
 fn ensure_volume(shared: &Arc<Shared>, name: &str) -> Result<(), ErrorDetail> {
@@ -409,14 +412,14 @@ fn ensure_volume(shared: &Arc<Shared>, name: &str) -> Result<(), ErrorDetail> {
         && let Err(e) = volumes.create(name, BTreeMap::new())
         && volumes.inspect(name).is_err()
     {
-        return Err(ErrorDetail::new("failed", chain(&e)).with_exit_code(125));
+        return Err(ErrorDetail::new(ErrorCode::Failed, chain(&e)).with_exit_code(125));
     }
     shared.lock().observed.volumes.insert(name.to_owned());
     Ok(())
 }
 
 fn find(shared: &Arc<Shared>, reference: &str) -> Result<ContainerId, ErrorDetail> {
-    shared.engine.find(reference).map_err(|e| ErrorDetail::new("not_found", chain(&e)).with_exit_code(125))
+    shared.engine.find(reference).map_err(|e| ErrorDetail::new(ErrorCode::NotFound, chain(&e)).with_exit_code(125))
 }
 
 /// The task of the container whose namespace is joined. It must be running if the new container is to start `at_once`.
@@ -430,9 +433,12 @@ fn namespace_owner(shared: &Arc<Shared>, reference: &str, at_once: bool) -> Resu
 }
 
 fn not_running(name: &str) -> ErrorDetail {
-    ErrorDetail::new("conflict", format!("container {name} is not running, so its namespaces cannot be shared"))
-        .with_exit_code(125)
-        .with_hint("start it first")
+    ErrorDetail::new(
+        ErrorCode::Conflict,
+        format!("container {name} is not running, so its namespaces cannot be shared"),
+    )
+    .with_exit_code(125)
+    .with_hint("start it first")
 }
 
 /// Refuses a start that would wait for another container, possibly indefinitely.
@@ -489,7 +495,7 @@ pub(crate) async fn change_task(
     {
         let mut state = shared.lock();
         let Some(local) = state.locals.get_mut(id) else {
-            return Err(ErrorDetail::new("conflict", format!("container {id} belongs to a stack"))
+            return Err(ErrorDetail::new(ErrorCode::Conflict, format!("container {id} belongs to a stack"))
                 .with_hint("use the stack commands: `orch stop`, `orch start`, `orch rm`"));
         };
         change(&mut local.task);

@@ -3,7 +3,7 @@
 use axum::Json;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use orch_api::error::{ErrorBody, ErrorDetail};
+use orch_api::error::{ErrorBody, ErrorCode, ErrorDetail};
 use orch_build::ChangeError;
 use orch_engine::engine::{EngineError, PartError};
 use orch_engine::image::ImageError;
@@ -35,7 +35,7 @@ impl From<EngineError> for Refusal {
 
 impl From<ChangeError> for Refusal {
     fn from(error: ChangeError) -> Self {
-        Self(ErrorDetail::new("invalid", error.to_string()))
+        Self(ErrorDetail::new(ErrorCode::Invalid, error.to_string()))
     }
 }
 
@@ -43,16 +43,15 @@ impl From<ChangeError> for Refusal {
 pub(crate) fn detail(error: &EngineError) -> ErrorDetail {
     let text = chain(error);
     match error {
-        EngineError::NotFound { kind: "container", .. } => {
-            ErrorDetail::new("not_found", text).with_hint("`orch container ls -a` lists the containers that exist")
-        }
-        EngineError::NotFound { .. } => ErrorDetail::new("not_found", text),
-        EngineError::Conflict(_) | EngineError::Phase { .. } => ErrorDetail::new("conflict", text),
-        EngineError::Invalid(_) => ErrorDetail::new("invalid", text),
-        EngineError::NotStarted { code, .. } => ErrorDetail::new("failed", text).with_exit_code(*code),
+        EngineError::NotFound { kind: "container", .. } => ErrorDetail::new(ErrorCode::NotFound, text)
+            .with_hint("`orch container ls -a` lists the containers that exist"),
+        EngineError::NotFound { .. } => ErrorDetail::new(ErrorCode::NotFound, text),
+        EngineError::Conflict(_) | EngineError::Phase { .. } => ErrorDetail::new(ErrorCode::Conflict, text),
+        EngineError::Invalid(_) => ErrorDetail::new(ErrorCode::Invalid, text),
+        EngineError::NotStarted { code, .. } => ErrorDetail::new(ErrorCode::Failed, text).with_exit_code(*code),
         EngineError::Part(PartError::Image(image)) => image_detail(image),
         EngineError::Part(PartError::Volume(volume)) => volume_detail(volume),
-        _ => ErrorDetail::new("failed", text),
+        _ => ErrorDetail::new(ErrorCode::Failed, text),
     }
 }
 
@@ -60,14 +59,16 @@ pub(crate) fn detail(error: &EngineError) -> ErrorDetail {
 pub(crate) fn volume_detail(error: &VolumeError) -> ErrorDetail {
     let text = chain(error);
     match error {
-        VolumeError::NotFound { .. } => ErrorDetail::new("not_found", text),
-        VolumeError::Exists { .. } | VolumeError::Foreign { .. } => ErrorDetail::new("conflict", text),
+        VolumeError::NotFound { .. } => ErrorDetail::new(ErrorCode::NotFound, text),
+        VolumeError::Exists { .. } | VolumeError::Foreign { .. } => ErrorDetail::new(ErrorCode::Conflict, text),
         VolumeError::HasFiles { .. } => {
-            ErrorDetail::new("conflict", text).with_hint("`orch volume import --force` replaces them")
+            ErrorDetail::new(ErrorCode::Conflict, text).with_hint("`orch volume import --force` replaces them")
         }
-        VolumeError::Busy { .. } => ErrorDetail::new("in_use", text).with_hint("stop and remove what uses it first"),
-        VolumeError::Name { .. } => ErrorDetail::new("invalid", text),
-        _ => ErrorDetail::new("failed", text),
+        VolumeError::Busy { .. } => {
+            ErrorDetail::new(ErrorCode::InUse, text).with_hint("stop and remove what uses it first")
+        }
+        VolumeError::Name { .. } => ErrorDetail::new(ErrorCode::Invalid, text),
+        _ => ErrorDetail::new(ErrorCode::Failed, text),
     }
 }
 
@@ -75,18 +76,18 @@ pub(crate) fn volume_detail(error: &VolumeError) -> ErrorDetail {
 pub(crate) fn image_detail(error: &ImageError) -> ErrorDetail {
     let text = chain(error);
     match error {
-        ImageError::NotFound { .. } => ErrorDetail::new("not_found", text)
+        ImageError::NotFound { .. } => ErrorDetail::new(ErrorCode::NotFound, text)
             .with_hint("`orch image ls` lists the images here; `orch image load` and `orch image import` add images"),
         ImageError::InUse { .. } => {
-            ErrorDetail::new("in_use", text).with_hint("remove its containers first, or use -f")
+            ErrorDetail::new(ErrorCode::InUse, text).with_hint("remove its containers first, or use -f")
         }
-        ImageError::SeveralNames { .. } => ErrorDetail::new("conflict", text),
+        ImageError::SeveralNames { .. } => ErrorDetail::new(ErrorCode::Conflict, text),
         // The client's data is invalid, so sending it again does not help.
         ImageError::Reference(_) | ImageError::Ambiguous { .. } | ImageError::Digest { .. } | ImageError::Load(_) => {
-            ErrorDetail::new("invalid", text)
+            ErrorDetail::new(ErrorCode::Invalid, text)
         }
-        ImageError::Unpack { source, .. } if source.io().is_none() => ErrorDetail::new("invalid", text),
-        ImageError::Store { .. } | ImageError::Unpack { .. } => ErrorDetail::new("failed", text),
+        ImageError::Unpack { source, .. } if source.io().is_none() => ErrorDetail::new(ErrorCode::Invalid, text),
+        ImageError::Store { .. } | ImageError::Unpack { .. } => ErrorDetail::new(ErrorCode::Failed, text),
     }
 }
 

@@ -1,4 +1,4 @@
-//! The node's part of the API; see [`orch_api::node`] for the table. Handlers are thin; blocking work runs on threads.
+//! The node's part of the API; see [`orch_api::routes`] for the table. Handlers are thin; blocking work runs on threads.
 
 mod build;
 mod changes;
@@ -20,8 +20,9 @@ use std::sync::Arc;
 use axum::Json;
 use axum::Router;
 use axum::extract::DefaultBodyLimit;
-use axum::routing::{delete, get, post};
-use orch_api::error::ErrorDetail;
+use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_api::router::Serve;
+use orch_api::routes;
 use orch_engine::config::ContainerId;
 
 use crate::Shared;
@@ -33,7 +34,7 @@ type Answer<T> = Result<Json<T>, Refusal>;
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, Refusal> + Send + 'static) -> Result<T, Refusal> {
     match tokio::task::spawn_blocking(work).await {
         Ok(result) => result,
-        Err(e) => Err(ErrorDetail::new("failed", format!("the request handler panicked: {e}")).into()),
+        Err(e) => Err(ErrorDetail::new(ErrorCode::Failed, format!("the request handler panicked: {e}")).into()),
     }
 }
 
@@ -44,57 +45,66 @@ fn find(shared: &Shared, reference: &str) -> Result<ContainerId, Refusal> {
 
 /// All routes.
 pub fn routes(shared: Arc<Shared>) -> Router {
+    let offers = Router::new()
+        .serve(&routes::IMAGE_OFFER, transfer::offer)
+        .serve(&routes::OFFER_IMAGE, transfer::take_offer)
+        .layer(DefaultBodyLimit::max(transfer::MAX_OFFER_BYTES));
     Router::new()
-        .route("/v1/openapi.json", get(system::description))
-        .route("/v1/info", get(system::info))
-        .route("/v1/df", get(system::disk_use))
-        .route("/v1/prune", post(system::prune))
-        .route("/v1/containers", get(container::list).post(container::create))
-        .route("/v1/containers/run", post(container::run))
-        .route("/v1/containers/{id}", get(container::show).delete(container::remove))
-        .route("/v1/containers/{id}/inspect", get(container::inspect))
-        .route("/v1/containers/{id}/networks", post(network::connect))
-        .route("/v1/containers/{id}/networks/{name}", delete(network::disconnect))
-        .route("/v1/containers/{id}/start", post(container::start))
-        .route("/v1/containers/{id}/stop", post(container::stop))
-        .route("/v1/containers/{id}/restart", post(container::restart))
-        .route("/v1/containers/{id}/kill", post(container::kill))
-        .route("/v1/containers/{id}/pause", post(container::pause))
-        .route("/v1/containers/{id}/unpause", post(container::unpause))
-        .route("/v1/containers/{id}/wait", post(container::wait))
-        .route("/v1/containers/{id}/attach", post(container::attach))
-        .route("/v1/containers/{id}/exec", post(session::exec))
-        .route("/v1/containers/{id}/changes", get(changes::changes))
-        .route("/v1/containers/{id}/export", get(changes::export))
-        .route("/v1/containers/{id}/commit", post(changes::commit))
-        .route("/v1/containers/{id}/update", post(changes::update))
-        .route("/v1/containers/{id}/logs", get(log::logs))
-        .route("/v1/containers/{id}/stats", get(usage::stats))
-        .route("/v1/containers/{id}/top", get(usage::top))
-        .route("/v1/containers/{id}/archive", get(container::archive_out).put(container::archive_in))
-        .route("/v1/containers/{id}/archive/directory", get(container::is_directory))
-        .route("/v1/containers/{id}/archive/stat", get(container::stat))
-        .route("/v1/images", get(image::list))
-        .route("/v1/image", get(image::inspect).delete(image::remove))
-        .route("/v1/image/files", get(image::files))
-        .route("/v1/image/tag", post(image::tag))
-        .route("/v1/image/history", get(image::history))
-        .route("/v1/images/resolve", get(transfer::resolve))
-        .route(
-            "/v1/images/offer",
-            get(transfer::offer).post(transfer::take_offer).layer(DefaultBodyLimit::max(transfer::MAX_OFFER_BYTES)),
-        )
-        .route("/v1/images/blobs/{digest}", get(transfer::blob).put(transfer::import_blob))
+        .serve(&routes::OPENAPI, system::description)
+        .serve(&routes::INFO, system::info)
+        .serve(&routes::DISK_USE, system::disk_use)
+        .serve(&routes::PRUNE, system::prune)
+        .serve(&routes::CONTAINERS, container::list)
+        .serve(&routes::CREATE_CONTAINER, container::create)
+        .serve(&routes::RUN_CONTAINER, container::run)
+        .serve(&routes::CONTAINER, container::show)
+        .serve(&routes::REMOVE_CONTAINER, container::remove)
+        .serve(&routes::INSPECT_CONTAINER, container::inspect)
+        .serve(&routes::CONNECT_CONTAINER, network::connect)
+        .serve(&routes::DISCONNECT_CONTAINER, network::disconnect)
+        .serve(&routes::START_CONTAINER, container::start)
+        .serve(&routes::STOP_CONTAINER, container::stop)
+        .serve(&routes::RESTART_CONTAINER, container::restart)
+        .serve(&routes::KILL_CONTAINER, container::kill)
+        .serve(&routes::PAUSE_CONTAINER, container::pause)
+        .serve(&routes::UNPAUSE_CONTAINER, container::unpause)
+        .serve(&routes::WAIT_FOR_CONTAINER, container::wait)
+        .serve(&routes::ATTACH, container::attach)
+        .serve(&routes::EXEC, session::exec)
+        .serve(&routes::CONTAINER_CHANGES, changes::changes)
+        .serve(&routes::EXPORT_CONTAINER, changes::export)
+        .serve(&routes::COMMIT_CONTAINER, changes::commit)
+        .serve(&routes::UPDATE_CONTAINER, changes::update)
+        .serve(&routes::CONTAINER_LOGS, log::logs)
+        .serve(&routes::CONTAINER_STATS, usage::stats)
+        .serve(&routes::CONTAINER_TOP, usage::top)
+        .serve(&routes::READ_ARCHIVE, container::archive_out)
+        .serve(&routes::WRITE_ARCHIVE, container::archive_in)
+        .serve(&routes::IS_DIRECTORY, container::is_directory)
+        .serve(&routes::STAT_PATH, container::stat)
+        .serve(&routes::IMAGES, image::list)
+        .serve(&routes::INSPECT_IMAGE, image::inspect)
+        .serve(&routes::REMOVE_IMAGE, image::remove)
+        .serve(&routes::IMAGE_FILES, image::files)
+        .serve(&routes::TAG_IMAGE, image::tag)
+        .serve(&routes::IMAGE_HISTORY, image::history)
+        .serve(&routes::RESOLVE_IMAGES, transfer::resolve)
+        .merge(offers)
+        .serve(&routes::IMAGE_BLOB, transfer::blob)
+        .serve(&routes::SEND_BLOB, transfer::import_blob)
         .merge(registry::routes())
         .merge(build::routes())
-        .route("/v1/images/import", post(image::import))
-        .route("/v1/images/load", post(image::load))
-        .route("/v1/images/save", get(image::save))
-        .route("/v1/node/events", get(event::events))
-        .route("/v1/node/volumes", get(volume::list).post(volume::create))
-        .route("/v1/node/volumes/{name}", get(volume::inspect).delete(volume::remove))
-        .route("/v1/node/volumes/{name}/archive", get(volume::export).put(volume::import))
-        .route("/v1/node/volumes/{name}/summary", get(volume::summary))
+        .serve(&routes::IMPORT_IMAGE, image::import)
+        .serve(&routes::LOAD_IMAGES, image::load)
+        .serve(&routes::SAVE_IMAGES, image::save)
+        .serve(&routes::NODE_EVENTS, event::events)
+        .serve(&routes::NODE_VOLUMES, volume::list)
+        .serve(&routes::CREATE_NODE_VOLUME, volume::create)
+        .serve(&routes::NODE_VOLUME, volume::inspect)
+        .serve(&routes::REMOVE_NODE_VOLUME, volume::remove)
+        .serve(&routes::EXPORT_VOLUME, volume::export)
+        .serve(&routes::IMPORT_VOLUME, volume::import)
+        .serve(&routes::VOLUME_SUMMARY, volume::summary)
         // Archives are streamed, and the store limits their size; everything else is small.
         .layer(DefaultBodyLimit::disable())
         .with_state(shared)

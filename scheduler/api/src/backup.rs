@@ -1,10 +1,10 @@
 //! Backups of the cluster's state, and restoring it.
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// How a backup is restored: the parameters beside its decrypted content.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct RestoreQuery {
     /// See [`InitRequest::advertise`](crate::cluster::InitRequest::advertise).
@@ -18,7 +18,8 @@ pub struct RestoreQuery {
 }
 
 /// The state was restored; the agent restarts with it.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Restored {
     /// The cluster.
@@ -38,7 +39,8 @@ pub struct Restored {
 }
 
 /// A volume on another node.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct RemoteVolume {
     /// The volume.
     pub name: String,
@@ -47,7 +49,8 @@ pub struct RemoteVolume {
 }
 
 /// Backups at an interval, written by the managers.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct BackupSchedule {
     /// The interval, seconds.
@@ -61,7 +64,8 @@ pub struct BackupSchedule {
 }
 
 /// A schedule and its last result.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct BackupsView {
     /// The schedule.
@@ -75,7 +79,8 @@ pub struct BackupsView {
 }
 
 /// A backup that a manager has written.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct MadeBackupView {
     /// Milliseconds since the epoch.

@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::error::ErrorDetail;
@@ -14,7 +13,8 @@ use crate::registry::RegistryLogin;
 
 /// Body of `POST /v1/build`. The answer is a stream of [`BuildEvent`]s, one JSON object a line; the last one is `Done` or `Failed`. When
 /// the client disconnects, the build is cancelled.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct BuildRequest {
     /// The Dockerfile's text.
@@ -78,7 +78,8 @@ pub struct BuildRequest {
 }
 
 /// Where a shell is wanted. If an earlier step fails, there.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum ShellAt {
     /// Where the build fails: [`BuildEvent::Failed`] names the image.
@@ -90,7 +91,8 @@ pub enum ShellAt {
 }
 
 /// The content of a secret. It is not shown in debug output.
-#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(transparent)]
 pub struct SecretBytes(pub Vec<u8>);
 
@@ -101,7 +103,8 @@ impl fmt::Debug for SecretBytes {
 }
 
 /// Where files come from.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum BuildContext {
     /// No files.
@@ -121,7 +124,8 @@ pub enum BuildContext {
 
 /// Body of `POST /v1/build/contexts`: the files of a folder on the client's host. Those that the node lacks follow as
 /// `PUT /v1/build/contexts/{id}`: a tar whose entries are named by their digest in hexadecimal.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ContextOffer {
     /// Files, folders and links by path, relative to the folder.
     pub entries: BTreeMap<String, ContextEntry>,
@@ -131,7 +135,8 @@ pub struct ContextOffer {
 }
 
 /// A file, folder or link of a context.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ContextEntry {
     /// Permission bits.
     pub mode: u32,
@@ -142,7 +147,8 @@ pub struct ContextEntry {
 }
 
 /// What an entry of a context is.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum ContextEntryKind {
     /// A folder.
@@ -154,14 +160,16 @@ pub enum ContextEntryKind {
 }
 
 /// Answer to `POST /v1/build/archives`.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ArchiveAnswer {
     /// For [`BuildContext::Archive`].
     pub id: String,
 }
 
 /// Answer to a [`ContextOffer`].
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ContextAnswer {
     /// For [`BuildContext::Received`].
     pub id: String,
@@ -170,7 +178,8 @@ pub struct ContextAnswer {
 }
 
 /// What happens in a build.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum BuildEvent {
     /// The steps are known. Sent before any `Step`; for several platforms, once for each.
@@ -222,7 +231,8 @@ pub enum BuildEvent {
 }
 
 /// One step of the plan.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct BuildStep {
     /// The stage's name or number.
     pub stage: String,
@@ -233,7 +243,8 @@ pub struct BuildStep {
 }
 
 /// What a step does.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum StepState {
     /// It runs.
@@ -247,7 +258,8 @@ pub enum StepState {
 }
 
 /// A mistake or a warning with its place.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct BuildProblem {
     /// The rule's name in the manner of BuildKit's checks (`UndefinedVar`); empty for mistakes.
     pub rule: String,

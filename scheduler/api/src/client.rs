@@ -9,19 +9,19 @@ mod limit;
 mod recovery;
 
 use std::path::PathBuf;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::stream::FuturesUnordered;
-use futures_util::{Stream, StreamExt};
+use futures_util::{Stream, StreamExt, TryStreamExt};
 use http_body_util::{BodyExt, Full, StreamBody, combinators::BoxBody};
 use hyper::body::{Frame, Incoming};
 use hyper::header::{CONNECTION, CONTENT_ENCODING, CONTENT_TYPE, HOST, HeaderName, UPGRADE};
-use hyper::{Method, Request, Response, StatusCode};
+use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
-use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
@@ -29,7 +29,9 @@ use tokio::net::{TcpStream, UnixStream};
 use self::answer_first::AnswerFirst;
 use self::limit::{Counted, Limit};
 use self::recovery::{Attempts, Recovery};
-use crate::error::{ErrorBody, ErrorDetail};
+use crate::error::{ErrorBody, ErrorCode, ErrorDetail};
+pub use crate::route::escape;
+use crate::route::{self, Call, RawCall, Route, Rule};
 use crate::stream::PROTOCOL;
 
 /// Longest line of a newline-delimited stream that is accepted.
@@ -235,161 +237,123 @@ impl Client {
         &self.endpoint
     }
 
-    /// `GET`, decoded.
+    /// Calls a route, with the parameters of its path.
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, ClientError> {
-        self.exchange(Method::GET, path, Bytes::new()).await
+    pub fn call<'a, In: route::Request, Out: Answer, const N: usize>(
+        &'a self,
+        route: &Route<In, Out, N>,
+        parameters: [&str; N],
+        request: &In::Value,
+    ) -> Reply<'a, Out::Value> {
+        const { assert!(!In::TAKES_BYTES, "this route needs `upload`") };
+        self.send(route.with(parameters, request))
     }
 
-    /// `POST` of a JSON body, decoded.
+    /// Sends a prepared call.
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub async fn post<T: DeserializeOwned>(&self, path: &str, body: &impl Serialize) -> Result<T, ClientError> {
-        self.exchange(Method::POST, path, json(path, body)?).await
+    pub fn send<Out: Answer>(&self, call: Call<Out>) -> Reply<'_, Out::Value> {
+        Out::receive(self, call.into_raw())
     }
 
-    /// `DELETE`, decoded.
+    /// Sends a call whose body is a stream of bytes, such as a tar.
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub async fn delete<T: DeserializeOwned>(&self, path: &str) -> Result<T, ClientError> {
-        self.exchange(Method::DELETE, path, Bytes::new()).await
-    }
-
-    /// `POST` or `PUT` of a stream of bytes (a tar), decoded.
-    ///
-    /// # Errors
-    /// See [`ClientError`].
-    pub async fn upload<T, S>(&self, method: Method, path: &str, content: S) -> Result<T, ClientError>
+    pub async fn upload<Out, S>(&self, call: Call<Out>, content: S) -> Result<Out, ClientError>
     where
-        T: DeserializeOwned,
+        Out: DeserializeOwned,
         S: Stream<Item = std::io::Result<Bytes>> + Send + Sync + 'static,
     {
-        self.upload_encoded(method, path, None, content).await
+        self.upload_encoded(call, None, content).await
     }
 
     /// The same for encoded bytes.
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub async fn upload_encoded<T, S>(
+    pub async fn upload_encoded<Out, S>(
         &self,
-        method: Method,
-        path: &str,
+        call: Call<Out>,
         encoding: Option<&'static str>,
         content: S,
-    ) -> Result<T, ClientError>
+    ) -> Result<Out, ClientError>
     where
-        T: DeserializeOwned,
+        Out: DeserializeOwned,
         S: Stream<Item = std::io::Result<Bytes>> + Send + Sync + 'static,
     {
-        let body = BodyExt::boxed(StreamBody::new(content.map(|chunk| chunk.map(Frame::data))));
-        let header = encoding.map(|encoding| (CONTENT_ENCODING, encoding.to_owned()));
-        let response = self.send_with(method, path, body, header).await?;
-        decoded(response, path).await
+        self.send_stream(call.into_raw(), encoding, Box::pin(content)).await?.decode()
     }
 
-    /// `GET` of a stream of bytes (a tar).
-    ///
-    /// # Errors
-    /// See [`ClientError`].
-    pub async fn download(&self, path: &str) -> Result<ByteStream, ClientError> {
-        Ok(ByteStream::new(self.send(Method::GET, path, empty(), None).await?, path))
+    // The following functions box their futures, so that their code is generated once, in this crate.
+
+    fn send_stream(&self, call: RawCall, encoding: Option<&'static str>, content: Content) -> Reply<'_, Received> {
+        Box::pin(async move {
+            let (rule, path, _) = parts(call)?;
+            let body = BodyExt::boxed(StreamBody::new(content.map_ok(Frame::data)));
+            let header = encoding.map(|encoding| (CONTENT_ENCODING, encoding.to_owned()));
+            Received::read(self.request(rule, &path, body, header.into_iter().collect()).await?, &path).await
+        })
     }
 
-    /// `GET` of newline-delimited JSON.
-    ///
-    /// # Errors
-    /// See [`ClientError`].
-    pub async fn lines<T: DeserializeOwned>(&self, path: &str) -> Result<Lines<T>, ClientError> {
-        Ok(Lines::new(self.download(path).await?))
+    fn download(&self, call: RawCall) -> Reply<'_, ByteStream> {
+        Box::pin(async move {
+            let (rule, path, body) = parts(call)?;
+            Ok(ByteStream::new(self.request(rule, &path, whole(body), Vec::new()).await?, &path))
+        })
     }
 
-    /// `POST` of a JSON body, answered with newline-delimited JSON.
-    ///
-    /// # Errors
-    /// See [`ClientError`].
-    pub async fn post_lines<T: DeserializeOwned>(
-        &self,
-        path: &str,
-        body: &impl Serialize,
-    ) -> Result<Lines<T>, ClientError> {
-        let response = self.send(Method::POST, path, whole(json(path, body)?), None).await?;
-        Ok(Lines::new(ByteStream::new(response, path)))
-    }
-
-    /// `POST` that upgrades the connection.
-    ///
-    /// # Errors
-    /// See [`ClientError`].
-    pub async fn upgrade(&self, path: &str, body: &impl Serialize) -> Result<Upgraded, ClientError> {
-        self.upgrade_to(path, PROTOCOL, body).await
-    }
-
-    /// `POST` that upgrades the connection to this protocol.
-    ///
-    /// # Errors
-    /// See [`ClientError`].
-    pub async fn upgrade_to(
-        &self,
-        path: &str,
-        protocol: &'static str,
-        body: &impl Serialize,
-    ) -> Result<Upgraded, ClientError> {
-        let response = self.send(Method::POST, path, whole(json(path, body)?), Some(protocol)).await?;
-        if response.status() != StatusCode::SWITCHING_PROTOCOLS {
-            let detail = ErrorDetail::new("failed", format!("the agent did not upgrade the connection for {path}"));
-            return Err(ClientError::Refused(detail));
-        }
-        let upgraded = hyper::upgrade::on(response).await.map_err(|e| broken(path, e))?;
-        Ok(TokioIo::new(upgraded))
-    }
-
-    async fn exchange<T: DeserializeOwned>(&self, method: Method, path: &str, body: Bytes) -> Result<T, ClientError> {
-        let Some(recovery) = &self.recovery else {
-            return decoded(self.send(method, path, whole(body), None).await?, path).await;
-        };
-        let mut attempts = Attempts::new();
-        loop {
-            let name = (HeaderName::from_static(REQUEST_HEADER), attempts.name.clone());
-            let answer = match self.send_with(method.clone(), path, whole(body.clone()), [name]).await {
-                Ok(response) => decoded(response, path).await,
-                Err(error) => Err(error),
-            };
-            match answer {
-                Err(error) if error.is_unavailable() => {
-                    let was_sent = !matches!(error, ClientError::Connect { .. });
-                    if !attempts.repeat(recovery, &method, path, was_sent).await {
-                        return Err(error);
-                    }
-                }
-                answer => return answer,
+    fn upgrade(&self, call: RawCall) -> Reply<'_, Upgraded> {
+        Box::pin(async move {
+            let (rule, path, body) = parts(call)?;
+            let headers = vec![(CONNECTION, "Upgrade".to_owned()), (UPGRADE, PROTOCOL.to_owned())];
+            let response = self.request(rule, &path, whole(body), headers).await?;
+            if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+                let detail =
+                    ErrorDetail::new(ErrorCode::Failed, format!("the agent did not upgrade the connection for {path}"));
+                return Err(ClientError::Refused(detail));
             }
-        }
+            let upgraded = hyper::upgrade::on(response).await.map_err(|e| broken(&path, e))?;
+            Ok(TokioIo::new(upgraded))
+        })
     }
 
-    async fn send(
-        &self,
-        method: Method,
-        path: &str,
-        body: Body,
-        upgrade: Option<&'static str>,
-    ) -> Result<Response<Incoming>, ClientError> {
-        let headers = upgrade.map(|protocol| [(CONNECTION, "Upgrade".to_owned()), (UPGRADE, protocol.to_owned())]);
-        self.send_with(method, path, body, headers.into_iter().flatten()).await
+    fn exchange(&self, call: RawCall) -> Reply<'_, Received> {
+        Box::pin(async move {
+            let (rule, path, body) = parts(call)?;
+            let Some(recovery) = &self.recovery else {
+                return Received::read(self.request(rule, &path, whole(body), Vec::new()).await?, &path).await;
+            };
+            let mut attempts = Attempts::new();
+            loop {
+                let name = (HeaderName::from_static(REQUEST_HEADER), attempts.name.clone());
+                let answer = match self.request(rule, &path, whole(body.clone()), vec![name]).await {
+                    Ok(response) => Received::read(response, &path).await,
+                    Err(error) => Err(error),
+                };
+                match answer {
+                    Err(error) if error.is_unavailable() => {
+                        let was_sent = !matches!(error, ClientError::Connect { .. });
+                        if was_sent && !rule.may_be_sent_twice() || !attempts.repeat(recovery).await {
+                            return Err(error);
+                        }
+                    }
+                    answer => return answer,
+                }
+            }
+        })
     }
 
-    async fn send_with(
+    async fn request(
         &self,
-        method: Method,
+        rule: &Rule,
         path: &str,
         body: Body,
-        headers: impl IntoIterator<Item = (HeaderName, String)>,
+        headers: Vec<(HeaderName, String)>,
     ) -> Result<Response<Incoming>, ClientError> {
-        let headers: Vec<_> = headers.into_iter().collect();
         let connect = |source| ClientError::Connect { to: self.endpoint.to_string(), source };
         let turn = match &self.limit {
             Some(limit) => Some(limit.turn().await.map_err(connect)?),
@@ -403,8 +367,11 @@ impl Client {
         let (mut sender, connection) =
             hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(|e| broken(path, e))?;
         tokio::spawn(connection.with_upgrades());
-        let mut request =
-            Request::builder().method(method).uri(path).header(HOST, "orch").header(CONTENT_TYPE, "application/json");
+        let mut request = Request::builder()
+            .method(&rule.method)
+            .uri(path)
+            .header(HOST, "orch")
+            .header(CONTENT_TYPE, "application/json");
         for (name, value) in headers {
             request = request.header(name, value);
         }
@@ -421,29 +388,92 @@ impl Client {
         let bytes = response.into_body().collect().await.map_err(|e| broken(path, e))?.to_bytes();
         let detail = serde_json::from_slice::<ErrorBody>(&bytes).map(|b| b.error).unwrap_or_else(|_| {
             let text = String::from_utf8_lossy(&bytes);
-            ErrorDetail::new("failed", format!("{path}: {status} {}", text.trim()))
+            ErrorDetail::new(ErrorCode::Failed, format!("{path}: {status} {}", text.trim()))
         });
         Err(ClientError::Refused(detail))
     }
 }
 
-async fn decoded<T: DeserializeOwned>(response: Response<Incoming>, path: &str) -> Result<T, ClientError> {
-    let bytes = response.into_body().collect().await.map_err(|e| broken(path, e))?.to_bytes();
-    // An empty answer stands for "done": `()` and `Option` decode from null.
-    let text: &[u8] = if bytes.is_empty() { b"null" } else { &bytes };
-    serde_json::from_slice(text).map_err(|source| ClientError::Answer { doing: path.to_owned(), source })
+/// The answer to a request that is under way.
+pub type Reply<'a, T> = Pin<Box<dyn Future<Output = Result<T, ClientError>> + Send + 'a>>;
+
+type Content = Pin<Box<dyn Stream<Item = std::io::Result<Bytes>> + Send + Sync>>;
+
+/// The shape of an answer.
+pub trait Answer {
+    /// The value that the caller gets.
+    type Value;
+
+    /// Sends the request, and reads the answer as far as this shape needs.
+    fn receive(client: &Client, call: RawCall) -> Reply<'_, Self::Value>;
 }
 
-/// Escapes one segment or value of a URL (RFC 3986: everything but the unreserved characters).
-pub fn escape(text: &str) -> String {
-    let mut out = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        match byte {
-            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => out.push(char::from(byte)),
-            _ => out.push_str(&format!("%{byte:02X}")),
-        }
+impl<T: DeserializeOwned> Answer for T {
+    type Value = T;
+
+    fn receive(client: &Client, call: RawCall) -> Reply<'_, T> {
+        let exchange = client.exchange(call);
+        Box::pin(async move { exchange.await?.decode() })
     }
-    out
+}
+
+impl<T: DeserializeOwned> Answer for route::Lines<T> {
+    type Value = Lines<T>;
+
+    fn receive(client: &Client, call: RawCall) -> Reply<'_, Lines<T>> {
+        let download = client.download(call);
+        Box::pin(async move { Ok(Lines::new(download.await?)) })
+    }
+}
+
+impl Answer for route::Tar {
+    type Value = ByteStream;
+
+    fn receive(client: &Client, call: RawCall) -> Reply<'_, ByteStream> {
+        client.download(call)
+    }
+}
+
+impl Answer for route::Blob {
+    type Value = ByteStream;
+
+    fn receive(client: &Client, call: RawCall) -> Reply<'_, ByteStream> {
+        client.download(call)
+    }
+}
+
+impl Answer for route::Frames {
+    type Value = Upgraded;
+
+    fn receive(client: &Client, call: RawCall) -> Reply<'_, Upgraded> {
+        client.upgrade(call)
+    }
+}
+
+/// A whole answer that is not decoded yet.
+struct Received {
+    bytes: Bytes,
+    doing: String,
+}
+
+impl Received {
+    async fn read(response: Response<Incoming>, path: &str) -> Result<Self, ClientError> {
+        let bytes = response.into_body().collect().await.map_err(|e| broken(path, e))?.to_bytes();
+        Ok(Self { bytes, doing: path.to_owned() })
+    }
+
+    fn decode<T: DeserializeOwned>(self) -> Result<T, ClientError> {
+        // An empty answer stands for "done": `()` and `Option` decode from null.
+        let text: &[u8] = if self.bytes.is_empty() { b"null" } else { &self.bytes };
+        serde_json::from_slice(text).map_err(|source| ClientError::Answer { doing: self.doing, source })
+    }
+}
+
+fn parts(call: RawCall) -> Result<(&'static Rule, String, Bytes), ClientError> {
+    match call.body {
+        Ok(body) => Ok((call.rule, call.uri, body)),
+        Err(source) => Err(ClientError::Answer { doing: call.uri, source }),
+    }
 }
 
 /// Decodes `%XX`.
@@ -466,17 +496,8 @@ pub fn unescape(text: &str) -> String {
     String::from_utf8_lossy(&out).into_owned()
 }
 
-fn empty() -> Body {
-    whole(Bytes::new())
-}
-
 fn whole(body: Bytes) -> Body {
     Full::new(body).map_err(|never| match never {}).boxed()
-}
-
-fn json(path: &str, body: &impl Serialize) -> Result<Bytes, ClientError> {
-    let bytes = serde_json::to_vec(body).map_err(|source| ClientError::Answer { doing: path.to_owned(), source })?;
-    Ok(Bytes::from(bytes))
 }
 
 fn broken(path: &str, source: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> ClientError {
@@ -565,15 +586,5 @@ impl<T: DeserializeOwned> Lines<T> {
 
     fn decode(&self, line: &[u8]) -> Result<T, ClientError> {
         serde_json::from_slice(line).map_err(|source| ClientError::Answer { doing: self.bytes.doing.clone(), source })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_name_is_escaped_for_a_url() {
-        assert_eq!(escape("a/b:c d"), "a%2Fb%3Ac%20d");
     }
 }

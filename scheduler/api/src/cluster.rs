@@ -1,15 +1,11 @@
 //! Requests and answers about the cluster itself, and between its nodes.
-//!
-//! The routes are in [`crate::openapi`], but those between nodes: `POST /v1/peer/admission` ([`AdmissionRequest`], [`Admission`]),
-//! `/v1/peer/certificate` ([`CertificateRequest`], [`CertificateAnswer`]), `/v1/peer/readmission`
-//! ([`ReadmissionRequest`], [`Readmission`]), `/v1/peer/managers` ([`KnownManagers`] both ways), `/v1/peer/departure`, and the upgrades of
-//! [`crate::session`].
 
 use std::collections::BTreeSet;
 
 use orch_spec::role::Role;
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+
+use crate::control::NodeState;
 
 use crate::backup::BackupsView;
 use crate::quorum::Quorum;
@@ -18,7 +14,8 @@ use crate::quorum::Quorum;
 pub const PORT: u16 = 7373;
 
 /// The cluster as one of its nodes sees it.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct ClusterView {
     /// Its id.
@@ -74,7 +71,8 @@ pub struct ClusterView {
 }
 
 /// The version of a node.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct VersionView {
     /// The node.
     pub node: String,
@@ -89,7 +87,8 @@ pub struct VersionView {
 }
 
 /// A replaced certificate authority that nodes or clients still depend on.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct FormerAuthority {
     /// SHA-256 of its certificate, hexadecimal.
     pub authority: String,
@@ -102,16 +101,18 @@ pub struct FormerAuthority {
 }
 
 /// A node without a certificate of the present authority.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct OutdatedNode {
     /// Its host name.
     pub hostname: String,
     /// `ready`, `suspect`, `down`.
-    pub state: String,
+    pub state: NodeState,
 }
 
 /// A node by its name and place.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct PeerView {
     /// The node.
     pub node: String,
@@ -134,7 +135,8 @@ pub struct KnownManagers {
 }
 
 /// Open a single host to further nodes.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct InitRequest {
     /// Where others reach this node, `address` or `address:port`; empty = the address of the default route.
@@ -146,7 +148,8 @@ pub struct InitRequest {
 }
 
 /// Join another host's cluster. A node of that cluster only learns where the managers are.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct JoinRequest {
     /// The token; a node of the cluster needs none.
@@ -162,7 +165,8 @@ pub struct JoinRequest {
 }
 
 /// The node was admitted, and its agent restarts as a member; or it was a member already.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Joined {
     /// The cluster.
@@ -178,7 +182,8 @@ pub struct Joined {
 }
 
 /// Leave the cluster.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct LeaveRequest {
     /// Also when no manager is reachable, when it is the last manager, or when it has the only copy of some data.
@@ -186,9 +191,11 @@ pub struct LeaveRequest {
 }
 
 /// A new token.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct TokenRequest {
     /// The role that it gives.
+    #[cfg_attr(test, schemars(with = "crate::schema::Role"))]
     pub role: Role,
     /// Revoke the earlier ones of this role.
     #[serde(default)]
@@ -202,7 +209,8 @@ pub struct TokenRequest {
 }
 
 /// A new token; its secret is returned only here.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct TokenText {
     /// The whole token.
     pub token: String,
@@ -213,11 +221,13 @@ pub struct TokenText {
 }
 
 /// A token as the cluster stores it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct TokenView {
     /// Its public half.
     pub id: String,
     /// The role that it gives.
+    #[cfg_attr(test, schemars(with = "crate::schema::Role"))]
     pub role: Role,
     /// Expiry in milliseconds since the epoch; 0 = never.
     pub expires_at: u64,
@@ -228,11 +238,13 @@ pub struct TokenView {
 }
 
 /// A certificate for a person or program.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ClientRequest {
     /// Its name.
     pub name: String,
     /// Its role: `read`, `deploy`, `admin`.
+    #[cfg_attr(test, schemars(with = "crate::schema::Role"))]
     pub role: Role,
     /// Validity in seconds; `None` = 90 days.
     #[serde(default)]
@@ -243,7 +255,8 @@ pub struct ClientRequest {
 }
 
 /// Certificate and key as text (PEM); the key is returned only here.
-#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ClientCertificate {
     /// The name in it.
     pub name: String,
@@ -266,11 +279,13 @@ impl std::fmt::Debug for ClientCertificate {
 }
 
 /// A client certificate as the cluster stores it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ClientView {
     /// The name in it.
     pub name: String,
     /// Its role.
+    #[cfg_attr(test, schemars(with = "crate::schema::Role"))]
     pub role: Role,
     /// Milliseconds since the epoch.
     pub expires_at: u64,
@@ -332,7 +347,8 @@ pub struct Admission {
 }
 
 /// Request to renew a certificate.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct CertificateRequest {
     /// Request (PKCS #10, base 64), signed by the key that the cluster knows.
     pub request: String,
@@ -342,7 +358,8 @@ pub struct CertificateRequest {
 }
 
 /// The authorities' certificates that a node or client stores (base 64).
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct AuthorityCertificates {
     /// The trusted ones; the first has issued the certificate.
     pub trusted: Vec<String>,
@@ -351,7 +368,8 @@ pub struct AuthorityCertificates {
 }
 
 /// The renewed certificate.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct CertificateAnswer {
     /// It (base 64).

@@ -1,10 +1,11 @@
 //! Requests and answers of the control plane, and the link between it and one node.
 //!
-//! Everything here is JSON under `/v1` (the routes are in [`crate::openapi`]), but [`NodeLink`], which is how the agent of the same
+//! Everything here is JSON under `/v1` (the routes are in [`crate::routes`]), but [`NodeLink`], which is how the agent of the same
 //! process is attached.
 //!
 //! An error is an [`ErrorBody`](crate::error::ErrorBody) whose `code` decides the status.
 
+mod state;
 mod volume;
 
 use std::collections::BTreeMap;
@@ -14,12 +15,12 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use orch_spec::assignment::{Assignment, DesiredTask, NodeReport, PortAssignment, TaskStatus};
 use orch_spec::model::{ServiceSpec, StackSpec};
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, watch};
 
 use crate::job::JobView;
 use crate::lease::LeaseRenewal;
+pub use state::{NodeState, UpdateState};
 pub use volume::{VolumeCreate, VolumeMoveView, VolumeView};
 
 /// The connection of one node to the control plane, within one process. Dropping it disconnects the node.
@@ -41,10 +42,11 @@ pub trait ImageResolver: Send + Sync + 'static {
 }
 
 /// `up`, `create` and `plan`: apply a stack file.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ApplyRequest {
     /// The stack; its name must be the one in the path.
-    #[schemars(with = "crate::openapi::Model")]
+    #[cfg_attr(test, schemars(with = "crate::schema::Model"))]
     pub spec: Arc<StackSpec>,
     /// Absolute paths of the files it was read from, for `ls`.
     #[serde(default)]
@@ -55,7 +57,8 @@ pub struct ApplyRequest {
 }
 
 /// The flags of `up` that the plan depends on.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct ApplyOptions {
     /// Only these services and what they depend on; empty = all.
@@ -81,7 +84,8 @@ pub struct ApplyOptions {
 }
 
 /// The plan of a change, applied or not.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ApplyResponse {
     /// Index of the state that has the change in it (for `plan`: that it was planned against).
     pub index: u64,
@@ -92,7 +96,8 @@ pub struct ApplyResponse {
 }
 
 /// A plan as data; [`OperationView`]'s `Display` is its line for people.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct PlanView {
     /// The operations; each comes after all that it waits for.
     pub operations: Vec<OperationView>,
@@ -104,7 +109,8 @@ pub struct PlanView {
 }
 
 /// One act on one resource.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct OperationView {
     /// Number within the plan, from 1.
     pub id: u32,
@@ -132,7 +138,8 @@ impl std::fmt::Display for OperationView {
 }
 
 /// `down`.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct DownRequest {
     /// Named volumes that the stack made, and anonymous ones, go too.
@@ -146,7 +153,8 @@ pub struct DownRequest {
 }
 
 /// What `act` does to tasks that exist.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Action {
     /// Start what is created, stopped or has exited, in the order of dependencies.
@@ -167,7 +175,8 @@ pub enum Action {
 }
 
 /// `start`, `stop`, `restart`, `pause`, `unpause`, `kill`, `rm`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ActRequest {
     /// Services; empty = all of the stack.
     #[serde(default)]
@@ -195,7 +204,8 @@ pub struct ActRequest {
 }
 
 /// `scale`.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ScaleRequest {
     /// Service → number of replicas.
     pub services: BTreeMap<String, u32>,
@@ -208,11 +218,12 @@ pub struct ScaleRequest {
 }
 
 /// `run`: a one-off task beside a service's replicas. What it depends on is brought up in the same change.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct RunRequest {
     /// The stack from its file; `None` = as it was applied last.
     #[serde(default)]
-    #[schemars(with = "Option<crate::openapi::Model>")]
+    #[cfg_attr(test, schemars(with = "Option<crate::schema::Model>"))]
     pub stack: Option<Arc<StackSpec>>,
     /// Absolute paths of the files it was read from.
     #[serde(default)]
@@ -220,7 +231,7 @@ pub struct RunRequest {
     /// The service it is made from.
     pub service: String,
     /// The service with the overrides of the command line in it (no ports unless asked for).
-    #[schemars(with = "crate::openapi::Model")]
+    #[cfg_attr(test, schemars(with = "crate::schema::Model"))]
     pub spec: Arc<ServiceSpec>,
     /// Name of the container; `None` = `<stack>-<service>-run-<digits>`.
     #[serde(default)]
@@ -243,7 +254,8 @@ pub struct RunRequest {
 }
 
 /// The task that `run` made.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct RunResponse {
     /// Index of the state that has it.
     pub index: u64,
@@ -258,9 +270,11 @@ pub struct RunResponse {
 }
 
 /// Sets the desired state of one task.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct DesiredRequest {
     /// The desired state.
+    #[cfg_attr(test, schemars(with = "crate::schema::DesiredTask"))]
     pub desired: DesiredTask,
     /// Stop timeout in seconds.
     #[serde(default)]
@@ -274,14 +288,16 @@ pub struct DesiredRequest {
 }
 
 /// The answer to a change without further results.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct IndexResponse {
     /// Index of the state that has it.
     pub index: u64,
 }
 
 /// A stack in a list.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct StackSummary {
     /// Its name.
     pub name: String,
@@ -296,7 +312,8 @@ pub struct StackSummary {
 }
 
 /// A stack with all that belongs to it.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct StackView {
     /// Index of the state it was read from.
     pub index: u64,
@@ -319,7 +336,8 @@ pub struct StackView {
 }
 
 /// A service.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ServiceView {
     /// `<stack>_<name>`.
     pub id: String,
@@ -338,12 +356,13 @@ pub struct ServiceView {
     /// Image reference of the file.
     pub image: String,
     /// Published ports as in the file.
+    #[cfg_attr(test, schemars(with = "Vec<crate::schema::PortAssignment>"))]
     pub ports: Vec<PortAssignment>,
     /// Nodes that do not publish one of them, because another program uses it there, and why: one sentence each.
     #[serde(default)]
     pub unpublished: Vec<String>,
     /// State of the rolling update, or result of the last one; empty when there was none.
-    pub update_status: String,
+    pub update_status: UpdateState,
     /// The same in full.
     #[serde(default)]
     pub update: Option<UpdateView>,
@@ -365,11 +384,12 @@ pub struct ServiceView {
 }
 
 /// A rolling update.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct UpdateView {
     /// `updating`, `paused`, `completed`, `rollback_started`, `rollback_paused`, `rollback_completed`.
-    pub state: String,
+    pub state: UpdateState,
     /// Why it is so.
     pub message: String,
     /// Slots that were out of date when it began.
@@ -391,7 +411,8 @@ pub struct UpdateView {
 }
 
 /// A task.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct TaskView {
     /// Its id.
     pub id: String,
@@ -416,11 +437,13 @@ pub struct TaskView {
     /// It was made from the service's present specification.
     pub up_to_date: bool,
     /// Its desired state.
+    #[cfg_attr(test, schemars(with = "crate::schema::DesiredTask"))]
     pub desired: DesiredTask,
     /// A restart was requested and is not done yet: its status is outdated.
     #[serde(default)]
     pub again: bool,
     /// The status that its node reported. While it waits: state `pending`.
+    #[cfg_attr(test, schemars(with = "crate::schema::TaskStatus"))]
     pub status: TaskStatus,
     /// Everything it waits for; empty when it waits for nothing.
     pub waiting_on: Vec<WaitView>,
@@ -429,13 +452,15 @@ pub struct TaskView {
     /// Its addresses by the network's key in the file.
     pub networks: BTreeMap<String, EndpointView>,
     /// Requested ports; the published ones are in `status.ports`.
+    #[cfg_attr(test, schemars(with = "Vec<crate::schema::PortAssignment>"))]
     pub ports: Vec<PortAssignment>,
     /// When it was made, in milliseconds since the epoch.
     pub created_at: u64,
 }
 
 /// One thing that a task waits for.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct WaitView {
     /// `dependency` (to start, become healthy, complete), `former` (the slot's old container to be gone), `dependent` (a dependent to
     /// be down first), `namespace` (the task whose namespace it joins), `network` (to be recreated), `node` (a node to run on).
@@ -447,7 +472,8 @@ pub struct WaitView {
 }
 
 /// A task's place on one network.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct EndpointView {
     /// The network's full name.
     pub network: String,
@@ -458,7 +484,8 @@ pub struct EndpointView {
 }
 
 /// Whether all nodes route traffic to a stack's tasks.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Reachability {
     /// Hostnames of reachable nodes that have not applied the new service routes yet.
     pub behind: Vec<String>,
@@ -468,7 +495,8 @@ pub struct Reachability {
 }
 
 /// One line of `GET /v1/stacks/{name}/watch`. The first is always `stack`, whole, or `removed` when there is no such stack.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(tag = "type", rename_all = "snake_case")]
 pub enum StackChange {
     /// The stack as it is, whole. Also sent when its services or files changed.
@@ -534,7 +562,8 @@ pub enum StackChange {
 }
 
 /// Something that happened, for `events`.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Event {
     /// Milliseconds since the epoch.
     pub time: u64,
@@ -558,7 +587,8 @@ pub struct Event {
 }
 
 /// A network.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct NetworkView {
     /// Full name.
     pub name: String,
@@ -591,7 +621,8 @@ pub struct NetworkView {
 }
 
 /// Request to create a network.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct NetworkCreate {
     /// Full name.
@@ -623,7 +654,8 @@ pub struct NetworkCreate {
 }
 
 /// Asks for an address for a container that belongs to no stack. Repeating it with the same holder gives the same address.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct AddressRequest {
     /// The holder: the container's id.
@@ -641,7 +673,8 @@ pub struct AddressRequest {
 }
 
 /// Connects a container to a further network.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct NetworkConnect {
     /// Full name of the network.
@@ -661,7 +694,8 @@ pub struct NetworkConnect {
 }
 
 /// The address.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct AddressResponse {
     /// Index of the state that has it; the assignment of this version knows the network.
     pub index: u64,
@@ -672,7 +706,8 @@ pub struct AddressResponse {
 }
 
 /// A node.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct NodeView {
     /// Its id.
     pub id: String,
@@ -685,7 +720,7 @@ pub struct NodeView {
     /// It is the leader.
     pub leader: bool,
     /// `ready`, `suspect`, `down`.
-    pub state: String,
+    pub state: NodeState,
     /// `active`, `pause`, `drain`.
     pub availability: String,
     /// Version of its orch.

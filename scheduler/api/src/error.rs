@@ -1,27 +1,60 @@
 //! The body of every refused request, and the error that a client makes of it.
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::word::words;
+
 /// `{"error": {…}}`.
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ErrorBody {
     /// The error.
     pub error: ErrorDetail,
 }
 
-/// Code of a request that the new leader may carry out or already has: between managers only, which then ask that one.
-pub const LEADER_CHANGED: &str = "leader_changed";
-
-/// Code of a manager's answer to a node that was permanently removed from the cluster.
-pub const REMOVED: &str = "removed";
+words! {
+    /// The kind of an error, for programs.
+    ErrorCode {
+        /// The request is malformed or contradicts itself.
+        Invalid = "invalid",
+        /// The caller has no valid certificate or login.
+        Unauthenticated = "unauthenticated",
+        /// The caller lacks the right.
+        Forbidden = "forbidden",
+        /// A manager's answer to a node that was permanently removed from the cluster.
+        Removed = "removed",
+        /// The object does not exist.
+        NotFound = "not_found",
+        /// No node has the images that `subjects` names.
+        ImageMissing = "image_missing",
+        /// The present state does not allow the request.
+        Conflict = "conflict",
+        /// Something still uses the object.
+        InUse = "in_use",
+        /// The node has opened a later session.
+        Superseded = "superseded",
+        /// The body exceeds its limit.
+        TooLarge = "too_large",
+        /// The same request may succeed later.
+        Unavailable = "unavailable",
+        /// The new leader may carry out the request or already has: between managers only, which then ask that one.
+        LeaderChanged = "leader_changed",
+        /// The request took too long.
+        Timeout = "timeout",
+        /// The client has cancelled a build.
+        Cancelled = "cancelled",
+        /// Any other failure.
+        Failed = "failed",
+    }
+}
 
 /// What was wrong, why, and what to do.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, thiserror::Error, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[error("{message}")]
 pub struct ErrorDetail {
     /// A stable word for programs: `not_found`, `conflict`, `invalid`, `unavailable`, `failed`, `image_missing`, …
-    pub code: String,
+    pub code: ErrorCode,
     /// One sentence for people: what was wrong and where.
     pub message: String,
     /// What to do about it, when known.
@@ -40,8 +73,8 @@ pub struct ErrorDetail {
 
 impl ErrorDetail {
     /// An error of this code and message.
-    pub fn new(code: &str, message: impl Into<String>) -> Self {
-        Self { code: code.to_owned(), message: message.into(), ..Self::default() }
+    pub fn new(code: ErrorCode, message: impl Into<String>) -> Self {
+        Self { code, message: message.into(), ..Self::default() }
     }
 
     /// The same with a hint.
@@ -58,15 +91,15 @@ impl ErrorDetail {
 
     /// The HTTP status that belongs to the code.
     pub fn status(&self) -> u16 {
-        match self.code.as_str() {
-            "not_found" | "image_missing" => 404,
-            "conflict" | "in_use" | "superseded" => 409,
-            "invalid" => 400,
-            "unauthenticated" => 401,
-            "forbidden" | REMOVED => 403,
-            "too_large" => 413,
-            "unavailable" | LEADER_CHANGED => 503,
-            "timeout" => 504,
+        match self.code {
+            ErrorCode::NotFound | ErrorCode::ImageMissing => 404,
+            ErrorCode::Conflict | ErrorCode::InUse | ErrorCode::Superseded => 409,
+            ErrorCode::Invalid => 400,
+            ErrorCode::Unauthenticated => 401,
+            ErrorCode::Forbidden | ErrorCode::Removed => 403,
+            ErrorCode::TooLarge => 413,
+            ErrorCode::Unavailable | ErrorCode::LeaderChanged => 503,
+            ErrorCode::Timeout => 504,
             _ => 500,
         }
     }
@@ -86,4 +119,21 @@ pub fn chain(error: &dyn std::error::Error) -> String {
         source = cause.source();
     }
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn known_and_unknown_codes_survive_a_round_trip() {
+        for (word, code, status) in
+            [("in_use", ErrorCode::InUse, 409), ("later", ErrorCode::Other("later".to_owned()), 500)]
+        {
+            let text = format!(r#"{{"code":"{word}","message":"m"}}"#);
+            let detail: ErrorDetail = serde_json::from_str(&text).unwrap();
+            assert_eq!((&detail.code, detail.status()), (&code, status));
+            assert_eq!(serde_json::to_string(&detail).unwrap(), text);
+        }
+    }
 }

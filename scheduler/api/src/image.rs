@@ -1,19 +1,17 @@
 //! Images on their way between hosts.
-//!
-//! The routes are in [`crate::openapi`], but those by which a node asks a manager: `GET /v1/peer/images?name=` ([`NamedImage`] or `null`),
-//! `GET /v1/peer/images/{id}` ([`Holders`]), and `…/offer?node=` and `…/blobs/{digest}?node=&offset=`, which the manager passes on to that node.
 
 use orch_spec::assignment::NodeId;
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::client::{ByteStream, Client, ClientError};
+use crate::route::{Blob, Call};
 
 /// The encoding of compressed transfers.
 pub const ZSTD: &str = "zstd";
 
 /// A name of an image, and since when it has it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ImageName {
     /// As the user wrote it, with tag.
     pub name: String,
@@ -22,7 +20,8 @@ pub struct ImageName {
 }
 
 /// What an image consists of.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ImageOffer {
     /// `sha256:…` of its configuration.
     pub id: String,
@@ -36,7 +35,8 @@ pub struct ImageOffer {
 }
 
 /// A blob that is missing.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct MissingBlob {
     /// `sha256:…`.
     pub digest: String,
@@ -45,14 +45,16 @@ pub struct MissingBlob {
 }
 
 /// Answer to an offer.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Offered {
     /// What must be sent before the offer is made again; empty = the image is there.
     pub missing: Vec<MissingBlob>,
 }
 
 /// What a reference names on one node.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct NamedImage {
     /// `sha256:…`.
     pub id: String,
@@ -97,7 +99,7 @@ pub struct BlobStream {
 ///
 /// # Errors
 /// See [`ClientError`].
-pub async fn blob(client: &Client, path: &str) -> Result<BlobStream, ClientError> {
-    let bytes = client.download(path).await?;
+pub async fn blob(client: &Client, call: Call<Blob>) -> Result<BlobStream, ClientError> {
+    let bytes = client.send(call).await?;
     Ok(BlobStream { compressed: bytes.encoding() == Some(ZSTD), bytes })
 }

@@ -13,6 +13,7 @@ use serde_json::{Map, Value};
 
 /// All details of a container. They contain no secrets: the engine never stores those.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(with = "crate::schema::Model"))]
 pub struct ContainerDetails {
     /// The fields of [`ContainerView`](crate::node::ContainerView) except `health`.
     #[serde(flatten)]

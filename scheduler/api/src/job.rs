@@ -1,10 +1,10 @@
 //! Jobs, their schedules and runs.
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The progress of a job. Its number of tasks is `ServiceView::desired`.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct JobView {
     /// Tasks that have ended with exit code 0.
@@ -22,7 +22,8 @@ pub struct JobView {
 }
 
 /// The schedule of a job.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct ScheduleView {
     /// The cron expression.
@@ -36,7 +37,8 @@ pub struct ScheduleView {
 }
 
 /// A run of a job.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct JobRunView {
     /// The service in the stack file.
@@ -56,7 +58,8 @@ pub struct JobRunView {
 }
 
 /// The run that a request has started.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct JobRunResponse {
     /// Index of the state that has it.
     pub index: u64,

@@ -1,7 +1,7 @@
 //! Request and response types of the API, and the client that the CLI and the agents use.
 //!
 //! [`control`] is the control plane (stacks, tasks, networks, events), [`node`] one node (containers, images, volumes), [`stream`] the
-//! framing of attached terminals, [`image`] images on their way between hosts, [`client`] the HTTP client, [`openapi`] the document of all
+//! framing of attached terminals, [`image`] images on their way between hosts, [`client`] the HTTP client, [`routes`] the table of all
 //! routes. Servers live elsewhere: routes of `control` in `orch-scheduler`, those of `node` in `orch-agent`.
 #![forbid(unsafe_code)]
 
@@ -22,12 +22,18 @@ pub mod job;
 pub mod lease;
 pub mod node;
 pub mod object;
-pub mod openapi;
 pub mod placement;
 pub mod plane;
+pub mod query;
 pub mod quorum;
 pub mod registry;
+pub mod route;
+pub mod router;
+pub mod routes;
+#[cfg(test)]
+mod schema;
 pub mod service;
 pub mod session;
 pub mod stream;
 pub mod tls;
+mod word;

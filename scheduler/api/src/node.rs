@@ -1,6 +1,6 @@
 //! One node's containers, images and volumes: requests and views.
 //!
-//! The agent serves the routes, which are in [`crate::openapi`]. A container is named by its id, the beginning of one that only one has, or
+//! The agent serves the routes, which are in [`crate::routes`]. A container is named by its id, the beginning of one that only one has, or
 //! its name.
 
 use std::collections::BTreeMap;
@@ -8,17 +8,17 @@ use std::sync::Arc;
 
 use orch_spec::assignment::{Health, PublishedPort, TaskState};
 use orch_spec::model::ServiceSpec;
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Request to create a standalone container. The service's `image`, `command`, … say what; the keys about replicas and
 /// dependencies are ignored.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ContainerRequest {
     /// Name; chosen by the node when empty.
     pub name: String,
     /// What to run.
-    #[schemars(with = "crate::openapi::Model")]
+    #[cfg_attr(test, schemars(with = "crate::schema::Model"))]
     pub spec: ServiceSpec,
     /// Remove it once it has exited.
     pub auto_remove: bool,
@@ -37,7 +37,8 @@ pub struct ContainerRequest {
 }
 
 /// Answer to the making of a container.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Created {
     /// 64 hex digits.
     pub id: String,
@@ -46,7 +47,8 @@ pub struct Created {
 }
 
 /// One container in a listing.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ContainerView {
     /// 64 hex digits.
     pub id: String,
@@ -69,8 +71,10 @@ pub struct ContainerView {
     /// It has a terminal.
     pub tty: bool,
     /// Its state.
+    #[cfg_attr(test, schemars(with = "crate::schema::TaskState"))]
     pub state: TaskState,
     /// See [`Health`].
+    #[cfg_attr(test, schemars(with = "crate::schema::Health"))]
     pub health: Health,
     /// Exit code of the last run.
     pub exit_code: Option<i32>,
@@ -89,6 +93,7 @@ pub struct ContainerView {
     /// See `started_at`.
     pub finished_at: String,
     /// Published ports.
+    #[cfg_attr(test, schemars(with = "Vec<crate::schema::PublishedPort>"))]
     pub ports: Vec<PublishedPort>,
     /// Network → addresses.
     pub networks: BTreeMap<String, Addresses>,
@@ -106,7 +111,8 @@ pub struct ContainerView {
 }
 
 /// Addresses on one network; empty where there is none.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Addresses {
     /// IPv4.
     pub ipv4: String,
@@ -115,7 +121,8 @@ pub struct Addresses {
 }
 
 /// Asks for a command in a running container.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ExecRequest {
     /// argv.
     pub command: Vec<String>,
@@ -138,7 +145,8 @@ pub struct ExecRequest {
 }
 
 /// Asks for an attachment to a running (or made, not yet started) container.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct AttachRequest {
     /// Forward standard input.
     pub stdin: bool,
@@ -149,7 +157,8 @@ pub struct AttachRequest {
 }
 
 /// How to stop.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct StopRequest {
     /// Seconds before SIGKILL; the container's own when absent; negative: no limit.
     #[serde(default)]
@@ -160,7 +169,8 @@ pub struct StopRequest {
 }
 
 /// Changes a standalone container; `None` leaves a setting as it is.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct ContainerUpdate {
     /// Another name.
@@ -190,7 +200,8 @@ pub struct ContainerUpdate {
 }
 
 /// The attributes of a path in a container.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct PathView {
     /// Its last component, `/` for the root.
     pub name: String,
@@ -205,7 +216,8 @@ pub struct PathView {
 }
 
 /// A path that differs between a container and its image.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct PathChange {
     /// Absolute.
     pub path: String,
@@ -214,7 +226,8 @@ pub struct PathChange {
 }
 
 /// Creates an image from a container: its image with one more layer.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct CommitRequest {
     /// `name[:tag]`; empty: none.
@@ -230,7 +243,8 @@ pub struct CommitRequest {
 }
 
 /// What `wait` waits for.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum WaitUntil {
     /// The container has exited; returns at once if it already has.
@@ -243,7 +257,8 @@ pub enum WaitUntil {
 }
 
 /// `?until=`.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct WaitQuery {
     /// See [`WaitUntil`].
@@ -251,7 +266,8 @@ pub struct WaitQuery {
 }
 
 /// An event of a container on a node.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ContainerEvent {
     /// Position in the node's list of events, from 1.
     pub number: u64,
@@ -272,11 +288,13 @@ pub struct ContainerEvent {
     pub exit_code: Option<i32>,
     /// With `health_status`: the new one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schemars(with = "Option<crate::schema::Health>"))]
     pub health: Option<Health>,
 }
 
 /// `?after=&follow=`.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct EventQuery {
     /// Only events after this number.
@@ -286,7 +304,8 @@ pub struct EventQuery {
 }
 
 /// One line of a log, or a part of a very long one.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct LogLine {
     /// RFC 3339 with nanoseconds.
     pub time: String,
@@ -297,7 +316,8 @@ pub struct LogLine {
 }
 
 /// Which part of a log.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct LogQuery {
     /// Go on as new lines come, until the container is gone.
     #[serde(default)]
@@ -317,7 +337,8 @@ pub struct LogQuery {
 }
 
 /// When a follower of a log ends.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum FollowEnd {
     /// With the container's next exit.
@@ -330,7 +351,8 @@ pub enum FollowEnd {
 }
 
 /// What one container uses now.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Stats {
     /// 64 hex digits.
     pub id: String,
@@ -360,7 +382,8 @@ pub struct Stats {
 }
 
 /// See [`Stats`].
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct StatsDetails {
     /// Processor time in user mode, ns.
     pub cpu_user_ns: u64,
@@ -387,7 +410,8 @@ pub struct StatsDetails {
 }
 
 /// What a network interface has received (`rx`) and sent (`tx`).
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[expect(missing_docs, reason = "the kernel's names")]
 pub struct InterfaceStats {
     pub rx_bytes: u64,
@@ -401,7 +425,8 @@ pub struct InterfaceStats {
 }
 
 /// Processes of one container.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Top {
     /// 64 hex digits.
     pub id: String,
@@ -414,7 +439,8 @@ pub struct Top {
 }
 
 /// One image in a listing.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ImageView {
     /// `sha256:…` of its config.
     pub id: String,
@@ -435,8 +461,9 @@ pub struct ImageView {
 }
 
 /// One volume in a listing.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "NodeVolume")]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(test, schemars(rename = "NodeVolume"))]
 pub struct VolumeView {
     /// Name.
     pub name: String,
@@ -463,7 +490,8 @@ pub struct VolumeView {
 }
 
 /// What the content of a volume amounts to: equal copies have equal summaries.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct VolumeSummary {
     /// SHA-256 of names, attributes and content of all files, hexadecimal.
     pub digest: String,
@@ -474,7 +502,8 @@ pub struct VolumeSummary {
 }
 
 /// What the machine is.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Info {
     /// Version of orch.
     pub version: String,
@@ -512,7 +541,8 @@ pub struct Info {
 }
 
 /// Disk use in bytes: (total, of which nothing refers to).
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct DiskUse {
     /// Images, shared layers once.
     pub images: (u64, u64),
@@ -532,7 +562,8 @@ pub struct DiskUse {
 }
 
 /// What to prune.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct PruneRequest {
     /// Stopped standalone containers.
     pub containers: bool,
@@ -553,7 +584,8 @@ pub struct PruneRequest {
 }
 
 /// What was pruned.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Pruned {
     /// Names or ids of what is gone.
     pub removed: Vec<String>,

@@ -1,27 +1,19 @@
 //! Secrets and configs outside of stacks: requests and views.
-//!
-//! | route | body | answer |
-//! |---|---|---|
-//! | `GET /v1/secrets`, `GET /v1/configs` | | [`ObjectView`]s |
-//! | `POST /v1/secrets`, `POST /v1/configs` | [`ObjectCreate`] | [`ObjectView`] |
-//! | `GET /v1/secrets/{name}`, `GET /v1/configs/{name}` | | [`ObjectView`], a config's with its content |
-//! | `POST /v1/secrets/{name}`, `POST /v1/configs/{name}` | [`ObjectUpdate`] | [`ObjectView`] |
-//! | `DELETE /v1/secrets/{name}`, `DELETE /v1/configs/{name}` | | |
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use orch_spec::model::ContentBytes;
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Asks for a new one.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ObjectCreate {
     /// Its name.
     pub name: String,
     /// The bytes, as base64.
-    #[schemars(with = "String")]
+    #[cfg_attr(test, schemars(with = "String"))]
     pub content: Arc<ContentBytes>,
     /// Labels.
     #[serde(default)]
@@ -29,15 +21,17 @@ pub struct ObjectCreate {
 }
 
 /// Asks for other content.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ObjectUpdate {
     /// The bytes, as base64.
-    #[schemars(with = "String")]
+    #[cfg_attr(test, schemars(with = "String"))]
     pub content: Arc<ContentBytes>,
 }
 
 /// One of them. A secret's content is in no answer, nor is its digest: a short secret could be guessed from that.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ObjectView {
     /// Its name.
     pub name: String,
@@ -58,6 +52,6 @@ pub struct ObjectView {
     pub changed: u64,
     /// A config's content, as base64, when one was asked for by its name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(with = "Option<String>")]
+    #[cfg_attr(test, schemars(with = "Option<String>"))]
     pub content: Option<Arc<ContentBytes>>,
 }

@@ -1,10 +1,10 @@
-//! Requests and answers about where tasks and the data of volumes are; the routes are in [`crate::openapi`].
+//! Requests and answers about where tasks and the data of volumes are; the routes are in [`crate::routes`].
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// A step of a volume's move to another node. It applies also to the volumes that services mount together with it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(tag = "step", rename_all = "snake_case")]
 pub enum VolumePlacement {
     /// Its containers stop, and start again when its data is on another node.
@@ -27,7 +27,8 @@ pub enum VolumePlacement {
 }
 
 /// Copies the files of a volume from one node to another, and checks the copy.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct VolumeCopy {
     /// The node that has them.
     pub from: String,
@@ -38,7 +39,8 @@ pub struct VolumeCopy {
 }
 
 /// What a drain of a node does to one of its tasks.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct DrainedTaskView {
     /// The task.
     pub task: String,
@@ -55,7 +57,8 @@ pub struct DrainedTaskView {
 }
 
 /// A move of a task that makes the distribution more even.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct TaskMoveView {
     /// The task.
     pub task: String,
@@ -70,7 +73,8 @@ pub struct TaskMoveView {
 }
 
 /// Replaces a task on another node.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct TaskMoveRequest {
     /// The node.
     pub node: String,

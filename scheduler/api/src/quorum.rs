@@ -1,12 +1,12 @@
 //! The quorum of the managers: which of them vote and answer, and the recovery when the majority is lost.
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::error::ErrorDetail;
 
 /// The managers and their votes, as one of them sees them.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Quorum {
     /// All managers.
@@ -20,7 +20,8 @@ pub struct Quorum {
 }
 
 /// A manager.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct ManagerView {
     /// Its node.
@@ -49,7 +50,8 @@ impl Quorum {
 }
 
 /// How far a manager's log goes.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct LogPosition {
     /// Term of the last entry.
@@ -68,7 +70,8 @@ impl LogPosition {
 }
 
 /// What a recovery on this manager would mean.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct RecoveryView {
     /// The manager that would decide alone.
@@ -88,7 +91,8 @@ pub struct RecoveryView {
 }
 
 /// Another manager.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct SurvivorView {
     /// Its node.
@@ -102,7 +106,8 @@ pub struct SurvivorView {
 }
 
 /// Make this manager the only voter.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct RecoveryRequest {
     /// The address at which other nodes reach this one from now on, `address` or `address:port`; empty = as before.

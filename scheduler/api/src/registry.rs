@@ -4,13 +4,13 @@
 
 use std::fmt;
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::error::ErrorDetail;
 
 /// A login for one registry.
-#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct RegistryLogin {
     /// `host[:port]`, with a path when it holds only for repositories below that path. `docker.io` for Docker Hub.
     pub server: String,
@@ -34,7 +34,8 @@ impl fmt::Debug for RegistryLogin {
 }
 
 /// When an image is pulled although it is there.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum PullWhen {
     /// Never: only a missing image is pulled.
@@ -47,7 +48,8 @@ pub enum PullWhen {
 }
 
 /// One image of a [`PullRequest`].
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct PullImage {
     /// `name[:tag][@digest]` as the user wrote it.
     pub name: String,
@@ -60,7 +62,8 @@ pub struct PullImage {
 }
 
 /// Body of `POST /v1/images/pull`. The answer is a stream of [`TransferEvent`]s, one JSON object a line.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct PullRequest {
     /// The images.
     pub images: Vec<PullImage>,
@@ -70,7 +73,8 @@ pub struct PullRequest {
 }
 
 /// Body of `POST /v1/images/push`. The answer is a stream of [`TransferEvent`]s, one JSON object a line.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct PushRequest {
     /// `name[:tag]`: where to, and what.
     pub images: Vec<String>,
@@ -83,7 +87,8 @@ pub struct PushRequest {
 }
 
 /// What is being done with an image.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum TransferStage {
     /// Another transfer must end first.
@@ -106,7 +111,8 @@ pub enum TransferStage {
 }
 
 /// How far the transfer of one image is. Sent when the stage changes and a few times a second in between.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct TransferEvent {
     /// The image as the request named it.
     pub image: String,
@@ -139,14 +145,16 @@ pub struct TransferEvent {
 }
 
 /// Body of `POST /v1/registry/login`: whether a registry accepts a login. Nothing is stored on the node.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct LoginRequest {
     /// The login.
     pub login: RegistryLogin,
 }
 
 /// Answer to a [`LoginRequest`] that was accepted.
-#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct LoginResponse {
     /// A token to keep instead of the password, where the registry gives one.
     #[serde(default)]
@@ -160,7 +168,8 @@ impl fmt::Debug for LoginResponse {
 }
 
 /// Body of `POST /v1/registry/search`.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct SearchRequest {
     /// What to look for; `host/word` searches another registry than Docker Hub.
     pub term: String,
@@ -173,7 +182,8 @@ pub struct SearchRequest {
 }
 
 /// One repository that a search found.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct FoundRepository {
     /// As it is pulled.
     pub name: String,
@@ -189,7 +199,8 @@ pub struct FoundRepository {
 }
 
 /// Body of `POST /v1/images/outdated`.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct OutdatedRequest {
     /// Names with tags.
     pub images: Vec<String>,
@@ -199,7 +210,8 @@ pub struct OutdatedRequest {
 }
 
 /// What a tag means here and in its registry.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct TagState {
     /// The image as the request named it.
     pub image: String,
@@ -215,7 +227,8 @@ pub struct TagState {
 }
 
 /// Body of `POST /v1/registry/tags` and `POST /v1/registry/manifest`.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct LookupRequest {
     /// A repository, or an image.
     pub name: String,
@@ -225,7 +238,8 @@ pub struct LookupRequest {
 }
 
 /// The index or manifest that a name means in its registry.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct RemoteManifest {
     /// Its media type.
     pub media_type: String,

@@ -1,4 +1,4 @@
-//! Requests and answers about nodes, services and single tasks of a cluster; the routes are in [`crate::openapi`].
+//! Requests and answers about nodes, services and single tasks of a cluster; the routes are in [`crate::routes`].
 //!
 //! A node is named by its id, the beginning of one that only one has, or its host name; a service by `<stack>_<service>`, or by its name
 //! alone when only one stack has it.
@@ -7,14 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use orch_spec::model::ServiceSpec;
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use crate::control::UpdateView;
 use crate::control::{Event, ServiceView, TaskView};
 
 /// Settings of a node.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct NodeUpdate {
     /// `active`, `pause` or `drain`; `None` = as it is.
@@ -28,7 +28,8 @@ pub struct NodeUpdate {
 }
 
 /// A change of one service as it was applied. What is left out stays.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct ServiceUpdate {
     /// Another image.
@@ -56,12 +57,13 @@ pub struct ServiceUpdate {
 }
 
 /// A service with everything about it.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ServiceDetail {
     /// The service.
     pub service: ServiceView,
     /// As it was applied.
-    #[schemars(with = "crate::openapi::Model")]
+    #[cfg_attr(test, schemars(with = "crate::schema::Model"))]
     pub spec: Arc<ServiceSpec>,
     /// Versions that it can go back to.
     pub history: usize,
@@ -72,7 +74,8 @@ pub struct ServiceDetail {
 }
 
 /// Why a task has its node and its state.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct TaskExplanation {
     /// The task.
     pub task: TaskView,
@@ -85,7 +88,8 @@ pub struct TaskExplanation {
 }
 
 /// Whether a node would take a task.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct NodeVerdict {
     /// Its id.
     pub node: String,

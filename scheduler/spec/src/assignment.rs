@@ -11,7 +11,6 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use cluster::{
@@ -26,7 +25,8 @@ use crate::short_text::ShortText;
 macro_rules! text_id {
     ($(#[$doc:meta])* $name:ident($text:ident)) => {
         $(#[$doc])*
-        #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
+        #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+        #[cfg_attr(test, derive(schemars::JsonSchema))]
         #[serde(transparent)]
         pub struct $name(pub $text);
 
@@ -174,7 +174,8 @@ pub struct VolumeAssignment {
 }
 
 /// The desired state of a task.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum DesiredTask {
     /// Created, not started (`create`, or waiting for an attach before the start).
@@ -320,7 +321,8 @@ pub struct EndpointAssignment {
 }
 
 /// One published port.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct PortAssignment {
     /// Address of the host, `None` = all.
     pub host_ip: Option<IpAddr>,
@@ -398,7 +400,8 @@ pub struct NameAssignment {
 }
 
 /// How far a task has come. Only moves forward until the container exits; a restart by policy goes back to `Starting`.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum TaskState {
     /// Waits in the control plane for its dependencies, or for the removal of the slot's former task.
@@ -429,7 +432,8 @@ pub enum TaskState {
 }
 
 /// Health as the probe of the container sees it.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Health {
     /// No probe.
@@ -444,7 +448,8 @@ pub enum Health {
 }
 
 /// The complete status of one task, sent whenever it changes and after every reconnect.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct TaskStatus {
     /// The task.
     pub task: TaskId,
@@ -489,7 +494,8 @@ pub struct TaskStatus {
 }
 
 /// A port as it is published.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct PublishedPort {
     /// Address of the host; `0.0.0.0` or `::` for all.
     pub host_ip: String,

@@ -23,6 +23,8 @@ mod impossible;
 mod interpolate;
 pub use interpolate::{Variable, variables};
 pub mod job;
+#[cfg(test)]
+mod json_schema;
 pub mod lan;
 pub mod lease;
 pub mod load;

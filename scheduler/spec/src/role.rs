@@ -1,10 +1,10 @@
 //! The role that a certificate gives to its holder.
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The role in a certificate. Nodes are managers or workers; people and programs deploy, read, or do everything.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
     /// A node that runs tasks.

@@ -1,11 +1,9 @@
 //! A text that is nearly always short, stored inline instead of on the heap.
 
-use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::fmt;
 use std::hash::{Hash, Hasher};
 
-use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// Bytes that need no heap: the whole is then as large as four words.
@@ -145,16 +143,17 @@ impl<'de> Deserialize<'de> for ShortText {
     }
 }
 
-impl JsonSchema for ShortText {
+#[cfg(test)]
+impl schemars::JsonSchema for ShortText {
     fn inline_schema() -> bool {
         true
     }
 
-    fn schema_name() -> Cow<'static, str> {
+    fn schema_name() -> std::borrow::Cow<'static, str> {
         String::schema_name()
     }
 
-    fn json_schema(generator: &mut SchemaGenerator) -> Schema {
+    fn json_schema(generator: &mut schemars::SchemaGenerator) -> schemars::Schema {
         String::json_schema(generator)
     }
 }

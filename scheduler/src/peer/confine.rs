@@ -1,77 +1,35 @@
 //! Requests of clients that are bound to stacks.
 //!
-//! The state machine checks their changes ([`orch_core::Forbidden`]). Here is the rest: what they see, and what they do in containers. A
-//! route that is not listed is refused.
+//! The state machine checks their changes ([`orch_core::Forbidden`]). Here is the rest: what they see, and what they do in containers. Each
+//! route declares its [`Confinement`].
 
 use std::collections::BTreeSet;
 
 use axum::Json;
 use axum::body::{Body, to_bytes};
 use axum::extract::Request;
-use axum::http::StatusCode;
 use axum::http::header::{CONTENT_LENGTH, TRANSFER_ENCODING};
+use axum::http::{Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use orch_api::error::ErrorDetail;
+use orch_api::access::Confinement;
+use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::node::ExecRequest;
+use orch_api::route::Rule;
 use orch_core::State;
 use serde_json::Value;
 
 use crate::control::Control;
 use crate::refused::{MAX_JSON_BYTES, Refused};
 
-/// How a request is confined.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Way {
-    /// It concerns no stack, and changes nothing that other stacks use.
-    Free,
-    /// Its path names the stack.
-    Stack,
-    /// The state machine checks the command, or the handler what it returns.
-    Checked,
-    /// The answer consists of objects that name their stack at this place (a JSON pointer); those of others are left out.
-    Listed(&'static str),
-    /// It reads from a container.
-    Look,
-    /// It acts within a container.
-    Enter,
-    /// It runs a command in a container.
-    Exec,
-}
-
-fn way(method: &str, path: &str) -> Option<Way> {
-    use Way::{Checked, Enter, Exec, Free, Listed, Look, Stack};
-    let container = path.strip_prefix("/v1/containers/{id}");
-    Some(match (method, path) {
-        ("GET" | "HEAD", "/v1/cluster" | "/v1/openapi.json") => Free,
-        // Renews the caller's own certificate.
-        ("POST", "/v1/cluster/certificate") => Free,
-        // Images belong to no stack. To change or send one could change what others run.
-        ("GET" | "HEAD", "/v1/images" | "/v1/image" | "/v1/image/history" | "/v1/images/resolve") => Free,
-        ("POST", "/v1/images/pull" | "/v1/images/outdated" | "/v1/registry/login" | "/v1/registry/search") => Free,
-        ("POST", "/v1/registry/tags" | "/v1/registry/manifest") => Free,
-        (_, path) if path.starts_with("/v1/stacks/{name}") => Stack,
-        ("GET", "/v1/events") => Checked,
-        ("GET", "/v1/stacks") => Listed("/name"),
-        ("GET", "/v1/tasks/{id}/why") => Listed("/task/stack"),
-        ("GET", "/v1/services/{id}") => Listed("/service/stack"),
-        ("GET", "/v1/containers" | "/v1/networks" | "/v1/services" | "/v1/tasks" | "/v1/volumes") => Listed("/stack"),
-        ("GET", "/v1/networks/{name}" | "/v1/tasks/{id}" | "/v1/volumes/{name}") => Listed("/stack"),
-        ("POST" | "DELETE", path)
-            if ["/v1/networks/{name}", "/v1/services/{id}", "/v1/tasks/{id}", "/v1/volumes/{name}"]
-                .iter()
-                .any(|object| path.starts_with(object)) =>
-        {
-            Checked
-        }
-        ("GET", _) if matches!(container, Some("" | "/changes" | "/inspect" | "/logs" | "/stats" | "/top")) => Look,
-        ("POST", _) if container == Some("/wait") => Look,
-        ("GET" | "PUT", _) if matches!(container, Some("/archive" | "/archive/directory" | "/archive/stat")) => Enter,
-        ("GET", _) if container == Some("/export") => Enter,
-        ("POST", _) if matches!(container, Some("/attach" | "/kill")) => Enter,
-        ("POST", _) if container == Some("/exec") => Exec,
-        _ => return None,
-    })
+/// The confinement of a request to a route.
+pub(super) fn confinement(rule: &Rule, method: &Method) -> Confinement {
+    match rule.confinement {
+        Confinement::Free | Confinement::Stack => rule.confinement,
+        // An answer without a body cannot be filtered.
+        _ if method == Method::HEAD => Confinement::Closed,
+        other => other,
+    }
 }
 
 /// A client that is bound to stacks.
@@ -83,27 +41,32 @@ pub(super) struct Client<'a> {
 }
 
 /// Runs a request of a client that is bound to stacks, as far as it may.
-pub(super) async fn run(control: &Control, client: &Client<'_>, route: &str, request: Request, next: Next) -> Response {
-    let refuse = |text: String| Refused::from(ErrorDetail::new("forbidden", text)).into_response();
+pub(super) async fn run(
+    control: &Control,
+    client: &Client<'_>,
+    confinement: Confinement,
+    request: Request,
+    next: Next,
+) -> Response {
+    let refuse = |text: String| Refused::from(ErrorDetail::new(ErrorCode::Forbidden, text)).into_response();
     let stacks = client.stacks.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
     let elsewhere = || refuse(format!("client {} may only see and change the stacks {stacks}", client.name));
-    let Some(way) = way(request.method().as_str(), route) else { return elsewhere() };
     // The third part of `/v1/stacks/NAME` and `/v1/containers/ID`. Names of stacks and ids need no escapes.
     let named = request.uri().path().split('/').nth(3).unwrap_or_default().to_owned();
-    match way {
-        Way::Free | Way::Checked => next.run(request).await,
-        Way::Stack if client.stacks.contains(&named) => next.run(request).await,
-        Way::Stack => elsewhere(),
-        Way::Listed(place) => keep(next.run(request).await, place, client.stacks).await,
-        Way::Look | Way::Enter | Way::Exec => {
+    match confinement {
+        Confinement::Free | Confinement::Checked => next.run(request).await,
+        Confinement::Stack if client.stacks.contains(&named) => next.run(request).await,
+        Confinement::Stack | Confinement::Closed => elsewhere(),
+        Confinement::Listed(place) => keep(next.run(request).await, place, client.stacks).await,
+        Confinement::Look | Confinement::Enter | Confinement::Exec => {
             let found = control.read(|state| {
                 let stack = stack_of(state, &named)?;
                 Some((client.stacks.contains(&stack), state.check_entry(client.name, &stack)))
             });
             match found {
-                Some((true, _)) if way == Way::Look => next.run(request).await,
+                Some((true, _)) if confinement == Confinement::Look => next.run(request).await,
                 Some((true, Err(refusal))) => Refused::from(refusal).into_response(),
-                Some((true, Ok(()))) if way == Way::Enter => next.run(request).await,
+                Some((true, Ok(()))) if confinement == Confinement::Enter => next.run(request).await,
                 Some((true, Ok(()))) => match unprivileged(request).await {
                     Ok(request) => next.run(request).await,
                     Err(detail) => Refused::from(detail).into_response(),
@@ -125,13 +88,13 @@ fn stack_of(state: &State, id: &str) -> Option<String> {
 
 /// Refuses `exec --privileged`. The body is written again, so that the node reads what was checked here.
 async fn unprivileged(request: Request) -> Result<Request, ErrorDetail> {
-    let invalid = |text: String| ErrorDetail::new("invalid", format!("invalid request: {text}"));
+    let invalid = |text: String| ErrorDetail::new(ErrorCode::Invalid, format!("invalid request: {text}"));
     let (mut parts, body) = request.into_parts();
     let body = to_bytes(body, MAX_JSON_BYTES).await.map_err(|error| invalid(error.to_string()))?;
     let exec: ExecRequest = serde_json::from_slice(&body).map_err(|error| invalid(error.to_string()))?;
     if exec.privileged {
         return Err(ErrorDetail::new(
-            "forbidden",
+            ErrorCode::Forbidden,
             "`--privileged` is not allowed for a client that is bound to stacks",
         ));
     }
@@ -157,22 +120,30 @@ async fn keep(response: Response, place: &str, stacks: &BTreeSet<String>) -> Res
             (parts.headers, Json(all)).into_response()
         }
         Some(one) if is_own(&one) => (parts.headers, Json(one)).into_response(),
-        _ => Refused::from(ErrorDetail::new("not_found", "there is no such object in the stacks of this client"))
-            .into_response(),
+        _ => {
+            Refused::from(ErrorDetail::new(ErrorCode::NotFound, "there is no such object in the stacks of this client"))
+                .into_response()
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use orch_api::access::{Access, RULES};
+    use orch_api::routes;
 
     use super::*;
 
-    /// Everything else is refused. A new route must be judged, and then listed in [`way`] or here.
+    #[test]
+    fn head_requests_reveal_no_objects_of_other_stacks() {
+        assert_eq!(confinement(routes::TASK.rule, &Method::GET), Confinement::Listed("/stack"));
+        assert_eq!(confinement(routes::TASK.rule, &Method::HEAD), Confinement::Closed);
+        assert_eq!(confinement(routes::STACK.rule, &Method::HEAD), Confinement::Stack);
+    }
+
+    /// The OpenAPI document records the same for routes that are added later.
     #[test]
     fn routes_beyond_stacks_are_closed() {
-        let open_to_clients = RULES.iter().filter(|rule| matches!(rule.access, Access::Read | Access::Deploy));
-        let closed = open_to_clients.filter(|rule| way(rule.method, rule.path).is_none());
+        let closed = routes::all().filter(|rule| confinement(rule, &rule.method) == Confinement::Closed);
         let closed: Vec<String> = closed.map(|rule| format!("{} {}", rule.method, rule.path)).collect();
         let expected = [
             "POST /v1/networks",
@@ -230,7 +201,9 @@ mod tests {
             "PUT /v1/node/volumes/{name}/archive",
             "GET /v1/node/volumes/{name}/summary",
         ];
-        assert_eq!(closed, expected);
+        for route in expected {
+            assert!(closed.iter().any(|closed| closed == route), "{route}");
+        }
     }
 
     #[tokio::test]

@@ -14,7 +14,8 @@ use orch_api::clock::{self, now_ms};
 use orch_api::cluster::{
     Admission, AdmissionRequest, InitRequest, JoinRequest, Joined, PORT, Readmission, ReadmissionRequest,
 };
-use orch_api::error::{ErrorDetail, chain};
+use orch_api::error::{ErrorCode, ErrorDetail, chain};
+use orch_api::routes;
 use orch_api::tls::{CLOCK_SKEW, MANAGER_NAME, Trust, client_config, node_name};
 use orch_core::security::Candidate;
 use orch_core::{Command, SecurityCommand, State};
@@ -33,7 +34,7 @@ use orch_identity::{Authorities, ManagerAddress, Membership, write_private};
 use super::interface::{self, is_own};
 use super::leader::backups;
 use super::renewal::renew_here;
-use super::{CallError, Peers, post};
+use super::{CallError, Peers, call};
 use crate::control::Control;
 use crate::refused::Refused;
 use crate::replica::FIRST_ID;
@@ -48,11 +49,11 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) const INVITATION_FILE: &str = "invitation.json";
 
 pub(super) fn failed(doing: &str, error: &dyn std::error::Error) -> ErrorDetail {
-    ErrorDetail::new("failed", format!("{doing}: {}", chain(error)))
+    ErrorDetail::new(ErrorCode::Failed, format!("{doing}: {}", chain(error)))
 }
 
 fn invalid(text: String) -> ErrorDetail {
-    ErrorDetail::new("invalid", text)
+    ErrorDetail::new(ErrorCode::Invalid, text)
 }
 
 /// `address`, `address:port` or `[address]:port` as an address with a port.
@@ -69,7 +70,7 @@ pub fn place(text: &str, what: &str) -> Result<SocketAddr, ErrorDetail> {
 pub(super) fn default_address() -> Result<IpAddr, ErrorDetail> {
     interface::default_address().map_err(|e| {
         let text = format!("this host has no default route to take its address from: {e}");
-        ErrorDetail::new("invalid", text).with_hint("set the address with --advertise-addr")
+        ErrorDetail::new(ErrorCode::Invalid, text).with_hint("set the address with --advertise-addr")
     })
 }
 
@@ -85,7 +86,7 @@ pub(super) async fn listen(advertise: SocketAddr, listen: &str) -> Result<(TcpLi
         place(listen, "--listen-addr")?
     };
     let listener = TcpListener::bind(listen).await.map_err(|e| {
-        ErrorDetail::new("conflict", format!("cannot listen on {listen}: {e}"))
+        ErrorDetail::new(ErrorCode::Conflict, format!("cannot listen on {listen}: {e}"))
             .with_hint("the port may be in use: choose another one with --listen-addr and --advertise-addr")
     })?;
     Ok((listener, listen))
@@ -97,7 +98,7 @@ fn require_alone(peers: &Peers) -> Result<(), ErrorDetail> {
         None => Ok(()),
         Some(membership) => {
             let text = format!("this node is a {} of cluster {} already", membership.role, membership.cluster);
-            Err(ErrorDetail::new("conflict", text).with_hint("run `orch cluster leave` first"))
+            Err(ErrorDetail::new(ErrorCode::Conflict, text).with_hint("run `orch cluster leave` first"))
         }
     }
 }
@@ -168,12 +169,12 @@ pub async fn join(host: &Host, control: Option<&Control>, request: &JoinRequest)
     require_alone(&host.peers)?;
     if let Some(control) = control {
         if control.read(|state| state.security.is_open()) {
-            return Err(ErrorDetail::new("conflict", "this host already has its own cluster")
+            return Err(ErrorDetail::new(ErrorCode::Conflict, "this host already has its own cluster")
                 .with_hint("`orch cluster leave --force` removes it"));
         }
         if let Some(what) = control.read(owns) {
             return Err(ErrorDetail::new(
-                "conflict",
+                ErrorCode::Conflict,
                 format!("this host {what}, which the cluster would not know about"),
             )
             .with_hint("take them down first; their volumes stay"));
@@ -202,14 +203,16 @@ pub async fn join(host: &Host, control: Option<&Control>, request: &JoinRequest)
         rules: orch_core::rules::NEWEST,
         now_ms: now_ms(),
     };
-    let body = serde_json::to_vec(&asked).map_err(|e| failed("write the request", &e))?;
-    let answer = match tokio::time::timeout(JOIN_TIMEOUT, post(stream, "/v1/peer/admission", body)).await {
+    let admission = match tokio::time::timeout(JOIN_TIMEOUT, call(stream, routes::PEER_ADMISSION.with([], &asked)))
+        .await
+    {
         Ok(Ok(answer)) => answer,
         Ok(Err(CallError::Refused(detail))) => return Err(detail),
-        Ok(Err(error)) => return Err(ErrorDetail::new("unavailable", format!("{manager}: {}", chain(&error)))),
-        Err(_) => return Err(ErrorDetail::new("unavailable", format!("{manager} did not answer in time"))),
+        Ok(Err(error)) => {
+            return Err(ErrorDetail::new(ErrorCode::Unavailable, format!("{manager}: {}", chain(&error))));
+        }
+        Err(_) => return Err(ErrorDetail::new(ErrorCode::Unavailable, format!("{manager} did not answer in time"))),
     };
-    let admission: Admission = serde_json::from_slice(&answer).map_err(|e| failed("read the manager's answer", &e))?;
     // Release the port for the next process.
     drop(listener);
     keep(host, &admission, advertise, listen)?;
@@ -232,7 +235,7 @@ async fn connect_any(
         let error = match tokio::time::timeout(JOIN_TIMEOUT, connecting).await {
             Ok(Ok(stream)) => return Ok((manager, stream)),
             Ok(Err(error)) => not_connected(manager, &error),
-            Err(_) => ErrorDetail::new("unavailable", format!("{manager} did not answer in time")),
+            Err(_) => ErrorDetail::new(ErrorCode::Unavailable, format!("{manager} did not answer in time")),
         };
         first_error.get_or_insert(error);
     }
@@ -245,7 +248,7 @@ trait TokenHint {
 
 impl TokenHint for ErrorDetail {
     fn with_token_hint(mut self) -> Self {
-        "invalid".clone_into(&mut self.code);
+        self.code = ErrorCode::Invalid;
         self.with_hint("`orch cluster token worker` or `orch cluster token manager` on a manager prints one")
     }
 }
@@ -256,15 +259,17 @@ fn not_connected(manager: SocketAddr, error: &std::io::Error) -> ErrorDetail {
     match tls {
         Some(rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer)) => {
             let text = format!("{manager} is not in the cluster of this token");
-            ErrorDetail::new("forbidden", text)
+            ErrorDetail::new(ErrorCode::Forbidden, text)
                 .with_hint("check the token and the address; an intercepted connection looks the same")
         }
         Some(rustls::Error::InvalidCertificate(
             rustls::CertificateError::NotValidForName | rustls::CertificateError::NotValidForNameContext { .. },
-        )) => ErrorDetail::new("invalid", format!("{manager} is a node of the cluster, but not a manager"))
+        )) => ErrorDetail::new(ErrorCode::Invalid, format!("{manager} is a node of the cluster, but not a manager"))
             .with_hint("`orch cluster info` on any node lists the managers"),
-        Some(other) => ErrorDetail::new("failed", format!("{manager} does not respond like an orch manager: {other}")),
-        None => ErrorDetail::new("unavailable", format!("cannot connect to {manager}: {error}"))
+        Some(other) => {
+            ErrorDetail::new(ErrorCode::Failed, format!("{manager} does not respond like an orch manager: {other}"))
+        }
+        None => ErrorDetail::new(ErrorCode::Unavailable, format!("cannot connect to {manager}: {error}"))
             .with_hint("check that `orch cluster init` was run there and that the port is reachable"),
     }
 }
@@ -335,35 +340,35 @@ const READMISSION_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// When no manager could be asked, or they refused.
 pub async fn readmit(host: &Host) -> Result<(), ErrorDetail> {
     let former = number(&host.data_dir);
-    let body = serde_json::to_vec(&ReadmissionRequest { former }).map_err(|e| failed("write the request", &e))?;
+    let request = ReadmissionRequest { former };
     let until = tokio::time::Instant::now() + READMISSION_TIMEOUT;
     loop {
         let managers = host.peers.membership().borrow().as_ref().map(|m| m.managers.clone()).unwrap_or_default();
-        let mut refused = ErrorDetail::new("unavailable", "this manager knows no other one");
+        let mut refused = ErrorDetail::new(ErrorCode::Unavailable, "this manager knows no other one");
         for manager in managers.into_iter().filter(|manager| manager.node != *host.peers.node()) {
             let name = if manager.node.0.is_empty() { MANAGER_NAME.to_owned() } else { node_name(&manager.node.0) };
-            let asking = host.peers.post(&manager.address, &name, "/v1/peer/readmission", body.clone());
+            let asking = host.peers.call(&manager.address, &name, routes::PEER_READMISSION.with([], &request));
             match tokio::time::timeout(JOIN_TIMEOUT, asking).await {
-                Ok(Ok(answer)) => {
-                    let Readmission { node, manager_number, cluster } =
-                        serde_json::from_slice(&answer).map_err(|e| failed("read the manager's answer", &e))?;
+                Ok(Ok(Readmission { node, manager_number, cluster })) => {
                     // With another manager's id, or its own former one, two replicas would vote as one.
                     if node != host.peers.node().0 || manager_number <= former {
                         let text = format!(
                             "{} assigned id {manager_number} to {node}, which is not a new id of this manager",
                             manager.address
                         );
-                        return Err(ErrorDetail::new("failed", text));
+                        return Err(ErrorDetail::new(ErrorCode::Failed, text));
                     }
                     tracing::warn!(number = manager_number, "rejoined the raft group under a new id");
                     return keep_invitation(host, Some(manager_number), &cluster);
                 }
                 Ok(Err(CallError::Refused(detail))) => refused = detail,
                 Ok(Err(error)) => {
-                    refused = ErrorDetail::new("unavailable", format!("{}: {}", manager.address, chain(&error)));
+                    refused =
+                        ErrorDetail::new(ErrorCode::Unavailable, format!("{}: {}", manager.address, chain(&error)));
                 }
                 Err(_) => {
-                    refused = ErrorDetail::new("unavailable", format!("{} did not answer in time", manager.address))
+                    refused =
+                        ErrorDetail::new(ErrorCode::Unavailable, format!("{} did not answer in time", manager.address))
                 }
             }
         }
@@ -404,7 +409,7 @@ pub fn check_clock(theirs: u64, own: u64) -> Result<(), ErrorDetail> {
     }
     let side = if theirs > own { "ahead of" } else { "behind" };
     let text = format!("the node's clock is {} {side} the cluster's; certificates tolerate 90 minutes", roughly(apart));
-    Err(ErrorDetail::new("conflict", text).with_hint("set the clock that is wrong, then join again"))
+    Err(ErrorDetail::new(ErrorCode::Conflict, text).with_hint("set the clock that is wrong, then join again"))
 }
 
 /// The marker of a node that has left: its next start completes the removal of the cluster's files.

@@ -20,7 +20,8 @@ use hyper::header::{CONTENT_TYPE, HOST};
 use hyper_util::rt::TokioIo;
 use orch_api::client::{REQUEST_HEADER, STALE};
 use orch_api::cluster::PeerView;
-use orch_api::error::{ErrorBody, ErrorDetail, LEADER_CHANGED};
+use orch_api::error::{ErrorBody, ErrorCode, ErrorDetail};
+use orch_api::routes;
 use orch_api::tls::node_name;
 use orch_core::security::Member;
 use orch_core::{Command, Initiator, State};
@@ -150,7 +151,7 @@ impl Leader {
 
     async fn propose_at(&self, command: Command, mut choose: impl FnMut(Place) -> Place) -> Result<(), ErrorDetail> {
         let until = Instant::now() + LEADER_TIMEOUT;
-        let mut last = ErrorDetail::new("unavailable", "the cluster has no leader now");
+        let mut last = ErrorDetail::new(ErrorCode::Unavailable, "the cluster has no leader now");
         loop {
             match choose(self.place()) {
                 Place::Here => match self.control.propose(command.clone()).await {
@@ -162,9 +163,9 @@ impl Leader {
                 },
                 Place::There(leader) => {
                     let body = serde_json::to_vec(&command)
-                        .map_err(|e| ErrorDetail::new("failed", format!("the command cannot be sent: {e}")))?;
+                        .map_err(|e| ErrorDetail::new(ErrorCode::Failed, format!("the command cannot be sent: {e}")))?;
                     let name = node_name(&leader.node);
-                    let posting = self.peers.post(&leader.address, &name, "/v1/peer/proposal", body);
+                    let posting = self.peers.call(&leader.address, &name, routes::PEER_PROPOSAL.with([], &body));
                     match tokio::time::timeout(PROPOSAL_TIMEOUT, posting).await {
                         Ok(Ok(_)) => return Ok(()),
                         Ok(Err(CallError::Refused(detail))) if !is_transient(&detail) => return Err(detail),
@@ -199,16 +200,20 @@ fn timed_out() -> std::io::Error {
 
 /// An error after which the request may be repeated at another leader.
 fn leader_changed(text: impl Into<String>) -> ErrorDetail {
-    ErrorDetail::new(LEADER_CHANGED, text).with_hint(NO_LEADER)
+    ErrorDetail::new(ErrorCode::LeaderChanged, text).with_hint(NO_LEADER)
 }
 
 fn is_transient(detail: &ErrorDetail) -> bool {
-    matches!(detail.code.as_str(), "unavailable" | LEADER_CHANGED)
+    matches!(detail.code, ErrorCode::Unavailable | ErrorCode::LeaderChanged)
 }
 
 /// The error that the client gets after the last attempt.
 fn final_error(detail: ErrorDetail) -> ErrorDetail {
-    if detail.code == LEADER_CHANGED { ErrorDetail { code: "unavailable".to_owned(), ..detail } } else { detail }
+    if detail.code == ErrorCode::LeaderChanged {
+        ErrorDetail { code: ErrorCode::Unavailable, ..detail }
+    } else {
+        detail
+    }
 }
 
 /// Forwards requests to the leader before routes that only the leader can answer.
@@ -230,7 +235,7 @@ async fn pass(Inject(leader): Inject<Leader>, request: Request, next: Next) -> R
         }
         Err(e) => {
             let text = format!("the request could not be read: {e}");
-            return Refused::from(ErrorDetail::new("invalid", text)).into_response();
+            return Refused::from(ErrorDetail::new(ErrorCode::Invalid, text)).into_response();
         }
     };
     let change = Change { number, initiator, parts, body, next };
@@ -289,9 +294,8 @@ impl Change {
             tokio::spawn(request::within(self.number, self.initiator.clone(), self.next.clone().run(request)));
         match carrying_out.await {
             Ok(response) => check_leader(response).await,
-            Err(_) => {
-                Ok(Refused::from(ErrorDetail::new("failed", "the request broke off inside the agent")).into_response())
-            }
+            Err(_) => Ok(Refused::from(ErrorDetail::new(ErrorCode::Failed, "the request broke off inside the agent"))
+                .into_response()),
         }
     }
 
@@ -364,7 +368,7 @@ async fn check_leader(response: Response) -> Result<Response, ErrorDetail> {
     let (parts, body) = response.into_parts();
     let body = to_bytes(body, MAX_FORWARDED_BYTES).await.unwrap_or_default();
     match serde_json::from_slice::<ErrorBody>(&body) {
-        Ok(ErrorBody { error }) if error.code == LEADER_CHANGED => Err(error),
+        Ok(ErrorBody { error }) if error.code == ErrorCode::LeaderChanged => Err(error),
         _ => Ok(Response::from_parts(parts, Body::from(body))),
     }
 }

@@ -8,10 +8,10 @@ use axum::Router;
 use axum::extract::{MatchedPath, Request, State as Inject};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
-use orch_api::access::{self, Access};
-use orch_api::clock;
-use orch_api::error::{ErrorDetail, REMOVED};
+use orch_api::access::{Access, Confinement};
+use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::tls::whenever_valid;
+use orch_api::{clock, routes};
 use orch_identity::certificate::{Certificate, Validity};
 use orch_spec::assignment::NodeId;
 use orch_spec::role::Role;
@@ -105,20 +105,23 @@ impl Admission for Members {
             if subject.role == Role::Manager && own.as_ref() == Some(&subject.cluster) {
                 return Ok(Role::Manager);
             }
-            return Err(ErrorDetail::new("unavailable", "this manager has just joined and has no member list yet"));
+            return Err(ErrorDetail::new(
+                ErrorCode::Unavailable,
+                "this manager has just joined and has no member list yet",
+            ));
         }
         if cluster != subject.cluster {
-            return Err(ErrorDetail::new("forbidden", format!("this is not cluster {}", subject.cluster)));
+            return Err(ErrorDetail::new(ErrorCode::Forbidden, format!("this is not cluster {}", subject.cluster)));
         }
         role.ok_or_else(|| {
             let (role, name) = (subject.role, &subject.name);
             if is_removed {
                 let hint = "`orch cluster leave` on that host gives it a new identity; then it can join again";
-                return ErrorDetail::new(REMOVED, format!("{role} {name} was removed from this cluster"))
+                return ErrorDetail::new(ErrorCode::Removed, format!("{role} {name} was removed from this cluster"))
                     .with_hint(hint);
             }
             let hint = "a client needs a new certificate; a node needs `orch cluster leave --force` and a new join";
-            ErrorDetail::new("forbidden", format!("{role} {name} is unknown or was revoked")).with_hint(hint)
+            ErrorDetail::new(ErrorCode::Forbidden, format!("{role} {name} is unknown or was revoked")).with_hint(hint)
         })
     }
 
@@ -142,7 +145,7 @@ impl Admission for ManagersOnly {
         let is_revoked = read(&self.revoked).contains(&subject.name);
         if subject.role != Role::Manager || subject.cluster != self.cluster || is_revoked {
             let text = "this node is a worker: it serves managers only";
-            return Err(ErrorDetail::new("forbidden", text).with_hint("ask a manager"));
+            return Err(ErrorDetail::new(ErrorCode::Forbidden, text).with_hint("ask a manager"));
         }
         Ok(Role::Manager)
     }
@@ -154,17 +157,19 @@ pub fn guarded(router: Router, admission: Arc<dyn Admission>) -> Router {
 }
 
 async fn check(Inject(admission): Inject<Arc<dyn Admission>>, mut request: Request, next: Next) -> Response {
-    let path = request.extensions().get::<MatchedPath>().map(|path| path.as_str().to_owned());
-    let rule = path.as_deref().and_then(|path| access::of(request.method().as_str(), path));
+    let path = request.extensions().get::<MatchedPath>();
+    let rule = path.and_then(|path| routes::find(request.method(), path.as_str()));
     // A request without a caller came in through a listener that did not set one.
     let caller = request.extensions().get::<Caller>().cloned().unwrap_or(Caller::Anonymous);
-    match authorize(&caller, rule, admission.as_ref(), clock::now()) {
+    match authorize(&caller, rule.map(|rule| rule.access), admission.as_ref(), clock::now()) {
         Ok(Some(admitted)) => {
             request.extensions_mut().insert(admitted.clone());
             match admission.control().filter(|_| !admitted.stacks.is_empty()) {
                 Some(control) => {
                     let client = confine::Client { name: &admitted.name, stacks: &admitted.stacks };
-                    confine::run(control, &client, path.as_deref().unwrap_or_default(), request, next).await
+                    let confinement =
+                        rule.map_or(Confinement::Closed, |rule| confine::confinement(rule, request.method()));
+                    confine::run(control, &client, confinement, request, next).await
                 }
                 None => next.run(request).await,
             }
@@ -193,7 +198,7 @@ fn authorize(
         if rule == Access::Everybody {
             return Ok(None);
         }
-        return Err(ErrorDetail::new("unauthenticated", format!("this needs {}", rule.needs()))
+        return Err(ErrorDetail::new(ErrorCode::Unauthenticated, format!("this needs {}", rule.needs()))
             .with_hint("`orch cluster client create NAME` on a manager makes a client certificate"));
     };
     let subject = &certificate.subject;
@@ -206,7 +211,7 @@ fn authorize(
     let role = admission.admit(certificate)?;
     if !rule.allows(role) {
         let text = format!("{role} {} may not do this; it needs {}", subject.name, rule.needs());
-        return Err(ErrorDetail::new("forbidden", text));
+        return Err(ErrorDetail::new(ErrorCode::Forbidden, text));
     }
     let name = subject.name.clone();
     let stacks = admission.control().filter(|_| !role.is_node()).map(|control| {
@@ -221,7 +226,7 @@ fn validity_error(certificate: &Certificate, now: SystemTime, what: &str, when: 
         Ok(since) => format!("the certificate of {name} {what} {} ago by this host's clock", hours(since)),
         Err(ahead) => format!("the certificate of {name} {what} in {} by this host's clock", hours(ahead.duration())),
     };
-    ErrorDetail::new("unauthenticated", text).with_hint("check the clocks of both hosts")
+    ErrorDetail::new(ErrorCode::Unauthenticated, text).with_hint("check the clocks of both hosts")
 }
 
 fn hours(time: Duration) -> String {
@@ -311,7 +316,7 @@ mod tests {
     #[test]
     fn anonymous_callers_may_only_request_admission() {
         let now = SystemTime::now();
-        for rule in access::RULES {
+        for rule in routes::all() {
             let answer = code(&Caller::Anonymous, Some(rule.access), now);
             assert_eq!(answer == "ok", rule.path == "/v1/peer/admission", "{} {}", rule.method, rule.path);
         }
@@ -331,7 +336,7 @@ mod tests {
     fn expired_certificate_may_only_be_renewed() {
         let (made, later) = (SystemTime::now(), SystemTime::now() + Duration::from_secs(4 * 3600));
         let node = caller(Role::Worker, made);
-        for rule in access::RULES.iter().filter(|rule| rule.access.allows(Role::Worker)) {
+        for rule in routes::all().filter(|rule| rule.access.allows(Role::Worker)) {
             let answer = code(&node, Some(rule.access), later);
             // Routes that need no certificate still refuse an expired one.
             assert_eq!(answer == "ok", rule.access == Access::Renewal, "{}: {answer}", rule.path);

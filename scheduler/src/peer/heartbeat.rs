@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use orch_api::routes;
 use orch_api::session::{self, Beat, HEARTBEAT};
 use orch_api::tls::{MANAGER_NAME, node_name};
 use orch_core::State;
@@ -164,7 +165,8 @@ async fn keep_sending(peers: Peers, manager: ManagerAddress) {
 /// Sends heartbeats to one manager until it stops answering.
 async fn send_heartbeats(peers: &Peers, manager: &ManagerAddress) -> Option<()> {
     let name = if manager.node.0.is_empty() { MANAGER_NAME.to_owned() } else { node_name(&manager.node.0) };
-    let upgrading = peers.upgrade(Lane::Urgent, &manager.address, &name, "/v1/peer/heartbeat", HEARTBEAT);
+    let upgrading =
+        peers.upgrade(Lane::Urgent, &manager.address, &name, routes::PEER_HEARTBEAT.with([], &()), HEARTBEAT);
     let mut connection = tokio::time::timeout(HEARTBEAT_TIMEOUT, upgrading).await.ok()?.ok()?;
     let mut number = 0;
     loop {

@@ -14,18 +14,20 @@ use axum::body::Body;
 use axum::extract::{Path, Query, Request, State as Inject};
 use axum::http::Uri;
 use axum::response::Response;
-use axum::routing::get;
 use axum::{Extension, Json, Router};
 use futures_util::future::join_all;
-use orch_api::client::{Client, escape};
-use orch_api::error::{ErrorDetail, chain};
+use orch_api::client::Client;
+use orch_api::error::{ErrorCode, ErrorDetail, chain};
 use orch_api::image::{Holder, Holders, NamedImage};
 use orch_api::node::ImageView;
+use orch_api::query::{BlobQuery, ImageListQuery, ImageQuery, ImagesQuery, SourceQuery};
+use orch_api::route::RawCall;
+use orch_api::router::Serve;
+use orch_api::routes;
 use orch_api::tls::node_name;
 use orch_core::{NodeState, State, Task};
 use orch_spec::assignment::NodeId;
 use orch_spec::role::Role;
-use serde::Deserialize;
 
 use super::forward::Leader;
 use super::guard::Admitted;
@@ -88,12 +90,11 @@ async fn ask(
     sources: &[Source],
     references: &[String],
 ) -> Vec<Option<BTreeMap<String, Option<NamedImage>>>> {
-    let names: Vec<String> = references.iter().map(|name| format!("name={}", escape(name))).collect();
-    let path = format!("/v1/images/resolve?{}", names.join("&"));
+    let query = &ImagesQuery { name: references.to_vec() };
     let asking = sources.iter().map(|source| {
-        let (client, path) = (source.client(leader), path.clone());
+        let client = source.client(leader);
         async move {
-            let answer = async { client?.get(&path).await.ok() };
+            let answer = async { client?.call(&routes::RESOLVE_IMAGES, [], query).await.ok() };
             tokio::time::timeout(IMAGE_QUERY_TIMEOUT, answer).await.ok().flatten()
         }
     });
@@ -150,7 +151,11 @@ pub async fn elsewhere(leader: &Leader) -> Vec<(String, Vec<ImageView>)> {
     });
     let asking = sources.into_iter().map(|source| async move {
         let client = source.client(leader)?;
-        let images = tokio::time::timeout(IMAGE_QUERY_TIMEOUT, client.get("/v1/images")).await.ok()?.ok()?;
+        let images =
+            tokio::time::timeout(IMAGE_QUERY_TIMEOUT, client.call(&routes::IMAGES, [], &ImageListQuery::default()))
+                .await
+                .ok()?
+                .ok()?;
         Some((source.holder.hostname, images))
     });
     join_all(asking).await.into_iter().flatten().collect()
@@ -163,27 +168,17 @@ pub async fn elsewhere(leader: &Leader) -> Vec<(String, Vec<ImageView>)> {
 pub fn source_client(leader: &Leader, node: &NodeId) -> Result<Client, ErrorDetail> {
     let source = leader.control.read(|state| source(state, node));
     let client = source.and_then(|source| source.client(leader));
-    client.ok_or_else(|| ErrorDetail::new("not_found", format!("no such node: {node}")))
-}
-
-/// Path of an image's manifest and layer list on the source node.
-pub fn offer_path(image: &str) -> String {
-    format!("/v1/images/offer?name={}", escape(image))
-}
-
-/// Path of a blob on the source node.
-pub fn blob_path(image: &str, digest: &str, offset: u64) -> String {
-    format!("/v1/images/blobs/{}?image={}&offset={offset}", escape(digest), escape(image))
+    client.ok_or_else(|| ErrorDetail::new(ErrorCode::NotFound, format!("no such node: {node}")))
 }
 
 /// Routes through which workers get images.
 pub fn routes(leader: Leader) -> Router {
     let leader = Asked { leader, granted: Mutex::default() };
     Router::new()
-        .route("/v1/peer/images", get(named))
-        .route("/v1/peer/images/{id}", get(who))
-        .route("/v1/peer/images/{id}/offer", get(offer))
-        .route("/v1/peer/images/{id}/blobs/{digest}", get(blob))
+        .serve(&routes::PEER_RESOLVE_IMAGE, named)
+        .serve(&routes::PEER_IMAGE_HOLDERS, who)
+        .serve(&routes::PEER_IMAGE_OFFER, offer)
+        .serve(&routes::PEER_IMAGE_BLOB, blob)
         .with_state(Arc::new(leader))
 }
 
@@ -231,7 +226,7 @@ impl Asked {
             self.grant(grant);
             return Ok(node);
         }
-        Err(ErrorDetail::new("forbidden", format!("no task of this node needs image {image}")).into())
+        Err(ErrorDetail::new(ErrorCode::Forbidden, format!("no task of this node needs image {image}")).into())
     }
 
     fn grant(&self, grant: (NodeId, String)) {
@@ -244,28 +239,22 @@ impl Asked {
 }
 
 fn node(admitted: Option<Extension<Admitted>>) -> Result<Admitted, Refused> {
-    let refused = || ErrorDetail::new("unauthenticated", "this route is for nodes of a cluster").into();
+    let refused = || ErrorDetail::new(ErrorCode::Unauthenticated, "this route is for nodes of a cluster").into();
     admitted.map(|Extension(admitted)| admitted).ok_or_else(refused)
 }
 
-/// `?name=`.
-#[derive(Debug, Deserialize)]
-struct NameQuery {
-    name: String,
-}
-
-/// `GET /v1/peer/images?name=`: the image that a task of this node names beside its own.
+/// The image that a task of this node names beside its own.
 async fn named(
     Inject(asked): Injected,
     admitted: Option<Extension<Admitted>>,
-    Query(query): Query<NameQuery>,
+    Query(query): Query<ImageQuery>,
 ) -> Reply<Option<NamedImage>> {
     let admitted = node(admitted)?;
     let node = NodeId(admitted.name);
     let needs = |state: &State| further_images(state, &node).contains(&query.name);
     if admitted.role != Role::Manager && !asked.leader.control.read(needs) {
         let text = format!("no task of this node needs image {}", query.name);
-        return Err(ErrorDetail::new("forbidden", text).into());
+        return Err(ErrorDetail::new(ErrorCode::Forbidden, text).into());
     }
     let found = resolve_for(&asked.leader, std::slice::from_ref(&query.name), &node).await.remove(&query.name);
     if let Some(named) = &found {
@@ -274,7 +263,6 @@ async fn named(
     Ok(Json(found))
 }
 
-/// `GET /v1/peer/images/{id}`.
 async fn who(
     Inject(asked): Injected,
     admitted: Option<Extension<Admitted>>,
@@ -284,15 +272,6 @@ async fn who(
     Ok(Json(holders(&asked.leader, &image, &asker).await))
 }
 
-/// `?node=&offset=`.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct SourceQuery {
-    node: String,
-    offset: u64,
-}
-
-/// `GET /v1/peer/images/{id}/offer?node=`.
 async fn offer(
     Inject(asked): Injected,
     admitted: Option<Extension<Admitted>>,
@@ -300,10 +279,9 @@ async fn offer(
     Query(query): Query<SourceQuery>,
 ) -> Result<Response, Refused> {
     asked.admit(admitted, &image).await?;
-    pass(&asked.leader, &NodeId(query.node), &offer_path(&image)).await
+    pass(&asked.leader, &NodeId(query.node), routes::IMAGE_OFFER.with([], &ImageQuery { name: image }).into_raw()).await
 }
 
-/// `GET /v1/peer/images/{id}/blobs/{digest}?node=&offset=`.
 async fn blob(
     Inject(asked): Injected,
     admitted: Option<Extension<Admitted>>,
@@ -311,24 +289,25 @@ async fn blob(
     Query(query): Query<SourceQuery>,
 ) -> Result<Response, Refused> {
     asked.admit(admitted, &image).await?;
-    pass(&asked.leader, &NodeId(query.node), &blob_path(&image, &digest, query.offset)).await
+    let call = routes::IMAGE_BLOB.with([&digest], &BlobQuery { image, offset: query.offset });
+    pass(&asked.leader, &NodeId(query.node), call.into_raw()).await
 }
 
 /// Relays the source node's response as it arrives.
-async fn pass(leader: &Leader, node: &NodeId, path: &str) -> Result<Response, Refused> {
+async fn pass(leader: &Leader, node: &NodeId, call: RawCall) -> Result<Response, Refused> {
     let found = leader.control.read(|state| source(state, node));
-    let source = found.ok_or_else(|| ErrorDetail::new("not_found", format!("no such node: {node}")))?;
+    let source = found.ok_or_else(|| ErrorDetail::new(ErrorCode::NotFound, format!("no such node: {node}")))?;
     let unreachable = |error: &dyn std::error::Error| {
         let text = format!("node {} cannot be reached: {}", source.holder.hostname, chain(error));
-        Refused::from(ErrorDetail::new("unavailable", text))
+        Refused::from(ErrorDetail::new(ErrorCode::Unavailable, text))
     };
     let name = node_name(&node.0);
     let connecting = tokio::time::timeout(IMAGE_QUERY_TIMEOUT, leader.peers.connect(&source.address, &name)).await;
     let silent = |_| std::io::Error::new(std::io::ErrorKind::TimedOut, "timed out");
     let stream = connecting.map_err(silent).and_then(|connected| connected).map_err(|error| unreachable(&error))?;
     let mut request = Request::new(Body::empty());
-    let invalid = |error: axum::http::uri::InvalidUri| ErrorDetail::new("invalid", error.to_string());
-    *request.uri_mut() = path.parse::<Uri>().map_err(invalid)?;
+    let invalid = |error: axum::http::uri::InvalidUri| ErrorDetail::new(ErrorCode::Invalid, error.to_string());
+    *request.uri_mut() = call.uri.parse::<Uri>().map_err(invalid)?;
     relay(stream, request).await.map_err(|error| unreachable(&error))
 }
 
@@ -356,10 +335,5 @@ mod tests {
         assert!(!may_pull(&state, &who("m", Role::Worker), "sha256:a"), "another node's task");
         assert!(!may_pull(&state, &who("unknown", Role::Worker), "sha256:a"));
         assert!(may_pull(&state, &who("m", Role::Manager), "sha256:b"));
-    }
-
-    #[test]
-    fn offer_path_escapes_the_image_name() {
-        assert_eq!(offer_path("a/b:1&x=%"), "/v1/images/offer?name=a%2Fb%3A1%26x%3D%25");
     }
 }

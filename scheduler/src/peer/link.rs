@@ -13,7 +13,9 @@ use futures_util::stream::FuturesUnordered;
 use orch_api::clock::now_ms;
 use orch_api::cluster::PeerView;
 use orch_api::control::NodeLink;
-use orch_api::error::ErrorDetail;
+use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_api::query::SessionQuery;
+use orch_api::routes;
 use orch_api::session::{self, AuthorityPhase, ManagerMessage, NodeMessage, SESSION};
 use orch_api::tls::{MANAGER_NAME, node_name};
 use orch_core::ReportOrder;
@@ -294,7 +296,7 @@ where
 
 /// The number of this node's last session, from the refusal of an older one: this host's clock was set back.
 fn last_session(detail: &ErrorDetail) -> Option<u64> {
-    detail.subjects.first().filter(|_| detail.code == "superseded")?.parse().ok()
+    detail.subjects.first().filter(|_| detail.code == ErrorCode::Superseded)?.parse().ok()
 }
 
 async fn connect(
@@ -304,8 +306,8 @@ async fn connect(
     since: u64,
 ) -> Result<Upgraded, super::CallError> {
     let name = if manager.node.0.is_empty() { MANAGER_NAME.to_owned() } else { node_name(&manager.node.0) };
-    let path = format!("/v1/peer/session?number={session}&since={since}");
-    let upgrading = peers.upgrade(Lane::Ordinary, &manager.address, &name, &path, SESSION);
+    let call = routes::PEER_SESSION.with([], &SessionQuery { number: session, since });
+    let upgrading = peers.upgrade(Lane::Ordinary, &manager.address, &name, call, SESSION);
     let elapsed = |_| std::io::Error::from(std::io::ErrorKind::TimedOut);
     tokio::time::timeout(Duration::from_secs(5), upgrading).await.map_err(elapsed)?
 }

@@ -8,8 +8,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use orch_api::clock::now_ms;
-use orch_api::error::{ErrorDetail, chain};
+use orch_api::error::{ErrorCode, ErrorDetail, chain};
 use orch_api::quorum::{LogPosition, ManagerView, Quorum, RecoveryRequest, RecoveryView, SurvivorView};
+use orch_api::routes;
 use orch_api::tls::node_name;
 use orch_core::{MemberRole, State};
 use orch_identity::{Membership, write_private};
@@ -58,7 +59,7 @@ pub fn quorum(state: &State, own: &NodeId, pulse: &LastHeartbeats) -> Quorum {
 /// When this manager has no log.
 pub async fn survey(control: &Control, peers: &Peers, pulse: &LastHeartbeats) -> Result<RecoveryView, ErrorDetail> {
     let own = peers.node().clone();
-    let position = control.position().await.map_err(|e| ErrorDetail::new("unavailable", e.to_string()))?;
+    let position = control.position().await.map_err(|e| ErrorDetail::new(ErrorCode::Unavailable, e.to_string()))?;
     let leader = control.leadership().borrow().leader.clone();
     let (view, others) = control.read(|state| {
         let others = state.members.managers.values().filter(|member| member.node != own);
@@ -105,9 +106,9 @@ fn address_of(state: &State, node: &NodeId) -> String {
 
 async fn position_of(peers: &Peers, node: &NodeId, address: &str) -> Result<LogPosition, String> {
     let name = node_name(&node.0);
-    let asking = peers.post(address, &name, "/v1/peer/position", Vec::new());
+    let asking = peers.call(address, &name, routes::PEER_POSITION.with([], &()));
     match tokio::time::timeout(POSITION_TIMEOUT, asking).await {
-        Ok(Ok(answer)) => serde_json::from_slice(&answer).map_err(|e| format!("{address}: {e}")),
+        Ok(Ok(position)) => Ok(position),
         Ok(Err(error)) => Err(format!("{address}: {}", chain(&error))),
         Err(_) => Err(format!("{address} did not answer in time")),
     }
@@ -115,7 +116,7 @@ async fn position_of(peers: &Peers, node: &NodeId, address: &str) -> Result<LogP
 
 /// Why a recovery on this manager would be a mistake, if it would.
 fn objection(view: &RecoveryView) -> Option<ErrorDetail> {
-    let conflict = |text: String, hint: String| Some(ErrorDetail::new("conflict", text).with_hint(hint));
+    let conflict = |text: String, hint: String| Some(ErrorDetail::new(ErrorCode::Conflict, text).with_hint(hint));
     if !view.leader.is_empty() {
         let text = format!("the cluster has not lost its majority: {} leads it", view.leader);
         return conflict(text, "`orch node rm` removes managers that are lost for good".to_owned());
@@ -146,11 +147,11 @@ pub async fn request(
     request: &RecoveryRequest,
 ) -> Result<(), ErrorDetail> {
     let Some(membership) = host.peers.membership().borrow().clone() else {
-        return Err(ErrorDetail::new("conflict", "this host is not in a cluster"));
+        return Err(ErrorDetail::new(ErrorCode::Conflict, "this host is not in a cluster"));
     };
     if host.peers.is_removed() || control.leadership().borrow().standing == Standing::Removed {
         let text = "this node was removed from the managers of its cluster";
-        return Err(ErrorDetail::new("conflict", text).with_hint("run the command on another manager"));
+        return Err(ErrorDetail::new(ErrorCode::Conflict, text).with_hint("run the command on another manager"));
     }
     let advertise = if request.advertise.is_empty() {
         membership.advertise
@@ -158,7 +159,7 @@ pub async fn request(
         let address = entry::place(&request.advertise, "--advertise-addr")?;
         if address.ip().is_unspecified() || address.ip().is_multicast() || address.port() == 0 {
             let text = format!("{address} is not an address that other hosts can connect to");
-            return Err(ErrorDetail::new("invalid", text));
+            return Err(ErrorDetail::new(ErrorCode::Invalid, text));
         }
         address.to_string()
     };
@@ -171,7 +172,7 @@ pub async fn request(
 }
 
 fn failed(doing: &str, error: &dyn std::error::Error) -> ErrorDetail {
-    ErrorDetail::new("failed", format!("{doing}: {}", chain(error)))
+    ErrorDetail::new(ErrorCode::Failed, format!("{doing}: {}", chain(error)))
 }
 
 /// Carries out a requested recovery. Called before the control plane starts. When it fails, the managers stay as they were.
@@ -196,7 +197,7 @@ pub fn complete(host: &Host) -> std::io::Result<()> {
 fn carry_out(host: &Host, text: &[u8]) -> Result<(), ErrorDetail> {
     let Requested { advertise } = serde_json::from_slice(text).map_err(|e| failed("read the request", &e))?;
     let Some(membership) = host.peers.membership().borrow().clone() else {
-        return Err(ErrorDetail::new("conflict", "this host is not in a cluster"));
+        return Err(ErrorDetail::new(ErrorCode::Conflict, "this host is not in a cluster"));
     };
     let node = host.peers.node();
     let disk = Directory::make(host.data_dir.join("control")).map_err(|e| failed("open the control log", &e))?;

@@ -13,8 +13,9 @@ use axum::http::{HeaderValue, StatusCode, Uri};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use hyper_util::rt::TokioIo;
-use orch_api::error::{ErrorDetail, chain};
-use orch_api::tls;
+use orch_api::error::{ErrorCode, ErrorDetail, chain};
+use orch_api::route::Server;
+use orch_api::{routes, tls};
 use orch_core::State;
 use orch_spec::assignment::NodeId;
 use serde::Deserialize;
@@ -22,11 +23,6 @@ use serde::Deserialize;
 use super::forward::Leader;
 use crate::node_name;
 use crate::refused::Refused;
-
-/// Path prefix of the routes about one container.
-const CONTAINER_ROUTES: &str = "/v1/containers/";
-/// Path prefixes of the routes that take `?node=`: those about the volumes of a node and its disk, and builds.
-const NODE_ROUTES: [&str; 4] = ["/v1/node/", "/v1/prune", "/v1/df", "/v1/build"];
 
 /// Relays requests about containers of other nodes before the node's own routes handle them.
 pub fn to_node(router: Router, leader: Leader) -> Router {
@@ -53,9 +49,7 @@ struct NodeQuery {
 
 /// Separates the node that a request names from its URI; `None` = it names none.
 fn named_node(uri: &Uri) -> Option<(String, Uri)> {
-    // The state does not know the node of a removed container, which may still have its last lines.
-    let is_log = uri.path().starts_with(CONTAINER_ROUTES) && uri.path().ends_with("/logs");
-    if !is_log && !NODE_ROUTES.iter().any(|route| uri.path().starts_with(route)) {
+    if !routes::all().any(|rule| rule.server == Server::NamedNode && rule.matches(uri.path())) {
         return None;
     }
     let Query(NodeQuery { node: Some(name) }) = Query::try_from_uri(uri).ok()? else { return None };
@@ -73,7 +67,7 @@ pub fn only_here(router: Router) -> Router {
             None => next.run(request).await,
             Some((name, _)) => {
                 let text = format!("this host is a worker: only managers reach node {name}");
-                Refused::from(ErrorDetail::new("forbidden", text).with_hint("run the command on a manager"))
+                Refused::from(ErrorDetail::new(ErrorCode::Forbidden, text).with_hint("run the command on a manager"))
                     .into_response()
             }
         }
@@ -90,8 +84,8 @@ async fn pass(Inject(leader): Inject<Leader>, mut request: Request, next: Next) 
             }
         }
         None => {
-            let path = request.uri().path().strip_prefix(CONTAINER_ROUTES);
-            let reference = path.and_then(|rest| rest.split('/').next()).unwrap_or_default();
+            let path = request.uri().path().strip_prefix(routes::CONTAINERS.rule.path);
+            let reference = path.and_then(|rest| rest.split('/').nth(1)).unwrap_or_default();
             leader.control.read(|state| node_of(state, reference))
         }
     };
@@ -104,7 +98,8 @@ async fn pass(Inject(leader): Inject<Leader>, mut request: Request, next: Next) 
     let Some((node, address, name)) = found else { return next.run(request).await };
     let unreachable = |error: &dyn std::error::Error| {
         let text = format!("node {name} ({node}) cannot be reached: {}", chain(error));
-        Refused::from(ErrorDetail::new("unavailable", text).with_hint("`orch node ls` shows its state")).into_response()
+        Refused::from(ErrorDetail::new(ErrorCode::Unavailable, text).with_hint("`orch node ls` shows its state"))
+            .into_response()
     };
     let stream = match leader.peers.connect(&address, &tls::node_name(&node.0)).await {
         Ok(stream) => stream,

@@ -5,10 +5,10 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use orch_api::clock;
 use orch_api::cluster::{CertificateAnswer, CertificateRequest};
 use orch_api::session::AuthorityPhase;
 use orch_api::tls::{MANAGER_NAME, node_name};
+use orch_api::{clock, routes};
 use orch_core::{AuthorityCommand, Command, SecurityCommand};
 use orch_identity::Authorities;
 use orch_identity::authority::{Authority, NODE_LIFE, Request};
@@ -154,15 +154,12 @@ pub async fn renew_there(peers: &Peers) -> Result<CertificateAnswer, RenewalErro
     let managers = peers.membership().borrow().as_ref().map(|m| m.managers.clone()).unwrap_or_default();
     let request = BASE64.encode(peers.identity().request()?);
     let body = CertificateRequest { request, generation: peers.authority_phase().map(|phase| phase.generation) };
-    let body = serde_json::to_vec(&body).map_err(|e| RenewalError::Answer(e.into()))?;
     let mut last = RenewalError::NoManager;
     // A manager that was removed from the log does not know its own new role.
     for manager in managers.into_iter().filter(|manager| manager.node != *peers.node()) {
         let name = if manager.node.0.is_empty() { MANAGER_NAME.to_owned() } else { node_name(&manager.node.0) };
-        match peers.post(&manager.address, &name, "/v1/peer/certificate", body.clone()).await {
+        match peers.call(&manager.address, &name, routes::PEER_CERTIFICATE.with([], &body)).await {
             Ok(answer) => {
-                let answer: CertificateAnswer =
-                    serde_json::from_slice(&answer).map_err(|e| RenewalError::Answer(e.into()))?;
                 let certificate = BASE64.decode(&answer.certificate).map_err(|e| RenewalError::Answer(e.into()))?;
                 let sent = Authorities::decode(&answer.authorities).map_err(|e| RenewalError::Answer(e.into()))?;
                 let authorities = match sent {

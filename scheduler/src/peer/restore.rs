@@ -12,7 +12,7 @@ use std::time::Duration;
 use orch_api::backup::{RemoteVolume, RestoreQuery, Restored};
 use orch_api::clock;
 use orch_api::cluster::PORT;
-use orch_api::error::ErrorDetail;
+use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::quorum::Quorum;
 use orch_backup::Backup;
 use orch_core::{State, Volume};
@@ -59,7 +59,8 @@ pub async fn restore(
     }
     let decoding = tokio::task::spawn_blocking(move || Backup::decode(&content)).await;
     let decoded = decoding.map_err(|e| failed("read the backup", &e))?;
-    let Backup { term, mut state } = decoded.map_err(|e| ErrorDetail::new("invalid", format!("the backup: {e}")))?;
+    let Backup { term, mut state } =
+        decoded.map_err(|e| ErrorDetail::new(ErrorCode::Invalid, format!("the backup: {e}")))?;
     let volumes: BTreeSet<&str> = query.volumes.split(',').filter(|name| !name.is_empty()).collect();
     let mut restored = Restored { cluster: state.cluster.clone(), changed_at: state.time, ..Restored::default() };
     let part = Staging::begin(&host.data_dir).map_err(|e| failed("prepare the restored files", &e))?;
@@ -80,7 +81,7 @@ pub async fn restore(
         if !empty.is_empty() && !query.force {
             let text = format!("this host does not have the data of the volumes {}", empty.join(", "));
             let hint = "copy them to this host first, or use --force to start with empty ones";
-            return Err(ErrorDetail::new("conflict", text).with_hint(hint));
+            return Err(ErrorDetail::new(ErrorCode::Conflict, text).with_hint(hint));
         }
         let invitation = Invitation { id: FIRST_ID, cluster: state.cluster.clone() };
         part.write_log(&invitation, term, &state)?;
@@ -107,7 +108,7 @@ pub fn check_others(quorum: &Quorum, own: &str) -> Result<(), ErrorDetail> {
     }
     let text = format!("the managers {} would continue the present cluster beside the restored one", others.join(", "));
     let hint = format!("run `orch node demote {}` first, and promote them again after the restore", others.join(" "));
-    Err(ErrorDetail::new("conflict", text).with_hint(hint))
+    Err(ErrorDetail::new(ErrorCode::Conflict, text).with_hint(hint))
 }
 
 /// Refuses to replace a cluster, or stacks and containers.
@@ -115,10 +116,10 @@ fn check_replaceable(control: &Control, present: Option<&Membership>) -> Result<
     let hint = "--force replaces it; volumes and images stay";
     if let Some(membership) = present {
         let text = format!("this node is a {} of cluster {}", membership.role, membership.cluster);
-        return Err(ErrorDetail::new("conflict", text).with_hint(hint));
+        return Err(ErrorDetail::new(ErrorCode::Conflict, text).with_hint(hint));
     }
     match control.read(entry::owns) {
-        Some(what) => Err(ErrorDetail::new("conflict", format!("this host {what}")).with_hint(hint)),
+        Some(what) => Err(ErrorDetail::new(ErrorCode::Conflict, format!("this host {what}")).with_hint(hint)),
         None => Ok(()),
     }
 }

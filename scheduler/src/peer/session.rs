@@ -7,7 +7,7 @@ use axum::body::Body;
 use axum::extract::Request;
 use axum::http::header::{CONNECTION, UPGRADE};
 use axum::http::{HeaderValue, Response, StatusCode};
-use orch_api::error::ErrorDetail;
+use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::session::{self, AssignmentChange, ManagerMessage, NodeMessage};
 use orch_core::{Command, ReportOrder, State};
 use orch_spec::assignment::{Assignment, NodeId, NodeReport};
@@ -37,7 +37,7 @@ pub const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(3);
 pub fn upgrade(request: &mut Request, protocol: &'static str) -> Result<hyper::upgrade::OnUpgrade, ErrorDetail> {
     let asked = request.headers().get(UPGRADE).is_some_and(|value| value == protocol);
     if !asked {
-        return Err(ErrorDetail::new("invalid", format!("this route needs `Upgrade: {protocol}`")));
+        return Err(ErrorDetail::new(ErrorCode::Invalid, format!("this route needs `Upgrade: {protocol}`")));
     }
     Ok(hyper::upgrade::on(request))
 }
@@ -127,8 +127,8 @@ pub(super) async fn propose(leader: &Leader, node: &NodeId, turn: ReportOrder, r
     loop {
         match leader.propose(Command::Report { node: node.clone(), turn, report: report.clone() }).await {
             Ok(()) => return Delivery::Taken,
-            Err(error) if error.code == "unavailable" => {}
-            Err(error) if error.code == "superseded" => {
+            Err(error) if error.code == ErrorCode::Unavailable => {}
+            Err(error) if error.code == ErrorCode::Superseded => {
                 return Delivery::Superseded(leader.control.read(|state| last_report(state, node).session));
             }
             Err(error) => {

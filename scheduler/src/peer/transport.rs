@@ -9,6 +9,8 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use orch_api::error::ErrorCode;
+use orch_api::routes;
 use orch_api::session::{self, RAFT};
 use orch_api::tls::node_name;
 use orch_core::State;
@@ -110,11 +112,11 @@ async fn carry(peers: Peers, control: Option<Control>, to: NodeId, mut queue: mp
             continue;
         };
         let name = node_name(&to.0);
-        let upgrading = peers.upgrade(lane, &address, &name, "/v1/peer/raft", RAFT);
+        let upgrading = peers.upgrade(lane, &address, &name, routes::PEER_RAFT.with([], &()), RAFT);
         let connection = match tokio::time::timeout(MANAGER_CONNECT_TIMEOUT, upgrading).await {
             Ok(Ok(connection)) => connection,
             failed => {
-                if matches!(&failed, Ok(Err(CallError::Refused(why))) if why.code == "forbidden") {
+                if matches!(&failed, Ok(Err(CallError::Refused(why))) if why.code == ErrorCode::Forbidden) {
                     peers.doubt();
                 }
                 if std::mem::replace(&mut reachable, false) {

@@ -5,15 +5,16 @@ use std::time::Duration;
 
 use axum::body::{Body, to_bytes};
 use axum::extract::{Path, State as Inject};
-use axum::http::{Method, Request, Response, StatusCode};
-use axum::routing::post;
+use axum::http::{Request, Response, StatusCode};
 use axum::{Json, Router};
 use futures_util::{StreamExt, stream};
-use orch_api::client::escape;
-use orch_api::error::{ErrorBody, ErrorDetail, chain};
+use orch_api::error::{ErrorBody, ErrorCode, ErrorDetail, chain};
 use orch_api::node::{VolumeSummary, VolumeView};
 use orch_api::placement::VolumeCopy;
-use orch_api::tls;
+use orch_api::query::VolumeImportQuery;
+use orch_api::route::{Call, RawCall};
+use orch_api::router::Serve;
+use orch_api::{routes, tls};
 use serde::de::DeserializeOwned;
 
 use super::forward::Leader;
@@ -28,7 +29,7 @@ const MAX_ANSWER_BYTES: usize = 64 << 10;
 
 /// The route, on every manager.
 pub fn routes(leader: Leader) -> Router {
-    Router::new().route("/v1/volumes/{name}/copy", post(copy)).with_state(leader)
+    Router::new().serve(&routes::COPY_VOLUME, copy).with_state(leader)
 }
 
 /// A node by its name for users.
@@ -44,59 +45,56 @@ impl Place {
             let id = node_name::find(state, name)?;
             let hostname = state.nodes.get(&id).map(|node| node.facts.hostname.clone()).unwrap_or_default();
             let member = state.security.members.get(&id);
-            let alone = || ErrorDetail::new("invalid", "this host is not in a cluster");
+            let alone = || ErrorDetail::new(ErrorCode::Invalid, "this host is not in a cluster");
             Ok(Self { address: member.ok_or_else(alone)?.address.clone(), hostname, id: id.0 })
         })
     }
 
     /// Sends a request to the node. Its refusal is an error, too.
-    async fn ask(
-        &self,
-        leader: &Leader,
-        method: Method,
-        path: &str,
-        body: Body,
-    ) -> Result<Response<Body>, ErrorDetail> {
+    async fn ask(&self, leader: &Leader, call: RawCall, body: Body) -> Result<Response<Body>, ErrorDetail> {
         let failed = |error: &dyn std::error::Error| {
             let text = format!("the connection to node {} failed: {}", self.hostname, chain(error));
-            ErrorDetail::new("unavailable", text).with_hint("`orch node ls` shows its state")
+            ErrorDetail::new(ErrorCode::Unavailable, text).with_hint("`orch node ls` shows its state")
         };
         let stream = leader.peers.connect(&self.address, &tls::node_name(&self.id)).await;
-        let request = Request::builder().method(method).uri(path).body(body).map_err(|error| failed(&error))?;
+        let request =
+            Request::builder().method(&call.rule.method).uri(call.uri).body(body).map_err(|error| failed(&error))?;
         let response = relay(stream.map_err(|error| failed(&error))?, request).await.map_err(|error| failed(&error))?;
         if response.status() == StatusCode::OK {
             return Ok(response);
         }
         let bytes = to_bytes(response.into_body(), MAX_ANSWER_BYTES).await.unwrap_or_default();
         let refusal = serde_json::from_slice(&bytes).map(|ErrorBody { error }| error);
-        let mut detail = refusal.unwrap_or_else(|_| ErrorDetail::new("failed", String::from_utf8_lossy(&bytes)));
+        let mut detail =
+            refusal.unwrap_or_else(|_| ErrorDetail::new(ErrorCode::Failed, String::from_utf8_lossy(&bytes)));
         detail.message = format!("{}: {}", self.hostname, detail.message);
         Err(detail)
     }
 
-    async fn get<T: DeserializeOwned>(&self, leader: &Leader, path: &str) -> Result<T, ErrorDetail> {
-        let response = self.ask(leader, Method::GET, path, Body::empty()).await?;
+    async fn get<T: DeserializeOwned>(&self, leader: &Leader, call: Call<T>) -> Result<T, ErrorDetail> {
+        let response = self.ask(leader, call.into_raw(), Body::empty()).await?;
         let bytes = to_bytes(response.into_body(), MAX_ANSWER_BYTES).await.unwrap_or_default();
-        let broken = |error| ErrorDetail::new("unavailable", format!("{}: incomplete answer: {error}", self.hostname));
+        let broken =
+            |error| ErrorDetail::new(ErrorCode::Unavailable, format!("{}: incomplete answer: {error}", self.hostname));
         serde_json::from_slice(&bytes).map_err(broken)
     }
 
     async fn summary(&self, leader: &Leader, name: &str) -> Result<VolumeSummary, ErrorDetail> {
-        self.get(leader, &format!("/v1/node/volumes/{}/summary", escape(name))).await
+        self.get(leader, routes::VOLUME_SUMMARY.with([name], &())).await
     }
 
     /// The node's copy of a volume; `None` when it has none.
     pub(super) async fn copy(&self, leader: &Leader, name: &str) -> Result<Option<VolumeView>, ErrorDetail> {
-        match self.get(leader, &format!("/v1/node/volumes/{}", escape(name))).await {
-            Err(detail) if detail.code == "not_found" => Ok(None),
+        match self.get(leader, routes::NODE_VOLUME.with([name], &())).await {
+            Err(detail) if detail.code == ErrorCode::NotFound => Ok(None),
             copy => copy.map(Some),
         }
     }
 
     /// Removes the node's copy of a volume, if it has one.
     pub(super) async fn remove(&self, leader: &Leader, name: &str) -> Result<(), ErrorDetail> {
-        match self.ask(leader, Method::DELETE, &format!("/v1/node/volumes/{}", escape(name)), Body::empty()).await {
-            Err(detail) if detail.code != "not_found" => Err(detail),
+        match self.ask(leader, routes::REMOVE_NODE_VOLUME.with([name], &()).into_raw(), Body::empty()).await {
+            Err(detail) if detail.code != ErrorCode::NotFound => Err(detail),
             _ => Ok(()),
         }
     }
@@ -113,7 +111,6 @@ fn not_stalled(body: Body) -> Body {
     Body::from_stream(chunks)
 }
 
-/// `POST /v1/volumes/{name}/copy`.
 async fn copy(
     Inject(leader): Inject<Leader>,
     Path(name): Path<String>,
@@ -131,10 +128,10 @@ pub(super) async fn copy_files(
     to: &Place,
     copy_of: &str,
 ) -> Result<VolumeSummary, ErrorDetail> {
-    let archive = format!("/v1/node/volumes/{}/archive", escape(name));
-    let files = from.ask(leader, Method::GET, &archive, Body::empty()).await?.into_body();
-    let path = format!("{archive}?copy_of={}", escape(copy_of));
-    to.ask(leader, Method::PUT, &path, not_stalled(files)).await?;
+    let archive = routes::EXPORT_VOLUME.with([name], &());
+    let files = from.ask(leader, archive.into_raw(), Body::empty()).await?.into_body();
+    let query = VolumeImportQuery { replace: false, copy_of: Some(copy_of.to_owned()) };
+    to.ask(leader, routes::IMPORT_VOLUME.with([name], &query).into_raw(), not_stalled(files)).await?;
     let (source, copy) = tokio::try_join!(from.summary(leader, name), to.summary(leader, name))?;
     if source != copy {
         let (from, to) = (&from.hostname, &to.hostname);
@@ -143,7 +140,7 @@ pub(super) async fn copy_files(
             copy.files, copy.bytes, source.files, source.bytes
         );
         let hint = "a process may have changed the files meanwhile, or a file system does not support their attributes";
-        return Err(ErrorDetail::new("failed", text).with_hint(hint));
+        return Err(ErrorDetail::new(ErrorCode::Failed, text).with_hint(hint));
     }
     Ok(copy)
 }

@@ -3,13 +3,13 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use axum::extract::State as Inject;
-use axum::routing::post;
 use axum::{Extension, Json, Router};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use orch_api::clock;
 use orch_api::cluster::{CertificateAnswer, CertificateRequest};
-use orch_api::error::{ErrorDetail, chain};
+use orch_api::error::{ErrorCode, ErrorDetail, chain};
+use orch_api::router::Serve;
+use orch_api::{clock, routes};
 use orch_core::{AuthorityCommand, Command, Refusal, SecurityCommand, SecurityFault};
 use orch_identity::authority::Request as CertificateSigning;
 use orch_identity::certificate::Subject;
@@ -20,17 +20,17 @@ use crate::peer::guard::Admitted;
 use crate::peer::renewal::{Issuer, issuer, renewed};
 
 fn failed(error: &dyn std::error::Error) -> Refused {
-    ErrorDetail::new("failed", format!("issue a certificate: {}", chain(error))).into()
+    ErrorDetail::new(ErrorCode::Failed, format!("issue a certificate: {}", chain(error))).into()
 }
 
 /// The routes. The caller's own certificate counts in `/v1/cluster/certificate`, so that one is not forwarded to the leader.
 pub fn routes(leader: Leader) -> Router {
-    let own = Router::new().route("/v1/cluster/certificate", post(renew_client)).with_state(leader.clone());
-    let router = Router::new().route("/v1/cluster/authority", post(replace).delete(drop_former));
+    let own = Router::new().serve(&routes::RENEW_CLIENT, renew_client).with_state(leader.clone());
+    let router =
+        Router::new().serve(&routes::REPLACE_AUTHORITY, replace).serve(&routes::DROP_FORMER_AUTHORITY, drop_former);
     to_leader(router.with_state(leader.clone()), leader).merge(own)
 }
 
-/// `POST /v1/cluster/authority`.
 async fn replace(Inject(leader): Inject<Leader>) -> Reply<()> {
     let control = &leader.control;
     let (cluster, is_open, is_replacing, can_replace) = control.read(|state| {
@@ -46,7 +46,7 @@ async fn replace(Inject(leader): Inject<Leader>) -> Reply<()> {
     if !can_replace {
         let text = "a manager runs an older orch that cannot replace the certificate authority";
         let hint = "all managers must run this version: `orch node ls` shows the versions";
-        return Err(ErrorDetail::new("conflict", text).with_hint(hint).into());
+        return Err(ErrorDetail::new(ErrorCode::Conflict, text).with_hint(hint).into());
     }
     let Issuer { authority, .. } = issuer(control).map_err(|e| failed(&e))?;
     let (next, link) = authority.successor(&cluster, clock::now()).map_err(|e| failed(&e))?;
@@ -55,17 +55,16 @@ async fn replace(Inject(leader): Inject<Leader>) -> Reply<()> {
     Ok(Json(()))
 }
 
-/// `DELETE /v1/cluster/authority`.
 async fn drop_former(Inject(leader): Inject<Leader>) -> Reply<()> {
     if !leader.control.read(|state| state.can_replace_authority()) {
-        return Err(ErrorDetail::new("conflict", "the certificate authority was never replaced").into());
+        return Err(ErrorDetail::new(ErrorCode::Conflict, "the certificate authority was never replaced").into());
     }
     let command = SecurityCommand::Authority(AuthorityCommand::Drop { force: true });
     leader.control.propose(Command::Security(command)).await?;
     Ok(Json(()))
 }
 
-/// `POST /v1/cluster/certificate`: a client gets a certificate of the present authority for the same key, role and time.
+/// A client gets a certificate of the present authority for the same key, role and time.
 async fn renew_client(
     Inject(leader): Inject<Leader>,
     caller: Option<Extension<Admitted>>,
@@ -81,13 +80,15 @@ async fn renew_client(
         })
     });
     let Some((caller, client, cluster, pending)) = found else {
-        return Err(ErrorDetail::new("forbidden", "this renews certificates of `orch cluster client create`").into());
+        return Err(
+            ErrorDetail::new(ErrorCode::Forbidden, "this renews certificates of `orch cluster client create`").into()
+        );
     };
     let signing = BASE64.decode(&request.request).map_err(|e| failed(&e))?;
     let signing = CertificateSigning::read(&signing).map_err(|e| failed(&e))?;
     if signing.key_digest() != caller.key {
         let text = format!("{} asks for a certificate for another key", caller.name);
-        return Err(ErrorDetail::new("forbidden", text).into());
+        return Err(ErrorDetail::new(ErrorCode::Forbidden, text).into());
     }
     if let Some(generation) = pending.filter(|generation| request.generation == Some(*generation)) {
         leader.propose(renewed(caller.name.clone(), generation)).await?;

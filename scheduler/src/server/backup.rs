@@ -6,10 +6,11 @@ use axum::body::Bytes;
 use axum::extract::{DefaultBodyLimit, Query, State as Inject};
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
-use axum::routing::{get, post};
 use axum::{Json, Router};
 use orch_api::backup::{BackupSchedule, BackupsView, RestoreQuery, Restored};
-use orch_api::error::{ErrorDetail, chain};
+use orch_api::error::{ErrorCode, ErrorDetail, chain};
+use orch_api::router::Serve;
+use orch_api::routes;
 use orch_backup::Backup;
 
 use super::{Asked, Body, Refused, Reply};
@@ -34,22 +35,21 @@ type Injected = Inject<Arc<Server>>;
 pub(super) fn routes(server: Server) -> Router {
     let leader = server.leader.clone();
     let server = Arc::new(server);
-    let reads = Router::new().route("/v1/cluster/backup", get(backup)).with_state(server.clone());
+    let reads = Router::new().serve(&routes::BACKUP, backup).with_state(server.clone());
     let writes = Router::new()
-        .route("/v1/cluster/restore", post(restore))
-        .route("/v1/cluster/backups", post(begin_schedule).delete(end_schedule));
+        .serve(&routes::RESTORE_BACKUP, restore)
+        .serve(&routes::SCHEDULE_BACKUPS, begin_schedule)
+        .serve(&routes::END_BACKUPS, end_schedule);
     to_leader(reads, leader).merge(writes.layer(DefaultBodyLimit::max(MAX_BACKUP_BYTES)).with_state(server))
 }
 
-/// `GET /v1/cluster/backup`.
 async fn backup(Inject(server): Injected) -> Result<Response, Refused> {
     let (term, state) = server.leader.control.snapshot();
     let encoding = tokio::task::spawn_blocking(move || Backup::encode(term, &state)).await;
-    let content = encoding.map_err(|e| ErrorDetail::new("failed", format!("encode the state: {e}")))?;
+    let content = encoding.map_err(|e| ErrorDetail::new(ErrorCode::Failed, format!("encode the state: {e}")))?;
     Ok(([(CONTENT_TYPE, "application/octet-stream")], content).into_response())
 }
 
-/// `POST /v1/cluster/restore`.
 async fn restore(Inject(server): Injected, query: Asked<RestoreQuery>, content: Bytes) -> Reply<Restored> {
     let Query(query) = query?;
     let quorum = server.leader.control.read(|state| recovery::quorum(state, server.leader.peers.node(), &server.pulse));
@@ -61,21 +61,19 @@ async fn restore(Inject(server): Injected, query: Asked<RestoreQuery>, content: 
 
 fn refused(error: &ScheduleError) -> Refused {
     let code = match error {
-        ScheduleError::Invalid(_) => "invalid",
+        ScheduleError::Invalid(_) => ErrorCode::Invalid,
         ScheduleError::Refused(detail) => return detail.clone().into(),
-        _ => "failed",
+        _ => ErrorCode::Failed,
     };
     ErrorDetail::new(code, format!("back up the cluster: {}", chain(error))).into()
 }
 
-/// `POST /v1/cluster/backups`.
 async fn begin_schedule(Inject(server): Injected, body: Body<BackupSchedule>) -> Reply<BackupsView> {
     let Json(schedule) = body?;
     backups::set(&server.leader, Some(schedule)).await.map_err(|e| refused(&e))?;
     Ok(Json(server.leader.control.read(backups::view).unwrap_or_default()))
 }
 
-/// `DELETE /v1/cluster/backups`.
 async fn end_schedule(Inject(server): Injected) -> Reply<()> {
     backups::set(&server.leader, None).await.map_err(|e| refused(&e))?;
     Ok(Json(()))

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use orch_api::control::{OperationView, PlanView};
-use orch_api::error::ErrorDetail;
+use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_spec::model::ServiceSpec;
 
 use super::{Refused, Server};
@@ -65,7 +65,7 @@ pub(super) fn refuse_missing(missing: &[MissingImage]) -> Result<(), Refused> {
         [one] => format!("image not found: {}", one.reference),
         many => format!("{} images not found", many.len()),
     };
-    let mut detail = ErrorDetail::new("image_missing", message).with_hint(
+    let mut detail = ErrorDetail::new(ErrorCode::ImageMissing, message).with_hint(
         "`orch image ls` lists the images; `orch image pull`, `orch image load` and `orch image import` add more",
     );
     detail.subjects = missing.iter().map(|image| image.reference.clone()).collect();

@@ -3,13 +3,13 @@
 use axum::Json;
 use axum::extract::{Path, Query, State as Inject};
 use orch_api::control::{IndexResponse, NodeView};
-use orch_api::error::ErrorDetail;
+use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_api::query::ForceQuery;
 use orch_api::service::NodeUpdate;
 use orch_core::security::SecurityCommand;
 use orch_core::{Availability, Command, NodeState, Refusal, State, UpdateNode};
 use orch_spec::assignment::NodeId;
 use orch_spec::role::Role;
-use serde::Deserialize;
 
 use super::{Asked, Body, Injected, Refused, Reply, Server, not_found, propose, view};
 use crate::node_name;
@@ -18,7 +18,6 @@ fn view_of(state: &State, id: &NodeId) -> Option<NodeView> {
     state.nodes.get(id).map(|node| view::node(state, id, node))
 }
 
-/// `GET /v1/nodes/{id}`.
 pub(super) async fn node(Inject(server): Injected, Path(name): Path<String>) -> Reply<NodeView> {
     let view = server.control.read(|state| {
         let id = node_name::find(state, &name)?;
@@ -27,7 +26,6 @@ pub(super) async fn node(Inject(server): Injected, Path(name): Path<String>) -> 
     Ok(Json(view::with_leader(view, &server.control)))
 }
 
-/// `POST /v1/nodes/{id}`.
 pub(super) async fn update(
     Inject(server): Injected,
     Path(name): Path<String>,
@@ -42,7 +40,7 @@ pub(super) async fn update(
         Some("drain") => Some(Availability::Drain),
         Some(word) => {
             let message = format!("`{word}` is not an availability; use active, pause or drain");
-            return Err(ErrorDetail::new("invalid", message).into());
+            return Err(ErrorDetail::new(ErrorCode::Invalid, message).into());
         }
     };
     let role = match request.role.as_deref() {
@@ -51,7 +49,7 @@ pub(super) async fn update(
         Some("worker") => Some(Role::Worker),
         Some(word) => {
             let message = format!("`{word}` is not a role of a node; use manager or worker");
-            return Err(ErrorDetail::new("invalid", message).into());
+            return Err(ErrorDetail::new(ErrorCode::Invalid, message).into());
         }
     };
     let update =
@@ -74,7 +72,7 @@ async fn set_role(server: &Server, id: &NodeId, role: Role) -> Result<(), Refuse
     });
     let Some(member) = member else {
         let hint = "`orch cluster init` creates a cluster on this host";
-        return Err(ErrorDetail::new("invalid", "this host is not in a cluster").with_hint(hint).into());
+        return Err(ErrorDetail::new(ErrorCode::Invalid, "this host is not in a cluster").with_hint(hint).into());
     };
     // A manager without a place in the log was only half promoted or demoted.
     if member.role == role && (role == Role::Worker || number.is_some()) {
@@ -91,18 +89,10 @@ async fn set_role(server: &Server, id: &NodeId, role: Role) -> Result<(), Refuse
     Ok(())
 }
 
-/// `?force=`.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-pub(super) struct RemoveQuery {
-    force: bool,
-}
-
-/// `DELETE /v1/nodes/{id}`.
 pub(super) async fn remove(
     Inject(server): Injected,
     Path(name): Path<String>,
-    query: Asked<RemoveQuery>,
+    query: Asked<ForceQuery>,
 ) -> Reply<IndexResponse> {
     let Query(query) = query?;
     let (node, votes, stays, refusal) = server.control.read(|state| {

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use axum::extract::{Path, State as Inject};
-use axum::routing::get;
 use axum::{Json, Router};
 use orch_api::object::{ObjectCreate, ObjectUpdate, ObjectView};
+use orch_api::router::Serve;
+use orch_api::routes;
 use orch_core::{ChangeObject, Command, FileObject, NewObject, ObjectKind, State};
 
 use super::{Body, Injected, Refused, Reply, Server, not_found, propose};
@@ -13,10 +14,16 @@ use super::{Body, Injected, Refused, Reply, Server, not_found, propose};
 /// The routes.
 pub(super) fn routes() -> Router<Arc<Server>> {
     Router::new()
-        .route("/v1/secrets", get(secrets).post(create_secret))
-        .route("/v1/secrets/{name}", get(secret).post(change_secret).delete(remove_secret))
-        .route("/v1/configs", get(configs).post(create_config))
-        .route("/v1/configs/{name}", get(config).post(change_config).delete(remove_config))
+        .serve(&routes::SECRETS, secrets)
+        .serve(&routes::CREATE_SECRET, create_secret)
+        .serve(&routes::SECRET, secret)
+        .serve(&routes::UPDATE_SECRET, change_secret)
+        .serve(&routes::REMOVE_SECRET, remove_secret)
+        .serve(&routes::CONFIGS, configs)
+        .serve(&routes::CREATE_CONFIG, create_config)
+        .serve(&routes::CONFIG, config)
+        .serve(&routes::UPDATE_CONFIG, change_config)
+        .serve(&routes::REMOVE_CONFIG, remove_config)
 }
 
 fn view(state: &State, kind: ObjectKind, object: &FileObject) -> ObjectView {
@@ -68,37 +75,30 @@ async fn remove(server: &Server, kind: ObjectKind, name: String) -> Result<Json<
     Ok(Json(()))
 }
 
-/// `GET /v1/secrets`.
 async fn secrets(Inject(server): Injected) -> Json<Vec<ObjectView>> {
     all(&server, ObjectKind::Secret)
 }
 
-/// `GET /v1/configs`.
 async fn configs(Inject(server): Injected) -> Json<Vec<ObjectView>> {
     all(&server, ObjectKind::Config)
 }
 
-/// `GET /v1/secrets/{name}`.
 async fn secret(Inject(server): Injected, Path(name): Path<String>) -> Reply<ObjectView> {
     one(&server, ObjectKind::Secret, &name)
 }
 
-/// `GET /v1/configs/{name}`.
 async fn config(Inject(server): Injected, Path(name): Path<String>) -> Reply<ObjectView> {
     one(&server, ObjectKind::Config, &name)
 }
 
-/// `POST /v1/secrets`.
 async fn create_secret(Inject(server): Injected, body: Body<ObjectCreate>) -> Reply<ObjectView> {
     create(&server, ObjectKind::Secret, body?.0).await
 }
 
-/// `POST /v1/configs`.
 async fn create_config(Inject(server): Injected, body: Body<ObjectCreate>) -> Reply<ObjectView> {
     create(&server, ObjectKind::Config, body?.0).await
 }
 
-/// `POST /v1/secrets/{name}`.
 async fn change_secret(
     Inject(server): Injected,
     Path(name): Path<String>,
@@ -107,7 +107,6 @@ async fn change_secret(
     change(&server, ObjectKind::Secret, name, body?.0).await
 }
 
-/// `POST /v1/configs/{name}`.
 async fn change_config(
     Inject(server): Injected,
     Path(name): Path<String>,
@@ -116,12 +115,10 @@ async fn change_config(
     change(&server, ObjectKind::Config, name, body?.0).await
 }
 
-/// `DELETE /v1/secrets/{name}`.
 async fn remove_secret(Inject(server): Injected, Path(name): Path<String>) -> Reply<()> {
     remove(&server, ObjectKind::Secret, name).await
 }
 
-/// `DELETE /v1/configs/{name}`.
 async fn remove_config(Inject(server): Injected, Path(name): Path<String>) -> Reply<()> {
     remove(&server, ObjectKind::Config, name).await
 }

@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use axum::extract::{Path, State as Inject};
-use axum::routing::{get, post};
 use axum::{Json, Router};
 use orch_api::control::{IndexResponse, VolumeView};
-use orch_api::error::ErrorDetail;
+use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::placement::{DrainedTaskView, TaskMoveRequest, TaskMoveView, VolumePlacement};
+use orch_api::router::Serve;
+use orch_api::routes;
 use orch_core::drain::{self, Fate};
 use orch_core::{Command, MoveTask, PlaceVolume, VolumeStep, rebalance};
 
@@ -17,19 +18,20 @@ use crate::node_name::{self, hostname};
 /// All routes.
 pub(super) fn routes() -> Router<Arc<Server>> {
     Router::new()
-        .route("/v1/volumes/{name}/place", post(place))
-        .route("/v1/nodes/{id}/drain", get(drain_plan))
-        .route("/v1/cluster/rebalance", get(rebalance_plan))
-        .route("/v1/tasks/{id}/move", post(move_task))
+        .serve(&routes::PLACE_VOLUME, place)
+        .serve(&routes::DRAIN_PLAN, drain_plan)
+        .serve(&routes::REBALANCE_PLAN, rebalance_plan)
+        .serve(&routes::MOVE_TASK, move_task)
 }
 
 /// The refusal while a manager runs a version that does not know the command.
 pub(super) fn unknown_to_a_manager(what: &str) -> Refused {
     let hint = "`orch node ls` shows the versions; upgrade all managers first";
-    ErrorDetail::new("unavailable", format!("all managers must run a version that knows {what}")).with_hint(hint).into()
+    ErrorDetail::new(ErrorCode::Unavailable, format!("all managers must run a version that knows {what}"))
+        .with_hint(hint)
+        .into()
 }
 
-/// `POST /v1/volumes/{name}/place`.
 async fn place(Inject(server): Injected, Path(name): Path<String>, body: Body<VolumePlacement>) -> Reply<VolumeView> {
     let Json(request) = body?;
     let step = server.control.read(|state| {
@@ -50,7 +52,6 @@ async fn place(Inject(server): Injected, Path(name): Path<String>, body: Body<Vo
     volume(Inject(server), Path(name)).await
 }
 
-/// `GET /v1/nodes/{id}/drain`.
 async fn drain_plan(Inject(server): Injected, Path(name): Path<String>) -> Reply<Vec<DrainedTaskView>> {
     server.control.read(|state| {
         let node = node_name::find(state, &name)?;
@@ -68,7 +69,6 @@ async fn drain_plan(Inject(server): Injected, Path(name): Path<String>) -> Reply
     })
 }
 
-/// `GET /v1/cluster/rebalance`.
 async fn rebalance_plan(Inject(server): Injected) -> Reply<Vec<TaskMoveView>> {
     server.control.read(|state| {
         if !state.can_move_tasks() {
@@ -85,7 +85,6 @@ async fn rebalance_plan(Inject(server): Injected) -> Reply<Vec<TaskMoveView>> {
     })
 }
 
-/// `POST /v1/tasks/{id}/move`.
 async fn move_task(
     Inject(server): Injected,
     Path(id): Path<String>,

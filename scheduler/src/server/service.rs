@@ -7,13 +7,13 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::{Path, Query, State as Inject};
 use orch_api::control::{ApplyResponse, ServiceView};
-use orch_api::error::ErrorDetail;
+use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::job::JobRunResponse;
+use orch_api::query::ServiceQuery;
 use orch_api::service::{NodeVerdict, ServiceDetail, ServiceUpdate, TaskExplanation};
 use orch_core::{Command, Down, Explanation, StartRun, State, Task, UpdateService};
 use orch_spec::assignment::TaskId;
 use orch_spec::model::{Constraint, Duration, FailureAction, ServiceSpec, UpdateOrder};
-use serde::Deserialize;
 
 use super::placement::unknown_to_a_manager;
 use super::{Asked, Body, Injected, Refused, Reply, image, not_found, propose, response, view};
@@ -29,20 +29,12 @@ fn find(state: &State, name: &str) -> Result<(String, String), Refused> {
         (None, Some((first, _)), Some((second, _))) => {
             let message = format!("several stacks have a service {name}");
             let hint = format!("use one of: {first}_{name} or {second}_{name}");
-            Err(ErrorDetail::new("conflict", message).with_hint(hint).into())
+            Err(ErrorDetail::new(ErrorCode::Conflict, message).with_hint(hint).into())
         }
         (None, None, _) => Err(not_found("service", name)),
     }
 }
 
-/// `?stack=`.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-pub(super) struct ServiceQuery {
-    stack: Option<String>,
-}
-
-/// `GET /v1/services`.
 pub(super) async fn services(Inject(server): Injected, query: Asked<ServiceQuery>) -> Reply<Vec<ServiceView>> {
     let Query(query) = query?;
     Ok(Json(server.control.read(|state: &State| {
@@ -51,7 +43,6 @@ pub(super) async fn services(Inject(server): Injected, query: Asked<ServiceQuery
     })))
 }
 
-/// `GET /v1/services/{id}`.
 pub(super) async fn service(Inject(server): Injected, Path(name): Path<String>) -> Reply<ServiceDetail> {
     server.control.read(|state| {
         let (stack, service) = find(state, &name)?;
@@ -81,7 +72,6 @@ fn detail(state: &State, stack: &str, name: &str) -> Option<ServiceDetail> {
     })
 }
 
-/// `POST /v1/services/{id}/update`.
 pub(super) async fn update(
     Inject(server): Injected,
     Path(name): Path<String>,
@@ -109,7 +99,7 @@ pub(super) async fn update(
 /// The service with the requested changes.
 fn changed(applied: &ServiceSpec, request: &ServiceUpdate) -> Result<ServiceSpec, ErrorDetail> {
     let mut spec = applied.clone();
-    let invalid = |what: &str, text: &str| ErrorDetail::new("invalid", format!("`{text}` is not {what}"));
+    let invalid = |what: &str, text: &str| ErrorDetail::new(ErrorCode::Invalid, format!("`{text}` is not {what}"));
     if let Some(image) = &request.image {
         spec.image.clone_from(image);
     }
@@ -151,14 +141,12 @@ fn changed(applied: &ServiceSpec, request: &ServiceUpdate) -> Result<ServiceSpec
     Ok(spec)
 }
 
-/// `POST /v1/services/{id}/rollback`.
 pub(super) async fn rollback(Inject(server): Injected, Path(name): Path<String>) -> Reply<ApplyResponse> {
     let (stack, service) = server.control.read(|state| find(state, &name))?;
     let (index, answer) = propose(&server, Command::RollbackService { stack, service }).await?;
     Ok(Json(response(index, answer)))
 }
 
-/// `POST /v1/services/{id}/run`.
 pub(super) async fn start_run(Inject(server): Injected, Path(name): Path<String>) -> Reply<JobRunResponse> {
     let (stack, job) = server.control.read(|state| {
         if !state.can_start_runs() {
@@ -168,11 +156,10 @@ pub(super) async fn start_run(Inject(server): Injected, Path(name): Path<String>
     })?;
     let command = StartRun { stack: stack.clone(), job, scheduled_at: None };
     let (index, answer) = propose(&server, Command::StartRun(command)).await?;
-    let Some(run) = answer.run else { return Err(ErrorDetail::new("failed", "no run was started").into()) };
+    let Some(run) = answer.run else { return Err(ErrorDetail::new(ErrorCode::Failed, "no run was started").into()) };
     Ok(Json(JobRunResponse { index, id: format!("{stack}_{run}"), warnings: answer.warnings }))
 }
 
-/// `DELETE /v1/services/{id}`.
 pub(super) async fn remove(Inject(server): Injected, Path(name): Path<String>) -> Reply<ApplyResponse> {
     let (stack, service) = server.control.read(|state| find(state, &name))?;
     let command = Down { stack, services: vec![service], ..Down::default() };
@@ -180,7 +167,7 @@ pub(super) async fn remove(Inject(server): Injected, Path(name): Path<String>) -
     Ok(Json(response(index, answer)))
 }
 
-/// `GET /v1/tasks/{id}/why`: by id, a unique prefix of it, or the container's name.
+/// By id, a unique prefix of it, or the container's name.
 pub(super) async fn why(Inject(server): Injected, Path(name): Path<String>) -> Reply<TaskExplanation> {
     server.control.read(|state| {
         let exact = state.tasks.get(&TaskId::from(name.as_str()));

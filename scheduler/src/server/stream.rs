@@ -6,7 +6,8 @@ use axum::Extension;
 use axum::body::{Body, Bytes};
 use axum::extract::{Path, Query, State as Inject};
 use axum::http::Response;
-use serde::{Deserialize, Serialize};
+use orch_api::query::ClusterEventQuery;
+use serde::Serialize;
 use tokio::sync::{mpsc, watch};
 
 use super::tail::{EventTail, StackTail};
@@ -29,7 +30,6 @@ fn stream(receiver: mpsc::Receiver<std::io::Result<Bytes>>) -> Response<Body> {
     Response::new(Body::from_stream(stream))
 }
 
-/// `GET /v1/stacks/{name}/watch`.
 pub(super) async fn watch(Inject(server): Inject<Arc<Server>>, Path(name): Path<String>) -> Response<Body> {
     let (sender, receiver) = mpsc::channel(STREAM_QUEUE);
     tokio::spawn(async move {
@@ -59,20 +59,11 @@ async fn changed(applied: &mut watch::Receiver<u64>, sender: &mpsc::Sender<std::
     }
 }
 
-/// `?since_index=&follow=&stack=`.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-pub(super) struct EventQuery {
-    since_index: Option<u64>,
-    follow: bool,
-    stack: Option<String>,
-}
-
-/// `GET /v1/events`: all events after an index, or without one from now on.
+/// All events after an index, or without one from now on.
 pub(super) async fn events(
     Inject(server): Inject<Arc<Server>>,
     client: Option<Extension<Admitted>>,
-    query: Asked<EventQuery>,
+    query: Asked<ClusterEventQuery>,
 ) -> Result<Response<Body>, Refused> {
     let Query(query) = query?;
     let (sender, receiver) = mpsc::channel(STREAM_QUEUE);

@@ -153,7 +153,7 @@ pub(crate) fn service(state: &State, stack: &str, name: &str, one_shot: bool) ->
         image: spec.image.clone(),
         ports: ports(service, tasks.first().copied()),
         unpublished: unpublished::of_service(state, service),
-        update_status: service.rollout.as_ref().map(|r| r.state.as_str().to_owned()).unwrap_or_default(),
+        update_status: service.rollout.as_ref().map(|r| r.state.as_str().into()).unwrap_or_default(),
         update: service.rollout.as_ref().map(update),
         orphan: service.orphan,
         health_check: spec
@@ -192,7 +192,7 @@ fn ports(service: &Service, task: Option<&Task>) -> Vec<PortAssignment> {
 /// A rolling update.
 fn update(rollout: &Rollout) -> UpdateView {
     UpdateView {
-        state: rollout.state.as_str().to_owned(),
+        state: rollout.state.as_str().into(),
         message: rollout.message.clone(),
         total: rollout.total,
         done: rollout.done,
@@ -382,7 +382,7 @@ pub(crate) fn former_authority(state: &State, now_ms: u64) -> Option<FormerAutho
     let node = |name: &String| {
         let node = NodeId(name.clone());
         let known = state.nodes.get(&node).map_or("", |node| node.state.as_str());
-        OutdatedNode { hostname: hostname(state, &node), state: known.to_owned() }
+        OutdatedNode { hostname: hostname(state, &node), state: known.into() }
     };
     Some(FormerAuthority {
         authority: hex(&digest(&former.certificate)),
@@ -410,7 +410,7 @@ pub(crate) fn node(state: &State, id: &NodeId, node: &Node) -> NodeView {
         address: node.facts.address.map(|address| address.to_string()).unwrap_or_default(),
         role: if alone { "manager" } else { node.role.as_str() }.to_owned(),
         leader: alone,
-        state: node.state.as_str().to_owned(),
+        state: node.state.as_str().into(),
         availability: node.availability.as_str().to_owned(),
         version: version.to_owned(),
         rules,

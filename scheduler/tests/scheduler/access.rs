@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use orch_api::access;
 use orch_identity::Identity;
 use orch_scheduler::peer::entry::Host;
 use orch_scheduler::peer::forward::Leader;
@@ -39,7 +38,7 @@ fn routes(router: &axum::Router) -> BTreeSet<String> {
 }
 
 fn rules() -> BTreeSet<String> {
-    access::RULES.iter().map(|rule| format!("{} {}", rule.method, rule.path)).collect()
+    orch_api::routes::all().map(|rule| format!("{} {}", rule.method, rule.path)).collect()
 }
 
 fn undeclared(routes: &BTreeSet<String>) -> Vec<String> {
@@ -66,7 +65,7 @@ async fn every_manager_and_worker_route_has_an_access_rule() {
         .merge(leader_routes(manager));
     let found = routes(&router);
     assert!(found.contains("POST /v1/stacks/{name}/apply") && found.len() > 40, "too few routes were found: {found:?}");
-    assert_eq!(undeclared(&found), Vec::<String>::new(), "routes without a rule in orch_api::access");
+    assert_eq!(undeclared(&found), Vec::<String>::new(), "routes without a rule in orch_api::routes");
 
     let worker = worker_routes(Worker { host, knowledge: ClusterInfo::default() });
     assert!(routes(&worker).contains("GET /v1/cluster"));
@@ -79,28 +78,4 @@ fn route_without_an_access_rule_is_detected() {
         .route("/v1/cluster", axum::routing::get(|| async {}))
         .route("/v1/forgotten", axum::routing::put(|| async {}).delete(|| async {}));
     assert_eq!(undeclared(&routes(&router)), ["DELETE /v1/forgotten", "PUT /v1/forgotten"]);
-}
-
-#[test]
-fn every_node_route_has_an_access_rule() {
-    // The agent's router needs a whole host, so its source is read instead.
-    let source = include_str!("../../../engine/agent/src/routes.rs");
-    let mut found = BTreeSet::new();
-    for part in source.split(".route(").skip(1) {
-        let mut words = part.split('"');
-        let path = words.nth(1).expect("a path in quotes");
-        let rest = words.next().expect("handlers");
-        let handlers = rest.split(".route(").next().unwrap_or_default();
-        let handlers = handlers.split(".layer").next().unwrap_or_default();
-        for method in METHODS {
-            if handlers.contains(&format!(" {method}(")) || handlers.contains(&format!(".{method}(")) {
-                found.insert(format!("{} {path}", method.to_uppercase()));
-            }
-        }
-    }
-    assert!(
-        found.contains("PUT /v1/containers/{id}/archive") && found.len() > 30,
-        "too few routes were found: {found:?}"
-    );
-    assert_eq!(undeclared(&found), Vec::<String>::new(), "routes without a rule in orch_api::access");
 }

@@ -6,10 +6,14 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use axum::Router;
-use axum::routing::{MethodFilter, on};
-use orch_api::access::{self, Access};
+use axum::routing::on;
+use orch_api::access::Access;
 use orch_api::client::{Client, ClientError, Endpoint};
-use orch_api::cluster::{InitRequest, JoinRequest, TokenRequest, TokenText};
+use orch_api::cluster::{InitRequest, JoinRequest, TokenRequest};
+use orch_api::query::ForceQuery;
+use orch_api::route::{Route, Rule};
+use orch_api::router::method_filter;
+use orch_api::routes;
 use orch_api::session::{self, Beat, HEARTBEAT};
 use orch_api::tls::{Credentials, MANAGER_NAME, Trust, client_config, node_name};
 use orch_core::security::{Candidate, ClientGrant};
@@ -116,7 +120,7 @@ impl Cluster {
 
     async fn token(&self, request: TokenRequest) -> String {
         let admin = self.credentials("admin", Role::Admin, SystemTime::now(), DAY).await;
-        self.client(Some(&admin)).post::<TokenText>("/v1/cluster/tokens", &request).await.expect("a token").token
+        self.client(Some(&admin)).call(&routes::CREATE_TOKEN, [], &request).await.expect("a token").token
     }
 
     async fn join(&self, name: &str, version: &str, token: &str) -> Result<(Host, tempfile::TempDir), String> {
@@ -157,24 +161,14 @@ fn credentials(
 
 /// A route for each access rule, with an empty handler.
 fn silent_routes() -> Router {
-    access::RULES.iter().fold(Router::new(), |router, rule| {
-        let filter = MethodFilter::try_from(rule.method.parse::<axum::http::Method>().expect("a method"));
-        router.route(rule.path, on(filter.expect("a known method"), || async {}))
-    })
+    routes::all().fold(Router::new(), |router, rule| router.route(rule.path, on(method_filter(rule), || async {})))
 }
 
 /// Calls a route; `Ok` = its handler was reached.
-async fn call(client: &Client, rule: &access::Rule) -> Result<(), String> {
-    let path = rule.path.replace("{name}", "x").replace("{id}", "x");
-    let result = match rule.method {
-        "GET" => client.get::<Option<()>>(&path).await,
-        "POST" => client.post::<Option<()>>(&path, &()).await,
-        "DELETE" => client.delete::<Option<()>>(&path).await,
-        _ => client.upload(hyper::Method::PUT, &path, futures_util::stream::empty()).await,
-    };
-    match result {
+async fn call(client: &Client, rule: &'static Rule) -> Result<(), String> {
+    match client.call(&Route::<(), (), 2>::new(rule), ["x", "x"], &()).await {
         Ok(_) => Ok(()),
-        Err(ClientError::Refused(detail)) => Err(detail.code),
+        Err(ClientError::Refused(detail)) => Err(detail.code.to_string()),
         Err(_) => Err("no connection".to_owned()),
     }
 }
@@ -220,7 +214,7 @@ async fn every_route_enforces_its_access_rule() {
     callers.push(("another authority's manager", cluster.client(Some(&foreign)), Box::new(|_| false)));
 
     for (who, client, may) in &callers {
-        for rule in access::RULES {
+        for rule in routes::all() {
             let reached = call(client, rule).await;
             let expected = may(rule.access);
             assert_eq!(reached.is_ok(), expected, "{who}: {} {}: {reached:?}", rule.method, rule.path);
@@ -297,7 +291,10 @@ async fn node_renews_an_expired_certificate_by_its_key() {
     let old = authority.issue(&subject, &request, SystemTime::now() - 30 * DAY, DAY).expect("it signs");
     identity.keep_certificate(&old, &Authorities::only(authority.certificate())).expect("it is kept");
     host.peers.reload().expect("it is read");
-    let refused = host.peers.post(&cluster.address, &node_name("node"), "/v1/peer/departure", Vec::new()).await;
+    let refused = host
+        .peers
+        .call(&cluster.address, &node_name("node"), routes::PEER_DEPARTURE.with([], &ForceQuery::default()))
+        .await;
     assert!(refused.expect_err("it has expired").to_string().contains("expired"));
 
     let answer = renew_there(&host.peers).await.expect("its key is known");
@@ -333,10 +330,13 @@ async fn heartbeats_are_answered_while_the_ordinary_runtime_is_stalled() {
 
     let asking = tokio::spawn({
         let (peers, address) = (host.peers.clone(), cluster.address.clone());
-        async move { peers.post(&address, &node_name("node"), "/v1/peer/departure", Vec::new()).await }
+        async move {
+            peers.call(&address, &node_name("node"), routes::PEER_DEPARTURE.with([], &ForceQuery::default())).await
+        }
     });
     let name = node_name("node");
-    let upgrading = host.peers.upgrade(Lane::Urgent, &cluster.address, &name, "/v1/peer/heartbeat", HEARTBEAT);
+    let upgrading =
+        host.peers.upgrade(Lane::Urgent, &cluster.address, &name, routes::PEER_HEARTBEAT.with([], &()), HEARTBEAT);
     let mut connection = upgrading.await.expect("it is let in");
     for number in 1..=3 {
         session::write(&mut connection, &Beat { number, counted: false, leader: None, lease: None })

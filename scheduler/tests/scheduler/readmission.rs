@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use orch_api::cluster::{InitRequest, JoinRequest, ReadmissionRequest};
+use orch_api::routes;
 use orch_api::tls::{digest, node_name};
 use orch_core::security::Token;
 use orch_core::{Command, SecurityCommand};
@@ -174,9 +175,9 @@ async fn diverged_manager_is_readmitted_by_the_leader_only() {
     aside.shutdown_background();
     assert!(refused.is_loss(), "{refused}");
 
-    let body = serde_json::to_vec(&ReadmissionRequest { former: its }).expect("a request serialises");
+    let call = routes::PEER_READMISSION.with([], &ReadmissionRequest { former: its });
     let name = node_name(&second.host.peers.node().0);
-    let asked = third.host.peers.post(&second.address, &name, "/v1/peer/readmission", body).await;
+    let asked = third.host.peers.call(&second.address, &name, call).await;
     let refused = asked.expect_err("a follower assigns no ids").to_string();
     assert!(refused.contains("this manager does not lead"), "{refused}");
     assert_eq!((leader.number(&third), leader.number(&second)), (Some(its), Some(followers)), "nothing has changed");

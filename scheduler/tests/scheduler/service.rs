@@ -207,7 +207,7 @@ fn service_is_updated_rolled_back_and_removed() {
         let done: ApplyResponse = cluster.post("/v1/services/app/update", &update).await;
         assert_eq!(done.plan.changes, 3);
         let detail = cluster.until_runs("app:2").await;
-        assert_eq!(detail.service.update_status, "completed");
+        assert_eq!(detail.service.update_status.as_str(), "completed");
         assert_eq!(detail.spec.environment["COLOUR"].as_deref(), Some("green"));
         assert_eq!((detail.history, detail.tasks.len()), (1, 3));
         let _: ApplyResponse = cluster.post("/v1/services/shop_app/rollback", &()).await;

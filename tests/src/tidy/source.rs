@@ -16,6 +16,9 @@ const EMPTY_NAMES: &[&str] = &["utils", "util", "common", "helpers", "helper", "
 const UNSAFE_CRATE: &str = "engine/src/";
 const UNSAFE_PLACE: &str = "engine/src/sys";
 
+/// The table of routes, and the client of registries, whose own API has paths that begin alike.
+const API_PATH_PLACES: &[&str] = &["scheduler/api/src/routes/", "engine/registry/"];
+
 /// Folders of pure crates: no order may depend on a hasher, no time or chance come from outside.
 const PURE_FOLDERS: &[&str] = &["scheduler/core/src/"];
 
@@ -233,6 +236,23 @@ pub fn unknown_work(files: &[File]) -> Vec<String> {
     findings
 }
 
+/// Paths of the API that are spelled out in the product's code, outside of the table of routes.
+#[must_use]
+pub fn literal_routes(files: &[File]) -> Vec<String> {
+    let mut findings = Vec::new();
+    for file in files.iter().filter(|file| file.is_rust()) {
+        let is_test = file.path.split('/').any(|part| part == "tests" || part == "tests.rs");
+        if is_test || API_PATH_PLACES.iter().any(|place| file.path.starts_with(place)) {
+            continue;
+        }
+        let product = file.text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+        for (n, _) in product.lines().enumerate().filter(|(_, line)| line.contains("\"/v1/")) {
+            findings.push(format!("{}:{}: use a route of `orch_api::routes` instead of its path", file.path, n + 1));
+        }
+    }
+    findings
+}
+
 /// What would make a pure crate's results depend on something that is not its input.
 #[must_use]
 pub fn indeterminism(files: &[File]) -> Vec<String> {
@@ -323,6 +343,14 @@ mod tests {
             File::new("b.sh", "# FIXME\n"),
         ];
         assert_eq!(unknown_work(&files).len(), 2);
+    }
+
+    #[test]
+    fn api_path_outside_the_table_is_found() {
+        let text = "get(\"/v1/info\");\n#[cfg(test)]\nmod tests {\nget(\"/v1/df\");\n}\n";
+        assert_eq!(literal_routes(&[File::new("cli/src/a.rs", text)]).len(), 1);
+        let allowed = [File::new("scheduler/api/src/routes/node.rs", text), File::new("cli/tests/a.rs", text)];
+        assert!(literal_routes(&allowed).is_empty());
     }
 
     #[test]

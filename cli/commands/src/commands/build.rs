@@ -10,13 +10,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::Result;
 use orch_api::build::BuildRequest;
 use orch_api::client::Client;
-use orch_api::image::NamedImage;
-use orch_api::node::ImageView;
+use orch_api::query::{ImageListQuery, ImageRemovalQuery, ImagesQuery};
+use orch_api::routes;
 use orch_spec::model::{BuildSpec, PullPolicy, ServiceSpec};
 
 pub(super) use self::run::{FailedStep, run as run_builds};
 pub(super) use self::sources::{absolute_cache, ignore_file, named_images, ssh_sockets};
-use orch_api::client::escape;
 
 use crate::args::Building;
 use crate::build::graph::{self, Node};
@@ -206,18 +205,17 @@ pub(super) async fn rebuild(
 }
 
 async fn ids(client: &Client, names: &[String]) -> Result<BTreeSet<String>> {
-    let query: Vec<String> = names.iter().map(|name| format!("name={}", escape(name))).collect();
-    let path = format!("/v1/images/resolve?{}", query.join("&"));
-    let found: BTreeMap<String, Option<NamedImage>> = client.get(&path).await?;
+    let found = client.call(&routes::RESOLVE_IMAGES, [], &ImagesQuery { name: names.to_vec() }).await?;
     Ok(found.into_values().flatten().map(|image| image.id).collect())
 }
 
 /// Removes images that a rebuild has replaced. Those that containers still use, or that have other names, stay.
 pub(super) async fn remove_replaced(client: &Client, ids: &[String]) {
-    let images: Vec<ImageView> = client.get("/v1/images").await.unwrap_or_default();
+    let images = client.call(&routes::IMAGES, [], &ImageListQuery::default()).await.unwrap_or_default();
     let is_unnamed = |id: &&String| images.iter().any(|image| image.id == **id && image.references.is_empty());
     for id in ids.iter().filter(is_unnamed) {
-        if let Err(error) = client.delete::<serde_json::Value>(&format!("/v1/image?name={}", escape(id))).await {
+        let query = ImageRemovalQuery { name: id.clone(), force: false };
+        if let Err(error) = client.call(&routes::REMOVE_IMAGE, [], &query).await {
             tracing::debug!(id, %error, "the replaced image stays");
         }
     }

@@ -11,11 +11,13 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use orch_api::client::{Client, escape};
+use orch_api::client::Client;
 use orch_api::cluster::{
     ClientCertificate, ClientRequest, ClientView, ClusterView, InitRequest, JoinRequest, Joined, LeaveRequest,
-    PeerView, TokenRequest, TokenText,
+    PeerView, TokenRequest,
 };
+use orch_api::query::RoleQuery;
+use orch_api::routes;
 use orch_spec::role::Role;
 
 use super::{each, versions};
@@ -41,7 +43,7 @@ pub(super) async fn run(settings: &Settings, command: ClusterCommand) -> Result<
         ClusterCommand::Restore(args) => backup::restore(settings, &args).await?,
         ClusterCommand::Info { format } => info(settings, &format).await?,
         ClusterCommand::Ls(list) => {
-            let view: ClusterView = connect(settings)?.get("/v1/cluster").await?;
+            let view = connect(settings)?.call(&routes::CLUSTER, [], &()).await?;
             let peers = if view.members.is_empty() { view.managers } else { view.members };
             let cells = |peer: &PeerView| {
                 let leads = if peer.node == view.leader { "leader" } else { "" };
@@ -79,13 +81,13 @@ async fn init(settings: &Settings, args: ClusterInit) -> Result<()> {
         listen: args.listen_addr.unwrap_or_default(),
         certificate_life: args.cert_expiry.as_deref().map(parse_duration).transpose()?.unwrap_or(0),
     };
-    let view: ClusterView = client.post("/v1/cluster/init", &request).await?;
+    let view = client.call(&routes::INIT_CLUSTER, [], &request).await?;
     printer::message(&format!(
         "cluster {} initialized; this node {} is its manager at {}",
         view.id, view.node, view.address
     ));
     let token = TokenRequest { role: Role::Worker, rotate: false, life: None, once: false };
-    let token: TokenText = client.post("/v1/cluster/tokens", &token).await?;
+    let token = client.call(&routes::CREATE_TOKEN, [], &token).await?;
     printer::message("to add a worker, run this on the other host within 24 hours:");
     printer::line(&format!("orch cluster join --token {} {}", token.token, view.address));
     printer::message("to add a manager, run `orch cluster token manager` here and follow its output");
@@ -110,7 +112,7 @@ async fn join(settings: &Settings, args: ClusterJoin) -> Result<()> {
         listen: args.listen_addr.unwrap_or_default(),
     };
     let client = connect(settings)?;
-    let joined: Joined = client.post("/v1/cluster/join", &request).await?;
+    let joined = client.call(&routes::JOIN_CLUSTER, [], &request).await?;
     for warning in &joined.warnings {
         printer::message(&format!("warning: {warning}"));
     }
@@ -149,7 +151,7 @@ async fn wait_for_membership(client: &Client, expected: impl Fn(&ClusterView) ->
     while Instant::now() < until {
         // The old process may still answer with the old state.
         tokio::time::sleep(MEMBERSHIP_POLL_INTERVAL).await;
-        if client.get::<ClusterView>("/v1/cluster").await.is_ok_and(|view| expected(&view)) {
+        if client.call(&routes::CLUSTER, [], &()).await.is_ok_and(|view| expected(&view)) {
             return true;
         }
     }
@@ -158,8 +160,8 @@ async fn wait_for_membership(client: &Client, expected: impl Fn(&ClusterView) ->
 
 async fn leave(settings: &Settings, force: bool) -> Result<()> {
     let client = connect(settings)?;
-    let before: ClusterView = client.get("/v1/cluster").await?;
-    client.post::<Option<()>>("/v1/cluster/leave", &LeaveRequest { force }).await?;
+    let before = client.call(&routes::CLUSTER, [], &()).await?;
+    client.call(&routes::LEAVE_CLUSTER, [], &LeaveRequest { force }).await?;
     if !wait_for_membership(&client, |view| view.id != before.id && !view.open).await {
         let message = format!("this host left cluster {}, but its agent has not restarted yet", before.id);
         return Err(Failure::new(Exit::Failed, message).hint("check the agent's log").into());
@@ -172,12 +174,12 @@ async fn token(settings: &Settings, args: ClusterToken) -> Result<()> {
     let client = connect(settings)?;
     let role: Role = args.role.parse().map_err(|e: orch_spec::role::UnknownRole| Failure::usage(e.to_string()))?;
     if args.revoke {
-        client.delete::<Option<()>>(&format!("/v1/cluster/tokens?role={role}")).await?;
+        client.call(&routes::REVOKE_TOKENS, [], &RoleQuery { role }).await?;
         printer::message(&format!("all {role} join tokens are revoked"));
         return Ok(());
     }
     let request = TokenRequest { role, rotate: args.rotate, life: Some(parse_duration(&args.ttl)?), once: args.once };
-    let made: TokenText = client.post("/v1/cluster/tokens", &request).await?;
+    let made = client.call(&routes::CREATE_TOKEN, [], &request).await?;
     if settings.quiet {
         printer::line(&made.token);
     } else {
@@ -188,7 +190,7 @@ async fn token(settings: &Settings, args: ClusterToken) -> Result<()> {
 }
 
 async fn info(settings: &Settings, format: &str) -> Result<()> {
-    let view: ClusterView = connect(settings)?.get("/v1/cluster").await?;
+    let view = connect(settings)?.call(&routes::CLUSTER, [], &()).await?;
     if format == "json" {
         return printer::json(&view);
     }
@@ -249,14 +251,14 @@ async fn clients(settings: &Settings, command: ClientCommand) -> Result<Exit> {
             };
             let folder = out.unwrap_or_else(|| PathBuf::from(&name));
             let request = ClientRequest { name, role, life, stacks: stacks.into_iter().collect() };
-            let made: ClientCertificate = client.post("/v1/cluster/clients", &request).await?;
+            let made = client.call(&routes::CREATE_CLIENT, [], &request).await?;
             write(&folder, &made).with_context(|| format!("write the certificate to {}", folder.display()))?;
             printer::line(&made.name);
             let manager = made.managers.first().cloned().unwrap_or_default();
             printer::message(&format!("use it with ORCH_CERT_PATH={} orch --host tcp://{manager} …", folder.display()));
         }
         ClientCommand::Ls(list) => {
-            let views: Vec<ClientView> = client.get("/v1/cluster/clients").await?;
+            let views = client.call(&routes::CLIENTS, [], &()).await?;
             let cells = |view: &ClientView| {
                 let stacks: Vec<&str> = view.stacks.iter().map(String::as_str).collect();
                 let stacks = if stacks.is_empty() { "all".to_owned() } else { stacks.join(", ") };
@@ -267,10 +269,10 @@ async fn clients(settings: &Settings, command: ClientCommand) -> Result<Exit> {
             printer::listing(&format, settings.quiet, &views, &titles, cells, |view| view.name.clone())?;
         }
         ClientCommand::Rm { names } => {
-            let views: Vec<ClientView> = client.get("/v1/cluster/clients").await?;
+            let views = client.call(&routes::CLIENTS, [], &()).await?;
             let names: Vec<String> = names.iter().flat_map(|name| matching_certificates(&views, name)).collect();
             return each::each(settings, &names, async |name| {
-                client.delete::<Option<()>>(&format!("/v1/cluster/clients/{}", escape(name))).await?;
+                client.call(&routes::REVOKE_CLIENT, [name], &()).await?;
                 printer::line(name);
                 Ok(())
             })

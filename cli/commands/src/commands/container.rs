@@ -6,8 +6,11 @@ mod run;
 
 use anyhow::Result;
 use orch_api::client::{Client, escape};
-use orch_api::control::{ActRequest, Action, ApplyResponse, DesiredRequest, IndexResponse, TaskView};
-use orch_api::node::{ContainerView, PruneRequest, StopRequest};
+use orch_api::control::{ActRequest, Action, DesiredRequest};
+use orch_api::node::{ContainerView, PruneRequest, StopRequest, WaitQuery};
+use orch_api::query::{ContainerListQuery, ContainerRemovalQuery};
+use orch_api::route::Call;
+use orch_api::routes;
 use orch_spec::assignment::{DesiredTask, TaskState};
 
 use super::lookup::container_view;
@@ -39,8 +42,8 @@ pub(super) async fn run(settings: &Settings, command: ContainerCommand) -> Resul
         ContainerCommand::Inspect { format, containers } => {
             let client = connect(settings)?;
             each::inspect(settings, &format, &containers, async |container| {
-                let path = format!("/v1/containers/{}/inspect", escape(container));
-                let found: serde_json::Value = client.get(&path).await?;
+                let found =
+                    client.call(&routes::INSPECT_CONTAINER.read_as::<serde_json::Value>(), [container], &()).await?;
                 docker::with_fields(&client, &format, &format!("/containers/{}/json", escape(container)), found).await
             })
             .await
@@ -78,7 +81,7 @@ pub(super) async fn run(settings: &Settings, command: ContainerCommand) -> Resul
         ContainerCommand::Stats { no_stream, list, containers } => {
             let client = connect(settings)?;
             let containers = if containers.is_empty() {
-                let views: Vec<ContainerView> = client.get("/v1/containers").await?;
+                let views = client.call(&routes::CONTAINERS, [], &ContainerListQuery::default()).await?;
                 views.into_iter().map(|v| v.id).collect()
             } else {
                 containers
@@ -92,7 +95,7 @@ pub(super) async fn run(settings: &Settings, command: ContainerCommand) -> Resul
         ContainerCommand::Wait { containers } => {
             let client = connect(settings)?;
             each::each(settings, &containers, async |container| {
-                let code: i32 = client.post(&format!("/v1/containers/{}/wait", escape(container)), &()).await?;
+                let code = client.call(&routes::WAIT_FOR_CONTAINER, [container], &WaitQuery::default()).await?;
                 printer::line(&code.to_string());
                 Ok(())
             })
@@ -112,7 +115,7 @@ pub(super) async fn run(settings: &Settings, command: ContainerCommand) -> Resul
 async fn ls(settings: &Settings, args: ContainerLs) -> Result<Exit> {
     let format = Format::parse(&args.list.format)?;
     let client = connect(settings)?;
-    let views: Vec<ContainerView> = client.get(&format!("/v1/containers?all={}", args.all)).await?;
+    let views = client.call(&routes::CONTAINERS, [], &ContainerListQuery { all: args.all }).await?;
     let cells = |v: &ContainerView| {
         let mut status = state_name(v.state);
         if matches!(v.state, TaskState::Exited | TaskState::Restarting) {
@@ -143,14 +146,15 @@ enum Change {
 }
 
 impl Change {
-    fn verb(self) -> &'static str {
+    /// The request to the node of the container.
+    fn call(self, id: &str, request: &StopRequest) -> Call<()> {
         match self {
-            Self::Start => "start",
-            Self::Stop => "stop",
-            Self::Restart => "restart",
-            Self::Kill => "kill",
-            Self::Pause => "pause",
-            Self::Unpause => "unpause",
+            Self::Start => routes::START_CONTAINER.with([id], &()),
+            Self::Stop => routes::STOP_CONTAINER.with([id], request),
+            Self::Restart => routes::RESTART_CONTAINER.with([id], request),
+            Self::Kill => routes::KILL_CONTAINER.with([id], request),
+            Self::Pause => routes::PAUSE_CONTAINER.with([id], &()),
+            Self::Unpause => routes::UNPAUSE_CONTAINER.with([id], &()),
         }
     }
 
@@ -177,10 +181,7 @@ async fn change(settings: &Settings, containers: &[String], what: Change, reques
         let view = container_view(&client, container).await?;
         match what.action(request.signal.as_deref()).filter(|_| !view.stack.is_empty()) {
             Some(action) => act_on_task(&client, &view, action, request).await?,
-            None => {
-                let path = format!("/v1/containers/{}/{}", escape(&view.id), what.verb());
-                client.post::<serde_json::Value>(&path, request).await?;
-            }
+            None => client.send(what.call(&view.id, request)).await?,
         }
         Ok(())
     };
@@ -210,9 +211,9 @@ async fn act_on_task(client: &Client, view: &ContainerView, action: Action, stop
     if matches!(action, Action::Pause | Action::Kill) && !matches!(view.state, TaskState::Running | TaskState::Paused) {
         return Err(Failure::new(Exit::Failed, format!("container {} is not running", view.name)).into());
     }
-    let get_task = async || client.get::<TaskView>(&format!("/v1/tasks/{}", escape(&view.task))).await;
+    let get_task = async || client.call(&routes::TASK, [&view.task], &()).await;
     let before = get_task().await?.status.started_at;
-    client.post::<ApplyResponse>(&format!("/v1/stacks/{}/act", escape(&view.stack)), &request).await?;
+    client.call(&routes::ACT_ON_STACK, [&view.stack], &request).await?;
     let reached = |state: TaskState| match action {
         Action::Stop | Action::Kill => {
             matches!(state, TaskState::Exited | TaskState::Created | TaskState::Failed | TaskState::Removed)
@@ -255,12 +256,12 @@ async fn remove(settings: &Settings, args: ContainerRm) -> Result<Exit> {
             return Err(Failure::new(Exit::Failed, message).hint("stop it first, or use `rm -f`").into());
         }
         if view.stack.is_empty() {
-            let path = format!("/v1/containers/{}?force={}&volumes={}", view.id, args.force, args.volumes);
-            client.delete::<()>(&path).await?;
+            let query = ContainerRemovalQuery { force: args.force, volumes: args.volumes };
+            client.call(&routes::REMOVE_CONTAINER, [&view.id], &query).await?;
         } else {
             let desired = DesiredTask::Removed;
             let request = DesiredRequest { desired, timeout: Some(0), signal: None, remove_volumes: args.volumes };
-            client.post::<IndexResponse>(&format!("/v1/tasks/{}/desired", escape(&view.task)), &request).await?;
+            client.call(&routes::SET_TASK_DESIRED, [&view.task], &request).await?;
             while container_view(&client, &view.id).await.is_ok() {
                 tokio::time::sleep(CONTAINER_POLL_INTERVAL).await;
             }

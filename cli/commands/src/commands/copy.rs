@@ -5,12 +5,11 @@ use std::os::unix::fs::FileTypeExt;
 use std::path::{Component, Path, PathBuf};
 
 use anyhow::{Context, Result};
-use hyper::Method;
 use orch_api::client::Client;
+use orch_api::query::{PathQuery, UnpackQuery};
+use orch_api::routes;
 
 mod link;
-
-use orch_api::client::escape;
 
 use super::chunks::chunks;
 use super::stack::act;
@@ -96,7 +95,7 @@ pub(super) async fn containers(
 
 async fn copy_out(client: &Client, container: &str, path: &str, to: Side, follow: bool) -> Result<Exit> {
     let source = if follow { link::resolve(client, container, path).await? } else { path.to_owned() };
-    let mut archive = client.download(&link::archive(container, &source)).await?;
+    let mut archive = client.send(link::archive(container, &source)).await?;
     let destination = match to {
         Side::Container(..) => return Err(Failure::usage("cannot copy from container to container").into()),
         Side::Stream => {
@@ -254,14 +253,14 @@ fn check_for_links(base: &Path, target: &Path) -> Result<()> {
 }
 
 async fn copy_in(client: &Client, from: &Side, container: &str, path: &str, archive: bool, follow: bool) -> Result<()> {
-    let url = |directory: &str, follow: bool| {
-        let (container, directory) = (escape(container), escape(directory));
-        format!("/v1/containers/{container}/archive?path={directory}&owners={archive}&follow={follow}")
+    let unpack = |directory: &str, follow: bool| {
+        let query = UnpackQuery { path: directory.to_owned(), owners: archive, follow, ..UnpackQuery::default() };
+        routes::WRITE_ARCHIVE.with([container], &query)
     };
     match from {
         Side::Container(..) => Err(Failure::usage("cannot copy from container to container").into()),
         Side::Stream => {
-            client.upload::<(), _>(Method::PUT, &url(path, false), chunks(tokio::io::stdin())).await?;
+            client.upload(unpack(path, false), chunks(tokio::io::stdin())).await?;
             Ok(())
         }
         Side::Local(source) => {
@@ -272,9 +271,9 @@ async fn copy_in(client: &Client, from: &Side, container: &str, path: &str, arch
             let named = named.or_else(|| source.canonicalize().ok()?.file_name().map(std::ffi::OsStr::to_owned));
             let name = named.unwrap_or_default().to_string_lossy().into_owned();
             let source = if follow || content { source.canonicalize()? } else { source.clone() };
-            let query = format!("/v1/containers/{}/archive/directory?path={}", escape(container), escape(path));
+            let query = PathQuery { path: path.to_owned(), follow: false };
             // In an existing directory the source keeps its name, else it gets the name of the destination.
-            let is_directory = client.get::<bool>(&query).await?;
+            let is_directory = client.call(&routes::IS_DIRECTORY, [container], &query).await?;
             let (directory, name) = if is_directory {
                 (path.to_owned(), if content { ".".to_owned() } else { name })
             } else if path.ends_with('/') {
@@ -288,7 +287,7 @@ async fn copy_in(client: &Client, from: &Side, container: &str, path: &str, arch
             let pack = std::thread::spawn(move || pack(writer, &source, &packed));
             let file = tokio::fs::File::from_std(std::fs::File::from(std::os::fd::OwnedFd::from(reader)));
             // A link at the destination is followed, as with `docker cp`.
-            client.upload::<(), _>(Method::PUT, &url(&directory, !is_directory), chunks(file)).await?;
+            client.upload(unpack(&directory, !is_directory), chunks(file)).await?;
             pack.join().map_err(|_| anyhow::anyhow!("packing failed unexpectedly"))?
         }
     }

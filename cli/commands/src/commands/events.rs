@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 
 use anyhow::Result;
-use orch_api::client::{Client, escape};
+use orch_api::client::Client;
 use orch_api::control::Event;
+use orch_api::query::ClusterEventQuery;
+use orch_api::routes;
 
 use super::docker_names::Actor;
 use super::logs;
@@ -26,14 +28,10 @@ pub(super) async fn run(settings: &Settings, args: Events) -> Result<Exit> {
     let since = since.map(|since| since.parse::<jiff::Timestamp>()).transpose()?;
     let left = until.map(|until| until.duration_since(jiff::Timestamp::now()));
     let over = left.is_some_and(|left| !left.is_positive());
-    let mut path = format!("/v1/events?follow={}", !args.no_follow && !over);
-    if let Some(index) = args.since_index.or((since.is_some() || over).then_some(0)) {
-        path.push_str(&format!("&since_index={index}"));
-    }
-    let stack = stack.map(|stack| format!("&stack={}", escape(&stack))).unwrap_or_default();
-    path.push_str(&stack);
-    let mut events = client.lines::<Event>(&path).await?;
-    let mut containers = if as_json { Containers::known(&client, &stack).await? } else { Containers::default() };
+    let since_index = args.since_index.or((since.is_some() || over).then_some(0));
+    let query = ClusterEventQuery { since_index, follow: !args.no_follow && !over, stack };
+    let mut events = client.call(&routes::EVENTS, [], &query).await?;
+    let mut containers = if as_json { Containers::known(&client, query.stack).await? } else { Containers::default() };
     let wait = left.and_then(|left| std::time::Duration::try_from(left).ok()).filter(|_| !over);
     let end = tokio::time::sleep(wait.unwrap_or_default());
     tokio::pin!(end);
@@ -88,9 +86,10 @@ struct Containers {
 
 impl Containers {
     /// Reads the mapping from all past events.
-    async fn known(client: &Client, stack: &str) -> Result<Self> {
+    async fn known(client: &Client, stack: Option<String>) -> Result<Self> {
         let mut containers = Self::default();
-        let mut events = client.lines::<Event>(&format!("/v1/events?follow=false&since_index=0{stack}")).await?;
+        let query = ClusterEventQuery { since_index: Some(0), follow: false, stack };
+        let mut events = client.call(&routes::EVENTS, [], &query).await?;
         while let Some(event) = events.next().await? {
             containers.container_id(&event);
         }

@@ -7,9 +7,11 @@ mod output;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result};
-use hyper::Method;
-use orch_api::client::{Client, escape};
+use orch_api::client::Client;
 use orch_api::node::{ImageView, PruneRequest};
+use orch_api::query::{ImageImportQuery, ImageListQuery, ImageQuery, ImageRemovalQuery, ImagesQuery, TagQuery};
+use orch_api::route::Call;
+use orch_api::routes;
 
 use super::chunks::chunks;
 use super::download::write_archive;
@@ -24,13 +26,13 @@ use crate::settings::Settings;
 use crate::terminal::confirmed;
 use crate::units::size;
 
-async fn send<T: serde::de::DeserializeOwned>(client: &Client, path: &str, file: Option<&PathBuf>) -> Result<T> {
+async fn send<T: serde::de::DeserializeOwned>(client: &Client, call: Call<T>, file: Option<&PathBuf>) -> Result<T> {
     Ok(match file {
         Some(file) => {
             let opened = tokio::fs::File::open(file).await.with_context(|| format!("open {}", file.display()))?;
-            client.upload(Method::POST, path, chunks(opened)).await?
+            client.upload(call, chunks(opened)).await?
         }
-        None => client.upload(Method::POST, path, chunks(tokio::io::stdin())).await?,
+        None => client.upload(call, chunks(tokio::io::stdin())).await?,
     })
 }
 
@@ -58,19 +60,24 @@ pub(super) async fn run(settings: &Settings, command: ImageCommand) -> Result<Ex
         ImageCommand::Push(args) => return push::images(settings, &client, args).await,
         ImageCommand::Search(args) => return outdated::search(settings, &client, args).await,
         ImageCommand::Import { change, message, platform, file, reference } => {
-            let mut path = format!("/v1/images/import?reference={}", escape(&reference));
-            change.iter().for_each(|c| path.push_str(&format!("&change={}", escape(c))));
-            message.iter().for_each(|m| path.push_str(&format!("&message={}", escape(m))));
-            platform.iter().for_each(|p| path.push_str(&format!("&platform={}", escape(p))));
-            let image: ImageView = if file.starts_with("http://") || file.starts_with("https://") {
-                client.post(&format!("{path}&url={}", escape(&file)), &()).await?
+            let is_url = file.starts_with("http://") || file.starts_with("https://");
+            let query = ImageImportQuery {
+                reference: Some(reference),
+                message,
+                platform,
+                change,
+                url: is_url.then(|| file.clone()),
+            };
+            let import = routes::IMPORT_IMAGE.with([], &query);
+            let image = if is_url {
+                client.send(import).await?
             } else {
-                send(&client, &path, (file != "-").then(|| PathBuf::from(file)).as_ref()).await?
+                send(&client, import, (file != "-").then(|| PathBuf::from(file)).as_ref()).await?
             };
             printer::line(&image.id);
         }
         ImageCommand::Load { input } => {
-            let images: Vec<ImageView> = send(&client, "/v1/images/load", input.as_ref()).await?;
+            let images = send(&client, routes::LOAD_IMAGES.with([], &()), input.as_ref()).await?;
             for image in images {
                 let name = image.references.first().cloned().unwrap_or_else(|| image.id.clone());
                 printer::line(&format!("loaded image: {name}"));
@@ -79,8 +86,8 @@ pub(super) async fn run(settings: &Settings, command: ImageCommand) -> Result<Ex
         ImageCommand::Save { output, images } => save(&client, output, &images).await?,
         ImageCommand::Rm { force, images } => {
             return each::each(settings, &images, async |image| {
-                let path = format!("/v1/image?name={}&force={force}", escape(image));
-                let removed: Vec<String> = client.delete(&path).await?;
+                let query = ImageRemovalQuery { name: image.to_owned(), force };
+                let removed = client.call(&routes::REMOVE_IMAGE, [], &query).await?;
                 removed.iter().for_each(|line| printer::line(line));
                 Ok(())
             })
@@ -88,17 +95,16 @@ pub(super) async fn run(settings: &Settings, command: ImageCommand) -> Result<Ex
         }
         ImageCommand::Inspect { format, images } => {
             return each::inspect(settings, &format, &images, async |image| {
-                Ok(client.get::<serde_json::Value>(&format!("/v1/image?name={}", escape(image))).await?)
+                Ok(client.call(&routes::INSPECT_IMAGE, [], &ImageQuery::new(image)).await?)
             })
             .await;
         }
         ImageCommand::Tag { source, target } => {
-            let path = format!("/v1/image/tag?name={}&target={}", escape(&source), escape(&target));
-            client.post::<()>(&path, &()).await?;
+            client.call(&routes::TAG_IMAGE, [], &TagQuery { name: source, target }).await?;
         }
         ImageCommand::History { list, image } => {
-            let path = format!("/v1/image/history?name={}", escape(&image));
-            let layers: Vec<serde_json::Value> = client.get(&path).await?;
+            let layers: Vec<serde_json::Value> =
+                client.call(&routes::IMAGE_HISTORY, [], &ImageQuery::new(&image)).await?;
             let text = |v: &serde_json::Value, key: &str| v[key].as_str().unwrap_or_default().to_owned();
             let cells = |v: &serde_json::Value| {
                 vec![
@@ -130,13 +136,13 @@ pub(super) async fn run(settings: &Settings, command: ImageCommand) -> Result<Ex
 /// to commands that run there.
 async fn images_to_list(client: &Client, quiet: bool, format: &Format) -> Result<Vec<ImageView>> {
     if quiet {
-        return Ok(client.get("/v1/images").await?);
+        return Ok(client.call(&routes::IMAGES, [], &ImageListQuery::default()).await?);
     }
-    let everywhere: Vec<ImageView> = client.get("/v1/images?all_nodes=true").await?;
+    let everywhere = client.call(&routes::IMAGES, [], &ImageListQuery { all_nodes: true }).await?;
     if matches!(format, Format::Table | Format::Columns(_)) {
         return Ok(everywhere);
     }
-    let mut here: Vec<ImageView> = client.get("/v1/images").await?;
+    let mut here = client.call(&routes::IMAGES, [], &ImageListQuery::default()).await?;
     for image in &mut here {
         let known = everywhere.iter().find(|other| other.id == image.id);
         image.nodes = known.map(|known| known.nodes.clone()).unwrap_or_default();
@@ -146,10 +152,9 @@ async fn images_to_list(client: &Client, quiet: bool, format: &Format) -> Result
 
 async fn save(client: &Client, output: Option<PathBuf>, images: &[String]) -> Result<()> {
     use std::io::IsTerminal;
-    let names: Vec<String> = images.iter().map(|i| format!("name={}", escape(i))).collect();
     if output.is_none() && std::io::stdout().is_terminal() {
         return Err(Failure::usage("refusing to write an archive to a terminal").hint("use -o FILE, or a pipe").into());
     }
-    let archive = client.download(&format!("/v1/images/save?{}", names.join("&"))).await?;
+    let archive = client.call(&routes::SAVE_IMAGES, [], &ImagesQuery { name: images.to_vec() }).await?;
     write_archive(archive, output.as_deref()).await
 }

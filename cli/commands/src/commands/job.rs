@@ -3,9 +3,11 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use orch_api::client::{Client, escape};
-use orch_api::control::{ApplyResponse, DownRequest, ServiceView};
-use orch_api::job::{JobRunResponse, JobRunView, ScheduleView};
+use orch_api::client::Client;
+use orch_api::control::{DownRequest, ServiceView};
+use orch_api::job::{JobRunView, ScheduleView};
+use orch_api::query::ServiceQuery;
+use orch_api::routes;
 use serde::Serialize;
 use tokio::time::Instant;
 
@@ -66,7 +68,7 @@ struct Run {
 
 impl Job {
     async fn all(client: &Client) -> Result<Vec<Self>> {
-        let services: Vec<ServiceView> = client.get("/v1/services").await?;
+        let services = client.call(&routes::SERVICES, [], &ServiceQuery::default()).await?;
         let of_job = |service: &ServiceView| Some((service.clone(), service.job.clone()?));
         let (mut jobs, mut runs) = (Vec::new(), Vec::new());
         for (service, job) in services.iter().filter_map(of_job) {
@@ -153,7 +155,7 @@ fn print_runs(settings: &Settings, format: &str, runs: &[Run]) -> Result<()> {
 async fn start(settings: &Settings, client: &Client, args: JobRun) -> Result<Exit> {
     let deadline = args.wait_timeout.map(|seconds| Instant::now() + Duration::from_secs(seconds));
     let job = Job::find(client, &args.job).await?;
-    let done: JobRunResponse = client.post(&format!("/v1/services/{}/run", escape(&job.id)), &()).await?;
+    let done = client.call(&routes::RUN_JOB, [&job.id], &()).await?;
     done.warnings.iter().for_each(|warning| printer::message(&format!("warning: {warning}")));
     let find = async || -> Result<Run> {
         let job = Job::find(client, &job.id).await?;
@@ -222,7 +224,7 @@ async fn remove(client: &Client, name: &str, numbers: &[u64], force: bool) -> Re
     }
     // With their anonymous volumes.
     let request = DownRequest { services, volumes: true, ..DownRequest::default() };
-    let _: ApplyResponse = client.post(&format!("/v1/stacks/{}/down", escape(&job.stack)), &request).await?;
+    client.call(&routes::REMOVE_STACK, [&job.stack], &request).await?;
     numbers.iter().for_each(|number| printer::line(&number.to_string()));
     Ok(())
 }

@@ -4,7 +4,8 @@ use std::io::{BufRead, IsTerminal, Read, Write};
 
 use anyhow::Result;
 use orch_api::error::chain;
-use orch_api::registry::{LoginRequest, LoginResponse, RegistryLogin};
+use orch_api::registry::{LoginRequest, RegistryLogin};
+use orch_api::routes;
 
 use super::each::Failures;
 use crate::args::{Login, Logout};
@@ -30,7 +31,7 @@ pub(super) async fn login(settings: &Settings, args: Login) -> Result<Exit> {
     let (username, secret) = ask(&server, args)?;
     let mut login = RegistryLogin { server: server.to_string(), username, secret, identity_token: false };
     let request = LoginRequest { login: login.clone() };
-    let answer: LoginResponse = client.post("/v1/registry/login", &request).await?;
+    let answer = client.call(&routes::REGISTRY_LOGIN, [], &request).await?;
     if !answer.identity_token.is_empty() {
         login.secret = answer.identity_token;
         login.identity_token = true;

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use orch_api::client::escape;
-use orch_api::control::{ServiceView, StackChange, StackView};
-use orch_api::node::LogLine;
+use orch_api::control::{ServiceView, StackChange};
+use orch_api::node::{FollowEnd, LogQuery};
+use orch_api::routes;
 use orch_spec::assignment::DesiredTask;
 use tokio::time::Instant;
 
@@ -23,22 +23,16 @@ use crate::{printer, stack_file};
 const STOPPED_STACK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Builds the query for a selection of log lines.
-fn query(select: &LogSelection) -> Result<String, Failure> {
-    let mut parts = vec![format!("follow={}", select.follow)];
-    match select.tail.as_str() {
-        "all" | "-1" => {}
+fn query(select: &LogSelection) -> Result<LogQuery, Failure> {
+    let tail = match select.tail.as_str() {
+        "all" | "-1" => None,
         text => {
-            let number: u64 =
-                text.parse().map_err(|_| Failure::usage(format!("--tail {text}: use a number of lines or `all`")))?;
-            parts.push(format!("tail={number}"));
+            Some(text.parse().map_err(|_| Failure::usage(format!("--tail {text}: use a number of lines or `all`")))?)
         }
-    }
-    for (key, text) in [("since", &select.since), ("until", &select.until)] {
-        if let Some(text) = text {
-            parts.push(format!("{key}={}", escape(&parse_time(key, text)?)));
-        }
-    }
-    Ok(parts.join("&"))
+    };
+    let time = |flag, text: &Option<String>| text.as_deref().map(|text| parse_time(flag, text)).transpose();
+    let (since, until) = (time("since", &select.since)?, time("until", &select.until)?);
+    Ok(LogQuery { follow: select.follow, tail, since, until, until_end: FollowEnd::Exit })
 }
 
 /// Parses a time: RFC 3339, a local date with or without a time of day, seconds since the epoch, or a duration ago (`10m`, `1h30m`).
@@ -71,13 +65,13 @@ pub(super) async fn stack(settings: &Settings, args: Logs) -> Result<Exit> {
 pub(super) async fn print_stack_logs(settings: &Settings, stack: &str, mut args: Logs) -> Result<Exit> {
     let client = connect(settings)?;
     // A stopped container may be started again, so its log is followed until it is removed.
-    let query = query(&args.select)? + "&until_end=removal";
+    let query = LogQuery { until_end: FollowEnd::Removal, ..query(&args.select)? };
     let style = Style {
         prefix: !args.no_log_prefix,
         color: settings.color_stdout && !args.no_color,
         timestamps: args.timestamps,
     };
-    let view: StackView = client.get(&format!("/v1/stacks/{}", escape(stack))).await?;
+    let view = client.call(&routes::STACK, [stack], &()).await?;
     super::stack::act::check_services(&view, &args.services)?;
     // A job includes its runs.
     let is_run = |service: &&ServiceView| {
@@ -112,7 +106,7 @@ pub(super) async fn print_stack_logs(settings: &Settings, stack: &str, mut args:
                 }
                 let tasks = || observed.tasks.values().filter(|task| wanted(&task.service, task.slot));
                 for task in tasks().filter(|task| !task.status.container.is_empty()) {
-                    let query = "follow=true&until_end=removal";
+                    let query = &LogQuery { follow: true, until_end: FollowEnd::Removal, ..LogQuery::default() };
                     collector.add_query(&task.service, task.slot, &task.status.container, query);
                 }
                 end = match tasks().all(|task| has_finished(task) && !task.again) {
@@ -135,8 +129,7 @@ pub(super) async fn print_stack_logs(settings: &Settings, stack: &str, mut args:
 /// `container logs`: stdout goes to stdout, stderr to stderr.
 pub(super) async fn container(settings: &Settings, args: ContainerLogs) -> Result<Exit> {
     let client = connect(settings)?;
-    let path = format!("/v1/containers/{}/logs?{}", escape(&args.container), query(&args.select)?);
-    let mut log = client.lines::<LogLine>(&path).await?;
+    let mut log = client.call(&routes::CONTAINER_LOGS, [&args.container], &query(&args.select)?).await?;
     while let Some(line) = log.next().await? {
         let text = if args.timestamps { format!("{} {}", line.time, line.log) } else { line.log };
         if line.stream == "stderr" {

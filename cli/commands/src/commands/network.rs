@@ -4,9 +4,10 @@ use std::net::IpAddr;
 
 use anyhow::Result;
 use orch_api::client::{Client, ClientError, escape};
-use orch_api::control::{AddressResponse, IndexResponse, NetworkConnect, NetworkCreate, NetworkView};
+use orch_api::control::{NetworkConnect, NetworkCreate, NetworkView};
+use orch_api::error::ErrorCode;
 use orch_api::node::ContainerView;
-use serde_json::Value;
+use orch_api::routes;
 
 use super::container::CONTAINER_POLL_INTERVAL;
 use super::lookup::container_view;
@@ -24,7 +25,7 @@ pub(super) async fn run(settings: &Settings, command: NetworkCommand) -> Result<
     let client = connect::connect(settings)?;
     match command {
         NetworkCommand::Ls(list) => {
-            let networks: Vec<NetworkView> = client.get("/v1/networks").await?;
+            let networks = client.call(&routes::NETWORKS, [], &()).await?;
             let cells = |n: &NetworkView| {
                 let subnets =
                     [n.subnet4.clone(), n.subnet6.clone()].into_iter().flatten().collect::<Vec<_>>().join(", ");
@@ -53,19 +54,19 @@ pub(super) async fn run(settings: &Settings, command: NetworkCommand) -> Result<
                 enable_ipv6: ipv6,
                 labels: labels(&label),
             };
-            let made: NetworkView = client.post("/v1/networks", &request).await?;
+            let made = client.call(&routes::CREATE_NETWORK, [], &request).await?;
             printer::line(&made.name);
         }
         NetworkCommand::Inspect { format, networks } => {
             return each::inspect(settings, &format, &networks, async |name| {
-                let found: serde_json::Value = client.get(&format!("/v1/networks/{}", escape(name))).await?;
+                let found = client.call(&routes::NETWORK.read_as::<serde_json::Value>(), [name], &()).await?;
                 docker::with_fields(&client, &format, &format!("/networks/{}", escape(name)), found).await
             })
             .await;
         }
         NetworkCommand::Rm { networks } => {
             return each::each(settings, &networks, async |name| {
-                client.delete::<IndexResponse>(&format!("/v1/networks/{}", escape(name))).await?;
+                client.call(&routes::REMOVE_NETWORK, [name], &()).await?;
                 printer::line(name);
                 Ok(())
             })
@@ -88,9 +89,9 @@ pub(super) async fn run(settings: &Settings, command: NetworkCommand) -> Result<
             if !force && !confirmed("Remove all unused networks that belong to no stack?") {
                 return Err(Failure::new(Exit::Failed, "nothing removed").hint("answer y, or use -f").into());
             }
-            let networks: Vec<NetworkView> = client.get("/v1/networks").await?;
+            let networks = client.call(&routes::NETWORKS, [], &()).await?;
             for network in networks.iter().filter(|n| n.stack.is_empty() && n.endpoints.is_empty()) {
-                client.delete::<IndexResponse>(&format!("/v1/networks/{}", escape(&network.name))).await?;
+                client.call(&routes::REMOVE_NETWORK, [&network.name], &()).await?;
                 printer::line(&network.name);
             }
         }
@@ -118,9 +119,9 @@ async fn connect(client: &Client, container: &str, request: &NetworkConnect) -> 
     let view = container_view(client, container).await?;
     let network = &request.network;
     if view.stack.is_empty() {
-        client.post::<Value>(&format!("/v1/containers/{}/networks", escape(&view.id)), request).await?;
+        client.call(&routes::CONNECT_CONTAINER, [&view.id], request).await?;
     } else {
-        client.post::<AddressResponse>(&format!("/v1/tasks/{}/networks", escape(&view.task)), request).await?;
+        client.call(&routes::CONNECT_TASK, [&view.task], request).await?;
     }
     loop {
         let now = container_view(client, &view.id).await?;
@@ -139,7 +140,7 @@ async fn connect(client: &Client, container: &str, request: &NetworkConnect) -> 
 
 async fn disconnect(client: &Client, container: &str, network: &str, force: bool) -> Result<()> {
     let view = match container_view(client, container).await {
-        Err(ClientError::Refused(detail)) if force && detail.code == "not_found" => return Ok(()),
+        Err(ClientError::Refused(detail)) if force && detail.code == ErrorCode::NotFound => return Ok(()),
         found => found?,
     };
     if force && !view.networks.contains_key(network) {
@@ -154,11 +155,9 @@ async fn disconnect(client: &Client, container: &str, network: &str, force: bool
 
 async fn leave(client: &Client, view: &ContainerView, network: &str) -> Result<()> {
     if view.stack.is_empty() {
-        client.delete::<Value>(&format!("/v1/containers/{}/networks/{}", escape(&view.id), escape(network))).await?;
+        client.call(&routes::DISCONNECT_CONTAINER, [&view.id, network], &()).await?;
     } else {
-        client
-            .delete::<IndexResponse>(&format!("/v1/tasks/{}/networks/{}", escape(&view.task), escape(network)))
-            .await?;
+        client.call(&routes::DISCONNECT_TASK, [&view.task, network], &()).await?;
     }
     Ok(())
 }

@@ -6,8 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::Result;
-use orch_api::client::{Client, ClientError, escape};
-use orch_api::control::{IndexResponse, NodeView, TaskView};
+use orch_api::client::{Client, ClientError};
+use orch_api::control::NodeView;
+use orch_api::error::ErrorCode;
+use orch_api::query::{ForceQuery, TaskQuery};
+use orch_api::routes;
 use orch_api::service::NodeUpdate;
 use serde::Serialize;
 
@@ -32,7 +35,9 @@ pub(super) async fn run(settings: &Settings, command: NodeCommand) -> Result<Exi
             let mut tasks = Vec::new();
             let found = each::each(settings, &nodes, async |name| {
                 let node = get(&client, name).await?;
-                let all: Vec<TaskView> = client.get(&format!("/v1/tasks?node={}", escape(&node.id))).await?;
+                let all = client
+                    .call(&routes::TASKS, [], &TaskQuery { node: Some(node.id.clone()), ..TaskQuery::default() })
+                    .await?;
                 tasks.extend(all);
                 Ok(())
             })
@@ -58,7 +63,7 @@ pub(super) async fn run(settings: &Settings, command: NodeCommand) -> Result<Exi
         NodeCommand::Demote { nodes } => return set_role(settings, &client, &nodes, "worker").await,
         NodeCommand::Rm { force, nodes } => {
             return each::each(settings, &nodes, async |name| {
-                client.delete::<IndexResponse>(&format!("/v1/nodes/{}?force={force}", escape(name))).await?;
+                client.call(&routes::REMOVE_NODE, [name], &ForceQuery { force }).await?;
                 printer::line(name);
                 Ok(())
             })
@@ -95,7 +100,7 @@ struct Row {
 }
 
 async fn ls(settings: &Settings, client: &Client, format: &str) -> Result<()> {
-    let nodes: Vec<NodeView> = client.get("/v1/nodes").await?;
+    let nodes = client.call(&routes::NODES, [], &()).await?;
     let rows: Vec<Row> = nodes
         .into_iter()
         .map(|node| Row {
@@ -104,7 +109,7 @@ async fn ls(settings: &Settings, client: &Client, format: &str) -> Result<()> {
             address: node.address,
             role: node.role,
             leader: node.leader,
-            state: node.state,
+            state: node.state.to_string(),
             availability: node.availability,
             version: node.version,
             rules: node.rules,
@@ -151,11 +156,11 @@ async fn ls(settings: &Settings, client: &Client, format: &str) -> Result<()> {
 }
 
 async fn get(client: &Client, name: &str) -> Result<NodeView> {
-    Ok(client.get(&format!("/v1/nodes/{}", escape(name))).await?)
+    Ok(client.call(&routes::NODE, [name], &()).await?)
 }
 
 async fn post(client: &Client, name: &str, request: &NodeUpdate) -> Result<NodeView> {
-    Ok(client.post(&format!("/v1/nodes/{}", escape(name)), request).await?)
+    Ok(client.call(&routes::UPDATE_NODE, [name], request).await?)
 }
 
 async fn set_role(settings: &Settings, client: &Client, nodes: &[String], role: &str) -> Result<Exit> {
@@ -163,7 +168,7 @@ async fn set_role(settings: &Settings, client: &Client, nodes: &[String], role: 
     each::each(settings, nodes, async |name| {
         let begun = tokio::time::Instant::now();
         let made = loop {
-            match client.post::<NodeView>(&format!("/v1/nodes/{}", escape(name)), &request).await {
+            match client.call(&routes::UPDATE_NODE, [name], &request).await {
                 Ok(made) => break made,
                 // A leader that is demoted hands over first; the next leader answers.
                 Err(error) if begun.elapsed() < LEADER_CHANGE_TIMEOUT && unavailable(&error) => {
@@ -179,7 +184,7 @@ async fn set_role(settings: &Settings, client: &Client, nodes: &[String], role: 
 }
 
 fn unavailable(error: &ClientError) -> bool {
-    matches!(error, ClientError::Refused(detail) if detail.code == "unavailable")
+    matches!(error, ClientError::Refused(detail) if detail.code == ErrorCode::Unavailable)
 }
 
 fn request(args: NodeUpdateArgs) -> Result<NodeUpdate, Failure> {

@@ -5,8 +5,9 @@ use std::io::Read;
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
-use orch_api::client::{Client, escape};
+use orch_api::client::Client;
 use orch_api::object::{ObjectCreate, ObjectUpdate, ObjectView};
+use orch_api::routes;
 use orch_spec::model::ContentBytes;
 
 use super::{each, service};
@@ -50,11 +51,15 @@ async fn wait_for_services(settings: &Settings, client: &Client, wait: ServiceWa
 /// Runs a `secret` or `config` command; `kind` is `secret` or `config`.
 pub(super) async fn run(settings: &Settings, kind: &str, command: ObjectCommand) -> Result<Exit> {
     let client = connect(settings)?;
-    let all = format!("/v1/{kind}s");
-    let path = |name: &str| format!("/v1/{kind}s/{}", escape(name));
+    let (all, create, show, update, remove) = match kind {
+        "secret" => {
+            (routes::SECRETS, routes::CREATE_SECRET, routes::SECRET, routes::UPDATE_SECRET, routes::REMOVE_SECRET)
+        }
+        _ => (routes::CONFIGS, routes::CREATE_CONFIG, routes::CONFIG, routes::UPDATE_CONFIG, routes::REMOVE_CONFIG),
+    };
     match command {
         ObjectCommand::Ls(list) => {
-            let found: Vec<ObjectView> = client.get(&all).await?;
+            let found = client.call(&all, [], &()).await?;
             let cells = |object: &ObjectView| {
                 let version = object.version.to_string();
                 let used = object.used_by.join(", ");
@@ -66,17 +71,15 @@ pub(super) async fn run(settings: &Settings, kind: &str, command: ObjectCommand)
         }
         ObjectCommand::Create { label, name, file } => {
             let request = ObjectCreate { name, content: content(&file)?, labels: labels(&label) };
-            let made: ObjectView = client.post(&all, &request).await?;
+            let made = client.call(&create, [], &request).await?;
             printer::line(&made.name);
         }
         ObjectCommand::Inspect { format, names } => {
-            return each::inspect(settings, &format, &names, async |name| {
-                Ok(client.get::<ObjectView>(&path(name)).await?)
-            })
-            .await;
+            return each::inspect(settings, &format, &names, async |name| Ok(client.call(&show, [name], &()).await?))
+                .await;
         }
         ObjectCommand::Update { wait, name, file } => {
-            let made: ObjectView = client.post(&path(&name), &ObjectUpdate { content: content(&file)? }).await?;
+            let made = client.call(&update, [&name], &ObjectUpdate { content: content(&file)? }).await?;
             printer::message(&format!("{kind} {name} is at version {}", made.version));
             if !made.used_by.is_empty() && made.changed > 0 {
                 printer::message(&format!("updating its services: {}", made.used_by.join(", ")));
@@ -86,7 +89,7 @@ pub(super) async fn run(settings: &Settings, kind: &str, command: ObjectCommand)
         }
         ObjectCommand::Rm { names } => {
             return each::each(settings, &names, async |name| {
-                client.delete::<()>(&path(name)).await?;
+                client.call(&remove, [name], &()).await?;
                 printer::line(name);
                 Ok(())
             })

@@ -4,11 +4,11 @@ use std::io::IsTerminal;
 use std::sync::Arc;
 
 use anyhow::Result;
-use orch_api::client::{Client, ClientError, escape};
-use orch_api::control::{
-    ApplyOptions, ApplyRequest, ApplyResponse, DesiredRequest, IndexResponse, RunRequest, RunResponse, TaskView,
-};
+use orch_api::client::{Client, ClientError};
+use orch_api::control::{ApplyOptions, ApplyRequest, DesiredRequest, RunRequest, RunResponse, TaskView};
+use orch_api::error::ErrorCode;
 use orch_api::node::{AttachRequest, ExecRequest};
+use orch_api::routes;
 use orch_spec::assignment::{DesiredTask, TaskState};
 use orch_spec::model::ServiceSpec;
 use serde_json::json;
@@ -75,7 +75,7 @@ pub(super) fn variables(files: &[String]) -> Result<Vec<String>> {
 
 /// Runs a command in a container and returns its exit code.
 pub(super) async fn exec_in(client: &Client, container: &str, request: &ExecRequest) -> Result<Exit> {
-    let connection = client.upgrade(&format!("/v1/containers/{}/exec", escape(container)), request).await?;
+    let connection = client.call(&routes::EXEC, [container], request).await?;
     let options = SessionOptions { stdin: request.stdin, tty: request.tty, signals: true, detach_keys: "" };
     Ok(session::run(connection, &options).await?.exit())
 }
@@ -108,7 +108,7 @@ pub(super) async fn attach_to(
     let tty = super::lookup::container_view(client, container).await?.tty;
     let stdin = !options.no_stdin;
     let request = AttachRequest { stdin, size: session::window(), start };
-    let connection = client.upgrade(&format!("/v1/containers/{}/attach", escape(container)), &request).await?;
+    let connection = client.call(&routes::ATTACH, [container], &request).await?;
     let options = SessionOptions { stdin, tty, signals: options.sig_proxy, detach_keys: &options.detach_keys };
     Ok(session::run(connection, &options).await?.exit())
 }
@@ -131,8 +131,7 @@ pub(super) async fn run(settings: &Settings, args: Run) -> Result<Exit> {
     if !args.no_deps && !dependencies.is_empty() {
         let options = ApplyOptions { services: dependencies.clone(), ..ApplyOptions::default() };
         let request = ApplyRequest { spec: loaded.spec.clone(), files: loaded.files.clone(), options };
-        let path = format!("/v1/stacks/{}/apply", escape(&stack));
-        images.provide(settings, &client, async || client.post::<ApplyResponse>(&path, &request).await).await?;
+        images.provide(settings, &client, async || client.call(&routes::APPLY_STACK, [&stack], &request).await).await?;
         let services = Some(dependencies.into_iter().collect());
         let what = Follow {
             stack: &stack,
@@ -161,8 +160,8 @@ pub(super) async fn run(settings: &Settings, args: Run) -> Result<Exit> {
         use_aliases: args.use_aliases,
         remove_ended: args.rm,
     };
-    let path = format!("/v1/stacks/{}/run", escape(&stack));
-    let made: RunResponse = images.provide(settings, &client, async || client.post(&path, &request).await).await?;
+    let made: RunResponse =
+        images.provide(settings, &client, async || client.call(&routes::RUN_ONE_OFF, [&stack], &request).await).await?;
     let created = wait_created(&client, &made.task, args.detach).await;
     if args.detach {
         // With --rm, a container that has exited may already be removed.
@@ -174,8 +173,7 @@ pub(super) async fn run(settings: &Settings, args: Run) -> Result<Exit> {
     }
     let task = created?;
     let attach = AttachRequest { stdin, size: session::window(), start: false };
-    let path = format!("/v1/containers/{}/attach", task.status.container);
-    let connection = client.upgrade(&path, &attach).await?;
+    let connection = client.call(&routes::ATTACH, [&task.status.container], &attach).await?;
     // Start the container only now, so that no output is lost.
     desired(&client, &made.task, DesiredTask::Running, false).await?;
     let options = SessionOptions { stdin, tty, signals: true, detach_keys: "ctrl-p,ctrl-q" };
@@ -197,10 +195,9 @@ async fn remove(client: &Client, task: &str) -> Result<()> {
         outcome => outcome?,
     }
     let begun = tokio::time::Instant::now();
-    let path = format!("/v1/tasks/{}", escape(task));
     while begun.elapsed() < REMOVAL_TIMEOUT {
-        match client.get::<TaskView>(&path).await {
-            Err(ClientError::Refused(detail)) if detail.code == "not_found" => return Ok(()),
+        match client.call(&routes::TASK, [task], &()).await {
+            Err(ClientError::Refused(detail)) if detail.code == ErrorCode::NotFound => return Ok(()),
             found => found?,
         };
         tokio::time::sleep(std::time::Duration::from_millis(5)).await;
@@ -210,13 +207,13 @@ async fn remove(client: &Client, task: &str) -> Result<()> {
 
 async fn desired(client: &Client, task: &str, desired: DesiredTask, remove_volumes: bool) -> Result<()> {
     let request = DesiredRequest { desired, timeout: None, signal: None, remove_volumes };
-    client.post::<IndexResponse>(&format!("/v1/tasks/{}/desired", escape(task)), &request).await?;
+    client.call(&routes::SET_TASK_DESIRED, [task], &request).await?;
     Ok(())
 }
 
 async fn wait_created(client: &Client, task: &str, started: bool) -> Result<TaskView> {
     loop {
-        let view: TaskView = client.get(&format!("/v1/tasks/{}", escape(task))).await?;
+        let view = client.call(&routes::TASK, [task], &()).await?;
         let failed = view.status.state == TaskState::Failed || !view.blocked.is_empty();
         if failed {
             let why = if view.blocked.is_empty() { view.status.error.clone() } else { view.blocked.clone() };

@@ -3,13 +3,14 @@
 use anyhow::Result;
 use orch_api::client::Client;
 use orch_api::node::{PruneRequest, Pruned};
+use orch_api::routes;
 
 use crate::printer;
 use crate::units::size;
 
 /// Removes unused objects and prints them.
 pub(super) async fn here(client: &Client, request: &PruneRequest) -> Result<()> {
-    report(&client.post("/v1/prune", request).await?);
+    report(&client.call(&routes::PRUNE, [], request).await?);
     Ok(())
 }
 

@@ -4,9 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::Result;
-use orch_api::client::{Client, escape};
-use orch_api::control::{ApplyResponse, NodeView, ScaleRequest, ServiceView, TaskView};
+use orch_api::client::Client;
+use orch_api::control::{ApplyResponse, ScaleRequest, ServiceView, TaskView};
 use orch_api::job::JobView;
+use orch_api::query::{ServiceQuery, TaskQuery};
+use orch_api::routes;
 use orch_api::service::{ServiceDetail, ServiceUpdate, TaskExplanation};
 use serde::Serialize;
 
@@ -60,7 +62,7 @@ pub(super) async fn run(settings: &Settings, command: ServiceCommand) -> Result<
         ServiceCommand::Explain { format, service } => explain(&client, &format, &service).await?,
         ServiceCommand::Rm { services } => {
             return each::each(settings, &services, async |name| {
-                client.delete::<ApplyResponse>(&format!("/v1/services/{}", escape(name))).await?;
+                client.call(&routes::REMOVE_SERVICE, [name], &()).await?;
                 printer::line(name);
                 Ok(())
             })
@@ -75,11 +77,11 @@ pub(super) async fn task(settings: &Settings, command: TaskCommand) -> Result<Ex
     let client = connect(settings)?;
     match command {
         TaskCommand::Ls(list) => {
-            let tasks: Vec<TaskView> = client.get("/v1/tasks").await?;
+            let tasks = client.call(&routes::TASKS, [], &TaskQuery::default()).await?;
             print_tasks(settings, &client, &list.format, &tasks).await?;
         }
         TaskCommand::Why { format, task } => {
-            let why: TaskExplanation = client.get(&format!("/v1/tasks/{}/why", escape(&task))).await?;
+            let why = client.call(&routes::EXPLAIN_TASK, [&task], &()).await?;
             match format.as_str() {
                 "json" => printer::json(&why)?,
                 _ => print_why(&why),
@@ -90,7 +92,7 @@ pub(super) async fn task(settings: &Settings, command: TaskCommand) -> Result<Ex
 }
 
 pub(super) async fn get(client: &Client, name: &str) -> Result<ServiceDetail> {
-    Ok(client.get(&format!("/v1/services/{}", escape(name))).await?)
+    Ok(client.call(&routes::SERVICE, [name], &()).await?)
 }
 
 /// One row of `service ls`. Its JSON fields are part of the interface.
@@ -112,7 +114,7 @@ struct Row {
 }
 
 async fn ls(settings: &Settings, client: &Client, format: &str) -> Result<()> {
-    let services: Vec<ServiceView> = client.get("/v1/services").await?;
+    let services = client.call(&routes::SERVICES, [], &ServiceQuery::default()).await?;
     let is_run = |service: &ServiceView| {
         service.job.as_ref().and_then(|job| job.run.as_ref()).is_some_and(|run| run.job != service.name)
     };
@@ -130,7 +132,7 @@ async fn ls(settings: &Settings, client: &Client, format: &str) -> Result<()> {
             job: service.job,
             image: service.image,
             unpublished: service.unpublished,
-            update_status: service.update_status,
+            update_status: service.update_status.to_string(),
         })
         .collect();
     let cells = |row: &Row| {
@@ -184,7 +186,7 @@ struct TaskRow {
 
 /// Prints tasks with the host names of their nodes.
 pub(super) async fn print_tasks(settings: &Settings, client: &Client, format: &str, tasks: &[TaskView]) -> Result<()> {
-    let nodes: Vec<NodeView> = client.get("/v1/nodes").await?;
+    let nodes = client.call(&routes::NODES, [], &()).await?;
     let hosts: BTreeMap<&str, &str> = nodes.iter().map(|node| (node.id.as_str(), node.hostname.as_str())).collect();
     let row = |task: &TaskView| {
         let status = &task.status;
@@ -239,7 +241,7 @@ async fn scale(settings: &Settings, client: &Client, wait: ServiceWait, services
     .await;
     for (stack, request) in stacks {
         let names: BTreeSet<String> = request.services.keys().cloned().collect();
-        let done: ApplyResponse = client.post(&format!("/v1/stacks/{}/scale", escape(&stack)), &request).await?;
+        let done = client.call(&routes::SCALE_STACK, [&stack], &request).await?;
         done.warnings.iter().for_each(|warning| printer::message(&format!("warning: {warning}")));
         wait_for_update(settings, client, wait, &stack, names, done.index).await?;
     }
@@ -270,18 +272,18 @@ async fn update(settings: &Settings, client: &Client, args: ServiceUpdateArgs) -
         update_failure_action: args.update_failure_action,
         force: args.force,
     };
-    let path = format!("/v1/services/{}/update", escape(&found.id));
     // Pulls the new image if no node has it.
     let images = Images::default();
-    let done: ApplyResponse = images.provide(settings, client, async || client.post(&path, &request).await).await?;
+    let done: ApplyResponse = images
+        .provide(settings, client, async || client.call(&routes::UPDATE_SERVICE, [&found.id], &request).await)
+        .await?;
     done.warnings.iter().for_each(|warning| printer::message(&format!("warning: {warning}")));
     wait_for_update(settings, client, args.wait, &found.stack, BTreeSet::from([found.name]), done.index).await
 }
 
 async fn rollback(settings: &Settings, client: &Client, wait: ServiceWait, service: &str) -> Result<()> {
     let found = get(client, service).await?.service;
-    let path = format!("/v1/services/{}/rollback", escape(&found.id));
-    let done: ApplyResponse = client.post(&path, &()).await?;
+    let done = client.call(&routes::ROLL_BACK_SERVICE, [&found.id], &()).await?;
     wait_for_update(settings, client, wait, &found.stack, BTreeSet::from([found.name]), done.index).await
 }
 
@@ -318,7 +320,7 @@ async fn explain(client: &Client, format: &str, name: &str) -> Result<()> {
     let wanted = |task: &&TaskView| slot.is_none_or(|slot| slot == task.slot);
     let mut found: Vec<TaskExplanation> = Vec::new();
     for task in detail.tasks.iter().filter(wanted) {
-        found.push(client.get(&format!("/v1/tasks/{}/why", escape(&task.id))).await?);
+        found.push(client.call(&routes::EXPLAIN_TASK, [&task.id], &()).await?);
     }
     if found.is_empty() {
         let what =

@@ -5,7 +5,7 @@ use std::os::fd::AsFd;
 
 use anyhow::Result;
 use orch_api::client::Upgraded;
-use orch_api::error::ErrorDetail;
+use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::node::Created;
 use orch_api::stream::{Frame, Kind, read_frame, write_frame};
 use tokio::io::{AsyncReadExt, WriteHalf};
@@ -142,7 +142,7 @@ async fn resize(writer: &mut WriteHalf<Upgraded>, tty: bool) {
 
 fn refused(frame: &Frame) -> anyhow::Error {
     let detail = serde_json::from_slice::<ErrorDetail>(&frame.payload)
-        .unwrap_or_else(|_| ErrorDetail::new("failed", String::from_utf8_lossy(&frame.payload)));
+        .unwrap_or_else(|_| ErrorDetail::new(ErrorCode::Failed, String::from_utf8_lossy(&frame.payload)));
     orch_api::client::ClientError::Refused(detail).into()
 }
 

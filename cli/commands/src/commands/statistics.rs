@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::Result;
-use orch_api::client::{Client, escape};
-use orch_api::control::{StackView, TaskView};
-use orch_api::node::{Stats as Sample, Top};
+use orch_api::client::Client;
+use orch_api::control::TaskView;
+use orch_api::node::Stats as Sample;
+use orch_api::query::DetailQuery;
+use orch_api::routes;
 use serde::Serialize;
 
 use super::docker_names;
@@ -33,7 +35,7 @@ pub(super) async fn top(settings: &Settings, args: Services) -> Result<Exit> {
 
 /// Prints the processes of one container.
 pub(super) async fn show_top(client: &Client, container: &str) -> Result<()> {
-    let top: Top = client.get(&format!("/v1/containers/{}/top", escape(container))).await?;
+    let top = client.call(&routes::CONTAINER_TOP, [container], &DetailQuery::default()).await?;
     printer::line(&top.name);
     let titles: Vec<&str> = top.titles.iter().map(String::as_str).collect();
     printer::out(&printer::table(&titles, &top.processes));
@@ -48,7 +50,7 @@ pub(super) async fn stack(settings: &Settings, args: Stats) -> Result<Exit> {
     let containers: Vec<String> = tasks.into_iter().map(|t| t.status.container).collect();
     let mut stopped = Vec::new();
     if args.all {
-        let view: StackView = client.get(&format!("/v1/stacks/{}", escape(&stack))).await?;
+        let view = client.call(&routes::STACK, [&stack], &()).await?;
         let selected = |task: &TaskView| args.services.is_empty() || args.services.contains(&task.service);
         let others =
             view.tasks.into_iter().filter(|task| selected(task) && !containers.contains(&task.status.container));
@@ -106,7 +108,7 @@ async fn show_all(
         let first = before.is_empty();
         for container in containers {
             // Skip containers that have exited.
-            let Ok(sample) = client.get::<Sample>(&format!("/v1/containers/{}/stats", escape(container))).await else {
+            let Ok(sample) = client.call(&routes::CONTAINER_STATS, [container], &DetailQuery::default()).await else {
                 continue;
             };
             rows.push(row(before.get(&sample.id), &sample));

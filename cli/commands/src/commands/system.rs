@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use orch_api::cluster::ClusterView;
 use orch_api::docker::{DockerSocket, DockerTcp};
-use orch_api::node::{DiskUse, Info, PruneRequest};
+use orch_api::node::{Info, PruneRequest};
+use orch_api::routes;
 use orch_launch::{Daemon, Finding};
 
 use super::volume::prune;
@@ -94,7 +95,7 @@ pub(super) async fn run(settings: &Settings, daemon: Daemon, command: SystemComm
     match command {
         SystemCommand::Info { format } => {
             let client = connect(settings)?;
-            let info: Info = client.get("/v1/info").await?;
+            let info = client.call(&routes::INFO, [], &()).await?;
             if format == "json" {
                 printer::json(&info)?;
             } else {
@@ -111,7 +112,7 @@ pub(super) async fn run(settings: &Settings, daemon: Daemon, command: SystemComm
                     size(info.memory),
                     info.agent_pid,
                     info.data_dir,
-                    membership(&client.get("/v1/cluster").await?),
+                    membership(&client.call(&routes::CLUSTER, [], &()).await?),
                     if states.is_empty() { "none".to_owned() } else { states.join(", ") },
                     info.images,
                     devices(&info)
@@ -120,7 +121,7 @@ pub(super) async fn run(settings: &Settings, daemon: Daemon, command: SystemComm
             Ok(Exit::Done)
         }
         SystemCommand::Df { format } => {
-            let usage: DiskUse = connect(settings)?.get("/v1/df").await?;
+            let usage = connect(settings)?.call(&routes::DISK_USE, [], &()).await?;
             if format == "json" {
                 printer::json(&usage)?;
             } else {
@@ -191,9 +192,9 @@ async fn docker_socket(settings: &Settings, state: Option<&str>, tcp: Option<Doc
     let socket: DockerSocket = match state {
         Some(state) => {
             let wanted = DockerSocket { on: state == "on", tcp, ..DockerSocket::default() };
-            client.post("/v1/docker-socket", &wanted).await?
+            client.call(&routes::SWITCH_DOCKER_SOCKET, [], &wanted).await?
         }
-        None => client.get("/v1/docker-socket").await?,
+        None => client.call(&routes::DOCKER_SOCKET, [], &()).await?,
     };
     if socket.on {
         printer::line(&format!("export DOCKER_HOST=unix://{}", socket.path));

@@ -8,11 +8,12 @@ mod upload;
 
 use anyhow::Result;
 use orch_api::client::Client;
-use orch_api::error::ErrorDetail;
-use orch_api::node::ImageView;
+use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_api::query::ImageListQuery;
 use orch_api::registry::{TransferEvent, TransferStage};
+use orch_api::route::{Call, Lines};
+use orch_api::routes;
 use orch_engine::image::Reference;
-use serde::Serialize;
 
 use super::each::Failures;
 use crate::exit::{Exit, Failure};
@@ -64,8 +65,8 @@ impl Outcome {
 pub(super) async fn transfer(
     settings: &Settings,
     client: &Client,
-    (direction, path): (Direction, &'static str),
-    request: &impl Serialize,
+    direction: Direction,
+    call: Call<Lines<TransferEvent>>,
     images: &[String],
     quiet: bool,
 ) -> Result<Outcome> {
@@ -73,7 +74,7 @@ pub(super) async fn transfer(
     let mut progress = TransferProgress::new(direction, mode, settings.color_stderr);
     let mut ended: Vec<TransferEvent> = Vec::new();
     let followed = async {
-        let mut events = client.post_lines::<TransferEvent>(path, request).await?;
+        let mut events = client.send(call).await?;
         while let Some(event) = events.next().await? {
             progress.show(&event);
             if matches!(event.stage, TransferStage::Done | TransferStage::UpToDate | TransferStage::Failed) {
@@ -88,7 +89,7 @@ pub(super) async fn transfer(
     let missing = images.iter().filter(|image| !ended.iter().any(|event| event.image == **image));
     let cut_off: Vec<TransferEvent> = missing
         .map(|image| {
-            let detail = ErrorDetail::new("failed", format!("the agent did not report a result for {image}"))
+            let detail = ErrorDetail::new(ErrorCode::Failed, format!("the agent did not report a result for {image}"))
                 .with_hint("run the command again; completed layers are kept");
             TransferEvent {
                 image: image.clone(),
@@ -107,20 +108,21 @@ pub(super) async fn transfer(
             continue;
         }
         let near = if misspelt(&event) { near_names(&event.image, &here) } else { Vec::new() };
-        let error = event.error.unwrap_or_else(|| ErrorDetail::new("failed", "the agent did not report a reason"));
+        let error =
+            event.error.unwrap_or_else(|| ErrorDetail::new(ErrorCode::Failed, "the agent did not report a reason"));
         outcome.failed.push(FailedTransfer { failure: failure(&event.image, error, &near), image: event.image });
     }
     Ok(outcome)
 }
 
 /// Whether to suggest similar names. Registries do not distinguish missing repositories from private ones.
-fn may_be_misspelt(code: &str) -> bool {
-    !matches!(code, "unavailable" | "invalid" | "timeout")
+fn may_be_misspelt(code: &ErrorCode) -> bool {
+    !matches!(code, ErrorCode::Unavailable | ErrorCode::Invalid | ErrorCode::Timeout)
 }
 
 /// Names of the images on the node; empty if they cannot be listed.
 pub(super) async fn local_image_names(client: &Client) -> Vec<String> {
-    let images: Vec<ImageView> = client.get("/v1/images").await.unwrap_or_default();
+    let images = client.call(&routes::IMAGES, [], &ImageListQuery::default()).await.unwrap_or_default();
     images.into_iter().flat_map(|image| image.references).collect()
 }
 
@@ -183,14 +185,15 @@ mod tests {
     fn error_names_the_image_once_and_keeps_the_registry_details() {
         let error = ErrorDetail {
             details: vec!["registry.example: denied".into()],
-            ..ErrorDetail::new("forbidden", "the registry refuses it").with_hint("`orch login registry.example`")
+            ..ErrorDetail::new(ErrorCode::Forbidden, "the registry refuses it")
+                .with_hint("`orch login registry.example`")
         };
         let failure = failure("app:1", error, &["apt:1".to_owned()]);
         assert_eq!(failure.message, "app:1: the registry refuses it");
         assert_eq!(failure.details, ["registry.example: denied"]);
         assert_eq!(failure.hint, "did you mean apt:1, which is on this node?\n      `orch login registry.example`");
         assert_eq!(
-            super::failure("app:1", ErrorDetail::new("failed", "pull app:1: no"), &[]).message,
+            super::failure("app:1", ErrorDetail::new(ErrorCode::Failed, "pull app:1: no"), &[]).message,
             "pull app:1: no"
         );
     }

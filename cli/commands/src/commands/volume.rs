@@ -9,9 +9,11 @@ mod removal;
 use std::time::Duration;
 
 use anyhow::Result;
-use orch_api::client::{ClientError, escape};
-use orch_api::control::{IndexResponse, NodeView, VolumeCreate, VolumeView as ControlVolume};
+use orch_api::client::ClientError;
+use orch_api::control::{NodeView, VolumeCreate};
+use orch_api::error::ErrorCode;
 use orch_api::node::{PruneRequest, VolumeView};
+use orch_api::routes;
 
 use super::each;
 use crate::args::VolumeCommand;
@@ -50,17 +52,17 @@ pub(super) async fn run(settings: &Settings, command: VolumeCommand) -> Result<E
         VolumeCommand::Create { label, name } => {
             // Registered in the control plane, so that stacks can use it as an external volume.
             let request = VolumeCreate { name: name.clone(), labels: labels(&label), ..VolumeCreate::default() };
-            let is_new = match client.post::<ControlVolume>("/v1/volumes", &request).await {
+            let is_new = match client.call(&routes::CREATE_VOLUME, [], &request).await {
                 Ok(_) => true,
                 // As with Docker, an existing volume is not an error.
-                Err(ClientError::Refused(e)) if e.code == "conflict" => false,
+                Err(ClientError::Refused(e)) if e.code == ErrorCode::Conflict => false,
                 Err(e) => return Err(e.into()),
             };
             // The node would create it on first use; creating it now reports errors.
             let volume = VolumeView { name: name.clone(), labels: request.labels, ..VolumeView::default() };
-            if let Err(error) = client.post::<VolumeView>("/v1/node/volumes", &volume).await {
+            if let Err(error) = client.call(&routes::CREATE_NODE_VOLUME, [], &volume).await {
                 if is_new {
-                    let _ = client.delete::<IndexResponse>(&format!("/v1/volumes/{}", escape(&name))).await;
+                    let _ = client.call(&routes::REMOVE_VOLUME, [&name], &()).await;
                 }
                 return Err(error.into());
             }
@@ -85,13 +87,13 @@ pub(super) async fn run(settings: &Settings, command: VolumeCommand) -> Result<E
             // With `--node` too: whether there are other copies decides what is removed.
             let copies = Copies::find(&client, None).await?;
             let node: Option<NodeView> = match &node {
-                Some(name) => Some(client.get(&format!("/v1/nodes/{}", escape(name))).await?),
+                Some(name) => Some(client.call(&routes::NODE, [name], &()).await?),
                 None => None,
             };
             return each::each(settings, &volumes, async |name| {
                 match remove(&client, &copies, name, node.as_ref()).await {
                     Ok(()) => printer::line(name),
-                    Err(ClientError::Refused(e)) if force && e.code == "not_found" => {}
+                    Err(ClientError::Refused(e)) if force && e.code == ErrorCode::NotFound => {}
                     Err(e) => return Err(e.into()),
                 }
                 Ok(())

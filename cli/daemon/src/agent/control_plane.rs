@@ -5,12 +5,14 @@ use std::sync::{Mutex, PoisonError};
 
 use futures_util::future::BoxFuture;
 use orch_agent::Agent;
-use orch_api::client::{Client, ClientError, escape};
+use orch_api::client::{Client, ClientError};
 use orch_api::control::{AddressRequest, AddressResponse, ImageResolver};
-use orch_api::error::ErrorDetail;
+use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::image::{self, BlobStream, Holder, Holders, ImageOffer, NamedImage};
 use orch_api::node::ImageView;
 use orch_api::plane::ControlPlane;
+use orch_api::query::{BlobQuery, HolderQuery, ImageQuery, SourceQuery};
+use orch_api::routes;
 use orch_api::tls::{MANAGER_NAME, node_name};
 use orch_core::{Command, ReportOrder};
 use orch_scheduler::peer::forward::{Leader, Place};
@@ -111,7 +113,7 @@ impl ControlPlaneClient {
     where
         F: Future<Output = Result<T, ClientError>>,
     {
-        let mut last = ErrorDetail::new("unavailable", "no manager is known");
+        let mut last = ErrorDetail::new(ErrorCode::Unavailable, "no manager is known");
         for manager in self.managers() {
             match ask(manager).await.map_err(detail) {
                 Err(error) if retry(&error) => last = error,
@@ -129,18 +131,18 @@ impl ControlPlaneClient {
 
 /// The manager is unavailable.
 fn is_unavailable(error: &ErrorDetail) -> bool {
-    error.code == "unavailable"
+    error.code == ErrorCode::Unavailable
 }
 
 /// The manager is unavailable, or does not know the assignments of this node yet.
 fn is_behind(error: &ErrorDetail) -> bool {
-    is_unavailable(error) || error.code == "forbidden"
+    is_unavailable(error) || error.code == ErrorCode::Forbidden
 }
 
 fn detail(error: ClientError) -> ErrorDetail {
     match error {
         ClientError::Refused(detail) => detail,
-        other => ErrorDetail::new("unavailable", other.to_string()),
+        other => ErrorDetail::new(ErrorCode::Unavailable, other.to_string()),
     }
 }
 
@@ -155,10 +157,11 @@ impl ControlPlane for ControlPlaneClient {
                 let node = Some(self.peers.node().clone());
                 return orch_scheduler::server::reserve_address(&leader.control, network, node, request).await;
             }
-            let path = &format!("/v1/peer/addresses/{}", escape(&network));
-            let request = &request;
-            self.ask_managers(is_unavailable, move |manager: Client| async move { manager.post(path, request).await })
-                .await
+            let (network, request) = (&network, &request);
+            self.ask_managers(is_unavailable, move |manager: Client| async move {
+                manager.call(&routes::PEER_RESERVE_ADDRESS, [network], request).await
+            })
+            .await
         })
     }
 
@@ -167,8 +170,11 @@ impl ControlPlane for ControlPlaneClient {
             if let Some(leader) = self.local_leader() {
                 return orch_scheduler::server::release_address(&leader.control, network, holder).await;
             }
-            let path = &format!("/v1/peer/addresses/{}?holder={}", escape(&network), escape(&holder));
-            self.ask_managers(is_unavailable, move |manager: Client| async move { manager.delete(path).await }).await
+            let (network, query) = (&network, &HolderQuery { holder });
+            self.ask_managers(is_unavailable, move |manager: Client| async move {
+                manager.call(&routes::PEER_RELEASE_ADDRESS, [network], query).await
+            })
+            .await
         })
     }
 
@@ -178,10 +184,11 @@ impl ControlPlane for ControlPlaneClient {
                 let found = images::resolve(leader, std::slice::from_ref(&name)).await;
                 return found.get(&name).map(|named| named.id.clone());
             }
-            let path = &format!("/v1/peer/images?name={}", escape(&name));
-            let asking = self.ask_managers(is_behind, move |manager: Client| async move { manager.get(path).await });
-            let named: Option<NamedImage> = asking.await.ok()?;
-            named.map(|named| named.id)
+            let query = &ImageQuery { name };
+            let asking = self.ask_managers(is_behind, move |manager: Client| async move {
+                manager.call(&routes::PEER_RESOLVE_IMAGE, [], query).await
+            });
+            asking.await.ok()?.map(|named| named.id)
         })
     }
 
@@ -191,8 +198,11 @@ impl ControlPlane for ControlPlaneClient {
             if let Some(leader) = &self.leader {
                 return Ok(images::holders(leader, &image, own).await);
             }
-            let path = &format!("/v1/peer/images/{}", escape(&image));
-            self.ask_managers(is_behind, move |manager: Client| async move { manager.get(path).await }).await
+            let image = &image;
+            self.ask_managers(is_behind, move |manager: Client| async move {
+                manager.call(&routes::PEER_IMAGE_HOLDERS, [image], &()).await
+            })
+            .await
         })
     }
 
@@ -209,10 +219,13 @@ impl ControlPlane for ControlPlaneClient {
         Box::pin(async move {
             if let Some(leader) = &self.leader {
                 let source = images::source_client(leader, &from.node)?;
-                return source.get(&images::offer_path(&image)).await.map_err(detail);
+                return source.call(&routes::IMAGE_OFFER, [], &ImageQuery { name: image }).await.map_err(detail);
             }
-            let path = &format!("/v1/peer/images/{}/offer?node={}", escape(&image), escape(&from.node.0));
-            self.ask_managers(is_behind, move |manager: Client| async move { manager.get(path).await }).await
+            let (image, query) = (&image, &SourceQuery { node: from.node.0, offset: 0 });
+            self.ask_managers(is_behind, move |manager: Client| async move {
+                manager.call(&routes::PEER_IMAGE_OFFER, [image], query).await
+            })
+            .await
         })
     }
 
@@ -226,11 +239,13 @@ impl ControlPlane for ControlPlaneClient {
         Box::pin(async move {
             if let Some(leader) = &self.leader {
                 let source = images::source_client(leader, &from.node)?;
-                return image::blob(&source, &images::blob_path(&image, &digest, offset)).await.map_err(detail);
+                let call = routes::IMAGE_BLOB.with([&digest], &BlobQuery { image, offset });
+                return image::blob(&source, call).await.map_err(detail);
             }
-            let (id, digest, node) = (escape(&image), escape(&digest), escape(&from.node.0));
-            let path = &format!("/v1/peer/images/{id}/blobs/{digest}?node={node}&offset={offset}");
-            self.ask_managers(is_behind, move |manager: Client| async move { image::blob(&manager, path).await }).await
+            let query = SourceQuery { node: from.node.0, offset };
+            let call = &|| routes::PEER_IMAGE_BLOB.with([&image, &digest], &query);
+            self.ask_managers(is_behind, move |manager: Client| async move { image::blob(&manager, call()).await })
+                .await
         })
     }
 }

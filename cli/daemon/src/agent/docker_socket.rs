@@ -13,13 +13,14 @@ use axum::body::Body;
 use axum::extract::{Query, State as Extract};
 use axum::http::{Response, StatusCode};
 use axum::response::IntoResponse;
-use axum::routing::get;
 use axum::{Json, Router};
 use futures_util::stream;
 use orch_api::docker::{DockerSocket, DockerTcp};
-use orch_api::error::{ErrorBody, ErrorDetail};
+use orch_api::error::{ErrorBody, ErrorCode, ErrorDetail};
+use orch_api::query::SupervisionQuery;
+use orch_api::router::Serve;
+use orch_api::routes;
 use orch_launch::AgentOptions;
-use serde::Deserialize;
 use tokio::sync::watch;
 
 use crate::docker_process;
@@ -71,8 +72,9 @@ impl Switch {
     /// The routes, for the unix socket only.
     pub(super) fn routes(self: &Arc<Self>) -> Router {
         Router::new()
-            .route("/v1/docker-socket", get(show).post(change))
-            .route("/v1/docker-socket/watch", get(follow))
+            .serve(&routes::DOCKER_SOCKET, show)
+            .serve(&routes::SWITCH_DOCKER_SOCKET, change)
+            .serve(&routes::WATCH_DOCKER_SOCKET, follow)
             .with_state(self.clone())
     }
 
@@ -129,7 +131,7 @@ async fn show(Extract(switch): Extract<Arc<Switch>>) -> Json<DockerSocket> {
 
 async fn change(Extract(switch): Extract<Arc<Switch>>, Json(request): Json<DockerSocket>) -> Response<Body> {
     if !request.on && *switch.followers.borrow() > 0 && switch.is_supervised.load(Ordering::Relaxed) {
-        let error = ErrorDetail::new("conflict", "systemd serves the Docker socket")
+        let error = ErrorDetail::new(ErrorCode::Conflict, "systemd serves the Docker socket")
             .with_hint("`systemctl disable --now orch-docker.socket orch-docker.service` switches it off");
         return (StatusCode::CONFLICT, Json(ErrorBody { error })).into_response();
     }
@@ -137,7 +139,7 @@ async fn change(Extract(switch): Extract<Arc<Switch>>, Json(request): Json<Docke
     if let Some(tcp) = request.tcp.as_ref().filter(|_| request.on)
         && let Some(fault) = fault(tcp, known.as_ref()).await
     {
-        let error = ErrorBody { error: ErrorDetail::new("invalid", fault) };
+        let error = ErrorBody { error: ErrorDetail::new(ErrorCode::Invalid, fault) };
         return (StatusCode::BAD_REQUEST, Json(error)).into_response();
     }
     let state = State { on: request.on, tcp: request.tcp.filter(|_| request.on) };
@@ -150,7 +152,7 @@ async fn change(Extract(switch): Extract<Arc<Switch>>, Json(request): Json<Docke
         }),
     };
     let failed = |text: String| {
-        let error = ErrorBody { error: ErrorDetail::new("failed", text) };
+        let error = ErrorBody { error: ErrorDetail::new(ErrorCode::Failed, text) };
         (StatusCode::INTERNAL_SERVER_ERROR, Json(error)).into_response()
     };
     if let Err(error) = written {
@@ -177,15 +179,8 @@ impl Drop for Follower {
     }
 }
 
-/// `?supervised=true`.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct FollowQuery {
-    supervised: bool,
-}
-
-/// `GET /v1/docker-socket/watch`: the state, and again whenever it changes.
-async fn follow(Extract(switch): Extract<Arc<Switch>>, Query(query): Query<FollowQuery>) -> Response<Body> {
+/// The state, and again whenever it changes.
+async fn follow(Extract(switch): Extract<Arc<Switch>>, Query(query): Query<SupervisionQuery>) -> Response<Body> {
     switch.is_supervised.store(query.supervised, Ordering::Relaxed);
     switch.followers.send_modify(|followers| *followers += 1);
     let follower = Follower(switch.clone());
@@ -219,7 +214,7 @@ mod tests {
             followers: watch::Sender::new(0),
             is_supervised: AtomicBool::new(false),
         });
-        let following = follow(Extract(switch.clone()), Query(FollowQuery { supervised: true })).await;
+        let following = follow(Extract(switch.clone()), Query(SupervisionQuery { supervised: true })).await;
         let refused = change(Extract(switch.clone()), Json(DockerSocket::default())).await;
         assert_eq!(refused.status(), StatusCode::CONFLICT);
         assert!(socket.exists() && switch.state.borrow().on);

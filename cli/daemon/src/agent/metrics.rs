@@ -9,9 +9,10 @@ use axum::extract::State;
 use axum::http::header::{ACCEPT, CONTENT_TYPE};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
-use axum::routing::get;
 use orch_agent::Agent;
 use orch_api::exposition::{Exposition, Format, Kind, Labels};
+use orch_api::router::Serve;
+use orch_api::routes;
 use orch_scheduler::metrics;
 use orch_scheduler::peer::Peers;
 use orch_scheduler::peer::forward::Leader;
@@ -44,7 +45,7 @@ pub(super) struct Source {
 /// The route, for the API and for a port of its own at `address`.
 pub(super) fn routes(source: Source, address: Option<SocketAddr>) -> Router {
     // One collection at a time, so that many clients cost no more than one.
-    let router = Router::new().route("/metrics", get(answer)).with_state(Arc::new((source, Mutex::new(()))));
+    let router = Router::new().serve(&routes::METRICS, answer).with_state(Arc::new((source, Mutex::new(()))));
     if let Some(address) = address {
         tokio::spawn(listen(address, router.clone()));
     }

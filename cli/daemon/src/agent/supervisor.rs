@@ -11,10 +11,11 @@ use std::time::Duration;
 use axum::Router;
 use axum::body::Body;
 use orch_agent::Agent;
+use orch_api::routes;
 use tower::ServiceExt;
 
 /// A request that needs the async runtime, the router, and the lock of the replicated state.
-const WATCHDOG_REQUEST_PATH: &str = "/v1/cluster";
+const WATCHDOG_ROUTE: &orch_api::route::Rule = routes::CLUSTER.rule;
 
 /// Connection to the supervisor of this process.
 pub(super) struct Supervisor {
@@ -59,7 +60,7 @@ impl Supervisor {
         loop {
             ticks.tick().await;
             let mut request = axum::http::Request::new(Body::empty());
-            *request.uri_mut() = axum::http::Uri::from_static(WATCHDOG_REQUEST_PATH);
+            *request.uri_mut() = axum::http::Uri::from_static(WATCHDOG_ROUTE.path);
             // Any response is fine.
             let _ = router.clone().oneshot(request).await;
             let _ = agent.is_idle();

@@ -6,9 +6,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, PoisonError};
 
-use axum::http::Method;
-use orch_api::build::{BuildContext, ContextAnswer, ContextOffer};
-use serde_json::Value;
+use orch_api::build::{BuildContext, ContextOffer};
+use orch_api::routes;
 
 use super::filesync::{Selection, Transfer, patterns};
 use super::grpc::{Code, Status};
@@ -101,8 +100,7 @@ pub(super) async fn send(
     let mut transfer = Transfer::open(session, &selection).await?;
     let bytes = transfer.listing.files().filter_map(|(_, entry)| u64::try_from(entry.size).ok()).sum();
     // A context over the limit is refused before anything is sent.
-    let _: ContextAnswer =
-        docker.orch.post("/v1/build/contexts", &ContextOffer { bytes, ..Default::default() }).await?;
+    docker.orch.call(&routes::OFFER_BUILD_CONTEXT, [], &ContextOffer { bytes, ..Default::default() }).await?;
     let project = format!("{}\n{folder}", session.shared_key);
     let files: BTreeMap<u32, (String, Version)> = transfer
         .listing
@@ -115,7 +113,7 @@ pub(super) async fn send(
     let answer = loop {
         digests.extend(transfer.fetch(&wanted, &mut spool, |bytes| progress.received(bytes)).await?);
         let offer = ContextOffer { entries: transfer.listing.context(&digests), bytes };
-        let answer: ContextAnswer = docker.orch.post("/v1/build/contexts", &offer).await?;
+        let answer = docker.orch.call(&routes::OFFER_BUILD_CONTEXT, [], &offer).await?;
         // The agent may have removed files since the last build.
         let is_absent = |digest: &String| answer.missing.binary_search(digest).is_ok() && !spool.has(digest);
         wanted = digests.iter().filter(|(_, digest)| is_absent(digest)).map(|(number, _)| *number).collect();
@@ -126,7 +124,7 @@ pub(super) async fn send(
     transfer.finish().await?;
     if !answer.missing.is_empty() {
         let archive = spool.archive(answer.missing).await?;
-        let _: Value = docker.upload(Method::PUT, &format!("/v1/build/contexts/{}", answer.id), archive).await?;
+        docker.upload(routes::SEND_BUILD_CONTEXT.with([&answer.id], &()), archive).await?;
     }
     // Without a shared key, the next build cannot be matched to this folder.
     if !session.shared_key.is_empty() {

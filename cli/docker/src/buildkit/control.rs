@@ -7,7 +7,8 @@ use axum::body::Body;
 use axum::http::{Request, Response};
 use futures_util::Stream;
 use hyper::body::Incoming;
-use orch_api::node::{DiskUse, Info, PruneRequest, Pruned};
+use orch_api::node::PruneRequest;
+use orch_api::routes;
 
 use super::export::export;
 use super::grpc::{self, Messages, Status, framed};
@@ -114,7 +115,7 @@ fn status(
 
 /// This host as a worker.
 async fn worker(docker: &Docker) -> Result<Worker, Status> {
-    let info: Info = docker.orch.get("/v1/info").await?;
+    let info = docker.orch.call(&routes::INFO, [], &()).await?;
     let gateway = docker.network("bridge").await.ok().and_then(|network| network.gateway4);
     let (os, architecture) = info.platform.split_once('/').unwrap_or(("linux", &info.platform));
     let package = "github.com/moby/buildkit".to_owned();
@@ -127,7 +128,7 @@ async fn worker(docker: &Docker) -> Result<Worker, Status> {
 }
 
 async fn disk_usage(docker: &Docker) -> Result<message::DiskUsage, Status> {
-    let usage: DiskUse = docker.orch.get("/v1/df").await?;
+    let usage = docker.orch.call(&routes::DISK_USE, [], &()).await?;
     let record = UsageRecord {
         id: "orch".into(),
         size: i64::try_from(usage.build_cache.0).unwrap_or(i64::MAX),
@@ -140,7 +141,7 @@ async fn disk_usage(docker: &Docker) -> Result<message::DiskUsage, Status> {
 
 async fn prune(docker: &Docker) -> Result<UsageRecord, Status> {
     let request = PruneRequest { build_cache: true, ..PruneRequest::default() };
-    let pruned: Pruned = docker.orch.post("/v1/prune", &request).await?;
+    let pruned = docker.orch.call(&routes::PRUNE, [], &request).await?;
     let size = i64::try_from(pruned.reclaimed).unwrap_or(i64::MAX);
     Ok(UsageRecord { id: "orch".into(), size, ..UsageRecord::default() })
 }

@@ -1,8 +1,10 @@
 //! Exports the image of a build: names, a push, or an archive for the client.
 
 use axum::http::HeaderMap;
-use orch_api::client::{ByteStream, Lines, escape};
-use orch_api::registry::{PushRequest, TransferEvent};
+use orch_api::client::ByteStream;
+use orch_api::query::{ImageQuery, ImagesQuery};
+use orch_api::registry::PushRequest;
+use orch_api::routes;
 
 use super::filesync::SEND;
 use super::folder;
@@ -47,13 +49,14 @@ pub(super) async fn export(docker: &Docker, job: &Job, solve: &SolveRequest, ima
         match exporter.kind.as_str() {
             "tar" => {
                 let progress = Progress::begin(job, "exporting to client tarball").await;
-                let files = format!("/v1/image/files?name={}", escape(image));
-                let sent = send(docker.orch.download(&files).await?, &session, number).await;
+                let sent =
+                    send(docker.orch.call(&routes::IMAGE_FILES, [], &ImageQuery::new(image)).await?, &session, number)
+                        .await;
                 progress.end(sent).await?;
             }
             "local" => {
                 let progress = Progress::begin(job, "exporting to client directory").await;
-                let files = docker.orch.download(&format!("/v1/image/files?name={}", escape(image))).await?;
+                let files = docker.orch.call(&routes::IMAGE_FILES, [], &ImageQuery::new(image)).await?;
                 let sent = folder::send(files, &session, target(number)).await;
                 progress.end(sent).await?;
             }
@@ -61,8 +64,7 @@ pub(super) async fn export(docker: &Docker, job: &Job, solve: &SolveRequest, ima
                 let progress = Progress::begin(job, &format!("exporting to {} image format", exporter.kind)).await;
                 let names = names(solve);
                 let names = if names.is_empty() { vec![image.to_owned()] } else { names };
-                let query: Vec<String> = names.iter().map(|name| format!("name={}", escape(name))).collect();
-                let archive = docker.orch.download(&format!("/v1/images/save?{}", query.join("&"))).await?;
+                let archive = docker.orch.call(&routes::SAVE_IMAGES, [], &ImagesQuery { name: names }).await?;
                 let sent = send(archive, &session, number).await;
                 progress.end(sent).await?;
             }
@@ -96,7 +98,7 @@ async fn push(docker: &Docker, session: &Session, names: &[String]) -> Result<Op
     }
     let logins = logins(session, names.iter().map(String::as_str)).await;
     let request = PushRequest { images: names.to_vec(), logins, compression: String::new() };
-    let mut events: Lines<TransferEvent> = docker.orch.post_lines("/v1/images/push", &request).await?;
+    let mut events = docker.orch.call(&routes::PUSH_IMAGES, [], &request).await?;
     let mut digest = None;
     while let Some(event) = events.next().await? {
         if let Some(error) = event.error {

@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use axum::body::Body;
-use axum::http::{HeaderMap, Method};
+use axum::http::HeaderMap;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use futures_util::StreamExt;
 use orch_api::build::{ArchiveAnswer, BuildContext, BuildEvent, BuildProblem, BuildRequest, SecretBytes};
-use orch_api::client::Lines;
 use orch_api::error::ErrorDetail;
+use orch_api::routes;
 use orch_dockerfile::evaluate::NamedContext;
 use serde_json::json;
 
@@ -94,7 +94,7 @@ pub(super) async fn run(docker: &Docker, job: &Arc<Job>, session: &str, wanted: 
     let sockets = Sockets::open(docker, &client.session, ssh).await?;
     request.ssh.clone_from(&sockets.paths);
     let mut steps = Steps::new(job.clone(), &request.dockerfile_name, &request.dockerfile);
-    let mut events: Lines<BuildEvent> = docker.orch.post_lines("/v1/build", &request).await?;
+    let mut events = docker.orch.call(&routes::BUILD, [], &request).await?;
     while let Some(event) = events.next().await? {
         match event {
             BuildEvent::Done { id, .. } => return Ok(id),
@@ -244,7 +244,7 @@ impl Client<'_> {
             Some((piece.transpose()?.map(|piece| piece.data), pieces))
         });
         let sent: ArchiveAnswer =
-            self.docker.upload(Method::POST, "/v1/build/archives", Body::from_stream(bytes.boxed())).await?;
+            self.docker.upload(routes::SEND_BUILD_ARCHIVE.with([], &()), Body::from_stream(bytes.boxed())).await?;
         Ok(BuildContext::Archive(sent.id))
     }
 
@@ -268,7 +268,10 @@ mod tests {
 
     #[test]
     fn failed_command_is_reported_with_its_exit_code_and_lines() {
-        let mut error = ErrorDetail::new("failed", "Dockerfile:2: the command `false` exited with code 7");
+        let mut error = ErrorDetail::new(
+            orch_api::error::ErrorCode::Failed,
+            "Dockerfile:2: the command `false` exited with code 7",
+        );
         error.exit_code = Some(7);
         let problem = BuildProblem { lines: (2, 3), ..BuildProblem::default() };
         let status = failure(error, &[problem], Some("RUN false"), ("Dockerfile", "FROM a\nRUN \\\n false"));

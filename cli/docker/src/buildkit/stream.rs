@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use axum::extract::State;
-use axum::http::{Method, Response};
+use axum::http::Response;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use orch_api::build::{ArchiveAnswer, BuildRequest};
+use orch_api::routes;
 use prost::Message;
 use serde_json::json;
 
@@ -44,7 +45,7 @@ pub(crate) async fn build(
     // Older clients give no id of the build.
     let id = query.get("buildid").or_else(|| query.get("session")).unwrap_or_default();
     if let Some(id) = id.strip_prefix(UPLOAD).and_then(|id| id.strip_prefix(':')) {
-        let sent: ArchiveAnswer = docker.upload(Method::POST, "/v1/build/archives", body).await?;
+        let sent: ArchiveAnswer = docker.upload(routes::SEND_BUILD_ARCHIVE.with([], &()), body).await?;
         docker.buildkit.jobs.open(id).map_err(refused)?.received(sent.id);
         return Ok(Response::new(Body::empty()));
     }

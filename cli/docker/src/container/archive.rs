@@ -10,11 +10,14 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use futures_util::{StreamExt, stream};
 use jiff::Timestamp;
-use orch_api::client::{ByteStream, ClientError, escape};
-use orch_api::node::{ContainerView, PathView};
-use serde_json::{Value, json};
+use orch_api::client::{ByteStream, ClientError};
+use orch_api::node::ContainerView;
+use orch_api::query::{PathQuery, UnpackQuery};
+use orch_api::route::Call;
+use orch_api::routes;
+use serde_json::json;
 
-use super::lifecycle::{attributes, path};
+use super::lifecycle::attributes;
 use super::missing;
 use super::record::Details;
 use crate::Docker;
@@ -51,8 +54,8 @@ fn go_mode(mode: u32) -> u32 {
 
 impl Docker {
     async fn stat(&self, view: &ContainerView, file: &str) -> Answer<HeaderValue> {
-        let query = format!("{}?path={}", path(view, "archive/stat"), escape(file));
-        let stat: PathView = self.orch.get(&query).await.map_err(|e| no_file(e, view, file))?;
+        let query = PathQuery { path: file.to_owned(), follow: false };
+        let stat = self.orch.call(&routes::STAT_PATH, [&view.id], &query).await.map_err(|e| no_file(e, view, file))?;
         let modified = Timestamp::from_nanosecond(i128::from(stat.modified)).unwrap_or_default();
         let stat = json!({
             "name": stat.name,
@@ -95,8 +98,12 @@ pub(crate) async fn read(
     let mut response = if method == Method::HEAD {
         StatusCode::OK.into_response()
     } else {
-        let query = format!("{}?path={}", path(&view, "archive"), escape(file));
-        let archive = tar(docker.orch.download(&query).await.map_err(|e| no_file(e, &view, file))?);
+        let query = PathQuery { path: file.to_owned(), follow: false };
+        let archive = tar(docker
+            .orch
+            .call(&routes::READ_ARCHIVE, [&view.id], &query)
+            .await
+            .map_err(|e| no_file(e, &view, file))?);
         docker.events.record("container", "archive-path", &view.id, attributes(&view));
         archive
     };
@@ -122,14 +129,13 @@ pub(crate) async fn write(
 ) -> Answer {
     let directory = query.get("path").ok_or_else(|| Refusal::invalid("missing query parameter 'path'"))?;
     let view = docker.container(&reference).await?;
-    let query = format!(
-        "{}?path={}&owners=true&keep_kinds={}",
-        path(&view, "archive"),
-        escape(directory),
-        query.flag("noOverwriteDirNonDir")
-    );
+    let keep_kinds = Some(query.flag("noOverwriteDirNonDir"));
+    let query = UnpackQuery { path: directory.to_owned(), owners: true, keep_kinds, ..UnpackQuery::default() };
     let details = docker.details(&view.id).await?;
-    let written = docker.upload::<Value>(Method::PUT, &query, body).await.map_err(|e| no_file(e, &view, directory));
+    let written = docker
+        .upload(routes::WRITE_ARCHIVE.with([&view.id], &query), body)
+        .await
+        .map_err(|e| no_file(e, &view, directory));
     written.map_err(|refusal| match refusal.message.contains("read-only file system") {
         true => Refusal::new(StatusCode::FORBIDDEN, read_only(&details, directory)),
         false => refusal,
@@ -142,8 +148,7 @@ impl Docker {
     /// Passes a request's body on to orch.
     pub(crate) async fn upload<T: serde::de::DeserializeOwned>(
         &self,
-        method: Method,
-        path: &str,
+        call: Call<T>,
         body: Body,
     ) -> Result<T, ClientError> {
         // The client's stream must be `Sync`, which a body is not.
@@ -161,7 +166,7 @@ impl Docker {
                 }
             }
         });
-        self.orch.upload(method, path, crate::stream::received(receiver)).await
+        self.orch.upload(call, crate::stream::received(receiver)).await
     }
 }
 

@@ -6,11 +6,12 @@ use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::IntoResponse;
-use orch_api::node::{CommitRequest, ImageView, PathChange};
+use orch_api::node::CommitRequest;
+use orch_api::routes;
 use serde_json::{Value, json};
 
 use super::archive::tar;
-use super::lifecycle::{attributes, path};
+use super::lifecycle::attributes;
 use super::missing;
 use crate::Docker;
 use crate::body::{self, Query};
@@ -19,8 +20,8 @@ use crate::refusal::{Answer, Refusal};
 /// `GET /containers/{id}/changes`.
 pub(crate) async fn changes(State(docker): State<Arc<Docker>>, Path(reference): Path<String>) -> Answer {
     let view = docker.container(&reference).await?;
-    let changes: Vec<PathChange> =
-        docker.orch.get(&path(&view, "changes")).await.map_err(|e| missing(e, &reference))?;
+    let changes =
+        docker.orch.call(&routes::CONTAINER_CHANGES, [&view.id], &()).await.map_err(|e| missing(e, &reference))?;
     let kind = |kind: &str| match kind {
         "changed" => 0,
         "added" => 1,
@@ -34,7 +35,8 @@ pub(crate) async fn changes(State(docker): State<Arc<Docker>>, Path(reference): 
 /// `GET /containers/{id}/export`.
 pub(crate) async fn export(State(docker): State<Arc<Docker>>, Path(reference): Path<String>) -> Answer {
     let view = docker.container(&reference).await?;
-    let archive = docker.orch.download(&path(&view, "export")).await.map_err(|e| missing(e, &reference))?;
+    let archive =
+        docker.orch.call(&routes::EXPORT_CONTAINER, [&view.id], &()).await.map_err(|e| missing(e, &reference))?;
     docker.events.record("container", "export", &view.id, attributes(&view));
     Ok(tar(archive))
 }
@@ -97,8 +99,8 @@ pub(crate) async fn commit(State(docker): State<Arc<Docker>>, query: Query, conf
         // Docker's default.
         pause: query.all("pause").next().is_none() || query.flag("pause"),
     };
-    let image: ImageView =
-        docker.orch.post(&path(&view, "commit"), &request).await.map_err(|e| missing(e, reference))?;
+    let image =
+        docker.orch.call(&routes::COMMIT_CONTAINER, [&view.id], &request).await.map_err(|e| missing(e, reference))?;
     docker.parents.set(&image.id, &view.image_id);
     if !request.name.is_empty() {
         docker.tag_event(&image.id, &request.name);

@@ -8,7 +8,8 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::IntoResponse;
-use orch_api::node::{ContainerRequest, Created};
+use orch_api::node::ContainerRequest;
+use orch_api::routes;
 use orch_spec::model::{LinkSpec, NetworkAttachment, NetworkMode, ServiceSpec};
 use serde_json::{Value, json};
 
@@ -60,7 +61,7 @@ pub(crate) async fn create(State(docker): State<Arc<Docker>>, query: Query, body
         keep_stdin: raw["StdinOnce"] != true,
         publish_all: request.host_config.publish_all_ports,
     };
-    let created = match docker.orch.post::<Created>("/v1/containers", &wanted).await {
+    let created = match docker.orch.call(&routes::CREATE_CONTAINER, [], &wanted).await {
         Ok(created) => created,
         Err(error) => {
             let refusal = Refusal::from(error);

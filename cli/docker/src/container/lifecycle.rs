@@ -9,13 +9,17 @@ use axum::http::StatusCode;
 use axum::response::IntoResponse;
 use jiff::Timestamp;
 use orch_api::client::ClientError;
-use orch_api::node::{AttachRequest, ContainerUpdate, ContainerView, StopRequest};
-use serde_json::{Value, json};
+use orch_api::node::{AttachRequest, ContainerUpdate, ContainerView, StopRequest, WaitQuery, WaitUntil};
+use orch_api::query::ContainerRemovalQuery;
+use orch_api::route::{Call, Lines};
+use orch_api::routes;
+use serde_json::json;
 
 use super::create::{check_name, name_taken};
 use super::list::{is_alive, seconds, state};
 use super::missing;
 use super::request::HostConfig;
+use super::stack::Operation;
 use crate::Docker;
 use crate::body::{self, Query};
 use crate::filter::Filters;
@@ -26,15 +30,21 @@ use crate::stream;
 const UNCHANGED: StatusCode = StatusCode::NOT_MODIFIED;
 const DONE: StatusCode = StatusCode::NO_CONTENT;
 
-/// The path of a container in orch's API.
-pub(super) fn path(view: &ContainerView, operation: &str) -> String {
-    format!("/v1/containers/{}/{operation}", view.id)
-}
-
 impl Docker {
-    async fn control(&self, view: &ContainerView, operation: &str, request: &StopRequest) -> Answer<()> {
-        let is_done = !view.stack.is_empty() && self.act_on_stack(view, operation, request).await?;
-        if is_done { Ok(()) } else { self.act(view, operation, request).await }
+    async fn control(&self, view: &ContainerView, operation: Operation, request: &StopRequest) -> Answer<()> {
+        if !view.stack.is_empty() && self.act_on_stack(view, operation, request).await? {
+            return Ok(());
+        }
+        let id = [view.id.as_str()];
+        let call = match operation {
+            Operation::Start => routes::START_CONTAINER.with(id, &()),
+            Operation::Stop => routes::STOP_CONTAINER.with(id, request),
+            Operation::Restart => routes::RESTART_CONTAINER.with(id, request),
+            Operation::Kill => routes::KILL_CONTAINER.with(id, request),
+            Operation::Pause => routes::PAUSE_CONTAINER.with(id, &()),
+            Operation::Unpause => routes::UNPAUSE_CONTAINER.with(id, &()),
+        };
+        self.act(view, call).await
     }
 
     /// Records the signal that a container is about to get; `None` = its own stop signal.
@@ -50,9 +60,8 @@ impl Docker {
         self.events.record("container", "kill", &view.id, attributes);
     }
 
-    async fn act(&self, view: &ContainerView, operation: &str, request: &impl serde::Serialize) -> Answer<()> {
-        let done = self.orch.post::<Value>(&path(view, operation), request).await;
-        done.map(drop).map_err(|e| owned_by_stack(e, view))
+    async fn act(&self, view: &ContainerView, call: Call<()>) -> Answer<()> {
+        self.orch.send(call).await.map_err(|e| owned_by_stack(e, view))
     }
 }
 
@@ -87,7 +96,7 @@ pub(crate) async fn start(State(docker): State<Arc<Docker>>, Path(reference): Pa
         // The process may ask for the size before the client has sent it again.
         docker.resize(&view, (rows, columns)).await?;
     }
-    let started = docker.control(&view, "start", &StopRequest::default()).await;
+    let started = docker.control(&view, Operation::Start, &StopRequest::default()).await;
     started.map_err(|refusal| not_started(refusal, &view))?;
     Ok(DONE.into_response())
 }
@@ -137,7 +146,7 @@ pub(crate) async fn stop(State(docker): State<Arc<Docker>>, Path(reference): Pat
     }
     docker.kill_event(&view, request.signal.as_deref()).await;
     let before = now();
-    docker.control(&view, "stop", &request).await.map_err(|refusal| refused("stop", &reference, refusal))?;
+    docker.control(&view, Operation::Stop, &request).await.map_err(|refusal| refused("stop", &reference, refusal))?;
     docker.events.record_after("die", before, "stop", &view).await;
     Ok(DONE.into_response())
 }
@@ -148,7 +157,7 @@ pub(crate) async fn restart(State(docker): State<Arc<Docker>>, Path(reference): 
     let view = docker.container(&reference).await?;
     docker.kill_event(&view, request.signal.as_deref()).await;
     let before = now();
-    docker.control(&view, "restart", &request).await.map_err(|refusal| not_started(refusal, &view))?;
+    docker.control(&view, Operation::Restart, &request).await.map_err(|refusal| not_started(refusal, &view))?;
     docker.events.record_after("start", before, "restart", &view).await;
     Ok(DONE.into_response())
 }
@@ -162,7 +171,7 @@ pub(crate) async fn kill(State(docker): State<Arc<Docker>>, Path(reference): Pat
     }
     let request = StopRequest { timeout: None, signal: query.get("signal").map(str::to_owned) };
     docker.kill_event(&view, request.signal.as_deref().or(Some("KILL"))).await;
-    docker.control(&view, "kill", &request).await.map_err(|refusal| refused("kill", &reference, refusal))?;
+    docker.control(&view, Operation::Kill, &request).await.map_err(|refusal| refused("kill", &reference, refusal))?;
     Ok(DONE.into_response())
 }
 
@@ -174,7 +183,7 @@ pub(crate) async fn pause(State(docker): State<Arc<Docker>>, Path(reference): Pa
         "paused" => return Err(Refusal::conflict(format!("Container {} is already paused", view.id))),
         _ => return Err(Refusal::conflict(format!("container {} is not running", view.id))),
     }
-    docker.control(&view, "pause", &StopRequest::default()).await?;
+    docker.control(&view, Operation::Pause, &StopRequest::default()).await?;
     Ok(DONE.into_response())
 }
 
@@ -184,7 +193,7 @@ pub(crate) async fn unpause(State(docker): State<Arc<Docker>>, Path(reference): 
     if state(&view) != "paused" {
         return Err(Refusal::conflict(format!("Container {} is not paused", view.id)));
     }
-    docker.control(&view, "unpause", &StopRequest::default()).await?;
+    docker.control(&view, Operation::Unpause, &StopRequest::default()).await?;
     Ok(DONE.into_response())
 }
 
@@ -192,18 +201,20 @@ pub(crate) async fn unpause(State(docker): State<Arc<Docker>>, Path(reference): 
 pub(crate) async fn wait(State(docker): State<Arc<Docker>>, Path(reference): Path<String>, query: Query) -> Answer {
     let view = docker.container(&reference).await?;
     let until = match query.get("condition").unwrap_or("not-running") {
-        "not-running" => "exited",
-        "next-exit" => "next-exit",
-        "removed" => "removed",
+        "not-running" => WaitUntil::Exited,
+        "next-exit" => WaitUntil::NextExit,
+        "removed" => WaitUntil::Removed,
         other => return Err(Refusal::invalid(format!("invalid condition: \"{other}\""))),
     };
     let (sender, body) = stream::body();
-    if until == "exited" && !is_alive(&view) {
+    if until == WaitUntil::Exited && !is_alive(&view) {
         let code = view.exit_code.unwrap_or(0);
         return Ok(Json(json!({ "StatusCode": code })).into_response());
     }
-    let path = format!("{}?until={until}", path(&view, "wait"));
-    let mut codes = docker.orch.post_lines::<i32>(&path, &()).await.map_err(|e| missing(e, &reference))?;
+    // Read as a stream, the answer begins as soon as the node waits.
+    let wait = routes::WAIT_FOR_CONTAINER.read_as::<Lines<i32>>();
+    let mut codes =
+        docker.orch.call(&wait, [&view.id], &WaitQuery { until }).await.map_err(|e| missing(e, &reference))?;
     tokio::spawn(async move {
         tokio::select! {
             code = codes.next() => {
@@ -241,8 +252,8 @@ impl Docker {
     /// Removes a container.
     pub(crate) async fn remove_container(&self, view: &ContainerView, force: bool, volumes: bool) -> Answer<()> {
         if view.stack.is_empty() {
-            let path = format!("/v1/containers/{}?force={force}&volumes={volumes}", view.id);
-            self.orch.delete::<Value>(&path).await.map_err(|e| owned_by_stack(e, view))?;
+            let query = ContainerRemovalQuery { force, volumes };
+            self.orch.call(&routes::REMOVE_CONTAINER, [&view.id], &query).await.map_err(|e| owned_by_stack(e, view))?;
         } else {
             self.remove_from_stack(view, volumes).await?;
         }
@@ -285,7 +296,7 @@ pub(crate) async fn rename(State(docker): State<Arc<Docker>>, Path(reference): P
     };
     check_name(&name).map_err(of_new_name)?;
     let update = ContainerUpdate { name: Some(name.clone()), ..ContainerUpdate::default() };
-    if let Err(refusal) = docker.act(&view, "update", &update).await {
+    if let Err(refusal) = docker.act(&view, routes::UPDATE_CONTAINER.with([&view.id], &update)).await {
         let taken = if refusal.status == StatusCode::CONFLICT { name_taken(&docker, &name).await } else { None };
         return Err(taken.map_or(refusal, of_new_name));
     }
@@ -328,7 +339,7 @@ pub(crate) async fn update(
         pids: Some(request.pids_limit).filter(|limit| *limit != 0),
         blkio_weight: Some(request.blkio_weight).filter(|weight| *weight != 0),
     };
-    docker.act(&view, "update", &update).await?;
+    docker.act(&view, routes::UPDATE_CONTAINER.with([&view.id], &update)).await?;
     docker.records.forget(&view.id);
     Ok(Json(json!({ "Warnings": [] })).into_response())
 }
@@ -345,7 +356,7 @@ impl Docker {
     /// Sets the size of a container's terminal, rows first.
     async fn resize(&self, view: &ContainerView, size: (u16, u16)) -> Answer<()> {
         let request = AttachRequest { stdin: false, size: Some(size), start: false };
-        drop(self.orch.upgrade(&path(view, "attach"), &request).await.map_err(|e| missing(e, &view.name))?);
+        drop(self.orch.call(&routes::ATTACH, [&view.id], &request).await.map_err(|e| missing(e, &view.name))?);
         Ok(())
     }
 }

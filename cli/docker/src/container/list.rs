@@ -9,6 +9,8 @@ use futures_util::{StreamExt, stream};
 use jiff::Timestamp;
 use orch_api::control::NetworkView;
 use orch_api::node::ContainerView;
+use orch_api::query::ContainerListQuery;
+use orch_api::routes;
 use orch_spec::assignment::{Health, PublishedPort};
 use orch_spec::model::ExposeSpec;
 use serde_json::{Map, Value, json};
@@ -53,7 +55,7 @@ pub(crate) type Detailed = (ContainerView, Arc<Details>);
 impl Docker {
     /// All containers, running or not, without their details.
     pub(crate) async fn container_views(&self) -> Answer<Vec<ContainerView>> {
-        Ok(self.orch.get("/v1/containers?all=true").await?)
+        Ok(self.orch.call(&routes::CONTAINERS, [], &ContainerListQuery { all: true }).await?)
     }
 
     /// All containers, the newest first.

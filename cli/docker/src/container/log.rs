@@ -7,7 +7,8 @@ use axum::body::Body;
 use axum::extract::{Path, State};
 use bytes::{BufMut, BytesMut};
 use orch_api::client::{Lines, escape};
-use orch_api::node::{ContainerView, LogLine};
+use orch_api::node::{ContainerView, FollowEnd, LogLine, LogQuery};
+use orch_api::routes;
 
 use super::list::is_alive;
 use super::missing;
@@ -143,25 +144,19 @@ fn has_no_log(details: &Details) -> bool {
 }
 
 async fn open(docker: &Docker, view: &ContainerView, query: &Query) -> Answer<Lines<LogLine>> {
-    let mut path = format!("/v1/containers/{}/logs?", view.id);
-    let mut add = |name: &str, value: &str| path.push_str(&format!("{name}={}&", escape(value)));
+    let mut wanted = LogQuery::default();
     // As in Docker, a follower of a container that is not running gets what is there.
     if query.flag("follow") && is_alive(view) {
-        add("follow", "true");
-        add("until_end", "end");
+        (wanted.follow, wanted.until_end) = (true, FollowEnd::End);
     }
-    if let Some(tail) = query.get("tail").filter(|tail| *tail != "all")
-        && let Ok(tail) = tail.parse::<u64>()
-    {
-        add("tail", &tail.to_string());
-    }
-    for name in ["since", "until"] {
+    wanted.tail = query.get("tail").and_then(|tail| tail.parse().ok());
+    for (name, limit) in [("since", &mut wanted.since), ("until", &mut wanted.until)] {
         // Clients send 0 for "not set".
         let Some(text) = query.get(name).filter(|text| *text != "0") else { continue };
         let time = moment(text).ok_or_else(|| Refusal::invalid(format!("invalid value for \"{name}\": {text}")))?;
-        add(name, &time.to_string());
+        *limit = Some(time.to_string());
     }
-    docker.orch.lines(&path).await.map_err(|e| missing(e, &view.name))
+    docker.orch.call(&routes::CONTAINER_LOGS, [&view.id], &wanted).await.map_err(|e| missing(e, &view.name))
 }
 
 /// The log so far as an attached client gets it before the live output.

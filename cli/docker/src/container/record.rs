@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use orch_api::client::{ClientError, escape};
+use orch_api::client::ClientError;
 use orch_api::inspect::{ContainerDetails, Mount, MountKind, RuntimeConfig};
-use orch_api::node::{ContainerView, Info};
+use orch_api::node::ContainerView;
+use orch_api::routes;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -182,7 +183,7 @@ impl Docker {
         }
         let inspected = self.inspected(id).await?;
         let data_dir =
-            self.data_dir.get_or_try_init(|| async { Ok(self.orch.get::<Info>("/v1/info").await?.data_dir) });
+            self.data_dir.get_or_try_init(|| async { Ok(self.orch.call(&routes::INFO, [], &()).await?.data_dir) });
         let data_dir = data_dir.await.map_err(|e: ClientError| missing(e, id))?;
         let mut details = Details::new(inspected.config, data_dir);
         if details.record.is_none() {
@@ -196,7 +197,7 @@ impl Docker {
 
     /// The current details from the agent.
     pub(crate) async fn inspected(&self, id: &str) -> Answer<ContainerDetails> {
-        self.orch.get(&format!("/v1/containers/{}/inspect", escape(id))).await.map_err(|e| missing(e, id))
+        self.orch.call(&routes::INSPECT_CONTAINER, [id], &()).await.map_err(|e| missing(e, id))
     }
 }
 

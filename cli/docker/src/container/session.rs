@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use axum::extract::{Path, Request, State};
 use orch_api::node::AttachRequest;
+use orch_api::routes;
 use tokio::sync::mpsc;
 
-use super::lifecycle::{attributes, path};
+use super::lifecycle::attributes;
 use super::list::state;
 use super::{log, missing};
 use crate::Docker;
@@ -40,7 +41,7 @@ pub(crate) async fn attach(
     let closes_stdin = details.record.as_ref().is_none_or(|record| record.config["StdinOnce"] == true);
     let stdin = query.flag("stdin") && details.engine.process.stdin_open;
     let wanted = AttachRequest { stdin, size: None, start: false };
-    let process = docker.orch.upgrade(&path(&view, "attach"), &wanted).await.map_err(|e| missing(e, &reference))?;
+    let process = docker.orch.call(&routes::ATTACH, [&view.id], &wanted).await.map_err(|e| missing(e, &reference))?;
     docker.events.record("container", "attach", &view.id, attributes(&view));
     let streams = Streams {
         stdin,

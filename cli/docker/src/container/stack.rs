@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use orch_api::control::{ActRequest, Action, ApplyResponse, DesiredRequest, IndexResponse, TaskView};
+use orch_api::control::{ActRequest, Action, DesiredRequest, TaskView};
 use orch_api::node::{ContainerView, StopRequest};
+use orch_api::routes;
 use orch_spec::assignment::{DesiredTask, TaskState};
 
 use crate::Docker;
@@ -14,20 +15,30 @@ const TASK_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Longer than any grace period that is not unlimited in effect.
 const TASK_TIMEOUT: Duration = Duration::from_secs(300);
 
+/// A change of the state of one container.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Operation {
+    Start,
+    Stop,
+    Restart,
+    Kill,
+    Pause,
+    Unpause,
+}
+
 /// What the control plane does for an operation on one container; `None`: nothing, the node does it.
-fn action(operation: &str, request: &StopRequest) -> Option<Action> {
+fn action(operation: Operation, request: &StopRequest) -> Option<Action> {
     Some(match operation {
-        "start" => Action::Start,
-        "stop" => Action::Stop,
-        "restart" => Action::Restart,
-        "pause" => Action::Pause,
-        "unpause" => Action::Unpause,
+        Operation::Start => Action::Start,
+        Operation::Stop => Action::Stop,
+        Operation::Restart => Action::Restart,
+        Operation::Pause => Action::Pause,
+        Operation::Unpause => Action::Unpause,
         // Other signals are only delivered.
-        "kill" => match request.signal.as_deref().map(str::to_ascii_uppercase).as_deref() {
+        Operation::Kill => match request.signal.as_deref().map(str::to_ascii_uppercase).as_deref() {
             None | Some("KILL" | "SIGKILL" | "9") => Action::Kill,
             Some(_) => return None,
         },
-        _ => return None,
     })
 }
 
@@ -36,12 +47,11 @@ impl Docker {
     pub(super) async fn act_on_stack(
         &self,
         view: &ContainerView,
-        operation: &str,
+        operation: Operation,
         request: &StopRequest,
     ) -> Answer<bool> {
         let Some(action) = action(operation, request) else { return Ok(false) };
-        let task_path = format!("/v1/tasks/{}", view.task);
-        let before = self.orch.get::<TaskView>(&task_path).await?.status.started_at;
+        let before = self.orch.call(&routes::TASK, [&view.task], &()).await?.status.started_at;
         let wanted = ActRequest {
             services: Vec::new(),
             tasks: vec![view.task.clone()],
@@ -52,7 +62,7 @@ impl Docker {
             remove_volumes: false,
             stop: false,
         };
-        let _: ApplyResponse = self.orch.post(&format!("/v1/stacks/{}/act", view.stack), &wanted).await?;
+        self.orch.call(&routes::ACT_ON_STACK, [&view.stack], &wanted).await?;
         let reached = |task: &TaskView| match action {
             Action::Stop | Action::Kill => !matches!(task.status.state, TaskState::Running | TaskState::Stopping),
             Action::Pause => task.status.state == TaskState::Paused,
@@ -61,14 +71,15 @@ impl Docker {
         };
         let waiting = async {
             loop {
-                let task: TaskView = self.orch.get(&task_path).await?;
+                let task = self.orch.call(&routes::TASK, [&view.task], &()).await?;
                 if !task.again && reached(&task) {
                     return Ok(true);
                 }
                 tokio::time::sleep(TASK_POLL_INTERVAL).await;
             }
         };
-        let late = || Refusal::conflict(format!("container {} did not {operation} in time", view.name));
+        let verb = format!("{operation:?}").to_lowercase();
+        let late = || Refusal::conflict(format!("container {} did not {verb} in time", view.name));
         tokio::time::timeout(TASK_TIMEOUT, waiting).await.map_err(|_| late())?
     }
 
@@ -76,7 +87,7 @@ impl Docker {
     pub(super) async fn remove_from_stack(&self, view: &ContainerView, volumes: bool) -> Answer<()> {
         let wanted =
             DesiredRequest { desired: DesiredTask::Removed, timeout: Some(0), signal: None, remove_volumes: volumes };
-        let _: IndexResponse = self.orch.post(&format!("/v1/tasks/{}/desired", view.task), &wanted).await?;
+        self.orch.call(&routes::SET_TASK_DESIRED, [&view.task], &wanted).await?;
         let gone = async {
             while self.container(&view.id).await.is_ok() {
                 tokio::time::sleep(TASK_POLL_INTERVAL).await;

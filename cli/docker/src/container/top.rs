@@ -5,10 +5,11 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::{Path, State};
 use axum::response::IntoResponse;
-use orch_api::node::Top;
+use orch_api::query::DetailQuery;
+use orch_api::routes;
 use serde_json::json;
 
-use super::lifecycle::{attributes, path};
+use super::lifecycle::attributes;
 use super::list::is_alive;
 use super::missing;
 use crate::Docker;
@@ -53,7 +54,11 @@ pub(crate) async fn top(State(docker): State<Arc<Docker>>, Path(reference): Path
     if !is_alive(&view) {
         return Err(Refusal::conflict(format!("container {} is not running", view.id)));
     }
-    let top: Top = docker.orch.get(&path(&view, "top?all=true")).await.map_err(|e| missing(e, &reference))?;
+    let top = docker
+        .orch
+        .call(&routes::CONTAINER_TOP, [&view.id], &DetailQuery { all: true })
+        .await
+        .map_err(|e| missing(e, &reference))?;
     docker.events.record("container", "top", &view.id, attributes(&view));
     let places: Vec<Option<usize>> =
         columns.iter().map(|column| top.titles.iter().position(|title| title == column.2)).collect();

@@ -8,6 +8,8 @@ use axum::extract::State;
 use axum::response::IntoResponse;
 use futures_util::{StreamExt, stream};
 use orch_api::node::ImageView;
+use orch_api::query::ImageListQuery;
+use orch_api::routes;
 use serde_json::{Value, json};
 
 use super::{digests, familiar, tagged, tagged_names};
@@ -24,7 +26,7 @@ const MAX_CONCURRENT_REQUESTS: usize = 8;
 impl Docker {
     /// The images whose labels match, with their details.
     pub(super) async fn images(&self, filters: &Filters) -> Answer<Vec<(ImageView, Value)>> {
-        let images: Vec<ImageView> = self.orch.get("/v1/images").await?;
+        let images = self.orch.call(&routes::IMAGES, [], &ImageListQuery::default()).await?;
         let details = stream::iter(images).map(|image| async {
             let details = self.image(&image.id).await;
             (image, details)

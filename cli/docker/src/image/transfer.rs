@@ -6,17 +6,18 @@ use std::sync::Arc;
 use axum::Json;
 use axum::body::Body;
 use axum::extract::{Path, State};
-use axum::http::{HeaderMap, HeaderValue, Method, StatusCode};
+use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::response::IntoResponse;
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE, URL_SAFE_NO_PAD};
 use bytes::Bytes;
-use orch_api::client::{Lines, escape};
-use orch_api::node::ImageView;
+use orch_api::client::Lines;
+use orch_api::query::{ImageImportQuery, ImagesQuery};
 use orch_api::registry::{
-    FoundRepository, LoginRequest, LoginResponse, LookupRequest, PullImage, PullRequest, PullWhen, PushRequest,
-    RegistryLogin, RemoteManifest, SearchRequest, TransferEvent, TransferStage,
+    FoundRepository, LoginRequest, LookupRequest, PullImage, PullRequest, PullWhen, PushRequest, RegistryLogin,
+    SearchRequest, TransferEvent, TransferStage,
 };
+use orch_api::routes;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
@@ -117,7 +118,7 @@ pub(crate) async fn create(State(docker): State<Arc<Docker>>, query: Query, head
         // Without a tag, all of them.
         None => {
             let request = LookupRequest { name: name.to_owned(), logins: logins.clone() };
-            let tags = docker.orch.post::<Vec<String>>("/v1/registry/tags", &request).await;
+            let tags = docker.orch.call(&routes::REGISTRY_TAGS, [], &request).await;
             tags.map_err(|error| not_transferred(error.into(), name))?
                 .iter()
                 .map(|tag| format!("{name}:{tag}"))
@@ -155,7 +156,7 @@ impl Pull {
     async fn begin(docker: &Docker, image: PullImage, logins: &[RegistryLogin]) -> Answer<Self> {
         let progress = Progress { known: docker.layers().await?, ..Progress::of_pull(&image.name) };
         let request = PullRequest { logins: logins.to_vec(), images: vec![image] };
-        let mut events: Lines<TransferEvent> = docker.orch.post_lines("/v1/images/pull", &request).await?;
+        let mut events = docker.orch.call(&routes::PULL_IMAGES, [], &request).await?;
         loop {
             match events.next().await? {
                 Some(event) if matches!(event.stage, TransferStage::Waiting | TransferStage::Resolving) => {}
@@ -355,7 +356,7 @@ pub(super) async fn push(docker: &Arc<Docker>, name: &str, query: &Query, header
 impl Docker {
     /// Pushes one image and sends its progress. Returns whether the client is there and the image was pushed.
     async fn push(&self, name: &str, request: &PushRequest, sender: &mpsc::Sender<Bytes>) -> bool {
-        let mut events: Lines<TransferEvent> = match self.orch.post_lines("/v1/images/push", request).await {
+        let mut events = match self.orch.call(&routes::PUSH_IMAGES, [], request).await {
             Ok(events) => events,
             Err(error) => {
                 let _ = sender.send(stream::line(&Refusal::from(error).in_stream())).await;
@@ -380,28 +381,24 @@ impl Docker {
 }
 
 async fn import(docker: &Docker, source: &str, query: &Query, body: Body) -> Answer {
-    let mut path = "/v1/images/import?".to_owned();
-    let mut add = |name: &str, value: &str| path.push_str(&format!("{name}={}&", escape(value)));
-    if source != "-" {
-        add("url", source);
-    }
-    if let Some(repository) = query.get("repo") {
-        add("reference", &query.get("tag").map_or_else(|| repository.to_owned(), |tag| format!("{repository}:{tag}")));
-    }
-    for change in query.all("changes").flat_map(str::lines).filter(|line| !line.trim().is_empty()) {
-        add("change", change);
-    }
-    for name in ["message", "platform"] {
-        query.get(name).into_iter().for_each(|value| add(name, value));
-    }
-    let image: ImageView = docker.upload(Method::POST, &path, body).await?;
+    let tagged =
+        |repository: &str| query.get("tag").map_or_else(|| repository.to_owned(), |tag| format!("{repository}:{tag}"));
+    let changes = query.all("changes").flat_map(str::lines).filter(|line| !line.trim().is_empty());
+    let wanted = ImageImportQuery {
+        reference: query.get("repo").map(tagged),
+        message: query.get("message").map(str::to_owned),
+        platform: query.get("platform").map(str::to_owned),
+        change: changes.map(str::to_owned).collect(),
+        url: (source != "-").then(|| source.to_owned()),
+    };
+    let image = docker.upload(routes::IMPORT_IMAGE.with([], &wanted), body).await?;
     docker.image_event("import", &image.id);
     Ok(stream::response("application/json", Body::from(stream::line(&json!({ "status": image.id })))))
 }
 
 /// `POST /images/load`.
 pub(crate) async fn load(State(docker): State<Arc<Docker>>, body: Body) -> Answer {
-    let loaded = docker.upload::<Vec<ImageView>>(Method::POST, "/v1/images/load", body).await.map_err(Refusal::from);
+    let loaded = docker.upload(routes::LOAD_IMAGES.with([], &()), body).await.map_err(Refusal::from);
     let images = match loaded {
         Ok(images) => images,
         // Clients look for this error in the stream.
@@ -445,8 +442,7 @@ pub(super) async fn saved(docker: &Docker, names: &[&str]) -> Answer {
         }
         wanted.extend(tags);
     }
-    let query: Vec<String> = wanted.iter().map(|name| format!("name={}", escape(name))).collect();
-    let bytes = docker.orch.download(&format!("/v1/images/save?{}", query.join("&"))).await;
+    let bytes = docker.orch.call(&routes::SAVE_IMAGES, [], &ImagesQuery { name: wanted }).await;
     Ok(tar(bytes.map_err(|e| missing(e, names.first().copied().unwrap_or_default()))?))
 }
 
@@ -465,7 +461,7 @@ pub(crate) async fn search(State(docker): State<Arc<Docker>>, query: Query, head
     let is_wanted = |found: &FoundRepository| {
         !automated && found.stars >= stars && official.is_none_or(|official| official == found.official)
     };
-    let found: Vec<FoundRepository> = docker.orch.post("/v1/registry/search", &request).await?;
+    let found = docker.orch.call(&routes::REGISTRY_SEARCH, [], &request).await?;
     let found = found.into_iter().filter(is_wanted).map(|found| {
         json!({
             "name": found.name, "description": found.description, "star_count": found.stars,
@@ -480,7 +476,7 @@ pub(crate) async fn login(State(docker): State<Arc<Docker>>, body: body::Json<Au
     let body::Json(auth) = body;
     let server = server_name(&auth.serveraddress);
     let login = auth.login(&server).ok_or_else(|| Refusal::invalid("a login needs a user name and a password"))?;
-    let accepted: Result<LoginResponse, _> = docker.orch.post("/v1/registry/login", &LoginRequest { login }).await;
+    let accepted = docker.orch.call(&routes::REGISTRY_LOGIN, [], &LoginRequest { login }).await;
     let accepted = accepted.map_err(|error| {
         let refusal = Refusal::from(error);
         Refusal { message: refusal.message.replace("Connection refused", "connection refused"), ..refusal }
@@ -496,7 +492,7 @@ pub(crate) async fn distribution(
 ) -> Answer {
     let Some(name) = path.strip_suffix("/json") else { return Err(Refusal::not_found("page not found")) };
     let request = LookupRequest { name: tagged(name), logins: logins(&headers, name)? };
-    let found = docker.orch.post::<RemoteManifest>("/v1/registry/manifest", &request).await;
+    let found = docker.orch.call(&routes::REGISTRY_MANIFEST, [], &request).await;
     let found = found.map_err(|error| not_transferred(error.into(), name))?;
     let platforms =
         found.platforms.iter().map(|text| ["os", "architecture", "variant"].into_iter().zip(text.split('/')).collect());
@@ -520,7 +516,7 @@ mod tests {
 
     #[test]
     fn failed_pull_ends_with_an_error_message() {
-        let error = orch_api::error::ErrorDetail::new("not_found", "no such tag");
+        let error = orch_api::error::ErrorDetail::new(orch_api::error::ErrorCode::NotFound, "no such tag");
         let event = TransferEvent { stage: TransferStage::Failed, error: Some(error), ..TransferEvent::default() };
         let messages = Progress::of_pull("a:b").messages(&event);
         assert!(messages[0]["error"].as_str().is_some_and(|text| text.contains("manifest unknown")));

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
-use orch_api::error::ErrorDetail;
+use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::registry::{TransferEvent, TransferStage};
 use orch_engine::image::{Descriptor, MissingContent, Naming, Offer, Platform, Reference, TransferError};
 use orch_registry::{BlobStatus, Failure, Logins, PullError, RemoteImage};
@@ -73,7 +73,7 @@ impl Download<'_> {
                 }
                 Err((error @ TransferError::Digest { .. }, host)) => {
                     let text = format!("{host} sent a damaged layer of {}: {}", self.image, chain(&error));
-                    return Err(ErrorDetail::new("failed", text));
+                    return Err(ErrorDetail::new(ErrorCode::Failed, text));
                 }
                 Err((error, _)) => return Err(refused(&error)),
             }
@@ -163,7 +163,7 @@ impl Download<'_> {
 
 /// Pulls an image that no node has from the registry of its name, anonymously, if the name still refers to this image.
 pub(crate) async fn pull_by_id(shared: &Arc<Shared>, name: &str, id: &str) -> Result<(), ErrorDetail> {
-    let invalid = |error: &dyn std::error::Error| ErrorDetail::new("invalid", chain(error));
+    let invalid = |error: &dyn std::error::Error| ErrorDetail::new(ErrorCode::Invalid, chain(error));
     let reference = Reference::parse(name).map_err(|error| invalid(&error))?;
     let logins = Logins::default();
     let (progress, _) = watch::channel(TransferEvent::default());
@@ -172,7 +172,7 @@ pub(crate) async fn pull_by_id(shared: &Arc<Shared>, name: &str, id: &str) -> Re
     let remote = remote.map_err(|error| detail(&error))?;
     if remote.id.to_string() != id {
         let text = format!("{name} now refers to another image in its registry");
-        return Err(ErrorDetail::new("failed", text).with_hint("`orch up` updates the service"));
+        return Err(ErrorDetail::new(ErrorCode::Failed, text).with_hint("`orch up` updates the service"));
     }
     download.run(offer(&reference, &remote), &remote).await
 }
@@ -192,14 +192,14 @@ pub(crate) fn offer(reference: &Reference, remote: &RemoteImage) -> Offer {
 }
 
 /// The API's error code for a registry failure.
-pub(crate) fn code(failure: &Failure) -> &'static str {
+pub(crate) fn code(failure: &Failure) -> ErrorCode {
     match failure {
         Failure::AfterMirrors { failure, .. } => code(failure),
-        Failure::Missing { .. } => "not_found",
-        Failure::Login { .. } => "unauthenticated",
-        Failure::Configuration(_) | Failure::Platform { .. } => "invalid",
-        failure if failure.is_transient() => "unavailable",
-        _ => "failed",
+        Failure::Missing { .. } => ErrorCode::NotFound,
+        Failure::Login { .. } => ErrorCode::Unauthenticated,
+        Failure::Configuration(_) | Failure::Platform { .. } => ErrorCode::Invalid,
+        failure if failure.is_transient() => ErrorCode::Unavailable,
+        _ => ErrorCode::Failed,
     }
 }
 
@@ -209,15 +209,15 @@ pub(crate) fn detail(error: &PullError) -> ErrorDetail {
 }
 
 pub(crate) fn refused(error: &TransferError) -> ErrorDetail {
-    ErrorDetail::new("failed", chain(error))
+    ErrorDetail::new(ErrorCode::Failed, chain(error))
 }
 
 pub(crate) fn failed(error: &dyn std::error::Error) -> ErrorDetail {
-    ErrorDetail::new("failed", chain(error))
+    ErrorDetail::new(ErrorCode::Failed, chain(error))
 }
 
 fn disk(error: &std::io::Error) -> ErrorDetail {
-    let detail = ErrorDetail::new("failed", format!("cannot write a layer: {error}"));
+    let detail = ErrorDetail::new(ErrorCode::Failed, format!("cannot write a layer: {error}"));
     match error.kind() {
         std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded => {
             detail.with_hint("the image disk is full: free space with `orch image prune`, see `orch system df`")

@@ -10,6 +10,7 @@ use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
+use orch_api::error::ErrorCode;
 use orch_api::image::{BlobStream, Holder, ImageName, ImageOffer, MissingBlob, NamedImage};
 use orch_engine::image::{BlobTransfer, Digest, MissingContent, Naming, Offer, TransferError, is_disk_full};
 use orch_spec::assignment::TaskAssignment;
@@ -191,7 +192,7 @@ async fn attempt(shared: &Arc<Shared>, image: &str) -> Result<(), FetchError> {
                 text.push_str(&format!("; unreachable nodes that may have it: {}", holders.silent.join(", ")));
             }
             // An unreachable node may answer later.
-            let is_transient = error.code == "unavailable" || !holders.silent.is_empty();
+            let is_transient = error.code == ErrorCode::Unavailable || !holders.silent.is_empty();
             FetchError { text, is_transient, is_disk_full: false }
         });
     }

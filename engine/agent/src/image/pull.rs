@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use orch_api::error::ErrorDetail;
+use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::registry::{PullImage, PullWhen, TransferEvent, TransferStage};
 use orch_engine::image::{Digest, Offer, Platform, Reference};
 use orch_registry::Logins;
@@ -98,8 +98,8 @@ struct Transfer<'t> {
 
 impl Transfer<'_> {
     async fn run(&self) -> Result<Pulled, ErrorDetail> {
-        let reference =
-            Reference::parse(&self.image.name).map_err(|error| ErrorDetail::new("invalid", error.to_string()))?;
+        let reference = Reference::parse(&self.image.name)
+            .map_err(|error| ErrorDetail::new(ErrorCode::Invalid, error.to_string()))?;
         let platform = self.platform()?;
         let local = self.local_image(&reference, &platform);
         if let Some((id, digest)) = local.filter(|_| self.is_recent(&reference)) {
@@ -137,7 +137,7 @@ impl Transfer<'_> {
         }
         let wrong = || {
             let message = format!("invalid platform {:?}: use the form linux/arm64", self.image.platform);
-            ErrorDetail::new("invalid", message)
+            ErrorDetail::new(ErrorCode::Invalid, message)
         };
         Platform::parse(&self.image.platform).ok_or_else(wrong)
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use orch_api::error::ErrorDetail;
+use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::registry::{TransferEvent, TransferStage};
 use orch_engine::image::{PushCompression, Reference};
 use orch_registry::{Logins, PushProgress, Pushed};
@@ -23,7 +23,7 @@ pub(crate) fn compression(word: &str) -> Result<PushCompression, ErrorDetail> {
     match word {
         "" | "gzip" => Ok(PushCompression::Gzip),
         "zstd" => Ok(PushCompression::Zstd),
-        other => Err(ErrorDetail::new("invalid", format!("unknown compression {other:?}: use gzip or zstd"))),
+        other => Err(ErrorDetail::new(ErrorCode::Invalid, format!("unknown compression {other:?}: use gzip or zstd"))),
     }
 }
 
@@ -70,8 +70,8 @@ async fn transfer(
     logins: &Logins,
     progress: &PushProgress,
 ) -> Result<Pushed, ErrorDetail> {
-    let failed = |error: &dyn std::error::Error| ErrorDetail::new("failed", chain(error));
-    let target = Reference::parse(image).map_err(|error| ErrorDetail::new("invalid", error.to_string()))?;
+    let failed = |error: &dyn std::error::Error| ErrorDetail::new(ErrorCode::Failed, chain(error));
+    let target = Reference::parse(image).map_err(|error| ErrorDetail::new(ErrorCode::Invalid, error.to_string()))?;
     let (inner, name) = (shared.clone(), image.to_owned());
     let packing = tokio::task::spawn_blocking(move || inner.engine.images().pack_all(&name, compression));
     let packed =

@@ -5,10 +5,11 @@ use std::sync::Arc;
 use axum::body::Body;
 use axum::extract::{DefaultBodyLimit, State};
 use axum::http::Response;
-use axum::routing::{post, put};
 use axum::{Extension, Json, Router};
 use orch_api::build::{ArchiveAnswer, BuildRequest, ContextAnswer, ContextOffer};
-use orch_api::error::ErrorDetail;
+use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_api::router::Serve;
+use orch_api::routes;
 use orch_build::{BuildError, Cancel};
 use tokio::sync::mpsc;
 
@@ -26,14 +27,13 @@ const MAX_QUEUED_EVENTS: usize = 256;
 
 pub(super) fn routes() -> Router<Arc<Shared>> {
     Router::new()
-        .route("/v1/build", post(build_image))
-        .route("/v1/build/archives", post(receive_archive))
-        .route("/v1/build/contexts", post(offer_context))
-        .route("/v1/build/contexts/{id}", put(receive_context))
+        .serve(&routes::BUILD, build_image)
+        .serve(&routes::SEND_BUILD_ARCHIVE, receive_archive)
+        .serve(&routes::OFFER_BUILD_CONTEXT, offer_context)
+        .serve(&routes::SEND_BUILD_CONTEXT, receive_context)
         .layer(DefaultBodyLimit::max(MAX_REQUEST_BYTES))
 }
 
-/// `POST build/archives`.
 async fn receive_archive(State(shared): State<Arc<Shared>>, body: Body) -> Answer<ArchiveAnswer> {
     let reader = body_reader(body);
     blocking(move || {
@@ -41,30 +41,27 @@ async fn receive_archive(State(shared): State<Arc<Shared>>, body: Body) -> Answe
         let context =
             shared.builder().and_then(|builder| builder.receive_context(reader, shared.build_context_limit()));
         let message = |error: BuildError| error.problems.into_iter().map(|problem| problem.message).collect::<String>();
-        let context = context.map_err(|error| ErrorDetail::new("invalid", message(error)))?;
+        let context = context.map_err(|error| ErrorDetail::new(ErrorCode::Invalid, message(error)))?;
         shared.builds.sent_archives.add(id.clone(), context, shared.build_context_limit());
         Ok(Json(ArchiveAnswer { id }))
     })
     .await
 }
 
-/// `POST build/contexts`.
 async fn offer_context(State(shared): State<Arc<Shared>>, Json(offer): Json<ContextOffer>) -> Answer<ContextAnswer> {
     blocking(move || Ok(Json(shared.received_contexts().offer(&offer).map_err(refused)?))).await
 }
 
-/// `PUT build/contexts/{id}`.
 async fn receive_context(State(shared): State<Arc<Shared>>, body: Body) -> Answer<()> {
     let reader = body_reader(body);
     blocking(move || Ok(Json(shared.received_contexts().receive(reader).map_err(refused)?))).await
 }
 
 fn refused(error: std::io::Error) -> ErrorDetail {
-    let code = if error.kind() == std::io::ErrorKind::InvalidData { "invalid" } else { "failed" };
+    let code = if error.kind() == std::io::ErrorKind::InvalidData { ErrorCode::Invalid } else { ErrorCode::Failed };
     ErrorDetail::new(code, format!("receive a build context: {}", chain(&error)))
 }
 
-/// `POST build`.
 async fn build_image(
     State(shared): State<Arc<Shared>>,
     caller: Option<Extension<LocalProcess>>,

@@ -6,7 +6,7 @@ use axum::Json;
 use axum::body::Body;
 use axum::extract::{Path, State};
 use axum::http::Response;
-use orch_api::error::ErrorDetail;
+use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::node::{CommitRequest, ContainerUpdate, ImageView, PathChange};
 use orch_engine::config::{ContainerId, Resources};
 use orch_engine::copy::ChangeKind;
@@ -14,13 +14,11 @@ use orch_engine::engine::EngineError;
 use orch_engine::image::DeriveOptions;
 use orch_spec::assignment::TaskId;
 use orch_spec::model::RestartPolicy;
-use serde_json::Value;
 
 use super::{Answer, Refusal, blocking, find, image};
 use crate::body::written_body;
 use crate::{Shared, local};
 
-/// `GET containers/{id}/changes`.
 pub(super) async fn changes(State(shared): State<Arc<Shared>>, Path(id): Path<String>) -> Answer<Vec<PathChange>> {
     let container = find(&shared, &id)?;
     blocking(move || {
@@ -39,7 +37,7 @@ pub(super) async fn changes(State(shared): State<Arc<Shared>>, Path(id): Path<St
     .await
 }
 
-/// `GET containers/{id}/export`: all files but those of volumes.
+/// All files but those of volumes.
 pub(super) async fn export(
     State(shared): State<Arc<Shared>>,
     Path(id): Path<String>,
@@ -49,7 +47,6 @@ pub(super) async fn export(
     Ok(Response::new(written_body(move |writer| files.pack(writer))))
 }
 
-/// `POST containers/{id}/commit`.
 pub(super) async fn commit(
     State(shared): State<Arc<Shared>>,
     Path(id): Path<String>,
@@ -79,25 +76,24 @@ fn committed(shared: &Shared, container: &ContainerId, request: CommitRequest) -
         message: text(request.comment),
     };
     let files = shared.engine.container_files(container)?;
-    let (reader, writer) = std::io::pipe().map_err(|e| ErrorDetail::new("failed", e.to_string()))?;
+    let (reader, writer) = std::io::pipe().map_err(|e| ErrorDetail::new(ErrorCode::Failed, e.to_string()))?;
     std::thread::scope(|scope| {
         let packing = scope.spawn(move || files.pack_changes(writer));
         let derived = shared.engine.images().derive(&image_id, reader, &options);
         // A layer that could not be read to its end is not complete, although it may look so.
         match packing.join() {
             Ok(packed) => packed.map_err(EngineError::from)?,
-            Err(_) => return Err(ErrorDetail::new("failed", "packing the container's files panicked").into()),
+            Err(_) => return Err(ErrorDetail::new(ErrorCode::Failed, "packing the container's files panicked").into()),
         }
         Ok(image::view(shared, &derived?))
     })
 }
 
-/// `POST containers/{id}/update`.
 pub(super) async fn update(
     State(shared): State<Arc<Shared>>,
     Path(id): Path<String>,
     Json(request): Json<ContainerUpdate>,
-) -> Answer<Value> {
+) -> Answer<()> {
     let container = find(&shared, &id)?;
     let task = TaskId::from(container.0.as_str());
     let restart = request.restart.as_deref().map(restart_policy).transpose()?;
@@ -127,12 +123,12 @@ pub(super) async fn update(
     })
     .await?;
     shared.touch();
-    Ok(Json(Value::Null))
+    Ok(Json(()))
 }
 
 fn restart_policy(text: &str) -> Result<RestartPolicy, ErrorDetail> {
     RestartPolicy::parse(text).ok_or_else(|| {
-        ErrorDetail::new("invalid", format!("invalid restart policy `{text}`"))
+        ErrorDetail::new(ErrorCode::Invalid, format!("invalid restart policy `{text}`"))
             .with_hint("use `no`, `always`, `unless-stopped`, `on-failure` or for example `on-failure:3`")
     })
 }
@@ -157,8 +153,11 @@ fn resources(old: &Resources, request: &ContainerUpdate) -> Result<Resources, Er
         && swap >= 0
         && swap < memory
     {
-        return Err(ErrorDetail::new("invalid", "the limit of memory is above that of memory and swap together")
-            .with_hint("change both: `--memory` and `--memory-swap`"));
+        return Err(ErrorDetail::new(
+            ErrorCode::Invalid,
+            "the limit of memory is above that of memory and swap together",
+        )
+        .with_hint("change both: `--memory` and `--memory-swap`"));
     }
     Ok(new)
 }

@@ -8,17 +8,17 @@ use axum::body::Body;
 use axum::extract::{Path, Query, Request, State};
 use axum::http::Response;
 use hyper_util::rt::TokioIo;
-use orch_api::error::ErrorDetail;
+use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::inspect::ContainerDetails;
 use orch_api::node::{
     AttachRequest, ContainerRequest, ContainerView, Created, PathView, StopRequest, WaitQuery, WaitUntil,
 };
+use orch_api::query::{ContainerListQuery, ContainerRemovalQuery, PathQuery, UnpackQuery};
 use orch_api::stream::{Frame, Kind, write_frame};
 use orch_engine::config::ContainerId;
 use orch_engine::container::merge::parse_signal;
 use orch_engine::copy::CopyIn;
 use orch_spec::assignment::{DesiredTask, TaskId, TaskState};
-use serde::Deserialize;
 
 use super::session::{attach as attach_session, exit_code, pump_attach, switching, upgrade};
 use super::{Answer, Refusal, blocking, find};
@@ -27,17 +27,9 @@ use crate::details::details;
 use crate::task::status;
 use crate::{Shared, local, now_ms, view};
 
-/// `?all=true`.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-pub(super) struct ListQuery {
-    all: bool,
-}
-
-/// `GET containers`.
 pub(super) async fn list(
     State(shared): State<Arc<Shared>>,
-    Query(query): Query<ListQuery>,
+    Query(query): Query<ContainerListQuery>,
 ) -> Json<Vec<ContainerView>> {
     let mut views = view::all(&shared);
     let alive = |s: TaskState| {
@@ -48,21 +40,19 @@ pub(super) async fn list(
     Json(views)
 }
 
-/// `GET containers/{id}`.
 pub(super) async fn show(State(shared): State<Arc<Shared>>, Path(id): Path<String>) -> Answer<ContainerView> {
     let container = find(&shared, &id)?;
     let info = shared.engine.inspect(&container)?;
     Ok(Json(view::one(&shared, &info)))
 }
 
-/// `GET containers/{id}/inspect`: the view, and the whole configuration. Secrets are not in it: the engine never stores them.
+/// The view, and the whole configuration. Secrets are not in it: the engine never stores them.
 pub(super) async fn inspect(State(shared): State<Arc<Shared>>, Path(id): Path<String>) -> Answer<ContainerDetails> {
     let container = find(&shared, &id)?;
     let info = shared.engine.inspect(&container)?;
     Ok(Json(details(&shared, &info)?))
 }
 
-/// `POST containers`.
 pub(super) async fn create(
     State(shared): State<Arc<Shared>>,
     Json(request): Json<ContainerRequest>,
@@ -91,7 +81,7 @@ async fn wait_for_state(shared: &Arc<Shared>, id: &TaskId, reached: impl Fn(Task
                 }
                 drop(state);
                 shared.touch();
-                return Err(ErrorDetail::new("failed", error.message).with_exit_code(error.code).into());
+                return Err(ErrorDetail::new(ErrorCode::Failed, error.message).with_exit_code(error.code).into());
             }
             let Some(local) = state.locals.get(id) else { return Ok(()) };
             let now = status(&local.task, state.observed.tasks.get(id), now_ms());
@@ -100,12 +90,12 @@ async fn wait_for_state(shared: &Arc<Shared>, id: &TaskId, reached: impl Fn(Task
             }
         }
         if version.changed().await.is_err() {
-            return Err(ErrorDetail::new("unavailable", "the agent is shutting down").into());
+            return Err(ErrorDetail::new(ErrorCode::Unavailable, "the agent is shutting down").into());
         }
     }
 }
 
-/// `POST containers/run`: create, attach, start and follow until exit, in one round trip.
+/// Create, attach, start and follow until exit, in one round trip.
 pub(super) async fn run(State(shared): State<Arc<Shared>>, request: Request) -> Result<Response<Body>, Refusal> {
     let (request, on) = upgrade::<ContainerRequest>(request).await?;
     let (stdin, size) = (request.attach_stdin, request.size);
@@ -131,7 +121,6 @@ pub(super) async fn run(State(shared): State<Arc<Shared>>, request: Request) -> 
     Ok(switching())
 }
 
-/// `POST containers/{id}/attach`.
 pub(super) async fn attach(
     State(shared): State<Arc<Shared>>,
     Path(id): Path<String>,
@@ -153,7 +142,7 @@ pub(super) async fn attach(
     Ok(switching())
 }
 
-/// `POST containers/{id}/wait`. The response begins at once, so that a client can wait first and then start the container.
+/// The response begins at once, so that a client can wait first and then start the container.
 pub(super) async fn wait(
     State(shared): State<Arc<Shared>>,
     Path(id): Path<String>,
@@ -200,43 +189,38 @@ async fn change(
     id: String,
     to: impl FnOnce(&mut orch_spec::assignment::TaskAssignment),
     reached: impl Fn(TaskState) -> bool,
-) -> Answer<serde_json::Value> {
+) -> Answer<()> {
     let container = find(&shared, &id)?;
     let task = TaskId::from(container.0);
     local::change_task(&shared, &task, to).await?;
     wait_for_state(&shared, &task, reached).await?;
-    Ok(Json(serde_json::Value::Null))
+    Ok(Json(()))
 }
 
 fn is_stopped(state: TaskState) -> bool {
     matches!(state, TaskState::Exited | TaskState::Created | TaskState::Removed)
 }
 
-/// `POST containers/{id}/start`: does nothing if it is running.
-pub(super) async fn start(State(shared): State<Arc<Shared>>, Path(id): Path<String>) -> Answer<serde_json::Value> {
+/// Does nothing if it is running.
+pub(super) async fn start(State(shared): State<Arc<Shared>>, Path(id): Path<String>) -> Answer<()> {
     let container = find(&shared, &id)?;
     if shared.lock().runs(&container) {
-        return Ok(Json(serde_json::Value::Null));
+        return Ok(Json(()));
     }
     restart_container(&shared, container, StopRequest::default()).await
 }
 
-/// `POST containers/{id}/restart`.
 pub(super) async fn restart(
     State(shared): State<Arc<Shared>>,
     Path(id): Path<String>,
     Json(request): Json<StopRequest>,
-) -> Answer<serde_json::Value> {
+) -> Answer<()> {
     let container = find(&shared, &id)?;
     restart_container(&shared, container, request).await
 }
 
 /// Requests a restart, which stops a running container first, and waits until it has started or failed.
-async fn restart_container(
-    shared: &Arc<Shared>,
-    container: ContainerId,
-    request: StopRequest,
-) -> Answer<serde_json::Value> {
+async fn restart_container(shared: &Arc<Shared>, container: ContainerId, request: StopRequest) -> Answer<()> {
     let stop_signal = signal(&request)?;
     let task = TaskId::from(container.0);
     local::check_owners(shared, &task)?;
@@ -258,13 +242,13 @@ async fn restart_container(
                 // One that is removed on exit may be gone already, after a failed start.
                 let error = seen.and_then(|t| t.record.error.clone()).or_else(|| state.errors.remove(&task));
                 return match error {
-                    None => Ok(Json(serde_json::Value::Null)),
-                    Some(e) => Err(ErrorDetail::new("failed", e.message).with_exit_code(e.code).into()),
+                    None => Ok(Json(())),
+                    Some(e) => Err(ErrorDetail::new(ErrorCode::Failed, e.message).with_exit_code(e.code).into()),
                 };
             }
         }
         if version.changed().await.is_err() {
-            return Err(ErrorDetail::new("unavailable", "the agent is shutting down").into());
+            return Err(ErrorDetail::new(ErrorCode::Unavailable, "the agent is shutting down").into());
         }
     }
 }
@@ -272,20 +256,20 @@ async fn restart_container(
 /// The signal of a request, checked.
 fn signal(request: &StopRequest) -> Result<Option<String>, Refusal> {
     match &request.signal {
-        Some(text) if parse_signal(text).is_none() => {
-            Err(ErrorDetail::new("invalid", format!("invalid signal `{text}`: use for example SIGTERM, TERM or 15"))
-                .into())
-        }
+        Some(text) if parse_signal(text).is_none() => Err(ErrorDetail::new(
+            ErrorCode::Invalid,
+            format!("invalid signal `{text}`: use for example SIGTERM, TERM or 15"),
+        )
+        .into()),
         signal => Ok(signal.clone()),
     }
 }
 
-/// `POST containers/{id}/stop`.
 pub(super) async fn stop(
     State(shared): State<Arc<Shared>>,
     Path(id): Path<String>,
     Json(request): Json<StopRequest>,
-) -> Answer<serde_json::Value> {
+) -> Answer<()> {
     let signal = signal(&request)?;
     let to = move |task: &mut orch_spec::assignment::TaskAssignment| {
         task.desired = DesiredTask::Stopped;
@@ -295,21 +279,21 @@ pub(super) async fn stop(
     change(shared, id, to, is_stopped).await
 }
 
-/// `POST containers/{id}/kill`: SIGKILL is a requested stop; any other signal is only delivered, also to containers of stacks.
+/// SIGKILL is a requested stop; any other signal is only delivered, also to containers of stacks.
 pub(super) async fn kill(
     State(shared): State<Arc<Shared>>,
     Path(id): Path<String>,
     Json(request): Json<StopRequest>,
-) -> Answer<serde_json::Value> {
+) -> Answer<()> {
     signal(&request)?;
     let number = request.signal.as_deref().and_then(parse_signal).unwrap_or(nix::libc::SIGKILL);
     let container = find(&shared, &id)?;
     if number != nix::libc::SIGKILL {
         blocking(move || Ok(shared.engine.kill(&container, number)?)).await?;
-        return Ok(Json(serde_json::Value::Null));
+        return Ok(Json(()));
     }
     if !shared.lock().runs(&container) {
-        return Err(ErrorDetail::new("conflict", format!("container {id} is not running")).into());
+        return Err(ErrorDetail::new(ErrorCode::Conflict, format!("container {id} is not running")).into());
     }
     let to = |task: &mut orch_spec::assignment::TaskAssignment| {
         task.desired = DesiredTask::Stopped;
@@ -319,37 +303,26 @@ pub(super) async fn kill(
     change(shared, id, to, is_stopped).await
 }
 
-/// `POST containers/{id}/pause`.
-pub(super) async fn pause(State(shared): State<Arc<Shared>>, Path(id): Path<String>) -> Answer<serde_json::Value> {
+pub(super) async fn pause(State(shared): State<Arc<Shared>>, Path(id): Path<String>) -> Answer<()> {
     let container = find(&shared, &id)?;
     if !shared.lock().runs(&container) {
-        return Err(ErrorDetail::new("conflict", format!("container {id} is not running")).into());
+        return Err(ErrorDetail::new(ErrorCode::Conflict, format!("container {id} is not running")).into());
     }
     change(shared, id, |task| task.desired = DesiredTask::Paused, |s| s == TaskState::Paused || is_stopped(s)).await
 }
 
-/// `POST containers/{id}/unpause`.
-pub(super) async fn unpause(State(shared): State<Arc<Shared>>, Path(id): Path<String>) -> Answer<serde_json::Value> {
+pub(super) async fn unpause(State(shared): State<Arc<Shared>>, Path(id): Path<String>) -> Answer<()> {
     change(shared, id, |task| task.desired = DesiredTask::Running, |s| s == TaskState::Running || is_stopped(s)).await
 }
 
-/// `?force=&volumes=`.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-pub(super) struct RemoveQuery {
-    force: bool,
-    volumes: bool,
-}
-
-/// `DELETE containers/{id}`.
 pub(super) async fn remove(
     State(shared): State<Arc<Shared>>,
     Path(id): Path<String>,
-    Query(query): Query<RemoveQuery>,
+    Query(query): Query<ContainerRemovalQuery>,
 ) -> Answer<()> {
     let container = find(&shared, &id)?;
     if shared.lock().runs(&container) && !query.force {
-        return Err(ErrorDetail::new("conflict", format!("container {id} is running"))
+        return Err(ErrorDetail::new(ErrorCode::Conflict, format!("container {id} is running"))
             .with_hint("stop it first, or use -f")
             .into());
     }
@@ -370,22 +343,11 @@ pub(super) async fn remove(
     Ok(Json(()))
 }
 
-/// `?path=&owners=&follow=&update=&keep_kinds=`.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-pub(super) struct ArchiveQuery {
-    path: String,
-    owners: bool,
-    follow: bool,
-    update: bool,
-    keep_kinds: Option<bool>,
-}
-
-/// `GET containers/{id}/archive`. A missing path is reported as an error status, not as an aborted stream.
+/// A missing path is reported as an error status, not as an aborted stream.
 pub(super) async fn archive_out(
     State(shared): State<Arc<Shared>>,
     Path(id): Path<String>,
-    Query(query): Query<ArchiveQuery>,
+    Query(query): Query<PathQuery>,
 ) -> Result<Response<Body>, Refusal> {
     let container = find(&shared, &id)?;
     let mut archive = blocking(move || Ok(shared.engine.copy_out(&container, &query.path, query.follow)?)).await?;
@@ -393,11 +355,11 @@ pub(super) async fn archive_out(
     Ok(Response::new(body))
 }
 
-/// `GET containers/{id}/archive/directory?path=`: whether a path is an existing directory, so that a client can name the files it sends.
+/// Whether a path is an existing directory, so that a client can name the files it sends.
 pub(super) async fn is_directory(
     State(shared): State<Arc<Shared>>,
     Path(id): Path<String>,
-    Query(query): Query<ArchiveQuery>,
+    Query(query): Query<PathQuery>,
 ) -> Answer<bool> {
     let container = find(&shared, &id)?;
     blocking(move || {
@@ -407,11 +369,11 @@ pub(super) async fn is_directory(
     .await
 }
 
-/// `GET containers/{id}/archive/stat?path=`: the attributes of a path. A final symbolic link is not followed.
+/// The attributes of a path. A final symbolic link is not followed.
 pub(super) async fn stat(
     State(shared): State<Arc<Shared>>,
     Path(id): Path<String>,
-    Query(query): Query<ArchiveQuery>,
+    Query(query): Query<PathQuery>,
 ) -> Answer<PathView> {
     let container = find(&shared, &id)?;
     blocking(move || {
@@ -427,12 +389,12 @@ pub(super) async fn stat(
     .await
 }
 
-/// `PUT containers/{id}/archive`: unpacks into the directory `path`. With `follow`, if the archive's first name is a link there, its target
+/// Unpacks into the directory `path`. With `follow`, if the archive's first name is a link there, its target
 /// is written. With `update`, the archive also removes files: see [`CopyIn::update`].
 pub(super) async fn archive_in(
     State(shared): State<Arc<Shared>>,
     Path(id): Path<String>,
-    Query(query): Query<ArchiveQuery>,
+    Query(query): Query<UnpackQuery>,
     body: Body,
 ) -> Answer<()> {
     let container = find(&shared, &id)?;
@@ -445,8 +407,8 @@ pub(super) async fn archive_in(
         ..CopyIn::default()
     };
     blocking(move || {
-        let archive =
-            uncompressed(reader).map_err(|e| ErrorDetail::new("invalid", format!("cannot read the archive: {e}")))?;
+        let archive = uncompressed(reader)
+            .map_err(|e| ErrorDetail::new(ErrorCode::Invalid, format!("cannot read the archive: {e}")))?;
         Ok(shared.engine.copy_in(&container, &query.path, archive, &options)?)
     })
     .await?;

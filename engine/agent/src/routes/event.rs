@@ -9,7 +9,6 @@ use orch_api::node::{ContainerEvent, EventQuery};
 
 use crate::Shared;
 
-/// `GET node/events`.
 pub(super) async fn events(State(shared): State<Arc<Shared>>, Query(query): Query<EventQuery>) -> Response<Body> {
     let news = shared.journal.subscribe();
     let stream = futures_util::stream::unfold((Some(query.after), news), move |(after, mut news)| {

@@ -8,10 +8,10 @@ use axum::body::Body;
 use axum::extract::{Query, RawQuery, State};
 use axum::http::Response;
 use orch_api::client::unescape;
-use orch_api::error::ErrorDetail;
+use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::node::ImageView;
+use orch_api::query::{ImageListQuery, ImageQuery, ImageRemovalQuery, TagQuery};
 use orch_engine::image::{Image, ImageError, ImportOptions, Platform};
-use serde::Deserialize;
 
 use super::{Answer, Refusal, blocking, image_detail};
 use crate::Shared;
@@ -37,15 +37,10 @@ pub(super) fn view(shared: &Shared, image: &Image) -> ImageView {
     }
 }
 
-/// `?all_nodes=`.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-pub(super) struct ListQuery {
-    all_nodes: bool,
-}
-
-/// `GET images`.
-pub(super) async fn list(State(shared): State<Arc<Shared>>, Query(query): Query<ListQuery>) -> Answer<Vec<ImageView>> {
+pub(super) async fn list(
+    State(shared): State<Arc<Shared>>,
+    Query(query): Query<ImageListQuery>,
+) -> Answer<Vec<ImageView>> {
     let inner = shared.clone();
     let own: Vec<ImageView> = blocking(move || {
         let images = inner.engine.images().list()?;
@@ -83,16 +78,6 @@ fn merged(nodes: impl Iterator<Item = (String, Vec<ImageView>)>) -> Vec<ImageVie
     merged
 }
 
-/// `?name=&target=&force=`.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-pub(super) struct ImageQuery {
-    name: String,
-    target: String,
-    force: bool,
-}
-
-/// `GET image`.
 pub(super) async fn inspect(
     State(shared): State<Arc<Shared>>,
     Query(query): Query<ImageQuery>,
@@ -100,12 +85,14 @@ pub(super) async fn inspect(
     blocking(move || Ok(Json(shared.engine.images().inspect(&query.name)?))).await
 }
 
-/// `DELETE image`.
-pub(super) async fn remove(State(shared): State<Arc<Shared>>, Query(query): Query<ImageQuery>) -> Answer<Vec<String>> {
+pub(super) async fn remove(
+    State(shared): State<Arc<Shared>>,
+    Query(query): Query<ImageRemovalQuery>,
+) -> Answer<Vec<String>> {
     blocking(move || {
         let removed = shared.engine.remove_image(&query.name, query.force).map_err(|e| {
             let mut detail = super::detail(&e);
-            if detail.code == "in_use" {
+            if detail.code == ErrorCode::InUse {
                 detail.message = format!("{} ({})", detail.message, users(&shared, &query.name).join(", "));
             }
             detail
@@ -125,21 +112,18 @@ fn users(shared: &Shared, name: &str) -> Vec<String> {
     containers.map(|c| format!("container {}", c.config.name)).collect()
 }
 
-/// `POST image/tag`.
-pub(super) async fn tag(State(shared): State<Arc<Shared>>, Query(query): Query<ImageQuery>) -> Answer<()> {
+pub(super) async fn tag(State(shared): State<Arc<Shared>>, Query(query): Query<TagQuery>) -> Answer<()> {
     blocking(move || Ok(Json(shared.engine.images().tag(&query.name, &query.target)?))).await
 }
 
-/// `GET image/history`.
 pub(super) async fn history(
     State(shared): State<Arc<Shared>>,
     Query(query): Query<ImageQuery>,
-) -> Answer<serde_json::Value> {
+) -> Answer<Vec<serde_json::Value>> {
     blocking(move || {
         let history = shared.engine.images().history(&query.name)?;
         // Newest first, as people read it.
-        let newest: Vec<_> = history.into_iter().rev().collect();
-        Ok(Json(serde_json::to_value(newest).unwrap_or_default()))
+        Ok(Json(history.into_iter().rev().map(|entry| serde_json::to_value(entry).unwrap_or_default()).collect()))
     })
     .await
 }
@@ -150,7 +134,6 @@ pub(super) fn repeated(query: Option<&str>, key: &str) -> Vec<String> {
     pairs.filter(|(k, _)| *k == key).map(|(_, v)| unescape(&v.replace('+', " "))).collect()
 }
 
-/// `POST images/import`.
 pub(super) async fn import(
     State(shared): State<Arc<Shared>>,
     RawQuery(query): RawQuery,
@@ -159,7 +142,8 @@ pub(super) async fn import(
     let query = query.as_deref();
     let first = |key: &str| repeated(query, key).into_iter().next().filter(|text| !text.is_empty());
     let platform = first("platform").map(|text| {
-        let wrong = || ErrorDetail::new("invalid", format!("invalid platform {text:?}: use the form linux/arm64"));
+        let wrong =
+            || ErrorDetail::new(ErrorCode::Invalid, format!("invalid platform {text:?}: use the form linux/arm64"));
         Platform::parse(&text).ok_or_else(wrong)
     });
     let options = ImportOptions {
@@ -188,7 +172,6 @@ fn downloaded(shared: &Shared, url: String) -> Body {
     })
 }
 
-/// `POST images/load`.
 pub(super) async fn load(State(shared): State<Arc<Shared>>, body: Body) -> Answer<Vec<ImageView>> {
     let reader = body_reader(body);
     blocking(move || {
@@ -203,14 +186,13 @@ pub(super) async fn load(State(shared): State<Arc<Shared>>, body: Body) -> Answe
     .await
 }
 
-/// `GET images/save?name=…&name=…`.
 pub(super) async fn save(
     State(shared): State<Arc<Shared>>,
     RawQuery(query): RawQuery,
 ) -> Result<Response<Body>, Refusal> {
     let names = repeated(query.as_deref(), "name");
     if names.is_empty() {
-        return Err(ErrorDetail::new("invalid", "no image specified").into());
+        return Err(ErrorDetail::new(ErrorCode::Invalid, "no image specified").into());
     }
     for name in &names {
         shared.engine.images().find(name)?;
@@ -222,7 +204,6 @@ pub(super) async fn save(
     Ok(Response::new(body))
 }
 
-/// `GET image/files?name=…`.
 pub(super) async fn files(
     State(shared): State<Arc<Shared>>,
     RawQuery(query): RawQuery,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use axum::body::{Body, Bytes};
 use axum::extract::{Path, Query, State};
 use axum::http::Response;
-use orch_api::error::ErrorDetail;
+use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::node::{FollowEnd, LogLine, LogQuery};
 use orch_engine::config::ContainerId;
 use orch_engine::container::Phase;
@@ -25,7 +25,6 @@ const LOG_CHUNK_BYTES: usize = 64 * 1024;
 /// How often a follower checks whether its client is still connected.
 const CLIENT_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// `GET containers/{id}/logs`.
 pub(super) async fn logs(
     State(shared): State<Arc<Shared>>,
     Path(id): Path<String>,
@@ -47,8 +46,9 @@ async fn stored(shared: Arc<Shared>, id: &str, query: LogQuery) -> Result<Respon
     let time = |text: &Option<String>| {
         text.as_deref()
             .map(|t| {
-                parse_time(t)
-                    .ok_or_else(|| Refusal(ErrorDetail::new("invalid", format!("invalid time `{t}`: use RFC 3339"))))
+                parse_time(t).ok_or_else(|| {
+                    Refusal(ErrorDetail::new(ErrorCode::Invalid, format!("invalid time `{t}`: use RFC 3339")))
+                })
             })
             .transpose()
     };

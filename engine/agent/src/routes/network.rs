@@ -6,28 +6,25 @@ use axum::Json;
 use axum::extract::{Path, State};
 use orch_api::control::NetworkConnect;
 use orch_spec::assignment::TaskId;
-use serde_json::Value;
 
 use super::{Answer, find};
 use crate::{Shared, local};
 
-/// `POST containers/{id}/networks`.
 pub(super) async fn connect(
     State(shared): State<Arc<Shared>>,
     Path(id): Path<String>,
     Json(request): Json<NetworkConnect>,
-) -> Answer<Value> {
+) -> Answer<()> {
     let container = find(&shared, &id)?;
     local::connect(&shared, &TaskId::from(container.0), request).await?;
-    Ok(Json(Value::Null))
+    Ok(Json(()))
 }
 
-/// `DELETE containers/{id}/networks/{name}`.
 pub(super) async fn disconnect(
     State(shared): State<Arc<Shared>>,
     Path((id, network)): Path<(String, String)>,
-) -> Answer<Value> {
+) -> Answer<()> {
     let container = find(&shared, &id)?;
     local::disconnect(&shared, &TaskId::from(container.0), &network).await?;
-    Ok(Json(Value::Null))
+    Ok(Json(()))
 }

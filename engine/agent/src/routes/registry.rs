@@ -7,15 +7,16 @@ use axum::body::Body;
 use axum::extract::{DefaultBodyLimit, State};
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderValue, Response};
-use axum::routing::post;
 use axum::{Json, Router};
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, stream};
-use orch_api::error::ErrorDetail;
+use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::registry::{
     FoundRepository, LoginRequest, LoginResponse, LookupRequest, OutdatedRequest, PullImage, PullRequest, PushRequest,
     RemoteManifest, SearchRequest, TagState, TransferEvent, TransferStage,
 };
+use orch_api::router::Serve;
+use orch_api::routes;
 use orch_engine::image::Reference;
 use orch_registry::{Found, Logins};
 use tokio::sync::{mpsc, watch};
@@ -40,17 +41,16 @@ const MAX_QUEUED_EVENTS: usize = 64;
 /// The routes; their requests are small.
 pub(super) fn routes() -> Router<Arc<Shared>> {
     Router::new()
-        .route("/v1/images/pull", post(pull))
-        .route("/v1/images/push", post(push))
-        .route("/v1/images/outdated", post(outdated))
-        .route("/v1/registry/login", post(login))
-        .route("/v1/registry/search", post(search))
-        .route("/v1/registry/tags", post(tags))
-        .route("/v1/registry/manifest", post(manifest))
+        .serve(&routes::PULL_IMAGES, pull)
+        .serve(&routes::PUSH_IMAGES, push)
+        .serve(&routes::OUTDATED_IMAGES, outdated)
+        .serve(&routes::REGISTRY_LOGIN, login)
+        .serve(&routes::REGISTRY_SEARCH, search)
+        .serve(&routes::REGISTRY_TAGS, tags)
+        .serve(&routes::REGISTRY_MANIFEST, manifest)
         .layer(DefaultBodyLimit::max(MAX_REQUEST_BYTES))
 }
 
-/// `POST images/pull`.
 async fn pull(State(shared): State<Arc<Shared>>, Json(request): Json<PullRequest>) -> Response<Body> {
     let logins = Arc::new(logins(request.logins));
     let (sender, receiver) = mpsc::channel(MAX_QUEUED_EVENTS);
@@ -90,7 +90,7 @@ async fn follow(transfer: &mut watch::Receiver<TransferEvent>, sender: &mpsc::Se
         }
         tokio::select! {
             next = transfer.wait_for(|event| event.stage != sent.stage) => if next.is_err() {
-                let error = ErrorDetail::new("failed", format!("the transfer of {} panicked", sent.image));
+                let error = ErrorDetail::new(ErrorCode::Failed, format!("the transfer of {} panicked", sent.image));
                 return Some(TransferEvent { stage: TransferStage::Failed, error: Some(error), ..sent });
             },
             () = tokio::time::sleep(PROGRESS_EVENT_INTERVAL) => {}
@@ -99,7 +99,6 @@ async fn follow(transfer: &mut watch::Receiver<TransferEvent>, sender: &mpsc::Se
     }
 }
 
-/// `POST images/push`.
 async fn push(State(shared): State<Arc<Shared>>, Json(request): Json<PushRequest>) -> Result<Response<Body>, Refusal> {
     let compression = push::compression(&request.compression)?;
     let logins = Arc::new(logins(request.logins));
@@ -128,14 +127,12 @@ async fn push(State(shared): State<Arc<Shared>>, Json(request): Json<PushRequest
     Ok(events(receiver))
 }
 
-/// `POST registry/login`.
 async fn login(State(shared): State<Arc<Shared>>, Json(request): Json<LoginRequest>) -> Answer<LoginResponse> {
     let accepted = shared.images.registries.login(&registry_login(request.login)).await;
     let accepted = accepted.map_err(|error| ErrorDetail::new(download::code(&error.failure), chain(&error)))?;
     Ok(Json(LoginResponse { identity_token: accepted.identity_token.unwrap_or_default() }))
 }
 
-/// `POST registry/search`.
 async fn search(State(shared): State<Arc<Shared>>, Json(request): Json<SearchRequest>) -> Answer<Vec<FoundRepository>> {
     let limit = if request.limit == 0 { DEFAULT_SEARCH_LIMIT } else { request.limit as usize };
     let found = shared.images.registries.search(&request.term, limit, &logins(request.logins)).await;
@@ -150,17 +147,16 @@ async fn search(State(shared): State<Arc<Shared>>, Json(request): Json<SearchReq
 }
 
 fn lookup(request: LookupRequest) -> Result<(Reference, Logins), Refusal> {
-    let reference = Reference::parse(&request.name).map_err(|error| ErrorDetail::new("invalid", error.to_string()))?;
+    let reference =
+        Reference::parse(&request.name).map_err(|error| ErrorDetail::new(ErrorCode::Invalid, error.to_string()))?;
     Ok((reference, logins(request.logins)))
 }
 
-/// `POST registry/tags`.
 async fn tags(State(shared): State<Arc<Shared>>, Json(request): Json<LookupRequest>) -> Answer<Vec<String>> {
     let (reference, logins) = lookup(request)?;
     Ok(Json(shared.images.registries.tags(&reference, &logins).await.map_err(|error| download::detail(&error))?))
 }
 
-/// `POST registry/manifest`.
 async fn manifest(State(shared): State<Arc<Shared>>, Json(request): Json<LookupRequest>) -> Answer<RemoteManifest> {
     let (reference, logins) = lookup(request)?;
     let described = shared.images.registries.describe(&reference, &logins).await;
@@ -173,7 +169,6 @@ async fn manifest(State(shared): State<Arc<Shared>>, Json(request): Json<LookupR
     }))
 }
 
-/// `POST images/outdated`.
 async fn outdated(State(shared): State<Arc<Shared>>, Json(request): Json<OutdatedRequest>) -> Answer<Vec<TagState>> {
     let logins = logins(request.logins);
     let states = request.images.into_iter().map(|image| tag_state(&shared, image, &logins).boxed()).collect::<Vec<_>>();

@@ -11,7 +11,7 @@ use axum::http::header::{CONNECTION, UPGRADE};
 use axum::http::{HeaderValue, Response, StatusCode};
 use bytes::Bytes;
 use hyper_util::rt::TokioIo;
-use orch_api::error::ErrorDetail;
+use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::node::ExecRequest;
 use orch_api::stream::{Frame, Kind, PROTOCOL, read_frame, write_frame};
 use orch_engine::config::{ContainerId, ProcessConfig};
@@ -45,12 +45,12 @@ pub(super) async fn upgrade<T: DeserializeOwned>(
 ) -> Result<(T, hyper::upgrade::OnUpgrade), Refusal> {
     let is_requested = request.headers().get(UPGRADE).is_some_and(|value| value == PROTOCOL);
     if !is_requested {
-        return Err(ErrorDetail::new("invalid", format!("this route needs `Upgrade: {PROTOCOL}`")).into());
+        return Err(ErrorDetail::new(ErrorCode::Invalid, format!("this route needs `Upgrade: {PROTOCOL}`")).into());
     }
     let on = hyper::upgrade::on(&mut request);
     let Json(body) = Json::<T>::from_request(request, &())
         .await
-        .map_err(|e| ErrorDetail::new("invalid", format!("invalid request: {}", e.body_text())))?;
+        .map_err(|e| ErrorDetail::new(ErrorCode::Invalid, format!("invalid request: {}", e.body_text())))?;
     Ok((body, on))
 }
 
@@ -72,7 +72,7 @@ pub(super) async fn exec(
     let (request, on) = upgrade::<ExecRequest>(request).await?;
     let container = find(&shared, &id)?;
     if request.command.is_empty() {
-        return Err(ErrorDetail::new("invalid", "no command to run").into());
+        return Err(ErrorDetail::new(ErrorCode::Invalid, "no command to run").into());
     }
     let detach = request.detach;
     let session = blocking(move || {
@@ -291,7 +291,7 @@ pub(super) async fn pump_attach(
         }
         // Attached before the start, and the start failed: there will be no exit event.
         error = failed_start(&to, &container) => {
-            let detail = ErrorDetail::new("failed", error.message).with_exit_code(error.code);
+            let detail = ErrorDetail::new(ErrorCode::Failed, error.message).with_exit_code(error.code);
             let _ = sender.send(Frame::new(Kind::Error, serde_json::to_vec(&detail).unwrap_or_default())).await;
             ending.detach();
             let _ = receiving.await;

@@ -5,8 +5,11 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
-use orch_api::error::ErrorDetail;
+use axum::http::header::CONTENT_TYPE;
+use axum::response::{IntoResponse, Response};
+use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::node::{DiskUse, Info, PruneRequest, Pruned};
+use orch_api::routes;
 use orch_engine::engine::EngineError;
 use orch_engine::image::PruneFilter;
 use orch_spec::assignment::{DesiredTask, TaskId};
@@ -15,12 +18,10 @@ use super::{Answer, blocking};
 use crate::task::ContainerState;
 use crate::{Shared, facts, local, view};
 
-/// `GET openapi.json`.
-pub(super) async fn description() -> Json<serde_json::Value> {
-    Json(orch_api::openapi::document())
+pub(super) async fn description() -> Response {
+    ([(CONTENT_TYPE, "application/json")], routes::OPENAPI_DOCUMENT).into_response()
 }
 
-/// `GET info`.
 pub(super) async fn info(State(shared): State<Arc<Shared>>) -> Answer<Info> {
     blocking(move || {
         let facts = facts(&shared.config, &shared.netd);
@@ -73,7 +74,6 @@ fn cgroup_mode() -> String {
     .to_owned()
 }
 
-/// `GET df`.
 pub(super) async fn disk_use(State(shared): State<Arc<Shared>>) -> Answer<DiskUse> {
     blocking(move || {
         let usage = shared.engine.disk_usage()?;
@@ -100,11 +100,10 @@ pub(super) async fn disk_use(State(shared): State<Arc<Shared>>) -> Answer<DiskUs
     .await
 }
 
-/// `POST prune`.
 pub(super) async fn prune(State(shared): State<Arc<Shared>>, Json(request): Json<PruneRequest>) -> Answer<Pruned> {
     let now = jiff::Timestamp::now().as_millisecond();
     let filter = PruneFilter::parse(request.all_images, &request.image_filters, now)
-        .map_err(|error| ErrorDetail::new("invalid", error.to_string()))?;
+        .map_err(|error| ErrorDetail::new(ErrorCode::Invalid, error.to_string()))?;
     let mut pruned = Pruned::default();
     if request.containers {
         for id in stopped(&shared) {

@@ -8,10 +8,10 @@ use axum::body::Body;
 use axum::extract::{Path, Query, RawQuery, State};
 use axum::http::header::CONTENT_ENCODING;
 use axum::http::{HeaderMap, HeaderValue, Response};
-use orch_api::error::ErrorDetail;
+use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::image::{ImageOffer, NamedImage, Offered, ZSTD};
+use orch_api::query::{BlobQuery, ImageQuery};
 use orch_engine::image::{Digest, TransferError};
-use serde::Deserialize;
 
 use super::image::repeated;
 use super::{Answer, Refusal, blocking, image_detail};
@@ -26,18 +26,17 @@ impl From<TransferError> for Refusal {
     fn from(error: TransferError) -> Self {
         Self(match &error {
             TransferError::Store(image) => image_detail(image),
-            TransferError::TooMuch => ErrorDetail::new("unavailable", chain(&error)),
-            TransferError::Incomplete { .. } => ErrorDetail::new("conflict", chain(&error)),
-            _ => ErrorDetail::new("invalid", chain(&error)),
+            TransferError::TooMuch => ErrorDetail::new(ErrorCode::Unavailable, chain(&error)),
+            TransferError::Incomplete { .. } => ErrorDetail::new(ErrorCode::Conflict, chain(&error)),
+            _ => ErrorDetail::new(ErrorCode::Invalid, chain(&error)),
         })
     }
 }
 
 fn digest(text: &str) -> Result<Digest, Refusal> {
-    Digest::parse(text).map_err(|error| ErrorDetail::new("invalid", format!("{text}: {error}")).into())
+    Digest::parse(text).map_err(|error| ErrorDetail::new(ErrorCode::Invalid, format!("{text}: {error}")).into())
 }
 
-/// `GET images/resolve?name=…&name=…`.
 pub(super) async fn resolve(
     State(shared): State<Arc<Shared>>,
     RawQuery(query): RawQuery,
@@ -46,29 +45,18 @@ pub(super) async fn resolve(
     blocking(move || Ok(Json(crate::image::fetch::named(&shared, &names)))).await
 }
 
-/// `?name=&image=&offset=`.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-pub(super) struct TransferQuery {
-    name: String,
-    image: String,
-    offset: u64,
-}
-
-/// `GET images/offer?name=`.
-pub(super) async fn offer(State(shared): State<Arc<Shared>>, Query(query): Query<TransferQuery>) -> Answer<ImageOffer> {
+pub(super) async fn offer(State(shared): State<Arc<Shared>>, Query(query): Query<ImageQuery>) -> Answer<ImageOffer> {
     blocking(move || Ok(Json(to_api(shared.engine.images().offer(&query.name)?)))).await
 }
 
-/// `GET images/blobs/{digest}?image=&offset=`.
 pub(super) async fn blob(
     State(shared): State<Arc<Shared>>,
     Path(name): Path<String>,
-    Query(query): Query<TransferQuery>,
+    Query(query): Query<BlobQuery>,
 ) -> Result<Response<Body>, Refusal> {
     let digest = digest(&name)?;
     let turn = shared.images.uploads.clone().acquire_owned().await;
-    let turn = turn.map_err(|error| ErrorDetail::new("unavailable", error.to_string()))?;
+    let turn = turn.map_err(|error| ErrorDetail::new(ErrorCode::Unavailable, error.to_string()))?;
     let outgoing = blocking(move || Ok(shared.engine.images().read_blob(&query.image, digest, query.offset)?)).await?;
     let (mut reader, compressed) = (outgoing.reader, outgoing.compressed);
     let mut response = Response::new(written_body(move |writer| {
@@ -81,9 +69,8 @@ pub(super) async fn blob(
     Ok(response)
 }
 
-/// `POST images/offer`.
 pub(super) async fn take_offer(State(shared): State<Arc<Shared>>, Json(offer): Json<ImageOffer>) -> Answer<Offered> {
-    let offer = from_api(offer).map_err(|text| Refusal(ErrorDetail::new("invalid", text)))?;
+    let offer = from_api(offer).map_err(|text| Refusal(ErrorDetail::new(ErrorCode::Invalid, text)))?;
     blocking(move || {
         let images = shared.engine.images();
         let wanted = images.missing_blobs(&offer)?;
@@ -96,7 +83,6 @@ pub(super) async fn take_offer(State(shared): State<Arc<Shared>>, Json(offer): J
     .await
 }
 
-/// `PUT images/blobs/{digest}`.
 pub(super) async fn import_blob(
     State(shared): State<Arc<Shared>>,
     Path(name): Path<String>,
@@ -109,7 +95,8 @@ pub(super) async fn import_blob(
     blocking(move || {
         let images = shared.engine.images();
         let mut incoming = images.begin_transfer(digest, compressed)?.from_start();
-        let broken = |error: std::io::Error| ErrorDetail::new("invalid", format!("incomplete layer {digest}: {error}"));
+        let broken =
+            |error: std::io::Error| ErrorDetail::new(ErrorCode::Invalid, format!("incomplete layer {digest}: {error}"));
         incoming.read(reader, compressed).map_err(broken)?;
         images.finish_transfer(incoming)?;
         Ok(Json(()))

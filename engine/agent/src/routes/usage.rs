@@ -7,26 +7,19 @@ use axum::Json;
 use axum::extract::{Path, Query, State};
 use jiff::{SignedDuration, Zoned};
 use orch_api::node::{InterfaceStats, Stats, StatsDetails, Top};
+use orch_api::query::DetailQuery;
 use orch_engine::engine::ProcessInfo;
 use orch_engine::lease::boot_time_ms;
-use serde::Deserialize;
 
 use super::{Answer, blocking, find};
 use crate::Shared;
 use crate::metrics::Interface;
 
-/// `?all=`.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-pub(super) struct Extent {
-    all: bool,
-}
-
-/// `GET containers/{id}/stats`: one sample.
+/// One sample.
 pub(super) async fn stats(
     State(shared): State<Arc<Shared>>,
     Path(id): Path<String>,
-    Query(extent): Query<Extent>,
+    Query(extent): Query<DetailQuery>,
 ) -> Answer<Stats> {
     let container = find(&shared, &id)?;
     blocking(move || {
@@ -112,11 +105,10 @@ fn start(process: &ProcessInfo) -> String {
     start.strftime(if start.date() == now.date() { "%H:%M" } else { "%b%d" }).to_string()
 }
 
-/// `GET containers/{id}/top`.
 pub(super) async fn top(
     State(shared): State<Arc<Shared>>,
     Path(id): Path<String>,
-    Query(extent): Query<Extent>,
+    Query(extent): Query<DetailQuery>,
 ) -> Answer<Top> {
     let container = find(&shared, &id)?;
     let columns = [COLUMNS, if extent.all { MORE_COLUMNS } else { &[] }].concat();

@@ -6,10 +6,10 @@ use axum::Json;
 use axum::body::Body;
 use axum::extract::{Path, Query, State};
 use axum::http::Response;
-use orch_api::error::ErrorDetail;
+use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::node::{VolumeSummary, VolumeView};
+use orch_api::query::VolumeImportQuery;
 use orch_engine::volume::{FileSystem, Import, VolumeError, VolumeInfo};
-use serde::Deserialize;
 
 use super::{Answer, Refusal, blocking};
 use crate::body::{body_reader, written_body};
@@ -38,20 +38,17 @@ fn show(shared: &Shared, volume: VolumeInfo) -> VolumeView {
     }
 }
 
-/// `GET node/volumes`.
 pub(super) async fn list(State(shared): State<Arc<Shared>>) -> Answer<Vec<VolumeView>> {
     blocking(move || Ok(Json(shared.engine.volumes().list()?.into_iter().map(|v| show(&shared, v)).collect()))).await
 }
 
-/// `GET node/volumes/{name}`.
 pub(super) async fn inspect(State(shared): State<Arc<Shared>>, Path(name): Path<String>) -> Answer<VolumeView> {
     blocking(move || Ok(Json(show(&shared, shared.engine.volumes().inspect(&name)?)))).await
 }
 
-/// `POST node/volumes`.
 pub(super) async fn create(State(shared): State<Arc<Shared>>, Json(request): Json<VolumeView>) -> Answer<VolumeView> {
     blocking(move || {
-        let file_system = FileSystem::of(&request.options).map_err(|why| ErrorDetail::new("invalid", why))?;
+        let file_system = FileSystem::of(&request.options).map_err(|why| ErrorDetail::new(ErrorCode::Invalid, why))?;
         let created = match shared.engine.volumes().create_with(&request.name, request.labels, file_system) {
             // As in Docker, creating an existing volume succeeds.
             Err(VolumeError::Exists { .. }) => shared.engine.volumes().inspect(&request.name)?,
@@ -64,12 +61,11 @@ pub(super) async fn create(State(shared): State<Arc<Shared>>, Json(request): Jso
     .await
 }
 
-/// `DELETE node/volumes/{name}`.
 pub(super) async fn remove(State(shared): State<Arc<Shared>>, Path(name): Path<String>) -> Answer<()> {
     blocking(move || {
         let wanted = shared.lock().assignment.volumes.iter().any(|v| v.name == name);
         if wanted {
-            let detail = ErrorDetail::new("in_use", format!("volume {name} belongs to a running stack"));
+            let detail = ErrorDetail::new(ErrorCode::InUse, format!("volume {name} belongs to a running stack"));
             return Err(detail.with_hint("`orch down -v` removes a stack with its volumes").into());
         }
         shared.engine.remove_volume(&name)?;
@@ -79,7 +75,6 @@ pub(super) async fn remove(State(shared): State<Arc<Shared>>, Path(name): Path<S
     .await
 }
 
-/// `GET node/volumes/{name}/archive`.
 pub(super) async fn export(
     State(shared): State<Arc<Shared>>,
     Path(name): Path<String>,
@@ -88,19 +83,10 @@ pub(super) async fn export(
     Ok(Response::new(written_body(move |writer| files.pack(writer))))
 }
 
-/// `?replace=&copy_of=`.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-pub(super) struct ImportQuery {
-    replace: bool,
-    copy_of: Option<String>,
-}
-
-/// `PUT node/volumes/{name}/archive`.
 pub(super) async fn import(
     State(shared): State<Arc<Shared>>,
     Path(name): Path<String>,
-    Query(query): Query<ImportQuery>,
+    Query(query): Query<VolumeImportQuery>,
     body: Body,
 ) -> Answer<VolumeView> {
     let reader = body_reader(body);
@@ -114,7 +100,6 @@ pub(super) async fn import(
     .await
 }
 
-/// `GET node/volumes/{name}/summary`.
 pub(super) async fn summary(State(shared): State<Arc<Shared>>, Path(name): Path<String>) -> Answer<VolumeSummary> {
     blocking(move || {
         let content = shared.engine.volume_files(&name)?.summarise().map_err(VolumeError::from)?;

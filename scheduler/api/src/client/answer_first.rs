@@ -91,7 +91,7 @@ mod tests {
         let client = Client::unix(&socket);
         for _ in 0..50 {
             let content = futures_util::stream::repeat_with(|| Ok(vec![0; 1 << 16].into()));
-            match client.upload::<(), _>(hyper::Method::POST, "/", content).await {
+            match client.upload(crate::routes::LOAD_IMAGES.with([], &()), content).await {
                 Err(ClientError::Refused(detail)) => assert_eq!(detail.message, "too many cats"),
                 other => panic!("{other:?}"),
             }

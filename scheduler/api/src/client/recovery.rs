@@ -5,27 +5,12 @@ use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use hyper::Method;
-
 /// How long to repeat a request.
 const AGENT_RESTART_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long to wait for an agent that restarts by itself or by its supervisor, before the command starts one: that one would only be in the
 /// way.
 const SELF_RESTART_TIME: Duration = Duration::from_secs(5);
 const REPEAT_INTERVAL: Duration = Duration::from_millis(50);
-
-/// Changes that the control plane makes once, however often a request with the same name arrives. Those of a node's own containers and
-/// images are not among them.
-const NAMED_CHANGES: [&str; 8] = [
-    "/v1/stacks/",
-    "/v1/services/",
-    "/v1/tasks/",
-    "/v1/nodes/",
-    "/v1/networks",
-    "/v1/volumes",
-    "/v1/secrets",
-    "/v1/configs",
-];
 
 /// How a client gets an agent back that has exited.
 #[derive(Clone)]
@@ -49,10 +34,10 @@ impl Attempts {
         Self { name: format!("{:016x}", RandomState::new().hash_one(std::process::id())), lost_at: None }
     }
 
-    /// Waits before the next attempt; `false` if the request must not be repeated. `was_sent`: the agent may have received it.
-    pub(super) async fn repeat(&mut self, recovery: &Recovery, method: &Method, path: &str, was_sent: bool) -> bool {
+    /// Waits before the next attempt; `false` when the time is over.
+    pub(super) async fn repeat(&mut self, recovery: &Recovery) -> bool {
         let lost_at = *self.lost_at.get_or_insert_with(Instant::now);
-        if was_sent && !may_be_sent_twice(method, path) || lost_at.elapsed() > AGENT_RESTART_TIMEOUT {
+        if lost_at.elapsed() > AGENT_RESTART_TIMEOUT {
             return false;
         }
         tokio::time::sleep(REPEAT_INTERVAL).await;
@@ -63,23 +48,9 @@ impl Attempts {
     }
 }
 
-fn may_be_sent_twice(method: &Method, path: &str) -> bool {
-    method == Method::GET || NAMED_CHANGES.iter().any(|prefix| path.starts_with(prefix))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn only_reads_and_named_changes_are_sent_twice() {
-        assert!(may_be_sent_twice(&Method::GET, "/v1/containers/web/inspect"));
-        assert!(may_be_sent_twice(&Method::POST, "/v1/stacks/web/apply"));
-        assert!(may_be_sent_twice(&Method::DELETE, "/v1/volumes/data"));
-        assert!(!may_be_sent_twice(&Method::POST, "/v1/containers/run"));
-        assert!(!may_be_sent_twice(&Method::POST, "/v1/cluster/join"));
-        assert!(!may_be_sent_twice(&Method::DELETE, "/v1/node/volumes/data"));
-    }
 
     #[test]
     fn requests_have_different_names() {

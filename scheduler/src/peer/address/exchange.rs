@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use orch_api::cluster::{KnownManagers, PeerView};
 use orch_api::error::chain;
+use orch_api::routes;
 use orch_api::tls::node_name;
 use orch_core::State;
 use orch_identity::ManagerAddress;
@@ -42,11 +43,9 @@ pub async fn exchange(
     name: &str,
     known: &KnownManagers,
 ) -> Result<KnownManagers, CallError> {
-    let body = serde_json::to_vec(known).map_err(std::io::Error::other)?;
-    let asking = peers.post(address, name, "/v1/peer/managers", body);
+    let asking = peers.call(address, name, routes::PEER_MANAGERS.with([], known));
     let timed_out = |_| std::io::Error::new(std::io::ErrorKind::TimedOut, "timed out");
-    let answer = tokio::time::timeout(EXCHANGE_TIMEOUT, asking).await.map_err(timed_out)??;
-    Ok(serde_json::from_slice(&answer).map_err(std::io::Error::other)?)
+    tokio::time::timeout(EXCHANGE_TIMEOUT, asking).await.map_err(timed_out)?
 }
 
 /// On a manager that knows no leader: trusts the managers that a known one lists in a later state, until its own state is as new. One that

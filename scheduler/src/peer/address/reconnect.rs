@@ -3,7 +3,7 @@
 
 use futures_util::future::join_all;
 use orch_api::cluster::{JoinRequest, Joined, KnownManagers};
-use orch_api::error::{ErrorDetail, chain};
+use orch_api::error::{ErrorCode, ErrorDetail, chain};
 use orch_api::tls::{MANAGER_NAME, digest};
 use orch_identity::token::JoinToken;
 use orch_spec::assignment::NodeId;
@@ -65,7 +65,7 @@ async fn ask(
             "give the present addresses of other managers; `orch cluster info` shows on each host where it is reached";
         let Joined { cluster, role, .. } = joined(peers, Vec::new());
         let text = format!("this node is a {role} of cluster {cluster} already; {}", warnings.join("; "));
-        return Err(ErrorDetail::new("unavailable", text).with_hint(hint));
+        return Err(ErrorDetail::new(ErrorCode::Unavailable, text).with_hint(hint));
     }
     Ok((answers, warnings))
 }
@@ -83,7 +83,7 @@ fn change_address(peers: &Peers, advertise: &str) -> Result<bool, ErrorDetail> {
         known.translated = !is_own(address.ip());
         known.interface.clear();
     });
-    saved.map_err(|e| ErrorDetail::new("failed", format!("save this node's address: {}", chain(&e))))?;
+    saved.map_err(|e| ErrorDetail::new(ErrorCode::Failed, format!("save this node's address: {}", chain(&e))))?;
     Ok(is_new)
 }
 

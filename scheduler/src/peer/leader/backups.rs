@@ -13,7 +13,7 @@ use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 use orch_api::backup::{BackupSchedule, BackupsView, MadeBackupView};
 use orch_api::clock;
-use orch_api::error::{ErrorDetail, chain};
+use orch_api::error::{ErrorCode, ErrorDetail, chain};
 use orch_backup::Backup;
 use orch_backup::age::{FORMAT, Lock, PublicKey, encrypt};
 use orch_core::{BackupCommand, Command, MadeBackup, State};
@@ -96,7 +96,7 @@ pub async fn set(leader: &Leader, schedule: Option<BackupSchedule>) -> Result<()
     if !leader.control.wait_until(RULES_TIMEOUT, State::works_by_itself).await {
         let text = "all managers must run a version that knows scheduled backups of the cluster";
         let hint = "`orch node ls` shows the versions; upgrade all managers first";
-        return Err(ErrorDetail::new("unavailable", text).with_hint(hint).into());
+        return Err(ErrorDetail::new(ErrorCode::Unavailable, text).with_hint(hint).into());
     }
     let Some(schedule) = schedule else { return propose(leader, BackupCommand::End).await };
     check(&schedule)?;

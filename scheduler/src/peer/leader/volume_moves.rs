@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use orch_api::error::{ErrorDetail, chain};
+use orch_api::error::{ErrorCode, ErrorDetail, chain};
 use orch_core::volume_move::Due;
 use orch_core::{Command, CopiedFiles, PlaceVolume, State, VolumeStep};
 use orch_spec::assignment::NodeId;
@@ -111,7 +111,7 @@ async fn copy_all(
     to: &NodeId,
     volumes: &BTreeSet<String>,
 ) -> Result<BTreeMap<String, CopiedFiles>, ErrorDetail> {
-    let from = from.ok_or_else(|| ErrorDetail::new("conflict", "the node with its data was removed"))?;
+    let from = from.ok_or_else(|| ErrorDetail::new(ErrorCode::Conflict, "the node with its data was removed"))?;
     let copy_of = leader.control.read(|state| state.move_id(since));
     let mut copies = BTreeMap::new();
     let mut failing_since = None;
@@ -123,7 +123,7 @@ async fn copy_all(
                     break;
                 }
                 Err(error) => {
-                    let is_final = matches!(error.code.as_str(), "conflict" | "not_found");
+                    let is_final = matches!(error.code, ErrorCode::Conflict | ErrorCode::NotFound);
                     if is_final || failing_since.get_or_insert_with(Instant::now).elapsed() > FAILURE_TIMEOUT {
                         return Err(error);
                     }
@@ -154,7 +154,7 @@ async fn wait_until_unused(leader: &Leader, name: &str, place: &Place) -> Result
     loop {
         let Some(copy) = place.copy(leader, name).await? else {
             let text = format!("{} has no volume {name}", place.hostname);
-            return Err(ErrorDetail::new("not_found", text));
+            return Err(ErrorDetail::new(ErrorCode::NotFound, text));
         };
         if copy.used_by.is_empty() {
             return Ok(());
@@ -162,7 +162,7 @@ async fn wait_until_unused(leader: &Leader, name: &str, place: &Place) -> Result
         let is_task = |name: &&String| leader.control.read(|state| state.task_named(name).is_some());
         if let Some(other) = copy.used_by.iter().find(|name| !is_task(name)) {
             let text = format!("volume {name} is in use by container {other}, which belongs to no stack");
-            return Err(ErrorDetail::new("conflict", text).with_hint("stop and remove the container first"));
+            return Err(ErrorDetail::new(ErrorCode::Conflict, text).with_hint("stop and remove the container first"));
         }
         sleep(USE_POLL_INTERVAL).await;
     }

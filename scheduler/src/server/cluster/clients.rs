@@ -6,7 +6,7 @@ use axum::Json;
 use axum::extract::{Path, State as Inject};
 use orch_api::clock;
 use orch_api::cluster::{ClientCertificate, ClientRequest, ClientView};
-use orch_api::error::ErrorDetail;
+use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_core::security::ClientGrant;
 use orch_core::{SecurityCommand, State};
 use orch_identity::authority::CLIENT_LIFE;
@@ -20,7 +20,6 @@ use crate::peer::forward::managers;
 use crate::peer::renewal::{Issuer, issuer, millis};
 use crate::server::{Body, Reply};
 
-/// `GET /v1/cluster/clients`.
 pub(super) async fn list(Inject(manager): Injected) -> Json<Vec<ClientView>> {
     Json(manager.leader.control.read(|state| {
         let view = |(name, client): (&String, &ClientGrant)| ClientView {
@@ -40,35 +39,34 @@ fn is_plain(name: &str) -> bool {
     !name.is_empty() && name.len() <= 40 && name.chars().all(is_fit)
 }
 
-/// `POST /v1/cluster/clients`.
 pub(super) async fn create(Inject(manager): Injected, body: Body<ClientRequest>) -> Reply<ClientCertificate> {
     let Json(request) = body?;
     if !is_plain(&request.name) {
         let text = format!("the name `{}` is not valid in a certificate", request.name);
         let hint = "use at most 40 letters, digits, `-`, `_`, `.` and `@`";
-        return Err(ErrorDetail::new("invalid", text).with_hint(hint).into());
+        return Err(ErrorDetail::new(ErrorCode::Invalid, text).with_hint(hint).into());
     }
     if request.role.is_node() {
         let text = format!("a client cannot be a {}", request.role);
-        return Err(ErrorDetail::new("invalid", text).with_hint("use read, deploy or admin").into());
+        return Err(ErrorDetail::new(ErrorCode::Invalid, text).with_hint("use read, deploy or admin").into());
     }
     let control = &manager.leader.control;
     if !request.stacks.is_empty() {
         let is_name = |name: &String| name.chars().all(|c| matches!(c, 'a'..='z' | '0'..='9' | '-' | '_'));
         if let Some(name) = request.stacks.iter().find(|name| name.is_empty() || !is_name(name)) {
-            return Err(ErrorDetail::new("invalid", format!("`{name}` is not the name of a stack")).into());
+            return Err(ErrorDetail::new(ErrorCode::Invalid, format!("`{name}` is not the name of a stack")).into());
         }
         if request.role == Role::Admin {
-            return Err(ErrorDetail::new("invalid", "an admin cannot be bound to stacks").into());
+            return Err(ErrorDetail::new(ErrorCode::Invalid, "an admin cannot be bound to stacks").into());
         }
         if !control.read(State::binds_clients) {
             let text = "a manager of an older version cannot bind clients to stacks";
-            return Err(ErrorDetail::new("unavailable", text).with_hint("upgrade all managers first").into());
+            return Err(ErrorDetail::new(ErrorCode::Unavailable, text).with_hint("upgrade all managers first").into());
         }
     }
     let mut random = [0; 4];
     // Two certificates for one person are two clients, so that each can be revoked separately.
-    SystemRandom::new().fill(&mut random).map_err(|_| ErrorDetail::new("failed", "no random numbers"))?;
+    SystemRandom::new().fill(&mut random).map_err(|_| ErrorDetail::new(ErrorCode::Failed, "no random numbers"))?;
     let name = format!("{}.{}", request.name, hex(&random));
     let life = request.life.map_or(CLIENT_LIFE, Duration::from_secs).min(MAX_TOKEN_LIFE);
     let now = clock::now();
@@ -87,7 +85,6 @@ pub(super) async fn create(Inject(manager): Injected, body: Body<ClientRequest>)
     Ok(Json(ClientCertificate { name, ca: pem(authority.certificate()), cert, key, expires_at, managers }))
 }
 
-/// `DELETE /v1/cluster/clients/{name}`.
 pub(super) async fn revoke(Inject(manager): Injected, Path(name): Path<String>) -> Reply<()> {
     propose(&manager, SecurityCommand::Revoke { name }).await?;
     Ok(Json(()))

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use axum::extract::State as Inject;
-use axum::routing::{get, post};
 use axum::{Json, Router};
 use orch_api::quorum::{LogPosition, RecoveryRequest, RecoveryView};
+use orch_api::router::Serve;
+use orch_api::routes;
 
 use super::super::{Body, Reply};
 use super::{Injected, Manager};
@@ -14,18 +15,17 @@ use crate::peer::recovery;
 /// The routes. Every manager answers them itself, since there is no leader.
 pub(super) fn routes(manager: Manager) -> Router {
     Router::new()
-        .route("/v1/cluster/recover", get(survey).post(recover))
-        .route("/v1/peer/position", post(position))
+        .serve(&routes::RECOVERY_PLAN, survey)
+        .serve(&routes::RECOVER_CLUSTER, recover)
+        .serve(&routes::PEER_POSITION, position)
         .with_state(Arc::new(manager))
 }
 
-/// `GET /v1/cluster/recover`.
 async fn survey(Inject(manager): Injected) -> Reply<RecoveryView> {
     let Manager { leader, pulse, .. } = &*manager;
     Ok(Json(recovery::survey(&leader.control, &leader.peers, pulse).await?))
 }
 
-/// `POST /v1/cluster/recover`.
 async fn recover(Inject(manager): Injected, body: Body<RecoveryRequest>) -> Reply<()> {
     let Json(request) = body?;
     recovery::request(&manager.host, &manager.leader.control, &manager.pulse, &request).await?;
@@ -33,7 +33,6 @@ async fn recover(Inject(manager): Injected, body: Body<RecoveryRequest>) -> Repl
     Ok(Json(()))
 }
 
-/// `POST /v1/peer/position`.
 async fn position(Inject(manager): Injected) -> Reply<LogPosition> {
     Ok(Json(manager.leader.control.position().await?))
 }

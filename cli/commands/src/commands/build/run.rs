@@ -7,7 +7,8 @@ use anyhow::Result;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use orch_api::build::{BuildEvent, BuildRequest};
-use orch_api::client::{Client, escape};
+use orch_api::client::Client;
+use orch_api::routes;
 
 use super::upload;
 use crate::diagnostics::dockerfile::Dockerfile;
@@ -25,13 +26,10 @@ pub(crate) async fn run(
     builds: &BTreeMap<String, BuildRequest>,
     needs: &BTreeMap<String, BTreeSet<String>>,
 ) -> Result<BTreeMap<String, String>> {
-    let place = match &settings.builder {
-        Some(node) => format!("?node={}", escape(node)),
-        None => String::new(),
-    };
+    let node = settings.builder.as_deref().unwrap_or_default();
     let sent;
     let builds = if settings.remote.is_some() || settings.builder.is_some() {
-        sent = upload::send_contexts(settings, client, &place, builds).await?;
+        sent = upload::send_contexts(settings, client, node, builds).await?;
         &sent
     } else {
         builds
@@ -51,8 +49,8 @@ pub(crate) async fn run(
         let ready: Vec<&String> = waiting.iter().copied().filter(|name| is_ready(name)).collect();
         waiting.retain(|name| !ready.contains(name));
         for (name, request) in ready.into_iter().filter_map(|name| builds.get_key_value(name)) {
-            let (progress, path) = (&progress, format!("/v1/build{place}"));
-            running.push(async move { (name, build(client, &path, name, request, progress).await) });
+            let progress = &progress;
+            running.push(async move { (name, build(client, node, name, request, progress).await) });
         }
         match running.next().await {
             Some((name, Ok(id))) => drop(built.insert(name.clone(), id)),
@@ -83,12 +81,12 @@ impl std::fmt::Display for FailedStep {
 
 async fn build(
     client: &Client,
-    path: &str,
+    node: &str,
     name: &str,
     request: &BuildRequest,
     progress: &RefCell<BuildProgress>,
 ) -> Result<String> {
-    let mut events = client.post_lines::<BuildEvent>(path, request).await?;
+    let mut events = client.send(routes::BUILD.with([], request).on_node(node)).await?;
     let mut result = None;
     loop {
         let event = match tokio::time::timeout(STEP_REPORT_DELAY, events.next()).await {

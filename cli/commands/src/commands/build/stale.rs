@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use futures_util::future::join_all;
 use orch_api::build::{BuildEvent, BuildRequest};
 use orch_api::client::Client;
+use orch_api::routes;
 
 use super::{Builds, StackBuilds};
 use crate::build::request::BuildOptions;
@@ -44,7 +45,7 @@ impl StackBuilds<'_> {
         let Some(request) = builds.requests.remove(service) else { return false };
         // An agent that cannot compare only checks the Dockerfile.
         let request = BuildRequest { check: true, pull: false, compare: spec.image.clone(), ..request };
-        let Ok(mut events) = client.post_lines::<BuildEvent>("/v1/build", &request).await else { return false };
+        let Ok(mut events) = client.call(&routes::BUILD, [], &request).await else { return false };
         let mut is_stale = false;
         while let Ok(Some(event)) = events.next().await {
             is_stale |= event == BuildEvent::Changed;

@@ -8,9 +8,9 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use hyper::Method;
-use orch_api::build::{BuildContext, BuildRequest, ContextAnswer, ContextEntry, ContextEntryKind, ContextOffer};
+use orch_api::build::{BuildContext, BuildRequest, ContextEntry, ContextEntryKind, ContextOffer};
 use orch_api::client::Client;
+use orch_api::routes;
 use orch_dockerfile::ignore::Ignore;
 use orch_engine::image::Digest;
 
@@ -20,14 +20,14 @@ use crate::printer;
 use crate::settings::{Progress, Settings};
 use crate::units::size;
 
-/// Replaces the folders of this host in the requests by contexts that the agent has received. `place` is `?node=…` or empty.
+/// Replaces the folders of this host in the requests by contexts that the agent has received. `node` is the builder, or empty.
 ///
 /// # Errors
 /// When a file cannot be read or the agent refuses it.
 pub(super) async fn send_contexts(
     settings: &Settings,
     client: &Client,
-    place: &str,
+    node: &str,
     builds: &BTreeMap<String, BuildRequest>,
 ) -> Result<BTreeMap<String, BuildRequest>> {
     let mut builds = builds.clone();
@@ -49,7 +49,7 @@ pub(super) async fn send_contexts(
         for (context, ignore) in std::iter::once((&mut build.context, ignore)).chain(further) {
             let BuildContext::Descriptor(number) = context else { continue };
             let folder = PathBuf::from(format!("/proc/self/fd/{number}"));
-            let sent = send(client, place, &folder, &ignore)
+            let sent = send(client, node, &folder, &ignore)
                 .await
                 .with_context(|| format!("{name}: send the build context"))?;
             if sent.bytes > 0 && settings.progress != Progress::Quiet {
@@ -79,13 +79,13 @@ struct Sent {
     bytes: u64,
 }
 
-async fn send(client: &Client, place: &str, folder: &Path, ignore: &Ignore) -> Result<Sent> {
+async fn send(client: &Client, node: &str, folder: &Path, ignore: &Ignore) -> Result<Sent> {
     let mut offer = ContextOffer::default();
     list(folder, &PathBuf::new(), ignore, &mut offer)?;
     if offer.bytes > ASK_FIRST_BYTES {
         // Reading so much takes a while: a node that refuses it says so at once.
         let question = ContextOffer { bytes: offer.bytes, ..ContextOffer::default() };
-        client.post::<ContextAnswer>(&format!("/v1/build/contexts{place}"), &question).await?;
+        client.send(routes::OFFER_BUILD_CONTEXT.with([], &question).on_node(node)).await?;
     }
     let mut files = BTreeMap::new();
     for (name, entry) in &mut offer.entries {
@@ -95,7 +95,7 @@ async fn send(client: &Client, place: &str, folder: &Path, ignore: &Ignore) -> R
             files.insert(digest.clone(), path);
         }
     }
-    let answer: ContextAnswer = client.post(&format!("/v1/build/contexts{place}"), &offer).await?;
+    let answer = client.send(routes::OFFER_BUILD_CONTEXT.with([], &offer).on_node(node)).await?;
     let missing: Vec<(String, PathBuf)> =
         answer.missing.iter().filter_map(|digest| Some((digest.clone(), files.get(digest)?.clone()))).collect();
     let mut bytes = 0;
@@ -107,8 +107,7 @@ async fn send(client: &Client, place: &str, folder: &Path, ignore: &Ignore) -> R
         let (reader, writer) = io::pipe()?;
         let pack = std::thread::spawn(move || pack(writer, &missing));
         let archive = tokio::fs::File::from_std(File::from(std::os::fd::OwnedFd::from(reader)));
-        let path = format!("/v1/build/contexts/{}{place}", answer.id);
-        client.upload::<(), _>(Method::PUT, &path, chunks(archive)).await?;
+        client.upload(routes::SEND_BUILD_CONTEXT.with([&answer.id], &()).on_node(node), chunks(archive)).await?;
         pack.join().map_err(|_| anyhow::anyhow!("packing failed unexpectedly"))??;
     }
     Ok(Sent { id: answer.id, files: count, bytes })

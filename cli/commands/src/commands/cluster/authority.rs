@@ -7,7 +7,9 @@ use anyhow::{Context, Result};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use orch_api::client::{Client, Endpoint};
-use orch_api::cluster::{CertificateAnswer, CertificateRequest, ClusterView, FormerAuthority};
+use orch_api::cluster::{CertificateRequest, ClusterView, FormerAuthority};
+use orch_api::control::NodeState;
+use orch_api::routes;
 use orch_api::tls::{Trust, client_config};
 use orch_identity::{Authorities, Identity, phase};
 use serde::Serialize;
@@ -36,7 +38,7 @@ pub(crate) async fn run(settings: &Settings, args: ClusterCa) -> Result<()> {
     match args.command {
         Some(CaCommand::Rotate { force }) => rotate(&client, force).await,
         None => {
-            let view: ClusterView = client.get("/v1/cluster").await?;
+            let view = client.call(&routes::CLUSTER, [], &()).await?;
             let ClusterView { authority, former_authority, excluded, .. } = &view;
             if args.format == "json" {
                 return printer::json(&Authority { authority, former_authority, excluded });
@@ -66,8 +68,8 @@ const REJOIN: &str = "`orch cluster leave --force` and `orch cluster join` there
 
 /// What still depends on the former authority, one line each.
 fn dependents(former: &FormerAuthority) -> Vec<String> {
-    let node = |node: &orch_api::cluster::OutdatedNode| match node.state.as_str() {
-        "down" => format!("node {} (down): renewed when it is back", node.hostname),
+    let node = |node: &orch_api::cluster::OutdatedNode| match node.state {
+        NodeState::Down => format!("node {} (down): renewed when it is back", node.hostname),
         _ => format!("node {}", node.hostname),
     };
     let client = |name: &String| format!("client {name}: renewed by its next command");
@@ -75,18 +77,18 @@ fn dependents(former: &FormerAuthority) -> Vec<String> {
 }
 
 async fn rotate(client: &Client, force: bool) -> Result<()> {
-    let before: ClusterView = client.get("/v1/cluster").await?;
-    client.post::<Option<()>>("/v1/cluster/authority", &()).await?;
+    let before = client.call(&routes::CLUSTER, [], &()).await?;
+    client.call(&routes::REPLACE_AUTHORITY, [], &()).await?;
     let until = Instant::now() + RENEWAL_TIMEOUT;
     let (view, is_renewed) = loop {
         tokio::time::sleep(RENEWAL_POLL_INTERVAL).await;
         // The manager that answers may fail meanwhile, or be behind the leader.
-        let view = client.get::<ClusterView>("/v1/cluster").await;
+        let view = client.call(&routes::CLUSTER, [], &()).await;
         let view = view.ok().filter(|view| view.authority != before.authority || before.former_authority.is_some());
         // With an empty list, the leader is about to drop the former authority.
         let is_ready = |former: &FormerAuthority| {
             let is_empty = former.nodes.is_empty() && former.clients.is_empty();
-            !is_empty && former.nodes.iter().all(|node| node.state == "down")
+            !is_empty && former.nodes.iter().all(|node| node.state == NodeState::Down)
         };
         let is_renewed = view.as_ref().is_some_and(|view| view.former_authority.as_ref().is_none_or(is_ready));
         match view {
@@ -117,7 +119,7 @@ async fn rotate(client: &Client, force: bool) -> Result<()> {
 }
 
 async fn drop_former(client: &Client, former: &FormerAuthority) -> Result<()> {
-    client.delete::<Option<()>>("/v1/cluster/authority").await?;
+    client.call(&routes::DROP_FORMER_AUTHORITY, [], &()).await?;
     printer::message("the former authority is dropped; join tokens from before are invalid");
     printer::message(
         "connections that are open now stay open until the agents restart, which containers do not notice",
@@ -142,7 +144,7 @@ pub(crate) async fn renew_certificate(folder: &Path, endpoint: &Endpoint) -> Res
         let config = client_config(Trust::Authorities(credentials.authorities.clone()), Some(&credentials))?;
         let client = Client::new(Endpoint::Tls { address: address.clone(), name: name.clone(), config });
         let request = CertificateRequest { request: BASE64.encode(stored.request()?), generation: Some(generation) };
-        let answer: CertificateAnswer = client.post("/v1/cluster/certificate", &request).await?;
+        let answer = client.call(&routes::RENEW_CLIENT, [], &request).await?;
         let mut authorities = Authorities::decode(&answer.authorities)?.context("the answer names no authority")?;
         if authorities.generation() <= generation {
             return Ok(());

@@ -6,11 +6,10 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 use bytes::Bytes;
-use hyper::Method;
-use orch_api::backup::{BackupSchedule, BackupsView, Restored};
-use orch_api::client::{Client, escape};
+use orch_api::backup::{BackupSchedule, BackupsView, RestoreQuery, Restored};
+use orch_api::client::Client;
 use orch_api::cluster::ClusterView;
-use orch_api::node::VolumeView;
+use orch_api::routes;
 use orch_backup::Backup;
 use orch_backup::age::{self, Lock, PrivateKey, PublicKey, Unlock};
 
@@ -71,7 +70,7 @@ async fn show(settings: &Settings, args: &ClusterBackup) -> Result<()> {
     if args.passphrase_file.is_some() || args.public_key.is_some() || args.new_key.is_some() {
         return Err(Failure::usage("a backup needs a file").hint("use -o FILE, or `-o -` for standard output").into());
     }
-    let view: ClusterView = connect(settings)?.get("/v1/cluster").await?;
+    let view = connect(settings)?.call(&routes::CLUSTER, [], &()).await?;
     let Some(backups) = view.backups else {
         let hint = "-o FILE writes one now, --every TIME has the managers write them";
         return Err(Failure::new(Exit::Failed, "no backups are scheduled").hint(hint).into());
@@ -105,7 +104,7 @@ async fn schedule(settings: &Settings, args: &ClusterBackup, every: &str) -> Res
     let every = parse_duration(every)?;
     let client = connect(settings)?;
     if every == 0 {
-        client.delete::<Option<()>>("/v1/cluster/backups").await?;
+        client.call(&routes::END_BACKUPS, [], &()).await?;
         printer::message("the managers write no more backups; the present ones stay");
         return Ok(());
     }
@@ -121,7 +120,7 @@ async fn schedule(settings: &Settings, args: &ClusterBackup, every: &str) -> Res
     };
     let folder = folder.to_string_lossy().into_owned();
     let schedule = BackupSchedule { every, keep: args.keep, folder, public_key: public_key.to_string() };
-    let view: BackupsView = client.post("/v1/cluster/backups", &schedule).await?;
+    let view = client.call(&routes::SCHEDULE_BACKUPS, [], &schedule).await?;
     printer::message(&format!("made the first backup; {}", describe(&view)));
     Ok(())
 }
@@ -140,7 +139,7 @@ pub(super) fn describe(view: &BackupsView) -> String {
 }
 
 async fn download(client: &Client) -> Result<Vec<u8>> {
-    let mut stream = client.download("/v1/cluster/backup").await?;
+    let mut stream = client.call(&routes::BACKUP, [], &()).await?;
     let mut content = Vec::new();
     while let Some(part) = stream.next().await? {
         content.extend_from_slice(&part);
@@ -204,22 +203,20 @@ fn ask(prompt: &str) -> Result<String, Failure> {
 pub(super) async fn restore(settings: &Settings, args: &ClusterRestore) -> Result<()> {
     let (content, backup) = decrypt(args)?;
     let client = connect(settings)?;
-    let volumes: Vec<VolumeView> = client.get("/v1/node/volumes").await?;
+    let volumes = client.call(&routes::NODE_VOLUMES, [], &()).await?;
     let known = volumes.iter().filter(|volume| backup.state.volumes.contains_key(&volume.name));
     let volumes: Vec<&str> = known.map(|volume| volume.name.as_str()).collect();
-    let text = |value: &Option<String>| escape(value.as_deref().unwrap_or_default());
-    let path = format!(
-        "/v1/cluster/restore?advertise={}&listen={}&force={}&volumes={}",
-        text(&args.advertise_addr),
-        text(&args.listen_addr),
-        args.force,
-        escape(&volumes.join(","))
-    );
+    let query = RestoreQuery {
+        advertise: args.advertise_addr.clone().unwrap_or_default(),
+        listen: args.listen_addr.clone().unwrap_or_default(),
+        force: args.force,
+        volumes: volumes.join(","),
+    };
     let content = Bytes::from(content);
     let parts = (0..content.len()).step_by(UPLOAD_PART_BYTES);
     let parts: Vec<_> =
         parts.map(|from| Ok(content.slice(from..content.len().min(from + UPLOAD_PART_BYTES)))).collect();
-    let restored: Restored = client.upload(Method::POST, &path, futures_util::stream::iter(parts)).await?;
+    let restored = client.upload(routes::RESTORE_BACKUP.with([], &query), futures_util::stream::iter(parts)).await?;
     let is_up = |view: &ClusterView| {
         view.id == restored.cluster && view.node == restored.node && (!view.open || view.leader == restored.node)
     };

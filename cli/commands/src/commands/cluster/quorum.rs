@@ -3,6 +3,7 @@
 use anyhow::Result;
 use orch_api::cluster::ClusterView;
 use orch_api::quorum::{LogPosition, ManagerView, Quorum, RecoveryRequest, RecoveryView, SurvivorView};
+use orch_api::routes;
 
 use super::wait_for_membership;
 use crate::args::ClusterRecover;
@@ -80,7 +81,7 @@ fn comparison(view: &RecoveryView) -> String {
 /// `cluster recover`.
 pub(super) async fn recover(settings: &Settings, args: ClusterRecover) -> Result<()> {
     let client = connect(settings)?;
-    let view: RecoveryView = client.get("/v1/cluster/recover").await?;
+    let view = client.call(&routes::RECOVERY_PLAN, [], &()).await?;
     // With a leader there is nothing to compare.
     if view.leader.is_empty() {
         printer::message(&comparison(&view));
@@ -93,7 +94,7 @@ pub(super) async fn recover(settings: &Settings, args: ClusterRecover) -> Result
         return Err(Failure::new(Exit::Failed, "nothing changed").hint("answer y, or use --yes").into());
     }
     let request = RecoveryRequest { advertise: args.advertise_addr.unwrap_or_default(), force: args.force };
-    client.post::<Option<()>>("/v1/cluster/recover", &request).await?;
+    client.call(&routes::RECOVER_CLUSTER, [], &request).await?;
     let decides = |now: &ClusterView| now.leader == view.node && now.voters == [view.node.clone()];
     if !wait_for_membership(&client, decides).await {
         let message = format!("{} does not lead the cluster yet", view.hostname);

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use orch_api::client::{Client, ClientError, escape};
-use orch_api::control::{IndexResponse, TaskView};
+use orch_api::client::{Client, ClientError};
+use orch_api::error::ErrorCode;
 use orch_api::placement::{TaskMoveRequest, TaskMoveView};
+use orch_api::routes;
 use tokio::time::Instant;
 
 use crate::connect::connect;
@@ -19,7 +20,7 @@ const TASK_POLL_INTERVAL: Duration = Duration::from_millis(200);
 const MOVE_TIMEOUT: Duration = Duration::from_secs(600);
 
 async fn plan(client: &Client) -> Result<Vec<TaskMoveView>> {
-    Ok(client.get("/v1/cluster/rebalance").await?)
+    Ok(client.call(&routes::REBALANCE_PLAN, [], &()).await?)
 }
 
 fn text(next: &TaskMoveView) -> String {
@@ -40,7 +41,7 @@ pub(crate) async fn run(settings: &Settings, most: Option<usize>) -> Result<Exit
         // Planned again after each move: nodes and services may have changed.
         let Some(next) = plan(&client).await?.into_iter().next() else { break };
         let request = TaskMoveRequest { node: next.to_node.clone() };
-        client.post::<IndexResponse>(&format!("/v1/tasks/{}/move", escape(&next.task)), &request).await?;
+        client.call(&routes::MOVE_TASK, [&next.task], &request).await?;
         wait_until_replaced(&client, &next).await?;
         printer::line(&text(&next));
         moved += 1;
@@ -56,9 +57,9 @@ pub(crate) async fn run(settings: &Settings, most: Option<usize>) -> Result<Exit
 async fn wait_until_replaced(client: &Client, next: &TaskMoveView) -> Result<()> {
     let deadline = Instant::now() + MOVE_TIMEOUT;
     while Instant::now() < deadline {
-        match client.get::<TaskView>(&format!("/v1/tasks/{}", escape(&next.task))).await {
-            Err(ClientError::Refused(detail)) if detail.code == "not_found" => return Ok(()),
-            Err(ClientError::Refused(detail)) if detail.code != "unavailable" => {
+        match client.call(&routes::TASK, [&next.task], &()).await {
+            Err(ClientError::Refused(detail)) if detail.code == ErrorCode::NotFound => return Ok(()),
+            Err(ClientError::Refused(detail)) if detail.code != ErrorCode::Unavailable => {
                 return Err(ClientError::Refused(detail).into());
             }
             _ => tokio::time::sleep(TASK_POLL_INTERVAL).await,

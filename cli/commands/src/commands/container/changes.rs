@@ -4,10 +4,9 @@ use std::io::Write;
 use std::str::FromStr;
 
 use anyhow::{Context, Result};
-use orch_api::client::escape;
-use orch_api::node::{CommitRequest, ContainerUpdate, ImageView, PathChange};
+use orch_api::node::{CommitRequest, ContainerUpdate, PathChange};
+use orch_api::routes;
 use orch_spec::model::{ByteSize, NanoCpus};
-use serde_json::Value;
 
 use crate::commands::each;
 use crate::commands::lookup::container_view;
@@ -25,16 +24,14 @@ pub(super) async fn commit(settings: &Settings, args: args::ContainerCommit) -> 
         changes: args.change,
         pause: args.pause,
     };
-    let path = format!("/v1/containers/{}/commit", escape(&args.container));
-    let image: ImageView = connect(settings)?.post(&path, &request).await?;
+    let image = connect(settings)?.call(&routes::COMMIT_CONTAINER, [&args.container], &request).await?;
     printer::line(&image.id);
     Ok(Exit::Done)
 }
 
 /// `container diff`.
 pub(super) async fn diff(settings: &Settings, container: &str) -> Result<Exit> {
-    let path = format!("/v1/containers/{}/changes", escape(container));
-    let changes: Vec<PathChange> = connect(settings)?.get(&path).await?;
+    let changes = connect(settings)?.call(&routes::CONTAINER_CHANGES, [container], &()).await?;
     for PathChange { path, kind } in changes {
         let letter = match kind.as_str() {
             "added" => 'A',
@@ -52,8 +49,7 @@ pub(super) async fn export(settings: &Settings, args: args::ContainerExport) -> 
         let message = "refusing to write an archive to a terminal";
         return Err(Failure::usage(message).hint("use -o FILE, or redirect the output").into());
     }
-    let path = format!("/v1/containers/{}/export", escape(&args.container));
-    let mut bytes = connect(settings)?.download(&path).await?;
+    let mut bytes = connect(settings)?.call(&routes::EXPORT_CONTAINER, [&args.container], &()).await?;
     let mut to: Box<dyn Write> = match &args.output {
         Some(path) => Box::new(std::fs::File::create(path).with_context(|| format!("create {}", path.display()))?),
         None => Box::new(std::io::stdout()),
@@ -88,8 +84,7 @@ pub(super) async fn port(settings: &Settings, container: &str, wanted: Option<&s
 /// `container rename`.
 pub(super) async fn rename(settings: &Settings, container: &str, name: String) -> Result<Exit> {
     let update = ContainerUpdate { name: Some(name), ..ContainerUpdate::default() };
-    let path = format!("/v1/containers/{}/update", escape(container));
-    connect(settings)?.post::<Value>(&path, &update).await?;
+    connect(settings)?.call(&routes::UPDATE_CONTAINER, [container], &update).await?;
     Ok(Exit::Done)
 }
 
@@ -120,7 +115,7 @@ pub(super) async fn update(settings: &Settings, args: args::ContainerUpdate) -> 
     };
     let client = connect(settings)?;
     each::each(settings, &args.containers, async |container| {
-        client.post::<Value>(&format!("/v1/containers/{}/update", escape(container)), &request).await?;
+        client.call(&routes::UPDATE_CONTAINER, [container], &request).await?;
         printer::line(container);
         Ok(())
     })

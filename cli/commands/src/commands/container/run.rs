@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use orch_api::node::{ContainerRequest, Created};
+use orch_api::routes;
 use orch_spec::model::{HealthTest, Healthcheck, LinkSpec, NamespaceMode, NetworkAttachment, NetworkMode, ServiceSpec};
 use serde_json::{Value, json};
 
@@ -56,7 +57,7 @@ async fn make(settings: &Settings, args: ContainerRun, start: bool) -> Result<Ex
     };
     let id_file = args.cidfile.as_deref().map(IdFile::new).transpose()?;
     if args.detach {
-        let make = async || client.post("/v1/containers", &request).await;
+        let make = async || client.call(&routes::CREATE_CONTAINER, [], &request).await;
         let made: Created = images.provide(settings, &client, make).await.map_err(run_failure)?;
         if let Some(file) = id_file {
             file.write(&made.id)?;
@@ -64,7 +65,7 @@ async fn make(settings: &Settings, args: ContainerRun, start: bool) -> Result<Ex
         printer::line(&made.id);
         return Ok(Exit::Done);
     }
-    let begin = async || client.upgrade("/v1/containers/run", &request).await;
+    let begin = async || client.call(&routes::RUN_CONTAINER, [], &request).await;
     let connection = images.provide(settings, &client, begin).await.map_err(run_failure)?;
     let options = SessionOptions {
         stdin: args.interactive,

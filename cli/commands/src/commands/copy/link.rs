@@ -4,7 +4,10 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, bail};
-use orch_api::client::{Client, escape};
+use orch_api::client::Client;
+use orch_api::query::PathQuery;
+use orch_api::route::{Call, Tar};
+use orch_api::routes;
 
 /// The kernel's limit for nested links (path_resolution(7)).
 const LINKS_MAX: usize = 40;
@@ -13,15 +16,15 @@ const LINKS_MAX: usize = 40;
 const FIRST_ENTRY_MAX_BYTES: usize = 64 << 10;
 
 /// The request for the archive of a path.
-pub(super) fn archive(container: &str, path: &str) -> String {
-    format!("/v1/containers/{}/archive?path={}", escape(container), escape(path))
+pub(super) fn archive(container: &str, path: &str) -> Call<Tar> {
+    routes::READ_ARCHIVE.with([container], &PathQuery { path: path.to_owned(), follow: false })
 }
 
 /// The final target of a link; the path itself if it is not a link.
 pub(super) async fn resolve(client: &Client, container: &str, path: &str) -> Result<String> {
     let mut path = path.to_owned();
     for _ in 0..LINKS_MAX {
-        let mut download = client.download(&archive(container, &path)).await?;
+        let mut download = client.send(archive(container, &path)).await?;
         let mut beginning = Vec::new();
         while beginning.len() < FIRST_ENTRY_MAX_BYTES
             && let Some(bytes) = download.next().await?

@@ -7,9 +7,9 @@ use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use hyper::Method;
 use orch_api::build::{ArchiveAnswer, BuildContext, BuildRequest, SecretBytes};
 use orch_api::client::Client;
+use orch_api::routes;
 use orch_dockerfile::evaluate::remote_source;
 use orch_dockerfile::plan::CopySource;
 use orch_spec::model::ByteSize;
@@ -40,7 +40,7 @@ pub(super) async fn run(settings: &Settings, client: &Client, args: ImageBuild) 
     if let Some(mut archive) = opened.archive.take() {
         archive.rewind()?;
         let content = chunks(tokio::fs::File::from_std(archive));
-        let sent: ArchiveAnswer = client.upload(Method::POST, "/v1/build/archives", content).await?;
+        let sent: ArchiveAnswer = client.upload(routes::SEND_BUILD_ARCHIVE.with([], &()), content).await?;
         request.context = BuildContext::Archive(sent.id);
     }
     request.logins = credentials::for_images(build::named_images(&request).iter().map(String::as_str)).await;

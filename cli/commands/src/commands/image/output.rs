@@ -3,7 +3,9 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use orch_api::client::{Client, escape};
+use orch_api::client::Client;
+use orch_api::query::{ImageQuery, ImagesQuery};
+use orch_api::routes;
 
 use super::super::download::write_archive;
 use crate::exit::Failure;
@@ -58,19 +60,18 @@ fn one(text: &str) -> Result<Option<Output>, Failure> {
 
 /// Writes the result.
 pub(super) async fn write(client: &Client, id: &str, tags: &[String], output: &Output) -> Result<()> {
-    let files = format!("/v1/image/files?name={}", escape(id));
+    let files = routes::IMAGE_FILES.with([], &ImageQuery::new(id));
     match output {
         Output::Folder(folder) => {
             std::fs::create_dir_all(folder).with_context(|| format!("create {}", folder.display()))?;
             let archive = tempfile::NamedTempFile::new_in(folder)?;
-            write_archive(client.download(&files).await?, Some(archive.path())).await?;
+            write_archive(client.send(files).await?, Some(archive.path())).await?;
             unpack(archive.path(), folder).with_context(|| format!("write to {}", folder.display()))
         }
-        Output::Tar(target) => write_archive(client.download(&files).await?, target.as_deref()).await,
+        Output::Tar(target) => write_archive(client.send(files).await?, target.as_deref()).await,
         Output::Image(target) => {
             let names: Vec<String> = if tags.is_empty() { vec![id.to_owned()] } else { tags.to_vec() };
-            let names: Vec<String> = names.iter().map(|name| format!("name={}", escape(name))).collect();
-            let archive = client.download(&format!("/v1/images/save?{}", names.join("&"))).await?;
+            let archive = client.call(&routes::SAVE_IMAGES, [], &ImagesQuery { name: names }).await?;
             write_archive(archive, target.as_deref()).await
         }
     }

@@ -3,9 +3,11 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use orch_api::client::{Client, escape};
+use orch_api::client::Client;
 use orch_api::control::{NodeView, TaskView};
 use orch_api::placement::DrainedTaskView;
+use orch_api::query::TaskQuery;
+use orch_api::routes;
 use orch_api::service::NodeUpdate;
 
 use super::{NODE_POLL_INTERVAL, get, post};
@@ -16,7 +18,7 @@ use crate::settings::Settings;
 
 /// What a drain does to the tasks of a node.
 async fn plan(client: &Client, node: &str) -> Result<Vec<DrainedTaskView>> {
-    Ok(client.get(&format!("/v1/nodes/{}/drain", escape(node))).await?)
+    Ok(client.call(&routes::DRAIN_PLAN, [node], &()).await?)
 }
 
 /// The effect on one task, for users.
@@ -80,7 +82,9 @@ async fn wait_until_drained(client: &Client, name: &str, timeout: Option<Duratio
             return Ok(());
         }
         if timeout.is_some_and(|timeout| begun.elapsed() >= timeout) {
-            let tasks: Vec<TaskView> = client.get(&format!("/v1/tasks?node={}", escape(&node.id))).await?;
+            let tasks = client
+                .call(&routes::TASKS, [], &TaskQuery { node: Some(node.id.clone()), ..TaskQuery::default() })
+                .await?;
             let waits = |task: &TaskView| {
                 let waits: Vec<&str> = task.waiting_on.iter().map(|wait| wait.text.as_str()).collect();
                 let name = &task.container_name;

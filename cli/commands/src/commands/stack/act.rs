@@ -4,8 +4,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::Result;
-use orch_api::client::{Client, escape};
-use orch_api::control::{ActRequest, Action, ApplyResponse, StackView};
+use orch_api::client::Client;
+use orch_api::control::{ActRequest, Action, StackView};
+use orch_api::node::WaitQuery;
+use orch_api::routes;
 use orch_spec::assignment::TaskState;
 
 use super::follow::{Follow, follow};
@@ -39,7 +41,7 @@ async fn act(client: &Client, settings: &Settings, stack: &str, request: &ActReq
         printer::message(&format!("would {:?} the services of stack {stack}", request.action).to_lowercase());
         return Ok(false);
     }
-    let response: ApplyResponse = client.post(&format!("/v1/stacks/{}/act", escape(stack)), request).await?;
+    let response = client.call(&routes::ACT_ON_STACK, [stack], request).await?;
     response.warnings.iter().for_each(|w| printer::message(&format!("warning: {w}")));
     Ok(true)
 }
@@ -92,7 +94,7 @@ pub(crate) async fn kill(settings: &Settings, args: Kill) -> Result<Exit> {
     if remove_orphans {
         let stack = stack_file::name(settings)?;
         let client = connect(settings)?;
-        let view: StackView = client.get(&format!("/v1/stacks/{}", escape(&stack))).await?;
+        let view = client.call(&routes::STACK, [&stack], &()).await?;
         let orphans: Vec<String> = view.services.into_iter().filter(|s| s.orphan).map(|s| s.name).collect();
         if !orphans.is_empty() {
             let request = ActRequest { stop: true, ..request(Action::Remove, &orphans) };
@@ -117,9 +119,8 @@ async fn send(settings: &Settings, args: Kill) -> Result<Exit> {
             printer::message(&format!("would send {} to container {}", args.signal, task.container_name));
             continue;
         }
-        let path = format!("/v1/containers/{}/kill", task.status.container);
         let body = orch_api::node::StopRequest { timeout: None, signal: Some(args.signal.clone()) };
-        client.post::<serde_json::Value>(&path, &body).await?;
+        client.call(&routes::KILL_CONTAINER, [&task.status.container], &body).await?;
         printer::message(&format!("container {}  Sent {}", task.container_name, args.signal));
     }
     Ok(Exit::Done)
@@ -131,7 +132,7 @@ pub(crate) async fn running(
     stack: &str,
     services: &[String],
 ) -> Result<Vec<orch_api::control::TaskView>> {
-    let view: StackView = client.get(&format!("/v1/stacks/{}", escape(stack))).await?;
+    let view = client.call(&routes::STACK, [stack], &()).await?;
     check_services(&view, services)?;
     Ok(view
         .tasks
@@ -147,7 +148,7 @@ pub(crate) async fn with_container(
     stack: &str,
     service: &str,
 ) -> Result<Vec<orch_api::control::TaskView>> {
-    let view: StackView = client.get(&format!("/v1/stacks/{}", escape(stack))).await?;
+    let view = client.call(&routes::STACK, [stack], &()).await?;
     check_services(&view, &[service.to_owned()])?;
     let has = |t: &orch_api::control::TaskView| t.service == service && !t.one_off && !t.status.container.is_empty();
     let mut tasks: Vec<_> = view.tasks.into_iter().filter(has).collect();
@@ -182,7 +183,7 @@ pub(crate) async fn pause(settings: &Settings, args: Services, pause: bool) -> R
         let other = if pause { TaskState::Running } else { TaskState::Paused };
         let deadline = tokio::time::Instant::now() + Duration::from_secs(30);
         loop {
-            let view: StackView = client.get(&format!("/v1/stacks/{}", escape(&stack))).await?;
+            let view = client.call(&routes::STACK, [&stack], &()).await?;
             let tasks: Vec<_> =
                 view.tasks.iter().filter(|t| args.services.is_empty() || args.services.contains(&t.service)).collect();
             if !tasks.iter().any(|t| t.status.state == other) {
@@ -207,7 +208,7 @@ pub(crate) async fn pause(settings: &Settings, args: Services, pause: bool) -> R
 pub(crate) async fn remove(settings: &Settings, args: Rm) -> Result<Exit> {
     let stack = stack_file::name(settings)?;
     let client = connect(settings)?;
-    let view: StackView = client.get(&format!("/v1/stacks/{}", escape(&stack))).await?;
+    let view = client.call(&routes::STACK, [&stack], &()).await?;
     check_services(&view, &args.services)?;
     let chosen: Vec<_> = view
         .tasks
@@ -242,12 +243,11 @@ pub(crate) async fn remove(settings: &Settings, args: Rm) -> Result<Exit> {
 pub(crate) async fn wait(settings: &Settings, args: Wait) -> Result<Exit> {
     let stack = stack_file::name(settings)?;
     let client = connect(settings)?;
-    let view: StackView = client.get(&format!("/v1/stacks/{}", escape(&stack))).await?;
+    let view = client.call(&routes::STACK, [&stack], &()).await?;
     check_services(&view, &args.services)?;
     let mut code = 0;
     for task in view.tasks.iter().filter(|t| args.services.contains(&t.service) && !t.status.container.is_empty()) {
-        let path = format!("/v1/containers/{}/wait", task.status.container);
-        code = client.post::<i32>(&path, &()).await?;
+        code = client.call(&routes::WAIT_FOR_CONTAINER, [&task.status.container], &WaitQuery::default()).await?;
         printer::line(&format!("container {} exited with status code {code}", task.container_name));
     }
     if args.down_project {

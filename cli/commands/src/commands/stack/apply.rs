@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use anyhow::Result;
-use orch_api::client::{Client, escape};
+use orch_api::client::Client;
 use orch_api::control::{ApplyOptions, ApplyRequest, ApplyResponse};
+use orch_api::routes;
 
 use super::follow::{Follow, follow};
 use crate::args::{Building, UpCommon};
@@ -82,8 +83,9 @@ pub(crate) async fn apply(
     request: &ApplyRequest,
     images: &Images<'_>,
 ) -> Result<ApplyResponse> {
-    let path = format!("/v1/stacks/{}/apply", escape(&request.spec.name));
-    let response: ApplyResponse = images.provide(settings, client, async || client.post(&path, request).await).await?;
+    let response: ApplyResponse = images
+        .provide(settings, client, async || client.call(&routes::APPLY_STACK, [&request.spec.name], request).await)
+        .await?;
     warn(loaded, &response);
     Ok(response)
 }

@@ -5,8 +5,9 @@ use std::task::Poll;
 use std::time::Duration;
 
 use orch_api::client::{Client, ClientError};
-use orch_api::error::chain;
-use orch_api::node::LogLine;
+use orch_api::error::{ErrorCode, chain};
+use orch_api::node::{FollowEnd, LogLine, LogQuery};
+use orch_api::routes;
 use tokio::sync::{mpsc, watch};
 
 use super::follow::{AGENT_POLL_INTERVAL, AGENT_RESTART_TIMEOUT};
@@ -70,7 +71,7 @@ impl Collector {
     }
 
     /// Starts reading the log of this container, once.
-    pub(crate) fn add_query(&mut self, service: &str, slot: u32, container: &str, query: &str) {
+    pub(crate) fn add_query(&mut self, service: &str, slot: u32, container: &str, query: &LogQuery) {
         if !self.known.insert(container.to_owned()) {
             return;
         }
@@ -79,7 +80,8 @@ impl Collector {
         let (sender, lines) = mpsc::channel(LOG_QUEUE_LINES);
         let log = Log {
             client: self.client.clone(),
-            path: format!("/v1/containers/{container}/logs?{query}"),
+            container: container.to_owned(),
+            query: query.clone(),
             reconnect: self.follow,
             last: String::new(),
             seen: 0,
@@ -219,7 +221,8 @@ impl Source {
 /// Reads one log, and continues after a restart of the agent.
 struct Log {
     client: Client,
-    path: String,
+    container: String,
+    query: LogQuery,
     /// Whether to reconnect.
     reconnect: bool,
     /// Timestamp of the last line.
@@ -240,7 +243,7 @@ impl Log {
             match read {
                 Ok(()) => return Ok(()),
                 // The container was removed before its log was requested.
-                Err(ClientError::Refused(refusal)) if refusal.code == "not_found" => return Ok(()),
+                Err(ClientError::Refused(refusal)) if refusal.code == ErrorCode::NotFound => return Ok(()),
                 Err(e) if self.reconnect && e.is_unavailable() => self.wait_for_agent(e).await?,
                 Err(e) => return Err(e),
             }
@@ -249,16 +252,9 @@ impl Log {
 
     /// Cancellation loses no line.
     async fn read_once(&mut self, to: &mpsc::Sender<LogLine>, follow: bool) -> Result<(), ClientError> {
-        let path = if follow { self.path.clone() } else { without_parameters(&self.path, &["follow", "until_end"]) };
-        let (path, mut passed) = match self.last.as_str() {
-            "" => (path, 0),
-            // Earlier lines are known; `since` includes its own timestamp.
-            last => (
-                format!("{}&since={}", without_parameters(&path, &["tail", "since"]), orch_api::client::escape(last)),
-                self.seen,
-            ),
-        };
-        let mut log = self.client.lines::<LogLine>(&path).await?;
+        let query = resumed(self.query.clone(), &self.last, follow);
+        let mut passed = self.seen;
+        let mut log = self.client.call(&routes::CONTAINER_LOGS, [&self.container], &query).await?;
         while let Some(line) = log.next().await? {
             if passed > 0 && line.time == self.last {
                 passed -= 1;
@@ -290,11 +286,16 @@ impl Log {
     }
 }
 
-/// Removes these parameters from the query of a path.
-fn without_parameters(path: &str, keys: &[&str]) -> String {
-    let (path, query) = path.split_once('?').unwrap_or((path, ""));
-    let kept = query.split('&').filter(|part| !keys.contains(&part.split('=').next().unwrap_or_default()));
-    format!("{path}?{}", kept.collect::<Vec<_>>().join("&"))
+/// The query that continues a log at the timestamp `last`, which is empty before the first line.
+fn resumed(mut query: LogQuery, last: &str, follow: bool) -> LogQuery {
+    if !follow {
+        (query.follow, query.until_end) = (false, FollowEnd::Exit);
+    }
+    if !last.is_empty() {
+        // Earlier lines are known; `since` includes its own timestamp.
+        (query.tail, query.since) = (None, Some(last.to_owned()));
+    }
+    query
 }
 
 #[cfg(test)]
@@ -352,9 +353,8 @@ mod tests {
 
     #[test]
     fn resumed_log_has_no_tail_parameter() {
-        assert_eq!(
-            without_parameters("/l?follow=true&tail=5&until_end=end", &["tail", "since"]),
-            "/l?follow=true&until_end=end"
-        );
+        let query = LogQuery { follow: true, tail: Some(5), until_end: FollowEnd::End, ..LogQuery::default() };
+        assert_eq!(resumed(query.clone(), "", true), query);
+        assert_eq!(resumed(query.clone(), "t", true), LogQuery { tail: None, since: Some("t".to_owned()), ..query });
     }
 }

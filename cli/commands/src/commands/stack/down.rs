@@ -3,8 +3,11 @@
 use std::collections::BTreeSet;
 
 use anyhow::Result;
-use orch_api::client::{ClientError, escape};
-use orch_api::control::{ApplyResponse, DownRequest, ServiceView, StackView};
+use orch_api::client::ClientError;
+use orch_api::control::{DownRequest, ServiceView};
+use orch_api::error::ErrorCode;
+use orch_api::query::ImageRemovalQuery;
+use orch_api::routes;
 
 use super::follow::{Follow, follow};
 use crate::args::Down;
@@ -21,10 +24,10 @@ pub(crate) async fn run(settings: &Settings, args: Down) -> Result<Exit> {
         nothing();
         return Ok(Exit::Done);
     };
-    let view: Option<StackView> = match client.get(&format!("/v1/stacks/{}", escape(&stack))).await {
+    let view = match client.call(&routes::STACK, [&stack], &()).await {
         Ok(view) => Some(view),
         // An earlier `down` may have kept its volumes, or a network that other containers used.
-        Err(ClientError::Refused(e)) if e.code == "not_found" => None,
+        Err(ClientError::Refused(e)) if e.code == ErrorCode::NotFound => None,
         Err(e) => return Err(e.into()),
     };
     // `local`: images that have their name from the service, because the file gives them none.
@@ -44,9 +47,9 @@ pub(crate) async fn run(settings: &Settings, args: Down) -> Result<Exit> {
         printer::message(&format!("would remove {containers} containers of stack {stack}"));
         return Ok(Exit::Done);
     }
-    let response: ApplyResponse = match client.post(&format!("/v1/stacks/{}/down", escape(&stack)), &request).await {
+    let response = match client.call(&routes::REMOVE_STACK, [&stack], &request).await {
         Ok(response) => response,
-        Err(ClientError::Refused(e)) if e.code == "not_found" && view.is_none() => {
+        Err(ClientError::Refused(e)) if e.code == ErrorCode::NotFound && view.is_none() => {
             nothing();
             return Ok(Exit::Done);
         }
@@ -68,8 +71,8 @@ pub(crate) async fn run(settings: &Settings, args: Down) -> Result<Exit> {
         None => {}
         Some("all" | "local") => {
             for image in images {
-                let path = format!("/v1/image?name={}", escape(&image));
-                match client.delete::<serde_json::Value>(&path).await {
+                let query = ImageRemovalQuery { name: image.clone(), force: false };
+                match client.call(&routes::REMOVE_IMAGE, [], &query).await {
                     Ok(_) => printer::message(&format!("image {image}  Removed")),
                     Err(e) => printer::message(&format!("warning: image {image} was not removed: {e}")),
                 }

@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::Result;
-use orch_api::client::{Client, Lines, escape};
+use orch_api::client::{Client, Lines};
 use orch_api::control::{OperationView, PlanView, Reachability, StackChange};
-use orch_api::node::LogLine;
+use orch_api::node::LogQuery;
+use orch_api::routes;
 use tokio::time::Instant;
 
 use super::last_lines::{self, LAST_LINES_MAX, LastLines};
@@ -113,9 +114,8 @@ async fn reached(
     mut progress: ProgressWriter,
 ) -> ObservedStack {
     if matches!(what.desired, DesiredState::Started | DesiredState::Ready) {
-        let path = format!("/v1/stacks/{}/reachable", escape(what.stack));
         // The desired state is reached even if the agent is lost now.
-        let answer = client.get::<Reachability>(&path).await;
+        let answer = client.call(&routes::STACK_REACHABILITY, [what.stack], &()).await;
         progress.finish();
         let Reachability { behind, unpublished } = answer.unwrap_or_default();
         for hostname in behind {
@@ -132,7 +132,7 @@ async fn reached(
 pub(crate) struct Watch<'a> {
     settings: &'a Settings,
     client: &'a Client,
-    path: String,
+    stack: String,
     changes: Option<Lines<StackChange>>,
     /// When the connection to the agent was lost, until it is back.
     lost: Option<Instant>,
@@ -141,9 +141,8 @@ pub(crate) struct Watch<'a> {
 impl<'a> Watch<'a> {
     /// Watches a stack.
     pub(crate) async fn open(settings: &'a Settings, client: &'a Client, stack: &str) -> Result<Self> {
-        let path = format!("/v1/stacks/{}/watch", escape(stack));
-        let changes = Some(client.lines(&path).await?);
-        Ok(Self { settings, client, path, changes, lost: None })
+        let changes = Some(client.call(&routes::WATCH_STACK, [stack], &()).await?);
+        Ok(Self { settings, client, stack: stack.to_owned(), changes, lost: None })
     }
 
     /// The next change; after a restart of the agent, the whole stack comes first. Cancellation loses nothing.
@@ -161,7 +160,7 @@ impl<'a> Watch<'a> {
                     Ok(None) => None,
                     Err(e) => Some(e),
                 },
-                None => match self.client.lines(&self.path).await {
+                None => match self.client.call(&routes::WATCH_STACK, [&self.stack], &()).await {
                     Ok(changes) => {
                         self.changes = Some(changes);
                         continue;
@@ -204,9 +203,9 @@ async fn report_failures(
             printer::message(probe);
         }
         if show_logs && !task.status.container.is_empty() {
-            let path = format!("/v1/containers/{}/logs?tail={LAST_LINES_MAX}", task.status.container);
+            let query = LogQuery { tail: Some(LAST_LINES_MAX as u64), ..LogQuery::default() };
             let mut lines: Vec<String> = Vec::new();
-            if let Ok(mut log) = client.lines::<LogLine>(&path).await {
+            if let Ok(mut log) = client.call(&routes::CONTAINER_LOGS, [&task.status.container], &query).await {
                 while let Ok(Some(line)) = log.next().await {
                     lines.push(line.log);
                 }

@@ -5,8 +5,7 @@ use std::collections::BTreeSet;
 
 use anyhow::Result;
 use orch_api::client::Client;
-use orch_api::cluster::ClusterView;
-use orch_api::node::Info;
+use orch_api::routes;
 use orch_spec::lan::lan;
 use orch_spec::problem::Problem;
 
@@ -41,8 +40,8 @@ pub(crate) async fn check(
         return Ok(());
     }
     // Without permission or with an older agent, the start of the container reports the problem.
-    let Ok(info) = client.get::<Info>("/v1/info").await else { return Ok(()) };
-    let cluster: ClusterView = client.get("/v1/cluster").await?;
+    let Ok(info) = client.call(&routes::INFO, [], &()).await else { return Ok(()) };
+    let cluster = client.call(&routes::CLUSTER, [], &()).await?;
     if cluster.open {
         // Other nodes may have other devices and interfaces.
         return Ok(());
@@ -66,7 +65,7 @@ pub(crate) async fn check(
 /// Prints warnings about the agent's host, such as another firewall that blocks containers.
 pub(crate) async fn print_host_warnings(client: &Client) {
     // Without permission or with an older agent there are no warnings.
-    let info: Result<Info, _> = client.get("/v1/info").await;
+    let info = client.call(&routes::INFO, [], &()).await;
     info.into_iter()
         .flat_map(|info| info.warnings)
         .for_each(|warning| printer::message(&format!("warning: {warning}")));

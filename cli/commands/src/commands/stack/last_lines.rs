@@ -4,9 +4,10 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-use orch_api::client::{Client, escape};
+use orch_api::client::Client;
 use orch_api::control::TaskView;
-use orch_api::node::LogLine;
+use orch_api::node::{FollowEnd, LogQuery};
+use orch_api::routes;
 use orch_spec::assignment::Health;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
@@ -108,11 +109,15 @@ pub(crate) fn print<'l>(container: &str, lines: impl ExactSizeIterator<Item = &'
 /// Reads a log until its container is removed.
 fn read(client: Client, task: &TaskView) -> Reader {
     let (kept, lines) = watch::channel(VecDeque::new());
-    let (container, node) = (&task.status.container, escape(&task.node));
-    let path =
-        format!("/v1/containers/{container}/logs?tail={LAST_LINES_MAX}&follow=true&until_end=removal&node={node}");
+    let query = LogQuery {
+        tail: Some(LAST_LINES_MAX as u64),
+        follow: true,
+        until_end: FollowEnd::Removal,
+        ..LogQuery::default()
+    };
+    let call = routes::CONTAINER_LOGS.with([&task.status.container], &query).on_node(&task.node);
     let reading = tokio::spawn(async move {
-        let Ok(mut log) = client.lines::<LogLine>(&path).await else { return };
+        let Ok(mut log) = client.send(call).await else { return };
         while let Ok(Some(line)) = log.next().await {
             kept.send_modify(|kept| {
                 kept.push_back(line.log);

@@ -3,9 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
-use orch_api::client::escape;
 use orch_api::control::{StackSummary, StackView, TaskView};
-use orch_api::node::{ContainerView, ImageView, VolumeView};
+use orch_api::error::ErrorCode;
+use orch_api::node::ContainerView;
+use orch_api::query::{ContainerListQuery, ImageListQuery};
+use orch_api::routes;
 use orch_spec::assignment::{Health, TaskState};
 use serde::Serialize;
 
@@ -137,9 +139,9 @@ pub(crate) async fn ps(settings: &Settings, args: Ps) -> Result<Exit> {
     let Some(client) = connect::connect_existing(settings)? else {
         return print_empty(&format, settings.quiet, &PS_TITLES);
     };
-    let view: StackView = match client.get(&format!("/v1/stacks/{}", escape(&stack))).await {
+    let view = match client.call(&routes::STACK, [&stack], &()).await {
         Ok(view) => view,
-        Err(orch_api::client::ClientError::Refused(e)) if e.code == "not_found" => StackView::default(),
+        Err(orch_api::client::ClientError::Refused(e)) if e.code == ErrorCode::NotFound => StackView::default(),
         Err(e) => return Err(e.into()),
     };
     super::act::check_services(&view, &args.services)?;
@@ -157,7 +159,7 @@ pub(crate) async fn ps(settings: &Settings, args: Ps) -> Result<Exit> {
     // Commands and labels must be requested from the nodes; the table does not show them.
     let containers: Vec<ContainerView> = match format {
         Format::Table => Vec::new(),
-        _ => client.get("/v1/containers").await.unwrap_or_default(),
+        _ => client.call(&routes::CONTAINERS, [], &ContainerListQuery::default()).await.unwrap_or_default(),
     };
     let orphans: Vec<&str> =
         view.services.iter().filter(|s| s.orphan && !args.orphans).map(|s| s.name.as_str()).collect();
@@ -213,7 +215,7 @@ pub(crate) async fn ls(settings: &Settings, args: Ls) -> Result<Exit> {
     let Some(client) = connect::connect_existing(settings)? else {
         return print_empty(&format, settings.quiet, &titles);
     };
-    let mut stacks: Vec<StackSummary> = client.get("/v1/stacks").await?;
+    let mut stacks = client.call(&routes::STACKS, [], &()).await?;
     stacks.retain(|s| args.all || s.status.contains("running") || s.status.contains("paused") || s.removing);
     for filter in &args.filter {
         let Some(("name", part)) = filter.split_once('=') else {
@@ -247,9 +249,9 @@ pub(crate) async fn images(settings: &Settings, args: Images) -> Result<Exit> {
     let format = Format::parse(&args.list.format)?;
     let stack = stack_file::name(settings)?;
     let client = connect(settings)?;
-    let view: StackView = client.get(&format!("/v1/stacks/{}", escape(&stack))).await?;
+    let view = client.call(&routes::STACK, [&stack], &()).await?;
     super::act::check_services(&view, &args.services)?;
-    let known: Vec<ImageView> = client.get("/v1/images").await?;
+    let known = client.call(&routes::IMAGES, [], &ImageListQuery::default()).await?;
     let mut rows: Vec<ImageRow> = view
         .tasks
         .iter()
@@ -289,9 +291,9 @@ pub(crate) async fn volumes(settings: &Settings, args: Images) -> Result<Exit> {
     let format = Format::parse(&args.list.format)?;
     let stack = stack_file::name(settings)?;
     let client = connect(settings)?;
-    let view: StackView = client.get(&format!("/v1/stacks/{}", escape(&stack))).await?;
+    let view = client.call(&routes::STACK, [&stack], &()).await?;
     super::act::check_services(&view, &args.services)?;
-    let here: Vec<VolumeView> = client.get("/v1/node/volumes").await.unwrap_or_default();
+    let here = client.call(&routes::NODE_VOLUMES, [], &()).await.unwrap_or_default();
     let mut containers = view.tasks.iter().filter(|task| args.services.contains(&task.service));
     let names: Vec<&str> = containers.by_ref().map(|task| task.container_name.as_str()).collect();
     let used = |volume: &&orch_api::control::VolumeView| {
@@ -321,7 +323,7 @@ pub(crate) async fn port(settings: &Settings, args: Port) -> Result<Exit> {
     })?;
     let stack = stack_file::name(settings)?;
     let client = connect(settings)?;
-    let view: StackView = client.get(&format!("/v1/stacks/{}", escape(&stack))).await?;
+    let view = client.call(&routes::STACK, [&stack], &()).await?;
     super::act::check_services(&view, std::slice::from_ref(&args.service))?;
     let runs = |task: &&TaskView| matches!(task.status.state, TaskState::Running | TaskState::Paused);
     let mut tasks = view.tasks.iter().filter(|task| task.service == args.service).filter(runs);

@@ -2,6 +2,7 @@
 //! case.
 
 use orch_api::client::ClientError;
+use orch_api::error::ErrorCode;
 
 use crate::args::Command;
 use crate::settings::Settings;
@@ -24,7 +25,7 @@ pub(crate) fn services(command: &Command) -> Option<Vec<String>> {
 
 /// Whether an error means that the requested object does not exist.
 pub(crate) fn is_missing(error: &anyhow::Error) -> bool {
-    matches!(error.downcast_ref(), Some(ClientError::Refused(detail)) if detail.code == "not_found")
+    matches!(error.downcast_ref(), Some(ClientError::Refused(detail)) if detail.code == ErrorCode::NotFound)
 }
 
 /// Whether a command failed only because the stack has not been started, while the stack file defines it with all of these services. Prints

@@ -4,11 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::Result;
-use orch_api::client::{Client, ClientError, escape};
+use orch_api::client::{Client, ClientError};
 use orch_api::control::{
-    ActRequest, Action, ApplyOptions, ApplyRequest, ApplyResponse, PlanView, ScaleRequest, StackChange, StackView,
-    TaskView,
+    ActRequest, Action, ApplyOptions, ApplyRequest, ApplyResponse, PlanView, ScaleRequest, StackChange, TaskView,
 };
+use orch_api::error::ErrorCode;
+use orch_api::node::{FollowEnd, LogQuery};
+use orch_api::routes;
 use orch_spec::assignment::TaskState;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -34,8 +36,7 @@ async fn planned(
     request: &ApplyRequest,
     images: &Images<'_>,
 ) -> Result<ApplyResponse> {
-    let path = format!("/v1/stacks/{}/plan", escape(&request.spec.name));
-    let mut response: ApplyResponse = client.post(&path, request).await?;
+    let mut response = client.call(&routes::PLAN_STACK, [&request.spec.name], request).await?;
     images.check_plan(&response.plan).map_err(ClientError::Refused)?;
     images.name_builds(&mut response.plan);
     warn(loaded, &response);
@@ -107,7 +108,7 @@ pub(crate) async fn scale(settings: &Settings, args: Scale) -> Result<Exit> {
     let client = connect(settings)?;
     let request = ScaleRequest { services: scales(&args.scale)?, no_deps: args.no_deps, timeout: None };
     let services: BTreeSet<String> = request.services.keys().cloned().collect();
-    let response: ApplyResponse = client.post(&format!("/v1/stacks/{}/scale", escape(&stack)), &request).await?;
+    let response = client.call(&routes::SCALE_STACK, [&stack], &request).await?;
     response.warnings.iter().for_each(|w| printer::message(&format!("warning: {w}")));
     let desired = if args.wait { DesiredState::Ready } else { DesiredState::Started };
     let what = Follow {
@@ -173,9 +174,9 @@ pub(crate) async fn up(settings: &Settings, args: Up) -> Result<Exit> {
 
 /// Existing containers before `up` makes changes, with the time of their last start and whether they are running.
 async fn started_before(client: &Client, stack: &str) -> Result<BTreeMap<String, (Option<u64>, bool)>> {
-    let view: StackView = match client.get(&format!("/v1/stacks/{}", escape(stack))).await {
+    let view = match client.call(&routes::STACK, [stack], &()).await {
         Ok(view) => view,
-        Err(ClientError::Refused(detail)) if detail.code == "not_found" => return Ok(BTreeMap::new()),
+        Err(ClientError::Refused(detail)) if detail.code == ErrorCode::NotFound => return Ok(BTreeMap::new()),
         Err(error) => return Err(error.into()),
     };
     let run = |task: TaskView| {
@@ -201,7 +202,8 @@ fn check(args: &Up) -> Result<(), Failure> {
 }
 
 /// Follows the log of a container until it exits and is not restarted by its policy.
-const FOLLOW_UNTIL_EXIT: &str = "follow=true&until_end=end";
+const FOLLOW_UNTIL_EXIT: LogQuery =
+    LogQuery { follow: true, tail: None, since: None, until: None, until_end: FollowEnd::End };
 
 /// The attached `up`: prints logs until all containers have exited or the user interrupts.
 async fn attached(
@@ -261,10 +263,10 @@ async fn attached(
                     let container = &task.status.container;
                     // Print only output since this `up`.
                     let query = match before.get(container) {
-                        None => FOLLOW_UNTIL_EXIT.to_owned(),
-                        Some((last, running)) if *last == Some(started) && *running => format!("{FOLLOW_UNTIL_EXIT}&tail=0"),
+                        None => FOLLOW_UNTIL_EXIT,
+                        Some((last, running)) if *last == Some(started) && *running => LogQuery { tail: Some(0), ..FOLLOW_UNTIL_EXIT },
                         Some((last, _)) if *last == Some(started) => continue,
-                        Some(_) => format!("{FOLLOW_UNTIL_EXIT}&since={}", escape(&timestamp(Some(started)))),
+                        Some(_) => LogQuery { since: Some(timestamp(Some(started))), ..FOLLOW_UNTIL_EXIT },
                     };
                     collector.add_query(&task.service, task.slot, container, &query);
                 }
@@ -377,6 +379,6 @@ async fn act_all(
         remove_volumes: false,
         stop: false,
     };
-    client.post::<ApplyResponse>(&format!("/v1/stacks/{}/act", escape(stack)), &request).await?;
+    client.call(&routes::ACT_ON_STACK, [stack], &request).await?;
     Ok(())
 }

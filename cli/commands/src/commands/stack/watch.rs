@@ -13,9 +13,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow};
 use futures_util::future::{LocalBoxFuture, OptionFuture, join_all};
-use orch_api::client::{Client, escape};
-use orch_api::control::{ActRequest, Action, ApplyResponse, TaskView};
+use orch_api::client::Client;
+use orch_api::control::{ActRequest, Action, TaskView};
 use orch_api::node::ExecRequest;
+use orch_api::routes;
 use orch_api::stream::{Kind, read_frame};
 use orch_spec::assignment::{DesiredTask, TaskState};
 use orch_spec::model::{HookSpec, WatchAction};
@@ -314,8 +315,7 @@ impl Acts<'_> {
                 privileged: hook.privileged,
                 ..ExecRequest::default()
             };
-            let path = format!("/v1/containers/{}/exec", escape(&task.status.container));
-            let mut connection = self.client.upgrade(&path, &request).await?;
+            let mut connection = self.client.call(&routes::EXEC, [&task.status.container], &request).await?;
             let mut output = Vec::new();
             while let Some(frame) = read_frame(&mut connection).await? {
                 match frame.kind {
@@ -350,7 +350,7 @@ async fn restart_tasks(client: &Client, stack: &str, services: &[String], tasks:
         remove_volumes: false,
         stop: false,
     };
-    if let Err(error) = client.post::<ApplyResponse>(&format!("/v1/stacks/{}/act", escape(stack)), &request).await {
+    if let Err(error) = client.call(&routes::ACT_ON_STACK, [stack], &request).await {
         printer::message(&format!("warning: cannot restart {}: {error}", services.join(", ")));
     }
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::Result;
 use orch_api::client::Client;
 use orch_api::registry::{FoundRepository, OutdatedRequest, SearchRequest, TagState};
+use orch_api::routes;
 use orch_engine::image::Reference;
 use orch_spec::model::PullPolicy;
 
@@ -59,7 +60,7 @@ pub(crate) async fn states(client: &Client, images: Vec<String>) -> Result<Vec<T
         return Ok(Vec::new());
     }
     let logins = credentials::for_images(images.iter().map(String::as_str)).await;
-    Ok(client.post("/v1/images/outdated", &OutdatedRequest { images, logins }).await?)
+    Ok(client.call(&routes::OUTDATED_IMAGES, [], &OutdatedRequest { images, logins }).await?)
 }
 
 fn state_text(state: &TagState) -> String {
@@ -89,7 +90,7 @@ pub(crate) async fn search(settings: &Settings, client: &Client, args: ImageSear
         .filter(|host| host.contains(['.', ':']) || *host == "localhost");
     let logins = credentials::for_servers(named.map(Server::of_host).into_iter().collect()).await;
     let request = SearchRequest { term: args.term, limit: args.limit, logins };
-    let found: Vec<FoundRepository> = client.post("/v1/registry/search", &request).await?;
+    let found = client.call(&routes::REGISTRY_SEARCH, [], &request).await?;
     let cells = |repository: &FoundRepository| {
         let text = repository.description.split_whitespace().collect::<Vec<_>>().join(" ");
         let is_long = !args.list.no_trunc && text.chars().count() > DESCRIPTION_MAX_CHARS;

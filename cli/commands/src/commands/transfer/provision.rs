@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use anyhow::Result;
 use orch_api::client::{Client, ClientError};
 use orch_api::control::PlanView;
-use orch_api::error::ErrorDetail;
+use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::registry::{PullImage, PullWhen};
 use orch_spec::model::{PullPolicy, ServiceSpec};
 
@@ -77,7 +77,7 @@ impl<'a> Images<'a> {
     fn missing(&self, names: &[String]) -> Result<Vec<PullImage>, ErrorDetail> {
         let pull = |name: &String| {
             if let Some(why) = self.why_not_pulled(name) {
-                let detail = ErrorDetail::new("image_missing", format!("image not found: {name}; {why}"));
+                let detail = ErrorDetail::new(ErrorCode::ImageMissing, format!("image not found: {name}; {why}"));
                 let is_built = self.builds.as_ref().is_some_and(|builds| builds.builder(name).is_some());
                 return Err(detail.with_hint(if is_built {
                     "omit `--no-build`, or run `orch build`".to_owned()
@@ -143,7 +143,9 @@ impl<'a> Images<'a> {
             outcome.check(settings)?;
         }
         match request().await {
-            Err(ClientError::Refused(detail)) if detail.code == "image_missing" && !detail.subjects.is_empty() => {
+            Err(ClientError::Refused(detail))
+                if detail.code == ErrorCode::ImageMissing && !detail.subjects.is_empty() =>
+            {
                 // An image of this host takes precedence over one with the same name in a registry.
                 let missing = upload::send_missing(settings, client, &detail.subjects).await?;
                 let missing = self.build_missing(settings, client, missing).await?;

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::Result;
 use orch_api::client::Client;
 use orch_api::registry::{LookupRequest, PullImage, PullRequest, PullWhen};
+use orch_api::routes;
 use orch_engine::image::Reference;
 use orch_spec::model::{PullPolicy, ServiceSpec, StackSpec};
 
@@ -30,7 +31,7 @@ pub(crate) async fn pull(settings: &Settings, client: &Client, images: Vec<PullI
     let names: Vec<String> = images.iter().map(|image| image.name.clone()).collect();
     let logins = credentials::for_images(names.iter().map(String::as_str)).await;
     let request = PullRequest { images, logins };
-    transfer(settings, client, (Direction::Pull, "/v1/images/pull"), &request, &names, quiet).await
+    transfer(settings, client, Direction::Pull, routes::PULL_IMAGES.with([], &request), &names, quiet).await
 }
 
 async fn without_present_images(client: &Client, mut images: Vec<PullImage>) -> Vec<PullImage> {
@@ -175,7 +176,7 @@ pub(crate) async fn images(settings: &Settings, client: &Client, args: ImagePull
         checked_name(&name, args.all_tags)?;
         if args.all_tags {
             let request = LookupRequest { logins: credentials::for_images([name.as_str()]).await, name };
-            let tags: Vec<String> = client.post("/v1/registry/tags", &request).await?;
+            let tags = client.call(&routes::REGISTRY_TAGS, [], &request).await?;
             names.extend(tags.iter().map(|tag| format!("{}:{tag}", request.name)));
         } else {
             names.push(name);

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use anyhow::Result;
 use orch_api::client::Client;
 use orch_api::registry::PushRequest;
+use orch_api::routes;
 use orch_engine::image::Reference;
 
 use super::pull::is_published;
@@ -19,7 +20,7 @@ use crate::{credentials, printer, stack_file};
 async fn push(settings: &Settings, client: &Client, images: Vec<String>, compression: &str) -> Result<Outcome> {
     let logins = credentials::for_images(images.iter().map(String::as_str)).await;
     let request = PushRequest { images: images.clone(), logins, compression: compression.to_owned() };
-    transfer(settings, client, (Direction::Push, "/v1/images/push"), &request, &images, false).await
+    transfer(settings, client, Direction::Push, routes::PUSH_IMAGES.with([], &request), &images, false).await
 }
 
 /// Pushes images by name.

@@ -6,9 +6,10 @@
 use anyhow::Result;
 use bytes::Bytes;
 use futures_util::Stream;
-use hyper::Method;
-use orch_api::client::{Client, ClientError, escape};
+use orch_api::client::{Client, ClientError};
 use orch_api::image::{self, BlobStream, ImageName, ImageOffer, MissingBlob, Offered, ZSTD};
+use orch_api::query::{BlobQuery, ImageQuery};
+use orch_api::routes;
 
 use crate::settings::Settings;
 use crate::units::size;
@@ -37,7 +38,7 @@ pub(crate) async fn send_missing(settings: &Settings, client: &Client, missing: 
 
 /// The image of this host with this name.
 async fn offer(local: &Client, reference: &str) -> Option<ImageOffer> {
-    let offer: ImageOffer = local.get(&format!("/v1/images/offer?name={}", escape(reference))).await.ok()?;
+    let offer = local.call(&routes::IMAGE_OFFER, [], &ImageQuery::new(reference)).await.ok()?;
     // Send only the requested name: others may refer to other images there. An image requested by ID gets no name.
     let named = offer.names.iter().any(|_| !reference.contains('@') && !offer.id.contains(reference));
     let names = named.then(|| ImageName { name: reference.to_owned(), since: 0 });
@@ -49,7 +50,7 @@ async fn push(local: &Client, remote: &Client, offer: ImageOffer) -> Result<()> 
     let mut tries = 0;
     let mut reported = false;
     loop {
-        let Offered { missing } = remote.post("/v1/images/offer", &offer).await?;
+        let Offered { missing } = remote.call(&routes::OFFER_IMAGE, [], &offer).await?;
         if !std::mem::replace(&mut reported, true) {
             let bytes = missing.iter().map(|blob| blob.size).sum();
             let layers = if missing.len() == 1 { "layer" } else { "layers" };
@@ -80,11 +81,10 @@ async fn push(local: &Client, remote: &Client, offer: ImageOffer) -> Result<()> 
 }
 
 async fn send(local: &Client, remote: &Client, id: &str, blob: &MissingBlob) -> Result<(), ClientError> {
-    let digest = escape(&blob.digest);
-    let BlobStream { compressed, bytes } =
-        image::blob(local, &format!("/v1/images/blobs/{digest}?image={}&offset=0", escape(id))).await?;
+    let query = BlobQuery { image: id.to_owned(), offset: 0 };
+    let BlobStream { compressed, bytes } = image::blob(local, routes::IMAGE_BLOB.with([&blob.digest], &query)).await?;
     let encoding = compressed.then_some(ZSTD);
-    remote.upload_encoded(Method::PUT, &format!("/v1/images/blobs/{digest}"), encoding, pieces(bytes)).await
+    remote.upload_encoded(routes::SEND_BLOB.with([&blob.digest], &()), encoding, pieces(bytes)).await
 }
 
 /// Converts a response body to a request body.

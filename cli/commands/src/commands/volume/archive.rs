@@ -3,14 +3,14 @@
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use hyper::Method;
-use orch_api::client::{Client, ClientError, escape};
-use orch_api::cluster::ClusterView;
+use orch_api::client::{Client, ClientError};
 use orch_api::control::VolumeView as ControlVolume;
-use orch_api::node::VolumeView;
+use orch_api::error::ErrorCode;
 use orch_api::placement::VolumePlacement;
+use orch_api::query::VolumeImportQuery;
+use orch_api::routes;
 
-use super::copies::{Copies, Copy, on_node};
+use super::copies::{Copies, Copy};
 use crate::commands::chunks::chunks;
 use crate::commands::download::write_archive;
 use crate::exit::{Exit, Failure};
@@ -18,9 +18,9 @@ use crate::printer;
 
 /// The record of the control plane, if there is one and this host may read it.
 async fn record(client: &Client, name: &str) -> Result<Option<ControlVolume>, ClientError> {
-    match client.get(&format!("/v1/volumes/{}", escape(name))).await {
+    match client.call(&routes::VOLUME, [name], &()).await {
         Ok(volume) => Ok(Some(volume)),
-        Err(ClientError::Refused(e)) if matches!(e.code.as_str(), "not_found" | "forbidden") => Ok(None),
+        Err(ClientError::Refused(e)) if matches!(e.code, ErrorCode::NotFound | ErrorCode::Forbidden) => Ok(None),
         Err(e) => Err(e),
     }
 }
@@ -55,8 +55,8 @@ pub(super) async fn export(client: &Client, name: &str, node: Option<&str>, outp
             "note: container {user} uses volume {name}: files that it changes meanwhile may be inconsistent"
         ));
     }
-    let path = format!("/v1/node/volumes/{}/archive{}", escape(name), on_node('?', &copy.node));
-    write_archive(client.download(&path).await?, output).await?;
+    let export = routes::EXPORT_VOLUME.with([name], &()).on_node(&copy.node);
+    write_archive(client.send(export).await?, output).await?;
     Ok(Exit::Done)
 }
 
@@ -69,18 +69,19 @@ pub(super) async fn import(client: &Client, name: &str, node: Option<&str>, forc
         (None, Some(node)) => node.to_owned(),
         (None, None) => record.as_ref().map(|record| record.node.clone()).unwrap_or_default(),
     };
-    let path = format!("/v1/node/volumes/{}/archive?replace={force}{}", escape(name), on_node('&', &place));
-    let volume: VolumeView = if file == "-" {
-        client.upload(Method::PUT, &path, chunks(tokio::io::stdin())).await?
+    let import =
+        routes::IMPORT_VOLUME.with([name], &VolumeImportQuery { replace: force, copy_of: None }).on_node(&place);
+    let volume = if file == "-" {
+        client.upload(import, chunks(tokio::io::stdin())).await?
     } else {
         let opened = tokio::fs::File::open(file).await.with_context(|| format!("open {file}"))?;
-        client.upload(Method::PUT, &path, chunks(opened)).await?
+        client.upload(import, chunks(opened)).await?
     };
     if copies.clustered && record.is_some_and(|record| record.node.is_empty()) {
         // The next container that uses the volume must run where its files are.
-        let node = if place.is_empty() { client.get::<ClusterView>("/v1/cluster").await?.node } else { place };
+        let node = if place.is_empty() { client.call(&routes::CLUSTER, [], &()).await?.node } else { place };
         let pin = VolumePlacement::Pin { node };
-        client.post::<ControlVolume>(&format!("/v1/volumes/{}/place", escape(name)), &pin).await?;
+        client.call(&routes::PLACE_VOLUME, [name], &pin).await?;
     }
     printer::line(&volume.name);
     Ok(Exit::Done)

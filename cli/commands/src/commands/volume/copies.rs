@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use anyhow::Result;
 use futures_util::future::join_all;
-use orch_api::client::{Client, ClientError, escape};
-use orch_api::cluster::ClusterView;
-use orch_api::control::{NodeView, VolumeView as ControlVolume};
-use orch_api::error::ErrorDetail;
+use orch_api::client::{Client, ClientError};
+use orch_api::control::{NodeState, NodeView, VolumeView as ControlVolume};
+use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::node::VolumeView;
+use orch_api::route::{Call, Route};
+use orch_api::routes;
 
 use crate::cells::timestamp;
 use crate::printer;
@@ -31,25 +32,15 @@ impl Copy {
         &self.volume.name
     }
 
-    /// Path of a request about it, which a manager relays to its node.
-    pub(crate) fn path(&self) -> String {
-        volume_path(&self.volume.name, &self.node)
+    /// A request about this copy, to its node.
+    pub(crate) fn call<Out>(&self, route: &Route<(), Out, 1>) -> Call<Out> {
+        route.with([&self.volume.name], &()).on_node(&self.node)
     }
 
     /// ` on host1`, or nothing on a single host.
     pub(crate) fn place(&self) -> String {
         if self.volume.node.is_empty() { String::new() } else { format!(" on {}", self.volume.node) }
     }
-}
-
-/// Path of a request about a volume on a node.
-pub(crate) fn volume_path(name: &str, node: &str) -> String {
-    format!("/v1/node/volumes/{}{}", escape(name), on_node('?', node))
-}
-
-/// The query that has a manager relay a request to a node.
-pub(crate) fn on_node(separator: char, node: &str) -> String {
-    if node.is_empty() { String::new() } else { format!("{separator}node={}", escape(node)) }
 }
 
 /// Volumes and where they are.
@@ -66,12 +57,12 @@ pub(crate) struct Copies {
 impl Copies {
     /// Asks all nodes, or only one, for their volumes.
     pub(crate) async fn find(client: &Client, only: Option<&str>) -> Result<Self> {
-        let cluster: ClusterView = client.get("/v1/cluster").await?;
+        let cluster = client.call(&routes::CLUSTER, [], &()).await?;
         let is_member = cluster.open && !cluster.removed;
         let nodes: Vec<NodeView> = match only {
-            Some(name) => vec![client.get(&format!("/v1/nodes/{}", escape(name))).await?],
-            None if is_member && cluster.role != "worker" => match client.get("/v1/nodes").await {
-                Err(ClientError::Refused(refusal)) if refusal.code == "forbidden" => {
+            Some(name) => vec![client.call(&routes::NODE, [name], &()).await?],
+            None if is_member && cluster.role != "worker" => match client.call(&routes::NODES, [], &()).await {
+                Err(ClientError::Refused(refusal)) if refusal.code == ErrorCode::Forbidden => {
                     return Self::recorded(client).await;
                 }
                 nodes => nodes?,
@@ -82,7 +73,7 @@ impl Copies {
                         "note: this host is a worker: only its own volumes are known here; managers know all",
                     );
                 }
-                let volumes: Vec<VolumeView> = client.get("/v1/node/volumes").await?;
+                let volumes = client.call(&routes::NODE_VOLUMES, [], &()).await?;
                 let here = |volume| Copy { node: String::new(), volume };
                 return Ok(Self { found: volumes.into_iter().map(here).collect(), ..Self::default() });
             }
@@ -103,7 +94,7 @@ impl Copies {
 
     /// The volumes as the managers record them, for a client that is bound to stacks: it may not ask nodes.
     async fn recorded(client: &Client) -> Result<Self> {
-        let volumes: Vec<ControlVolume> = client.get("/v1/volumes").await?;
+        let volumes = client.call(&routes::VOLUMES, [], &()).await?;
         let copy = |volume: ControlVolume| Copy {
             node: volume.node,
             volume: VolumeView {
@@ -143,17 +134,17 @@ impl Copies {
             hosts if hosts.is_empty() => hosts,
             hosts => format!(" on the nodes that answer; {hosts} may have it"),
         };
-        let detail = ErrorDetail::new("not_found", format!("no such volume: {name}{silent}"));
+        let detail = ErrorDetail::new(ErrorCode::NotFound, format!("no such volume: {name}{silent}"));
         ClientError::Refused(detail.with_hint("`orch volume ls` lists the volumes that exist"))
     }
 }
 
 async fn ask(client: &Client, node: NodeView) -> (NodeView, Result<Vec<VolumeView>, String>) {
-    if node.state == "down" {
+    if node.state == NodeState::Down {
         return (node, Err("the node is down".to_owned()));
     }
-    let path = format!("/v1/node/volumes{}", on_node('?', &node.id));
-    let answer = match tokio::time::timeout(NODE_QUERY_TIMEOUT, client.get(&path)).await {
+    let call = routes::NODE_VOLUMES.with([], &()).on_node(&node.id);
+    let answer = match tokio::time::timeout(NODE_QUERY_TIMEOUT, client.send(call)).await {
         Ok(answer) => answer.map_err(|error| error.to_string()),
         Err(_) => Err("the node does not answer".to_owned()),
     };
@@ -163,7 +154,7 @@ async fn ask(client: &Client, node: NodeView) -> (NodeView, Result<Vec<VolumeVie
 /// Names the nodes that have other data of the volumes that these containers mount. A host that was removed from the cluster and has joined
 /// again brings its volumes back.
 pub(crate) async fn print_unused(client: &Client, containers: &[&str]) -> Result<()> {
-    let volumes: Vec<ControlVolume> = client.get("/v1/volumes").await?;
+    let volumes = client.call(&routes::VOLUMES, [], &()).await?;
     let is_mounted = |volume: &&ControlVolume| volume.users.iter().any(|user| containers.contains(&user.as_str()));
     let mounted: Vec<&ControlVolume> = volumes
         .iter()

@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
 use futures_util::future::join_all;
-use orch_api::client::{Client, ClientError, escape};
-use orch_api::control::NodeView;
-use orch_api::node::{DiskUse, PruneRequest, Pruned, VolumeView};
+use orch_api::client::{Client, ClientError};
+use orch_api::error::ErrorCode;
+use orch_api::node::{PruneRequest, Pruned};
+use orch_api::routes;
 
 use super::copies::{Copies, Copy};
 use super::removal::{remove, remove_here};
@@ -17,7 +18,7 @@ use crate::units::size;
 
 /// Removes unused objects of the connected node and prints them.
 pub(crate) async fn here(client: &Client, request: &PruneRequest) -> Result<()> {
-    let mut pruned: Pruned = client.post("/v1/prune", request).await?;
+    let mut pruned = client.call(&routes::PRUNE, [], request).await?;
     if request.all_volumes {
         prune_volumes_of_stacks(client, &mut pruned).await?;
     }
@@ -27,13 +28,13 @@ pub(crate) async fn here(client: &Client, request: &PruneRequest) -> Result<()> 
 
 /// Removes the volumes that stacks left behind. The control plane knows them, and refuses to remove those in use.
 async fn prune_volumes_of_stacks(client: &Client, pruned: &mut Pruned) -> Result<()> {
-    let used = async || client.get::<DiskUse>("/v1/df").await.map(|usage| usage.volumes.0);
+    let used = async || client.call(&routes::DISK_USE, [], &()).await.map(|usage| usage.volumes.0);
     let before = used().await?;
-    let volumes: Vec<VolumeView> = client.get("/v1/node/volumes").await?;
+    let volumes = client.call(&routes::NODE_VOLUMES, [], &()).await?;
     for volume in volumes.into_iter().filter(|volume| volume.used_by.is_empty()) {
         match remove_here(client, &volume.name).await {
             Ok(()) => pruned.removed.push(volume.name),
-            Err(ClientError::Refused(e)) if matches!(e.code.as_str(), "in_use" | "not_found") => {}
+            Err(ClientError::Refused(e)) if matches!(e.code, ErrorCode::InUse | ErrorCode::NotFound) => {}
             Err(e) => return Err(e.into()),
         }
     }
@@ -46,10 +47,9 @@ type Removed = Result<(usize, u64), String>;
 
 /// Removes unused objects of all nodes. Prints a line for each node, and the sum.
 pub(crate) async fn everywhere(client: &Client, request: &PruneRequest) -> Result<Exit> {
-    let nodes: Vec<NodeView> = client.get("/v1/nodes").await?;
+    let nodes = client.call(&routes::NODES, [], &()).await?;
     let pruned = join_all(nodes.iter().map(async |node| {
-        let path = format!("/v1/prune?node={}", escape(&node.id));
-        let pruned: Result<Pruned, ClientError> = client.post(&path, request).await;
+        let pruned = client.send(routes::PRUNE.with([], request).on_node(&node.id)).await;
         pruned.map(|pruned| (pruned.removed.len(), pruned.reclaimed)).map_err(|error| error.to_string())
     }));
     let mut removed: BTreeMap<&str, Removed> = nodes.iter().map(|node| node.id.as_str()).zip(pruned.await).collect();
@@ -93,7 +93,8 @@ async fn prune_volumes_everywhere(client: &Client, removed: &mut BTreeMap<&str, 
                     }
                 }
             }
-            Err(ClientError::Refused(e)) if matches!(e.code.as_str(), "in_use" | "not_found" | "conflict") => {}
+            Err(ClientError::Refused(e))
+                if matches!(e.code, ErrorCode::InUse | ErrorCode::NotFound | ErrorCode::Conflict) => {}
             Err(e) => return Err(e.into()),
         }
     }
@@ -110,7 +111,7 @@ async fn prune_volumes_everywhere(client: &Client, removed: &mut BTreeMap<&str, 
 async fn volume_bytes(client: &Client, nodes: &BTreeMap<&str, Removed>) -> BTreeMap<String, u64> {
     let answering = nodes.iter().filter(|(_, removed)| removed.is_ok()).map(|(node, _)| *node);
     let usage = join_all(answering.map(async |node| {
-        let usage: DiskUse = client.get(&format!("/v1/df?node={}", escape(node))).await.ok()?;
+        let usage = client.send(routes::DISK_USE.with([], &()).on_node(node)).await.ok()?;
         Some((node.to_owned(), usage.volumes.0))
     }));
     usage.await.into_iter().flatten().collect()

@@ -6,13 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::Result;
-use orch_api::client::{Client, ClientError, escape};
+use orch_api::client::{Client, ClientError};
 use orch_api::control::{NodeView, TaskView, VolumeMoveView, VolumeView as ControlVolume};
-use orch_api::node::VolumeView;
+use orch_api::error::ErrorCode;
 use orch_api::placement::VolumePlacement;
+use orch_api::query::TaskQuery;
+use orch_api::routes;
 use orch_spec::assignment::DesiredTask;
 
-use super::copies::volume_path;
 use crate::commands::stack::follow::{Follow, follow};
 use crate::exit::{Exit, Failure};
 use crate::printer;
@@ -26,15 +27,15 @@ const MOVE_POLL_INTERVAL: Duration = Duration::from_millis(200);
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(10);
 
 async fn get(client: &Client, name: &str) -> Result<ControlVolume> {
-    Ok(client.get(&format!("/v1/volumes/{}", escape(name))).await?)
+    Ok(client.call(&routes::VOLUME, [name], &()).await?)
 }
 
 async fn node(client: &Client, name: &str) -> Result<NodeView> {
-    Ok(client.get(&format!("/v1/nodes/{}", escape(name))).await?)
+    Ok(client.call(&routes::NODE, [name], &()).await?)
 }
 
 async fn place(client: &Client, name: &str, step: &VolumePlacement) -> Result<ControlVolume> {
-    Ok(client.post(&format!("/v1/volumes/{}/place", escape(name)), step).await?)
+    Ok(client.call(&routes::PLACE_VOLUME, [name], step).await?)
 }
 
 /// The volume and those that move with it.
@@ -122,9 +123,10 @@ async fn check_standalone_containers(client: &Client, volume: &ControlVolume) ->
     if volume.node.is_empty() {
         return Ok(());
     }
-    let tasks: Vec<TaskView> = client.get(&format!("/v1/tasks?node={}", escape(&volume.node))).await?;
+    let tasks =
+        client.call(&routes::TASKS, [], &TaskQuery { node: Some(volume.node.clone()), ..TaskQuery::default() }).await?;
     for name in together(volume) {
-        let copy: VolumeView = client.get(&volume_path(name, &volume.node)).await?;
+        let copy = client.send(routes::NODE_VOLUME.with([name], &()).on_node(&volume.node)).await?;
         let is_task = |user: &&String| tasks.iter().any(|task| task.container_name == **user);
         if let Some(user) = copy.used_by.iter().find(|user| !is_task(user)) {
             let message = format!("volume {name} is in use by container {user}, which belongs to no stack");
@@ -166,7 +168,7 @@ async fn wait_for_services(
     for name in together(volume) {
         users.extend(get(client, name).await?.users);
     }
-    let tasks: Vec<TaskView> = client.get("/v1/tasks").await?;
+    let tasks = client.call(&routes::TASKS, [], &TaskQuery::default()).await?;
     let mut stacks: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     let runs = |task: &TaskView| matches!(task.desired, DesiredTask::Running | DesiredTask::Paused);
     for task in tasks.into_iter().filter(|task| users.contains(&task.container_name) && runs(task)) {
@@ -201,8 +203,8 @@ pub(super) async fn pin(
         return Ok(Exit::Done);
     }
     for name in together(&volume) {
-        let copy = client.get::<VolumeView>(&volume_path(name, &target.id)).await;
-        if matches!(&copy, Err(ClientError::Refused(detail)) if detail.code == "not_found") {
+        let copy = client.send(routes::NODE_VOLUME.with([name], &()).on_node(&target.id)).await;
+        if matches!(&copy, Err(ClientError::Refused(detail)) if detail.code == ErrorCode::NotFound) {
             let message = format!("node {} has no volume {name}", target.hostname);
             let hint = format!("`orch volume ls` shows where volumes are; `orch volume mv {name} {to}` moves it there");
             return Err(Failure::new(Exit::Failed, message).hint(hint).into());

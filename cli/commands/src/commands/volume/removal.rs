@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use orch_api::client::{Client, ClientError, escape};
-use orch_api::control::{IndexResponse, NodeView, VolumeView as ControlVolume};
-use orch_api::error::ErrorDetail;
-use orch_api::node::VolumeView;
+use orch_api::client::{Client, ClientError};
+use orch_api::control::NodeView;
+use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_api::routes;
 
-use super::copies::{Copies, Copy, volume_path};
+use super::copies::{Copies, Copy};
 use crate::printer;
 
 /// How long to wait until the nodes have removed a volume: a large one takes as long as a rename, so only a busy node needs it.
@@ -31,23 +31,25 @@ pub(crate) async fn remove(
     }
     if let Some(node) = node {
         let [copy] = chosen.as_slice() else {
-            let detail = ErrorDetail::new("not_found", format!("node {} has no volume {name}", node.hostname));
+            let detail = ErrorDetail::new(ErrorCode::NotFound, format!("node {} has no volume {name}", node.hostname));
             return Err(ClientError::Refused(detail.with_hint("`orch volume ls` shows where volumes are")));
         };
         if all.len() > 1 || !copies.silent.is_empty() {
-            return client.delete::<()>(&copy.path()).await;
+            return client.send(copy.call(&routes::REMOVE_NODE_VOLUME)).await;
         }
     }
-    match client.delete::<IndexResponse>(&format!("/v1/volumes/{}", escape(name))).await {
+    match client.call(&routes::REMOVE_VOLUME, [name], &()).await {
         Ok(_) => wait_until_removed(client, copies, name).await,
         // A volume of standalone containers.
-        Err(ClientError::Refused(e)) if e.code == "not_found" => match all.as_slice() {
+        Err(ClientError::Refused(e)) if e.code == ErrorCode::NotFound => match all.as_slice() {
             [] => Err(copies.missing(name)),
-            [copy] => client.delete::<()>(&copy.path()).await,
+            [copy] => client.send(copy.call(&routes::REMOVE_NODE_VOLUME)).await,
             several => {
                 let nodes: Vec<&str> = several.iter().map(|copy| copy.volume.node.as_str()).collect();
                 let text = format!("several nodes have a volume {name}: {}", nodes.join(", "));
-                Err(ClientError::Refused(ErrorDetail::new("conflict", text).with_hint("choose one with --node")))
+                Err(ClientError::Refused(
+                    ErrorDetail::new(ErrorCode::Conflict, text).with_hint("choose one with --node"),
+                ))
             }
         },
         Err(e) => Err(e),
@@ -56,13 +58,15 @@ pub(crate) async fn remove(
 
 /// Removes a volume of the connected node through the control plane, or directly if the control plane does not know it.
 pub(crate) async fn remove_here(client: &Client, name: &str) -> Result<(), ClientError> {
-    let view: VolumeView = client.get(&volume_path(name, "")).await?;
+    let view = client.call(&routes::NODE_VOLUME, [name], &()).await?;
     if let Some(user) = view.used_by.first() {
         return Err(in_use(name, user, ""));
     }
-    match client.delete::<IndexResponse>(&format!("/v1/volumes/{}", escape(name))).await {
+    match client.call(&routes::REMOVE_VOLUME, [name], &()).await {
         Ok(_) => wait_until_removed(client, &Copies::default(), name).await,
-        Err(ClientError::Refused(e)) if e.code == "not_found" => client.delete::<()>(&volume_path(name, "")).await,
+        Err(ClientError::Refused(e)) if e.code == ErrorCode::NotFound => {
+            client.call(&routes::REMOVE_NODE_VOLUME, [name], &()).await
+        }
         Err(e) => Err(e),
     }
 }
@@ -70,8 +74,8 @@ pub(crate) async fn remove_here(client: &Client, name: &str) -> Result<(), Clien
 /// Whether no node that answers has the volume any more.
 async fn is_gone(client: &Client, copies: &Copies, name: &str) -> bool {
     for copy in copies.of(name) {
-        let answer = client.get::<VolumeView>(&copy.path()).await;
-        if !matches!(answer, Err(ClientError::Refused(detail)) if detail.code == "not_found") {
+        let answer = client.send(copy.call(&routes::NODE_VOLUME)).await;
+        if !matches!(answer, Err(ClientError::Refused(detail)) if detail.code == ErrorCode::NotFound) {
             return false;
         }
     }
@@ -80,16 +84,15 @@ async fn is_gone(client: &Client, copies: &Copies, name: &str) -> bool {
 
 fn in_use(name: &str, user: &str, place: &str) -> ClientError {
     let message = format!("volume {name} is in use by container {user}{place}");
-    ClientError::Refused(ErrorDetail::new("in_use", message).with_hint("remove the container first"))
+    ClientError::Refused(ErrorDetail::new(ErrorCode::InUse, message).with_hint("remove the container first"))
 }
 
 /// Waits until all nodes that answer have removed a volume.
 async fn wait_until_removed(client: &Client, copies: &Copies, name: &str) -> Result<(), ClientError> {
-    let path = format!("/v1/volumes/{}", escape(name));
     let deadline = tokio::time::Instant::now() + REMOVAL_TIMEOUT;
     while tokio::time::Instant::now() < deadline {
-        match client.get::<ControlVolume>(&path).await {
-            Err(ClientError::Refused(e)) if e.code == "not_found" => return Ok(()),
+        match client.call(&routes::VOLUME, [name], &()).await {
+            Err(ClientError::Refused(e)) if e.code == ErrorCode::NotFound => return Ok(()),
             Ok(_) if !copies.silent.is_empty() && is_gone(client, copies, name).await => {
                 let nodes = copies.silent_hosts();
                 printer::message(&format!("note: {nodes} may have volume {name} and will remove it on return"));
@@ -102,5 +105,5 @@ async fn wait_until_removed(client: &Client, copies: &Copies, name: &str) -> Res
     }
     let message =
         format!("timed out after {} s waiting for the nodes to remove volume {name}", REMOVAL_TIMEOUT.as_secs());
-    Err(ClientError::Refused(ErrorDetail::new("timeout", message)))
+    Err(ClientError::Refused(ErrorDetail::new(ErrorCode::Timeout, message)))
 }

@@ -5,8 +5,9 @@ use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use hyper::Method;
-use orch_api::client::{Client, ClientError, escape};
+use orch_api::client::{Client, ClientError};
+use orch_api::query::UnpackQuery;
+use orch_api::routes;
 use tar::{Builder, EntryType, Header};
 
 use crate::commands::chunks::chunks;
@@ -19,13 +20,13 @@ pub(super) type Files = BTreeMap<String, Option<PathBuf>>;
 /// # Errors
 /// When the agent refuses them or does not answer.
 pub(super) async fn copy(client: &Client, container: &str, files: Files) -> Result<(), ClientError> {
-    let path = format!("/v1/containers/{}/archive?path=%2F&update=true", escape(container));
+    let query = UnpackQuery { path: "/".to_owned(), update: true, ..UnpackQuery::default() };
     let broken = |source: io::Error| ClientError::Broken { doing: "packing files".to_owned(), source: source.into() };
     let (reader, writer) = io::pipe().map_err(broken)?;
     // A closed pipe ends the thread; the answer of the agent then says why.
     std::thread::spawn(move || pack(writer, &files));
     let file = tokio::fs::File::from_std(std::fs::File::from(std::os::fd::OwnedFd::from(reader)));
-    client.upload::<(), _>(Method::PUT, &path, chunks(file)).await
+    client.upload(routes::WRITE_ARCHIVE.with([container], &query), chunks(file)).await
 }
 
 fn pack(writer: impl Write, files: &Files) -> Result<()> {

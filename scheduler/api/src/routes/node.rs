@@ -1,0 +1,45 @@
+//! The called node and its volumes.
+
+use crate::docker::DockerSocket;
+use crate::node::{
+    ContainerEvent, DiskUse, EventQuery, Info, PruneRequest, Pruned, VolumeSummary, VolumeView as NodeVolume,
+};
+use crate::query::{SupervisionQuery, VolumeImportQuery};
+use crate::route::{Json, Lines, Object, Query, Tar, Text};
+
+routes! {
+    /// The OpenAPI document.
+    OPENAPI: GET "/v1/openapi.json", () => Object, Read, Free, CalledNode;
+    /// Metrics of the node, its containers and the cluster, for Prometheus.
+    METRICS: GET "/metrics", () => Text, Read, Closed, CalledNode;
+    /// The node.
+    INFO: GET "/v1/info", () => Info, Read, Closed, CalledNode;
+    /// The disk usage of the node.
+    DISK_USE: GET "/v1/df", () => DiskUse, Read, Closed, NamedNode;
+    /// Removes unused objects.
+    PRUNE: POST "/v1/prune", Json<PruneRequest> => Pruned, Admin, Closed, NamedNode;
+    /// Whether Docker's clients are served, and where.
+    DOCKER_SOCKET: GET "/v1/docker-socket", () => DockerSocket, Socket, Closed, CalledNode;
+    /// Switches the socket for Docker's clients on or off.
+    SWITCH_DOCKER_SOCKET: POST "/v1/docker-socket", Json<DockerSocket> => DockerSocket, Socket, Closed, CalledNode;
+    /// The state of the socket for Docker's clients, and again after every change.
+    WATCH_DOCKER_SOCKET: GET "/v1/docker-socket/watch", Query<SupervisionQuery> => Lines<DockerSocket>,
+        Socket, Closed, CalledNode;
+    /// The latest events of this node's containers.
+    NODE_EVENTS: GET "/v1/node/events", Query<EventQuery> => Lines<ContainerEvent>, Read, Closed, NamedNode;
+    /// Volumes on this node.
+    NODE_VOLUMES: GET "/v1/node/volumes", () => Vec<NodeVolume>, Read, Closed, NamedNode;
+    /// Creates a volume.
+    CREATE_NODE_VOLUME: POST "/v1/node/volumes", Json<NodeVolume> => NodeVolume, Deploy, Closed, NamedNode;
+    /// One volume.
+    NODE_VOLUME: GET "/v1/node/volumes/{name}", () => NodeVolume, Read, Closed, NamedNode;
+    /// Removes a volume with its content.
+    REMOVE_NODE_VOLUME: DELETE "/v1/node/volumes/{name}", () => (), Deploy, Closed, NamedNode;
+    /// The files of a volume.
+    EXPORT_VOLUME: GET "/v1/node/volumes/{name}/archive", () => Tar, Deploy, Closed, NamedNode;
+    /// Replaces the files of a volume.
+    IMPORT_VOLUME: PUT "/v1/node/volumes/{name}/archive", Tar<VolumeImportQuery> => NodeVolume,
+        Deploy, Closed, NamedNode;
+    /// Digest and size of a volume's files.
+    VOLUME_SUMMARY: GET "/v1/node/volumes/{name}/summary", () => VolumeSummary, Deploy, Closed, NamedNode;
+}

@@ -1,0 +1,59 @@
+//! Networks, volumes, secrets and configs of the control plane.
+
+use crate::control::{
+    AddressRequest, AddressResponse, IndexResponse, NetworkCreate, NetworkView, VolumeCreate, VolumeView,
+};
+use crate::node::VolumeSummary;
+use crate::object::{ObjectCreate, ObjectUpdate, ObjectView};
+use crate::placement::{VolumeCopy, VolumePlacement};
+use crate::query::HolderQuery;
+use crate::route::{Json, Query};
+
+routes! {
+    /// Networks.
+    NETWORKS: GET "/v1/networks", () => Vec<NetworkView>, Read, Listed("/stack"), ControlPlane;
+    /// Creates a network outside of stacks.
+    CREATE_NETWORK: POST "/v1/networks", Json<NetworkCreate> => NetworkView, Deploy, Closed, ControlPlane;
+    /// One network.
+    NETWORK: GET "/v1/networks/{name}", () => NetworkView, Read, Listed("/stack"), ControlPlane;
+    /// Removes a network outside of stacks.
+    REMOVE_NETWORK: DELETE "/v1/networks/{name}", () => IndexResponse, Deploy, Checked, ControlPlane;
+    /// Reserves an address for a standalone container.
+    RESERVE_ADDRESS: POST "/v1/networks/{name}/addresses", Json<AddressRequest> => AddressResponse,
+        Socket, Checked, ControlPlane;
+    /// Releases an address.
+    RELEASE_ADDRESS: DELETE "/v1/networks/{name}/addresses", Query<HolderQuery> => IndexResponse,
+        Socket, Checked, ControlPlane;
+    /// Volumes.
+    VOLUMES: GET "/v1/volumes", () => Vec<VolumeView>, Read, Listed("/stack"), ControlPlane;
+    /// Creates a volume outside of stacks.
+    CREATE_VOLUME: POST "/v1/volumes", Json<VolumeCreate> => VolumeView, Deploy, Closed, ControlPlane;
+    /// One volume.
+    VOLUME: GET "/v1/volumes/{name}", () => VolumeView, Read, Listed("/stack"), ControlPlane;
+    /// Removes a volume.
+    REMOVE_VOLUME: DELETE "/v1/volumes/{name}", () => IndexResponse, Deploy, Checked, ControlPlane;
+    /// Carries out a step of a volume's move to another node.
+    PLACE_VOLUME: POST "/v1/volumes/{name}/place", Json<VolumePlacement> => VolumeView, Deploy, Checked, ControlPlane;
+    /// Copies the files of a volume from one node to another, and compares them.
+    COPY_VOLUME: POST "/v1/volumes/{name}/copy", Json<VolumeCopy> => VolumeSummary, Deploy, Checked, ControlPlane;
+    /// Secrets, without their content.
+    SECRETS: GET "/v1/secrets", () => Vec<ObjectView>, Read, Closed, ControlPlane;
+    /// Creates a secret.
+    CREATE_SECRET: POST "/v1/secrets", Json<ObjectCreate> => ObjectView, Deploy, Closed, ControlPlane;
+    /// One secret, without its content.
+    SECRET: GET "/v1/secrets/{name}", () => ObjectView, Read, Closed, ControlPlane;
+    /// Changes the content of a secret; services that use it are updated.
+    UPDATE_SECRET: POST "/v1/secrets/{name}", Json<ObjectUpdate> => ObjectView, Deploy, Closed, ControlPlane;
+    /// Removes a secret that no service uses.
+    REMOVE_SECRET: DELETE "/v1/secrets/{name}", () => (), Deploy, Closed, ControlPlane;
+    /// Configs.
+    CONFIGS: GET "/v1/configs", () => Vec<ObjectView>, Read, Closed, ControlPlane;
+    /// Creates a config.
+    CREATE_CONFIG: POST "/v1/configs", Json<ObjectCreate> => ObjectView, Deploy, Closed, ControlPlane;
+    /// One config with its content.
+    CONFIG: GET "/v1/configs/{name}", () => ObjectView, Read, Closed, ControlPlane;
+    /// Changes the content of a config; services that use it are updated.
+    UPDATE_CONFIG: POST "/v1/configs/{name}", Json<ObjectUpdate> => ObjectView, Deploy, Closed, ControlPlane;
+    /// Removes a config that no service uses.
+    REMOVE_CONFIG: DELETE "/v1/configs/{name}", () => (), Deploy, Closed, ControlPlane;
+}

@@ -1,0 +1,66 @@
+//! Stacks, services, tasks and their events.
+
+use crate::control::{
+    ActRequest, AddressResponse, ApplyRequest, ApplyResponse, DesiredRequest, DownRequest, Event, IndexResponse,
+    NetworkConnect, Reachability, RunRequest, RunResponse, ScaleRequest, ServiceView, StackChange, StackSummary,
+    StackView, TaskView,
+};
+use crate::job::JobRunResponse;
+use crate::placement::TaskMoveRequest;
+use crate::query::{ClusterEventQuery, ServiceQuery, TaskQuery};
+use crate::route::{Json, Lines, Query};
+use crate::service::{ServiceDetail, ServiceUpdate, TaskExplanation};
+
+routes! {
+    /// All stacks.
+    STACKS: GET "/v1/stacks", () => Vec<StackSummary>, Read, Listed("/name"), ControlPlane;
+    /// A stack with its services, tasks, networks and volumes.
+    STACK: GET "/v1/stacks/{name}", () => StackView, Read, Stack, ControlPlane;
+    /// A stack as it is, then each change of it.
+    WATCH_STACK: GET "/v1/stacks/{name}/watch", () => Lines<StackChange>, Read, Stack, ControlPlane;
+    /// Waits, for seconds at most, until every node routes traffic to the present tasks of a stack.
+    STACK_REACHABILITY: GET "/v1/stacks/{name}/reachable", () => Reachability, Read, Stack, ControlPlane;
+    /// Returns the plan of `apply` without applying it.
+    PLAN_STACK: POST "/v1/stacks/{name}/plan", Json<ApplyRequest> => ApplyResponse, Read, Stack, ControlPlane;
+    /// Applies a stack file (`orch up`).
+    APPLY_STACK: POST "/v1/stacks/{name}/apply", Json<ApplyRequest> => ApplyResponse, Deploy, Stack, ControlPlane;
+    /// Removes the stack.
+    REMOVE_STACK: POST "/v1/stacks/{name}/down", Json<DownRequest> => ApplyResponse, Deploy, Stack, ControlPlane;
+    /// Starts, stops, restarts, pauses, kills or removes tasks of a stack.
+    ACT_ON_STACK: POST "/v1/stacks/{name}/act", Json<ActRequest> => ApplyResponse, Deploy, Stack, ControlPlane;
+    /// Sets numbers of replicas.
+    SCALE_STACK: POST "/v1/stacks/{name}/scale", Json<ScaleRequest> => ApplyResponse, Deploy, Stack, ControlPlane;
+    /// Creates a one-off task of a service.
+    RUN_ONE_OFF: POST "/v1/stacks/{name}/run", Json<RunRequest> => RunResponse, Deploy, Stack, ControlPlane;
+    /// Services.
+    SERVICES: GET "/v1/services", Query<ServiceQuery> => Vec<ServiceView>, Read, Listed("/stack"), ControlPlane;
+    /// One service with its tasks.
+    SERVICE: GET "/v1/services/{id}", () => ServiceDetail, Read, Listed("/service/stack"), ControlPlane;
+    /// Removes a service.
+    REMOVE_SERVICE: DELETE "/v1/services/{id}", () => ApplyResponse, Deploy, Checked, ControlPlane;
+    /// Updates a service and rolls the change out.
+    UPDATE_SERVICE: POST "/v1/services/{id}/update", Json<ServiceUpdate> => ApplyResponse,
+        Deploy, Checked, ControlPlane;
+    /// Rolls back to the previous specification.
+    ROLL_BACK_SERVICE: POST "/v1/services/{id}/rollback", () => ApplyResponse, Deploy, Checked, ControlPlane;
+    /// Starts a run of a job.
+    RUN_JOB: POST "/v1/services/{id}/run", () => JobRunResponse, Deploy, Checked, ControlPlane;
+    /// Tasks.
+    TASKS: GET "/v1/tasks", Query<TaskQuery> => Vec<TaskView>, Read, Listed("/stack"), ControlPlane;
+    /// One task.
+    TASK: GET "/v1/tasks/{id}", () => TaskView, Read, Listed("/stack"), ControlPlane;
+    /// Explains the placement of a task, or what it waits for.
+    EXPLAIN_TASK: GET "/v1/tasks/{id}/why", () => TaskExplanation, Read, Listed("/task/stack"), ControlPlane;
+    /// Sets the desired state of one task.
+    SET_TASK_DESIRED: POST "/v1/tasks/{id}/desired", Json<DesiredRequest> => IndexResponse,
+        Deploy, Checked, ControlPlane;
+    /// Replaces a task on another node, without an interruption.
+    MOVE_TASK: POST "/v1/tasks/{id}/move", Json<TaskMoveRequest> => IndexResponse, Admin, Checked, ControlPlane;
+    /// Connects a task to a further network; its container's view lists the network once connected.
+    CONNECT_TASK: POST "/v1/tasks/{id}/networks", Json<NetworkConnect> => AddressResponse,
+        Deploy, Checked, ControlPlane;
+    /// Disconnects a task from a network.
+    DISCONNECT_TASK: DELETE "/v1/tasks/{id}/networks/{name}", () => IndexResponse, Deploy, Checked, ControlPlane;
+    /// Past events, and with `follow` new ones.
+    EVENTS: GET "/v1/events", Query<ClusterEventQuery> => Lines<Event>, Read, Checked, ControlPlane;
+}
