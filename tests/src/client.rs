@@ -9,7 +9,7 @@ use crate::host::Host;
 use crate::machine::Place;
 use crate::tidy::repository;
 
-/// One row of the API's access table, read from its source.
+/// One entry of the table of routes, read from its source.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rule {
     /// The method.
@@ -20,24 +20,37 @@ pub struct Rule {
     pub access: String,
 }
 
-/// The API's access table, parsed from its source, so that tests cover new routes automatically.
+/// The table of routes, parsed from its source, so that tests cover new routes automatically.
 ///
 /// # Panics
 /// When the source has another format.
 #[must_use]
 pub fn rules() -> Vec<Rule> {
-    let source = repository().join("scheduler/api/src/access.rs");
-    let text = std::fs::read_to_string(&source).expect("the table can be read");
-    let (_, table) = text.split_once("pub const RULES: &[Rule] = &[\n").expect("the table has its name");
-    let (table, _) = table.split_once("\n];").expect("the table has an end");
-    let rows = table.lines().map(str::trim).filter(|line| !line.starts_with("//"));
-    let rule = |row: &str| {
-        let inner = row.strip_prefix("rule(").and_then(|row| row.strip_suffix("),"));
-        let parts: Vec<&str> = inner.unwrap_or_default().split(", ").map(|part| part.trim_matches('"')).collect();
-        let [method, path, access] = parts[..] else { panic!("cannot parse the row: {row}") };
-        Rule { method: method.to_owned(), path: path.to_owned(), access: access.to_owned() }
-    };
-    rows.map(rule).collect()
+    let folder = std::fs::read_dir(repository().join("scheduler/api/src/routes")).expect("the table has a folder");
+    let mut files: Vec<PathBuf> = folder.map(|entry| entry.expect("the folder can be read").path()).collect();
+    files.sort();
+    let mut rules = Vec::new();
+    for file in files {
+        let text = std::fs::read_to_string(file).expect("the table can be read");
+        let Some((_, table)) = text.split_once("\nroutes! {\n").or_else(|| text.split_once("\nrules! {\n")) else {
+            continue;
+        };
+        let table: String = table.lines().filter(|line| !line.trim().starts_with("//") && *line != "}").collect();
+        rules.extend(
+            table
+                .split_terminator(';')
+                .map(|entry| parse_rule(entry).unwrap_or_else(|| panic!("cannot parse the entry: {entry}"))),
+        );
+    }
+    rules
+}
+
+/// Parses `NAME: METHOD "PATH", REQUEST => ANSWER, ACCESS, CONFINEMENT, SERVER`.
+fn parse_rule(entry: &str) -> Option<Rule> {
+    let (method, rest) = entry.split_once(": ")?.1.split_once(" \"")?;
+    let (path, rest) = rest.split_once('"')?;
+    let access = rest.rsplit(',').nth(2)?.trim();
+    Some(Rule { method: method.to_owned(), path: path.to_owned(), access: access.to_owned() })
 }
 
 /// A request.
@@ -126,5 +139,22 @@ impl Call<'_> {
             Answer { code: code.parse().unwrap_or_default(), error: error.to_owned(), body }
         };
         lines.iter().enumerate().map(answer).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn table_of_routes_is_read_with_the_access_of_each() {
+        let rules = rules();
+        assert!(rules.len() > 150, "only {} routes", rules.len());
+        let access = |method: &str, path: &str| {
+            rules.iter().find(|rule| rule.method == method && rule.path == path).map(|rule| rule.access.as_str())
+        };
+        assert_eq!(access("POST", "/v1/peer/admission"), Some("Everybody"));
+        assert_eq!(access("GET", "/v1/images/resolve"), Some("Read"));
+        assert_eq!(access("GET", "/v1/tasks/{id}/why"), Some("Read"));
     }
 }

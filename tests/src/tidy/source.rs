@@ -17,7 +17,7 @@ const UNSAFE_CRATE: &str = "engine/src/";
 const UNSAFE_PLACE: &str = "engine/src/sys";
 
 /// The table of routes, and the client of registries, whose own API has paths that begin alike.
-const API_PATH_PLACES: &[&str] = &["scheduler/api/src/routes/", "engine/registry/"];
+const API_PATH_PLACES: &[&str] = &["scheduler/api/src/routes", "engine/registry/"];
 
 /// Folders of pure crates: no order may depend on a hasher, no time or chance come from outside.
 const PURE_FOLDERS: &[&str] = &["scheduler/core/src/"];
