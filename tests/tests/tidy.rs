@@ -86,10 +86,9 @@ fn links_of_pages_lead_somewhere() {
 }
 
 #[test]
-fn reference_pages_list_every_variable_command_and_key() {
+fn reference_pages_list_every_variable_and_key() {
     let tree = tree();
     let mut findings = reference::unlisted_variables(&tree);
-    findings.extend(reference::unlisted_commands(&tree));
     findings.extend(reference::unlisted_keys(&tree));
     check("reference pages are complete", findings);
 }

@@ -4,6 +4,9 @@
 //! after commands where Docker uses the letter for something else (`logs -f`, `rm -f`, `run -p`). clap's global arguments cannot be
 //! overridden per subcommand, so both are added here to every command that leaves the letter free.
 
+#[cfg(test)]
+mod reference;
+
 use std::ffi::OsString;
 
 use clap::{ArgAction, ArgMatches, CommandFactory, FromArgMatches};

@@ -1,14 +1,13 @@
-//! Reference pages are complete: every variable, command and key of the stack file that the code has stands in a table.
+//! Reference pages are complete: every variable and key of the stack file that the code has stands in a table. The page of commands is
+//! generated from their grammar, and a test of `orch-commands` compares it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::File;
 use super::promise::quoted;
-use super::source::split;
 
 const VARIABLES: &str = "docs/configuration.md";
 const TEST_VARIABLES: &str = "CONTRIBUTING.md";
-const COMMANDS: &str = "docs/commands.md";
 const KEYS: &str = "docs/stack-file.md";
 
 /// What the beginning of every variable of orch is.
@@ -51,131 +50,16 @@ pub fn unlisted_keys(files: &[File]) -> Vec<String> {
     keys.difference(&listed).map(|key| format!("{KEYS} lacks the key `{key}`")).collect()
 }
 
-/// Commands that the page of commands lacks.
-#[must_use]
-pub fn unlisted_commands(files: &[File]) -> Vec<String> {
-    let listed = listed(files, COMMANDS);
-    let grammar =
-        files.iter().filter(|f| f.path == "cli/commands/src/args.rs" || f.path.starts_with("cli/commands/src/args/"));
-    let grammar: String = grammar.map(|f| split(&f.text).0).collect();
-    let types = types(&grammar);
-    let mut commands = Vec::new();
-    collect(&types, "Command", "orch", &mut commands);
-    let missing = commands.into_iter().filter(|command| !listed.contains(&**command));
-    missing.map(|command| format!("{COMMANDS} lacks `{command}`")).collect()
-}
-
-/// A type of the command line's grammar.
-struct Type<'g> {
-    /// Whether its variants are commands.
-    is_subcommand: bool,
-    lines: Vec<&'g str>,
-}
-
-/// The types by name. Formatted code ends each with a brace at the beginning of a line.
-fn types(grammar: &str) -> BTreeMap<&str, Type<'_>> {
-    let mut types = BTreeMap::new();
-    let (mut derive, mut current) = ("", None);
-    for line in grammar.lines() {
-        if line.starts_with("#[derive") {
-            derive = line;
-        } else if line == "}" {
-            current = None;
-        } else if let Some(name) = current {
-            types.entry(name).and_modify(|found: &mut Type<'_>| found.lines.push(line));
-        } else if let Some((_, rest)) = line.split_once("enum ").or_else(|| line.split_once("struct ")) {
-            let name = rest.split(|c| !is_word(c)).next().unwrap_or_default();
-            types.insert(name, Type { is_subcommand: derive.contains("Subcommand"), lines: Vec::new() });
-            current = Some(name);
-        }
-    }
-    types
-}
-
-/// Adds the commands of a type, with `before` in front of their names.
-fn collect(types: &BTreeMap<&str, Type<'_>>, name: &str, before: &str, commands: &mut Vec<String>) {
-    let groups = |lines: &[&str]| -> Vec<String> {
-        let words = lines.iter().flat_map(|line| line.split(|c| !is_word(c)));
-        words.filter(|word| types.get(word).is_some_and(|found| found.is_subcommand)).map(str::to_owned).collect()
-    };
-    let Some(found) = types.get(name) else { return };
-    let mut is_hidden = false;
-    for line in &found.lines {
-        let variant = line.strip_prefix("    ").filter(|rest| rest.starts_with(|c: char| c.is_ascii_uppercase()));
-        let Some(variant) = variant else {
-            is_hidden |= line.contains("hide = true") && line.starts_with("    #");
-            continue;
-        };
-        let (word, rest) = variant.split_at(variant.find(|c| !is_word(c)).unwrap_or(variant.len()));
-        let command = format!("{before} {}", kebab_case(word));
-        let direct = groups(&[rest]);
-        // `config` is a command, and has some of its own.
-        let optional = rest.split(|c| !is_word(c)).filter_map(|word| types.get(word)).filter(|t| !t.is_subcommand);
-        let optional: Vec<String> = optional.flat_map(|t| groups(&t.lines)).collect();
-        for group in direct.iter().chain(&optional) {
-            collect(types, group, &command, commands);
-        }
-        if direct.is_empty() && !is_hidden {
-            commands.push(command);
-        }
-        is_hidden = false;
-    }
-}
-
-/// `DialStdio` → `dial-stdio`, as clap does.
-fn kebab_case(name: &str) -> String {
-    let mut text = String::new();
-    for c in name.chars() {
-        if c.is_ascii_uppercase() && !text.is_empty() {
-            text.push('-');
-        }
-        text.push(c.to_ascii_lowercase());
-    }
-    text
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const GRAMMAR: &str = "\
-#[derive(Debug, Subcommand)]
-pub(crate) enum Command {
-    /// Start
-    Up(Up),
-    #[command(subcommand)]
-    Image(Box<ImageCommand>),
-    Config(Config),
-    #[command(hide = true)]
-    DialStdio,
-}
-#[derive(Debug, Args)]
-pub(crate) struct Config {
-    pub command: Option<ImageCommand>,
-}
-#[derive(Debug, Subcommand)]
-pub(crate) enum ImageCommand {
-    Ls {
-        /// All
-        all: bool,
-    },
-}
-";
-
     fn tree(page: &str, rows: &str) -> Vec<File> {
         vec![
             File::new(page, rows),
-            File::new("cli/commands/src/args.rs", GRAMMAR),
             File::new("scheduler/spec/src/schema/top.rs", "key(\"image\", TEXT), key(\"test\", ANY)"),
             File::new("tests/run", &format!("{PREFIX}HOST=a {PREFIX}LOG=b")),
         ]
-    }
-
-    #[test]
-    fn commands_with_their_subcommands_are_found_and_hidden_ones_are_not() {
-        let all = "| `orch up`, `orch image ls`, `orch config`, `orch config ls` | |";
-        assert_eq!(unlisted_commands(&tree(COMMANDS, all)), Vec::<String>::new());
-        assert_eq!(unlisted_commands(&tree(COMMANDS, "")).len(), 4);
     }
 
     #[test]
