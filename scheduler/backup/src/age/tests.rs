@@ -1,5 +1,12 @@
 use super::*;
+use crate::Backup;
 
+/// Length of a chunk of the content in the format, bytes.
+const CHUNK_BYTES: usize = 64 << 10;
+/// Length of its authentication tag, bytes.
+const TAG_BYTES: usize = 16;
+/// The example of the format's specification.
+const EXAMPLE_KEY: &str = "AGE-SECRET-KEY-1GFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPQ4EGAEX";
 /// Cheap enough to be tried thousands of times.
 const LOW_COST: u8 = 1;
 
@@ -70,14 +77,34 @@ fn wrong_secret_is_named() {
 
 #[test]
 fn keys_are_written_as_other_tools_read_them() {
-    // The example of the format's specification.
-    let text = "AGE-SECRET-KEY-1GFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPQ4EGAEX";
+    let text = EXAMPLE_KEY;
     let public = "age1zvkyg2lqzraa2lnjvqej32nkuu0ues2s82hzrye869xeexvn73equnujwj";
     let key: PrivateKey = format!("# created: today\n\n{text}\n").parse().expect("a key file");
     assert_eq!(key.public().to_string(), public);
     assert_eq!(public.parse(), Ok(key.public()));
     assert!(key.to_file().ends_with(&format!("{public}\n{text}\n")), "{}", key.to_file());
-    for wrong in ["", text, &public[..40], &public.replace('z', "y")] {
+    assert_eq!(public.to_uppercase().parse(), Ok(key.public()));
+    assert_eq!(text.to_lowercase().parse().map(|key: PrivateKey| key.public()), Ok(key.public()));
+    let low_order =
+        bech32::encode::<bech32::Bech32>(bech32::Hrp::parse_unchecked("age"), &[0; 32]).expect("it is short");
+    for wrong in ["", text, &low_order, &public[..40], &public.replace('z', "y")] {
         assert_eq!(wrong.parse::<PublicKey>(), Err(NoKey), "{wrong}");
     }
+}
+
+#[test]
+fn backups_of_release_0_1_0_open() {
+    let key: PrivateKey = EXAMPLE_KEY.parse().expect("a key file");
+    let by_key = decrypt(include_bytes!("../../testdata/0.1.0-key.age"), Unlock::Key(&key));
+    for content in [by_key, open(include_bytes!("../../testdata/0.1.0-passphrase.age"))] {
+        let state = Backup::decode(&content.expect("it opens")).expect("a backup").state;
+        assert_eq!((state.cluster.as_str(), state.index), ("06d1b2b6e8798df76cf452267ed7d4a0", 5));
+    }
+}
+
+#[test]
+fn new_passphrases_have_a_fixed_cost() {
+    let file = encrypt(b"", Lock::Passphrase("correct horse"));
+    let stanza = String::from_utf8_lossy(&file).lines().nth(1).expect("a header").to_owned();
+    assert!(stanza.starts_with("-> scrypt ") && stanza.ends_with(" 17"), "{stanza}");
 }
