@@ -36,6 +36,14 @@ fn the_specification_and_the_core_are_pure() {
 }
 
 #[test]
+fn commands_reach_no_part_of_the_daemon() {
+    check(
+        "clients of the API depend on neither engine, agent nor raft",
+        manifest::daemon_in_clients(&manifest::graph(&repository()).expect("cargo resolves the graph")),
+    );
+}
+
+#[test]
 fn unsafe_code_is_in_one_place() {
     check("unsafe code lives in the engine's sys modules", source::unsafe_code(&tree()));
 }

@@ -34,9 +34,9 @@ pub const ARROWS: &[(&str, &[&str])] = &[
             "orch-backup",
             "orch-docker",
             "orch-dockerfile",
-            "orch-engine",
             "orch-identity",
             "orch-launch",
+            "orch-oci",
             "orch-spec",
         ],
     ),
@@ -85,6 +85,12 @@ pub const IMPURE: &[&str] = &[
     "tokio",
     "ureq",
 ];
+
+/// Crates that are clients of the API.
+const CLIENTS: &[&str] = &["orch-commands", "orch-docker"];
+
+/// The parts of the daemon, which no client may reach, directly or not: it would compile after them, and its tests would link them.
+const DAEMON: &[&str] = &["orch-agent", "orch-daemon", "orch-engine", "orch-netd", "orch-scheduler", "raft"];
 
 /// One package of the workspace.
 #[derive(Debug, Clone, Default)]
@@ -175,19 +181,30 @@ pub fn forbidden_arrows(packages: &[Package]) -> Vec<String> {
 /// Paths by which a pure crate reaches something impure.
 #[must_use]
 pub fn impurities(graph: &Graph) -> Vec<String> {
+    forbidden_paths(graph, PURE, IMPURE, "must stay pure")
+}
+
+/// Paths by which a client of the API reaches a part of the daemon.
+#[must_use]
+pub fn daemon_in_clients(graph: &Graph) -> Vec<String> {
+    forbidden_paths(graph, CLIENTS, DAEMON, "must stay a client")
+}
+
+/// Paths from the crates `starts` to the crates `forbidden`, each with the `rule` that it breaks.
+fn forbidden_paths(graph: &Graph, starts: &[&str], forbidden: &[&str], rule: &str) -> Vec<String> {
     let mut findings = Vec::new();
-    for pure in PURE {
-        if !graph.contains_key(*pure) {
-            findings.push(format!("{pure}: is not in the graph, so its purity cannot be seen"));
+    for start in starts {
+        if !graph.contains_key(*start) {
+            findings.push(format!("{start}: is not in the graph, so its dependencies cannot be seen"));
         }
         let mut seen = BTreeSet::new();
-        let mut queue = vec![vec![*pure]];
+        let mut queue = vec![vec![*start]];
         while let Some(path) = queue.pop() {
             let last = path.last().copied().unwrap_or_default();
             for next in graph.get(last).into_iter().flatten() {
                 let path = [path.as_slice(), &[next.as_str()]].concat();
-                if IMPURE.contains(&next.as_str()) {
-                    findings.push(format!("{}: {pure} must stay pure", path.join(" → ")));
+                if forbidden.contains(&next.as_str()) {
+                    findings.push(format!("{}: {start} {rule}", path.join(" → ")));
                 } else if seen.insert(next.as_str()) {
                     queue.push(path);
                 }
@@ -268,6 +285,16 @@ mod tests {
             node("io", &["mio"]),
         ]);
         assert_eq!(impurities(&graph), ["orch-spec → parser → io → mio: orch-spec must stay pure"]);
+    }
+
+    #[test]
+    fn raft_behind_another_crate_is_found_in_a_client() {
+        let graph = Graph::from([
+            node("orch-commands", &["orch-backup"]),
+            node("orch-docker", &["tokio"]),
+            node("orch-backup", &["raft"]),
+        ]);
+        assert_eq!(daemon_in_clients(&graph), ["orch-commands → orch-backup → raft: orch-commands must stay a client"]);
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use orch_engine::image::Reference;
+use orch_oci::Reference;
 
 /// What the order of a build depends on.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]

@@ -13,7 +13,7 @@ use orch_api::query::ImageListQuery;
 use orch_api::registry::{TransferEvent, TransferStage};
 use orch_api::route::{Call, Lines};
 use orch_api::routes;
-use orch_engine::image::Reference;
+use orch_oci::Reference;
 
 use super::each::Failures;
 use crate::exit::{Exit, Failure};

@@ -1,6 +1,6 @@
 //! Registry names: images use another form than login files and credential helpers.
 
-use orch_engine::image::Reference;
+use orch_oci::Reference;
 
 /// Docker Hub in image names.
 const DOCKER_HUB: &str = "docker.io";

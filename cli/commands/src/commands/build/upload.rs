@@ -12,7 +12,7 @@ use orch_api::build::{BuildContext, BuildRequest, ContextEntry, ContextEntryKind
 use orch_api::client::Client;
 use orch_api::routes;
 use orch_dockerfile::ignore::Ignore;
-use orch_engine::image::Digest;
+use orch_oci::Digest;
 
 use super::super::chunks::chunks;
 use crate::exit::{Exit, Failure};

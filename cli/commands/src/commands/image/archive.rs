@@ -20,7 +20,7 @@ pub(super) struct Texts {
 /// When the archive is damaged.
 pub(super) fn texts(mut file: &File, dockerfile: &str) -> Result<Option<Texts>> {
     file.rewind()?;
-    let mut archive = tar::Archive::new(orch_engine::image::decompress(BufReader::new(file))?);
+    let mut archive = tar::Archive::new(orch_oci::decompress(BufReader::new(file))?);
     let mut texts = Texts::default();
     let own_ignore = format!("{dockerfile}.dockerignore");
     for (index, entry) in archive.entries()?.enumerate() {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result};
-use orch_engine::image::Reference;
+use orch_oci::Reference;
 use orch_spec::Variable;
 use orch_spec::load::Skip;
 

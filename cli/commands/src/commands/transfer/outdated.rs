@@ -7,7 +7,7 @@ use anyhow::Result;
 use orch_api::client::Client;
 use orch_api::registry::{FoundRepository, OutdatedRequest, SearchRequest, TagState};
 use orch_api::routes;
-use orch_engine::image::Reference;
+use orch_oci::Reference;
 use orch_spec::model::PullPolicy;
 
 use super::local_image_names;

@@ -6,7 +6,7 @@ use anyhow::Result;
 use orch_api::client::Client;
 use orch_api::registry::{LookupRequest, PullImage, PullRequest, PullWhen};
 use orch_api::routes;
-use orch_engine::image::Reference;
+use orch_oci::Reference;
 use orch_spec::model::{PullPolicy, ServiceSpec, StackSpec};
 
 use super::{Outcome, checked_name, local_image_names, transfer};

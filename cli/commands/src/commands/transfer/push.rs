@@ -6,7 +6,7 @@ use anyhow::Result;
 use orch_api::client::Client;
 use orch_api::registry::PushRequest;
 use orch_api::routes;
-use orch_engine::image::Reference;
+use orch_oci::Reference;
 
 use super::pull::is_published;
 use super::{Outcome, checked_name, local_image_names, transfer};
