@@ -101,7 +101,8 @@ pub struct Package {
     pub dependencies: BTreeSet<String>,
 }
 
-/// Dependencies by package, of the whole graph, without dev-dependencies of packages that are not ours.
+/// Dependencies by package, of the whole graph, without dev-dependencies of packages that are not ours. A package in several versions
+/// is `name@version`, because each version has its own dependencies.
 pub type Graph = BTreeMap<String, BTreeSet<String>>;
 
 /// Reads every manifest of the workspace at `root`.
@@ -124,8 +125,12 @@ pub fn packages(root: &Path) -> Result<Vec<Package>> {
 /// When cargo cannot resolve it from Cargo.lock.
 pub fn graph(root: &Path) -> Result<Graph> {
     let metadata = metadata(root, &["--locked", "--offline", "--filter-platform", "x86_64-unknown-linux-gnu"])?;
-    let names: BTreeMap<String, String> =
-        array(&metadata["packages"]).iter().map(|p| (text(&p["id"]), text(&p["name"]))).collect();
+    let packages = array(&metadata["packages"]);
+    let key = |package: &Value| match packages.iter().filter(|other| other["name"] == package["name"]).count() {
+        1 => text(&package["name"]),
+        _ => format!("{}@{}", text(&package["name"]), text(&package["version"])),
+    };
+    let names: BTreeMap<String, String> = packages.iter().map(|package| (text(&package["id"]), key(package))).collect();
     let name = |id: &Value| names.get(&text(id)).cloned().unwrap_or_default();
     let mut graph = Graph::new();
     for node in array(&metadata["resolve"]["nodes"]) {
@@ -203,7 +208,7 @@ fn forbidden_paths(graph: &Graph, starts: &[&str], forbidden: &[&str], rule: &st
             let last = path.last().copied().unwrap_or_default();
             for next in graph.get(last).into_iter().flatten() {
                 let path = [path.as_slice(), &[next.as_str()]].concat();
-                if forbidden.contains(&next.as_str()) {
+                if forbidden.contains(&next.split('@').next().unwrap_or(next)) {
                     findings.push(format!("{}: {start} {rule}", path.join(" → ")));
                 } else if seen.insert(next.as_str()) {
                     queue.push(path);
@@ -292,9 +297,12 @@ mod tests {
         let graph = Graph::from([
             node("orch-commands", &["orch-backup"]),
             node("orch-docker", &["tokio"]),
-            node("orch-backup", &["raft"]),
+            node("orch-backup", &["raft@0.7.0"]),
         ]);
-        assert_eq!(daemon_in_clients(&graph), ["orch-commands → orch-backup → raft: orch-commands must stay a client"]);
+        assert_eq!(
+            daemon_in_clients(&graph),
+            ["orch-commands → orch-backup → raft@0.7.0: orch-commands must stay a client"]
+        );
     }
 
     #[test]
