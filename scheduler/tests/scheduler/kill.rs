@@ -17,6 +17,7 @@ fn config(dir: &Path) -> ControlConfig {
 }
 
 /// The child: creates networks one after the other and prints the acknowledged ones, until it is killed.
+#[expect(clippy::print_stdout, reason = "the test reads it")]
 fn create_networks(dir: &Path) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     runtime.block_on(async {
