@@ -93,10 +93,10 @@ pub use filter::{FilterError, PruneFilter};
 pub use import::ImportOptions;
 pub use load::Loaded;
 pub use offer::{MissingContent, Naming, Offer};
+pub use orch_oci::decompress;
 pub use pack::PushCompression;
 pub use removal::{DiskUsage, Pruned, Removed};
 pub use source::BlobReader;
-pub use stream::decompress;
 pub use unpack::{UnpackError, UnpackLimits};
 
 use crate::lock::lock;

@@ -101,9 +101,3 @@ impl<R: BufRead> Read for Decoder<R> {
         }
     }
 }
-
-/// Decompresses a stream of any supported format; a plain stream is passed on.
-pub fn decompress(source: impl BufRead) -> io::Result<impl Read> {
-    let (head, source) = peek(source, 6)?;
-    Decoder::new(source, Compression::detect(&head))
-}

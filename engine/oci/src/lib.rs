@@ -9,14 +9,16 @@ mod compression;
 mod config;
 mod digest;
 mod document;
+mod inflate;
 mod packed;
 mod platform;
 mod reference;
 
-pub use compression::{Compression, Decoder, Peeked, decompress, peek};
+pub use compression::{Compression, Decoder, Peeked, peek};
 pub use config::{Empty, Healthcheck, History, ImageConfig};
 pub use digest::{Digest, DigestError, Hasher, chains};
 pub use document::{ArchivedImage, Descriptor, ImageDocument, Index, Manifest, RootFs, media};
+pub use inflate::{InflateLimits, Inflated, decompress, inflate};
 pub use packed::{BlobSource, Packed, PackedBlob};
 pub use platform::Platform;
 pub use reference::{Reference, ReferenceError};

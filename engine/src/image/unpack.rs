@@ -61,7 +61,8 @@ pub struct UnpackLimits {
 
 impl Default for UnpackLimits {
     fn default() -> Self {
-        Self { bytes: 20 << 30, entries: 2_000_000, path: 4096, depth: 256, ratio: 1000 }
+        let orch_oci::InflateLimits { bytes, ratio } = orch_oci::InflateLimits::LAYER;
+        Self { bytes, entries: 2_000_000, path: 4096, depth: 256, ratio }
     }
 }
 
