@@ -421,8 +421,9 @@ fn only_replica_is_kept(before: &State, state: &State, command: &Command) {
         // The rollout of a service that has become a job replaces all tasks at once: the job's tasks may have to wait for their end.
         let is_job = |state: &State, revision| state.revision(revision).spec.deploy.mode.is_job();
         let [old, new] = [before, state].map(|state| state.stacks.get(&former.stack)?.services.get(&former.service));
-        let became_job = !is_job(before, former.revision)
-            && old.zip(new).is_some_and(|(old, new)| old.rollout != new.rollout && is_job(state, new.revision));
+        let became_job = old.zip(new).is_some_and(|(old, new)| {
+            old.rollout != new.rollout && !is_job(before, old.revision) && is_job(state, new.revision)
+        });
         if !gone || was_assigned || removed || late || called_off || became_job || ended.contains(&former.id) {
             continue;
         }

@@ -520,6 +520,9 @@ const REGRESSIONS: &[(Kind, u64)] = &[
     // A port that was no longer published by the service, and a node that still published it when the task behind it stopped.
     (Kind::Nodes, 343),
     (Kind::Nodes, 556),
+    // A job became a service and, by `up` or a rollback, a job again while its first tasks still waited for their replacements.
+    (Kind::Jobs, 63),
+    (Kind::Jobs, 106),
 ];
 
 fn try_seeds(seeds: u64, kind: Kind) {
