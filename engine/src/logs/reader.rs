@@ -83,6 +83,8 @@ pub struct LogReader {
     query: LogQuery,
     /// The first one is being read.
     files: VecDeque<File>,
+    /// Without `follow`: the length of the last file when it was opened. A busy writer must not extend the answer.
+    end: Option<u64>,
     /// Offset of the next unread entry in that file.
     offset: u64,
     buffer: Vec<u8>,
@@ -119,7 +121,9 @@ impl LogReader {
         // Watch before opening the files; otherwise a line written in between would go unnoticed until the next one.
         let watch = if query.follow { watch(directory) } else { None };
         let (files, _) = open_files(directory, None).map_err(fail)?;
+        let length = files.back().map_or(Ok(0), |file| file.metadata().map(|file| file.len())).map_err(fail)?;
         let mut reader = Self {
+            end: (!query.follow).then_some(length),
             directory: directory.to_owned(),
             query,
             files,
@@ -132,7 +136,7 @@ impl LogReader {
             stopped: Arc::new(AtomicBool::new(false)),
         };
         if let Some(tail) = reader.query.tail {
-            reader.seek_tail(tail).map_err(fail)?;
+            reader.seek_tail(tail, length).map_err(fail)?;
         }
         Ok(reader)
     }
@@ -205,6 +209,9 @@ impl LogReader {
             self.buffer.clear();
             self.used = 0;
             if self.files.len() < 2 {
+                if self.end.is_some() {
+                    return Ok(None);
+                }
                 let newer = self.newer_files()?;
                 if newer.is_empty() {
                     return Ok(None);
@@ -240,7 +247,9 @@ impl LogReader {
             self.buffer.clear();
         }
         let held = self.buffer.len();
-        self.buffer.resize(held + LOG_READ_BYTES, 0);
+        let end = self.end.filter(|_| self.files.len() == 1);
+        let left = end.and_then(|end| usize::try_from(end.saturating_sub(self.offset + held as u64)).ok());
+        self.buffer.resize(held + left.map_or(LOG_READ_BYTES, |left| left.min(LOG_READ_BYTES)), 0);
         let got = loop {
             match file.read_at(&mut self.buffer[held..], self.offset + held as u64) {
                 Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
@@ -269,11 +278,13 @@ impl LogReader {
     }
 
     /// Seeks backward to the start of the last `tail` selected lines. A line in parts counts once.
-    fn seek_tail(&mut self, tail: u64) -> io::Result<()> {
+    fn seek_tail(&mut self, tail: u64, last_length: u64) -> io::Result<()> {
         let mut lines = 0;
         let mut first = true;
         for index in (0..self.files.len()).rev() {
-            let mut entries = Backward::new(&self.files[index])?;
+            let file = &self.files[index];
+            let length = if index + 1 == self.files.len() { last_length } else { file.metadata()?.len() };
+            let mut entries = Backward::new(file, length)?;
             while let Some((start, length)) = entries.previous()? {
                 let Some(line) = entry::decode(&entries.held[entries.held.len() - length..]) else { continue };
                 if self.query.stream.is_some_and(|stream| stream != line.stream) {
@@ -334,8 +345,8 @@ struct Backward<'a> {
 }
 
 impl<'a> Backward<'a> {
-    fn new(file: &'a File) -> io::Result<Self> {
-        let mut entries = Self { file, position: file.metadata()?.len(), held: Vec::new(), visited: 0 };
+    fn new(file: &'a File, length: u64) -> io::Result<Self> {
+        let mut entries = Self { file, position: length, held: Vec::new(), visited: 0 };
         // After the last newline there is at most a partial entry.
         loop {
             if let Some(newline) = entries.held.iter().rposition(|&b| b == b'\n') {
@@ -440,4 +451,28 @@ fn watch(directory: &Path) -> Option<Inotify> {
         | AddWatchFlags::IN_ONLYDIR;
     inotify.add_watch(directory, what).ok()?;
     Some(inotify)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+
+    use super::*;
+
+    #[test]
+    fn reader_that_does_not_follow_ends_where_the_log_ended_when_it_was_opened() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut file = File::create(folder.path().join(FILE_NAME)).unwrap();
+        let mut write = |text: &str| {
+            writeln!(file, r#"{{"log":"{text}\n","stream":"stdout","time":"2026-01-01T00:00:00.000000000Z"}}"#)
+                .unwrap();
+        };
+        write("first");
+        write("second");
+        let open = |tail| LogReader::open(folder.path(), LogQuery { tail, ..LogQuery::default() }, || false).unwrap();
+        let readers = [None, Some(1), Some(0)].map(open);
+        write("late");
+        let texts = readers.map(|reader| reader.map(|line| line.unwrap().text).collect::<String>());
+        assert_eq!(texts, ["first\nsecond\n", "second\n", ""]);
+    }
 }
