@@ -55,10 +55,15 @@ impl ObservedStack {
                 TaskState::Exited => code(task) != 0,
                 _ => task.status.health == Health::Unhealthy,
             };
-            // The failure that starts a rollback makes its task out of date in the same step; the message names the task.
-            let is_named = |update: &UpdateView| update.message.split(' ').any(|word| word == task.container_name);
-            bad && (self.is_updated_to(task) || self.update(&task.service).is_some_and(is_named))
+            // The failure that starts a rollback makes its task out of date in the same step.
+            bad && (self.is_updated_to(task) || self.is_blamed(task))
         })
+    }
+
+    /// Whether the message of an update names a task's container as the reason for its failure.
+    pub(crate) fn is_blamed(&self, task: &TaskView) -> bool {
+        self.update(&task.service)
+            .is_some_and(|update| update.message.split(' ').any(|word| word == task.container_name))
     }
 
     /// Whether a task was created by an update that is waited for.

@@ -8,6 +8,7 @@ use orch_engine::config::ContainerId;
 use orch_engine::engine::Engine;
 use orch_engine::logs::entry::LogLine;
 use orch_engine::logs::reader::LogQuery;
+use orch_spec::assignment::TaskId;
 
 use crate::lock;
 
@@ -20,11 +21,11 @@ const ORDINARY_EXIT_CODES: [i32; 3] = [0, 137, 143];
 
 /// See the module. In memory only, the oldest container first.
 #[derive(Debug, Default)]
-pub(crate) struct RemovedLogs(Mutex<VecDeque<(ContainerId, Vec<LogLine>)>>);
+pub(crate) struct RemovedLogs(Mutex<VecDeque<(ContainerId, TaskId, Vec<LogLine>)>>);
 
 impl RemovedLogs {
     /// Keeps the last lines of a container that is about to be removed, if it has failed.
-    pub(crate) fn keep(&self, engine: &Engine, id: &ContainerId) {
+    pub(crate) fn keep(&self, engine: &Engine, id: &ContainerId, task: &TaskId) {
         let Ok(info) = engine.inspect(id) else { return };
         if !info.state.oom_killed && info.state.exit_code.is_none_or(|code| ORDINARY_EXIT_CODES.contains(&code)) {
             return;
@@ -35,11 +36,14 @@ impl RemovedLogs {
         if all.len() == MAX_CONTAINERS {
             all.pop_front();
         }
-        all.push_back((id.clone(), lines));
+        all.push_back((id.clone(), task.clone(), lines));
     }
 
-    /// The kept lines of a container, by its whole id.
+    /// The kept lines of a container, by its whole id or that of its task: a command may never have seen the former.
     pub(crate) fn of(&self, id: &str) -> Option<Vec<LogLine>> {
-        lock(&self.0).iter().find(|(kept, _)| kept.0 == id).map(|(_, lines)| lines.clone())
+        lock(&self.0)
+            .iter()
+            .find(|(container, task, _)| container.0 == id || task.as_str() == id)
+            .map(|(_, _, lines)| lines.clone())
     }
 }

@@ -150,7 +150,7 @@ pub(super) fn remove_container(shared: &Arc<Shared>, id: &TaskId) -> bool {
     };
     let mut succeeded = remove_sandbox(shared, id);
     if let Some(container) = container {
-        shared.removed_logs.keep(&shared.engine, &container);
+        shared.removed_logs.keep(&shared.engine, &container, id);
         match shared.engine.remove(&container, true, volumes) {
             Ok(()) | Err(EngineError::NotFound { .. }) => {
                 if let Some(seen) = shared.lock().observed.tasks.get_mut(id) {

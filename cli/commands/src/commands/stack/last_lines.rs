@@ -1,14 +1,14 @@
 //! The last log lines of containers that fail during an update. A rollback removes a failed container at once, so the logs of new
 //! containers are read from their creation on.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use orch_api::client::Client;
 use orch_api::control::TaskView;
 use orch_api::node::{FollowEnd, LogQuery};
 use orch_api::routes;
-use orch_spec::assignment::Health;
+use orch_spec::assignment::{DesiredTask, Health};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
@@ -31,14 +31,24 @@ pub(crate) struct LastLines {
     readers: VecDeque<Reader>,
     /// Tasks whose log is or was read.
     followed: BTreeSet<String>,
+    /// Tasks that the update has created or that have failed, as they were last seen, by id.
+    new: BTreeMap<String, TaskView>,
     failed: BTreeSet<String>,
 }
 
 struct Reader {
     task: String,
-    container: String,
     lines: watch::Receiver<VecDeque<String>>,
     reading: tokio::task::JoinHandle<()>,
+}
+
+impl Reader {
+    /// The lines so far; without any, it waits for the first until `deadline`.
+    async fn lines(&self, deadline: Instant) -> VecDeque<String> {
+        let mut lines = self.lines.clone();
+        let _ = timeout_at(deadline, lines.wait_for(|lines| !lines.is_empty())).await;
+        lines.borrow().clone()
+    }
 }
 
 impl Drop for Reader {
@@ -50,14 +60,27 @@ impl Drop for Reader {
 impl LastLines {
     pub(crate) fn new(client: &Client) -> Self {
         let (readers, followed, failed) = (VecDeque::new(), BTreeSet::new(), BTreeSet::new());
-        Self { client: client.clone(), readers, followed, failed }
+        Self { client: client.clone(), readers, followed, new: BTreeMap::new(), failed }
     }
 
     /// Starts reading the logs of new tasks, and stops for healthy ones.
     pub(crate) fn update(&mut self, observed: &ObservedStack) {
+        for task in observed.tasks.values() {
+            // A rollback may remove a task before any change has shown it as part of the update.
+            let is_unseen_failure = task.desired == DesiredTask::Removed && observed.is_blamed(task);
+            if observed.is_updated_to(task) || is_unseen_failure || self.new.contains_key(&task.id) {
+                self.new.insert(task.id.clone(), task.clone());
+            }
+        }
+        // Changes are merged when they come fast, so a task may be gone without having been seen as failed.
+        // Its successor has the same name, and is up to date.
+        let is_withdrawn = |task: &TaskView| observed.tasks.get(&task.id).is_none_or(|now| !now.up_to_date);
+        let blamed = self.new.values().filter(|task| is_withdrawn(task) && observed.is_blamed(task));
+        self.failed.extend(blamed.map(|task| task.id.clone()));
         for task in observed.failed_in_update() {
             if self.failed.len() < FAILED_CONTAINERS_MAX {
                 self.failed.insert(task.id.clone());
+                self.new.insert(task.id.clone(), task.clone());
                 self.follow(task);
             }
         }
@@ -89,11 +112,18 @@ impl LastLines {
     /// Prints the last lines of failed containers. If no failure was observed because it was too short, those of the newest containers.
     pub(crate) async fn print(&self) {
         let deadline = Instant::now() + FIRST_LINES_TIMEOUT;
-        let relevant = |reader: &&Reader| self.failed.is_empty() || self.failed.contains(&reader.task);
-        for reader in self.readers.iter().rev().filter(relevant).take(FAILED_CONTAINERS_MAX) {
-            let mut lines = reader.lines.clone();
-            let _ = timeout_at(deadline, lines.wait_for(|lines| !lines.is_empty())).await;
-            print(&reader.container, lines.borrow().iter());
+        let newest = self.readers.iter().rev().map(|reader| &reader.task).filter(|_| self.failed.is_empty());
+        let tasks = self.failed.iter().chain(newest).filter_map(|id| self.new.get(id));
+        for task in tasks.take(FAILED_CONTAINERS_MAX) {
+            let mut lines = match self.readers.iter().find(|reader| reader.task == task.id) {
+                Some(reader) => reader.lines(deadline).await,
+                None => VecDeque::new(),
+            };
+            // The container was removed before its log was read: its node keeps the last lines.
+            if lines.is_empty() {
+                lines = read(self.client.clone(), task).lines(deadline).await;
+            }
+            print(&task.container_name, lines.iter());
         }
     }
 }
@@ -115,7 +145,8 @@ fn read(client: Client, task: &TaskView) -> Reader {
         until_end: FollowEnd::Removal,
         ..LogQuery::default()
     };
-    let call = routes::CONTAINER_LOGS.with([&task.status.container], &query).on_node(&task.node);
+    let id = if task.status.container.is_empty() { &task.id } else { &task.status.container };
+    let call = routes::CONTAINER_LOGS.with([id], &query).on_node(&task.node);
     let reading = tokio::spawn(async move {
         let Ok(mut log) = client.send(call).await else { return };
         while let Ok(Some(line)) = log.next().await {
@@ -127,5 +158,5 @@ fn read(client: Client, task: &TaskView) -> Reader {
             });
         }
     });
-    Reader { task: task.id.clone(), container: task.container_name.clone(), lines, reading }
+    Reader { task: task.id.clone(), lines, reading }
 }
