@@ -12,8 +12,11 @@ const TESTS: [&str; 4] = [
 #[test]
 fn kernel_features_work_in_a_virtual_machine() {
     let script = tempfile::NamedTempFile::new().unwrap();
-    // The machine calls its program `orch`.
-    let text = format!("modprobe -a br_netfilter iptable_filter\nPATH=$CHECK:$PATH orch --exact {}\n", TESTS.join(" "));
+    // The machine calls its program `orch`. One test at a time: busybox's modprobe does not wait for a module that is being loaded.
+    let text = format!(
+        "modprobe -a br_netfilter iptable_filter\nPATH=$CHECK:$PATH orch --test-threads 1 --exact {}\n",
+        TESTS.join(" ")
+    );
     std::fs::write(script.path(), text).unwrap();
     let mut run = Command::new(orch_test_needs::repository().join("tests/vm/run"));
     let output = run.arg(std::env::current_exe().unwrap()).arg(script.path()).output().unwrap();
