@@ -29,6 +29,7 @@ mod stream;
 mod swarm;
 mod system;
 mod tls;
+mod unread_body;
 mod version;
 mod volume;
 mod wording;

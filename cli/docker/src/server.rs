@@ -19,6 +19,7 @@ use tower::ServiceExt;
 use crate::DockerApi;
 use crate::connection::ClientStream;
 use crate::refusal::Refusal;
+use crate::unread_body::ReadToEnd;
 use crate::version::{self, NEWEST};
 
 /// Concurrent connections. More wait in the queue of the socket. Each follower of events or logs has one.
@@ -78,7 +79,7 @@ async fn in_dockers_form(response: Response<Body>) -> Response<Body> {
 }
 
 async fn answer(router: Router, request: Request<Incoming>) -> Result<Response<Body>, Infallible> {
-    let mut request = request.map(Body::new);
+    let mut request = request.map(|body| Body::new(ReadToEnd::new(body)));
     let mut response = match version::split(request.uri()) {
         Ok((version, uri)) => {
             *request.uri_mut() = uri;

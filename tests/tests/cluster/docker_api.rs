@@ -267,6 +267,27 @@ fn wrong_bodies_are_refused_at_every_route_of_dockers_api() {
 }
 
 #[test]
+fn client_can_finish_a_request_that_is_already_answered() {
+    let host = host();
+    let mut stream = UnixStream::connect(socket(&host)).expect("a connection");
+    stream.set_read_timeout(Some(WAIT_TIMEOUT)).expect("a time limit");
+    let rest = vec![0; 1 << 20];
+    let head = format!(
+        "PUT /containers/none/archive?path=/ HTTP/1.1\r\nHost: docker\r\nContent-Length: {}\r\n\r\n",
+        rest.len()
+    );
+    stream.write_all(head.as_bytes()).expect("a request");
+    let mut status = [0; 12];
+    stream.read_exact(&mut status).expect("an answer before the body");
+    assert_eq!(&status, b"HTTP/1.1 404");
+    stream.write_all(&rest).expect("the connection is still open");
+    stream.write_all(b"GET /_ping HTTP/1.1\r\nHost: docker\r\nConnection: close\r\n\r\n").expect("a second request");
+    let mut answers = String::new();
+    stream.read_to_string(&mut answers).expect("both answers");
+    assert!(answers.contains("HTTP/1.1 200") && answers.ends_with("OK"), "{answers}");
+}
+
+#[test]
 fn docker_clients_that_go_or_stop_reading_leave_nothing_behind() {
     let host = host();
     let id = create(
