@@ -35,8 +35,10 @@ pub fn acquire(data_dir: &Path, is_service: bool) -> Result<Flock<File>> {
     loop {
         match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
             Ok(mut lock) => {
+                let former = std::fs::read_to_string(&path).unwrap_or_default();
                 lock.set_len(0)?;
                 lock.write_all(std::process::id().to_string().as_bytes())?;
+                wait_for_exit(data_dir, former.trim());
                 return Ok(lock);
             }
             Err((back, Errno::EWOULDBLOCK)) => file = back,
@@ -50,6 +52,21 @@ pub fn acquire(data_dir: &Path, is_service: bool) -> Result<Flock<File>> {
         } else if is_running(holder) || Instant::now() > deadline {
             anyhow::bail!("another agent (pid {holder}) has the data directory {}", data_dir.display());
         }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+}
+
+/// Waits for the former holder of the lock. An exiting agent releases it first, and its engine, ports and sockets only with its last thread.
+fn wait_for_exit(data_dir: &Path, former: &str) {
+    let engine_lock = data_dir.join("engine/lock");
+    let Ok(file) = File::open(&engine_lock) else { return };
+    let is_exiting = has_open(former, &file);
+    let is_free =
+        || File::open(&engine_lock).is_ok_and(|file| Flock::lock(file, FlockArg::LockExclusiveNonblock).is_ok());
+    // After a restart by execve(2) the former holder is this process.
+    let is_other = former != std::process::id().to_string();
+    let deadline = Instant::now() + OLD_AGENT_EXIT_TIMEOUT;
+    while ((is_other && is_exiting && is_running(former)) || !is_free()) && Instant::now() < deadline {
         std::thread::sleep(POLL_INTERVAL);
     }
 }
