@@ -27,6 +27,8 @@ const NSFS: FsType = FsType(0x6e73_6673);
 /// How long to wait for the table's owner to exit: an agent that was just killed, or a child between fork and exec that shares its socket
 /// for a moment.
 const TABLE_OWNER_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time for a slow machine to load a kernel module. A kernel without nftables is reported that much later.
+const MODULE_LOAD_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often to try again meanwhile.
 const TABLE_OWNER_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -304,6 +306,12 @@ impl Sandboxes {
             drop(table);
             match outcome {
                 Err(TableError::Owned { .. }) if start.elapsed() < TABLE_OWNER_TIMEOUT => {
+                    std::thread::sleep(TABLE_OWNER_POLL_INTERVAL);
+                }
+                // The kernel may still be loading nf_tables: busybox's modprobe does not wait for a module that another one loads.
+                Err(TableError::Refused { source, .. })
+                    if source.errno == nix::errno::Errno::EOPNOTSUPP && start.elapsed() < MODULE_LOAD_TIMEOUT =>
+                {
                     std::thread::sleep(TABLE_OWNER_POLL_INTERVAL);
                 }
                 outcome => return outcome,
