@@ -74,8 +74,8 @@ impl LastLines {
         }
         // Changes are merged when they come fast, so a task may be gone without having been seen as failed.
         // Its successor has the same name, and is up to date.
-        let is_withdrawn = |task: &TaskView| observed.tasks.get(&task.id).is_none_or(|now| !now.up_to_date);
-        let blamed = self.new.values().filter(|task| is_withdrawn(task) && observed.is_blamed(task));
+        let is_replaced = |task: &TaskView| observed.tasks.get(&task.id).is_none_or(|now| !now.up_to_date);
+        let blamed = self.new.values().filter(|task| is_replaced(task) && observed.is_blamed(task));
         self.failed.extend(blamed.map(|task| task.id.clone()));
         for task in observed.failed_in_update() {
             if self.failed.len() < FAILED_CONTAINERS_MAX {
