@@ -73,9 +73,8 @@ fn gone(state: &State, former: StackTail, now: &StackTail, lines: &mut Vec<Stack
     let mut removed: Vec<_> = former.tasks.into_iter().filter(|(id, _)| !now.tasks.contains_key(id)).collect();
     if removed.len() > 1 {
         // A slow watcher gets the removals of several entries at once, in the order of their last events.
-        let events = state.events.since(0).filter(|event| event.kind == "container");
-        let places: std::collections::BTreeMap<&str, usize> =
-            events.map(|event| event.name.as_str()).zip(0..).collect();
+        let events = state.events.since(former.index.unwrap_or_default()).filter(|event| event.kind == "container");
+        let places: BTreeMap<&str, usize> = events.map(|event| event.name.as_str()).zip(0..).collect();
         removed.sort_by_key(|(_, name)| places.get(name.as_str()).copied());
     }
     for (id, container_name) in removed {

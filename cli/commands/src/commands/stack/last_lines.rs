@@ -69,7 +69,7 @@ impl LastLines {
             // A rollback may remove a task before any change has shown it as part of the update.
             let is_unseen_failure = task.desired == DesiredTask::Removed && observed.is_blamed(task);
             if observed.is_updated_to(task) || is_unseen_failure || self.new.contains_key(&task.id) {
-                self.new.insert(task.id.clone(), task.clone());
+                self.remember(task);
             }
         }
         // Changes are merged when they come fast, so a task may be gone without having been seen as failed.
@@ -80,7 +80,7 @@ impl LastLines {
         for task in observed.failed_in_update() {
             if self.failed.len() < FAILED_CONTAINERS_MAX {
                 self.failed.insert(task.id.clone());
-                self.new.insert(task.id.clone(), task.clone());
+                self.remember(task);
                 self.follow(task);
             }
         }
@@ -90,6 +90,13 @@ impl LastLines {
             } else {
                 self.follow(task);
             }
+        }
+    }
+
+    /// Copies a task only when it has changed: each change of the stack passes all tasks.
+    fn remember(&mut self, task: &TaskView) {
+        if self.new.get(&task.id) != Some(task) {
+            self.new.insert(task.id.clone(), task.clone());
         }
     }
 
