@@ -60,13 +60,12 @@ pub fn acquire(data_dir: &Path, is_service: bool) -> Result<Flock<File>> {
 fn wait_for_exit(data_dir: &Path, former: &str) {
     let engine_lock = data_dir.join("engine/lock");
     let Ok(file) = File::open(&engine_lock) else { return };
-    let is_exiting = has_open(former, &file);
+    // After a restart by execve(2) the former holder is this process.
+    let is_exiting = former != std::process::id().to_string() && has_open(former, &file);
     let is_free =
         || File::open(&engine_lock).is_ok_and(|file| Flock::lock(file, FlockArg::LockExclusiveNonblock).is_ok());
-    // After a restart by execve(2) the former holder is this process.
-    let is_other = former != std::process::id().to_string();
     let deadline = Instant::now() + OLD_AGENT_EXIT_TIMEOUT;
-    while ((is_other && is_exiting && is_running(former)) || !is_free()) && Instant::now() < deadline {
+    while ((is_exiting && is_running(former)) || !is_free()) && Instant::now() < deadline {
         std::thread::sleep(POLL_INTERVAL);
     }
 }
