@@ -76,9 +76,11 @@ fn wait_for_addresses(hosts: &Hosts, asked: usize, moved: &[usize]) {
 fn wait_for_tasks(hosts: &Hosts) {
     for number in 1..=hosts.hosts.len() {
         eventually(2 * WAIT_TIMEOUT, "its tasks run and reach those of all hosts", || {
-            let running = hosts.running(number);
-            let Some(client) = running.keys().find(|name| name.contains("idle")) else {
-                return Err(format!("{running:?}"));
+            // After a boot the list also has containers that are restarting.
+            let listed = hosts.host(number).orch(&["container", "ls", "--format", "json"]).ok().json_lines();
+            let client = listed.iter().filter_map(|row| row["name"].as_str()).find(|name| name.contains("idle"));
+            let Some(client) = client.filter(|_| listed.iter().all(|row| row["state"] == "running")) else {
+                return Err(format!("{listed:?}"));
             };
             let script = "nslookup web 127.0.0.11 | awk '/^Address/ && !/127.0.0.11/ {print $NF}' | sort -u | \
                 while read a; do timeout 2 wget -q -O - http://$a/ || echo failed; done";
