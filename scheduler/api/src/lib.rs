@@ -22,6 +22,7 @@ pub mod job;
 pub mod lease;
 pub mod node;
 pub mod object;
+pub mod operation;
 pub mod placement;
 pub mod plane;
 pub mod query;

@@ -8,8 +8,8 @@ use anyhow::Result;
 use orch_api::client::{Client, escape};
 use orch_api::control::{ActRequest, Action, DesiredRequest};
 use orch_api::node::{ContainerView, PruneRequest, StopRequest, WaitQuery};
+use orch_api::operation::Operation;
 use orch_api::query::{ContainerListQuery, ContainerRemovalQuery};
-use orch_api::route::Call;
 use orch_api::routes;
 use orch_spec::assignment::{DesiredTask, TaskState};
 
@@ -60,19 +60,19 @@ pub(super) async fn run(settings: &Settings, command: ContainerCommand) -> Resul
             one_off::attach_to(&connect(settings)?, &container, &options, false).await
         }
         ContainerCommand::Start { containers } => {
-            change(settings, &containers, Change::Start, &StopRequest::default()).await
+            change(settings, &containers, Operation::Start, &StopRequest::default()).await
         }
-        ContainerCommand::Stop(args) => stop(settings, args, Change::Stop).await,
-        ContainerCommand::Restart(args) => stop(settings, args, Change::Restart).await,
+        ContainerCommand::Stop(args) => stop(settings, args, Operation::Stop).await,
+        ContainerCommand::Restart(args) => stop(settings, args, Operation::Restart).await,
         ContainerCommand::Kill { signal, containers } => {
             let request = StopRequest { timeout: None, signal: Some(signal) };
-            change(settings, &containers, Change::Kill, &request).await
+            change(settings, &containers, Operation::Kill, &request).await
         }
         ContainerCommand::Pause { containers } => {
-            change(settings, &containers, Change::Pause, &StopRequest::default()).await
+            change(settings, &containers, Operation::Pause, &StopRequest::default()).await
         }
         ContainerCommand::Unpause { containers } => {
-            change(settings, &containers, Change::Unpause, &StopRequest::default()).await
+            change(settings, &containers, Operation::Unpause, &StopRequest::default()).await
         }
         ContainerCommand::Rm(args) => remove(settings, args).await,
         ContainerCommand::Cp { archive, follow_link, source, destination } => {
@@ -135,57 +135,17 @@ async fn ls(settings: &Settings, args: ContainerLs) -> Result<Exit> {
     Ok(Exit::Done)
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Change {
-    Start,
-    Stop,
-    Restart,
-    Kill,
-    Pause,
-    Unpause,
-}
-
-impl Change {
-    /// The request to the node of the container.
-    fn call(self, id: &str, request: &StopRequest) -> Call<()> {
-        match self {
-            Self::Start => routes::START_CONTAINER.with([id], &()),
-            Self::Stop => routes::STOP_CONTAINER.with([id], request),
-            Self::Restart => routes::RESTART_CONTAINER.with([id], request),
-            Self::Kill => routes::KILL_CONTAINER.with([id], request),
-            Self::Pause => routes::PAUSE_CONTAINER.with([id], &()),
-            Self::Unpause => routes::UNPAUSE_CONTAINER.with([id], &()),
-        }
-    }
-
-    /// The action of the control plane for a container of a stack. The control plane would undo a direct change, because it contradicts the
-    /// desired state.
-    fn action(self, signal: Option<&str>) -> Option<Action> {
-        Some(match self {
-            Self::Start => Action::Start,
-            Self::Stop => Action::Stop,
-            Self::Restart => Action::Restart,
-            Self::Pause => Action::Pause,
-            Self::Unpause => Action::Unpause,
-            Self::Kill => match signal.map(str::to_ascii_uppercase).as_deref() {
-                None | Some("KILL" | "SIGKILL" | "9") => Action::Kill,
-                Some(_) => return None,
-            },
-        })
-    }
-}
-
-async fn change(settings: &Settings, containers: &[String], what: Change, request: &StopRequest) -> Result<Exit> {
+async fn change(settings: &Settings, containers: &[String], what: Operation, request: &StopRequest) -> Result<Exit> {
     let client = connect(settings)?;
     let act = async |container: &str| {
         let view = container_view(&client, container).await?;
-        match what.action(request.signal.as_deref()).filter(|_| !view.stack.is_empty()) {
+        match what.action(request).filter(|_| !view.stack.is_empty()) {
             Some(action) => act_on_task(&client, &view, action, request).await?,
             None => client.send(what.call(&view.id, request)).await?,
         }
         Ok(())
     };
-    if !matches!(what, Change::Start | Change::Restart) {
+    if !matches!(what, Operation::Start | Operation::Restart) {
         return each::concurrently(settings, containers, act).await;
     }
     // In order: a container may join the namespaces of one that is named before it.
@@ -241,7 +201,7 @@ async fn act_on_task(client: &Client, view: &ContainerView, action: Action, stop
     }
 }
 
-async fn stop(settings: &Settings, args: ContainerStop, what: Change) -> Result<Exit> {
+async fn stop(settings: &Settings, args: ContainerStop, what: Operation) -> Result<Exit> {
     let request = StopRequest { timeout: args.timeout, signal: args.signal };
     change(settings, &args.containers, what, &request).await
 }

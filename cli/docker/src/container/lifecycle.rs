@@ -10,6 +10,7 @@ use axum::response::IntoResponse;
 use jiff::Timestamp;
 use orch_api::client::ClientError;
 use orch_api::node::{AttachRequest, ContainerUpdate, ContainerView, StopRequest, WaitQuery, WaitUntil};
+use orch_api::operation::Operation;
 use orch_api::query::ContainerRemovalQuery;
 use orch_api::route::{Call, Lines};
 use orch_api::routes;
@@ -19,7 +20,6 @@ use super::create::{check_name, name_taken};
 use super::list::{is_alive, seconds, state};
 use super::missing;
 use super::request::HostConfig;
-use super::stack::Operation;
 use crate::Docker;
 use crate::body::{self, Query};
 use crate::filter::Filters;
@@ -35,16 +35,7 @@ impl Docker {
         if !view.stack.is_empty() && self.act_on_stack(view, operation, request).await? {
             return Ok(());
         }
-        let id = [view.id.as_str()];
-        let call = match operation {
-            Operation::Start => routes::START_CONTAINER.with(id, &()),
-            Operation::Stop => routes::STOP_CONTAINER.with(id, request),
-            Operation::Restart => routes::RESTART_CONTAINER.with(id, request),
-            Operation::Kill => routes::KILL_CONTAINER.with(id, request),
-            Operation::Pause => routes::PAUSE_CONTAINER.with(id, &()),
-            Operation::Unpause => routes::UNPAUSE_CONTAINER.with(id, &()),
-        };
-        self.act(view, call).await
+        self.act(view, operation.call(&view.id, request)).await
     }
 
     /// Records the signal that a container is about to get; `None` = its own stop signal.

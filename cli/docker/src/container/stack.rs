@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use orch_api::control::{ActRequest, Action, DesiredRequest, TaskView};
 use orch_api::node::{ContainerView, StopRequest};
+use orch_api::operation::Operation;
 use orch_api::routes;
 use orch_spec::assignment::{DesiredTask, TaskState};
 
@@ -15,33 +16,6 @@ const TASK_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Longer than any grace period that is not unlimited in effect.
 const TASK_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// A change of the state of one container.
-#[derive(Debug, Clone, Copy)]
-pub(super) enum Operation {
-    Start,
-    Stop,
-    Restart,
-    Kill,
-    Pause,
-    Unpause,
-}
-
-/// What the control plane does for an operation on one container; `None`: nothing, the node does it.
-fn action(operation: Operation, request: &StopRequest) -> Option<Action> {
-    Some(match operation {
-        Operation::Start => Action::Start,
-        Operation::Stop => Action::Stop,
-        Operation::Restart => Action::Restart,
-        Operation::Pause => Action::Pause,
-        Operation::Unpause => Action::Unpause,
-        // Other signals are only delivered.
-        Operation::Kill => match request.signal.as_deref().map(str::to_ascii_uppercase).as_deref() {
-            None | Some("KILL" | "SIGKILL" | "9") => Action::Kill,
-            Some(_) => return None,
-        },
-    })
-}
-
 impl Docker {
     /// Changes a container of a stack and waits until that is done. `false`: the node must do it.
     pub(super) async fn act_on_stack(
@@ -50,7 +24,7 @@ impl Docker {
         operation: Operation,
         request: &StopRequest,
     ) -> Answer<bool> {
-        let Some(action) = action(operation, request) else { return Ok(false) };
+        let Some(action) = operation.action(request) else { return Ok(false) };
         let before = self.orch.call(&routes::TASK, [&view.task], &()).await?.status.started_at;
         let wanted = ActRequest {
             services: Vec::new(),
