@@ -56,7 +56,7 @@ impl Rule {
 
     /// Whether a client may repeat a request that the agent may have received.
     pub fn may_be_sent_twice(&self) -> bool {
-        self.method == Method::GET || self.server == Server::ControlPlane
+        self.method == Method::GET || self.server == Server::ControlPlane || crate::routes::is_idempotent(self)
     }
 }
 

@@ -87,6 +87,22 @@ pub fn takes_bytes(method: &Method, path: &str) -> bool {
     all().any(|rule| rule.takes_bytes && rule.method == method && rule.matches(path))
 }
 
+/// Whether a second request of a route that is no `GET` has the same effect and answer as the first.
+pub(crate) fn is_idempotent(rule: &Rule) -> bool {
+    const IDEMPOTENT: &[&Rule] = &[
+        CREATE_NODE_VOLUME.rule,
+        TAG_IMAGE.rule,
+        UPDATE_CONTAINER.rule,
+        SWITCH_DOCKER_SOCKET.rule,
+        OUTDATED_IMAGES.rule,
+        REGISTRY_LOGIN.rule,
+        REGISTRY_MANIFEST.rule,
+        REGISTRY_SEARCH.rule,
+        REGISTRY_TAGS.rule,
+    ];
+    IDEMPOTENT.iter().any(|listed| std::ptr::eq(*listed, rule))
+}
+
 #[cfg(test)]
 mod tests {
     use orch_spec::role::Role;
@@ -138,8 +154,8 @@ mod tests {
     }
 
     #[test]
-    fn only_reads_and_named_changes_are_sent_twice() {
-        for rule in [INSPECT_CONTAINER.rule, APPLY_STACK.rule, REMOVE_VOLUME.rule] {
+    fn only_reads_and_named_or_idempotent_changes_are_sent_twice() {
+        for rule in [INSPECT_CONTAINER.rule, APPLY_STACK.rule, REMOVE_VOLUME.rule, CREATE_NODE_VOLUME.rule] {
             assert!(rule.may_be_sent_twice(), "{}", rule.path);
         }
         for rule in [RUN_CONTAINER.rule, JOIN_CLUSTER.rule, CREATE_TOKEN.rule, REMOVE_NODE_VOLUME.rule] {
