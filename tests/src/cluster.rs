@@ -264,7 +264,9 @@ impl Hosts {
         let host = self.host(number);
         let containers = host.orch(&["container", "ls", "--format", "json"]).ok().json_lines();
         let name = |container: &Value| container["name"].as_str().unwrap_or_default().to_owned();
-        containers.iter().map(|container| (name(container), host.process(container))).collect()
+        // A container that waits for its restart is listed too.
+        let with_process = containers.iter().filter(|container| container["state"] != "restarting");
+        with_process.map(|container| (name(container), host.process(container))).collect()
     }
 
     /// The states of all nodes as one host reports them, by host name: `ready`, `suspect` or `down`.
