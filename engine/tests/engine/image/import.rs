@@ -337,14 +337,16 @@ fn lost_layer_is_unpacked_again_and_damaged_blobs_are_detected() {
     let store = ImageStore::open(home.path()).unwrap();
     let image = store.import(&Tar::new().add(file("a", b"precious")).build()[..], &named("app")).unwrap();
     let before = listing(&image.layers[0]);
-    fs::remove_dir_all(image.layers[0].parent().unwrap()).unwrap();
+    // In one step: the store may still be noting in the folder that the layer is synced.
+    let lose = || fs::rename(image.layers[0].parent().unwrap(), tempfile::tempdir_in(home.path()).unwrap()).unwrap();
+    lose();
     assert_eq!(store.resolve("app").unwrap(), image);
     let root = |line: &String| line.starts_with(' ');
     let after = listing(&image.layers[0]);
     // The root is not in the archive, so its time is that of its creation.
     assert!(before.iter().filter(|line| !root(line)).eq(after.iter().filter(|line| !root(line))));
 
-    fs::remove_dir_all(image.layers[0].parent().unwrap()).unwrap();
+    lose();
     let blob = home.path().join("blobs/sha256").join(format!("{}.zst", image.diff_ids[0].hex()));
     let other = Tar::new().add(file("a", b"poisoned")).build();
     fs::write(&blob, zstd::encode_all(&other[..], 1).unwrap()).unwrap();
@@ -353,7 +355,7 @@ fn lost_layer_is_unpacked_again_and_damaged_blobs_are_detected() {
 
     store.import(&Tar::new().add(file("a", b"precious")).build()[..], &named("app")).unwrap();
     assert_eq!(store.resolve("app").unwrap().id, image.id);
-    fs::remove_dir_all(image.layers[0].parent().unwrap()).unwrap();
+    lose();
     store.resolve("app").expect("importing again must replace the damaged blob");
     assert_eq!(fs::read_to_string(image.layers[0].join("a")).unwrap(), "precious");
 }
