@@ -53,11 +53,6 @@ impl Rule {
     pub fn needs_manager(&self) -> bool {
         matches!(self.server, Server::Manager | Server::ControlPlane)
     }
-
-    /// Whether a client may repeat a request that the agent may have received.
-    pub fn may_be_sent_twice(&self) -> bool {
-        self.method == Method::GET || self.server == Server::ControlPlane || crate::routes::is_idempotent(self)
-    }
 }
 
 /// A route with a request of the shape `In`, the answer `Out`, and `N` parameters in its path.

@@ -10,7 +10,7 @@
 //! The shapes of requests and answers are in [`crate::route`]; a plain type is an answer in JSON. The last three words are the route's
 //! [`Access`](crate::access::Access), [`Confinement`](crate::access::Confinement) and [`Server`](crate::route::Server).
 
-use crate::route::{Method, Rule};
+use crate::route::{Method, Rule, Server};
 
 /// Declares a constant for each route, and `RULES` with all of them.
 macro_rules! rules {
@@ -87,20 +87,25 @@ pub fn takes_bytes(method: &Method, path: &str) -> bool {
     all().any(|rule| rule.takes_bytes && rule.method == method && rule.matches(path))
 }
 
-/// Whether a second request of a route that is no `GET` has the same effect and answer as the first.
-pub(crate) fn is_idempotent(rule: &Rule) -> bool {
-    const IDEMPOTENT: &[&Rule] = &[
-        CREATE_NODE_VOLUME.rule,
-        TAG_IMAGE.rule,
-        UPDATE_CONTAINER.rule,
-        SWITCH_DOCKER_SOCKET.rule,
-        OUTDATED_IMAGES.rule,
-        REGISTRY_LOGIN.rule,
-        REGISTRY_MANIFEST.rule,
-        REGISTRY_SEARCH.rule,
-        REGISTRY_TAGS.rule,
-    ];
-    IDEMPOTENT.iter().any(|listed| std::ptr::eq(*listed, rule))
+/// Routes of one node that are no `GET`, and whose second request has the same effect and answer as the first.
+const IDEMPOTENT: &[&Rule] = &[
+    CREATE_NODE_VOLUME.rule,
+    TAG_IMAGE.rule,
+    UPDATE_CONTAINER.rule,
+    SWITCH_DOCKER_SOCKET.rule,
+    OUTDATED_IMAGES.rule,
+    REGISTRY_LOGIN.rule,
+    REGISTRY_MANIFEST.rule,
+    REGISTRY_SEARCH.rule,
+    REGISTRY_TAGS.rule,
+];
+
+impl Rule {
+    /// Whether a client may repeat a request that the agent may have received.
+    pub fn may_be_sent_twice(&self) -> bool {
+        let is_idempotent = IDEMPOTENT.iter().any(|listed| std::ptr::eq(*listed, self));
+        self.method == Method::GET || self.server == Server::ControlPlane || is_idempotent
+    }
 }
 
 #[cfg(test)]
