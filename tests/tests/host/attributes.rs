@@ -213,10 +213,11 @@ services:
     );
 
     // The owner is recreated: the joined container joins its new namespaces.
-    let before = namespace("owner", "net");
+    // Not the number of its namespace: the kernel uses those again.
+    let before = host.container("owner")["id"].clone();
     host.stack(&std::fs::read_to_string(host.folder().join("stack.yaml")).unwrap().replace("landlord", "landlady"));
     host.up();
-    assert_ne!(namespace("owner", "net"), before);
+    assert_ne!(host.container("owner")["id"], before);
     assert_eq!(namespace("joined", "net"), namespace("owner", "net"));
     assert_eq!(namespace("joined", "pid"), namespace("owner", "pid"));
     assert_eq!(host.exec("joined", "hostname"), "landlady");
