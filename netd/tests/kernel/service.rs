@@ -131,9 +131,10 @@ fn open(from: &Namespace) -> (TcpStream, String) {
 fn draining_backend_keeps_connections_removed_backend_resets_them() {
     in_cluster(|cluster| {
         let (_containers, caller) = stage(cluster, &[service(&[1, 1, 1])]);
-        let mut connections: Vec<_> = (0..24).map(|_| open(&caller.namespace)).collect();
-        let left = |connections: &[(TcpStream, String)]| connections.iter().filter(|(_, who)| who == "1").count();
-        assert!(left(&connections) > 0 && left(&connections) < 24);
+        // The kernel chooses at random: none of 64 at one backend is less likely than one in a hundred billion.
+        let mut connections: Vec<_> = (0..64).map(|_| open(&caller.namespace)).collect();
+        let backends: String = connections.iter().map(|(_, who)| who.as_str()).collect();
+        assert!(backends.contains('1') && backends.contains(['0', '2']), "{backends}");
         apply(cluster, 2, &[service(&[1, 0, 1])]);
         let answered = answers(&caller.namespace, 40);
         assert_eq!(who(&answered), ["0", "2"], "{answered:?}");
