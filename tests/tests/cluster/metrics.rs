@@ -13,6 +13,19 @@ use orch_tests::wait::{WAIT_TIMEOUT, eventually};
 type Metrics = BTreeMap<String, Vec<(BTreeMap<String, String>, f64)>>;
 
 fn parse(text: &str) -> Metrics {
+    // Prometheus allows other labels in each sample of a metric. This parser does not, so it gets those samples one by one.
+    let is_info = |line: &&str| line.split([' ', '{']).take(3).any(|word| word == "orch_container_info");
+    let (own, rest): (Vec<&str>, Vec<&str>) = text.lines().partition(is_info);
+    let mut metrics = parse_families(&(rest.join("\n") + "\n"));
+    for sample in own.into_iter().filter(|line| !line.starts_with('#')) {
+        for (name, samples) in parse_families(&format!("# TYPE orch_container_info gauge\n{sample}\n")) {
+            metrics.entry(name).or_default().extend(samples);
+        }
+    }
+    metrics
+}
+
+fn parse_families(text: &str) -> Metrics {
     let parsed = prometheus::parse_prometheus(text).unwrap_or_else(|error| panic!("{error:?} in\n{text}"));
     let number = |value: &PrometheusValue| match value {
         PrometheusValue::Gauge(number) | PrometheusValue::Unknown(number) => number.as_f64(),
