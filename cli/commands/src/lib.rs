@@ -15,6 +15,7 @@ mod exit;
 mod flag_values;
 mod grammar;
 mod notation;
+mod output_file;
 mod printer;
 mod progress;
 mod settings;

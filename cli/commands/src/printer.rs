@@ -232,7 +232,19 @@ pub(crate) fn array_for_compose<T: Serialize>(
     listing(format, quiet, rows, titles, cells, name)
 }
 
-/// Aligned columns, three spaces apart.
+/// Text of an image, a process or a log, with placeholders for the characters that would steer a terminal or begin a new line.
+pub(crate) fn inert(text: &str) -> String {
+    let replace = |letter: char| match letter {
+        '\t' | '\n' => ' ',
+        // The others reverse the direction of the text after them.
+        '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => char::REPLACEMENT_CHARACTER,
+        _ if letter.is_control() => char::REPLACEMENT_CHARACTER,
+        _ => letter,
+    };
+    text.chars().map(replace).collect()
+}
+
+/// Aligned columns, three spaces apart. Cells are made [`inert`].
 pub(crate) fn table(titles: &[&str], rows: &[Vec<String>]) -> String {
     let mut widths: Vec<usize> = titles.iter().map(|t| t.chars().count()).collect();
     for row in rows {
@@ -244,7 +256,7 @@ pub(crate) fn table(titles: &[&str], rows: &[Vec<String>]) -> String {
     let mut push = |cells: &[&str]| {
         let mut line = String::new();
         for (index, cell) in cells.iter().enumerate() {
-            line.push_str(cell);
+            line.push_str(&inert(cell));
             if index + 1 < cells.len() {
                 let pad = widths.get(index).copied().unwrap_or(0).saturating_sub(cell.chars().count()) + 3;
                 line.extend(std::iter::repeat_n(' ', pad));
@@ -258,6 +270,15 @@ pub(crate) fn table(titles: &[&str], rows: &[Vec<String>]) -> String {
         push(&row.iter().map(String::as_str).collect::<Vec<_>>());
     }
     text
+}
+
+/// Several lines, made [`inert`]. Those that a CI system would take for its commands get a prefix.
+fn inert_lines(text: &str) -> String {
+    let line = |(number, line): (usize, &str)| {
+        let is_command = number > 0 && ["::", "##"].iter().any(|start| line.trim_start().starts_with(start));
+        format!("{}{}", if is_command { "| " } else { "" }, inert(line))
+    };
+    text.lines().enumerate().map(line).collect::<Vec<_>>().join("\n")
 }
 
 /// Prints an error to stderr and returns the exit code.
@@ -284,9 +305,9 @@ pub(crate) fn failure(error: &anyhow::Error, color: bool) -> Exit {
         chain(error.as_ref())
     };
     if !text.is_empty() {
-        message(&format!("{head}: {text}"));
+        message(&format!("{head}: {}", inert_lines(&text)));
     }
-    details.iter().for_each(|detail| message(&format!("  {detail}")));
+    details.iter().for_each(|detail| message(&format!("  {}", inert_lines(detail))));
     if !hint.is_empty() {
         message(&format!("\n{}: {hint}", paint("36", "hint")));
     }
@@ -310,6 +331,16 @@ mod tests {
         assert!(fill(&template("{{.ExitCode}} {{json .}} {{.labels.none}}").unwrap(), &row, Form::Json).is_ok());
         let refused = fill(&template("{{.Name}} {{.Nope}}").unwrap(), &row, Form::Json).unwrap_err();
         assert_eq!(refused.to_string(), "--format: unknown field `Nope`");
+    }
+
+    #[test]
+    fn foreign_text_steers_neither_a_terminal_nor_a_ci_system() {
+        let cells = vec!["\x1b]0;title\x07\u{9b}2J".to_owned(), "a\nb\r".to_owned()];
+        assert_eq!(
+            table(&["A", "B"], &[cells]),
+            "A               B\n\u{fffd}]0;title\u{fffd}\u{fffd}2J   a b\u{fffd}\n"
+        );
+        assert_eq!(inert_lines("failed:\n ::add-mask::x\nplain"), "failed:\n|  ::add-mask::x\nplain");
     }
 
     #[test]

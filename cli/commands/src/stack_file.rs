@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use orch_spec::load::{LoadRequest, ReadError, Skip, Source, is_true, load as load_spec};
-use orch_spec::model::{DevicePlace, MountSpec, NoDevice, PortSpec, ServiceSpec, StackSpec};
+use orch_spec::model::{DevicePlace, MountSource, MountSpec, NoDevice, PortSpec, ServiceSpec, StackSpec};
 use orch_spec::node::{Node, Value};
 use orch_spec::problem::Problem;
 use orch_spec::{Variable, code};
@@ -291,6 +291,66 @@ pub(crate) fn name(settings: &Settings) -> Result<String> {
         return Err(Failure::reported(Exit::Usage).into());
     }
     Ok(loaded.name)
+}
+
+/// The effect of profiles on the services of a stack file.
+#[derive(Debug)]
+pub(crate) struct Profiles {
+    /// Services without a profile, or with one that is on.
+    pub on: BTreeSet<String>,
+    /// The others.
+    pub off: BTreeSet<String>,
+    /// Keys of the volumes that those mount.
+    pub volumes_of_off: BTreeSet<String>,
+}
+
+/// The effect of profiles; `None` = no service is off, or the stack is given by its name alone.
+///
+/// # Errors
+/// When a file with profiles has errors: a command might otherwise act on more than was asked for.
+pub(crate) fn profiles(settings: &Settings) -> Result<Option<Profiles>> {
+    if settings.project_name.is_some() && settings.files.is_empty() && settings.profiles.is_empty() {
+        return Ok(None);
+    }
+    // Standard input can be read only once.
+    let Some(request) = request(settings).ok().filter(|request| !request.files.iter().any(|file| file == "-")) else {
+        return if settings.profiles.is_empty() {
+            Ok(None)
+        } else {
+            Err(Failure::usage("--profile needs a stack file that is not standard input").into())
+        };
+    };
+    let skip = Skip { consistency: true, ..Skip::default() };
+    let request = LoadRequest { read_contents: false, all_resources: true, skip, ..request };
+    let mut loaded = load_spec(&request, &Disk);
+    let Some(active) = loaded.spec.take() else {
+        if loaded.profiles.is_empty() && settings.profiles.is_empty() {
+            return Ok(None);
+        }
+        print_problems(&loaded, settings, News::All);
+        let hint = "`orch -p NAME …` without --profile and -f acts on all services of a stack";
+        return Err(Failure::usage("cannot tell which services the profiles select").hint(hint).into());
+    };
+    let off: BTreeSet<String> = active.inactive_services.into_iter().collect();
+    if off.is_empty() {
+        return Ok(None);
+    }
+    let mounted = |service: &ServiceSpec| -> Vec<String> {
+        let key = |mount: &MountSpec| match &mount.source {
+            MountSource::Volume { name, .. } => name.clone(),
+            _ => None,
+        };
+        service.volumes.iter().filter_map(key).collect()
+    };
+    let Some(all) = load_spec(&LoadRequest { profiles: vec!["*".to_owned()], ..request }, &Disk).spec else {
+        // Those services have errors of their own, so any volume may be theirs.
+        let declared = loaded.tree.iter().filter_map(|tree| tree.get("volumes")?.as_map()).flatten();
+        let volumes_of_off = declared.map(|(key, _)| key.to_string()).collect();
+        return Ok(Some(Profiles { on: active.services.into_keys().collect(), off, volumes_of_off }));
+    };
+    let volumes_of_off =
+        all.services.iter().filter(|(name, _)| off.contains(*name)).flat_map(|(_, it)| mounted(it)).collect();
+    Ok(Some(Profiles { on: active.services.into_keys().collect(), off, volumes_of_off }))
 }
 
 /// Name and services of the stack file; `None` if it cannot be read.

@@ -11,5 +11,6 @@ mod host_check;
 mod last_lines;
 pub(super) mod list;
 pub(super) mod missing_stack;
+mod scope;
 pub(super) mod up;
 pub(super) mod watch;

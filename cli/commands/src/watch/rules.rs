@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use orch_dockerfile::ignore::Ignore;
 use orch_dockerfile::problem::Problem;
-use orch_spec::model::{MountSource, ServiceSpec, WatchAction, WatchRule};
+use orch_spec::model::{MountSource, MountSpec, ServiceSpec, WatchAction, WatchRule};
 
 use super::Change;
 
@@ -61,6 +61,8 @@ pub(crate) struct Rule {
     root: PathBuf,
     ignored: Vec<Patterns>,
     included: Option<Patterns>,
+    /// Targets of the service's mounts below the rule's target, each with whether it shows a folder of the host.
+    mounts: Vec<(PathBuf, bool)>,
 }
 
 impl Rule {
@@ -80,7 +82,30 @@ impl Rule {
             ignored.push(Patterns::new(&root, Ignore::from_patterns(&watch.ignore))?);
         }
         let included = (!watch.include.is_empty()).then(|| Patterns::new(&root, Ignore::from_patterns(&watch.include)));
-        Ok(Self { service: service.to_owned(), root, ignored, included: included.transpose()?, watch })
+        Ok(Self {
+            service: service.to_owned(),
+            root,
+            ignored,
+            included: included.transpose()?,
+            watch,
+            mounts: Vec::new(),
+        })
+    }
+
+    /// Leaves the mounts of a service alone.
+    pub(crate) fn beside_mounts(mut self, service: &ServiceSpec) -> Self {
+        let target = Path::new(&self.watch.target);
+        let is_bind = |mount: &MountSpec| matches!(mount.source, MountSource::Bind { .. });
+        let mounts = service.volumes.iter().map(|mount| (PathBuf::from(&mount.target), is_bind(mount)));
+        self.mounts = mounts.filter(|(mount, _)| mount.starts_with(target) && mount != target).collect();
+        self
+    }
+
+    /// Whether a change in the container would overwrite files of the host, or remove a mount's files with a folder above it.
+    fn reaches_mount(&self, target: &Path, change: Change) -> bool {
+        self.mounts.iter().any(|(mount, is_bind)| {
+            *is_bind && target.starts_with(mount) || change == Change::Removed && mount.starts_with(target)
+        })
     }
 
     /// The watched file or folder.
@@ -154,7 +179,9 @@ pub(crate) fn work(rules: &[Rule], changes: &[Changed]) -> BTreeMap<String, Work
             if rule.watch.action.syncs() {
                 // The folder that is synchronised stays when it is removed here, as during a switch of branches.
                 let Some(target) = rule.target(path, *is_folder) else { continue };
-                own.files.insert(target, (*change == Change::Written).then(|| path.clone()));
+                if !rule.reaches_mount(Path::new(&target), *change) {
+                    own.files.insert(target, (*change == Change::Written).then(|| path.clone()));
+                }
             }
             match rule.watch.action {
                 WatchAction::Rebuild => own.rebuild = counts,
@@ -197,11 +224,13 @@ mod tests {
 
     /// The work for changes `+PATH` and `-PATH` (folders end with `/`), by the rules of a service in a stack file.
     fn work_for(watch: &serde_json::Value, ignore_file: &str, changes: &str) -> String {
-        let service = serde_json::json!({"build": "/p", "develop": {"watch": watch}});
+        let service = serde_json::json!({"build": "/p", "volumes": ["/p/a/data:/m/a/data", "/m/b/cache"], "develop": {"watch": watch}});
         let stack = crate::stack_file::test_stack(&serde_json::json!({"name": "s", "services": {"web": service}}));
         let ignore_file = (PathBuf::from("/p"), ignore_file.to_owned());
         let rules = stack.services["web"].watch_rules().into_iter();
-        let rules: Vec<Rule> = rules.map(|rule| Rule::new("web", rule, Some(&ignore_file)).unwrap()).collect();
+        let rules: Vec<Rule> = rules
+            .map(|rule| Rule::new("web", rule, Some(&ignore_file)).unwrap().beside_mounts(&stack.services["web"]))
+            .collect();
         let changes = changes.split(' ').map(|text| {
             let change = if text.starts_with('+') { Change::Written } else { Change::Removed };
             Changed { path: PathBuf::from(&text[1..]), change, is_folder: text.ends_with('/') }
@@ -216,6 +245,18 @@ mod tests {
             words.extend(work.commands.iter().map(|index| format!("command {index}")));
         }
         words.join(" ")
+    }
+
+    #[test]
+    fn no_file_is_written_or_removed_through_a_mount() {
+        let watch = serde_json::json!([{"path": "/p", "action": "sync", "target": "/m"}]);
+        for (changes, expected) in [
+            ("+/p/a/data/log -/p/a/data/old -/p/a/data/ +/p/a/database", "+/m/a/database"),
+            ("-/p/a/ -/p/b/ -/p/c/", "-/m/c"),
+            ("+/p/b/cache/entry", "+/m/b/cache/entry"),
+        ] {
+            assert_eq!(work_for(&watch, "", changes), expected, "{changes}");
+        }
     }
 
     #[test]

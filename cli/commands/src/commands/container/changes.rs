@@ -1,9 +1,8 @@
 //! `container commit`, `diff`, `export`, `port`, `rename` and `update`.
 
-use std::io::Write;
 use std::str::FromStr;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use orch_api::node::{CommitRequest, ContainerUpdate, PathChange};
 use orch_api::routes;
 use orch_spec::model::{ByteSize, NanoCpus};
@@ -49,15 +48,8 @@ pub(super) async fn export(settings: &Settings, args: args::ContainerExport) -> 
         let message = "refusing to write an archive to a terminal";
         return Err(Failure::usage(message).hint("use -o FILE, or redirect the output").into());
     }
-    let mut bytes = connect(settings)?.call(&routes::EXPORT_CONTAINER, [&args.container], &()).await?;
-    let mut to: Box<dyn Write> = match &args.output {
-        Some(path) => Box::new(std::fs::File::create(path).with_context(|| format!("create {}", path.display()))?),
-        None => Box::new(std::io::stdout()),
-    };
-    while let Some(piece) = bytes.next().await? {
-        to.write_all(&piece).context("write the archive")?;
-    }
-    to.flush().context("write the archive")?;
+    let archive = connect(settings)?.call(&routes::EXPORT_CONTAINER, [&args.container], &()).await?;
+    crate::commands::download::write_archive(archive, args.output.as_deref()).await?;
     Ok(Exit::Done)
 }
 

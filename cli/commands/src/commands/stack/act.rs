@@ -11,6 +11,7 @@ use orch_api::routes;
 use orch_spec::assignment::TaskState;
 
 use super::follow::{Follow, follow};
+use super::scope;
 use crate::args::{Kill, Restart, Rm, Services, Start, Stop, Wait};
 use crate::connect::connect;
 use crate::exit::{Exit, Failure};
@@ -32,7 +33,7 @@ fn request(action: Action, services: &[String]) -> ActRequest {
     }
 }
 
-fn scope(services: &[String]) -> Option<BTreeSet<String>> {
+fn followed(services: &[String]) -> Option<BTreeSet<String>> {
     (!services.is_empty()).then(|| services.iter().cloned().collect())
 }
 
@@ -55,7 +56,7 @@ async fn act_and_follow(
     let stack = stack_file::name(settings)?;
     let client = connect(settings)?;
     if act(&client, settings, &stack, &request).await? {
-        let services = scope(&request.services);
+        let services = followed(&request.services);
         let timeout = timeout.map(Duration::from_secs);
         follow(
             &client,
@@ -68,19 +69,25 @@ async fn act_and_follow(
 }
 
 /// `start`.
-pub(crate) async fn start(settings: &Settings, args: Start) -> Result<Exit> {
+pub(crate) async fn start(settings: &Settings, mut args: Start) -> Result<Exit> {
+    let Some(services) = scope::names(settings, args.services).await? else { return Ok(Exit::Done) };
+    args.services = services;
     let desired = if args.wait { DesiredState::Ready } else { DesiredState::Started };
     act_and_follow(settings, request(Action::Start, &args.services), desired, args.wait_timeout).await
 }
 
 /// `stop`.
-pub(crate) async fn stop(settings: &Settings, args: Stop) -> Result<Exit> {
+pub(crate) async fn stop(settings: &Settings, mut args: Stop) -> Result<Exit> {
+    let Some(services) = scope::names(settings, args.services).await? else { return Ok(Exit::Done) };
+    args.services = services;
     let request = ActRequest { timeout: args.timeout, ..request(Action::Stop, &args.services) };
     act_and_follow(settings, request, DesiredState::Stopped, None).await
 }
 
 /// `restart`.
-pub(crate) async fn restart(settings: &Settings, args: Restart) -> Result<Exit> {
+pub(crate) async fn restart(settings: &Settings, mut args: Restart) -> Result<Exit> {
+    let Some(services) = scope::names(settings, args.services).await? else { return Ok(Exit::Done) };
+    args.services = services;
     let request =
         ActRequest { timeout: args.timeout, no_deps: args.no_deps, ..request(Action::Restart, &args.services) };
     let desired = if args.wait { DesiredState::Ready } else { DesiredState::Started };
@@ -88,7 +95,9 @@ pub(crate) async fn restart(settings: &Settings, args: Restart) -> Result<Exit> 
 }
 
 /// `kill`.
-pub(crate) async fn kill(settings: &Settings, args: Kill) -> Result<Exit> {
+pub(crate) async fn kill(settings: &Settings, mut args: Kill) -> Result<Exit> {
+    let Some(services) = scope::names(settings, args.services).await? else { return Ok(Exit::Done) };
+    args.services = services;
     let remove_orphans = args.remove_orphans;
     let exit = send(settings, args).await?;
     if remove_orphans {
@@ -172,7 +181,9 @@ pub(crate) fn check_services(view: &StackView, services: &[String]) -> Result<()
 }
 
 /// `pause` and `unpause`.
-pub(crate) async fn pause(settings: &Settings, args: Services, pause: bool) -> Result<Exit> {
+pub(crate) async fn pause(settings: &Settings, mut args: Services, pause: bool) -> Result<Exit> {
+    let Some(services) = scope::names(settings, args.services).await? else { return Ok(Exit::Done) };
+    args.services = services;
     let stack = stack_file::name(settings)?;
     let client = connect(settings)?;
     let action = if pause { Action::Pause } else { Action::Unpause };
@@ -205,7 +216,9 @@ pub(crate) async fn pause(settings: &Settings, args: Services, pause: bool) -> R
 }
 
 /// `rm`.
-pub(crate) async fn remove(settings: &Settings, args: Rm) -> Result<Exit> {
+pub(crate) async fn remove(settings: &Settings, mut args: Rm) -> Result<Exit> {
+    let Some(services) = scope::names(settings, args.services).await? else { return Ok(Exit::Done) };
+    args.services = services;
     let stack = stack_file::name(settings)?;
     let client = connect(settings)?;
     let view = client.call(&routes::STACK, [&stack], &()).await?;
@@ -227,7 +240,7 @@ pub(crate) async fn remove(settings: &Settings, args: Rm) -> Result<Exit> {
     let request =
         ActRequest { stop: args.stop, remove_volumes: args.volumes, ..request(Action::Remove, &args.services) };
     if act(&client, settings, &stack, &request).await? {
-        let services = scope(&args.services);
+        let services = followed(&args.services);
         let desired = DesiredState::Removed;
         follow(
             &client,

@@ -98,7 +98,9 @@ fn print(settings: &Settings, args: &Config, loaded: &Loaded) -> Result<Exit> {
         }
     };
     match &args.output {
-        Some(path) => std::fs::write(path, text).with_context(|| format!("write {}", path.display()))?,
+        Some(path) => {
+            crate::output_file::write(path, text.as_bytes()).with_context(|| format!("write {}", path.display()))?
+        }
         None => printer::out(&text),
     }
     Ok(Exit::Done)

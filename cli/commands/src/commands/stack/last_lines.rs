@@ -139,7 +139,8 @@ impl LastLines {
 pub(crate) fn print<'l>(container: &str, lines: impl ExactSizeIterator<Item = &'l String>) {
     if lines.len() > 0 {
         printer::message(&format!("--- last lines of {container}"));
-        lines.for_each(|line| printer::message(line.trim_end_matches('\n')));
+        // Each begins with the name: CI systems take some bare lines for their commands.
+        lines.for_each(|line| printer::message(&format!("{container}  | {}", printer::inert(line.trim_end()))));
     }
 }
 

@@ -198,13 +198,9 @@ impl<'a> Watcher<'a> {
         for (task, result) in containers.iter().zip(results.await) {
             match result {
                 Ok(()) => count += 1,
-                Err(error) => {
-                    // All files are copied again when the stack's next change arrives, as after a restart of the agent.
-                    self.containers.remove(&task.status.container);
-                    if !error.is_unavailable() {
-                        printer::message(&format!("warning: {}: {error}", task.container_name));
-                    }
-                }
+                // All files are copied again when the stack's next change arrives, as after a restart of the agent.
+                Err(error) if error.is_unavailable() => drop(self.containers.remove(&task.status.container)),
+                Err(error) => printer::message(&format!("warning: {}: {error}", task.container_name)),
             }
         }
         if count > 0 && self.settings.progress != Progress::Quiet {
@@ -388,7 +384,7 @@ fn rules_of(loaded: &Loaded, services: &[String]) -> Result<Vec<Rule>, Failure> 
             let path = rule.path.clone();
             let invalid =
                 |why: String| Failure::new(Exit::Usage, format!("service {name}: patterns for {path}: {why}"));
-            rules.push(Rule::new(name, rule, ignore.as_ref()).map_err(invalid)?);
+            rules.push(Rule::new(name, rule, ignore.as_ref()).map_err(invalid)?.beside_mounts(service));
         }
     }
     if rules.is_empty() {

@@ -1,0 +1,50 @@
+//! The services that a command without names acts on: as in Compose, not those of profiles that are off.
+
+use anyhow::Result;
+use orch_api::control::StackView;
+
+use crate::printer;
+use crate::settings::Settings;
+use crate::stack_file::{self, Profiles};
+
+/// The services of a stack to act on.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Scope {
+    /// All of them.
+    Whole,
+    /// These, which may be none.
+    Only(Vec<String>),
+}
+
+impl Scope {
+    /// The services with these names; without names, those that `profiles` leave on.
+    pub(super) fn new(names: &[String], view: &StackView, profiles: Option<&Profiles>) -> Self {
+        if !names.is_empty() {
+            return Self::Only(names.to_vec());
+        }
+        let Some(profiles) = profiles else { return Self::Whole };
+        let deployed = || view.services.iter().map(|service| &service.name);
+        let kept: Vec<&str> = deployed().filter(|name| profiles.off.contains(*name)).map(String::as_str).collect();
+        if kept.is_empty() {
+            return Self::Whole;
+        }
+        let kept = kept.join(", ");
+        printer::message(&format!("note: the profile of {kept} is off; `--profile '*'` includes all services"));
+        Self::Only(deployed().filter(|name| profiles.on.contains(*name)).cloned().collect())
+    }
+}
+
+/// The names for a request, where none means all; `None` = no service is left.
+///
+/// # Errors
+/// When the stack file has profiles and cannot be read.
+pub(super) async fn names(settings: &Settings, given: Vec<String>) -> Result<Option<Vec<String>>> {
+    let profiles = if given.is_empty() { stack_file::profiles(settings)? } else { None };
+    let Some(profiles) = profiles else { return Ok(Some(given)) };
+    let (stack, client) = (stack_file::name(settings)?, crate::connect::connect(settings)?);
+    let view = client.call(&orch_api::routes::STACK, [&stack], &()).await?;
+    Ok(match Scope::new(&[], &view, Some(&profiles)) {
+        Scope::Whole => Some(Vec::new()),
+        Scope::Only(names) => Some(names).filter(|names| !names.is_empty()),
+    })
+}
