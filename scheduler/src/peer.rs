@@ -11,6 +11,7 @@ pub mod address;
 pub mod addresses;
 pub mod authority;
 mod confine;
+mod cutoff;
 pub mod entry;
 pub mod forward;
 pub mod guard;

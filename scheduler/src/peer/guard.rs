@@ -20,7 +20,7 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, SignatureScheme};
 
-use super::{Peers, confine};
+use super::{Peers, confine, cutoff};
 use crate::control::Control;
 use crate::lock::read;
 use crate::refused::Refused;
@@ -35,6 +35,10 @@ pub enum Caller {
     /// A client with a certificate of this cluster's authority. Its validity is not checked yet.
     Certified(Arc<Certificate>),
 }
+
+/// Closes the connection of a request, also an upgraded one. The listener adds it to each request.
+#[derive(Debug, Clone)]
+pub(super) struct Closer(pub(super) tokio::sync::mpsc::Sender<()>);
 
 /// The user at the other end of the unix socket: `alice@host1`. The listener adds it to each request.
 #[derive(Debug, Clone)]
@@ -164,6 +168,11 @@ async fn check(Inject(admission): Inject<Arc<dyn Admission>>, mut request: Reque
     match authorize(&caller, rule.map(|rule| rule.access), admission.as_ref(), clock::now()) {
         Ok(Some(admitted)) => {
             request.extensions_mut().insert(admitted.clone());
+            if let Some((control, closer)) = admission.control().zip(request.extensions().get::<Closer>())
+                && !admitted.role.is_node()
+            {
+                tokio::spawn(close_when_revoked(control.clone(), admitted.name.clone(), closer.clone()));
+            }
             match admission.control().filter(|_| !admitted.stacks.is_empty()) {
                 Some(control) => {
                     let client = confine::Client { name: &admitted.name, stacks: &admitted.stacks };
@@ -178,6 +187,17 @@ async fn check(Inject(admission): Inject<Arc<dyn Admission>>, mut request: Reque
         Err(mut detail) => {
             detail.message = format!("{} {}: {}", request.method(), request.uri().path(), detail.message);
             Refused::from(detail).into_response()
+        }
+    }
+}
+
+async fn close_when_revoked(control: Control, client: String, Closer(closer): Closer) {
+    tokio::select! {
+        () = closer.closed() => {}
+        () = cutoff::until(&control, |state| state.security.revoked.contains_key(&client)) => {
+            // A client that revokes itself gets its answer.
+            tokio::time::sleep(Duration::from_millis(500)).await;
+            let _ = closer.try_send(());
         }
     }
 }

@@ -305,6 +305,7 @@ async fn pass(leader: &Leader, node: &NodeId, call: RawCall) -> Result<Response,
     let connecting = tokio::time::timeout(IMAGE_QUERY_TIMEOUT, leader.peers.connect(&source.address, &name)).await;
     let silent = |_| std::io::Error::new(std::io::ErrorKind::TimedOut, "timed out");
     let stream = connecting.map_err(silent).and_then(|connected| connected).map_err(|error| unreachable(&error))?;
+    let stream = super::cutoff::Cutoff::while_up(stream, &leader.control, node);
     let mut request = Request::new(Body::empty());
     let invalid = |error: axum::http::uri::InvalidUri| ErrorDetail::new(ErrorCode::Invalid, error.to_string());
     *request.uri_mut() = call.uri.parse::<Uri>().map_err(invalid)?;

@@ -11,7 +11,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
 
 use super::Peers;
-use super::guard::Caller;
+use super::cutoff::Cutoff;
+use super::guard::{Caller, Closer};
 use super::slots::{Slot, Slots};
 use crate::arrival;
 
@@ -115,8 +116,16 @@ async fn connection(stream: TcpStream, peers: &Peers, router: Router, mut slot: 
         }
     };
     let Some(Some(stream)) = slot.hold(arrival::begun(stream, CLIENT_TIMEOUT)).await else { return };
+    let (closer, mut closed) = tokio::sync::mpsc::channel(1);
+    let stream = Cutoff::new(stream, async move {
+        if closed.recv().await.is_none() {
+            std::future::pending::<()>().await;
+        }
+        "the client was revoked"
+    });
     let service = hyper::service::service_fn(move |mut request: hyper::Request<hyper::body::Incoming>| {
         request.extensions_mut().insert(caller.clone());
+        request.extensions_mut().insert(Closer(closer.clone()));
         arrival::answer(router.clone(), request, CLIENT_TIMEOUT)
     });
     let mut builder = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new()).http1_only();

@@ -20,6 +20,7 @@ use orch_core::State;
 use orch_spec::assignment::NodeId;
 use serde::Deserialize;
 
+use super::cutoff::Cutoff;
 use super::forward::Leader;
 use crate::node_name;
 use crate::refused::Refused;
@@ -102,7 +103,7 @@ async fn pass(Inject(leader): Inject<Leader>, mut request: Request, next: Next) 
             .into_response()
     };
     let stream = match leader.peers.connect(&address, &tls::node_name(&node.0)).await {
-        Ok(stream) => stream,
+        Ok(stream) => Cutoff::while_up(stream, &leader.control, &node),
         Err(error) => return unreachable(&error),
     };
     relay(stream, request).await.unwrap_or_else(|error| unreachable(&error))
