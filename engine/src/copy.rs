@@ -8,6 +8,7 @@ pub(crate) mod extract;
 pub(crate) mod layer;
 pub(crate) mod owner;
 pub(crate) mod pack;
+mod pax;
 pub(crate) mod stopped;
 pub(crate) mod tree;
 

@@ -31,7 +31,6 @@
 
 #![forbid(unsafe_code)]
 
-mod archive;
 mod assembly;
 mod blob_transfer;
 mod blobs;
@@ -81,7 +80,7 @@ pub use orch_oci::{
 };
 use orch_oci::{ImageDocument, chains};
 
-pub use archive::ArchiveError;
+pub use crate::tar_reader::ArchiveError;
 pub use assembly::{Assembly, BuiltLayer, Hold, NewLayer, chain_of};
 pub use blob_transfer::BlobTransfer;
 pub use build_cache::{CacheEntry, RecordedEntry};

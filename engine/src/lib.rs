@@ -41,6 +41,7 @@ pub mod seccomp;
 pub mod shim;
 mod sys;
 mod sys_descriptor;
+mod tar_reader;
 pub mod volume;
 
 pub use io_error::IoError;

@@ -4,6 +4,7 @@
 pub(crate) mod archive;
 mod copy_up;
 mod file_system;
+mod stamp;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -12,14 +13,16 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use nix::mount::{MntFlags, umount2};
+use orch_stamp::Stamp;
 use serde::{Deserialize, Serialize};
 
 pub use archive::{Content, Import};
 pub use file_system::FileSystem;
+pub use stamp::Removal;
 
 use crate::cgroup::unescape;
 use crate::clock::now;
-use crate::container::directory::{discard, make, remove_tree};
+use crate::container::directory::{make, remove_tree};
 use crate::copy::CopyError;
 use crate::io_error::IoError;
 use crate::lock::lock;
@@ -37,6 +40,9 @@ pub enum VolumeError {
     /// No such volume.
     #[error("no such volume: {name}")]
     NotFound { name: String },
+    /// The volume of an existing container is gone.
+    #[error("volume {name} is missing: bring its data back, or run `orch volume create {name}` for an empty one")]
+    Lost { name: String },
     /// The volume already exists.
     #[error("volume {name:?} exists already")]
     Exists { name: String },
@@ -89,9 +95,11 @@ struct Stored {
     labels: BTreeMap<String, String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     file_system: Option<FileSystem>,
-    /// The move that copied it to this host.
+    /// The move that copied it to this host, until it is used.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     copy_of: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    stamp: Option<Stamp>,
 }
 
 /// A volume.
@@ -109,8 +117,10 @@ pub struct VolumeInfo {
     pub labels: BTreeMap<String, String>,
     /// The file system that is mounted as its content while a container uses it.
     pub file_system: Option<FileSystem>,
-    /// The move that copied it to this host.
+    /// The move that copied it to this host, until it is used.
     pub copy_of: Option<String>,
+    /// Which data it has; `None` = it has had none, or takes no stamp.
+    pub stamp: Option<Stamp>,
 }
 
 /// The volumes of a data directory.
@@ -161,22 +171,22 @@ impl VolumeStore {
     ) -> Result<VolumeInfo, VolumeError> {
         check(name)?;
         let _changing = lock(&self.changing);
-        if self.root.join(name).exists() {
+        if self.inspect(name).is_ok() {
             return Err(VolumeError::Exists { name: name.to_owned() });
         }
         self.make(name, Stored { created: now(), labels, file_system, ..Stored::default() })?;
         self.inspect(name)
     }
 
-    /// The data directory of a volume, created when missing.
-    pub(crate) fn ensure(&self, name: &str, anonymous: bool) -> Result<PathBuf, VolumeError> {
+    /// Creates a volume unless it exists.
+    pub(crate) fn ensure(&self, name: &str, anonymous: bool) -> Result<(), VolumeError> {
         check(name)?;
         let _changing = lock(&self.changing);
         let data = self.root.join(name).join(DATA_DIRECTORY);
         if !self.is_mounted(name) && !data.is_dir() {
             self.make(name, Stored { created: now(), anonymous, ..Stored::default() })?;
         }
-        Ok(data)
+        Ok(())
     }
 
     fn make(&self, name: &str, stored: Stored) -> Result<(), VolumeError> {
@@ -189,6 +199,10 @@ impl VolumeStore {
             io::Write::write_all(&mut file, &serde_json::to_vec(&stored)?)?;
             file.sync_all()?;
             File::open(&new)?.sync_all()?;
+            // What is left of a volume whose `data` is gone.
+            if std::fs::remove_file(self.root.join(name).join(VOLUME_FILE)).is_ok() {
+                tracing::warn!(volume = name, "created a volume again whose files were missing");
+            }
             std::fs::rename(&new, self.root.join(name))?;
             File::open(&self.root)?.sync_all()
         };
@@ -238,7 +252,16 @@ impl VolumeStore {
             labels: stored.labels,
             file_system: stored.file_system,
             copy_of: stored.copy_of,
+            stamp: stored.stamp,
         })
+    }
+
+    /// The data directory of a volume that a container was created with.
+    pub(crate) fn data(&self, name: &str) -> Result<PathBuf, VolumeError> {
+        match self.inspect(name) {
+            Err(VolumeError::NotFound { name }) => Err(VolumeError::Lost { name }),
+            volume => Ok(volume?.data),
+        }
     }
 
     fn stored(&self, name: &str) -> Result<Stored, VolumeError> {
@@ -303,17 +326,13 @@ impl VolumeStore {
     }
 
     /// Moves a volume to the trash; returns the new path.
-    pub(crate) fn remove(&self, name: &str) -> Result<PathBuf, VolumeError> {
+    pub(crate) fn remove(&self, name: &str, why: &Removal) -> Result<PathBuf, VolumeError> {
         check(name)?;
         // Unmount first: the trash is deleted, and the files on a file server must not be.
         let _mounting = lock(&self.mounting);
         self.unmount(name)?;
         let _changing = lock(&self.changing);
-        let directory = self.root.join(name);
-        match discard(&directory, &self.trash) {
-            Err(e) if e.kind() == io::ErrorKind::NotFound => Err(VolumeError::NotFound { name: name.to_owned() }),
-            other => Ok(other.map_err(IoError::on("remove", &directory))?),
-        }
+        self.delete(&self.inspect(name)?, why, || Ok(self.root.join(name)))
     }
 
     /// Copies the image's files at `target` into an empty volume.

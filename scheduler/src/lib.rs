@@ -29,6 +29,7 @@ mod request;
 pub mod schedule;
 pub mod seal;
 pub mod server;
+mod service_name;
 mod slog_bridge;
 pub mod start;
 pub mod steward;

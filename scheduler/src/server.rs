@@ -500,7 +500,12 @@ async fn release(
 }
 
 async fn volumes(Inject(server): Injected) -> Json<Vec<VolumeView>> {
-    Json(server.control.read(|state| state.volumes.values().map(|v| view::volume(state, v)).collect()))
+    Json(server.control.read(|state| {
+        let declared = state.declared_volumes();
+        let view =
+            |one: &orch_core::Volume| VolumeView { declared: declared.contains(&one.name), ..view::volume(state, one) };
+        state.volumes.values().map(view).collect()
+    }))
 }
 
 async fn volume(Inject(server): Injected, Path(name): Path<String>) -> Reply<VolumeView> {

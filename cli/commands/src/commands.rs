@@ -122,10 +122,10 @@ fn check_dry_run(command: &Command) -> Result<(), Failure> {
         | Command::Stats(_)
         | Command::Events(_)
         | Command::Node(NodeCommand::Drain { .. })
-        | Command::Cluster(ClusterCommand::Rebalance { .. })
+        | Command::Cluster(ClusterCommand::Rebalance { .. } | ClusterCommand::Restore(_))
         | Command::Version { .. } => Ok(()),
         _ => Err(Failure::usage("this command does not support --dry-run; nothing was changed").hint(
-            "use it with up, create, down, start, stop, restart, kill, pause, unpause, rm, node drain or cluster rebalance; \
+            "use it with up, create, down, start, stop, restart, kill, pause, unpause, rm, node drain, cluster rebalance or cluster restore; \
              `orch plan` shows what `up` would change, also with `--scale`",
         )),
     }

@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 
 use crate::body::Query;
 use crate::container::request::Ulimit;
+use crate::filter::{Filters, moment};
 use crate::image::{logins_for_build, tagged};
 use crate::refusal::{Answer, Refusal};
 use crate::stream;
@@ -149,8 +150,19 @@ impl Log {
 }
 
 /// `POST /build/prune`.
-pub(crate) async fn prune(State(docker): State<Arc<Docker>>) -> Answer {
-    let request = PruneRequest { build_cache: true, ..PruneRequest::default() };
+pub(crate) async fn prune(State(docker): State<Arc<Docker>>, query: Query) -> Answer {
+    let filters = Filters::parse(query.get("filters"), &["until", "unused-for"])?;
+    let is_set = |name: &&&str| query.get(name).is_some_and(|value| !matches!(value, "" | "0"));
+    if let Some(limit) = ["keep-storage", "reserved-space", "max-used-space", "min-free-space"].iter().find(is_set) {
+        return Err(Refusal::invalid(format!("{limit} is not supported: use the filter `until`")));
+    }
+    let mut build_cache_unused = 0;
+    for text in filters.get("until").iter().chain(filters.get("unused-for")) {
+        let until = moment(text).ok_or_else(|| Refusal::invalid(format!("invalid filter 'until={text}'")))?;
+        let age = jiff::Timestamp::now().as_second() - until.as_second();
+        build_cache_unused = build_cache_unused.max(u64::try_from(age).unwrap_or(0));
+    }
+    let request = PruneRequest { build_cache: true, build_cache_unused, ..PruneRequest::default() };
     let pruned = docker.orch.call(&routes::PRUNE, [], &request).await?;
     Ok(Json(json!({ "CachesDeleted": null, "SpaceReclaimed": pruned.reclaimed })).into_response())
 }

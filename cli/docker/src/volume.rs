@@ -66,7 +66,8 @@ impl Docker {
     }
 
     async fn remove_volume(&self, name: &str) -> Answer<()> {
-        let removed = self.orch.call(&routes::REMOVE_NODE_VOLUME, [name], &()).await;
+        let query = orch_api::query::VolumeRemovalQuery { unless_kept: true, covered_by: None };
+        let removed = self.orch.call(&routes::REMOVE_NODE_VOLUME, [name], &query).await;
         removed.map_err(|error| {
             let refusal = Refusal::from(error);
             match refusal.status {

@@ -85,6 +85,7 @@ impl Agent {
             removed_logs: removed_logs::RemovedLogs::default(),
             state: Mutex::new(state),
             observing: Mutex::default(),
+            observing_volumes: Mutex::default(),
             network,
             images: Images::new(Registries::open(registries)),
             builds: Builds::default(),
@@ -93,6 +94,7 @@ impl Agent {
             version: watch::Sender::new(0),
         });
         names::attach_all(&shared);
+        crate::copies::refresh_all(&shared);
         reconcile::spawn(&shared, link);
         tokio::spawn(disk_space::watch(shared.clone()));
         build::clean(&shared);

@@ -20,7 +20,9 @@ pub(crate) fn details(shared: &Arc<Shared>, info: &ContainerInfo) -> Result<Cont
     let view = view::one(shared, info);
     let mut fields: Map<String, Value> = convert(&view)?;
     fields.remove("health");
-    let config = convert(&*info.config)?;
+    let mut config = orch_engine::config::ContainerConfig { labels: view.labels.clone(), ..(*info.config).clone() };
+    config.files.iter_mut().filter(|file| file.secret).for_each(|file| file.digest.clear());
+    let config = convert(&config)?;
     let times = shared.engine.start_times(&info.config.id).ok().flatten();
     let id = TaskId::from(info.config.labels.get(label::TASK).unwrap_or(&view.id).as_str());
     let state = shared.lock();

@@ -18,7 +18,7 @@ use network::{create_network, remove_network};
 pub(crate) use network::{lower_network, repair_networks};
 use outcome::{finish, on_container, on_task};
 use sandbox::remove_sandbox;
-use volume::{create_volume, remove_volume};
+use volume::{create_volume, has_its_data, remove_volume, stamp_volume};
 
 /// Executes an operation and stores its outcome in the state. Returns whether it has succeeded.
 pub(crate) fn execute(shared: &Arc<Shared>, operation: &Operation) -> bool {
@@ -26,9 +26,14 @@ pub(crate) fn execute(shared: &Arc<Shared>, operation: &Operation) -> bool {
         Operation::CreateNetwork(name) => create_network(shared, name),
         Operation::RemoveNetwork(name) => remove_network(shared, name),
         Operation::CreateVolume(name) => create_volume(shared, name),
+        Operation::StampVolume(name) => stamp_volume(shared, name),
         Operation::RemoveVolume(name) => remove_volume(shared, name),
         // Waits for other nodes, so it runs as an async task: see `fetch`.
         Operation::FetchImage(_) => true,
+        Operation::CreateContainer(id) | Operation::StartContainer { task: id, .. } if !has_its_data(shared, id) => {
+            finish(shared, id);
+            true
+        }
         Operation::CreateContainer(id) => on_task(shared, id, create_container),
         Operation::StartContainer { task, cause } => {
             let cause = *cause;

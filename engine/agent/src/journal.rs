@@ -38,7 +38,11 @@ struct Subject {
 
 impl Subject {
     fn of(config: &ContainerConfig) -> Self {
-        Self { name: config.name.clone(), image: config.image.clone(), labels: Arc::new(config.labels.clone()) }
+        Self {
+            name: config.name.clone(),
+            image: config.image.clone(),
+            labels: Arc::new(crate::lower::public_labels(config)),
+        }
     }
 }
 

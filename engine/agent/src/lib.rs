@@ -15,6 +15,8 @@ mod body;
 pub mod boot;
 mod build;
 mod config;
+mod copies;
+pub mod copy_reports;
 mod details;
 mod execute;
 mod facts;

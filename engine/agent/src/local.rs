@@ -408,6 +408,12 @@ async fn save(shared: &Arc<Shared>, id: &TaskId) -> Result<(), ErrorDetail> {
 
 fn ensure_volume(shared: &Arc<Shared>, name: &str) -> Result<(), ErrorDetail> {
     let volumes = shared.engine.volumes();
+    crate::copies::check_writable(shared, name).map_err(|detail| detail.with_exit_code(125))?;
+    let assignment = shared.lock().assignment.clone();
+    let lost = assignment.volumes.iter().find(|volume| volume.name == name && !volume.problem.is_empty());
+    if let Some(lost) = lost.filter(|_| !volumes.inspect(name).is_ok_and(|volume| volume.stamp.is_some())) {
+        return Err(ErrorDetail::new(ErrorCode::Conflict, lost.problem.clone()).with_exit_code(125));
+    }
     if volumes.inspect(name).is_err()
         && let Err(e) = volumes.create(name, BTreeMap::new())
         && volumes.inspect(name).is_err()

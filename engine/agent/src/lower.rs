@@ -453,6 +453,16 @@ pub fn anonymous_volume(task: &TaskAssignment, target: &str) -> String {
     hasher.finalize().iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
+/// A container's labels for answers. Earlier versions have made the hash of its service from the content of its secrets too.
+pub(crate) fn public_labels(config: &ContainerConfig) -> BTreeMap<String, String> {
+    let mut labels = config.labels.clone();
+    if config.files.iter().any(|file| file.secret && !file.digest.is_empty()) {
+        let hash = labels.get(label::HASH).cloned();
+        labels.values_mut().filter(|value| Some(&**value) == hash.as_ref()).for_each(String::clear);
+    }
+    labels
+}
+
 /// Secrets and configs of a task for the engine. They are passed again at every start, since they are only on a tmpfs.
 pub fn files(task: &TaskAssignment) -> Vec<InjectedFile> {
     // Compose's rule: without an owner in the stack file, the file belongs to the container's user.
@@ -465,7 +475,8 @@ pub fn files(task: &TaskAssignment) -> Vec<InjectedFile> {
         .map(|file| InjectedFile {
             target: file.target.clone(),
             content: file.content.0.clone(),
-            digest: file.digest.clone(),
+            // A short secret could be guessed from it.
+            digest: if file.secret { String::new() } else { file.digest.clone() },
             uid: file.uid,
             gid: file.gid,
             mode: file.mode,

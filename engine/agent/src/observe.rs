@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use orch_engine::config::ContainerId;
+use orch_engine::config::{ContainerId, MountKind};
 use orch_engine::container::Phase;
 use orch_engine::engine::{ContainerInfo, Engine};
 use orch_netd::Netd;
@@ -110,6 +110,14 @@ pub(crate) fn refresh(shared: &Arc<Shared>, container: &ContainerId) {
     }
     drop(state);
     drop(turn);
+    // A standalone container may have filled a blank volume.
+    for mount in info.iter().filter(|info| info.state.phase == Phase::Exited).flat_map(|info| &info.config.mounts) {
+        if let MountKind::Volume { name, .. } = &mount.kind
+            && shared.lock().observed.copies.get(name).is_none_or(|copy| copy.stamp().is_none())
+        {
+            crate::copies::refresh(shared, name);
+        }
+    }
     shared.touch();
 }
 

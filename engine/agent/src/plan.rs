@@ -7,8 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use orch_api::lease::Lease;
-use orch_spec::assignment::{Assignment, DesiredTask, NetworkName, TaskAssignment, TaskId, TaskNetwork};
+use orch_spec::assignment::{
+    Assignment, DesiredTask, NetworkName, TaskAssignment, TaskId, TaskNetwork, VolumeAssignment,
+};
+use orch_stamp::LocalCopy;
 
+use crate::copy_reports::Copies;
 use crate::task::{ContainerState, ObservedTask, ObservedTasks, Restart, TaskRecord, after_exit, retry};
 
 /// One operation on this host.
@@ -20,6 +24,8 @@ pub enum Operation {
     RemoveNetwork(NetworkName),
     /// Create a named volume, or check that an external one exists.
     CreateVolume(String),
+    /// Give the copy of a volume the stamp that the assignment asks for; a first one is created.
+    StampVolume(String),
     /// Delete a volume and its data.
     RemoveVolume(String),
     /// Fetch an image, given by its id, from another node.
@@ -70,7 +76,7 @@ impl Operation {
     pub(crate) fn task(&self) -> Option<&TaskId> {
         match self {
             Self::CreateNetwork(_) | Self::RemoveNetwork(_) => None,
-            Self::CreateVolume(_) | Self::RemoveVolume(_) | Self::FetchImage(_) => None,
+            Self::CreateVolume(_) | Self::StampVolume(_) | Self::RemoveVolume(_) | Self::FetchImage(_) => None,
             Self::StartContainer { task, .. } | Self::StopContainer { task, .. } => Some(task),
             Self::CreateContainer(task) | Self::PauseContainer(task) | Self::UnpauseContainer(task) => Some(task),
             Self::Connect(task, _) | Self::Disconnect(task, _) => Some(task),
@@ -82,7 +88,7 @@ impl Operation {
     pub(crate) fn created_resource(&self) -> Option<Resource> {
         match self {
             Self::CreateNetwork(name) => Some(Resource::Network(name.clone())),
-            Self::CreateVolume(name) => Some(Resource::Volume(name.clone())),
+            Self::CreateVolume(name) | Self::StampVolume(name) => Some(Resource::Volume(name.clone())),
             _ => None,
         }
     }
@@ -94,6 +100,7 @@ impl fmt::Display for Operation {
             Self::CreateNetwork(name) => write!(f, "create network {name}"),
             Self::RemoveNetwork(name) => write!(f, "remove network {name}: no longer assigned"),
             Self::CreateVolume(name) => write!(f, "create volume {name}"),
+            Self::StampVolume(name) => write!(f, "stamp volume {name}"),
             Self::RemoveVolume(name) => write!(f, "remove volume {name}"),
             Self::FetchImage(image) => write!(f, "fetch image {image}"),
             Self::CreateContainer(task) => write!(f, "create container of {task}"),
@@ -169,6 +176,8 @@ pub struct Observed {
     pub busy_networks: BTreeSet<NetworkName>,
     /// Volumes that exist.
     pub volumes: BTreeSet<String>,
+    /// Those of them that take a stamp.
+    pub copies: Copies,
     /// Volumes that are being created or removed.
     pub busy_volumes: BTreeSet<String>,
     /// Images that a task needs and this node lacks, by id.
@@ -179,6 +188,26 @@ pub struct Observed {
     pub lease: Lease,
     /// The clock by which they are measured.
     pub boot_time: u64,
+}
+
+impl Observed {
+    fn copy(&self, name: &str) -> &LocalCopy {
+        self.copies.get(name).unwrap_or(&LocalCopy::Missing)
+    }
+
+    /// The volumes on which no task may start, because their copy is not the expected one.
+    pub(crate) fn awaited_volumes<'a>(&self, assignment: &'a Assignment) -> Vec<&'a VolumeAssignment> {
+        let waits = |volume: &&VolumeAssignment| {
+            volume.data.as_ref().is_some_and(|data| !data.allows_start(self.copy(&volume.name)))
+        };
+        assignment.volumes.iter().filter(waits).collect()
+    }
+}
+
+/// The first of these volumes that a task of a stack mounts.
+pub(crate) fn awaited_by<'a>(task: &TaskAssignment, awaited: &[&'a VolumeAssignment]) -> Option<&'a VolumeAssignment> {
+    let is_mounted = |volume: &&VolumeAssignment| task.volumes.values().any(|name| *name == volume.name);
+    awaited.iter().copied().find(is_mounted).filter(|_| !task.stack.is_empty())
 }
 
 /// The operations to start now, and when to plan again without an event.
@@ -215,6 +244,13 @@ pub fn plan(assignment: &Assignment, desired: &[&TaskAssignment], observed: &Obs
             task_operation(task, seen, &by_id, observed, now, &mut out);
         }
     }
+    let awaited = observed.awaited_volumes(assignment);
+    out.operations.retain(|operation| match operation {
+        Operation::CreateContainer(id) | Operation::StartContainer { task: id, .. } => {
+            by_id.get(id).is_none_or(|task| awaited_by(task, &awaited).is_none())
+        }
+        _ => true,
+    });
     for (id, seen) in strays {
         if seen.activity.is_none() {
             removal(id, seen, &mut out);
@@ -253,10 +289,19 @@ fn networks(
 }
 
 fn volumes(assignment: &Assignment, observed: &Observed, out: &mut NodePlan) {
-    for volume in &assignment.volumes {
-        let is_missing = !observed.volumes.contains(&volume.name) && !observed.busy_volumes.contains(&volume.name);
-        if is_missing {
-            out.operations.push(Operation::CreateVolume(volume.name.clone()));
+    let is_idle = |name: &String| !observed.busy_volumes.contains(name);
+    for VolumeAssignment { name, data, .. } in assignment.volumes.iter().filter(|volume| is_idle(&volume.name)) {
+        match data {
+            Some(data) if data.take(observed.copy(name)).is_some() => {
+                out.operations.push(Operation::StampVolume(name.clone()));
+            }
+            None if !observed.volumes.contains(name) => out.operations.push(Operation::CreateVolume(name.clone())),
+            _ => {}
+        }
+    }
+    for (name, phase) in &assignment.retired_volumes {
+        if is_idle(name) && phase.retire(observed.copy(name)).is_some() && !assignment.removed_volumes.contains(name) {
+            out.operations.push(Operation::StampVolume(name.clone()));
         }
     }
     for name in &assignment.removed_volumes {
@@ -436,7 +481,8 @@ fn has_resources(task: &TaskAssignment, observed: &Observed) -> bool {
     resources(task).all(|resource| match &resource {
         Resource::Image(image) => !observed.images.contains_key(image),
         Resource::Network(name) if observed.networks.contains(name) && !observed.busy_networks.contains(name) => true,
-        Resource::Volume(name) if observed.volumes.contains(name) && !observed.busy_volumes.contains(name) => true,
+        Resource::Volume(name) if observed.busy_volumes.contains(name) => observed.failures.contains_key(&resource),
+        Resource::Volume(name) if observed.volumes.contains(name) || observed.copies.contains_key(name) => true,
         Resource::Network(_) | Resource::Volume(_) => observed.failures.contains_key(&resource),
     })
 }

@@ -1,4 +1,4 @@
-//! Reports to the control plane: statuses of tasks, removed networks and volumes, the node's facts.
+//! Reports to the control plane: statuses of tasks, copies of volumes, removed networks and volumes, the node's facts.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -23,15 +23,17 @@ pub(crate) async fn report_changes(shared: Arc<Shared>, reports: mpsc::Sender<No
         return;
     }
     loop {
-        let (changed, networks, volumes, applied) = {
-            let mut state = shared.lock();
+        let (copies, changed, networks, volumes, applied) = {
+            let state = &mut *shared.lock();
+            let copies = state.copies_reported.next(&state.assignment, &state.observed.copies);
             let changed = state.changed_statuses(now_ms());
             let applied = (state.endpoints_applied != state.endpoints_reported).then_some(state.endpoints_applied);
             state.endpoints_reported = state.endpoints_applied;
             let networks = std::mem::take(&mut state.networks_removed);
-            (changed, networks, std::mem::take(&mut state.volumes_removed), applied)
+            (copies, changed, networks, std::mem::take(&mut state.volumes_removed), applied)
         };
-        let mut batch = Vec::new();
+        // Before the statuses: a task with a container has its volumes.
+        let mut batch = Vec::from_iter(copies);
         if !changed.is_empty() {
             batch.push(NodeReport::Tasks(changed));
         }

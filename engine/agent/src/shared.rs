@@ -39,6 +39,8 @@ pub struct Shared {
     /// Held from reading a container's state in the engine until it is stored in `state`, so that an older reading never replaces a newer
     /// one.
     pub(crate) observing: Mutex<()>,
+    /// The same for volumes.
+    pub(crate) observing_volumes: Mutex<()>,
     pub(crate) network: Networking,
     pub(crate) images: Images,
     pub(crate) builds: Builds,

@@ -11,7 +11,7 @@ use orch_spec::assignment::{
 };
 
 use crate::backoff::Backoff;
-use crate::plan::{NodePlan, Observed, Operation, Resource, plan, resources};
+use crate::plan::{NodePlan, Observed, Operation, Resource, awaited_by, plan, resources};
 use crate::record::LocalTask;
 use crate::task::{Activity, ContainerState, ObservedTask, TaskError, status};
 
@@ -43,6 +43,8 @@ pub struct State {
     pub networks_removed: Vec<NetworkName>,
     /// Volumes that were removed, or could not be removed for the given reason, and that have not been reported yet.
     pub volumes_removed: Vec<(String, Option<String>)>,
+    /// Copies of volumes as last reported.
+    pub copies_reported: crate::copy_reports::Reported,
     /// Exit codes of the containers that exited last.
     pub exits: VecDeque<(ContainerId, i32)>,
     /// Exits so far, those that are no longer in `exits` included.
@@ -180,7 +182,7 @@ impl State {
             Operation::CreateNetwork(name) | Operation::RemoveNetwork(name) => {
                 self.observed.busy_networks.insert(name.clone());
             }
-            Operation::CreateVolume(name) | Operation::RemoveVolume(name) => {
+            Operation::CreateVolume(name) | Operation::StampVolume(name) | Operation::RemoveVolume(name) => {
                 self.observed.busy_volumes.insert(name.clone());
             }
             Operation::FetchImage(image) => {
@@ -238,6 +240,7 @@ impl State {
     pub fn changed_statuses(&mut self, now: u64) -> Vec<TaskStatus> {
         let mut changed = Vec::new();
         let mut present = BTreeSet::new();
+        let awaited = self.observed.awaited_volumes(&self.assignment);
         for task in &self.assignment.tasks {
             present.insert(task.id.clone());
             let mut status = status(task, self.observed.tasks.get(&task.id), now);
@@ -245,6 +248,15 @@ impl State {
                 && matches!(status.state, TaskState::Assigned | TaskState::Preparing)
             {
                 (status.state, status.note) = (TaskState::Preparing, missing.note.clone());
+            }
+            let waits = matches!(status.state, TaskState::Assigned | TaskState::Created | TaskState::Restarting);
+            let is_wanted = task.desired == DesiredTask::Running || status.state == TaskState::Assigned;
+            if let Some(volume) = awaited_by(task, &awaited).filter(|_| waits && is_wanted) {
+                let failure = self.observed.failures.get(&Resource::Volume(volume.name.clone()));
+                let why = failure.unwrap_or(&volume.problem);
+                if !why.is_empty() {
+                    (status.state, status.note) = (TaskState::Preparing, why.clone());
+                }
             }
             if self.reported.get(&task.id) != Some(&status) {
                 self.reported.insert(task.id.clone(), status.clone());

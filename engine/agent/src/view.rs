@@ -71,7 +71,7 @@ pub(crate) fn one(shared: &Arc<Shared>, info: &ContainerInfo) -> ContainerView {
         ports: status.ports,
         networks: task.map(|task| networks(task, seen)).unwrap_or_default(),
         network_errors: task.map(|task| network_errors(task, seen, &state.observed.failures)).unwrap_or_default(),
-        labels: labels.clone(),
+        labels: crate::lower::public_labels(&info.config),
         volumes: mounts(info, |kind| match kind {
             MountKind::Volume { name, .. } => Some(name.clone()),
             _ => None,

@@ -15,12 +15,12 @@ use nix::sys::stat::{
 };
 use nix::sys::time::TimeSpec;
 use nix::unistd::{Gid, Uid, UnlinkatFlags, fchown, fchownat, linkat, symlinkat, unlinkat};
-use tar::{Archive, Entry, EntryType};
 
 use super::tree::{self, kind, open_unfollowed};
-use super::{CopyError, PATH_ITSELF, inside};
+use super::{CopyError, PATH_ITSELF, inside, pax};
 use crate::root::Root;
 use crate::sys::xattr;
+use crate::tar_reader::{Archive, Entry, Extent, Kind};
 
 /// Options of extracting.
 #[derive(Debug, Clone, Copy, Default)]
@@ -44,8 +44,11 @@ pub struct CopyIn {
 /// As many links as the kernel follows (path_resolution(7)).
 const MAX_FOLLOWED_LINKS: usize = 40;
 
-/// Unit of holes in sparse files: that of the common file systems.
-const SPARSE_BLOCK_BYTES: usize = 4096;
+/// Size of the pieces in which content is copied.
+const COPY_BUFFER_BYTES: usize = 64 << 10;
+
+/// New files inherit this attribute of their directory, so it is set after them.
+const DEFAULT_ACL: &CStr = c"system.posix_acl_default";
 
 /// Marks an entry that removes a file, as in image layers.
 const WHITEOUT_PREFIX: &[u8] = b".wh.";
@@ -97,19 +100,17 @@ pub fn extract(root: &Root, directory: &str, archive: impl Read, options: &CopyI
     let mut is_first = options.follow;
     // Times of directories are set last, when nothing is written into them any more.
     let mut directories = Vec::new();
-    for entry in archive.entries().map_err(CopyError::Archive)? {
-        let mut entry = entry.map_err(CopyError::Archive)?;
-        let path = relative(&entry.path().map_err(CopyError::Archive)?)?;
+    let mut buffer = vec![0; COPY_BUFFER_BYTES];
+    while let Some(entry) = archive.next().map_err(|error| CopyError::Archive(error.into()))? {
+        let path = relative(Path::new(OsStr::from_bytes(&entry.path)))?;
         let Some(first) = path.iter().next() else {
             if options.keep_top {
-                let modified = modified(&entry);
                 let directory = root.open(base, OFlag::O_RDONLY | OFlag::O_DIRECTORY).map_err(inside("open", base))?;
-                let set = owner(root, options, &entry).map_err(Failure::Io).and_then(|(uid, gid)| {
-                    let mode = Mode::from_bits_truncate(entry.header().mode()? & 0o7777);
-                    finish(&directory, uid, gid, mode, &attributes(&mut entry)?, None)
-                });
+                let set = owner(root, options, &entry)
+                    .map_err(Failure::Io)
+                    .and_then(|(uid, gid)| finish(&directory, uid, gid, &entry));
                 set.map_err(|e| e.on(root, &directory, base))?;
-                directories.push((base.to_owned(), modified));
+                directories.push((base.to_owned(), modified(&entry), default_acl(&entry)));
             }
             continue;
         };
@@ -129,16 +130,19 @@ pub fn extract(root: &Root, directory: &str, archive: impl Read, options: &CopyI
         }
         let parent = make_directory(root, parent)?;
         let name = CString::new(name.as_bytes()).map_err(|_| CopyError::Outside(path.clone()))?;
-        let modified = modified(&entry);
         let place = Place { root, places: &places, parent: &parent, name: &name, options };
-        place.put(&mut entry, modified).map_err(|e| e.on(root, &parent, &target))?;
-        if entry.header().entry_type() == EntryType::Directory {
-            directories.push((target, modified));
+        let fill = |file: &File| copy_content(&mut archive, &entry, file, &mut buffer);
+        place.put(&entry, fill).map_err(|e| e.on(root, &parent, &target))?;
+        if entry.kind == Kind::Directory {
+            directories.push((target, modified(&entry), default_acl(&entry)));
         }
     }
-    for (path, modified) in directories.into_iter().rev() {
+    for (path, modified, acl) in directories.into_iter().rev() {
         // Only its time is missing; the directory may have been removed meanwhile.
         if let Ok(directory) = root.open(&path, OFlag::O_RDONLY | OFlag::O_DIRECTORY) {
+            if let Some(acl) = acl {
+                set_attribute(&directory, DEFAULT_ACL, &acl).map_err(inside("set the default ACL of", &path))?;
+            }
             let _ = futimens(directory.as_fd(), &TimeSpec::UTIME_NOW, &modified);
         }
     }
@@ -222,8 +226,12 @@ impl Failure {
     }
 }
 
-fn modified(entry: &Entry<'_, impl Read>) -> TimeSpec {
-    TimeSpec::new(i64::try_from(entry.header().mtime().unwrap_or(0)).unwrap_or(0), 0)
+fn modified(entry: &Entry) -> TimeSpec {
+    TimeSpec::new(entry.mtime.0, entry.mtime.1.into())
+}
+
+fn default_acl(entry: &Entry) -> Option<Vec<u8>> {
+    entry.xattrs.iter().find(|(name, _)| name == DEFAULT_ACL.to_bytes()).map(|(_, value)| value.clone())
 }
 
 impl From<io::Error> for Failure {
@@ -248,16 +256,12 @@ struct Place<'a> {
 }
 
 impl Place<'_> {
-    fn put(&self, entry: &mut Entry<'_, impl Read>, modified: TimeSpec) -> Result<(), Failure> {
-        let kind = entry.header().entry_type();
-        if matches!(kind, EntryType::XGlobalHeader) {
-            return Ok(());
-        }
+    fn put(&self, entry: &Entry, fill: impl FnOnce(&File) -> Result<(), Failure>) -> Result<(), Failure> {
+        let (kind, modified) = (entry.kind, modified(entry));
         let (uid, gid) =
             if self.options.update { self.present_owner()? } else { owner(self.root, self.options, entry)? };
-        let mode = Mode::from_bits_truncate(entry.header().mode()? & 0o7777);
-        let attributes = attributes(entry)?;
-        if kind == EntryType::Directory {
+        let mode = Mode::from_bits_truncate(entry.mode);
+        if kind == Kind::Directory {
             self.clear_destination(true)?;
             match mkdirat(self.parent, self.name.as_c_str(), Mode::S_IRWXU) {
                 Ok(()) | Err(Errno::EEXIST) => {}
@@ -267,42 +271,36 @@ impl Place<'_> {
             let made = openat(self.parent, self.name.as_c_str(), flags, Mode::empty());
             // An existing link to a directory stays.
             let Ok(made) = made else { return Ok(()) };
-            return finish(&made, uid, gid, mode, &attributes, None);
+            return finish(&made, uid, gid, entry);
         }
-        if matches!(kind, EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse) {
-            let finish = |file: &OwnedFd| finish(file, uid, gid, mode, &attributes, Some(modified));
-            return if self.options.update { self.replace_file(entry, finish) } else { self.new_file(entry, finish) };
+        if kind == Kind::File {
+            let write = |file: File| fill(&file).and_then(|()| finish(&file.into(), uid, gid, entry));
+            return if self.options.update { self.replace_file(write) } else { self.new_file(write) };
         }
         self.clear_destination(false)?;
         match kind {
-            EntryType::Symlink => {
-                let target = entry.link_name_bytes().ok_or(Errno::EINVAL)?;
-                symlinkat(OsStr::from_bytes(&target), self.parent, self.name.as_c_str())?;
+            Kind::Symlink => {
+                symlinkat(OsStr::from_bytes(&entry.link), self.parent, self.name.as_c_str())?;
                 fchownat(self.parent, self.name.as_c_str(), Some(uid), Some(gid), AtFlags::AT_SYMLINK_NOFOLLOW)?;
                 utimensat(self.parent, self.name.as_c_str(), &modified, &modified, UtimensatFlags::NoFollowSymlink)?;
                 Ok(())
             }
-            EntryType::Link => {
-                let link = entry.link_name()?.ok_or(Errno::EINVAL)?;
-                let first = self.places.find(&relative(&link).map_err(Failure::Entry)?);
+            Kind::HardLink => {
+                let link = Path::new(OsStr::from_bytes(&entry.link));
+                let first = self.places.find(&relative(link).map_err(Failure::Entry)?);
                 let directory = first.parent().unwrap_or(Path::new("/"));
                 let directory = self.root.open(directory, OFlag::O_PATH | OFlag::O_DIRECTORY)?;
                 let first = first.file_name().ok_or(Errno::EINVAL)?;
                 linkat(&directory, first, self.parent, self.name.as_c_str(), AtFlags::empty())?;
                 Ok(())
             }
-            EntryType::Fifo | EntryType::Char | EntryType::Block => {
+            Kind::Fifo | Kind::CharDevice | Kind::BlockDevice => {
                 let node = match kind {
-                    EntryType::Fifo => SFlag::S_IFIFO,
-                    EntryType::Block => SFlag::S_IFBLK,
+                    Kind::Fifo => SFlag::S_IFIFO,
+                    Kind::BlockDevice => SFlag::S_IFBLK,
                     _ => SFlag::S_IFCHR,
                 };
-                let number = |number: io::Result<Option<u32>>| number.map(|number| u64::from(number.unwrap_or(0)));
-                let device = match kind {
-                    // GNU tar leaves the numbers of a pipe empty.
-                    EntryType::Fifo => 0,
-                    _ => makedev(number(entry.header().device_major())?, number(entry.header().device_minor())?),
-                };
+                let device = makedev(entry.device.0, entry.device.1);
                 mknodat(self.parent, self.name.as_c_str(), node, mode, device)?;
                 fchownat(self.parent, self.name.as_c_str(), Some(uid), Some(gid), AtFlags::AT_SYMLINK_NOFOLLOW)?;
                 // Through a descriptor: a process of the container may have put a link there meanwhile. The umask has limited the mode.
@@ -312,30 +310,21 @@ impl Place<'_> {
                 utimensat(self.parent, self.name.as_c_str(), &modified, &modified, UtimensatFlags::NoFollowSymlink)?;
                 Ok(())
             }
-            // Entry types that only tar uses.
-            _ => Ok(()),
+            Kind::File | Kind::Directory => unreachable!("both have returned above"),
         }
     }
 
-    fn new_file(
-        &self,
-        entry: &mut Entry<'_, impl Read>,
-        finish: impl Fn(&OwnedFd) -> Result<(), Failure>,
-    ) -> Result<(), Failure> {
+    fn new_file(&self, write: impl FnOnce(File) -> Result<(), Failure>) -> Result<(), Failure> {
         self.clear_destination(false)?;
-        self.write_file(self.name, entry, finish)
+        self.write_file(self.name, write)
     }
 
     /// Replaces a file at once: a program that reads it finds the old or the new one, never none or a part.
-    fn replace_file(
-        &self,
-        entry: &mut Entry<'_, impl Read>,
-        finish: impl Fn(&OwnedFd) -> Result<(), Failure>,
-    ) -> Result<(), Failure> {
+    fn replace_file(&self, write: impl FnOnce(File) -> Result<(), Failure>) -> Result<(), Failure> {
         static NEXT: AtomicU64 = AtomicU64::new(0);
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
         let new = CString::new(format!(".orch-new-{}-{number}", std::process::id())).map_err(io::Error::from)?;
-        let replaced = self.write_file(&new, entry, finish).and_then(|()| {
+        let replaced = self.write_file(&new, write).and_then(|()| {
             if matches!(open_unfollowed(self.parent, self.name), Ok((_, stat)) if kind(&stat) == SFlag::S_IFDIR) {
                 self.clear_destination(false)?;
             }
@@ -347,20 +336,9 @@ impl Place<'_> {
         replaced
     }
 
-    fn write_file(
-        &self,
-        name: &CStr,
-        entry: &mut Entry<'_, impl Read>,
-        finish: impl Fn(&OwnedFd) -> Result<(), Failure>,
-    ) -> Result<(), Failure> {
+    fn write_file(&self, name: &CStr, write: impl FnOnce(File) -> Result<(), Failure>) -> Result<(), Failure> {
         let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
-        let file = openat(self.parent, name, flags, Mode::S_IRUSR | Mode::S_IWUSR)?;
-        let copied = if entry.header().entry_type() == EntryType::GNUSparse { copy_sparse } else { copy_dense };
-        copied(entry, &File::from(file.try_clone()?)).map_err(|e| {
-            // Write errors belong to the container, read errors to the archive; only the former have an OS error code.
-            if e.raw_os_error().is_some() { Failure::Io(e) } else { Failure::Entry(CopyError::Archive(e)) }
-        })?;
-        finish(&file)
+        write(openat(self.parent, name, flags, Mode::S_IRUSR | Mode::S_IWUSR)?.into())
     }
 
     /// The owner of what exists at the destination, else that of its directory.
@@ -400,42 +378,34 @@ impl Place<'_> {
     }
 }
 
-fn copy_dense(from: &mut dyn Read, mut to: &File) -> io::Result<()> {
-    io::copy(from, &mut to).map(drop)
-}
-
-/// Leaves holes where a block has only zeros.
-fn copy_sparse(from: &mut dyn Read, mut to: &File) -> io::Result<()> {
-    let mut block = vec![0; SPARSE_BLOCK_BYTES];
-    let mut length = 0;
-    loop {
-        let count = read_block(from, &mut block)?;
-        length += count as u64;
-        if count == 0 {
-            return to.set_len(length);
+/// Writes the stored parts of a file; between them it has holes.
+fn copy_content(
+    archive: &mut Archive<impl Read>,
+    entry: &Entry,
+    mut file: &File,
+    buffer: &mut [u8],
+) -> Result<(), Failure> {
+    let whole = [Extent { offset: 0, length: entry.size }];
+    for extent in entry.sparse.as_deref().unwrap_or(&whole) {
+        if extent.offset > 0 {
+            file.seek(io::SeekFrom::Start(extent.offset))?;
         }
-        if block[..count].iter().all(|byte| *byte == 0) {
-            to.seek(io::SeekFrom::Start(length))?;
-        } else {
-            to.write_all(&block[..count])?;
-        }
-    }
-}
-
-fn read_block(from: &mut dyn Read, block: &mut [u8]) -> io::Result<usize> {
-    let mut filled = 0;
-    while filled < block.len() {
-        match from.read(&mut block[filled..]) {
-            Ok(0) => break,
-            Ok(count) => filled += count,
-            Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
-            Err(e) => return Err(e),
+        let mut left = extent.length;
+        while left > 0 {
+            let most = buffer.len().min(usize::try_from(left).unwrap_or(usize::MAX));
+            let count = archive.read_data(&mut buffer[..most]);
+            let count = count.map_err(|error| Failure::Entry(CopyError::Archive(error.into())))?;
+            file.write_all(&buffer[..count])?;
+            left -= count as u64;
         }
     }
-    Ok(filled)
+    if entry.sparse.is_some() {
+        file.set_len(entry.size)?;
+    }
+    Ok(())
 }
 
-fn owner(root: &Root, options: &CopyIn, entry: &Entry<'_, impl Read>) -> io::Result<(Uid, Gid)> {
+fn owner(root: &Root, options: &CopyIn, entry: &Entry) -> io::Result<(Uid, Gid)> {
     if let Some((uid, gid)) = options.owner {
         return Ok((Uid::from_raw(uid), Gid::from_raw(gid)));
     }
@@ -445,47 +415,31 @@ fn owner(root: &Root, options: &CopyIn, entry: &Entry<'_, impl Read>) -> io::Res
     }
     // The highest id means "unchanged" to the kernel.
     let number = |number: u64| {
-        let number = u32::try_from(number).ok().filter(|n| *n <= i32::MAX as u32);
+        let number = u32::try_from(number).ok().filter(|n| *n < u32::MAX);
         number.and_then(|n| root.ids().map_or(Some(n), |ids| ids.outside(n))).ok_or(io::ErrorKind::InvalidData)
     };
-    Ok((Uid::from_raw(number(entry.header().uid()?)?), Gid::from_raw(number(entry.header().gid()?)?)))
+    Ok((Uid::from_raw(number(entry.uid)?), Gid::from_raw(number(entry.gid)?)))
 }
 
-/// Extended attributes of an entry, in the format of GNU tar and Docker.
-fn attributes(entry: &mut Entry<'_, impl Read>) -> io::Result<Vec<(CString, Vec<u8>)>> {
-    let mut found = Vec::new();
-    if let Some(extensions) = entry.pax_extensions()? {
-        for extension in extensions {
-            let extension = extension?;
-            if let Some(name) = extension.key().ok().and_then(|key| key.strip_prefix("SCHILY.xattr."))
-                && let Ok(name) = CString::new(name)
-            {
-                found.push((name, extension.value_bytes().to_vec()));
-            }
-        }
-    }
-    Ok(found)
-}
-
-fn finish(
-    file: &OwnedFd,
-    uid: Uid,
-    gid: Gid,
-    mode: Mode,
-    attributes: &[(CString, Vec<u8>)],
-    modified: Option<TimeSpec>,
-) -> Result<(), Failure> {
+/// Sets the owner and the attributes; the time and the default ACL of a directory are set after its content.
+fn finish(file: &OwnedFd, uid: Uid, gid: Gid, entry: &Entry) -> Result<(), Failure> {
     fchown(file, Some(uid), Some(gid))?;
-    for (name, value) in attributes {
-        match xattr::set(file, name, value) {
-            // Overlayfs refuses its own names, and the file system may refuse others: ignored, as with Docker.
-            Err(e) if matches!(e.raw_os_error(), Some(libc::ENOTSUP | libc::EPERM)) => {}
-            other => other?,
+    for (name, value) in entry.xattrs.iter().filter(|(name, _)| name != DEFAULT_ACL.to_bytes()) {
+        if let Ok(name) = CString::new(pax::attribute_name(name)) {
+            set_attribute(file, &name, value)?;
         }
     }
-    fchmod(file.as_fd(), mode)?;
-    if let Some(modified) = modified {
-        futimens(file.as_fd(), &TimeSpec::UTIME_NOW, &modified)?;
+    fchmod(file.as_fd(), Mode::from_bits_truncate(entry.mode))?;
+    if entry.kind == Kind::File {
+        futimens(file.as_fd(), &TimeSpec::UTIME_NOW, &modified(entry))?;
     }
     Ok(())
+}
+
+fn set_attribute(file: &OwnedFd, name: &CStr, value: &[u8]) -> io::Result<()> {
+    match xattr::set(file, name, value) {
+        // Overlayfs refuses its own names, and the file system may refuse others: ignored, as with Docker.
+        Err(e) if matches!(e.raw_os_error(), Some(libc::ENOTSUP | libc::EPERM)) => Ok(()),
+        other => other,
+    }
 }

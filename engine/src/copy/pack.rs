@@ -1,11 +1,11 @@
 //! Packs files of a container into a tar stream.
 
 use std::collections::BTreeMap;
-use std::ffi::{CStr, OsStr, OsString};
+use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::os::fd::OwnedFd;
-use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use nix::fcntl::{OFlag, readlinkat};
@@ -14,13 +14,16 @@ use nix::sys::statfs::{CGROUP_SUPER_MAGIC, CGROUP2_SUPER_MAGIC, PROC_SUPER_MAGIC
 use tar::{Builder, EntryType, Header};
 
 use super::tree::{is_whiteout, kind, names, open_unfollowed, reopen, set_device};
-use super::{CopyError, PATH_ITSELF, inside};
+use super::{CopyError, PATH_ITSELF, inside, pax};
 use crate::ids::IdRange;
 use crate::root::Root;
 use crate::sys::xattr;
 
 /// Deeper trees are refused: each level holds a descriptor open.
 const MAX_ARCHIVE_DEPTH: usize = 256;
+
+/// Longest path in the archive of a volume, bytes: the kernel opens no longer one when it is unpacked.
+const MAX_VOLUME_PATH_BYTES: usize = 4000;
 
 /// The id that the kernel shows for an unmapped owner.
 const UNMAPPED_ID: u32 = 65534;
@@ -84,7 +87,7 @@ pub(crate) fn pack_content(top: OwnedFd, ids: Option<IdRange>, to: impl Write) -
 
 /// Writes the content of a volume. Sparse files keep their holes.
 pub(crate) fn pack_volume(top: OwnedFd, to: impl Write) -> Result<(), CopyError> {
-    pack_named(top, Path::new("."), None, Form::Sparse, to)
+    pack_named(top, Path::new("."), None, Form::Volume, to)
 }
 
 fn pack_named(top: OwnedFd, name: &Path, ids: Option<IdRange>, form: Form, to: impl Write) -> Result<(), CopyError> {
@@ -108,8 +111,8 @@ pub(super) enum Form {
     Plain,
     /// The content of a directory: all names begin with `./`, where clients insert another name.
     Content,
-    /// Sparse files keep their holes.
-    Sparse,
+    /// A volume: sparse files keep their holes, and times their fractions.
+    Volume,
     /// An image layer: overlayfs's marks become whiteouts.
     Layer,
 }
@@ -151,7 +154,8 @@ impl<W: Write> Packer<W> {
 
     /// Appends a link, like [`Self::append`].
     fn append_link(&mut self, header: &mut Header, path: &Path, target: &Path) -> io::Result<()> {
-        if self.form != Form::Content {
+        // The library would simplify the target of a symbolic link.
+        if self.form != Form::Content && header.entry_type() == EntryType::Link {
             return self.builder.append_link(header, path, target);
         }
         let target = target.as_os_str().as_bytes();
@@ -183,7 +187,7 @@ impl<W: Write> Packer<W> {
 
     fn entry(&mut self, found: &OwnedFd, stat: &FileStat, path: &Path, depth: usize) -> Result<(), CopyError> {
         let failed = |source: io::Error| CopyError::Inside { doing: "copy", path: path.to_owned(), source };
-        if depth > MAX_ARCHIVE_DEPTH {
+        if depth > MAX_ARCHIVE_DEPTH || self.form == Form::Volume && path.as_os_str().len() > MAX_VOLUME_PATH_BYTES {
             return Err(failed(nix::errno::Errno::ENAMETOOLONG.into()));
         }
         let mut header = header(stat, self.ids);
@@ -191,6 +195,9 @@ impl<W: Write> Packer<W> {
         if self.form == Form::Layer && is_whiteout(stat) {
             let directory = path.parent().unwrap_or(Path::new(""));
             return self.whiteout(directory, path.file_name().unwrap_or_default()).map_err(failed);
+        }
+        if kind == SFlag::S_IFSOCK {
+            return Ok(());
         }
         if kind != SFlag::S_IFDIR && stat.st_nlink > 1 {
             if let Some(first) = self.links.get(&(stat.st_dev, stat.st_ino)).cloned() {
@@ -204,7 +211,7 @@ impl<W: Write> Packer<W> {
             SFlag::S_IFDIR => {
                 header.set_entry_type(EntryType::Directory);
                 let directory = reopen(found).map_err(failed)?;
-                self.attributes(&directory).map_err(failed)?;
+                self.extensions(Some(&directory), stat).map_err(failed)?;
                 self.append(&mut header, &path.join(""), io::empty()).map_err(failed)?;
                 if self.form == Form::Layer && is_opaque(&directory).map_err(failed)? {
                     self.whiteout(path, OsStr::new(OPAQUE)).map_err(failed)?;
@@ -219,9 +226,9 @@ impl<W: Write> Packer<W> {
                 let size = u64::try_from(stat.st_size).unwrap_or(0);
                 header.set_size(size);
                 let file = reopen(found).map_err(failed)?;
-                self.attributes(&file).map_err(failed)?;
+                self.extensions(Some(&file), stat).map_err(failed)?;
                 // stat(2) counts blocks of 512 bytes.
-                if self.form == Form::Sparse && u64::try_from(stat.st_blocks).unwrap_or(0) * 512 < size {
+                if self.form == Form::Volume && u64::try_from(stat.st_blocks).unwrap_or(0) * 512 < size {
                     return self.builder.append_file(path, &mut File::from(file)).map_err(failed);
                 }
                 // A file that grows or shrinks meanwhile keeps its initial size: anything else breaks the archive.
@@ -231,11 +238,12 @@ impl<W: Write> Packer<W> {
             SFlag::S_IFLNK => {
                 header.set_entry_type(EntryType::Symlink);
                 let target = readlinkat(found, c"").map_err(io::Error::from).map_err(failed)?;
+                self.extensions(None, stat).map_err(failed)?;
                 self.append_link(&mut header, path, Path::new(&target)).map_err(failed)
             }
-            SFlag::S_IFSOCK => Ok(()),
             _ => {
                 set_device(&mut header, stat).map_err(failed)?;
+                self.extensions(None, stat).map_err(failed)?;
                 self.append(&mut header, path, io::empty()).map_err(failed)
             }
         }
@@ -254,31 +262,27 @@ impl<W: Write> Packer<W> {
         Ok(())
     }
 
-    /// Extended attributes as GNU tar and Docker write them.
-    fn attributes(&mut self, file: &OwnedFd) -> io::Result<()> {
-        let mut found = Vec::new();
-        for name in xattr::list(file)? {
-            if self.form == Form::Layer && name.to_bytes().starts_with(OVERLAY_ATTRIBUTES) {
-                continue;
-            }
-            if let Some(value) = xattr::get(file, &name)? {
-                found.push((format!("SCHILY.xattr.{}", lossless(&name)), value));
+    /// What the header of the next entry cannot hold.
+    fn extensions(&mut self, file: Option<&OwnedFd>, stat: &FileStat) -> io::Result<()> {
+        let mut records = pax::Records::default();
+        if self.form == Form::Volume {
+            records.add_time(stat.st_mtime, stat.st_mtime_nsec);
+        }
+        if let Some(file) = file {
+            for name in xattr::list(file)? {
+                let is_overlays = self.form == Form::Layer && name.to_bytes().starts_with(OVERLAY_ATTRIBUTES);
+                if let Some(value) = xattr::get(file, &name)?.filter(|_| !is_overlays) {
+                    records.add_attribute(name.to_bytes(), &value);
+                }
             }
         }
-        if found.is_empty() {
-            return Ok(());
-        }
-        self.builder.append_pax_extensions(found.iter().map(|(name, value)| (name.as_str(), value.as_slice())))
+        records.append_to(&mut self.builder)
     }
 }
 
 /// Whether overlayfs hides the directories below this one.
 fn is_opaque(directory: &OwnedFd) -> io::Result<bool> {
     Ok(xattr::get(directory, c"trusted.overlay.opaque")?.is_some_and(|value| value == b"y"))
-}
-
-fn lossless(name: &CStr) -> String {
-    OsString::from_vec(name.to_bytes().to_vec()).to_string_lossy().into_owned()
 }
 
 fn header(stat: &FileStat, ids: Option<IdRange>) -> Header {

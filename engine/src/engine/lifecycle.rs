@@ -251,6 +251,9 @@ impl Inner {
         for mount in &config.mounts {
             if let MountKind::Volume { name, .. } = &mount.kind {
                 self.volumes.ensure(name, is_anonymous(name))?;
+                if !mount.read_only {
+                    self.volumes.note_writer(name)?;
+                }
             }
         }
         if !config.files.is_empty() {
@@ -571,7 +574,7 @@ impl Inner {
             if let MountKind::Volume { name, .. } = &mount.kind
                 && self.volumes.is_anonymous(name)
                 && self.volume_users(name).is_empty()
-                && let Err(error) = self.discard_volume(name)
+                && let Err(error) = self.discard_volume(name, &crate::volume::Removal::Requested)
             {
                 tracing::warn!(
                     volume = name,

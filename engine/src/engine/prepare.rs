@@ -82,7 +82,7 @@ impl Inner {
         for mount in &config.mounts {
             match &mount.kind {
                 MountKind::Volume { name, nocopy, subpath } => {
-                    let data = self.volumes.ensure(name, false)?;
+                    let data = self.volumes.data(name)?;
                     self.volumes.mount(name)?;
                     if !nocopy && subpath.is_empty() {
                         self.volumes.copy_up(name, &layers, &mount.target)?;

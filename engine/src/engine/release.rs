@@ -14,17 +14,17 @@ impl Engine {
 
 impl Inner {
     pub(crate) fn release_volumes(&self) {
-        self.volumes.unmount_unused(|name| self.needs_volume(name));
+        self.volumes.unmount_unused(|name| self.active_user(name).is_some());
     }
 
-    /// Whether a container that mounts this volume runs, or is being started.
-    fn needs_volume(&self, name: &str) -> bool {
-        self.all().iter().any(|container| {
+    /// The name of a container that mounts this volume and runs, or is being started.
+    pub(super) fn active_user(&self, name: &str) -> Option<String> {
+        self.all().iter().find_map(|container| {
             let config = container.config();
             let mounts =
                 config.mounts.iter().any(|it| matches!(&it.kind, MountKind::Volume { name: its, .. } if its == name));
             let busy = || matches!(container.operation.try_lock(), Err(TryLockError::WouldBlock));
-            mounts && (busy() || container.state().phase.is_alive())
+            (mounts && (busy() || container.state().phase.is_alive())).then(|| config.name.clone())
         })
     }
 }

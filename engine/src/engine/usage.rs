@@ -6,7 +6,7 @@ use std::path::Path;
 use super::{ContainerInfo, Engine, EngineError, Inner};
 use crate::config::{ContainerId, MountKind};
 use crate::image::{self, Digest};
-use crate::volume::{self, VolumeInfo};
+use crate::volume::{self, Removal, VolumeInfo};
 
 /// Bytes of one container.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -66,19 +66,23 @@ impl Engine {
         Ok(self.images().remove(reference, &self.used_images(), force)?)
     }
 
-    /// Removes images that no container uses and that the filter matches.
+    /// Removes images that no container uses, that are not `needed`, and that the filter matches.
     ///
     /// # Errors
     /// Those of [`crate::image::ImageStore::prune`].
-    pub fn prune_images(&self, filter: &image::PruneFilter) -> Result<image::Pruned, EngineError> {
-        Ok(self.images().prune_matching(&self.used_images(), filter)?)
+    pub fn prune_images(
+        &self,
+        filter: &image::PruneFilter,
+        needed: &BTreeSet<Digest>,
+    ) -> Result<image::Pruned, EngineError> {
+        Ok(self.images().prune_matching(&(&self.used_images() | needed), filter)?)
     }
 
     /// Removes a volume and its content.
     ///
     /// # Errors
-    /// `Conflict` while a container, running or not, mounts it.
-    pub fn remove_volume(&self, name: &str) -> Result<(), EngineError> {
+    /// `Conflict` while a container, running or not, mounts it; `HasFiles` when the reason does not hold.
+    pub fn remove_volume(&self, name: &str, why: &Removal) -> Result<(), EngineError> {
         let users = self.inner.volume_users(name);
         if let Some(user) = users.first() {
             let others = if users.len() > 1 { format!(" and {} more", users.len() - 1) } else { String::new() };
@@ -87,7 +91,7 @@ impl Engine {
                 "volume {name:?} is in use by container {user}{others}: `orch container rm -f {user}` removes it"
             )));
         }
-        self.inner.discard_volume(name)
+        self.inner.discard_volume(name, why)
     }
 
     /// The containers that mount a volume.
@@ -104,7 +108,7 @@ impl Engine {
         for volume in self.volumes().list()? {
             if (all || volume.anonymous) && self.inner.volume_users(&volume.name).is_empty() {
                 let bytes = volume_bytes(&volume);
-                self.inner.discard_volume(&volume.name)?;
+                self.inner.discard_volume(&volume.name, &Removal::Requested)?;
                 pruned.bytes += bytes;
                 pruned.volumes.push(volume.name);
             }
@@ -138,8 +142,8 @@ impl Engine {
 
 impl Inner {
     /// Moves a volume into the trash.
-    pub(super) fn discard_volume(&self, name: &str) -> Result<(), EngineError> {
-        let discarded = self.volumes.remove(name).map_err(|error| match error {
+    pub(super) fn discard_volume(&self, name: &str, why: &Removal) -> Result<(), EngineError> {
+        let discarded = self.volumes.remove(name, why).map_err(|error| match error {
             volume::VolumeError::NotFound { name } => EngineError::NotFound { kind: "volume", name },
             other => other.into(),
         })?;

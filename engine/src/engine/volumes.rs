@@ -46,9 +46,9 @@ impl Engine {
     /// former files.
     ///
     /// # Errors
-    /// When a container uses the volume, it has files and `options` do not allow to replace them, or the archive cannot be unpacked.
+    /// When a running container uses the volume, it has files and `options` do not allow to replace them, or the archive cannot be unpacked.
     pub fn import_volume(&self, name: &str, archive: impl Read, options: &Import) -> Result<(), EngineError> {
-        let user = || self.inner.volume_users(name).first().map(|user| user.config.name.clone());
+        let user = || self.inner.active_user(name);
         if let Some(former) = self.inner.volumes.import(name, archive, options, user)? {
             // Deleted at the next start if the thread has ended.
             let _ = self.inner.trash.send(former);

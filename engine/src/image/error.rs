@@ -5,8 +5,8 @@ use std::io;
 use orch_oci::{Digest, Platform, ReferenceError};
 
 use super::MAX_BLOBS;
-use super::archive::ArchiveError;
 use super::unpack::UnpackError;
+use crate::tar_reader::ArchiveError;
 
 /// An image operation failed.
 #[derive(Debug, thiserror::Error)]

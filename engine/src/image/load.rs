@@ -11,7 +11,6 @@ use orch_oci::{
     ArchivedImage, Compression, Descriptor, Digest, ImageDocument, Index, Manifest, Platform, chains, media, peek,
 };
 
-use super::archive::{Archive, Entry, Kind};
 use super::blobs::FreshBlob;
 use super::commit::{Draft, NewImage};
 use super::error::{ImageError, LoadError, store};
@@ -19,6 +18,7 @@ use super::import::{config_descriptor, layer_descriptor, manifest_of};
 use super::offer::check_layers;
 use super::stream::{inflate, inflate_layer};
 use super::{ImageStore, MAX_DOCUMENT_BYTES, Reference};
+use crate::tar_reader::{Archive, Entry, Kind};
 
 /// Maximum number of members. Docker writes a handful for each layer, and an image has at most 500 layers.
 const MAX_MEMBERS: usize = 20_000;

@@ -85,7 +85,19 @@ impl ImageStore {
         let named = named.filter(|canonical| record.names.contains_key(canonical));
         let in_use = used.contains(&id);
         let mut removed = Removed::default();
+        let pinned = Reference::parse(reference)
+            .ok()
+            .filter(|name| name.digest().is_some() && Digest::parse(reference).is_err());
+        let is_other = |known: &String| {
+            let known = Reference::parse(known).ok().map(|known| (known.repository(), known.digest()));
+            known != pinned.as_ref().map(|pinned| (pinned.repository(), pinned.digest()))
+        };
         match named {
+            // `NAME@DIGEST` is one reference among the others.
+            None if pinned.is_some() && (!record.names.is_empty() || record.digests.iter().any(is_other)) => {
+                record.digests.retain(is_other);
+                removed.untagged.push(reference.to_owned());
+            }
             Some(canonical) if record.names.len() > 1 => {
                 removed.untagged.extend(record.remove_name(&canonical));
             }
@@ -107,6 +119,11 @@ impl ImageStore {
             removed.bytes = self.sweep(&mut state)?;
         }
         Ok(removed)
+    }
+
+    /// The id of the image with this name.
+    pub fn id_of(&self, reference: &str) -> Option<Digest> {
+        find(&self.state().refs, reference).ok()
     }
 
     /// Removes images that no container uses: those without a name, or all.

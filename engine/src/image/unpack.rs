@@ -32,10 +32,10 @@ use nix::sys::stat::{
 use nix::sys::time::TimeSpec;
 use nix::unistd::{fchownat, linkat, symlinkat};
 
-use super::archive::{Archive, Entry, Kind};
 use super::disk::Disk;
 use crate::copy::tree::remove;
 use crate::sys::xattr;
+use crate::tar_reader::{Archive, Entry, Kind};
 pub use error::UnpackError;
 use error::{failed, kernel, refused, shown};
 use metadata::{DEFAULT_ACL, gid, set_metadata, set_owner_and_time, set_xattr, time, uid};

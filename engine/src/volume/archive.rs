@@ -10,31 +10,45 @@ use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
+use orch_stamp::{Phase, Proof};
 use sha2::{Digest as _, Sha256};
-use tar::Archive;
 
-use super::{DATA_DIRECTORY, Stored, VOLUME_FILE, VolumeError, VolumeStore, check};
+use super::stamp::new_stamp;
+use super::{DATA_DIRECTORY, Removal, Stored, VOLUME_FILE, VolumeError, VolumeInfo, VolumeStore, check};
 use crate::clock::now;
-use crate::container::directory::{discard, make, remove_tree};
+use crate::container::directory::{make, remove_tree};
 use crate::copy::{CopyError, CopyIn, extract, pack};
 use crate::io_error::IoError;
 use crate::lock::lock;
 use crate::root::Root;
+use crate::tar_reader::{Archive, Extent, Kind};
 
 /// Prefix of volumes that are being unpacked; those left by a crash are removed at the next start.
 pub(super) const UNPACKED_VOLUME_PREFIX: &str = ".import-";
 /// Attributes that the kernel of the host gives to a file, not its user.
-const HOST_ATTRIBUTE: &str = "SCHILY.xattr.security.selinux";
+const HOST_ATTRIBUTE: &[u8] = b"security.selinux";
 
 /// How an archive becomes the content of a volume.
 #[derive(Debug, Clone, Default)]
 pub struct Import {
     /// Replace the files of an existing volume; otherwise it must be empty.
     pub replace: bool,
-    /// Names the copy of a move. A copy of the same move is always replaced.
+    /// Names the copy of a move. An unused copy of the same move is always replaced.
     pub copy_of: Option<String>,
+    /// The live copy that a move has packed.
+    pub source: Option<Proof>,
     /// Labels, if the volume is new.
     pub labels: BTreeMap<String, String>,
+}
+
+impl Import {
+    fn removal(&self) -> Removal {
+        match &self.source {
+            _ if self.replace => Removal::Requested,
+            Some(proof) => Removal::Covered(proof.clone()),
+            None => Removal::Unused(self.copy_of.clone()),
+        }
+    }
 }
 
 /// What the content of a volume amounts to.
@@ -75,8 +89,17 @@ impl VolumeStore {
         }
         let replaced = self.unpack(&new, archive, name, options).and_then(|()| {
             let _changing = lock(&self.changing);
-            self.check_replaceable(name, options, &is_used)?;
-            self.exchange(&new, name)
+            match self.check_replaceable(name, options, &is_used)? {
+                Some(former) => {
+                    let exchange = || self.rename(&new, name, RenameFlags::RENAME_EXCHANGE).map(|()| new.clone());
+                    self.delete(&former, &options.removal(), exchange).map(Some)
+                }
+                None => {
+                    // What is left of a volume whose `data` is gone.
+                    let _ = std::fs::remove_file(self.root.join(name).join(VOLUME_FILE));
+                    self.rename(&new, name, RenameFlags::empty()).map(|()| None)
+                }
+            }
         });
         if replaced.is_err() {
             let _ = remove_tree(&new);
@@ -84,14 +107,15 @@ impl VolumeStore {
         replaced
     }
 
+    /// Returns the volume that an import replaces.
     fn check_replaceable(
         &self,
         name: &str,
         options: &Import,
         is_used: &impl Fn() -> Option<String>,
-    ) -> Result<(), VolumeError> {
+    ) -> Result<Option<VolumeInfo>, VolumeError> {
         let volume = match self.inspect(name) {
-            Err(VolumeError::NotFound { .. }) => return Ok(()),
+            Err(VolumeError::NotFound { .. }) => return Ok(None),
             volume => volume?,
         };
         if let Some(container) = is_used() {
@@ -100,20 +124,22 @@ impl VolumeStore {
         if volume.file_system.is_some() {
             return Err(VolumeError::Foreign { name: name.to_owned() });
         }
-        let is_empty = || std::fs::read_dir(&volume.data).is_ok_and(|mut entries| entries.next().is_none());
-        let is_same_copy = options.copy_of.is_some() && self.stored(name)?.copy_of == options.copy_of;
-        if options.replace || is_same_copy || is_empty() {
-            return Ok(());
-        }
-        Err(VolumeError::HasFiles { name: name.to_owned() })
+        volume.check_removal(&options.removal())?;
+        Ok(Some(volume))
     }
 
     fn unpack(&self, new: &Path, archive: impl Read, name: &str, options: &Import) -> Result<(), VolumeError> {
-        let known = self.stored(name).ok().filter(|_| self.root.join(name).exists());
-        let stored = Stored {
-            copy_of: options.copy_of.clone(),
-            ..known.unwrap_or_else(|| Stored { created: now(), labels: options.labels.clone(), ..Stored::default() })
+        let known = self.inspect(name).and_then(|_| self.stored(name));
+        let mut stored =
+            known.unwrap_or_else(|_| Stored { created: now(), labels: options.labels.clone(), ..Stored::default() });
+        let stamp = match (&options.source, stored.stamp.take()) {
+            (Some(source), _) => source.incoming(),
+            _ if options.copy_of.is_some() => new_stamp()?.with(Phase::Incoming),
+            // To a live copy, an import is one more write.
+            (None, Some(stamp)) if stamp.is_live() => stamp,
+            (None, _) => new_stamp()?,
         };
+        (stored.stamp, stored.copy_of) = (Some(stamp), options.copy_of.clone());
         let data = new.join(DATA_DIRECTORY);
         let prepare = || -> io::Result<OwnedFd> {
             std::fs::set_permissions(new, std::os::unix::fs::PermissionsExt::from_mode(0o710))?;
@@ -138,17 +164,10 @@ impl VolumeStore {
         Ok(finish().map_err(IoError::on("write", new))?)
     }
 
-    fn exchange(&self, new: &Path, name: &str) -> Result<Option<PathBuf>, VolumeError> {
+    fn rename(&self, new: &Path, name: &str, how: RenameFlags) -> Result<(), VolumeError> {
         let place = self.root.join(name);
-        let exists = place.exists();
-        let how = if exists { RenameFlags::RENAME_EXCHANGE } else { RenameFlags::RENAME_NOREPLACE };
-        let exchanged = renameat2(AT_FDCWD, new, AT_FDCWD, &place, how).map_err(io::Error::from);
-        let exchanged = exchanged.and_then(|()| File::open(&self.root)?.sync_all());
-        exchanged.map_err(IoError::on("replace", &place))?;
-        if !exists {
-            return Ok(None);
-        }
-        Ok(Some(discard(new, &self.trash).map_err(IoError::on("remove", new))?))
+        let renamed = renameat2(AT_FDCWD, new, AT_FDCWD, &place, how).map_err(io::Error::from);
+        Ok(renamed.and_then(|()| File::open(&self.root)?.sync_all()).map_err(IoError::on("replace", &place))?)
     }
 }
 
@@ -182,56 +201,59 @@ pub(crate) fn summarise(content: OwnedFd) -> Result<Content, CopyError> {
     })
 }
 
-/// Digest of what an archive describes. Holes count as zeros: file systems differ in where they have them.
+/// Digest of what an archive describes. Holes count as zeros: file systems differ in where they have them. Nodes of different versions compare
+/// it, so it has no fractions of times.
 fn digest(archive: impl Read) -> io::Result<Content> {
-    let mut content = Content::default();
-    let mut all = Sha256::new();
-    for entry in Archive::new(archive).entries()? {
-        let mut entry = entry?;
+    let (mut archive, mut content, mut all) = (Archive::new(archive), Content::default(), Sha256::new());
+    let mut buffer = vec![0; 64 << 10];
+    while let Some(entry) = archive.next()? {
         let mut hash = Sha256::new();
         let mut add = |bytes: &[u8]| {
             hash.update((bytes.len() as u64).to_le_bytes());
             hash.update(bytes);
         };
-        let header = entry.header();
-        let kind = if header.entry_type().is_gnu_sparse() { b'0' } else { header.entry_type().as_byte() };
-        let mut numbers = vec![u64::from(kind), u64::from(header.mode()? & 0o7777), header.uid()?, header.gid()?];
-        numbers.push(header.mtime()?);
-        // Other entries may have no text there.
-        if header.entry_type().is_block_special() || header.entry_type().is_character_special() {
-            let device = [header.device_major()?, header.device_minor()?];
-            numbers.extend(device.map(|number| u64::from(number.unwrap_or(0))));
+        let kind = match entry.kind {
+            Kind::File => b'0',
+            Kind::HardLink => b'1',
+            Kind::Symlink => b'2',
+            Kind::CharDevice => b'3',
+            Kind::BlockDevice => b'4',
+            Kind::Directory => b'5',
+            Kind::Fifo => b'6',
+        };
+        let mut numbers =
+            vec![kind.into(), entry.mode.into(), entry.uid, entry.gid, entry.mtime.0.max(0).unsigned_abs()];
+        if matches!(entry.kind, Kind::CharDevice | Kind::BlockDevice) {
+            numbers.extend([entry.device.0, entry.device.1]);
         }
         numbers.iter().for_each(|number| add(&number.to_le_bytes()));
-        add(&entry.path_bytes());
-        add(entry.link_name_bytes().as_deref().unwrap_or_default());
-        let mut attributes = BTreeMap::new();
-        for attribute in entry.pax_extensions()?.into_iter().flatten() {
-            let attribute = attribute?;
-            attributes.insert(attribute.key_bytes().to_vec(), attribute.value_bytes().to_vec());
-        }
-        attributes.remove(HOST_ATTRIBUTE.as_bytes());
-        for (key, value) in &attributes {
-            add(key);
+        add(&entry.path);
+        add(&entry.link);
+        let attributes =
+            entry.xattrs.iter().filter(|(name, _)| name != HOST_ATTRIBUTE).map(|(name, value)| (name, value));
+        for (name, value) in attributes.collect::<BTreeMap<_, _>>() {
+            add(&[b"SCHILY.xattr.", name.as_slice()].concat());
             add(value);
         }
-        content.files += 1;
-        content.bytes += io::copy(&mut entry, &mut HashWriter(&mut hash))?;
+        let (whole, end) = ([Extent { offset: 0, length: entry.size }], Extent { offset: entry.size, length: 0 });
+        let mut at = 0;
+        for extent in entry.sparse.as_deref().unwrap_or(&whole).iter().chain([&end]) {
+            while at < extent.offset + extent.length {
+                let is_hole = at < extent.offset;
+                let left = if is_hole { extent.offset } else { extent.offset + extent.length } - at;
+                let most = buffer.len().min(usize::try_from(left).unwrap_or(usize::MAX));
+                let count = if is_hole {
+                    io::repeat(0).read(&mut buffer[..most])?
+                } else {
+                    archive.read_data(&mut buffer[..most])?
+                };
+                hash.update(&buffer[..count]);
+                at += count as u64;
+            }
+        }
+        (content.files, content.bytes) = (content.files + 1, content.bytes + entry.size);
         all.update(hash.finalize());
     }
     content.digest = all.finalize().iter().map(|byte| format!("{byte:02x}")).collect();
     Ok(content)
-}
-
-struct HashWriter<'h>(&'h mut Sha256);
-
-impl Write for HashWriter<'_> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.update(bytes);
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
 }

@@ -9,4 +9,5 @@ mod lifecycle;
 mod logging;
 mod support;
 mod user_namespaces;
+mod volume_archives;
 mod volumes;

@@ -63,8 +63,16 @@ pub enum Confinement {
     Free,
     /// Its path names the stack.
     Stack,
-    /// The state machine checks the command, or the handler what it returns.
-    Checked,
+    /// Its path names a service, whose stack must be theirs.
+    Service,
+    /// Its path names a task, whose stack must be theirs.
+    Task,
+    /// Its path names a network, whose stack must be theirs.
+    Network,
+    /// Its path names a volume, whose stack must be theirs.
+    Volume,
+    /// It streams events, and the handler leaves out those of other stacks.
+    Events,
     /// The answer consists of objects that name their stack at this place (a JSON pointer); those of others are left out.
     Listed(&'static str),
     /// It reads from a container.

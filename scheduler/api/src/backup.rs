@@ -36,6 +36,9 @@ pub struct Restored {
     pub waiting: Vec<RemoteVolume>,
     /// Volumes that are taken from this host.
     pub found: Vec<String>,
+    /// Volumes that start empty, as `force` allows on a single host without stacks.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub empty: Vec<String>,
 }
 
 /// A volume on another node.
@@ -44,7 +47,7 @@ pub struct Restored {
 pub struct RemoteVolume {
     /// The volume.
     pub name: String,
-    /// Host name of the node that has its data.
+    /// Host name of the node that had its data at the time of the backup; empty on a single host.
     pub node: String,
 }
 

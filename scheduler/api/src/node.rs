@@ -487,6 +487,42 @@ pub struct VolumeView {
     /// The move that copied it to its node; empty when it was created there.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub copy_of: String,
+    /// The move for which its node starts no container on it; else empty.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub held_for: String,
+    /// Which data this copy has; absent when it has had none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stamp: Option<StampView>,
+}
+
+/// The identity and the age of a volume's copy.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct StampView {
+    /// The same for all copies that moves have made of one volume.
+    pub id: String,
+    /// Grows by one with each move.
+    pub generation: u64,
+    /// `live` (containers use it), `incoming`, `handed_over` (both during a move) or `aside` (only a person uses or removes it).
+    pub phase: String,
+}
+
+impl From<&orch_stamp::Stamp> for StampView {
+    fn from(stamp: &orch_stamp::Stamp) -> Self {
+        Self { id: stamp.id.clone(), generation: stamp.generation, phase: stamp.phase.as_str().to_owned() }
+    }
+}
+
+impl VolumeView {
+    /// Its stamp, if it is a live copy.
+    pub fn live(&self) -> Option<orch_stamp::Stamp> {
+        let (view, phase) = (self.stamp.as_ref()?, orch_stamp::Phase::Live);
+        (view.phase == phase.as_str()).then(|| orch_stamp::Stamp {
+            id: view.id.clone(),
+            generation: view.generation,
+            phase,
+        })
+    }
 }
 
 /// What the content of a volume amounts to: equal copies have equal summaries.
@@ -578,6 +614,9 @@ pub struct PruneRequest {
     /// The build cache and cache mounts.
     #[serde(default)]
     pub build_cache: bool,
+    /// Of the build cache, only what has not been used for this many seconds.
+    #[serde(default)]
+    pub build_cache_unused: u64,
     /// Of the images, only those that match: `until=24h`, `label=KEY[=VALUE]`, `label!=KEY[=VALUE]`.
     #[serde(default)]
     pub image_filters: Vec<String>,

@@ -17,6 +17,11 @@ pub enum VolumePlacement {
         /// The node.
         node: String,
     },
+    /// Its data is given up: it starts empty on this node. All copies stay.
+    Empty {
+        /// The node.
+        node: String,
+    },
     /// The move has ended or is given up.
     Release,
     /// The managers move its data to another node, and its containers with it. The answer comes at once; the volume shows the progress.

@@ -103,8 +103,21 @@ pub struct SupervisionQuery {
 pub struct VolumeImportQuery {
     /// Replace the files of a volume that has some.
     pub replace: bool,
-    /// The name of a move: its copy is always replaced.
+    /// The name of a move: its unused copy is always replaced.
     pub copy_of: Option<String>,
+    /// `ID.GENERATION` of the live copy that a move has packed.
+    pub source: Option<String>,
+}
+
+/// The removal of a node's copy of a volume.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct VolumeRemovalQuery {
+    /// `ID.GENERATION` of another node's live copy: remove this one only if that has all of its writes.
+    pub covered_by: Option<String>,
+    /// Keep a copy of a volume that a deployed stack declares, as a prune does.
+    pub unless_kept: bool,
 }
 
 /// The filter of a list of containers.

@@ -4,7 +4,7 @@
 //!
 //! ```text
 //! /// Replaces a task on another node.
-//! MOVE_TASK: POST "/v1/tasks/{id}/move", Json<TaskMoveRequest> => IndexResponse, Admin, Checked, ControlPlane;
+//! MOVE_TASK: POST "/v1/tasks/{id}/move", Json<TaskMoveRequest> => IndexResponse, Admin, Closed, ControlPlane;
 //! ```
 //!
 //! The shapes of requests and answers are in [`crate::route`]; a plain type is an answer in JSON. The last three words are the route's

@@ -432,11 +432,9 @@ impl State {
         if !users.is_empty() {
             return Err(Refusal::InUse { kind: "volume", name: name.to_owned(), users });
         }
-        let index = self.index;
+        self.begin_volume_removal(name);
         if let Some(volume) = self.volumes.get_mut(name) {
-            volume.removing = true;
             volume.error.clear();
-            volume.changed = index;
         }
         changes.objects = true;
         let mut settling = Settling::new(self, moment, changes);

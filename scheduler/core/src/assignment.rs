@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use orch_spec::assignment::{
     Assignment, DesiredTask, Health, NameAssignment, NetworkAssignment, NetworkName, NodeId, TaskAssignment,
-    TaskNetwork, TaskState, VolumeAssignment,
+    TaskNetwork, TaskState, VolumeAssignment, VolumeReports,
 };
 use orch_spec::model::EndpointMode;
 
@@ -75,7 +75,20 @@ impl Assignments {
         let volumes = state.volumes.values().filter(|volume| volume.nodes.contains(node));
         let (removed, kept): (Vec<&Volume>, Vec<&Volume>) =
             volumes.partition(|volume| volume.removing && volume.users.is_empty());
+        let copies = state.nodes.get(node).and_then(|node| node.volumes.as_ref());
+        let is_kept = |volume: &&Volume| {
+            !volume.nodes.contains(node) && (!volume.users.is_empty() || state.stacks.contains_key(&volume.stack))
+        };
+        let unassigned = copies.into_iter().flatten().filter_map(|(name, _)| state.volumes.get(name).filter(is_kept));
+        let retired = |volume: &Volume| Some((volume.name.clone(), volume.retired.get(node)?.clone()));
         Assignment {
+            kept_volumes: unassigned.map(|volume| volume.name.clone()).collect(),
+            retired_volumes: state.volumes.values().filter_map(retired).collect(),
+            volume_reports: match copies {
+                _ if !state.follows_stamps() => VolumeReports::None,
+                None => VolumeReports::All,
+                Some(_) => VolumeReports::Changes,
+            },
             version: state.index,
             cluster: state.cluster.clone(),
             names: self.names(&staying),
@@ -91,7 +104,7 @@ impl Assignments {
                 })
                 .collect(),
             removed_networks: leaving.into_iter().map(|network| network.name.clone()).collect(),
-            volumes: kept.into_iter().map(volume).collect(),
+            volumes: kept.into_iter().map(|one| volume(state, one, node)).collect(),
             removed_volumes: removed.into_iter().map(|volume| volume.name.clone()).collect(),
             tasks: tasks.into_iter().map(|(_, task)| task.clone()).collect(),
             lease_removed_at: state.nodes.get(node).map_or(0, |node| node.lease_removed_at),
@@ -154,7 +167,7 @@ fn task_assignment(state: &State, task: &Task, assigned: DesiredTask) -> TaskAss
         slot: task.slot,
         container_name: task.container_name.clone(),
         spec: Arc::clone(&revision.spec),
-        spec_hash: revision.hash.clone(),
+        spec_hash: revision.public_hash(),
         image_id: task.image_id.clone(),
         desired: assigned,
         restart_generation: task.assigned_generation,
@@ -202,8 +215,12 @@ fn network(network: &Network) -> NetworkAssignment {
     }
 }
 
-fn volume(volume: &Volume) -> VolumeAssignment {
+fn volume(state: &State, volume: &Volume, node: &NodeId) -> VolumeAssignment {
+    let is_home = volume.pinned.as_ref() == Some(node);
     VolumeAssignment {
+        data: volume.data.clone().filter(|_| is_home),
+        problem: is_home.then(|| state.volume_problem(volume)).flatten().unwrap_or_default(),
+        held_for: volume.moving.as_ref().filter(|_| is_home).map(|it| state.move_id(it.since)).unwrap_or_default(),
         name: volume.name.clone(),
         stack: volume.stack.clone(),
         external: false,

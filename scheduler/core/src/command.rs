@@ -211,6 +211,11 @@ pub enum VolumeStep {
         /// The node.
         node: NodeId,
     },
+    /// A person gives its data up: it starts empty on this node. All copies stay.
+    Empty {
+        /// The node.
+        node: NodeId,
+    },
     /// The move has ended or is given up: its tasks run where its data is, and the former copy is forgotten.
     Release,
     /// Like `Hold`, and the managers do the rest.

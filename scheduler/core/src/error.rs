@@ -111,6 +111,33 @@ pub enum VolumeFault {
         /// Host name of the node with the former copy.
         node: String,
     },
+    /// One of the two nodes is down.
+    #[error("volume {name} cannot be moved while node {node} is down")]
+    Down {
+        /// Its name.
+        name: String,
+        /// The node's host name.
+        node: String,
+    },
+    /// Its tasks wait for a person.
+    #[error("{0}")]
+    Problem(String),
+    /// Its files are not orch's to copy.
+    #[error("volume {name} cannot be moved: its files are at {device}, as its driver options say")]
+    Foreign {
+        /// Its name.
+        name: String,
+        /// The option `device`.
+        device: String,
+    },
+    /// It cannot start empty where it has files.
+    #[error("{node} has a copy of volume {name}")]
+    NotEmpty {
+        /// Its name.
+        name: String,
+        /// The node's host name.
+        node: String,
+    },
     /// The node cannot run a service that uses it.
     #[error("node {node} cannot run service {service}, which uses volume {name}: it {why}")]
     Unfit {
@@ -559,7 +586,13 @@ impl VolumeFault {
                 "only volumes that a service uses on one node can be moved: not those of `mode: global`, and no network file systems"
                     .to_owned(),
             ),
-            Self::There { .. } => None,
+            Self::There { .. } | Self::Down { .. } | Self::Problem(_) => None,
+            Self::Foreign { name, .. } => {
+                Some(format!("bring the files to the other node, and then run `orch volume pin {name} NODE`"))
+            }
+            Self::NotEmpty { name, node } => Some(format!(
+                "`orch volume pin {name} {node}` uses it; `orch volume rm --node {node} {name}` removes it"
+            )),
             Self::Unfinished { name, node } => {
                 Some(format!("`orch volume pin {name} {node}` returns to the former copy"))
             }

@@ -52,6 +52,7 @@ mod start_run;
 mod state;
 mod suggest;
 mod volume;
+mod volume_data;
 pub mod volume_move;
 
 pub use address::Pool;

@@ -162,6 +162,9 @@ impl State {
             changes.objects = true;
             self.event(moment, "node", state.as_str(), &id.0, &name, "", &[]);
         }
+        if changed && state == NodeState::Down {
+            self.give_up_moves(moment, id, &name, changes);
+        }
         // Tasks may be running on a node that is back before it counts as ready.
         if changed || was_silent && observed != NodeState::Down {
             self.settle_node(moment, id, changes);
@@ -246,6 +249,10 @@ impl State {
         if let Some(task) = self.leased_task(id).filter(|_| !force) {
             return Err(Refusal::MayRun { node, container: task.container_name.clone() });
         }
+        // The refusal without `force` has named these volumes.
+        for name in self.only_copies(id).iter().filter(|_| force) {
+            self.volumes.get_mut(name).and_then(|volume| volume.data.take());
+        }
         // Also revokes its membership, unless it is the last manager.
         if self.security.members.contains_key(id) {
             self.change_security(moment, &SecurityCommand::Remove { node: id.clone() }, changes)?;
@@ -267,6 +274,7 @@ impl State {
         let name = node.facts.hostname.clone();
         for volume in self.volumes.values_mut() {
             volume.nodes.remove(id);
+            volume.retired.remove(id);
             if volume.pinned.as_ref() == Some(id) {
                 (volume.pinned, volume.moving) = (None, None);
             }
@@ -303,6 +311,9 @@ impl State {
         }
         self.mesh_changed = index;
         self.event(moment, "node", "remove", &id.0, &name, "", &[]);
+        if self.follows(rules::VOLUME_STAMPS) {
+            self.follow_copies(moment, &volumes.iter().cloned().collect(), changes);
+        }
         let stacks: Vec<String> = self.stacks.keys().cloned().collect();
         let mut settling = Settling::new(self, moment, changes);
         networks.iter().for_each(|network| settling.mark_network(network));

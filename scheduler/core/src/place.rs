@@ -19,6 +19,7 @@ pub(crate) use spread::domains;
 
 use crate::job;
 use crate::state::{Availability, Node, NodeState, Revision, State, Task, Usage};
+use crate::volume_data::Home;
 
 /// The resources reserved for a task of this specification.
 pub(crate) fn demand(spec: &ServiceSpec) -> Usage {
@@ -68,8 +69,8 @@ pub(crate) struct NodeCheck<'s> {
     bound: Option<&'s NodeId>,
     /// The platform of its image, if known.
     image_platform: Option<&'s String>,
-    /// The nodes that hold its volumes, and the first of these volumes.
-    volume_nodes: BTreeSet<&'s NodeId>,
+    /// The nodes that hold its volumes (`None` = a person has to choose one), and the first of these volumes.
+    volume_nodes: BTreeSet<Option<&'s NodeId>>,
     first_volume: Option<&'s String>,
     /// A volume of it that is being moved.
     moving_volume: Option<&'s String>,
@@ -92,9 +93,12 @@ impl<'s> NodeCheck<'s> {
         for node in replicas.filter_map(|other| other.node.as_ref()) {
             *present.entry(node).or_default() += 1;
         }
-        let pinned =
-            local_volumes(state, revision).filter_map(|name| Some((name, state.volumes.get(name)?.pinned.as_ref()?)));
-        let pinned: Vec<(&String, &NodeId)> = pinned.collect();
+        let home = |name: &'s String| match state.home(state.volumes.get(name)?) {
+            Home::Anywhere => None,
+            Home::Node(node) => Some((name, Some(node))),
+            Home::Undecided => Some((name, None)),
+        };
+        let pinned: Vec<(&String, Option<&NodeId>)> = local_volumes(state, revision).filter_map(home).collect();
         Self {
             state,
             revision,
@@ -173,7 +177,7 @@ impl<'s> NodeCheck<'s> {
             return Some(Obstacle::MaxReplicas(most));
         }
         if let Some(volume) =
-            self.first_volume.filter(|_| self.volume_nodes.len() > 1 || !self.volume_nodes.contains(id))
+            self.first_volume.filter(|_| self.volume_nodes.len() > 1 || !self.volume_nodes.contains(&Some(id)))
         {
             return Some(Obstacle::Volume(volume.clone()));
         }
@@ -333,7 +337,7 @@ pub(crate) fn place(state: &mut State, nonce: u64) -> Vec<Vec<TaskId>> {
             if chosen.is_empty() {
                 break;
             }
-            state.assign(&chosen);
+            state.assign(&chosen, nonce);
             tasks.retain(|id| !chosen.contains_key(id));
             touched.extend(chosen.into_keys());
         }
@@ -355,6 +359,10 @@ pub(crate) fn place(state: &mut State, nonce: u64) -> Vec<Vec<TaskId>> {
 /// Why a task has no node. A single host needs no explanation: it has no node, or the node accepts no tasks.
 fn unplaced_reason(state: &State, id: &TaskId) -> String {
     let Some(task) = state.tasks.get(id).filter(|_| state.is_cluster()) else { return String::new() };
+    let mut volumes = local_volumes(state, state.revision(task.revision)).filter_map(|name| state.volumes.get(name));
+    if let Some(problem) = volumes.find_map(|volume| state.volume_problem(volume)) {
+        return problem;
+    }
     let Some(parent) = task.namespace_parents().find_map(|parent| state.tasks.get(parent)) else {
         return Explanation::of(state, id).map_or_else(String::new, |explanation| explanation.to_string());
     };
@@ -442,7 +450,7 @@ fn hash_bits(number: u64) -> u64 {
 
 impl State {
     /// Assigns tasks of one specification to nodes.
-    pub(crate) fn assign(&mut self, chosen: &BTreeMap<TaskId, NodeId>) {
+    pub(crate) fn assign(&mut self, chosen: &BTreeMap<TaskId, NodeId>, nonce: u64) {
         let index = self.index;
         let Some(revision) = chosen.keys().find_map(|id| self.tasks.get(id)).map(|task| task.revision) else { return };
         let record = self.revision(revision).clone();
@@ -461,11 +469,7 @@ impl State {
             {
                 node.usage.add(&own);
             }
-            for volume in &pinned {
-                if let Some(volume) = self.volumes.get_mut(volume) {
-                    volume.pinned.get_or_insert_with(|| home.clone());
-                }
-            }
+            pinned.iter().for_each(|name| self.pin_first(name, home, nonce));
         }
     }
 

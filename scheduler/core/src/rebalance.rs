@@ -180,7 +180,7 @@ impl State {
         self.copy_records(moment, planned.records, None, changes);
         let new = self.slot_tasks(&task.stack, &task.service, task.slot).rfind(|next| next.is_replica());
         if let Some(new) = new.map(|new| new.id.clone()) {
-            self.assign(&BTreeMap::from([(new, to.clone())]));
+            self.assign(&BTreeMap::from([(new, to.clone())]), moment.nonce);
         }
         let mut settling = Settling::new(self, moment, changes);
         settling.mark_stack(&task.stack);

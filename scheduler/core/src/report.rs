@@ -37,6 +37,7 @@ impl State {
             NodeReport::Tasks(statuses) => self.record_statuses(moment, node, statuses, changes),
             NodeReport::NetworksRemoved(names) => self.record_removed_networks(moment, node, names, changes),
             NodeReport::VolumesRemoved(names) => self.record_removed_volumes(moment, node, names, changes),
+            NodeReport::Volumes { all, copies } => self.record_copies(moment, node, *all, copies, changes),
             NodeReport::Applied { version } => self.record_applied(moment, node, *version, changes),
             NodeReport::Underlay(failures) => self.record_underlay(moment, node, failures, changes),
         }
@@ -163,6 +164,7 @@ impl State {
             match error {
                 None => {
                     volume.nodes.remove(node);
+                    self.nodes.get_mut(node).and_then(|node| node.volumes.as_mut()?.remove(name));
                 }
                 Some(error) => {
                     volume.removing = false;

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use orch_spec::assignment::{FileAssignment, NetworkName};
 use orch_spec::lan::is_lan_driver;
 use orch_spec::model::{ServiceSpec, StackSpec};
+use orch_spec::role::Role;
 
 use crate::command::{ApplyStack, Command, Entry};
 use crate::error::{Forbidden, Refusal};
@@ -111,7 +112,11 @@ impl Bound {
                     return Err(self.setting(format!("service {}", request.service), "container_name"));
                 }
                 request.spec.iter().try_for_each(|spec| self.check_spec(state, spec))?;
-                self.check_present(state, &request.stack)
+                self.check_present(state, &request.stack)?;
+                request
+                    .container_name
+                    .iter()
+                    .try_for_each(|name| self.check_container_name(state, &request.stack, name))
             }
             Command::UpdateService(request) => {
                 self.check_service(&request.service, &request.spec)?;
@@ -190,6 +195,13 @@ impl Bound {
         Err(self.object("network", name.as_str()))
     }
 
+    fn check_container_name(&self, state: &State, stack: &str, name: &str) -> Result<(), Forbidden> {
+        if may_take(state, stack, name) {
+            return Ok(());
+        }
+        Err(self.setting(format!("container {name}"), format!("a name that does not begin with {stack}-")))
+    }
+
     /// Checks what the names in the new specifications refer to.
     pub(crate) fn check_planned(&self, state: &State, records: &Records) -> Result<(), Forbidden> {
         let Some(stack) = records.stack.as_ref().map(|stack| stack.name.as_str()) else { return Ok(()) };
@@ -197,12 +209,22 @@ impl Bound {
             for name in revision.networks.values() {
                 let network = state.networks.get(name).or_else(|| records.networks.get(name));
                 self.check_network(state, stack, name, network.map(|network| network.stack.as_str()))?;
+                if !state.networks.contains_key(name) && !may_take(state, stack, name.as_str()) {
+                    return Err(self.object("network", name.as_str()));
+                }
+            }
+            if let Some(name) = &revision.spec.container_name
+                && !present_revisions(state, stack).any(|present| present.spec.container_name.as_ref() == Some(name))
+            {
+                self.check_container_name(state, stack, name)?;
             }
             for name in revision.volumes.values() {
-                // A new name may be that of a volume that only a node knows, for example of a standalone container.
+                // A name without a record may be that of a volume that only a node knows, for example of a standalone container.
+                let is_on_node =
+                    || state.nodes.values().flat_map(|node| &node.volumes).any(|own| own.contains_key(name));
                 let is_own = match state.volumes.get(name) {
                     Some(volume) => self.stacks.contains(&volume.stack),
-                    None => name.strip_prefix(stack).is_some_and(|rest| rest.starts_with('_')),
+                    None => name.strip_prefix(stack).is_some_and(|rest| rest.starts_with('_')) && !is_on_node(),
                 };
                 let uses = |present: &Revision| present.volumes.values().any(|used| used == name);
                 if !is_own && !present_revisions(state, stack).any(uses) {
@@ -218,6 +240,12 @@ impl Bound {
         }
         Ok(())
     }
+}
+
+/// Whether a new name begins with that of the stack. Any other might be one that another stack needs later.
+fn may_take(state: &State, stack: &str, name: &str) -> bool {
+    let is_own = name.strip_prefix(stack).is_some_and(|rest| rest.is_empty() || rest.starts_with(['_', '-']));
+    is_own || !state.follows(rules::OWN_NAMES)
 }
 
 /// Whether the options of a volume may mount a path or a device of the host: they do not name a remote file system or memory.
@@ -265,9 +293,26 @@ impl State {
     pub fn plan_up(&self, initiator: Option<&Initiator>, request: &ApplyStack) -> Result<Answer, Refusal> {
         let bound = self.bound(initiator)?;
         bound.iter().try_for_each(|bound| bound.check_apply(self, request))?;
-        let Planned { answer, records } = plan::plan_up(self, request, Moment::default())?;
+        let reads_only = matches!(initiator, Some(Initiator::Client(name)) if self.security.clients.get(name).is_none_or(|client| client.role == Role::Read));
+        let blind = (reads_only && !request.spec.secrets.is_empty()).then(|| self.with_present_secrets(request));
+        let Planned { mut answer, records } =
+            plan::plan_up(self, blind.as_ref().unwrap_or(request), Moment::default())?;
+        if blind.is_some() {
+            answer.warnings.push("the contents of secrets are not compared for the role `read`".to_owned());
+        }
         bound.iter().try_for_each(|bound| bound.check_planned(self, &records))?;
         Ok(answer)
+    }
+
+    /// The request with the deployed contents of its secrets, so that its plan confirms no guess of them.
+    fn with_present_secrets(&self, request: &ApplyStack) -> ApplyStack {
+        let mut spec = (*request.spec).clone();
+        let files = || present_revisions(self, &request.spec.name).flat_map(|revision| &revision.files);
+        for secret in spec.secrets.values_mut().filter(|secret| secret.content.is_some()) {
+            let present = files().find(|file| file.secret && file.name == secret.name);
+            secret.content = Some(present.map(|file| (*file.content).clone()).unwrap_or_default());
+        }
+        ApplyStack { spec: spec.into(), ..request.clone() }
     }
 
     /// Whether a client may enter containers of a stack: run commands in them, and copy files.

@@ -51,15 +51,19 @@ pub(crate) const JOB_RUNS: u32 = 21;
 pub(crate) const STEPS_BEFORE_UPDATE: u32 = 22;
 /// Tasks with a lease are replaced only when it has run out. Without this rule `x-stop-after-disconnect` has no effect.
 pub(crate) const LEASES: u32 = 23;
-/// The managers carry out moves of volumes and scheduled backups; commands only start them.
+/// The managers write scheduled backups.
 pub(crate) const CLUSTER_WORK: u32 = 24;
 /// Shared `pre_start` steps run before every update, also on a single host without an `update_config`.
 pub(crate) const STEPS_BEFORE_ANY_UPDATE: u32 = 24;
 /// A rollback of a job replaces all of its tasks at once, as `up` does.
 pub(crate) const JOB_ROLLBACKS: u32 = 25;
+/// Nodes report the stamps of their volumes, and the records follow them. The managers move volumes only under this rule.
+pub(crate) const VOLUME_STAMPS: u32 = 26;
+/// New networks and containers of a client that is bound to stacks have names that begin with their stack's.
+pub(crate) const OWN_NAMES: u32 = 26;
 
 /// The newest rule of this version. The first release has none.
-pub const NEWEST: u32 = JOB_ROLLBACKS;
+pub const NEWEST: u32 = VOLUME_STAMPS;
 
 impl State {
     /// Whether a rule is in force.

@@ -134,9 +134,10 @@ impl<'s> Settling<'s> {
         let Some(task) = self.state.tasks.get(id) else { return };
         self.cache.forget(&task.stack, &task.service);
         let Some(record) = self.state.stacks.get(&task.stack) else { return };
-        if !self.stacks.contains(&task.stack) {
-            self.changes.stacks.insert(task.stack.clone());
-            self.stacks.insert(task.stack.clone());
+        for marked in [&mut self.changes.stacks, &mut self.stacks] {
+            if !marked.contains(&task.stack) {
+                marked.insert(task.stack.clone());
+            }
         }
         let mut affected: BTreeSet<&String> = record.dependents.get(&task.service).into_iter().flatten().collect();
         affected.insert(&task.service);
@@ -352,6 +353,11 @@ impl<'s> Settling<'s> {
             }
         }
         for volume in volumes {
+            // The tasks of a single host have their node from the start, without a placement.
+            if !self.state.is_cluster() && self.state.follows_stamps() {
+                self.state.pin_first(&volume, &node, self.moment.nonce);
+                self.changes.objects = true;
+            }
             if let Some(volume) = self.state.volumes.get_mut(&volume) {
                 self.changes.objects |= volume.nodes.insert(node.clone());
             }
@@ -528,7 +534,8 @@ impl<'s> Settling<'s> {
                 self.networks.insert(network.name.clone());
             }
         }
-        for volume in self.state.volumes.values_mut().filter(|volume| removing.volumes && volume.stack == name) {
+        let mut unwanted = Vec::new();
+        for volume in self.state.volumes.values().filter(|volume| removing.volumes && volume.stack == name) {
             // A volume that a node could not remove is kept with its error; the removal of the stack continues.
             if !volume.users.is_empty() || !volume.error.is_empty() {
                 continue;
@@ -536,11 +543,13 @@ impl<'s> Settling<'s> {
             // Data on a node that is down is removed when the node returns; the stack does not wait for it.
             left |= volume.nodes.is_empty() || volume.nodes.iter().any(|node| answers.contains(node));
             if !volume.removing {
-                volume.removing = true;
-                volume.changed = index;
-                self.changes.objects = true;
-                self.volumes.insert(volume.name.clone());
+                unwanted.push(volume.name.clone());
             }
+        }
+        for volume in unwanted {
+            self.state.begin_volume_removal(&volume);
+            self.changes.objects = true;
+            self.volumes.insert(volume);
         }
         if !left {
             self.finish_stack(name);

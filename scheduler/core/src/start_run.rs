@@ -19,6 +19,14 @@ use crate::state::{JobRun, RevisionId, Service, State};
 const MAX_ACTIVE_RUNS: usize = 100;
 
 impl State {
+    /// For a restored state: the times up to now may have had runs that it does not know, so none of them is due.
+    pub fn skip_schedules(&mut self, now_ms: u64) {
+        let services = self.stacks.values_mut().flat_map(|stack| stack.services.values_mut());
+        for service in services.filter(|service| service.scheduled_until > 0) {
+            service.scheduled_until = service.scheduled_until.max(now_ms);
+        }
+    }
+
     /// Whether all managers know runs of jobs.
     pub fn can_start_runs(&self) -> bool {
         self.follows(rules::JOB_RUNS)

@@ -145,6 +145,17 @@ impl Default for ClusterSettings {
 }
 
 impl State {
+    /// Ids and names of the images of all services, with those of their steps and mounts, and of what a rollback returns to.
+    pub fn needed_images(&self) -> BTreeSet<String> {
+        let services = self.stacks.values().flat_map(|stack| stack.services.values());
+        let versions = services.flat_map(|service| {
+            let former = service.history.last().map(|former| (former.revision, &former.image_id));
+            [(service.revision, &service.image_id)].into_iter().chain(former)
+        });
+        let images = versions.flat_map(|(id, image)| self.revision(id).spec.further_images().chain([image]));
+        images.cloned().collect()
+    }
+
     /// The state of a new cluster.
     pub fn new(cluster: impl Into<String>) -> Self {
         Self { cluster: cluster.into(), ..Self::default() }

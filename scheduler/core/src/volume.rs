@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 
 use orch_spec::assignment::NodeId;
+use orch_stamp::{Claim, LocalCopy, Phase};
 
 use crate::command::{PlaceVolume, VolumeStep};
 use crate::error::{Missing, Refusal, VolumeFault};
@@ -14,7 +15,7 @@ use crate::operation::{Changes, Moment};
 use crate::place::{NodeCheck, Obstacle, local_volumes};
 use crate::rules;
 use crate::settle::Settling;
-use crate::state::{Revision, RevisionId, State, Task, Volume, VolumeMove};
+use crate::state::{NodeState, Revision, RevisionId, State, Task, Volume, VolumeMove};
 
 impl Volume {
     /// Its data is on this node now. `was_moved` = the files have been copied there, so the former copy is to be removed.
@@ -55,9 +56,14 @@ impl State {
         }
     }
 
-    /// Whether a task must leave its node, because a volume that it mounts is being moved.
+    /// Whether a task must leave its node, because a volume that it mounts is being moved or is on another node.
     pub(crate) fn must_follow_volume(&self, task: &Task) -> bool {
-        task.node.is_some() && local_volumes(self, self.revision(task.revision)).any(|name| self.is_moving(name))
+        let is_elsewhere = |name: &String| {
+            let volume = self.volumes.get(name).filter(|volume| volume.data.is_some());
+            volume.is_some_and(|volume| volume.pinned.is_some() && volume.pinned != task.node)
+        };
+        let mut volumes = local_volumes(self, self.revision(task.revision));
+        task.node.is_some() && volumes.any(|name| self.is_moving(name) || is_elsewhere(name))
     }
 
     /// Whether a volume is being moved to another node.
@@ -76,7 +82,12 @@ impl State {
             return Err(Missing::Volume(request.volume.clone()).into());
         };
         let joined = self.joined_volumes(&request.volume);
-        let is_moving = volume.moving.is_some();
+        // A client of an older version ends its own move with a pin. Any other pin is a person's choice.
+        let has_arrived = |node: &NodeId| {
+            let is_own = |moving: &VolumeMove| !moving.managed && moving.to == *node;
+            volume.moving.as_ref().is_some_and(|moving| !self.follows(rules::VOLUME_STAMPS) || is_own(moving))
+        };
+        let was_moved = matches!(&request.step, VolumeStep::Pin { node } if has_arrived(node));
         match &request.step {
             VolumeStep::Arrive { since, .. } | VolumeStep::GiveUp { since, .. }
                 if volume.moving.as_ref().is_none_or(|moving| moving.since != *since) =>
@@ -102,14 +113,23 @@ impl State {
                     return Err(VolumeFault::Unfinished { name: volume.name.clone(), node }.into());
                 }
                 self.check_volume_users(&joined, to)?;
+                self.check_movable(&joined, to)?;
             }
-            VolumeStep::Pin { node } if !is_moving => {
+            VolumeStep::Pin { node } | VolumeStep::Empty { node } if !was_moved => {
                 self.check_volume_users(&joined, node)?;
+                if matches!(request.step, VolumeStep::Empty { .. })
+                    && self.local_copy(node, &request.volume).and_then(LocalCopy::stamp).is_some()
+                {
+                    let node = self.hostname(node).to_owned();
+                    return Err(VolumeFault::NotEmpty { name: request.volume.clone(), node }.into());
+                }
+                self.choose_copies(moment, &joined, request, node);
                 // Its tasks leave their node, as in a move with a copy.
                 self.hold_volumes(&joined, node, false);
                 self.settle_volumes(moment, &joined, changes);
             }
-            VolumeStep::Pin { .. } | VolumeStep::Release => {}
+            VolumeStep::Pin { node } | VolumeStep::Empty { node } => self.choose_copies(moment, &joined, request, node),
+            VolumeStep::Release => {}
         }
         let index = self.index;
         if let VolumeStep::Hold { to } | VolumeStep::Move { to } = &request.step {
@@ -117,7 +137,7 @@ impl State {
         }
         for volume in self.volumes.values_mut().filter(|volume| joined.contains(&volume.name)) {
             match &request.step {
-                VolumeStep::Pin { node } => volume.pin(node, is_moving),
+                VolumeStep::Pin { node } | VolumeStep::Empty { node } => volume.pin(node, was_moved),
                 VolumeStep::Release => (volume.moving, volume.moved_from) = (None, None),
                 _ => {}
             }
@@ -126,12 +146,53 @@ impl State {
         changes.objects = true;
         let (action, node) = match &request.step {
             VolumeStep::Hold { to } | VolumeStep::Move { to } => ("hold", Some(to)),
-            VolumeStep::Pin { node } => ("pin", Some(node)),
+            VolumeStep::Pin { node } | VolumeStep::Empty { node } => ("pin", Some(node)),
             _ => ("release", None),
         };
         let attributes: Vec<_> = node.map(|node| ("node", node.0.clone())).into_iter().collect();
         self.event(moment, "volume", action, &request.volume, &request.volume, "", &attributes);
         self.settle_volumes(moment, &joined, changes);
+        Ok(())
+    }
+
+    /// Records that a person has chosen the copies of a node. They become new data, and all other copies are set aside, so that none is
+    /// ever taken for an older state of them.
+    fn choose_copies(&mut self, moment: Moment, volumes: &BTreeSet<String>, request: &PlaceVolume, node: &NodeId) {
+        if !self.follows(rules::VOLUME_STAMPS) {
+            return;
+        }
+        for name in volumes {
+            let Some(volume) = self.volumes.get(name).filter(|volume| volume.has_own_files()) else { continue };
+            let has_data = self.local_copy(node, name).and_then(LocalCopy::stamp).is_some();
+            let may_create =
+                matches!(request.step, VolumeStep::Empty { .. }) || volume.data.is_none() && volume.pinned.is_none();
+            let claim = if may_create && !has_data { Claim::First } else { Claim::Chosen };
+            let data = self.new_data(volume, node, claim, moment.nonce);
+            let of_data = self.stamps(name).filter(|(_, stamp)| volume.includes(stamp)).map(|(node, _)| node);
+            let others = of_data.chain(&volume.pinned).chain(&volume.moved_from).chain(volume.retired.keys());
+            let retired = others.filter(|other| *other != node).map(|other| (other.clone(), Phase::Aside)).collect();
+            if let Some(volume) = self.volumes.get_mut(name) {
+                (volume.data, volume.retired) = (data, retired);
+            }
+        }
+    }
+
+    /// Refuses to move volumes whose data is missing, or is not orch's to copy, and moves with a node that is down.
+    fn check_movable(&self, volumes: &BTreeSet<String>, to: &NodeId) -> Result<(), VolumeFault> {
+        let volumes = volumes.iter().filter_map(|name| self.volumes.get(name));
+        for volume in volumes.filter(|_| self.follows(rules::VOLUME_STAMPS)) {
+            if let Some(node) = volume.pinned.iter().chain([to]).find(|node| self.node_state(node) == NodeState::Down) {
+                return Err(VolumeFault::Down { name: volume.name.clone(), node: self.hostname(node).to_owned() });
+            }
+            if let Some(problem) = self.volume_problem(volume) {
+                return Err(VolumeFault::Problem(problem));
+            }
+            // The files of a tmpfs end with its last container anyway.
+            if !volume.has_own_files() && volume.driver_opts.get("type").is_none_or(|kind| kind != "tmpfs") {
+                let device = volume.driver_opts.get("device").cloned().unwrap_or_default();
+                return Err(VolumeFault::Foreign { name: volume.name.clone(), device });
+            }
+        }
         Ok(())
     }
 

@@ -5,11 +5,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use orch_spec::assignment::{DesiredTask, NodeId};
+use orch_stamp::{Claim, Expected, Phase};
 
 use crate::command::{PlaceVolume, VolumeStep};
 use crate::operation::{Changes, Moment};
 use crate::rules;
 use crate::state::{State, Volume, VolumeMoveEnd};
+use crate::volume_data::new_id;
 
 /// A step of a move that the managers have to carry out.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,10 +40,30 @@ pub enum Due {
     },
 }
 
+impl Volume {
+    /// Its files have been copied to another node. That node's copy becomes live when the former one is no longer.
+    fn hand_over(&mut self, to: &NodeId, is_stamped_there: bool, nonce: u64) {
+        let confirmed = self.data.take().filter(|data| data.claim == Claim::Confirmed && is_stamped_there);
+        let phase = if confirmed.is_some() { Phase::HandedOver { to: to.0.clone() } } else { Phase::Aside };
+        self.retired.remove(to);
+        self.retired.extend(self.pinned.clone().map(|former| (former, phase)));
+        self.data = match confirmed {
+            Some(data) => Some(Expected { generation: data.generation + 1, claim: Claim::Handover, ..data }),
+            // One of the two nodes runs a version without stamps.
+            None => is_stamped_there.then(|| Expected::new(new_id(nonce), Claim::Chosen)),
+        };
+    }
+}
+
 impl State {
-    /// Whether the managers carry out moves of volumes and scheduled backups by themselves.
+    /// Whether the managers write scheduled backups by themselves.
     pub fn works_by_itself(&self) -> bool {
         self.follows(rules::CLUSTER_WORK)
+    }
+
+    /// Whether the managers carry out moves of volumes, and the records follow the stamps of copies.
+    pub fn follows_stamps(&self) -> bool {
+        self.follows(rules::VOLUME_STAMPS)
     }
 
     /// The name of a move, which marks its copies on the nodes.
@@ -51,7 +73,7 @@ impl State {
 
     /// The steps of moves that are due.
     pub fn due_volume_steps(&self) -> BTreeSet<Due> {
-        if !self.works_by_itself() {
+        if !self.follows_stamps() {
             return BTreeSet::new();
         }
         let mut copies: BTreeMap<(u64, &NodeId), Vec<&Volume>> = BTreeMap::new();
@@ -80,7 +102,18 @@ impl State {
     /// Whether the tasks that should run with this volume are ready, so that its former copy is not needed.
     fn is_back_in_use(&self, volume: &Volume) -> bool {
         let mut users = volume.users.iter().filter_map(|id| self.tasks.get(id));
-        users.all(|task| task.desired != DesiredTask::Running || task.node == volume.pinned && task.is_ready())
+        volume.data.as_ref().is_none_or(|data| data.claim == Claim::Confirmed)
+            && users.all(|task| task.desired != DesiredTask::Running || task.node == volume.pinned && task.is_ready())
+    }
+
+    /// Gives up the moves from and to a node that is down: a call to it may never end.
+    pub(crate) fn give_up_moves(&mut self, moment: Moment, node: &NodeId, hostname: &str, changes: &mut Changes) {
+        for due in self.due_volume_steps() {
+            let Due::Copy { since, from, to, volumes, .. } = due else { continue };
+            let Some(volume) = volumes.first().filter(|_| to == *node || from.as_ref() == Some(node)) else { continue };
+            let step = VolumeStep::GiveUp { since, why: format!("node {hostname} is down") };
+            self.continue_move(moment, &PlaceVolume { volume: volume.clone(), step }, &volumes, changes);
+        }
     }
 
     /// Records the result of a step that the managers have carried out.
@@ -92,12 +125,17 @@ impl State {
         changes: &mut Changes,
     ) {
         let index = self.index;
-        let mut attributes = Vec::new();
+        let (mut attributes, stamps) = (Vec::new(), self.follows_stamps());
+        let reporting = self.nodes.iter().filter(|(_, node)| node.volumes.is_some());
+        let reporting: BTreeSet<NodeId> = reporting.map(|(id, _)| id.clone()).collect();
         for volume in self.volumes.values_mut() {
             let is_of = |since: &u64| volume.moving.as_ref().is_some_and(|moving| moving.since == *since);
             match &request.step {
                 VolumeStep::Arrive { since, copies } if is_of(since) => {
                     let Some(moving) = volume.moving.take() else { continue };
+                    if stamps && volume.has_own_files() {
+                        volume.hand_over(&moving.to, reporting.contains(&moving.to), moment.nonce);
+                    }
                     volume.pin(&moving.to, true);
                     let copied = copies.get(&volume.name).copied().unwrap_or_default();
                     volume.last_move = Some(VolumeMoveEnd { since: *since, result: Ok(copied) });

@@ -7,10 +7,11 @@
 
 mod cluster;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
+use orch_stamp::{Expected, LocalCopy, Phase};
 use serde::{Deserialize, Serialize};
 
 pub use cluster::{
@@ -88,6 +89,15 @@ pub struct Assignment {
     pub volumes: Vec<VolumeAssignment>,
     /// Volumes to delete here once no task uses them; answered by [`NodeReport::VolumesRemoved`], also for one it never had.
     pub removed_volumes: Vec<String>,
+    /// Copies of volumes that another node continues, with the phase that they take.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub retired_volumes: BTreeMap<String, Phase>,
+    /// Copies of volumes that belong to deployed stacks but are not assigned here: a prune keeps them.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub kept_volumes: BTreeSet<String>,
+    /// The [`NodeReport::Volumes`] that the control plane wants.
+    #[serde(default)]
+    pub volume_reports: VolumeReports,
     /// Tasks, in the order in which they were made.
     pub tasks: Vec<TaskAssignment>,
     /// Name → addresses for the embedded DNS, per network.
@@ -154,8 +164,21 @@ pub struct NetworkAssignment {
     pub overlay: Option<OverlayAssignment>,
 }
 
+/// Which copies of volumes a node reports.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum VolumeReports {
+    /// None: a manager could not read the report.
+    #[default]
+    None,
+    /// All: the control plane knows none.
+    All,
+    /// Those that have changed.
+    Changes,
+}
+
 /// One named volume on a node.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct VolumeAssignment {
     /// Full name; the key.
     pub name: String,
@@ -171,6 +194,15 @@ pub struct VolumeAssignment {
     /// Labels.
     #[serde(default)]
     pub labels: BTreeMap<String, String>,
+    /// The copy that tasks may start on; `None` = any, and a missing one is created.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub data: Option<Expected>,
+    /// Why its tasks wait for a person; else empty.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub problem: String,
+    /// The move that copies it to another node: nothing may write to it. Else empty.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub held_for: String,
 }
 
 /// The desired state of a task.
@@ -554,6 +586,13 @@ pub enum NodeReport {
     NetworksRemoved(Vec<NetworkName>),
     /// Volumes that are gone from the node, or could not be removed (with the reason).
     VolumesRemoved(Vec<(String, Option<String>)>),
+    /// The node's copies of named volumes.
+    Volumes {
+        /// The node has no others; else these have changed.
+        all: bool,
+        /// By name.
+        copies: BTreeMap<String, LocalCopy>,
+    },
     /// Name server, load balancer and forwarding have applied the assignment with this [`Assignment::endpoints_version`].
     Applied {
         /// The version.

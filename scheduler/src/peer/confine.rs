@@ -13,6 +13,7 @@ use axum::http::{Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use orch_api::access::Confinement;
+use orch_api::client::unescape;
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::node::ExecRequest;
 use orch_api::route::Rule;
@@ -54,7 +55,17 @@ pub(super) async fn run(
     // The third part of `/v1/stacks/NAME` and `/v1/containers/ID`. Names of stacks and ids need no escapes.
     let named = request.uri().path().split('/').nth(3).unwrap_or_default().to_owned();
     match confinement {
-        Confinement::Free | Confinement::Checked => next.run(request).await,
+        Confinement::Free | Confinement::Events => next.run(request).await,
+        Confinement::Service | Confinement::Task | Confinement::Network | Confinement::Volume => {
+            match control.read(|state| owner(state, confinement, &unescape(&named))) {
+                Some(stack) if client.stacks.contains(&stack) => next.run(request).await,
+                Some(_) => elsewhere(),
+                None => {
+                    let text = format!("there is no {} in the stacks {stacks}", unescape(&named));
+                    Refused::from(ErrorDetail::new(ErrorCode::NotFound, text)).into_response()
+                }
+            }
+        }
         Confinement::Stack if client.stacks.contains(&named) => next.run(request).await,
         Confinement::Stack | Confinement::Closed => elsewhere(),
         Confinement::Listed(place) => keep(next.run(request).await, place, client.stacks).await,
@@ -77,6 +88,17 @@ pub(super) async fn run(
                 )),
             }
         }
+    }
+}
+
+/// The stack that the state records as the owner of an object.
+fn owner(state: &State, kind: Confinement, name: &str) -> Option<String> {
+    match kind {
+        Confinement::Service => crate::service_name::find(state, name).ok()?.map(|(stack, _)| stack),
+        Confinement::Task => state.tasks.get(&name.into()).map(|task| task.stack.clone()),
+        Confinement::Network => state.networks.get(&name.into()).map(|network| network.stack.clone()),
+        Confinement::Volume => state.volumes.get(name).map(|volume| volume.stack.clone()),
+        _ => None,
     }
 }
 
@@ -148,6 +170,9 @@ mod tests {
         let expected = [
             "POST /v1/networks",
             "POST /v1/volumes",
+            "POST /v1/volumes/{name}/place",
+            "POST /v1/volumes/{name}/copy",
+            "POST /v1/tasks/{id}/move",
             "GET /v1/secrets",
             "POST /v1/secrets",
             "GET /v1/secrets/{name}",

@@ -21,6 +21,7 @@ use orch_api::tls::{MANAGER_NAME, node_name};
 use orch_core::ReportOrder;
 use orch_identity::ManagerAddress;
 use orch_spec::assignment::{Assignment, NodeFacts, NodeReport, TaskId, TaskState, TaskStatus};
+use orch_stamp::LocalCopy;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{Notify, mpsc, watch};
 
@@ -135,6 +136,8 @@ pub fn local(leader: Leader) -> NodeLink {
 pub struct Outbox {
     facts: Option<NodeReport>,
     statuses: BTreeMap<TaskId, TaskStatus>,
+    /// The node's copies of volumes, once it has reported them.
+    copies: Option<BTreeMap<String, LocalCopy>>,
     /// Sent on this connection and not acknowledged yet.
     waiting: VecDeque<NodeMessage>,
     number: u64,
@@ -147,6 +150,12 @@ impl Outbox {
             NodeReport::Facts(_) => self.facts = Some(report.clone()),
             NodeReport::Tasks(statuses) => {
                 self.statuses.extend(statuses.iter().map(|status| (status.task.clone(), status.clone())));
+            }
+            NodeReport::Volumes { all, copies } => {
+                let known = self.copies.get_or_insert_default();
+                known.retain(|_, _| !all);
+                known.extend(copies.clone());
+                known.retain(|_, copy| *copy != LocalCopy::Missing);
             }
             _ => {}
         }
@@ -175,11 +184,14 @@ impl Outbox {
         let unsaid: Vec<NodeReport> = self.waiting.drain(..).map(|said| said.report).collect();
         self.number = 0;
         let mut reports: Vec<NodeReport> = self.facts.clone().into_iter().collect();
+        reports.extend(self.copies.clone().map(|copies| NodeReport::Volumes { all: true, copies }));
         if !self.statuses.is_empty() {
             reports.push(NodeReport::Tasks(self.statuses.values().cloned().collect()));
         }
-        // The list above has all statuses.
-        let rest = |report: &NodeReport| !matches!(report, NodeReport::Facts(_) | NodeReport::Tasks(_));
+        // The lists above have all copies and statuses.
+        let rest = |report: &NodeReport| {
+            !matches!(report, NodeReport::Facts(_) | NodeReport::Tasks(_) | NodeReport::Volumes { .. })
+        };
         reports.extend(unsaid.into_iter().filter(rest));
         reports.into_iter().map(|report| self.put(report)).collect()
     }

@@ -63,11 +63,12 @@ pub async fn restore(
         decoded.map_err(|e| ErrorDetail::new(ErrorCode::Invalid, format!("the backup: {e}")))?;
     let volumes: BTreeSet<&str> = query.volumes.split(',').filter(|name| !name.is_empty()).collect();
     let mut restored = Restored { cluster: state.cluster.clone(), changed_at: state.time, ..Restored::default() };
+    state.skip_schedules(millis(clock::now()));
     let part = Staging::begin(&host.data_dir).map_err(|e| failed("prepare the restored files", &e))?;
     let node = if state.security.is_open() {
         let node = host.peers.node().clone();
         let (advertise, listen) = addresses(query, present.as_ref()).await?;
-        restored.found = take_volumes(&mut state, &node, &volumes);
+        restored.found = state.take_volumes(&node, &volumes);
         restored.others = hostnames(&state, &node);
         restored.waiting = remote_volumes(&state, &node);
         restored.address = advertise.to_string();
@@ -77,11 +78,20 @@ pub async fn restore(
         // A single host is one node, so this machine becomes that node.
         let node = state.nodes.keys().next().or_else(|| state.members.managers.values().next().map(|m| &m.node));
         let node = node.cloned().unwrap_or_else(|| host.peers.node().clone());
+        state.end_volume_work();
         let empty = missing_volumes(&state, &volumes);
         if !empty.is_empty() && !query.force {
             let text = format!("this host does not have the data of the volumes {}", empty.join(", "));
             let hint = "copy them to this host first, or use --force to start with empty ones";
             return Err(ErrorDetail::new(ErrorCode::Conflict, text).with_hint(hint));
+        }
+        // Otherwise `--force` was needed to replace this host's stacks, and says nothing about data.
+        if present.is_none() && control.read(entry::owns).is_none() {
+            state.give_up_volumes(&empty, millis(clock::now()));
+            restored.empty = empty;
+        } else {
+            let remote = |name| RemoteVolume { name, node: String::new() };
+            restored.waiting = empty.into_iter().map(remote).collect();
         }
         let invitation = Invitation { id: FIRST_ID, cluster: state.cluster.clone() };
         part.write_log(&invitation, term, &state)?;
@@ -145,18 +155,6 @@ fn hostnames(state: &State, own: &NodeId) -> Vec<String> {
     others.collect::<BTreeSet<String>>().into_iter().collect()
 }
 
-/// Ties volumes that are on this host to it, and returns them. Their former node may be lost.
-fn take_volumes(state: &mut State, own: &NodeId, here: &BTreeSet<&str>) -> Vec<String> {
-    let pinned = state.volumes.values_mut().filter(|volume| volume.pinned.is_some());
-    let mut found = Vec::new();
-    for volume in pinned.filter(|volume| here.contains(volume.name.as_str())) {
-        volume.pinned = Some(own.clone());
-        volume.nodes.insert(own.clone());
-        found.push(volume.name.clone());
-    }
-    found
-}
-
 fn remote_volumes(state: &State, own: &NodeId) -> Vec<RemoteVolume> {
     let used = state.volumes.values().filter(|volume| !volume.users.is_empty());
     let remote = used.filter_map(|volume| Some((volume, volume.pinned.as_ref().filter(|node| *node != own)?)));
@@ -164,10 +162,10 @@ fn remote_volumes(state: &State, own: &NodeId) -> Vec<RemoteVolume> {
 }
 
 /// Volumes in use whose data should be on this host and is not.
-fn missing_volumes<'s>(state: &'s State, here: &BTreeSet<&str>) -> Vec<&'s str> {
+fn missing_volumes(state: &State, here: &BTreeSet<&str>) -> Vec<String> {
     let is_local = |volume: &&Volume| !volume.users.is_empty() && volume.driver_opts.is_empty();
     let names = state.volumes.values().filter(is_local).map(|volume| volume.name.as_str());
-    names.filter(|name| !here.contains(name)).collect()
+    names.filter(|name| !here.contains(name)).map(str::to_owned).collect()
 }
 
 /// The new files while they are written.

@@ -11,12 +11,16 @@ use futures_util::{StreamExt, stream};
 use orch_api::error::{ErrorBody, ErrorCode, ErrorDetail, chain};
 use orch_api::node::{VolumeSummary, VolumeView};
 use orch_api::placement::VolumeCopy;
-use orch_api::query::VolumeImportQuery;
+use orch_api::query::{VolumeImportQuery, VolumeRemovalQuery};
 use orch_api::route::{Call, RawCall};
 use orch_api::router::Serve;
 use orch_api::{routes, tls};
+use orch_stamp::{Proof, Stamp};
 use serde::de::DeserializeOwned;
+use tokio::sync::watch;
+use tokio::time::Instant;
 
+use super::cutoff::Cutoff;
 use super::forward::Leader;
 use super::relay::relay;
 use crate::node_name;
@@ -24,6 +28,11 @@ use crate::refused::Reply;
 
 /// How long a node may send no data before the copy fails: longer than a disk stalls, and far shorter than TCP waits for a host that is gone.
 const COPY_STALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a node may take for an answer that reads or writes no files of a volume.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long a node may take to sync or to summarise a volume, beyond ten times the duration of its copy: holes are sent at once, but read
+/// as zeros.
+const DISK_WORK_TIMEOUT: Duration = Duration::from_secs(600);
 /// Largest answer of a node, bytes: a summary or an error.
 const MAX_ANSWER_BYTES: usize = 64 << 10;
 
@@ -59,7 +68,9 @@ impl Place {
         let stream = leader.peers.connect(&self.address, &tls::node_name(&self.id)).await;
         let request =
             Request::builder().method(&call.rule.method).uri(call.uri).body(body).map_err(|error| failed(&error))?;
-        let response = relay(stream.map_err(|error| failed(&error))?, request).await.map_err(|error| failed(&error))?;
+        let stream =
+            Cutoff::while_up(stream.map_err(|error| failed(&error))?, &leader.control, &self.id.as_str().into());
+        let response = relay(stream, request).await.map_err(|error| failed(&error))?;
         if response.status() == StatusCode::OK {
             return Ok(response);
         }
@@ -69,6 +80,22 @@ impl Place {
             refusal.unwrap_or_else(|_| ErrorDetail::new(ErrorCode::Failed, String::from_utf8_lossy(&bytes)));
         detail.message = format!("{}: {}", self.hostname, detail.message);
         Err(detail)
+    }
+
+    /// Limits the time of a call to the node.
+    async fn within<T>(
+        &self,
+        limit: Duration,
+        call: impl Future<Output = Result<T, ErrorDetail>>,
+    ) -> Result<T, ErrorDetail> {
+        tokio::time::timeout(limit, call).await.unwrap_or_else(|_| Err(self.silent(limit)))
+    }
+
+    fn silent(&self, limit: Duration) -> ErrorDetail {
+        ErrorDetail::new(
+            ErrorCode::Timeout,
+            format!("node {} has not answered for {} s", self.hostname, limit.as_secs()),
+        )
     }
 
     async fn get<T: DeserializeOwned>(&self, leader: &Leader, call: Call<T>) -> Result<T, ErrorDetail> {
@@ -85,30 +112,54 @@ impl Place {
 
     /// The node's copy of a volume; `None` when it has none.
     pub(super) async fn copy(&self, leader: &Leader, name: &str) -> Result<Option<VolumeView>, ErrorDetail> {
-        match self.get(leader, routes::NODE_VOLUME.with([name], &())).await {
+        match self.within(ANSWER_TIMEOUT, self.get(leader, routes::NODE_VOLUME.with([name], &()))).await {
             Err(detail) if detail.code == ErrorCode::NotFound => Ok(None),
             copy => copy.map(Some),
         }
     }
 
-    /// Removes the node's copy of a volume, if it has one.
-    pub(super) async fn remove(&self, leader: &Leader, name: &str) -> Result<(), ErrorDetail> {
-        match self.ask(leader, routes::REMOVE_NODE_VOLUME.with([name], &()).into_raw(), Body::empty()).await {
+    /// The stamp that the node's copy has at this moment, if it is live.
+    pub(super) async fn live_stamp(&self, leader: &Leader, name: &str) -> Result<Option<Stamp>, ErrorDetail> {
+        Ok(self.copy(leader, name).await?.and_then(|copy| copy.live()))
+    }
+
+    /// Removes the node's copy of a volume, if it has one. The node refuses unless `proof` covers it; only a volume without files of its own
+    /// needs none.
+    pub(super) async fn remove(&self, leader: &Leader, name: &str, proof: Option<&Proof>) -> Result<(), ErrorDetail> {
+        let query = VolumeRemovalQuery { covered_by: proof.map(Proof::to_string), unless_kept: false };
+        let call = routes::REMOVE_NODE_VOLUME.with([name], &query).into_raw();
+        match self.within(ANSWER_TIMEOUT, self.ask(leader, call, Body::empty())).await {
             Err(detail) if detail.code != ErrorCode::NotFound => Err(detail),
             _ => Ok(()),
         }
     }
 }
 
-/// Ends a body with an error when no data comes for too long.
-fn not_stalled(body: Body) -> Body {
-    let chunks = stream::unfold(body.into_data_stream(), |mut chunks| async move {
-        match tokio::time::timeout(COPY_STALL_TIMEOUT, chunks.next()).await {
-            Ok(chunk) => Some((chunk?.map_err(std::io::Error::other), chunks)),
-            Err(_) => Some((Err(std::io::ErrorKind::TimedOut.into()), chunks)),
+/// Passes a body on, and notes each chunk in `progress`, which closes at the end.
+fn watched(body: Body, progress: watch::Sender<()>) -> Body {
+    Body::from_stream(stream::unfold((body.into_data_stream(), progress), |(mut chunks, progress)| async move {
+        let chunk = chunks.next().await?;
+        progress.send_replace(());
+        Some((chunk, (chunks, progress)))
+    }))
+}
+
+/// Returns when a copy has stalled on either side, or its receiver does not answer after the last chunk.
+async fn stalled(mut progress: watch::Receiver<()>, began: Instant) -> Duration {
+    loop {
+        match tokio::time::timeout(COPY_STALL_TIMEOUT, progress.changed()).await {
+            Ok(Ok(())) => {}
+            Ok(Err(_)) => break,
+            Err(_) => return COPY_STALL_TIMEOUT,
         }
-    });
-    Body::from_stream(chunks)
+    }
+    let limit = disk_work_limit(began);
+    tokio::time::sleep(limit).await;
+    limit
+}
+
+fn disk_work_limit(began: Instant) -> Duration {
+    DISK_WORK_TIMEOUT + began.elapsed() * 10
 }
 
 async fn copy(
@@ -117,22 +168,34 @@ async fn copy(
     Json(request): Json<VolumeCopy>,
 ) -> Reply<VolumeSummary> {
     let (from, to) = (Place::find(&leader, &request.from)?, Place::find(&leader, &request.to)?);
-    Ok(Json(copy_files(&leader, &name, &from, &to, &request.copy_of).await?))
+    Ok(Json(copy_files(&leader, &name, &from, &to, &request.copy_of, None).await?))
 }
 
-/// Copies the files of a volume and compares both copies. `copy_of` names the move.
+/// Copies the files of a volume and compares both copies. `copy_of` names the move, `source` the stamp of the original.
 pub(super) async fn copy_files(
     leader: &Leader,
     name: &str,
     from: &Place,
     to: &Place,
     copy_of: &str,
+    source: Option<&Proof>,
 ) -> Result<VolumeSummary, ErrorDetail> {
     let archive = routes::EXPORT_VOLUME.with([name], &());
-    let files = from.ask(leader, archive.into_raw(), Body::empty()).await?.into_body();
-    let query = VolumeImportQuery { replace: false, copy_of: Some(copy_of.to_owned()) };
-    to.ask(leader, routes::IMPORT_VOLUME.with([name], &query).into_raw(), not_stalled(files)).await?;
-    let (source, copy) = tokio::try_join!(from.summary(leader, name), to.summary(leader, name))?;
+    let began = Instant::now();
+    let files = from.within(ANSWER_TIMEOUT, from.ask(leader, archive.into_raw(), Body::empty())).await?.into_body();
+    let (copy_of, source) = (Some(copy_of.to_owned()), source.map(Proof::to_string));
+    let import = routes::IMPORT_VOLUME.with([name], &VolumeImportQuery { replace: false, copy_of, source });
+    let (sender, progress) = watch::channel(());
+    tokio::select! {
+        imported = to.ask(leader, import.into_raw(), watched(files, sender)) => imported?,
+        limit = stalled(progress, began) => {
+            let text = format!("the copy from {} to {} has stalled for {} s", from.hostname, to.hostname, limit.as_secs());
+            return Err(ErrorDetail::new(ErrorCode::Timeout, text));
+        }
+    };
+    let limit = disk_work_limit(began);
+    let (source, copy) =
+        tokio::try_join!(from.within(limit, from.summary(leader, name)), to.within(limit, to.summary(leader, name)))?;
     if source != copy {
         let (from, to) = (&from.hostname, &to.hostname);
         let text = format!(

@@ -42,7 +42,11 @@ async fn place(Inject(server): Injected, Path(name): Path<String>, body: Body<Vo
             VolumePlacement::Hold { node } => VolumeStep::Hold { to: node_name::find(state, &node)? },
             VolumePlacement::Pin { node } => VolumeStep::Pin { node: node_name::find(state, &node)? },
             VolumePlacement::Release => VolumeStep::Release,
-            VolumePlacement::Move { .. } if !state.works_by_itself() => {
+            VolumePlacement::Empty { .. } if !state.follows_stamps() => {
+                return Err(unknown_to_a_manager("volumes that start empty"));
+            }
+            VolumePlacement::Empty { node } => VolumeStep::Empty { node: node_name::find(state, &node)? },
+            VolumePlacement::Move { .. } if !state.follows_stamps() => {
                 return Err(unknown_to_a_manager("moves that continue without the command"));
             }
             VolumePlacement::Move { node } => VolumeStep::Move { to: node_name::find(state, &node)? },

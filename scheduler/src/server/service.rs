@@ -18,21 +18,8 @@ use orch_spec::model::{Constraint, Duration, FailureAction, ServiceSpec, UpdateO
 use super::placement::unknown_to_a_manager;
 use super::{Asked, Body, Injected, Refused, Reply, image, not_found, propose, response, view};
 
-/// Finds a service by its name, and returns its stack and name.
 fn find(state: &State, name: &str) -> Result<(String, String), Refused> {
-    let all =
-        || state.stacks.values().flat_map(|stack| stack.services.keys().map(move |service| (&stack.name, service)));
-    let full = all().find(|(stack, service)| format!("{stack}_{service}") == name);
-    let mut alone = all().filter(|(_, service)| *service == name);
-    match (full, alone.next(), alone.next()) {
-        (Some((stack, service)), _, _) | (None, Some((stack, service)), None) => Ok((stack.clone(), service.clone())),
-        (None, Some((first, _)), Some((second, _))) => {
-            let message = format!("several stacks have a service {name}");
-            let hint = format!("use one of: {first}_{name} or {second}_{name}");
-            Err(ErrorDetail::new(ErrorCode::Conflict, message).with_hint(hint).into())
-        }
-        (None, None, _) => Err(not_found("service", name)),
-    }
+    crate::service_name::find(state, name)?.ok_or_else(|| not_found("service", name))
 }
 
 pub(super) async fn services(Inject(server): Injected, query: Asked<ServiceQuery>) -> Reply<Vec<ServiceView>> {

@@ -163,7 +163,7 @@ pub(crate) fn service(state: &State, stack: &str, name: &str, one_shot: bool) ->
         one_shot,
         job: spec.deploy.mode.is_job().then(|| job::view(name, service, spec, &tasks)),
         restart: restart(spec),
-        hash: revision.hash.clone(),
+        hash: revision.public_hash(),
         depends_on: spec.depends_on.keys().cloned().collect(),
     })
 }
@@ -275,7 +275,7 @@ pub(crate) fn task(state: &State, task: &Task) -> TaskView {
         container_name: task.container_name.clone(),
         image: revision.spec.image.clone(),
         image_id: task.image_id.clone(),
-        spec_hash: revision.hash.clone(),
+        spec_hash: revision.public_hash(),
         up_to_date: current == Some(task.revision),
         desired: task.desired,
         again: again(task),
@@ -345,6 +345,8 @@ pub(crate) fn volume(state: &State, volume: &Volume) -> VolumeView {
         created_at: volume.created_at,
         node: volume.pinned.as_ref().map(|node| node.0.clone()).unwrap_or_default(),
         hostname: node.map(|node| node.facts.hostname.clone()).unwrap_or_default(),
+        problem: state.volume_problem(volume).unwrap_or_default(),
+        declared: false,
         moving_to: volume.moving.as_ref().map(|moving| moving.to.0.clone()).unwrap_or_default(),
         move_id: volume.moving.as_ref().map(|moving| state.move_id(moving.since)).unwrap_or_default(),
         moved_from: volume.moved_from.as_ref().map(|node| node.0.clone()).unwrap_or_default(),
@@ -396,7 +398,8 @@ pub(crate) fn former_authority(state: &State, now_ms: u64) -> Option<FormerAutho
 pub(crate) fn volume_with_joined(state: &State, volume: &Volume) -> VolumeView {
     let mut joined = state.joined_volumes(&volume.name);
     joined.remove(&volume.name);
-    VolumeView { joined: joined.into_iter().collect(), ..self::volume(state, volume) }
+    let declared = state.declared_volumes().contains(&volume.name);
+    VolumeView { joined: joined.into_iter().collect(), declared, ..self::volume(state, volume) }
 }
 
 /// A node. The state does not contain the leader: see [`with_leader`].

@@ -9,22 +9,32 @@ use serde_json::Value;
 
 /// Our crates and the ones of ours that each may name in its manifest, as any kind of dependency. Everything else is forbidden.
 pub const ARROWS: &[(&str, &[&str])] = &[
-    ("orch-spec", &[]),
-    ("orch-core", &["orch-spec"]),
-    ("orch-api", &["orch-spec"]),
+    ("orch-stamp", &[]),
+    ("orch-spec", &["orch-stamp"]),
+    ("orch-core", &["orch-spec", "orch-stamp"]),
+    ("orch-api", &["orch-spec", "orch-stamp"]),
     ("orch-identity", &["orch-api", "orch-core", "orch-spec"]),
     ("orch-backup", &["orch-core"]),
-    ("orch-scheduler", &["orch-api", "orch-backup", "orch-core", "orch-identity", "orch-spec"]),
+    ("orch-scheduler", &["orch-api", "orch-backup", "orch-core", "orch-identity", "orch-spec", "orch-stamp"]),
     ("orch-docker", &["orch-api", "orch-dockerfile", "orch-spec"]),
     ("orch-oci", &[]),
     ("orch-dockerfile", &["orch-oci"]),
-    ("orch-engine", &["orch-oci"]),
+    ("orch-engine", &["orch-oci", "orch-stamp"]),
     ("orch-build", &["orch-dockerfile", "orch-engine", "orch-oci"]),
     ("orch-registry", &["orch-oci"]),
     ("orch-netd", &[]),
     (
         "orch-agent",
-        &["orch-api", "orch-build", "orch-dockerfile", "orch-engine", "orch-netd", "orch-registry", "orch-spec"],
+        &[
+            "orch-api",
+            "orch-build",
+            "orch-dockerfile",
+            "orch-engine",
+            "orch-netd",
+            "orch-registry",
+            "orch-spec",
+            "orch-stamp",
+        ],
     ),
     ("orch-launch", &["orch-spec"]),
     (
@@ -65,7 +75,7 @@ pub const ARROWS: &[(&str, &[&str])] = &[
 const TEST_NEEDS: &str = "orch-test-needs";
 
 /// The crates that must be pure: text and values in, values out.
-pub const PURE: &[&str] = &["orch-spec", "orch-core", "orch-dockerfile", "orch-oci"];
+pub const PURE: &[&str] = &["orch-spec", "orch-core", "orch-dockerfile", "orch-oci", "orch-stamp"];
 
 /// What makes a crate impure: an executor, system calls, sockets, the raft library. Direct or not.
 pub const IMPURE: &[&str] = &[
@@ -286,6 +296,7 @@ mod tests {
             node("orch-core", &[]),
             node("orch-dockerfile", &[]),
             node("orch-oci", &[]),
+            node("orch-stamp", &[]),
             node("parser", &["io"]),
             node("io", &["mio"]),
         ]);

@@ -375,6 +375,9 @@ pub(crate) enum VolumeCommand {
     },
     /// Use the copy of this node as the data of a volume: its containers move there, nothing is copied
     Pin {
+        /// Give its data up and start with an empty volume; all copies stay
+        #[arg(long)]
+        empty: bool,
         /// Timeout in seconds for the start of the containers (exit code 124)
         #[arg(long, value_name = "SECONDS")]
         wait_timeout: Option<u64>,

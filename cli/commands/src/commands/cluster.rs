@@ -2,11 +2,12 @@
 
 pub(super) mod authority;
 mod backup;
+mod forecast;
 mod quorum;
 mod rebalance;
 
-use std::io::{Read, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::io::Read;
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -301,14 +302,8 @@ fn write(folder: &Path, made: &ClientCertificate) -> std::io::Result<()> {
     for (name, text, mode) in
         [("ca.pem", &made.ca, 0o644), ("cert.pem", &made.cert, 0o644), ("key.pem", &made.key, 0o600)]
     {
-        let mut options = std::fs::OpenOptions::new();
-        options
-            .create(true)
-            .truncate(true)
-            .write(true)
-            .mode(mode)
-            .open(folder.join(name))?
-            .write_all(text.as_bytes())?;
+        crate::output_file::write(&folder.join(name), text.as_bytes())?;
+        std::fs::set_permissions(folder.join(name), std::fs::Permissions::from_mode(mode))?;
     }
     Ok(())
 }

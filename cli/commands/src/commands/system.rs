@@ -159,7 +159,7 @@ pub(super) async fn run(settings: &Settings, daemon: Daemon, command: SystemComm
                 volumes,
                 all_volumes: all && volumes,
                 build_cache: true,
-                image_filters: Vec::new(),
+                ..PruneRequest::default()
             };
             let client = connect(settings)?;
             if all_nodes {

@@ -1,5 +1,6 @@
 //! `volume …`: volumes of this host, or of all nodes of a cluster.
 
+pub(super) mod anonymous;
 mod archive;
 pub(super) mod copies;
 pub(super) mod prune;
@@ -33,6 +34,11 @@ pub(super) async fn run(settings: &Settings, command: VolumeCommand) -> Result<E
         VolumeCommand::Ls { list, node } => {
             let copies = Copies::find(&client, node.as_deref()).await?;
             copies.warn();
+            // Workers have no records.
+            let records = client.call(&routes::VOLUMES, [], &()).await.unwrap_or_default();
+            for record in records.iter().filter(|record| !record.problem.is_empty()) {
+                printer::message(&format!("warning: {}", record.problem));
+            }
             let mut volumes: Vec<VolumeView> = copies.found.into_iter().map(|copy| copy.volume).collect();
             if settings.quiet {
                 // Names are passed on to commands that find every copy.
@@ -41,7 +47,10 @@ pub(super) async fn run(settings: &Settings, command: VolumeCommand) -> Result<E
             let cells = |v: &VolumeView| {
                 let mut cells = vec![v.driver.clone(), v.name.clone()];
                 cells.extend(copies.clustered.then(|| v.node.clone()));
-                cells.push(v.used_by.join(", "));
+                cells.push(match v.stamp.as_ref().filter(|_| v.live().is_none() && v.used_by.is_empty()) {
+                    Some(stamp) => format!("({})", stamp.phase.replace('_', " ")),
+                    None => v.used_by.join(", "),
+                });
                 cells
             };
             let titles: &[&str] =
@@ -110,9 +119,9 @@ pub(super) async fn run(settings: &Settings, command: VolumeCommand) -> Result<E
             let timeout = wait_timeout.map(Duration::from_secs);
             return relocation::mv(settings, &client, &volume, &node, timeout).await;
         }
-        VolumeCommand::Pin { wait_timeout, volume, node } => {
+        VolumeCommand::Pin { empty, wait_timeout, volume, node } => {
             let timeout = wait_timeout.map(Duration::from_secs);
-            return relocation::pin(settings, &client, &volume, &node, timeout).await;
+            return relocation::pin(settings, &client, &volume, &node, empty, timeout).await;
         }
         VolumeCommand::Prune { all, force } => {
             let volumes = if all { "all unused volumes" } else { "unused anonymous volumes" };

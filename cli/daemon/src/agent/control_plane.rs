@@ -147,6 +147,10 @@ fn detail(error: ClientError) -> ErrorDetail {
 }
 
 impl ControlPlane for ControlPlaneClient {
+    fn needed_images(&self) -> std::collections::BTreeSet<String> {
+        self.leader.iter().flat_map(|leader| leader.control.read(orch_core::State::needed_images)).collect()
+    }
+
     fn reserve_address(
         &self,
         network: String,

@@ -13,8 +13,8 @@ use orch_api::routes;
 use super::export::export;
 use super::grpc::{self, Messages, Status, framed};
 use super::message::{
-    self, BridgeRequest, BridgeResponse, BuildResult, Capability, Empty, Platform, Pong, Reference, ReturnRequest,
-    SolveRequest, SolveResponse, StatusRequest, Texts, Time, UsageRecord, Version, Worker, Workers,
+    self, BridgeRequest, BridgeResponse, BuildResult, Capability, Empty, Platform, Pong, PruneCache, Reference,
+    ReturnRequest, SolveRequest, SolveResponse, StatusRequest, Texts, Time, UsageRecord, Version, Worker, Workers,
 };
 use super::request::definition;
 use super::solve::build;
@@ -57,7 +57,7 @@ pub(super) async fn answer(docker: Arc<Docker>, request: Request<Incoming>) -> R
             grpc::answer(worker(&docker).await.map(|worker| message::Info { version: worker.version }))
         }
         ("moby.buildkit.v1.Control", "DiskUsage") => grpc::answer(disk_usage(&docker).await),
-        ("moby.buildkit.v1.Control", "Prune") => grpc::answer(prune(&docker).await),
+        ("moby.buildkit.v1.Control", "Prune") => grpc::answer(async { prune(&docker, body.one().await?).await }.await),
         ("moby.buildkit.v1.frontend.LLBBridge", "Ping") => grpc::answer(ping(&docker, build).await),
         ("moby.buildkit.v1.frontend.LLBBridge", "Solve") => {
             grpc::answer(async { bridge(&docker, build, body.one().await?).await }.await)
@@ -139,8 +139,13 @@ async fn disk_usage(docker: &Docker) -> Result<message::DiskUsage, Status> {
     Ok(message::DiskUsage { records: vec![record] })
 }
 
-async fn prune(docker: &Docker) -> Result<UsageRecord, Status> {
-    let request = PruneRequest { build_cache: true, ..PruneRequest::default() };
+async fn prune(docker: &Docker, wanted: PruneCache) -> Result<UsageRecord, Status> {
+    let has_limit = [wanted.reserved_space, wanted.max_used_space, wanted.min_free_space] != [0; 3];
+    if has_limit || wanted.filters.iter().any(|filter| !filter.is_empty()) {
+        return Err(Status::unsupported("pruning by size, or by other filters than `until`", "nothing was removed"));
+    }
+    let build_cache_unused = u64::try_from(wanted.keep_duration).unwrap_or(0).div_ceil(1_000_000_000);
+    let request = PruneRequest { build_cache: true, build_cache_unused, ..PruneRequest::default() };
     let pruned = docker.orch.call(&routes::PRUNE, [], &request).await?;
     let size = i64::try_from(pruned.reclaimed).unwrap_or(i64::MAX);
     Ok(UsageRecord { id: "orch".into(), size, ..UsageRecord::default() })

@@ -229,6 +229,21 @@ pub(crate) struct DiskUsage {
 }
 
 #[derive(Clone, PartialEq, Message)]
+pub(crate) struct PruneCache {
+    #[prost(string, repeated, tag = "1")]
+    pub(crate) filters: Vec<String>,
+    /// Nanoseconds.
+    #[prost(int64, tag = "3")]
+    pub(crate) keep_duration: i64,
+    #[prost(int64, tag = "4")]
+    pub(crate) reserved_space: i64,
+    #[prost(int64, tag = "5")]
+    pub(crate) max_used_space: i64,
+    #[prost(int64, tag = "6")]
+    pub(crate) min_free_space: i64,
+}
+
+#[derive(Clone, PartialEq, Message)]
 pub(crate) struct UsageRecord {
     #[prost(string, tag = "1")]
     pub(crate) id: String,

@@ -1,14 +1,15 @@
-//! Creates and removes volumes.
+//! Creates, stamps and removes volumes.
 
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use orch_engine::engine::EngineError;
-use orch_engine::volume::{FileSystem, VolumeError};
-use orch_spec::assignment::VolumeAssignment;
+use orch_engine::volume::{FileSystem, Removal, VolumeError};
+use orch_spec::assignment::{TaskId, VolumeAssignment};
+use orch_stamp::{LocalCopy, Phase};
 
-use crate::plan::Resource;
-use crate::{Shared, chain};
+use crate::plan::{Resource, awaited_by};
+use crate::{Shared, chain, copies};
 
 pub(super) fn create_volume(shared: &Arc<Shared>, name: &str) -> bool {
     let volume = shared.lock().assignment.volumes.iter().find(|v| v.name == *name).cloned();
@@ -26,6 +27,37 @@ pub(super) fn create_volume(shared: &Arc<Shared>, name: &str) -> bool {
         Some(volume) => create_local_volume(shared, volume),
         None => Ok(()),
     };
+    finish(shared, name, created)
+}
+
+pub(super) fn stamp_volume(shared: &Arc<Shared>, name: &str) -> bool {
+    let assignment = shared.lock().assignment.clone();
+    let volume = assignment.volumes.iter().find(|volume| volume.name == name);
+    let is_used = !shared.engine.volume_users(name).is_empty();
+    let decide = |copy: &LocalCopy| match assignment.retired_volumes.get(name) {
+        // Its container may write what the new node does not have.
+        Some(_) if is_used => Phase::Aside.retire(copy),
+        Some(phase) => phase.retire(copy),
+        None => volume?.data.as_ref()?.take(copy),
+    };
+    let labels = volume.map(|volume| volume.labels.clone()).unwrap_or_default();
+    finish(shared, name, shared.engine.volumes().restamp(name, &labels, decide).map_err(|error| chain(&error)))
+}
+
+/// Reads a task's volumes once more: the plan may be older than the loss of a disk.
+pub(super) fn has_its_data(shared: &Arc<Shared>, id: &TaskId) -> bool {
+    let names: Vec<String> =
+        shared.lock().task(id).into_iter().flat_map(|task| task.volumes.values().cloned()).collect();
+    names.iter().for_each(|name| copies::refresh(shared, name));
+    let state = shared.lock();
+    names.is_empty()
+        || state
+            .task(id)
+            .is_none_or(|task| awaited_by(task, &state.observed.awaited_volumes(&state.assignment)).is_none())
+}
+
+fn finish(shared: &Arc<Shared>, name: &str, created: Result<(), String>) -> bool {
+    copies::refresh(shared, name);
     let mut state = shared.lock();
     state.observed.busy_volumes.remove(name);
     match created {
@@ -49,6 +81,10 @@ fn create_local_volume(shared: &Arc<Shared>, volume: VolumeAssignment) -> Result
         Ok(_) => Err(format!(
             "volume {name} already exists with other driver options; `orch volume rm {name}` removes it with its data"
         )),
+        // Its containers were created with it, so it may have had data.
+        Err(_) if file_system.is_none() && !shared.engine.volume_users(name).is_empty() => {
+            Err(VolumeError::Lost { name: name.clone() }.to_string())
+        }
         Err(_) => match shared.engine.volumes().create_with(name, volume.labels, file_system) {
             // Created by another request in the meantime.
             Ok(_) | Err(VolumeError::Exists { .. }) => Ok(()),
@@ -66,10 +102,11 @@ pub(super) fn bound_path(volume: &VolumeAssignment) -> Option<PathBuf> {
 /// The volume stays in the assignment until the control plane has the report. Until then the removal does not count as successful, so that
 /// it is repeated with a back-off.
 pub(super) fn remove_volume(shared: &Arc<Shared>, name: &str) -> bool {
-    let removed = match shared.engine.remove_volume(name) {
+    let removed = match shared.engine.remove_volume(name, &Removal::Requested) {
         Ok(()) | Err(EngineError::NotFound { .. }) => None,
         Err(e) => Some(chain(&e)),
     };
+    copies::refresh(shared, name);
     let mut state = shared.lock();
     state.observed.busy_volumes.remove(name);
     state.observed.volumes.remove(name);

@@ -40,9 +40,12 @@ pub(crate) async fn free_space(shared: &Arc<Shared>, wanted: u64) {
     let _ = freeing.await;
 }
 
-/// Images of containers, and of tasks without a container.
-fn used(shared: &Shared) -> BTreeSet<Digest> {
-    let mut used = shared.engine.used_images();
-    used.extend(shared.lock().desired().iter().filter_map(|task| Digest::parse(&task.image_id).ok()));
-    used
+/// Images of containers and tasks, and those that services may need later.
+pub(crate) fn used(shared: &Shared) -> BTreeSet<Digest> {
+    let mut needed = shared.control.needed_images();
+    for task in shared.lock().desired() {
+        needed.extend(task.spec.further_images().chain([&task.image_id]).cloned());
+    }
+    let id = |image: &String| Digest::parse(image).ok().or_else(|| shared.engine.images().id_of(image));
+    needed.iter().filter_map(id).chain(shared.engine.used_images()).collect()
 }

@@ -1,6 +1,6 @@
 //! Containers, as cAdvisor names them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use orch_api::exposition::{Column, Exposition, Kind, Labels, counter, gauge};
@@ -239,12 +239,11 @@ pub(super) fn write(shared: &Arc<Shared>, out: &mut Exposition) {
         all.push((labels, info));
     }
     let mut of_all = out.metric("orch_container_info", Kind::Gauge, "Every container with all of its labels.");
-    // All samples of a metric have the same labels. Those of Compose stand there already.
-    let keys: BTreeSet<&String> = all.iter().flat_map(|(_, info)| info.config.labels.keys()).collect();
+    // Those of Compose stand there already. To Prometheus, a label that a sample lacks is empty.
     let taken = COMMON_LABELS.map(|(_, name)| name);
     for (labels, info) in &all {
-        let value = |key: &String| info.config.labels.get(key).map_or("", String::as_str);
-        let others = keys.iter().map(|key| (key.as_str(), value(key)));
+        let own = crate::lower::public_labels(&info.config);
+        let others = own.iter().map(|(key, value)| (key.as_str(), value.as_str()));
         of_all.sample(&labels.with_keys("container_label_", &taken, others), 1.0);
     }
     out.table(&known, KNOWN);

@@ -50,6 +50,7 @@ fn assignment(tasks: Vec<TaskAssignment>) -> Assignment {
         driver: String::new(),
         driver_opts: Default::default(),
         labels: Default::default(),
+        ..VolumeAssignment::default()
     };
     Assignment { version: 1, networks: vec![network], volumes: vec![volume], tasks, ..Assignment::default() }
 }
@@ -104,7 +105,7 @@ impl Host {
             Operation::RemoveNetwork(name) => {
                 self.observed.networks.remove(name);
             }
-            Operation::CreateVolume(name) => {
+            Operation::CreateVolume(name) | Operation::StampVolume(name) => {
                 self.observed.volumes.insert(name.clone());
             }
             Operation::RemoveVolume(name) => {

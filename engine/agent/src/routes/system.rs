@@ -119,7 +119,7 @@ pub(super) async fn prune(State(shared): State<Arc<Shared>>, Json(request): Json
     }
     blocking(move || {
         if request.images {
-            let images = shared.engine.prune_images(&filter)?;
+            let images = shared.engine.prune_images(&filter, &crate::image::disk_space::used(&shared))?;
             pruned.reclaimed += images.bytes;
             pruned.removed.extend(images.untagged);
             pruned.removed.extend(images.deleted.iter().map(ToString::to_string));
@@ -127,7 +127,8 @@ pub(super) async fn prune(State(shared): State<Arc<Shared>>, Json(request): Json
         if request.build_cache
             && let Ok(builder) = shared.builder()
         {
-            pruned.reclaimed += builder.prune(std::time::Duration::ZERO).map_err(EngineError::from)?;
+            pruned.reclaimed +=
+                builder.prune(std::time::Duration::from_secs(request.build_cache_unused)).map_err(EngineError::from)?;
         }
         if request.volumes {
             let volumes = prune_volumes(&shared, request.all_volumes)?;
@@ -137,6 +138,7 @@ pub(super) async fn prune(State(shared): State<Arc<Shared>>, Json(request): Json
                 state.observed.volumes.remove(name);
             }
             drop(state);
+            crate::copies::refresh_all(&shared);
             pruned.removed.extend(volumes.volumes);
         }
         Ok(Json(pruned))
@@ -149,13 +151,21 @@ fn prune_volumes(shared: &Shared, all: bool) -> Result<orch_engine::engine::Prun
     if !all {
         return Ok(shared.engine.prune_volumes(false)?);
     }
-    let kept: std::collections::BTreeSet<String> =
-        shared.lock().assignment.volumes.iter().map(|v| v.name.clone()).collect();
+    let (assignment, is_assigned) = {
+        let state = shared.lock();
+        (state.assignment.clone(), state.assigned)
+    };
+    if !is_assigned || assignment.volume_reports == orch_spec::assignment::VolumeReports::All {
+        let text = "this node does not know yet which volumes its stacks need";
+        return Err(ErrorDetail::new(ErrorCode::Unavailable, text).with_hint("it needs contact to a manager").into());
+    }
+    let kept: std::collections::BTreeSet<&String> =
+        assignment.volumes.iter().map(|volume| &volume.name).chain(&assignment.kept_volumes).collect();
     let mut pruned = orch_engine::engine::Pruned::default();
     let usage = shared.engine.disk_usage()?;
     for (volume, bytes, users) in usage.volumes {
         if users.is_empty() && !kept.contains(&volume.name) {
-            shared.engine.remove_volume(&volume.name)?;
+            shared.engine.remove_volume(&volume.name, &orch_engine::volume::Removal::Requested)?;
             pruned.bytes += bytes;
             pruned.volumes.push(volume.name);
         }

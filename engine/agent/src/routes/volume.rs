@@ -7,14 +7,15 @@ use axum::body::Body;
 use axum::extract::{Path, Query, State};
 use axum::http::Response;
 use orch_api::error::{ErrorCode, ErrorDetail};
-use orch_api::node::{VolumeSummary, VolumeView};
-use orch_api::query::VolumeImportQuery;
-use orch_engine::volume::{FileSystem, Import, VolumeError, VolumeInfo};
+use orch_api::node::{StampView, VolumeSummary, VolumeView};
+use orch_api::query::{VolumeImportQuery, VolumeRemovalQuery};
+use orch_engine::volume::{FileSystem, Import, Removal, VolumeError, VolumeInfo};
+use orch_stamp::Proof;
 
 use super::{Answer, Refusal, blocking};
 use crate::body::{body_reader, written_body};
 use crate::refusal::volume_detail;
-use crate::{Shared, view};
+use crate::{Shared, copies, view};
 
 impl From<VolumeError> for Refusal {
     fn from(error: VolumeError) -> Self {
@@ -23,9 +24,12 @@ impl From<VolumeError> for Refusal {
 }
 
 fn show(shared: &Shared, volume: VolumeInfo) -> VolumeView {
+    // Before the users: once it is held, no further one starts.
+    let held_for = copies::held_for(shared, &volume.name);
     let used_by = shared.engine.volume_users(&volume.name).iter().map(|c| c.config.name.clone()).collect();
     VolumeView {
         used_by,
+        held_for,
         driver: "local".to_owned(),
         mountpoint: volume.data.display().to_string(),
         created_at: view::time(Some(volume.created)),
@@ -35,11 +39,20 @@ fn show(shared: &Shared, volume: VolumeInfo) -> VolumeView {
         options: volume.file_system.map(|it| it.to_options()).unwrap_or_default(),
         node: String::new(),
         copy_of: volume.copy_of.unwrap_or_default(),
+        stamp: volume.stamp.map(|stamp| StampView::from(&stamp)),
     }
 }
 
+fn proof(text: Option<&str>) -> Result<Option<Proof>, ErrorDetail> {
+    text.map(str::parse).transpose().map_err(|why: String| ErrorDetail::new(ErrorCode::Invalid, why))
+}
+
 pub(super) async fn list(State(shared): State<Arc<Shared>>) -> Answer<Vec<VolumeView>> {
-    blocking(move || Ok(Json(shared.engine.volumes().list()?.into_iter().map(|v| show(&shared, v)).collect()))).await
+    blocking(move || {
+        copies::refresh_all(&shared);
+        Ok(Json(shared.engine.volumes().list()?.into_iter().map(|v| show(&shared, v)).collect()))
+    })
+    .await
 }
 
 pub(super) async fn inspect(State(shared): State<Arc<Shared>>, Path(name): Path<String>) -> Answer<VolumeView> {
@@ -55,21 +68,32 @@ pub(super) async fn create(State(shared): State<Arc<Shared>>, Json(request): Jso
             created => created?,
         };
         shared.lock().observed.volumes.insert(created.name.clone());
-        shared.touch();
+        copies::refresh(&shared, &created.name);
         Ok(Json(show(&shared, created)))
     })
     .await
 }
 
-pub(super) async fn remove(State(shared): State<Arc<Shared>>, Path(name): Path<String>) -> Answer<()> {
+pub(super) async fn remove(
+    State(shared): State<Arc<Shared>>,
+    Path(name): Path<String>,
+    Query(query): Query<VolumeRemovalQuery>,
+) -> Answer<()> {
     blocking(move || {
-        let wanted = shared.lock().assignment.volumes.iter().any(|v| v.name == name);
-        if wanted {
+        let why = proof(query.covered_by.as_deref())?.map_or(Removal::Requested, Removal::Covered);
+        let assignment = shared.lock().assignment.clone();
+        let is_wanted = assignment.volumes.iter().find(|volume| volume.name == name).is_some_and(|volume| match why {
+            // Volumes of `volume create` are assigned to all nodes.
+            Removal::Covered(_) => volume.data.is_some(),
+            _ => volume.problem.is_empty(),
+        });
+        if is_wanted || query.unless_kept && assignment.kept_volumes.contains(&name) {
             let detail = ErrorDetail::new(ErrorCode::InUse, format!("volume {name} belongs to a running stack"));
             return Err(detail.with_hint("`orch down -v` removes a stack with its volumes").into());
         }
-        shared.engine.remove_volume(&name)?;
+        shared.engine.remove_volume(&name, &why)?;
         shared.lock().observed.volumes.remove(&name);
+        copies::refresh(&shared, &name);
         Ok(Json(()))
     })
     .await
@@ -91,10 +115,12 @@ pub(super) async fn import(
 ) -> Answer<VolumeView> {
     let reader = body_reader(body);
     blocking(move || {
-        let options = Import { replace: query.replace, copy_of: query.copy_of, ..Import::default() };
+        copies::check_writable(&shared, &name)?;
+        let source = proof(query.source.as_deref())?;
+        let options = Import { replace: query.replace, copy_of: query.copy_of, source, ..Import::default() };
         shared.engine.import_volume(&name, reader, &options)?;
         shared.lock().observed.volumes.insert(name.clone());
-        shared.touch();
+        copies::refresh(&shared, &name);
         Ok(Json(show(&shared, shared.engine.volumes().inspect(&name)?)))
     })
     .await

@@ -9,10 +9,10 @@ use nix::sys::stat::{Mode, UtimensatFlags, fchmod, fstat, futimens, utimensat};
 use nix::sys::time::TimeSpec;
 use nix::unistd::{Gid, Uid, fchown, fchownat};
 
-use super::super::archive::Entry;
 use super::error::{failed, kernel, refused, shown};
 use super::{Parent, UnpackError};
 use crate::sys::xattr;
+use crate::tar_reader::Entry;
 
 pub(super) const DEFAULT_ACL: &CStr = c"system.posix_acl_default";
 

@@ -50,7 +50,10 @@ fn empty_volume_is_filled_from_the_image_once() {
     assert_eq!(host.run(config).1, "");
     for name in ["db", "raw"] {
         assert!(
-            matches!(host.engine().remove_volume(name), Err(EngineError::Conflict(_))),
+            matches!(
+                host.engine().remove_volume(name, &orch_engine::volume::Removal::Requested),
+                Err(EngineError::Conflict(_))
+            ),
             "a container still mounts it"
         );
     }
@@ -59,8 +62,11 @@ fn empty_volume_is_filled_from_the_image_once() {
     }
     // Named volumes stay until they are removed by name.
     assert_eq!(host.engine().volumes().list().unwrap().len(), 2);
-    host.engine().remove_volume("db").unwrap();
-    assert!(matches!(host.engine().remove_volume("db"), Err(EngineError::NotFound { .. })));
+    host.engine().remove_volume("db", &orch_engine::volume::Removal::Requested).unwrap();
+    assert!(matches!(
+        host.engine().remove_volume("db", &orch_engine::volume::Removal::Requested),
+        Err(EngineError::NotFound { .. })
+    ));
 }
 
 #[test]
@@ -198,7 +204,7 @@ fn volume_file_system_is_mounted_only_while_in_use() {
     for info in host.engine().list() {
         host.engine().remove(&info.config.id, true, true).unwrap();
     }
-    host.engine().remove_volume("fast").unwrap();
+    host.engine().remove_volume("fast", &orch_engine::volume::Removal::Requested).unwrap();
     assert!(!mounted());
     let nowhere = FileSystem { kind: "ext4".to_owned(), device: "/dev/no-such".to_owned(), options: String::new() };
     volumes.create_with("gone", Default::default(), Some(nowhere)).unwrap();
@@ -222,7 +228,7 @@ fn removing_a_volume_keeps_its_mounted_file_system() {
     host.close();
     host.open();
     host.engine().remove(&id, true, true).unwrap();
-    host.engine().remove_volume("remote").unwrap();
+    host.engine().remove_volume("remote", &orch_engine::volume::Removal::Requested).unwrap();
     let file = nix::fcntl::openat(&other, "file", nix::fcntl::OFlag::O_RDONLY, nix::sys::stat::Mode::empty());
     assert!(file.is_ok(), "it was emptied with the trash");
 }

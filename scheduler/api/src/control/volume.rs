@@ -34,6 +34,12 @@ pub struct VolumeView {
     /// Host name of that node.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub hostname: String,
+    /// Why its containers wait for a person, with the ways out; else empty.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub problem: String,
+    /// A service of a deployed stack mounts it, with or without containers.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub declared: bool,
     /// Node that it is being moved to.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub moving_to: String,

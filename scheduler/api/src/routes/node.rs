@@ -4,7 +4,7 @@ use crate::docker::DockerSocket;
 use crate::node::{
     ContainerEvent, DiskUse, EventQuery, Info, PruneRequest, Pruned, VolumeSummary, VolumeView as NodeVolume,
 };
-use crate::query::{SupervisionQuery, VolumeImportQuery};
+use crate::query::{SupervisionQuery, VolumeImportQuery, VolumeRemovalQuery};
 use crate::route::{Json, Lines, Object, Query, Tar, Text};
 
 routes! {
@@ -34,7 +34,7 @@ routes! {
     /// One volume.
     NODE_VOLUME: GET "/v1/node/volumes/{name}", () => NodeVolume, Read, Closed, NamedNode;
     /// Removes a volume with its content.
-    REMOVE_NODE_VOLUME: DELETE "/v1/node/volumes/{name}", () => (), Deploy, Closed, NamedNode;
+    REMOVE_NODE_VOLUME: DELETE "/v1/node/volumes/{name}", Query<VolumeRemovalQuery> => (), Deploy, Closed, NamedNode;
     /// The files of a volume.
     EXPORT_VOLUME: GET "/v1/node/volumes/{name}/archive", () => Tar, Deploy, Closed, NamedNode;
     /// Replaces the files of a volume.

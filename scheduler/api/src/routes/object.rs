@@ -17,13 +17,13 @@ routes! {
     /// One network.
     NETWORK: GET "/v1/networks/{name}", () => NetworkView, Read, Listed("/stack"), ControlPlane;
     /// Removes a network outside of stacks.
-    REMOVE_NETWORK: DELETE "/v1/networks/{name}", () => IndexResponse, Deploy, Checked, ControlPlane;
+    REMOVE_NETWORK: DELETE "/v1/networks/{name}", () => IndexResponse, Deploy, Network, ControlPlane;
     /// Reserves an address for a standalone container.
     RESERVE_ADDRESS: POST "/v1/networks/{name}/addresses", Json<AddressRequest> => AddressResponse,
-        Socket, Checked, ControlPlane;
+        Socket, Closed, ControlPlane;
     /// Releases an address.
     RELEASE_ADDRESS: DELETE "/v1/networks/{name}/addresses", Query<HolderQuery> => IndexResponse,
-        Socket, Checked, ControlPlane;
+        Socket, Closed, ControlPlane;
     /// Volumes.
     VOLUMES: GET "/v1/volumes", () => Vec<VolumeView>, Read, Listed("/stack"), ControlPlane;
     /// Creates a volume outside of stacks.
@@ -31,11 +31,11 @@ routes! {
     /// One volume.
     VOLUME: GET "/v1/volumes/{name}", () => VolumeView, Read, Listed("/stack"), ControlPlane;
     /// Removes a volume.
-    REMOVE_VOLUME: DELETE "/v1/volumes/{name}", () => IndexResponse, Deploy, Checked, ControlPlane;
+    REMOVE_VOLUME: DELETE "/v1/volumes/{name}", () => IndexResponse, Deploy, Volume, ControlPlane;
     /// Carries out a step of a volume's move to another node.
-    PLACE_VOLUME: POST "/v1/volumes/{name}/place", Json<VolumePlacement> => VolumeView, Deploy, Checked, ControlPlane;
+    PLACE_VOLUME: POST "/v1/volumes/{name}/place", Json<VolumePlacement> => VolumeView, Deploy, Closed, ControlPlane;
     /// Copies the files of a volume from one node to another, and compares them.
-    COPY_VOLUME: POST "/v1/volumes/{name}/copy", Json<VolumeCopy> => VolumeSummary, Deploy, Checked, ControlPlane;
+    COPY_VOLUME: POST "/v1/volumes/{name}/copy", Json<VolumeCopy> => VolumeSummary, Deploy, Closed, ControlPlane;
     /// Secrets, without their content.
     SECRETS: GET "/v1/secrets", () => Vec<ObjectView>, Read, Closed, ControlPlane;
     /// Creates a secret.

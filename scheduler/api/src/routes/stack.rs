@@ -37,14 +37,14 @@ routes! {
     /// One service with its tasks.
     SERVICE: GET "/v1/services/{id}", () => ServiceDetail, Read, Listed("/service/stack"), ControlPlane;
     /// Removes a service.
-    REMOVE_SERVICE: DELETE "/v1/services/{id}", () => ApplyResponse, Deploy, Checked, ControlPlane;
+    REMOVE_SERVICE: DELETE "/v1/services/{id}", () => ApplyResponse, Deploy, Service, ControlPlane;
     /// Updates a service and rolls the change out.
     UPDATE_SERVICE: POST "/v1/services/{id}/update", Json<ServiceUpdate> => ApplyResponse,
-        Deploy, Checked, ControlPlane;
+        Deploy, Service, ControlPlane;
     /// Rolls back to the previous specification.
-    ROLL_BACK_SERVICE: POST "/v1/services/{id}/rollback", () => ApplyResponse, Deploy, Checked, ControlPlane;
+    ROLL_BACK_SERVICE: POST "/v1/services/{id}/rollback", () => ApplyResponse, Deploy, Service, ControlPlane;
     /// Starts a run of a job.
-    RUN_JOB: POST "/v1/services/{id}/run", () => JobRunResponse, Deploy, Checked, ControlPlane;
+    RUN_JOB: POST "/v1/services/{id}/run", () => JobRunResponse, Deploy, Service, ControlPlane;
     /// Tasks.
     TASKS: GET "/v1/tasks", Query<TaskQuery> => Vec<TaskView>, Read, Listed("/stack"), ControlPlane;
     /// One task.
@@ -53,14 +53,14 @@ routes! {
     EXPLAIN_TASK: GET "/v1/tasks/{id}/why", () => TaskExplanation, Read, Listed("/task/stack"), ControlPlane;
     /// Sets the desired state of one task.
     SET_TASK_DESIRED: POST "/v1/tasks/{id}/desired", Json<DesiredRequest> => IndexResponse,
-        Deploy, Checked, ControlPlane;
+        Deploy, Task, ControlPlane;
     /// Replaces a task on another node, without an interruption.
-    MOVE_TASK: POST "/v1/tasks/{id}/move", Json<TaskMoveRequest> => IndexResponse, Admin, Checked, ControlPlane;
+    MOVE_TASK: POST "/v1/tasks/{id}/move", Json<TaskMoveRequest> => IndexResponse, Admin, Closed, ControlPlane;
     /// Connects a task to a further network; its container's view lists the network once connected.
     CONNECT_TASK: POST "/v1/tasks/{id}/networks", Json<NetworkConnect> => AddressResponse,
-        Deploy, Checked, ControlPlane;
+        Deploy, Task, ControlPlane;
     /// Disconnects a task from a network.
-    DISCONNECT_TASK: DELETE "/v1/tasks/{id}/networks/{name}", () => IndexResponse, Deploy, Checked, ControlPlane;
+    DISCONNECT_TASK: DELETE "/v1/tasks/{id}/networks/{name}", () => IndexResponse, Deploy, Task, ControlPlane;
     /// Past events, and with `follow` new ones.
-    EVENTS: GET "/v1/events", Query<ClusterEventQuery> => Lines<Event>, Read, Checked, ControlPlane;
+    EVENTS: GET "/v1/events", Query<ClusterEventQuery> => Lines<Event>, Read, Events, ControlPlane;
 }

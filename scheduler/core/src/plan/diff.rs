@@ -162,7 +162,7 @@ fn compare_files(old: &Revision, new: &Revision, reasons: &mut Vec<String>) {
     for file in &new.files {
         match old.files.iter().find(|former| former.target == file.target) {
             // No digest: readers of the plan could use it to guess passwords.
-            Some(former) if former.digest != file.digest && (file.secret || former.secret) => {
+            Some(former) if file.secret != former.secret || former.digest != file.digest && file.secret => {
                 reasons.push(format!("secret {} changed", file.target));
             }
             Some(former) if former.digest != file.digest => {

@@ -120,6 +120,7 @@ fn remove_volumes(draft: &mut Draft<'_>, downs: &[(TaskId, OperationId)]) {
             draft.warn(format!("volume {name} is kept: it is still used by {}", staying.join(", ")));
             continue;
         }
+        draft.state.volume_leftovers(&name).into_iter().for_each(|warning| draft.warn(warning));
         // Retry a removal that failed earlier.
         if draft.volume(&name).is_some_and(|volume| !volume.error.is_empty()) {
             draft.volume_mut(&name).error.clear();

@@ -17,6 +17,7 @@ use crate::rules;
 use crate::state::{
     Network, NetworkDefinition, NetworkPhase, Reservation, Revision, State, Volume, reservation_holder,
 };
+use crate::volume_data::new_id;
 
 /// Maximum length of the name of a network, volume or container. Linux limits file names to 255 bytes, and suffixes are added.
 const MAX_NAME_LENGTH: usize = 200;
@@ -240,7 +241,12 @@ pub(crate) fn ensure_volumes(draft: &mut Draft<'_>, stack: &StackSpec, revision:
             Some(present) => {
                 check_volume(present, draft, spec)?;
                 if present.labels != spec.labels || present.removing {
+                    // Its node may have removed the files already.
+                    let data = orch_stamp::Expected::new(new_id(draft.moment.nonce), orch_stamp::Claim::First);
                     let volume = draft.volume_mut(name);
+                    if volume.removing && volume.data.is_some() {
+                        volume.data = Some(data);
+                    }
                     volume.labels.clone_from(&spec.labels);
                     volume.removing = false;
                 }

@@ -255,12 +255,13 @@ impl Members {
 }
 
 impl State {
-    /// Makes a manager the only voter, at this address, after the others have lost their majority.
+    /// Makes a manager the only voter, at this address, after the others have lost their majority. Their latest entries may be lost.
     pub fn recover_members(&mut self, node: &NodeId, address: &str) {
         if let Some(member) = self.security.members.get_mut(node) {
             address.clone_into(&mut member.address);
         }
         self.members.recover(node, address);
+        self.end_volume_work();
     }
 }
 

@@ -6,6 +6,7 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use orch_spec::assignment::{NetworkName, NodeId, TaskId};
 use orch_spec::lan::Lan;
 use orch_spec::model::{IpamPool, NetworkSpec, VolumeSpec};
+use orch_stamp::{Expected, Phase};
 use serde::{Deserialize, Serialize};
 
 use super::{Task, holder_of, reservation_holder};
@@ -219,6 +220,12 @@ pub struct Volume {
     /// The node that has its data, and therefore runs all tasks that use it.
     #[serde(default)]
     pub pinned: Option<NodeId>,
+    /// The copy on that node; `None` = it has never had data, or its node does not stamp copies.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub data: Option<Expected>,
+    /// Other nodes whose copy has yet to take this phase.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub retired: BTreeMap<NodeId, Phase>,
     /// It is being moved to another node; until then its tasks wait.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moving: Option<VolumeMove>,

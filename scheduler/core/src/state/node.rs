@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use orch_spec::assignment::{NodeFacts, NodeId, TaskId};
+use orch_stamp::LocalCopy;
 use serde::{Deserialize, Serialize};
 
 use super::State;
@@ -69,6 +70,9 @@ pub struct Node {
     /// Index of the last entry that stopped or removed one of its tasks with a lease: it may run elsewhere since.
     #[serde(skip_serializing_if = "is_zero")]
     pub lease_removed_at: u64,
+    /// Its copies of named volumes; `None` = it has not reported them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub volumes: Option<BTreeMap<String, LocalCopy>>,
     /// Tasks placed on it.
     pub tasks: BTreeSet<TaskId>,
     /// Resources reserved by its tasks.

@@ -32,3 +32,13 @@ pub struct Revision {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lease_ms: Option<u64>,
 }
+
+impl Revision {
+    /// Its hash as answers and labels show it. That of a service with secrets leaves their content out: it could be guessed otherwise.
+    pub fn public_hash(&self) -> String {
+        if self.files.iter().any(|file| file.secret) {
+            return self.spec.digest(&orch_spec::model::StackSpec::default()).0;
+        }
+        self.hash.clone()
+    }
+}

@@ -10,6 +10,7 @@ use orch_api::error::{ErrorCode, ErrorDetail, chain};
 use orch_core::volume_move::Due;
 use orch_core::{Command, CopiedFiles, PlaceVolume, State, VolumeStep};
 use orch_spec::assignment::NodeId;
+use orch_stamp::{Claim, Stamp};
 use tokio::time::{Instant, sleep};
 
 use crate::error::ProposeError;
@@ -144,20 +145,52 @@ async fn copy(
     copy_of: &str,
 ) -> Result<CopiedFiles, ErrorDetail> {
     let (from, to) = (Place::find(leader, &from.0)?, Place::find(leader, &to.0)?);
-    wait_until_unused(leader, name, &from).await?;
-    let copied = copy_files(leader, name, &from, &to, copy_of).await?;
+    let stamp = wait_until_unused(leader, name, &from, copy_of).await?;
+    let Some(volume) = leader.control.read(|state| state.volumes.get(name).filter(|it| it.has_own_files()).cloned())
+    else {
+        // A tmpfs: the new node creates it from its options.
+        return Ok(CopiedFiles::default());
+    };
+    let is_expected = |data: &orch_stamp::Expected| {
+        data.claim == Claim::Confirmed
+            && stamp.as_ref().is_some_and(|it| it.id == data.id && it.generation == data.generation)
+    };
+    let is_stamped =
+        leader.control.read(|state| volume.pinned.as_ref().and_then(|node| state.local_copy(node, name)).is_some());
+    if is_stamped && !volume.data.as_ref().is_some_and(is_expected) {
+        let text = format!("the copy of volume {name} on {} is not the recorded one", from.hostname);
+        return Err(ErrorDetail::new(ErrorCode::Unavailable, text));
+    }
+    let proof = stamp.as_ref().and_then(Stamp::proof);
+    let copied = copy_files(leader, name, &from, &to, copy_of, proof.as_ref()).await?;
     tracing::info!(volume = name, from = from.hostname, to = to.hostname, files = copied.files, "copied a volume");
     Ok(CopiedFiles { files: copied.files, bytes: copied.bytes })
 }
 
-async fn wait_until_unused(leader: &Leader, name: &str, place: &Place) -> Result<(), ErrorDetail> {
+/// Waits until no container uses a copy, and its node knows of the move: a task that it has not created yet might start otherwise. Returns the
+/// stamp of the copy, if it is live.
+async fn wait_until_unused(
+    leader: &Leader,
+    name: &str,
+    place: &Place,
+    copy_of: &str,
+) -> Result<Option<Stamp>, ErrorDetail> {
+    let began = Instant::now();
     loop {
         let Some(copy) = place.copy(leader, name).await? else {
             let text = format!("{} has no volume {name}", place.hostname);
             return Err(ErrorDetail::new(ErrorCode::NotFound, text));
         };
-        if copy.used_by.is_empty() {
-            return Ok(());
+        // A version without stamps does not say what it knows.
+        let is_held = copy.held_for == copy_of || copy.stamp.is_none();
+        if !is_held && began.elapsed() > FAILURE_TIMEOUT {
+            return Err(ErrorDetail::new(
+                ErrorCode::Conflict,
+                format!("{} has not learnt of the move", place.hostname),
+            ));
+        }
+        if is_held && copy.used_by.is_empty() {
+            return Ok(copy.live());
         }
         let is_task = |name: &&String| leader.control.read(|state| state.task_named(name).is_some());
         if let Some(other) = copy.used_by.iter().find(|name| !is_task(name)) {
@@ -168,32 +201,35 @@ async fn wait_until_unused(leader: &Leader, name: &str, place: &Place) -> Result
     }
 }
 
-/// Removes a node's copy. A node that has left the cluster keeps it.
+/// Removes a node's copy if the volume's own node shows one that covers it. Otherwise the copy stays, as on a node that has left the cluster.
 async fn remove(leader: &Leader, name: &str, node: &NodeId) -> Result<(), ErrorDetail> {
-    match Place::find(leader, &node.0) {
-        Ok(place) => place.remove(leader, name).await,
-        Err(_) => Ok(()),
+    let volume = leader.control.read(|state| state.volumes.get(name).cloned());
+    let Some(volume) = volume.filter(|volume| volume.pinned.as_ref() != Some(node)) else { return Ok(()) };
+    let (Ok(place), Some(home)) = (Place::find(leader, &node.0), &volume.pinned) else { return Ok(()) };
+    if !volume.has_own_files() {
+        return place.remove(leader, name, None).await;
+    }
+    let shown = Place::find(leader, &home.0)?.live_stamp(leader, name).await?;
+    let Some(proof) = shown.as_ref().and_then(Stamp::proof) else { return Ok(()) };
+    match place.remove(leader, name, Some(&proof)).await {
+        Err(refusal) if refusal.code == ErrorCode::Conflict => {
+            tracing::info!(volume = name, node = place.hostname, "kept a copy that may have writes of its own");
+            Ok(())
+        }
+        removed => removed,
     }
 }
 
-/// Removes what an abandoned move has copied, unless the volume is there now. At best: a copy that stays is in the way of nothing but a
-/// later move to the same node, which names it.
+/// Removes what an abandoned move has copied. At best: a later move replaces a copy that stays.
 async fn discard(leader: Leader, step: Due) {
     let Due::Copy { since, to, volumes, .. } = step else { return };
     let Ok(place) = Place::find(&leader, &to.0) else { return };
     for name in &volumes {
-        let (copy_of, is_there) = leader.control.read(|state| {
-            let there = |volume: &orch_core::Volume| {
-                volume.pinned.as_ref() == Some(&to) || volume.moving.as_ref().is_some_and(|moving| moving.to == to)
-            };
-            (state.move_id(since), state.volumes.get(name).is_some_and(there))
-        });
-        if is_there {
-            continue;
-        }
+        let copy_of = leader.control.read(|state| state.move_id(since));
         if let Ok(Some(copy)) = place.copy(&leader, name).await
             && copy.copy_of == copy_of
-            && let Err(error) = place.remove(&leader, name).await
+            && !leader.control.read(|state| state.volumes.get(name).is_some_and(|volume| volume.moving.is_some()))
+            && let Err(error) = remove(&leader, name, &to).await
         {
             tracing::info!(volume = name, error = error.message, "cannot remove the copy of an abandoned move");
         }

@@ -1,7 +1,6 @@
 //! `cluster backup` and `cluster restore`. Encryption happens here, so that no agent gets a passphrase.
 
 use std::io::{IsTerminal, Read, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use anyhow::{Context, Result};
@@ -19,7 +18,7 @@ use crate::cells::{ago, timestamp};
 use crate::connect::connect;
 use crate::exit::{Exit, Failure};
 use crate::settings::Settings;
-use crate::{printer, terminal};
+use crate::{output_file, printer, terminal};
 
 /// Longest passphrase, bytes; longer input is another file.
 const MAX_PASSPHRASE_BYTES: u64 = 4 << 10;
@@ -52,7 +51,7 @@ pub(super) async fn backup(settings: &Settings, args: &ClusterBackup) -> Result<
         let mut stdout = std::io::stdout().lock();
         stdout.write_all(&file).and_then(|()| stdout.flush()).context("write the backup")?;
     } else {
-        write_private(output, &file).with_context(|| format!("write {}", output.display()))?;
+        output_file::write(output, &file).with_context(|| format!("write {}", output.display()))?;
     }
     if !settings.quiet {
         let (stacks, index) = (about.state.stacks.len(), about.state.index);
@@ -89,7 +88,7 @@ fn public_key(args: &ClusterBackup) -> Result<Option<PublicKey>> {
             return Err(Failure::usage(format!("{} exists already", path.display())).into());
         }
         let key = PrivateKey::generate();
-        write_private(path, key.to_file().as_bytes()).with_context(|| format!("write {}", path.display()))?;
+        output_file::write(path, key.to_file().as_bytes()).with_context(|| format!("write {}", path.display()))?;
         let public = key.public();
         printer::message(&format!("keep {} away from the cluster: only it opens the backups", path.display()));
         return Ok(Some(public));
@@ -147,21 +146,6 @@ async fn download(client: &Client) -> Result<Vec<u8>> {
     Ok(content)
 }
 
-/// Writes a file that only its owner can read. A former file of that name stays until the new one is complete.
-fn write_private(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
-    let name = path.file_name().ok_or(std::io::ErrorKind::IsADirectory)?.to_string_lossy();
-    let part = path.with_file_name(format!(".{name}.{}.part", std::process::id()));
-    let write = || {
-        let mut file = std::fs::OpenOptions::new().create_new(true).write(true).mode(0o600).open(&part)?;
-        file.write_all(bytes)?;
-        file.sync_all()?;
-        std::fs::rename(&part, path)?;
-        let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        std::fs::File::open(folder)?.sync_all()
-    };
-    write().inspect_err(|_| drop(std::fs::remove_file(&part)))
-}
-
 /// The passphrase from a file, standard input or the terminal; a new one is asked for twice.
 fn passphrase(file: Option<&Path>, is_new: bool) -> Result<String> {
     let text = match file {
@@ -203,8 +187,18 @@ fn ask(prompt: &str) -> Result<String, Failure> {
 pub(super) async fn restore(settings: &Settings, args: &ClusterRestore) -> Result<()> {
     let (content, backup) = decrypt(args)?;
     let client = connect(settings)?;
+    let present = client.call(&routes::CLUSTER, [], &()).await?;
+    for effect in super::forecast::effects(&backup, &present) {
+        if settings.dry_run { printer::line(&effect) } else { printer::message(&format!("note: {effect}")) }
+    }
+    if settings.dry_run {
+        return Ok(());
+    }
     let volumes = client.call(&routes::NODE_VOLUMES, [], &()).await?;
     let known = volumes.iter().filter(|volume| backup.state.volumes.contains_key(&volume.name));
+    // A folder is data if it has a live stamp, or if the backup knows of no data either.
+    let has_data = |name: &String| backup.state.security.is_open() || backup.state.volumes[name].data.is_some();
+    let known = known.filter(|volume| volume.live().is_some() || !has_data(&volume.name));
     let volumes: Vec<&str> = known.map(|volume| volume.name.as_str()).collect();
     let query = RestoreQuery {
         advertise: args.advertise_addr.clone().unwrap_or_default(),
@@ -265,6 +259,15 @@ fn report(restored: &Restored) {
     let changed = timestamp(Some(restored.changed_at));
     printer::message(&format!("restored cluster {} as it was at {changed}", restored.cluster));
     if restored.address.is_empty() {
+        for name in &restored.empty {
+            printer::message(&format!("warning: volume {name} starts empty"));
+        }
+        for volume in &restored.waiting {
+            printer::message(&format!(
+                "warning: this host has no data of volume {}: `orch volume ls` names the ways out",
+                volume.name
+            ));
+        }
         return;
     }
     printer::message(&format!("this node {} is its only manager at {}", restored.node, restored.address));
@@ -276,7 +279,9 @@ fn report(restored: &Restored) {
     }
     for volume in &restored.waiting {
         let (name, node) = (&volume.name, &volume.node);
-        printer::message(&format!("services with volume {name} wait for {node}, which has its data"));
+        printer::message(&format!(
+            "services with volume {name} wait for {node}, which has its data, or for a node with a newer copy"
+        ));
     }
     printer::message("to add hosts, run `orch cluster token` here and follow its output");
 }

@@ -1,5 +1,6 @@
 //! `cluster rebalance`: moves tasks from full to empty nodes, one after the other.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::Result;
@@ -32,6 +33,13 @@ pub(crate) async fn run(settings: &Settings, most: Option<usize>) -> Result<Exit
     let client = connect(settings)?;
     let planned = plan(&client).await?;
     let most = most.unwrap_or(planned.len());
+    let mut moving: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
+    for next in planned.iter().take(most) {
+        moving.entry(&next.from).or_default().insert(next.container_name.clone());
+    }
+    for (node, containers) in &moving {
+        crate::commands::volume::anonymous::warn(&client, node, containers).await;
+    }
     if settings.dry_run {
         planned.iter().take(most).for_each(|next| printer::line(&text(next)));
         return Ok(Exit::Done);

@@ -37,6 +37,11 @@ fn effect(node: &str, task: &DrainedTaskView) -> String {
     }
 }
 
+async fn warn_of_anonymous_volumes(client: &Client, node: &str, tasks: &[DrainedTaskView]) {
+    let moving = tasks.iter().filter(|task| task.outcome == "moves").map(|task| task.container_name.clone());
+    crate::commands::volume::anonymous::warn(client, node, &moving.collect()).await;
+}
+
 /// `node drain`.
 pub(super) async fn run(
     settings: &Settings,
@@ -49,8 +54,9 @@ pub(super) async fn run(
         let mut rows = Vec::new();
         for name in nodes {
             let node: NodeView = get(client, name).await?;
-            let tasks = plan(client, name).await?.into_iter();
-            rows.extend(tasks.map(|task| {
+            let tasks = plan(client, name).await?;
+            warn_of_anonymous_volumes(client, name, &tasks).await;
+            rows.extend(tasks.into_iter().map(|task| {
                 let effect = effect(&node.hostname, &task);
                 vec![node.hostname.clone(), task.container_name, effect]
             }));
@@ -60,7 +66,9 @@ pub(super) async fn run(
     }
     for name in nodes {
         // An older manager does not know this route; the drain itself reports all other errors.
-        for task in plan(client, name).await.unwrap_or_default().iter().filter(|task| task.outcome == "waits") {
+        let tasks = plan(client, name).await.unwrap_or_default();
+        warn_of_anonymous_volumes(client, name, &tasks).await;
+        for task in tasks.iter().filter(|task| task.outcome == "waits") {
             printer::message(&format!("warning: {} {}", task.container_name, effect(name, task)));
         }
     }

@@ -191,6 +191,15 @@ pub(crate) async fn ps(settings: &Settings, args: Ps) -> Result<Exit> {
         vec![r.name.clone(), r.image.clone(), r.service.clone(), ago(r.created), state_name(r.state), status, ports]
     };
     printer::listing(&format, settings.quiet, &rows, &PS_TITLES, cells, |r| r.id.clone())?;
+    let waits = |row: &PsRow| matches!(row.state, TaskState::Pending | TaskState::Preparing);
+    if matches!(format, Format::Table) && rows.iter().any(waits) {
+        let volumes = client.call(&routes::VOLUMES, [], &()).await.unwrap_or_default();
+        for volume in volumes.iter().filter(|volume| !volume.problem.is_empty()) {
+            if rows.iter().any(|row| volume.users.contains(&row.name)) {
+                printer::message(&format!("warning: {}", volume.problem));
+            }
+        }
+    }
     Ok(Exit::Done)
 }
 

@@ -50,6 +50,13 @@ pub(super) async fn export(client: &Client, name: &str, node: Option<&str>, outp
     let copies = Copies::find(client, node).await?;
     let record = record(client, name).await?;
     let Some(copy) = current(&copies, name, record.as_ref())? else { return Err(copies.missing(name).into()) };
+    if node.is_none() && copy.volume.stamp.is_some() && copy.volume.live().is_none() {
+        let message = format!("the copy of volume {name}{} is outdated", copy.place());
+        return Err(Failure::new(Exit::Failed, message).hint("--node exports it all the same").into());
+    }
+    if let Some(record) = record.filter(|record| node.is_none() && !record.problem.is_empty()) {
+        return Err(Failure::new(Exit::Failed, record.problem).into());
+    }
     if let Some(user) = copy.volume.used_by.first() {
         printer::message(&format!(
             "note: container {user} uses volume {name}: files that it changes meanwhile may be inconsistent"
@@ -64,13 +71,14 @@ pub(super) async fn export(client: &Client, name: &str, node: Option<&str>, outp
 pub(super) async fn import(client: &Client, name: &str, node: Option<&str>, force: bool, file: &str) -> Result<Exit> {
     let copies = Copies::find(client, node).await?;
     let record = record(client, name).await?;
-    let place = match (current(&copies, name, record.as_ref())?, node) {
-        (Some(copy), _) => copy.node.clone(),
-        (None, Some(node)) => node.to_owned(),
-        (None, None) => record.as_ref().map(|record| record.node.clone()).unwrap_or_default(),
+    let place = match (node, record.as_ref().filter(|record| !record.node.is_empty())) {
+        (Some(node), _) => node.to_owned(),
+        (None, Some(record)) => record.node.clone(),
+        (None, None) => current(&copies, name, None)?.map(|copy| copy.node.clone()).unwrap_or_default(),
     };
-    let import =
-        routes::IMPORT_VOLUME.with([name], &VolumeImportQuery { replace: force, copy_of: None }).on_node(&place);
+    let import = routes::IMPORT_VOLUME
+        .with([name], &VolumeImportQuery { replace: force, ..VolumeImportQuery::default() })
+        .on_node(&place);
     let volume = if file == "-" {
         client.upload(import, chunks(tokio::io::stdin())).await?
     } else {

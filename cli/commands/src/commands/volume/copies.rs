@@ -8,6 +8,7 @@ use orch_api::client::{Client, ClientError};
 use orch_api::control::{NodeState, NodeView, VolumeView as ControlVolume};
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::node::VolumeView;
+use orch_api::query::VolumeRemovalQuery;
 use orch_api::route::{Call, Route};
 use orch_api::routes;
 
@@ -35,6 +36,11 @@ impl Copy {
     /// A request about this copy, to its node.
     pub(crate) fn call<Out>(&self, route: &Route<(), Out, 1>) -> Call<Out> {
         route.with([&self.volume.name], &()).on_node(&self.node)
+    }
+
+    /// The request that removes this copy.
+    pub(crate) fn removal(&self) -> Call<()> {
+        routes::REMOVE_NODE_VOLUME.with([&self.volume.name], &VolumeRemovalQuery::default()).on_node(&self.node)
     }
 
     /// ` on host1`, or nothing on a single host.

@@ -31,7 +31,8 @@ async fn prune_volumes_of_stacks(client: &Client, pruned: &mut Pruned) -> Result
     let used = async || client.call(&routes::DISK_USE, [], &()).await.map(|usage| usage.volumes.0);
     let before = used().await?;
     let volumes = client.call(&routes::NODE_VOLUMES, [], &()).await?;
-    for volume in volumes.into_iter().filter(|volume| volume.used_by.is_empty()) {
+    let declared = declared(client).await?;
+    for volume in volumes.into_iter().filter(|volume| volume.used_by.is_empty() && !declared.contains(&volume.name)) {
         match remove_here(client, &volume.name).await {
             Ok(()) => pruned.removed.push(volume.name),
             Err(ClientError::Refused(e)) if matches!(e.code, ErrorCode::InUse | ErrorCode::NotFound) => {}
@@ -40,6 +41,12 @@ async fn prune_volumes_of_stacks(client: &Client, pruned: &mut Pruned) -> Result
     }
     pruned.reclaimed += before.saturating_sub(used().await?);
     Ok(())
+}
+
+/// The volumes of deployed stacks. They are kept, also while their services have no containers.
+async fn declared(client: &Client) -> Result<BTreeSet<String>> {
+    let volumes = client.call(&routes::VOLUMES, [], &()).await?;
+    Ok(volumes.into_iter().filter(|volume| volume.declared).map(|volume| volume.name).collect())
 }
 
 /// What was removed on one node, or why nothing was.
@@ -83,8 +90,8 @@ async fn prune_volumes_everywhere(client: &Client, removed: &mut BTreeMap<&str, 
     let used: BTreeSet<&str> =
         copies.found.iter().filter(|copy| !copy.volume.used_by.is_empty()).map(Copy::name).collect();
     let unused: BTreeSet<&str> = copies.found.iter().map(Copy::name).filter(|name| !used.contains(name)).collect();
-    let before = volume_bytes(client, removed).await;
-    for name in unused {
+    let (before, declared) = (volume_bytes(client, removed).await, declared(client).await?);
+    for name in unused.into_iter().filter(|name| !declared.contains(*name)) {
         match remove(client, &copies, name, None).await {
             Ok(()) => {
                 for copy in copies.of(name) {

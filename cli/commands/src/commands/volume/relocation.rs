@@ -25,6 +25,8 @@ use crate::units::size;
 const MOVE_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long to wait until the former copy is removed: its agent has to notice first that the volume is no longer assigned to it.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(10);
+/// The number of the rule with which nodes stamp their volumes.
+const STAMPS_RULE: u32 = 26;
 
 async fn get(client: &Client, name: &str) -> Result<ControlVolume> {
     Ok(client.call(&routes::VOLUME, [name], &()).await?)
@@ -67,6 +69,7 @@ pub(super) async fn mv(
     }
     if volume.moving_to.is_empty() {
         check_standalone_containers(client, &volume).await?;
+        warn_of_anonymous_volumes(client, &volume).await?;
     }
     let volume = place(client, name, &VolumePlacement::Move { node: target.id.clone() }).await?;
     let source = node(client, &volume.node).await?;
@@ -118,6 +121,15 @@ async fn wait_for_copy(client: &Client, begun: &ControlVolume, target: &NodeView
     Ok(ControlVolume { joined: begun.joined.clone(), ..volume })
 }
 
+async fn warn_of_anonymous_volumes(client: &Client, volume: &ControlVolume) -> Result<()> {
+    let mut users = BTreeSet::new();
+    for name in together(volume) {
+        users.extend(get(client, name).await?.users);
+    }
+    super::anonymous::warn(client, &volume.node, &users).await;
+    Ok(())
+}
+
 /// Refuses to move a volume that containers outside of stacks use: they would not be started again.
 async fn check_standalone_containers(client: &Client, volume: &ControlVolume) -> Result<()> {
     if volume.node.is_empty() {
@@ -126,7 +138,11 @@ async fn check_standalone_containers(client: &Client, volume: &ControlVolume) ->
     let tasks =
         client.call(&routes::TASKS, [], &TaskQuery { node: Some(volume.node.clone()), ..TaskQuery::default() }).await?;
     for name in together(volume) {
-        let copy = client.send(routes::NODE_VOLUME.with([name], &()).on_node(&volume.node)).await?;
+        let copy = match client.send(routes::NODE_VOLUME.with([name], &()).on_node(&volume.node)).await {
+            // The managers say why it cannot be moved.
+            Err(ClientError::Refused(detail)) if detail.code == ErrorCode::NotFound => continue,
+            copy => copy?,
+        };
         let is_task = |user: &&String| tasks.iter().any(|task| task.container_name == **user);
         if let Some(user) = copy.used_by.iter().find(|user| !is_task(user)) {
             let message = format!("volume {name} is in use by container {user}, which belongs to no stack");
@@ -153,6 +169,12 @@ async fn finish(settings: &Settings, client: &Client, volume: &ControlVolume, ti
                 return Ok(());
             }
             tokio::time::sleep(MOVE_POLL_INTERVAL).await;
+        }
+        let former = routes::NODE_VOLUME.with([name], &()).on_node(&from);
+        if !from.is_empty() && client.send(former).await.is_ok_and(|copy| copy.stamp.is_some()) {
+            printer::message(&format!(
+                "note: the copy on {from} stays; `orch volume rm --node {from} {name}` removes it"
+            ));
         }
     }
     Ok(())
@@ -189,31 +211,54 @@ async fn wait_for_services(
     Ok(())
 }
 
-/// `volume pin`: the copy of this node becomes the data of the volume.
+/// Whether a node runs a version that stamps copies with data.
+fn stamps(node: &NodeView) -> bool {
+    node.rules >= STAMPS_RULE
+}
+
+/// `volume pin`: the copy of this node becomes the data of the volume; with `empty`, a new one does.
 pub(super) async fn pin(
     settings: &Settings,
     client: &Client,
     name: &str,
     to: &str,
+    empty: bool,
     timeout: Option<Duration>,
 ) -> Result<Exit> {
     let (target, volume) = (node(client, to).await?, get(client, name).await?);
-    if volume.node == target.id {
+    if volume.node == target.id && volume.problem.is_empty() && volume.moving_to.is_empty() && !empty {
         printer::message(&format!("volume {name} is on {} already", target.hostname));
         return Ok(Exit::Done);
     }
     for name in together(&volume) {
         let copy = client.send(routes::NODE_VOLUME.with([name], &()).on_node(&target.id)).await;
-        if matches!(&copy, Err(ClientError::Refused(detail)) if detail.code == ErrorCode::NotFound) {
-            let message = format!("node {} has no volume {name}", target.hostname);
-            let hint = format!("`orch volume ls` shows where volumes are; `orch volume mv {name} {to}` moves it there");
+        let copy = match copy {
+            Err(ClientError::Refused(detail)) if detail.code == ErrorCode::NotFound => None,
+            copy => Some(copy?),
+        };
+        let (record, host) = (get(client, name).await?, &target.hostname);
+        if !record.driver_opts.is_empty() || copy.as_ref().is_some_and(|copy| copy.stamp.is_some()) {
+            continue;
+        }
+        if empty {
+            printer::message(&format!("warning: volume {name} starts empty on {host}"));
+        } else if copy.is_none() || !record.node.is_empty() && stamps(&target) {
+            let message =
+                format!("node {host} has no {} {name}", if copy.is_none() { "volume" } else { "data of volume" });
+            let hint = format!(
+                "`orch volume ls` shows where volumes are; `orch volume mv {name} {to}` moves it there, and --empty starts without its data"
+            );
             return Err(Failure::new(Exit::Failed, message).hint(hint).into());
         }
-        copy?;
     }
-    let placed = place(client, name, &VolumePlacement::Pin { node: target.id }).await?;
+    if volume.node != target.id {
+        warn_of_anonymous_volumes(client, &volume).await?;
+    }
+    let chosen = target.id.clone();
+    let step = if empty { VolumePlacement::Empty { node: chosen } } else { VolumePlacement::Pin { node: chosen } };
+    let placed = place(client, name, &step).await?;
     wait_for_services(settings, client, &placed, timeout).await?;
-    if !volume.node.is_empty() {
+    if !volume.node.is_empty() && volume.node != target.id && volume.problem.is_empty() {
         let other = node(client, &volume.node).await.map_or(volume.node, |node| node.hostname);
         printer::message(&format!(
             "note: the copy on {other} stays; `orch volume rm --node {other} {name}` removes it"

@@ -34,8 +34,9 @@ pub(crate) async fn remove(
             let detail = ErrorDetail::new(ErrorCode::NotFound, format!("node {} has no volume {name}", node.hostname));
             return Err(ClientError::Refused(detail.with_hint("`orch volume ls` shows where volumes are")));
         };
-        if all.len() > 1 || !copies.silent.is_empty() {
-            return client.send(copy.call(&routes::REMOVE_NODE_VOLUME)).await;
+        let is_outdated = copy.volume.stamp.is_some() && copy.volume.live().is_none();
+        if all.len() > 1 || !copies.silent.is_empty() || is_outdated {
+            return client.send(copy.removal()).await;
         }
     }
     match client.call(&routes::REMOVE_VOLUME, [name], &()).await {
@@ -43,7 +44,7 @@ pub(crate) async fn remove(
         // A volume of standalone containers.
         Err(ClientError::Refused(e)) if e.code == ErrorCode::NotFound => match all.as_slice() {
             [] => Err(copies.missing(name)),
-            [copy] => client.send(copy.call(&routes::REMOVE_NODE_VOLUME)).await,
+            [copy] => client.send(copy.removal()).await,
             several => {
                 let nodes: Vec<&str> = several.iter().map(|copy| copy.volume.node.as_str()).collect();
                 let text = format!("several nodes have a volume {name}: {}", nodes.join(", "));
@@ -65,7 +66,7 @@ pub(crate) async fn remove_here(client: &Client, name: &str) -> Result<(), Clien
     match client.call(&routes::REMOVE_VOLUME, [name], &()).await {
         Ok(_) => wait_until_removed(client, &Copies::default(), name).await,
         Err(ClientError::Refused(e)) if e.code == ErrorCode::NotFound => {
-            client.call(&routes::REMOVE_NODE_VOLUME, [name], &()).await
+            client.call(&routes::REMOVE_NODE_VOLUME, [name], &orch_api::query::VolumeRemovalQuery::default()).await
         }
         Err(e) => Err(e),
     }

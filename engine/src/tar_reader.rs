@@ -11,10 +11,11 @@ mod sparse;
 use std::io::{self, Read};
 
 use header::{BLOCK_BYTES, Header};
+pub(crate) use pax::MAX_XATTRS;
 pub(crate) use sparse::Extent;
 
 /// Largest PAX header, GNU long name or long link: Go's archive/tar has the same limit, and no known image comes near it.
-const MAX_EXTENSION_BYTES: u64 = 1 << 20;
+pub(crate) const MAX_EXTENSION_BYTES: u64 = 1 << 20;
 
 /// An archive cannot be read.
 #[derive(Debug, thiserror::Error)]
@@ -43,6 +44,13 @@ pub enum ArchiveError {
         /// In bytes or parts.
         limit: u64,
     },
+}
+
+impl From<ArchiveError> for io::Error {
+    fn from(error: ArchiveError) -> Self {
+        let is_cut = matches!(error, ArchiveError::Truncated(_));
+        Self::new(if is_cut { io::ErrorKind::UnexpectedEof } else { io::ErrorKind::InvalidData }, error)
+    }
 }
 
 /// The type of an entry.

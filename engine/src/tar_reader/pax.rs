@@ -5,7 +5,7 @@ use super::header::decimal;
 use super::sparse::{self, Extent};
 
 /// Maximum number of attributes of one entry. The kernel's list of names (64 KiB) holds a few thousand at most; ext4 far fewer.
-const MAX_XATTRS: usize = 1000;
+pub(crate) const MAX_XATTRS: usize = 1000;
 
 /// The supported records. `None` = not given.
 #[derive(Debug, Clone, Default)]

@@ -1,0 +1,53 @@
+//! What a restore will do, said before it begins.
+
+use orch_api::cluster::ClusterView;
+use orch_backup::Backup;
+
+use crate::cells::timestamp;
+
+/// The effects of restoring a backup on a host that is now in `present`.
+pub(super) fn effects(backup: &Backup, present: &ClusterView) -> Vec<String> {
+    let state = &backup.state;
+    let mut effects =
+        vec![format!("the state returns to {}; no copy of a volume is touched", timestamp(Some(state.time)))];
+    let hostname = |node: &str| {
+        let known = present.versions.iter().find(|version| version.node == node);
+        known.map_or(node.to_owned(), |version| version.hostname.clone())
+    };
+    if present.open && present.id == state.cluster {
+        let others = present.members.iter().filter(|member| member.node != present.node);
+        let (known, unknown): (Vec<_>, Vec<_>) =
+            others.partition(|member| state.security.members.contains_key(&member.node.as_str().into()));
+        let names = |members: &[&orch_api::cluster::PeerView]| {
+            members.iter().map(|member| hostname(&member.node)).collect::<Vec<_>>().join(", ")
+        };
+        if !unknown.is_empty() {
+            effects.push(format!("nodes that have joined since must leave and join again: {}", names(&unknown)));
+        }
+        if present.authority != orch_identity::hex(&orch_api::tls::digest(&state.security.authority)) {
+            let nodes = if known.is_empty() {
+                String::new()
+            } else {
+                format!(", and {} must leave and join again", names(&known))
+            };
+            effects.push(format!(
+                "the certificate authority has been replaced since: the former one returns, clients must be created again{nodes}"
+            ));
+        }
+    }
+    if state.security.is_open() {
+        effects.push("clients and tokens that were revoked since are valid again; newer ones are not".to_owned());
+    }
+    let unfinished = state.volumes.values().filter(|volume| volume.moving.is_some() || volume.removing);
+    effects.extend(unfinished.map(|volume| {
+        let work = if volume.removing { "removal" } else { "move" };
+        format!("the {work} of volume {} that was in progress ends; its newest copy is used", volume.name)
+    }));
+    let services = state.stacks.values().flat_map(|stack| stack.services.iter().map(move |service| (stack, service)));
+    let scheduled = services.filter(|(_, (_, service))| state.revision(service.revision).spec.schedule().is_some());
+    let scheduled: Vec<String> = scheduled.map(|(stack, (name, _))| format!("{}_{name}", stack.name)).collect();
+    if !scheduled.is_empty() {
+        effects.push(format!("schedules continue from now, and repeat no run: {}", scheduled.join(", ")));
+    }
+    effects
+}

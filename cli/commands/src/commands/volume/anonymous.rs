@@ -1,0 +1,32 @@
+//! Names the anonymous volumes that stay behind when containers move to another node.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use orch_api::client::Client;
+use orch_api::routes;
+
+use crate::printer;
+
+/// A node that takes longer is about to be seen as down.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Warns of the anonymous volumes of these containers. Only their node knows those that an image declares.
+pub(crate) async fn warn(client: &Client, node: &str, containers: &BTreeSet<String>) {
+    if node.is_empty() || containers.is_empty() {
+        return;
+    }
+    let listing = tokio::time::timeout(ANSWER_TIMEOUT, client.send(routes::NODE_VOLUMES.with([], &()).on_node(node)));
+    let Ok(Ok(volumes)) = listing.await else {
+        return printer::message("warning: the present node does not answer; anonymous volumes stay there");
+    };
+    for volume in volumes.iter().filter(|volume| volume.anonymous) {
+        if let Some(user) = volume.used_by.iter().find(|user| containers.contains(*user)) {
+            let name = &volume.name;
+            printer::message(&format!(
+                "warning: the anonymous volume {name} of {user} does not move: the new container gets an empty one; \
+                 `orch volume export {name}` saves it, and a named volume would move"
+            ));
+        }
+    }
+}

@@ -1,0 +1,337 @@
+//! The record of a volume's data follows what the nodes report about their disks; [`orch_stamp`] has the rules of single copies.
+//!
+//! When the expected copy is not there, the record moves to a newer generation on another node. If there is none, its tasks wait, and
+//! [`State::volume_problem`] names the ways out.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use orch_spec::assignment::{DesiredTask, NodeId};
+use orch_stamp::{Claim, Expected, LocalCopy, Phase, Stamp};
+
+use crate::operation::{Changes, Moment};
+use crate::rules;
+use crate::state::{NodeState, State, Volume};
+
+/// After this time a node has created an assigned volume, milliseconds.
+const CREATION_LIMIT_MS: u64 = 60_000;
+
+/// Where the tasks of a volume can run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Home<'s> {
+    /// It has no data yet.
+    Anywhere,
+    /// On the node with its data.
+    Node(&'s NodeId),
+    /// A person has to choose.
+    Undecided,
+}
+
+impl Volume {
+    /// Whether its files are in the node's data directory, and not on a file system or in a folder that its options name.
+    pub fn has_own_files(&self) -> bool {
+        self.driver == "local" && self.driver_opts.is_empty()
+    }
+
+    /// Whether a copy is this volume's data, or belongs to one of its moves.
+    pub(crate) fn includes(&self, stamp: &Stamp) -> bool {
+        self.data.as_ref().is_some_and(|data| data.id == stamp.id) && stamp.phase != Phase::Aside
+    }
+}
+
+/// The id of data that begins with this entry.
+pub(crate) fn new_id(nonce: u64) -> String {
+    format!("{nonce:016x}")
+}
+
+impl State {
+    /// What a node has reported about a volume; `None` = it has not reported yet, or runs a version without stamps.
+    pub fn local_copy(&self, node: &NodeId, name: &str) -> Option<&LocalCopy> {
+        Some(self.nodes.get(node)?.volumes.as_ref()?.get(name).unwrap_or(&LocalCopy::Missing))
+    }
+
+    /// The copies of a volume that have data.
+    pub(crate) fn stamps<'s>(&'s self, name: &'s str) -> impl Iterator<Item = (&'s NodeId, &'s Stamp)> {
+        self.nodes.iter().filter_map(move |(id, node)| Some((id, node.volumes.as_ref()?.get(name)?.stamp()?)))
+    }
+
+    pub(crate) fn home<'s>(&'s self, volume: &'s Volume) -> Home<'s> {
+        if let Some(node) = &volume.pinned {
+            return Home::Node(node);
+        }
+        if !volume.has_own_files() {
+            return Home::Anywhere;
+        }
+        let live: Vec<&NodeId> = self.stamps(&volume.name).filter(|(_, it)| it.is_live()).map(|(id, _)| id).collect();
+        match live.as_slice() {
+            _ if volume.data.is_some() => Home::Undecided,
+            [node] => Home::Node(node),
+            [] if self.stamps(&volume.name).next().is_none() => Home::Anywhere,
+            _ => Home::Undecided,
+        }
+    }
+
+    /// New data of a volume on a node; `None` if the node does not stamp it.
+    pub(crate) fn new_data(&self, volume: &Volume, node: &NodeId, claim: Claim, nonce: u64) -> Option<Expected> {
+        // After a restore a node may not have reported yet.
+        let stamps = self.local_copy(node, &volume.name).is_some() || volume.data.is_some();
+        (volume.has_own_files() && stamps).then(|| Expected::new(new_id(nonce), claim))
+    }
+
+    /// Ties a volume to the node of its first task.
+    pub(crate) fn pin_first(&mut self, name: &str, node: &NodeId, nonce: u64) {
+        let Some(volume) = self.volumes.get(name).filter(|volume| volume.pinned.is_none()) else { return };
+        let data = volume.data.clone().or_else(|| self.new_data(volume, node, Claim::First, nonce));
+        if let Some(volume) = self.volumes.get_mut(name) {
+            (volume.pinned, volume.data) = (Some(node.clone()), data);
+        }
+    }
+
+    /// Records the copies that a node reports. `all` = it has no others.
+    pub(crate) fn record_copies(
+        &mut self,
+        moment: Moment,
+        id: &NodeId,
+        all: bool,
+        copies: &BTreeMap<String, LocalCopy>,
+        changes: &mut Changes,
+    ) {
+        let follows = self.follows(rules::VOLUME_STAMPS);
+        let Some(node) = self.nodes.get_mut(id).filter(|_| follows) else { return };
+        let is_first = node.volumes.is_none();
+        if is_first && !all {
+            return;
+        }
+        let known = node.volumes.get_or_insert_default();
+        let mut names: BTreeSet<String> = BTreeSet::new();
+        if all {
+            names.extend(known.keys().filter(|name| !copies.contains_key(*name)).cloned());
+            known.retain(|name, _| copies.contains_key(name));
+        }
+        for (name, copy) in copies {
+            let former = match copy {
+                LocalCopy::Missing => known.remove(name),
+                copy => known.insert(name.clone(), copy.clone()),
+            };
+            if former.unwrap_or_default() != *copy {
+                names.insert(name.clone());
+            }
+        }
+        if is_first {
+            names.extend(self.volumes.keys().cloned());
+            changes.objects = true;
+        }
+        self.follow_copies(moment, &names, changes);
+    }
+
+    /// Updates the records of these volumes from the reported copies, and lets their tasks follow.
+    pub(crate) fn follow_copies(&mut self, moment: Moment, names: &BTreeSet<String>, changes: &mut Changes) {
+        let mut known = BTreeSet::new();
+        for name in names {
+            let Some(former) = self.volumes.get(name) else { continue };
+            let volume = Volume { changed: self.index, ..self.followed(former, moment.nonce) };
+            if let Some(node) = volume.pinned.as_ref().filter(|_| volume.pinned != former.pinned && self.is_cluster()) {
+                let attributes = [("node", node.0.clone())];
+                self.event(moment, "volume", "pin", name, name, "", &attributes);
+            }
+            self.volumes.insert(name.clone(), volume);
+            known.insert(name.clone());
+        }
+        if !known.is_empty() {
+            changes.objects = true;
+            self.settle_volumes(moment, &known, changes);
+        }
+    }
+
+    /// The record that fits the reported copies.
+    fn followed(&self, former: &Volume, nonce: u64) -> Volume {
+        let mut volume = former.clone();
+        let name = &former.name;
+        volume.retired.retain(|node, phase| self.local_copy(node, name).is_none_or(|it| phase.retire(it).is_some()));
+        if volume.removing || !volume.has_own_files() {
+            return volume;
+        }
+        // Earlier versions have pinned no volume on a single host.
+        if !self.is_cluster() && volume.pinned.is_none() && (!volume.stack.is_empty() || !volume.users.is_empty()) {
+            volume.pinned = volume.nodes.first().cloned();
+        }
+        let former = &volume.clone();
+        let own = former.pinned.as_ref().and_then(|node| self.local_copy(node, name));
+        let Some(mut data) = former.data.clone().or_else(|| self.first_data(former, own?, nonce)) else {
+            return volume;
+        };
+        if data.claim == Claim::Handover && volume.retired.values().all(|phase| *phase == Phase::Aside) {
+            data.claim = Claim::Arrived;
+        }
+        let live = own.and_then(LocalCopy::live);
+        if let Some(stamp) = live.filter(|stamp| data.is_reached_by(stamp)) {
+            data = Expected::confirmed(stamp);
+        } else if data.claim == Claim::Confirmed || former.pinned.is_none() {
+            if let Some((node, found)) = self.continuation(former, &data) {
+                volume.pin(node, false);
+                volume.retired.remove(node);
+                data = found;
+            } else if let Some(stamp) = live.filter(|stamp| stamp.id != data.id) {
+                // A person has imported or chosen it since this record was written.
+                (data, volume.moving) = (Expected::confirmed(stamp), None);
+            }
+        }
+        Volume { data: Some(data), ..volume }
+    }
+
+    /// The data of a volume that was pinned before its node reported copies.
+    fn first_data(&self, volume: &Volume, own: &LocalCopy, nonce: u64) -> Option<Expected> {
+        let mut users = volume.users.iter().filter_map(|id| self.tasks.get(id));
+        let is_mounted = users.any(|task| task.node == volume.pinned && !task.status.container.is_empty());
+        let was_assigned = volume.nodes.contains(volume.pinned.as_ref()?)
+            && volume.users.is_empty()
+            && self.time.saturating_sub(volume.created_at) > CREATION_LIMIT_MS;
+        Some(match own {
+            LocalCopy::Missing if is_mounted || was_assigned => Expected::new(new_id(nonce), Claim::Confirmed),
+            LocalCopy::Missing | LocalCopy::Blank => Expected::new(new_id(nonce), Claim::First),
+            // A move that a client has carried out.
+            LocalCopy::Stamped(Stamp { phase: Phase::Incoming | Phase::Aside, .. }) if is_mounted => {
+                Expected::new(new_id(nonce), Claim::Chosen)
+            }
+            LocalCopy::Stamped(stamp) => Expected::confirmed(stamp),
+        })
+    }
+
+    /// The node on which this data continues, if the record is behind the disks or its node has joined again under a new id.
+    fn continuation<'s>(&'s self, volume: &'s Volume, data: &Expected) -> Option<(&'s NodeId, Expected)> {
+        let reached = || self.stamps(&volume.name).filter(|(_, stamp)| data.is_reached_by(stamp));
+        // A copy of the same generation was made manually, at an unknown time.
+        let continues = |stamp: &Stamp| stamp.generation > data.generation || volume.pinned.is_none();
+        let live = reached().filter(|(_, stamp)| stamp.is_live() && continues(stamp));
+        if let Some((node, stamp)) = live.max_by_key(|(_, stamp)| stamp.generation) {
+            return Some((node, Expected::confirmed(stamp)));
+        }
+        // A move that was interrupted between its two nodes.
+        reached().find_map(|(_, handed)| {
+            let Phase::HandedOver { to } = &handed.phase else { return None };
+            let (node, _) = reached().find(|(node, it)| node.0 == *to && **it == handed.with(Phase::Incoming))?;
+            Some((node, Expected { id: handed.id.clone(), generation: handed.generation + 1, claim: Claim::Arrived }))
+        })
+    }
+
+    /// Why the tasks of a volume wait for a person, with the ways out; `None` = they do not.
+    pub fn volume_problem(&self, volume: &Volume) -> Option<String> {
+        let name = &volume.name;
+        let host = |node: &NodeId| self.hostname(node).to_owned();
+        let has_unplaced = || volume.users.iter().any(|id| self.unplaced.contains(id));
+        let (what, place) = match (&volume.pinned, &volume.data) {
+            _ if volume.removing => return None,
+            (None, Some(_)) => ("its node was removed".to_owned(), "NODE".to_owned()),
+            (None, None) if self.home(volume) == Home::Undecided && has_unplaced() => {
+                ("none of its copies is known to be the newest".to_owned(), "NODE".to_owned())
+            }
+            (_, None) => return None,
+            (Some(node), Some(Expected { claim: Claim::Handover, .. })) => {
+                let awaited = volume.retired.iter().filter(|(_, phase)| **phase != Phase::Aside);
+                let former = awaited.map(|(id, _)| id).find(|id| self.node_state(id) != NodeState::Ready)?;
+                let (former, node) = (host(former), host(node));
+                return Some(format!(
+                    "volume {name} waits until {former} confirms the move; `orch volume pin {name} {node}` ends the wait"
+                ));
+            }
+            (Some(node), Some(data)) => {
+                let copy = self.local_copy(node, name).filter(|it| !data.is_met_by(it) && data.take(it).is_none())?;
+                let has = match copy {
+                    LocalCopy::Missing => "does not have it",
+                    LocalCopy::Blank => "has only an empty folder",
+                    LocalCopy::Stamped(_) => "has only an outdated copy",
+                };
+                (format!("{} {has}", host(node)), host(node))
+            }
+        };
+        let uses = |(node, _): (&NodeId, _)| format!("`orch volume pin {name} {0}` uses the copy on {0}", host(node));
+        let mut ways: Vec<String> = self.stamps(name).map(uses).collect();
+        ways.push(format!("`orch volume import {name} FILE` fills it from an archive"));
+        let is_taken = volume.pinned.as_ref().is_some_and(|own| self.stamps(name).any(|(node, _)| node == own));
+        let place = if is_taken { "NODE" } else { &place };
+        ways.push(format!("`orch volume pin --empty {name} {place}` starts with an empty one"));
+        Some(format!("volume {name} has had data, but {what}: bring the data back, or {}", ways.join(", or ")))
+    }
+
+    /// Begins the removal of a volume that a person has asked for. It includes the copies of its moves.
+    pub(crate) fn begin_volume_removal(&mut self, name: &str) {
+        let Some(volume) = self.volumes.get(name) else { return };
+        let others = self.stamps(name).filter(|(_, stamp)| volume.includes(stamp)).map(|(node, _)| node.clone());
+        let (others, index): (Vec<NodeId>, _) = (others.collect(), self.index);
+        if let Some(volume) = self.volumes.get_mut(name) {
+            volume.nodes.extend(others);
+            (volume.removing, volume.changed) = (true, index);
+        }
+    }
+
+    /// Warnings about what the removal of a volume leaves.
+    pub(crate) fn volume_leftovers(&self, name: &str) -> Vec<String> {
+        let Some(volume) = self.volumes.get(name) else { return Vec::new() };
+        let down = volume.nodes.iter().filter(|node| self.node_state(node) == NodeState::Down).map(|node| {
+            let host = self.hostname(node);
+            format!("volume {name} is not removed until {host} is back; an `up` before that keeps its data")
+        });
+        let others = self.stamps(name).filter(|(node, stamp)| !volume.nodes.contains(*node) && !volume.includes(stamp));
+        let others = others.map(|(node, _)| {
+            let host = self.hostname(node);
+            format!("{host} keeps another copy of volume {name}; `orch volume rm --node {host} {name}` removes it")
+        });
+        down.chain(others).collect()
+    }
+
+    pub(crate) fn hostname<'s>(&'s self, node: &'s NodeId) -> &'s str {
+        self.nodes.get(node).map_or(node.as_str(), |node| &node.facts.hostname)
+    }
+
+    /// Prepares a state that may be older than the disks, after a restore or a recovery. Everything that would create, take or remove a
+    /// copy ends, and the nodes report again.
+    pub fn end_volume_work(&mut self) {
+        for node in self.nodes.values_mut() {
+            node.volumes = None;
+        }
+        for volume in self.volumes.values_mut() {
+            (volume.moving, volume.moved_from, volume.removing) = (None, None, false);
+            volume.retired.clear();
+            if let Some(data) = &mut volume.data {
+                if matches!(data.claim, Claim::Handover | Claim::Arrived) {
+                    data.generation -= 1;
+                }
+                data.claim = Claim::Confirmed;
+            }
+        }
+        for removing in self.stacks.values_mut().filter_map(|stack| stack.removing.as_mut()) {
+            removing.volumes = false;
+        }
+        let removed = self.tasks.values().filter(|task| task.desired == DesiredTask::Removed && !task.one_off);
+        for id in removed.map(|task| task.id.clone()).collect::<Vec<_>>() {
+            if let Some(task) = self.tasks.get_mut(&id) {
+                task.remove_volumes = false;
+            }
+        }
+    }
+
+    /// For a restore on a host that the backup does not know: ties the volumes to it of which it has data, and returns them.
+    pub fn take_volumes(&mut self, own: &NodeId, here: &BTreeSet<&str>) -> Vec<String> {
+        let is_new = !self.nodes.contains_key(own);
+        let pinned = self.volumes.values_mut().filter(|volume| is_new && volume.pinned.is_some());
+        let mut found = Vec::new();
+        for volume in pinned.filter(|volume| here.contains(volume.name.as_str())) {
+            volume.pinned = Some(own.clone());
+            volume.nodes.insert(own.clone());
+            found.push(volume.name.clone());
+        }
+        found
+    }
+
+    /// For a restore in which a person gives up the data of these volumes: they start empty.
+    pub fn give_up_volumes(&mut self, names: &[String], nonce: u64) {
+        for volume in self.volumes.values_mut().filter(|volume| names.contains(&volume.name)) {
+            volume.data = Some(Expected::new(new_id(nonce), Claim::First));
+        }
+    }
+
+    /// The volumes that services of deployed stacks mount, with or without tasks.
+    pub fn declared_volumes(&self) -> BTreeSet<&String> {
+        let services = self.stacks.values().flat_map(|stack| stack.services.values());
+        services.flat_map(|service| self.revision(service.revision).volumes.values()).collect()
+    }
+}

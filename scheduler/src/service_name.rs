@@ -1,0 +1,23 @@
+//! Names of services as users write them.
+
+use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_core::State;
+
+/// Finds a service by its name, and returns its stack and name.
+pub(crate) fn find(state: &State, name: &str) -> Result<Option<(String, String)>, ErrorDetail> {
+    let all =
+        || state.stacks.values().flat_map(|stack| stack.services.keys().map(move |service| (&stack.name, service)));
+    let full = all().find(|(stack, service)| format!("{stack}_{service}") == name);
+    let mut alone = all().filter(|(_, service)| *service == name);
+    match (full, alone.next(), alone.next()) {
+        (Some((stack, service)), _, _) | (None, Some((stack, service)), None) => {
+            Ok(Some((stack.clone(), service.clone())))
+        }
+        (None, Some((first, _)), Some((second, _))) => {
+            let message = format!("several stacks have a service {name}");
+            let hint = format!("use one of: {first}_{name} or {second}_{name}");
+            Err(ErrorDetail::new(ErrorCode::Conflict, message).with_hint(hint))
+        }
+        (None, None, _) => Ok(None),
+    }
+}
