@@ -8,6 +8,8 @@ mod availability;
 mod balance;
 #[path = "core/cluster.rs"]
 mod cluster;
+#[path = "core/data_safety.rs"]
+mod data_safety;
 #[path = "core/faulty.rs"]
 mod faulty;
 #[path = "core/fleet.rs"]

@@ -1,6 +1,7 @@
 //! Volumes on the nodes of a cluster, and what moves between nodes.
 
 use nix::sys::signal::Signal;
+use orch_tests::backup::PASSPHRASE;
 use orch_tests::cluster::Hosts;
 use orch_tests::host::Host;
 use orch_tests::wait::{WAIT_TIMEOUT, eventually};
@@ -237,4 +238,78 @@ services:
         assert!(pages.keys().all(|page| page.as_deref() == Ok("page\n")), "{pages:?}");
     }
     host.orch(&["cluster", "rebalance"]).ok().says(&["distributed evenly"]);
+}
+
+#[test]
+fn restore_of_a_backup_from_before_a_move_follows_the_data() {
+    let hosts = with_database(2);
+    let host = hosts.host(1);
+    host.exec("db", "echo precious >/data/file");
+    label(&hosts, "host3", "yes");
+    let backup = host.folder().join("before.age");
+    host.back_up(&backup);
+    host.orch(&["volume", "mv", "v_d", "host3"]).ok();
+    host.restore(&backup, PASSPHRASE, &["--dry-run"]).ok().prints(&["no copy of a volume is touched"]);
+    host.restore(&backup, PASSPHRASE, &["--force"]).ok();
+    has_moved(host, "host3", "the restore");
+}
+
+#[test]
+fn move_to_a_node_that_vanishes_is_given_up_and_a_pin_during_it_keeps_all_copies() {
+    let hosts = with_database(2);
+    let host = hosts.host(1);
+    host.exec("db", "echo old >/data/file");
+    host.orch(&["volume", "export", "-o", "old.tar", "v_d"]).ok();
+    host.orch(&["volume", "import", "--node", "host1", "v_d", "old.tar"]).ok();
+    host.exec("db", "echo precious >/data/file");
+    ["host1", "host3"].iter().for_each(|node| label(&hosts, node, "yes"));
+    let read = || host.orch(&["exec", "-T", "db", "cat", "/data/file"]).text().to_owned();
+    let agent = hosts.host(3).agent().expect("it answers");
+    let begin_move = || {
+        hosts.wait_for_nodes(1);
+        // The node still counts as ready, and answers no call.
+        hosts.host(3).signal(agent, Signal::SIGSTOP);
+        let moving = host.start(&["volume", "mv", "v_d", "host3"]);
+        moving.says("moving v_d");
+        moving
+    };
+    begin_move().exits_within(2 * WAIT_TIMEOUT).fails().says(&["host3", "stays on host2"]);
+    eventually(WAIT_TIMEOUT, "the service runs again", || {
+        Some(read()).filter(|it| it != "precious").map_or(Ok(()), Err)
+    });
+    hosts.host(3).signal(agent, Signal::SIGCONT);
+
+    let moving = begin_move();
+    host.orch(&["volume", "pin", "v_d", "host1"]).ok().says(&["the copy on host2 stays"]);
+    moving.exits_within(WAIT_TIMEOUT).fails();
+    hosts.host(3).signal(agent, Signal::SIGCONT);
+    assert_eq!(read(), "old");
+    eventually(WAIT_TIMEOUT, "the former copy is set aside", || {
+        let shown = host.orch(&["volume", "inspect", "--node", "host2", "v_d"]).ok().json();
+        if shown[0]["stamp"]["phase"] == "aside" { Ok(()) } else { Err(shown.to_string()) }
+    });
+    host.orch(&["system", "prune", "-af", "--volumes", "--all-nodes"]);
+    host.orch(&["volume", "pin", "v_d", "host2"]).ok();
+    assert_eq!(read(), "precious");
+}
+
+#[test]
+fn move_names_anonymous_volumes_keeps_a_tmpfs_and_refuses_a_folder_of_the_host() {
+    let hosts = with_database(1);
+    let host = hosts.host(1);
+    let with = |options: &str| {
+        DATABASE
+            .replace("'d:/data'", "'d:/data', 'o:/o', /anon")
+            .replace("{d: {}}", &format!("{{d: {{}}, o: {{driver_opts: {{{options}}}}}}}"))
+    };
+    host.stack(&with("type: tmpfs, device: tmpfs, o: size=1m"));
+    host.up();
+    label(&hosts, "host1", "yes");
+    host.orch(&["volume", "mv", "v_d", "host1"]).ok().says(&["anonymous volume", "of v-db-1", "does not move"]);
+    assert!(host.exec("db", "grep ' /o ' /proc/mounts").contains("size=1024k"));
+    host.orch(&["down", "-v", "-t", "0"]).ok();
+    host.stack(&with("type: none, device: /tmp, o: bind"));
+    host.up();
+    let other = if volumes(host).contains(&("v_d".to_owned(), "host1".to_owned())) { "host2" } else { "host1" };
+    host.orch(&["volume", "mv", "v_d", other]).fails().says(&["v_o cannot be moved", "/tmp", "orch volume pin"]);
 }

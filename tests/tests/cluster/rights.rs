@@ -170,6 +170,7 @@ fn no_route_opens_another_stack_to_a_bound_client() {
             Some("scale") => r#"{"services": {"db": 0}}"#,
             Some("desired") => r#"{"desired": "removed"}"#,
             Some("update") => r#"{"force": true}"#,
+            Some("copy") => r#"{"from": "host1", "to": "host2", "copy_of": "x"}"#,
             _ => "{}",
         };
         Request { method: rule.method, path, body: body.to_owned() }
@@ -192,9 +193,90 @@ fn no_route_opens_another_stack_to_a_bound_client() {
         .map(|(request, answer)| format!("{} {}: {} {}", request.method, request.path, answer.code, answer.body))
         .collect();
     assert!(shown.is_empty(), "{shown:#?}");
+    // A route that takes an object refuses hers before it reads the request.
+    let names_object = |request: &&Request| {
+        request.path.contains("blog") || request.path.contains(&text("task")) || request.path.contains(&text("id"))
+    };
+    for (request, answer) in requests.iter().zip(&answers).filter(|(request, _)| names_object(request)) {
+        assert!(matches!(answer.code, 403 | 404), "{} {}: {answer:?}", request.method, request.path);
+    }
+    let (reader, _) = client(&hosts, "rita", &["--role", "read"]);
+    let (revoked, _) = client(&hosts, "rex", &["--role", "admin"]);
+    admin.orch(&["cluster", "client", "rm", "rex"]).ok();
+    eventually(WAIT_TIMEOUT, "the other manager knows it", || match self::call(&hosts, &revoked, &["ls"]).code {
+        0 => Err("rex is admitted".to_owned()),
+        _ => Ok(()),
+    });
+    for (own, allowed) in [(&reader, &["Read", "Everybody"][..]), (&revoked, &[])] {
+        let refused = rules().into_iter().filter(|rule| !allowed.contains(&rule.access.as_str()));
+        let refused: Vec<Request> = refused.map(request).collect();
+        for (request, answer) in refused.iter().zip(Call { own: Some(own), ..call }.send(&refused)) {
+            assert_eq!(answer.code, 403, "{} {} {}: {answer:?}", own.display(), request.method, request.path);
+        }
+    }
     assert!(answers.iter().all(|answer| answer.code != 0 || answer.error.contains("timed out")), "{answers:?}");
     assert_eq!(hosts.running(ADMIN).len() + hosts.running(SERVER).len(), before);
     assert_eq!(task(admin, "blog")["id"], db["id"]);
+}
+
+#[test]
+fn bound_client_takes_no_name_of_others_and_loses_its_shell_with_its_certificate() {
+    let hosts = cluster();
+    let (admin, laptop) = (hosts.host(ADMIN), hosts.host(LAPTOP));
+    admin.orch(&["container", "run", "--rm", "-v", "shop_data:/v", "busybox", "touch", "/v/theirs"]).ok();
+    let (alice, _) = client(&hosts, "alice", &["--stack", "shop"]);
+    let network = "networks: {default: {name: wiki_default}}\n";
+    for (file, refused) in [
+        (shop(VOLUME), "shop_data"),
+        (shop("container_name: wiki-w-1"), "wiki-w-1"),
+        (shop("") + network, "wiki_default"),
+    ] {
+        laptop.stack(&file);
+        eventually(WAIT_TIMEOUT, "the plan is refused", || match call(&hosts, &alice, &["plan"]) {
+            plan if plan.code == 1 => Ok(()),
+            plan => Err(plan.transcript()),
+        });
+        call(&hosts, &alice, &["up", "-d"]).code(1).says(&[refused]);
+    }
+    laptop.stack(&shop("container_name: shop-front"));
+    call(&hosts, &alice, &["up", "-d", "--wait"]).ok();
+    let server = format!("tcp://{}", address(2));
+    let shell = laptop.invoke(&["--host", &server, "exec", "-T", "web", "sh", "-c", "echo inside; sleep 600"]);
+    let shell = shell.env("ORCH_CERT_PATH", &alice.to_string_lossy()).start();
+    shell.prints("inside");
+    admin.orch(&["cluster", "client", "rm", "alice"]).ok();
+    shell.exits_within(WAIT_TIMEOUT).fails();
+}
+
+#[test]
+fn role_read_learns_nothing_about_the_content_of_a_secret() {
+    let hosts = cluster();
+    let (admin, laptop) = (hosts.host(ADMIN), hosts.host(LAPTOP));
+    let (rita, _) = client(&hosts, "rita", &["--role", "read"]);
+    let file = shop("secrets: [word]") + "secrets: {word: {file: word.txt}}\n";
+    let seen = |word: &str| {
+        admin.stack(&file);
+        admin.write("word.txt", word);
+        admin.up();
+        let id = task(admin, "shop")["id"].as_str().expect("it has a container").to_owned();
+        let container = eventually(WAIT_TIMEOUT, "the other manager knows the container", || {
+            let shown = call(&hosts, &rita, &["container", "inspect", &id]);
+            if shown.code == 0 { Ok(shown.json()) } else { Err(shown.transcript()) }
+        });
+        let labels = container[0]["labels"].as_object().expect("it has labels");
+        let hashes: Vec<String> =
+            labels.iter().filter(|(key, _)| key.contains("hash")).map(|(_, hash)| hash.to_string()).collect();
+        assert!(!hashes.is_empty() && container[0]["config"]["files"][0]["digest"] == "", "{container}");
+        hashes
+    };
+    assert_eq!(seen("hunter1"), seen("hunter2"));
+    laptop.stack(&file);
+    let plan = |guess: &str| {
+        laptop.write("word.txt", guess);
+        let output = call(&hosts, &rita, &["plan"]).says(&["secrets are not compared"]);
+        (output.code, output.stdout)
+    };
+    assert_eq!(plan("hunter2"), plan("wrong"));
 }
 
 #[test]

@@ -8,6 +8,7 @@ mod build_trouble;
 mod compose_compatibility;
 mod contexts;
 mod damage;
+mod data_safety;
 mod devices;
 mod docker_build;
 mod docker_command;

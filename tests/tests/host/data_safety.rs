@@ -1,0 +1,160 @@
+//! One host: volumes that have had data, and commands that remove only what they were asked to.
+
+use orch_tests::host::Host;
+use orch_tests::released;
+use orch_tests::wait::{WAIT_TIMEOUT, eventually};
+
+const DATABASE: &str = "
+name: v
+services:
+  db: {image: busybox, init: true, command: [sleep, infinity], volumes: ['d:/data']}
+volumes: {d: {}}
+";
+
+const PROFILES: &str = "
+name: p
+x-s: &s {image: busybox, init: true, command: [sleep, infinity]}
+services:
+  web: {<<: *s, profiles: [front], volumes: ['pages:/pages']}
+  db: {<<: *s, profiles: [back], volumes: ['data:/data']}
+volumes: {data: {}, pages: {}}
+";
+
+fn volumes(host: &Host) -> String {
+    host.orch(&["volume", "ls", "-q"]).ok().lines().join(" ")
+}
+
+#[test]
+fn lost_volume_is_not_created_again_until_a_person_says_so() {
+    let host = Host::with_busybox();
+    host.stack(DATABASE);
+    host.up();
+    host.exec("db", "echo precious >/data/file");
+    host.down();
+    let (folder, away) = (host.data().join("engine/volumes/v_d"), host.data().join("unmounted"));
+    std::fs::rename(&folder, &away).expect("both are on one disk");
+
+    let up = host.start(&["up", "-d"]);
+    up.says("v_d has had data, but");
+    for command in [&["ps"][..], &["volume", "ls"]] {
+        host.orch(command).ok().says(&["v_d has had data", "orch volume pin --empty v_d", "orch volume import v_d"]);
+    }
+    host.orch(&["service", "explain", "v_db"]).ok().prints(&["v_d has had data"]);
+    host.orch(&["container", "run", "--rm", "-v", "v_d:/d", "busybox", "true"]).code(125).says(&["has had data"]);
+    assert!(!folder.exists(), "an empty volume was created");
+    std::fs::rename(&away, &folder).expect("both are on one disk");
+    up.exits_within(WAIT_TIMEOUT).ok();
+    assert_eq!(host.exec("db", "cat /data/file"), "precious");
+
+    // An empty folder of the same name does not win either.
+    host.down();
+    std::fs::rename(&folder, &away).expect("both are on one disk");
+    host.orch(&["volume", "create", "v_d"]).ok();
+    let up = host.start(&["up", "-d"]);
+    up.says("has only an empty folder");
+    let node = host.orch(&["node", "ls", "-q"]).ok().text().to_owned();
+    host.orch(&["volume", "pin", "v_d", &node]).fails().says(&["has no data of volume v_d", "--empty"]);
+    host.orch(&["volume", "pin", "--empty", "v_d", &node]).ok().says(&["v_d starts empty"]);
+    up.exits_within(WAIT_TIMEOUT).ok();
+    assert_eq!(host.exec("db", "ls /data"), "");
+    std::fs::remove_dir_all(away).expect("the former data is still there");
+    host.orch(&["down", "-v", "-t", "0"]).ok();
+    host.leaves_no_trace();
+}
+
+#[test]
+fn archive_fills_a_lost_volume_and_that_of_created_containers() {
+    let host = Host::with_busybox();
+    host.stack(DATABASE);
+    host.up();
+    host.exec("db", "echo precious >/data/file");
+    host.orch(&["volume", "export", "-o", "v.tar", "v_d"]).ok();
+    host.down();
+    std::fs::remove_dir_all(host.data().join("engine/volumes/v_d")).expect("the volume exists");
+    for before in [&[&["ps"][..]][..], &[&["down", "-v", "-t", "0"], &["create"]]] {
+        before.iter().for_each(|command| drop(host.orch(command).ok()));
+        host.orch(&["volume", "import", "v_d", "v.tar"]).ok();
+        host.up();
+        assert_eq!(host.exec("db", "cat /data/file"), "precious");
+    }
+    host.orch(&["down", "-v", "-t", "0"]).ok();
+    host.leaves_no_trace();
+}
+
+#[test]
+fn volumes_of_both_releases_are_stamped_while_their_containers_run() {
+    for program in [released::FIRST, released::LATEST].into_iter().filter_map(released::binary) {
+        let host = Host::new();
+        host.set_program(Some(&program));
+        host.start_agent_with(&[]);
+        host.load("busybox");
+        host.stack(DATABASE);
+        host.up();
+        host.exec("db", "echo precious >/data/file");
+        let before = host.running();
+        host.stop_agent();
+        host.set_program(None);
+        host.start_agent_with(&[]);
+        eventually(WAIT_TIMEOUT, "the volume has a stamp", || {
+            let shown = host.orch(&["volume", "inspect", "v_d"]).ok().json();
+            if shown[0]["stamp"]["phase"] == "live" { Ok(()) } else { Err(shown.to_string()) }
+        });
+        assert_eq!(host.running(), before, "a container was restarted");
+        host.orch(&["up", "-d", "--force-recreate", "-t", "0"]).ok();
+        assert_eq!(host.exec("db", "cat /data/file"), "precious");
+        host.orch(&["down", "-v", "-t", "0"]).ok();
+        host.leaves_no_trace();
+    }
+}
+
+#[test]
+fn commands_leave_services_and_volumes_of_other_profiles_alone() {
+    let host = Host::with_busybox();
+    host.stack(PROFILES);
+    let with = |profile: &str, command: &[&str]| host.orch(&[&["--profile", profile], command].concat()).ok();
+    with("*", &["up", "-d"]);
+    let db = host.running()["p-db-1"];
+    for command in [
+        &["pause"][..],
+        &["unpause"],
+        &["restart", "-t", "0"],
+        &["stop", "-t", "0"],
+        &["start"],
+        &["kill"],
+        &["rm", "-f"],
+    ] {
+        with("front", command).says(&["the profile of db is off"]);
+        assert_eq!(host.running().get("p-db-1"), Some(&db), "{command:?}");
+    }
+    with("front", &["up", "-d"]);
+    with("front", &["down", "-v", "-t", "0"]).says(&["p_data is kept"]);
+    assert_eq!((host.running().into_values().collect(), volumes(&host)), (vec![db], "p_data".to_owned()));
+    // Also when the other profile has no containers.
+    with("back", &["down", "-t", "0"]);
+    with("front", &["up", "-d"]);
+    with("front", &["down", "-v", "-t", "0"]);
+    assert_eq!(volumes(&host), "p_data");
+    with("*", &["down", "-v"]);
+    assert_eq!(volumes(&host), "");
+    host.leaves_no_trace();
+}
+
+#[test]
+fn prunes_keep_what_a_service_without_containers_needs() {
+    let host = Host::with_busybox();
+    host.stack(DATABASE);
+    host.up();
+    host.exec("db", "echo precious >/data/file");
+    host.orch(&["scale", "db=0"]).ok();
+    eventually(
+        WAIT_TIMEOUT,
+        "the container is gone",
+        || if host.ps().is_empty() { Ok(()) } else { Err(String::new()) },
+    );
+    host.orch(&["system", "prune", "-af", "--volumes"]).ok();
+    host.orch(&["volume", "prune", "-af"]).ok();
+    host.up();
+    assert_eq!(host.exec("db", "cat /data/file"), "precious");
+    host.orch(&["down", "-v", "-t", "0"]).ok();
+    host.leaves_no_trace();
+}
