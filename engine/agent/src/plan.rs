@@ -195,10 +195,11 @@ impl Observed {
         self.copies.get(name).unwrap_or(&LocalCopy::Missing)
     }
 
-    /// The volumes on which no task may start, because their copy is not the expected one.
+    /// The volumes on which no task may start, because their copy is not the expected one, or is being copied.
     pub(crate) fn awaited_volumes<'a>(&self, assignment: &'a Assignment) -> Vec<&'a VolumeAssignment> {
         let waits = |volume: &&VolumeAssignment| {
-            volume.data.as_ref().is_some_and(|data| !data.allows_start(self.copy(&volume.name)))
+            let is_unexpected = volume.data.as_ref().is_some_and(|data| !data.allows_start(self.copy(&volume.name)));
+            is_unexpected || !volume.held_for.is_empty()
         };
         assignment.volumes.iter().filter(waits).collect()
     }

@@ -169,7 +169,12 @@ fn task_assignment(state: &State, task: &Task, assigned: DesiredTask) -> TaskAss
         spec: Arc::clone(&revision.spec),
         spec_hash: revision.public_hash(),
         image_id: task.image_id.clone(),
-        desired: assigned,
+        // Until it is replaced, it must not start on whatever its node has under the volume's name.
+        desired: if assigned != DesiredTask::Removed && state.has_data_elsewhere(task) {
+            DesiredTask::Stopped
+        } else {
+            assigned
+        },
         restart_generation: task.assigned_generation,
         stop_timeout: task.stop_timeout,
         stop_signal: task.stop_signal.clone(),

@@ -58,12 +58,14 @@ impl State {
 
     /// Whether a task must leave its node, because a volume that it mounts is being moved or is on another node.
     pub(crate) fn must_follow_volume(&self, task: &Task) -> bool {
-        let is_elsewhere = |name: &String| {
-            let volume = self.volumes.get(name).filter(|volume| volume.data.is_some());
-            volume.is_some_and(|volume| volume.pinned.is_some() && volume.pinned != task.node)
-        };
         let mut volumes = local_volumes(self, self.revision(task.revision));
-        task.node.is_some() && volumes.any(|name| self.is_moving(name) || is_elsewhere(name))
+        task.node.is_some() && volumes.any(|name| self.is_moving(name)) || self.has_data_elsewhere(task)
+    }
+
+    /// Whether the data of a volume that a task mounts is on another node than the task.
+    pub(crate) fn has_data_elsewhere(&self, task: &Task) -> bool {
+        let mut volumes = local_volumes(self, self.revision(task.revision)).filter_map(|name| self.volumes.get(name));
+        task.node.is_some() && volumes.any(|it| it.data.is_some() && it.pinned.is_some() && it.pinned != task.node)
     }
 
     /// Whether a volume is being moved to another node.

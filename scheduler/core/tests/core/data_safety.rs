@@ -246,6 +246,9 @@ impl World {
         }
         for name in &self.fleet.state.joined_volumes(empty.unwrap_or(VOLUMES[0])) {
             let history = self.histories.of(name);
+            if empty.is_some() {
+                history.allow_empty();
+            }
             let chosen = self.hosts[place].folders.get_mut(name).and_then(|folder| folder.content.as_mut());
             match chosen {
                 None => history.allow_empty(),
@@ -448,10 +451,12 @@ fn no_order_of_commands_and_faults_loses_data() {
     }
 }
 
-/// The source node started a task that it had not created yet when its files were copied.
+/// A node started a task that it had not created yet while its files were copied, or after the record had moved to another node.
 #[test]
-fn files_are_copied_only_when_their_node_knows_of_the_move() {
-    assert_eq!(run(283, None).err(), None);
+fn no_task_starts_on_a_node_that_its_volume_leaves() {
+    for seed in [283, 764, 1314, 1706, 1923] {
+        assert_eq!(run(seed, None).err(), None);
+    }
 }
 
 #[test]

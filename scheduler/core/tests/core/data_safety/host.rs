@@ -86,7 +86,7 @@ impl Host {
             let data = data.filter(|_| !flaw.is_some_and(Flaw::trusts_the_record));
             self.folders.contains_key(*name) && data.is_none_or(|data| data.allows_start(&self.copy(name)))
         };
-        let may_start = VOLUMES.iter().all(is_ready);
+        let may_start = VOLUMES.iter().all(is_ready) && assignment.volumes.iter().all(|it| it.held_for.is_empty());
         for task in &assignment.tasks {
             self.run(task, may_start, histories);
         }
@@ -126,7 +126,7 @@ impl Host {
     fn run(&mut self, task: &TaskAssignment, may_start: bool, histories: &mut Histories) {
         let former = self.containers.get(&task.id).map(|status| status.state);
         let state = match (task.desired, former) {
-            (DesiredTask::Removed, Some(TaskState::Running)) => TaskState::Exited,
+            (DesiredTask::Removed | DesiredTask::Stopped, Some(TaskState::Running)) => TaskState::Exited,
             (DesiredTask::Removed, _) => TaskState::Removed,
             (DesiredTask::Running | DesiredTask::Created, None) if may_start => TaskState::Created,
             (DesiredTask::Running, Some(state)) if may_start && state != TaskState::Running => {

@@ -55,6 +55,10 @@ impl World {
         let Some((source, target)) = source.zip(self.answering(to)) else { return };
         let mut assigned = self.hosts[source].assignment.iter().flat_map(|assignment| &assignment.volumes);
         let is_held = assigned.any(|volume| volume.name == *name && volume.held_for == self.fleet.state.move_id(since));
+        let is_current = self.hosts[source].assignment.as_ref().is_some_and(|it| it.version == self.fleet.state.index);
+        if !is_held && is_current {
+            return self.place(first, VolumeStep::GiveUp { since, why: "it is on another node".to_owned() });
+        }
         if !is_held || !self.hosts[source].containers.is_empty() {
             return;
         }
