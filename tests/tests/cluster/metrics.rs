@@ -12,15 +12,20 @@ use orch_tests::wait::{WAIT_TIMEOUT, eventually};
 /// Metric → labels and value of each sample; of a histogram, its count.
 type Metrics = BTreeMap<String, Vec<(BTreeMap<String, String>, f64)>>;
 
-fn parse(text: &str) -> Metrics {
-    // Prometheus allows other labels in each sample of a metric. This parser does not, so it gets those samples one by one.
+/// Prometheus and OpenMetrics allow other labels in each sample of a metric. This parser does not, so it gets those samples as texts of
+/// their own, each with the line `end`.
+fn parts(text: &str, end: &str) -> Vec<String> {
     let is_info = |line: &&str| line.split([' ', '{']).take(3).any(|word| word == "orch_container_info");
     let (own, rest): (Vec<&str>, Vec<&str>) = text.lines().partition(is_info);
-    let mut metrics = parse_families(&(rest.join("\n") + "\n"));
-    for sample in own.into_iter().filter(|line| !line.starts_with('#')) {
-        for (name, samples) in parse_families(&format!("# TYPE orch_container_info gauge\n{sample}\n")) {
-            metrics.entry(name).or_default().extend(samples);
-        }
+    let samples = own.into_iter().filter(|line| !line.starts_with('#'));
+    let samples = samples.map(|sample| format!("# TYPE orch_container_info gauge\n{sample}\n{end}"));
+    samples.chain([rest.join("\n") + "\n"]).collect()
+}
+
+fn parse(text: &str) -> Metrics {
+    let mut metrics = Metrics::new();
+    for (name, samples) in parts(text, "").iter().flat_map(|part| parse_families(part)) {
+        metrics.entry(name).or_default().extend(samples);
     }
     metrics
 }
@@ -209,7 +214,9 @@ fn metrics_have_the_names_and_values_of_cadvisor_and_node_exporter() {
     let socket = host.path(format!("{RUN}/orch.sock"));
     let open = http::call_at_socket(&socket, ["GET", "/metrics"], &accept, "", WAIT_TIMEOUT).expect("an answer");
     assert!(open.head.contains("content-type: application/openmetrics-text; version=1.0.0"), "{}", open.head);
-    openmetrics::parse_openmetrics(&open.body).unwrap_or_else(|error| panic!("{error:?} in\n{}", open.body));
+    for part in parts(&open.body, "# EOF\n") {
+        openmetrics::parse_openmetrics(&part).unwrap_or_else(|error| panic!("{error:?} in\n{part}"));
+    }
 
     host.down();
     let left: Vec<String> =
