@@ -126,7 +126,10 @@ fn single_host_continues_on_another_machine_with_its_volumes() {
     old.back_up(&file);
     new.orch(&["volume", "create", "other"]).ok();
     new.restore(&file, PASSPHRASE, &[]).fails().says(&["does not have the data of the volumes shop_data"]);
+    // An empty volume of that name is not the data.
     new.orch(&["volume", "create", "shop_data"]).ok();
+    new.restore(&file, PASSPHRASE, &[]).fails().says(&["does not have the data of the volumes shop_data"]);
+    new.orch(&["container", "run", "--rm", "-v", "shop_data:/data", "busybox", "touch", "/data/row"]).ok();
     new.restore(&file, PASSPHRASE, &[]).ok();
     answers(&new, Place::Neighbour, ADDRESS, "moved");
     new.stack(&stack);

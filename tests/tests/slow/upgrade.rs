@@ -61,16 +61,15 @@ fn all_answered(answers: &[Answers]) {
 
 #[test]
 fn upgraded_cluster_answers_all_requests_and_continues_on_new_hosts_after_its_loss() {
-    upgrade_and_restore(released::LATEST, false);
+    upgrade_and_restore(released::LATEST);
 }
 
 #[test]
 fn cluster_of_the_first_release_is_upgraded_and_restored() {
-    upgrade_and_restore(released::FIRST, true);
+    upgrade_and_restore(released::FIRST);
 }
 
-/// `lacks_rules`: the state machine has got new rules since that release.
-fn upgrade_and_restore(release: &str, lacks_rules: bool) {
+fn upgrade_and_restore(release: &str) {
     let former = released::binary(release);
     let mut hosts = Hosts::with_program(4, former.as_deref());
     hosts.init();
@@ -102,7 +101,7 @@ fn upgrade_and_restore(release: &str, lacks_rules: bool) {
             host.start_agent();
             hosts.wait_for_voter_count(3);
             print_note(&format!("host {number} is upgraded"));
-            let outdated = ((number + 1)..=3).filter(|_| former.is_some() && lacks_rules);
+            let outdated = ((number + 1)..=3).filter(|_| former.is_some());
             names_outdated_managers(host, &outdated.collect::<Vec<_>>());
         }
     });
