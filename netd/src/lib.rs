@@ -61,6 +61,7 @@ mod state;
 pub mod sync;
 mod sysctl;
 mod tunnel;
+mod vacated;
 mod watch;
 
 pub use address::{Mac, Prefix};

@@ -45,7 +45,7 @@ pub(crate) fn elements(record: &NetworkRecord) -> Vec<(Set, Element)> {
 }
 
 /// The bridge's MAC is derived from its address, so that a repaired bridge keeps it and the containers' ARP caches stay valid.
-fn bridge_mac(config: &NetworkConfig) -> Mac {
+pub(crate) fn bridge_mac(config: &NetworkConfig) -> Mac {
     let address = config.gateway4.map(IpAddr::V4).or(config.gateway6.map(IpAddr::V6));
     let subnet = config.subnet4.or(config.subnet6).map(|subnet| subnet.first());
     address.or(subnet).map_or(Mac([0x02, 0x42, 0, 0, 0, 1]), Mac::from_address)

@@ -3,6 +3,7 @@
 //! A round trip over an open socket takes 4 µs, while starting `nft` takes milliseconds, and the host need not have `nft` installed. Only
 //! what this crate's rules need is implemented. [`table`] manages one table and its content; [`ruleset`] defines it.
 
+pub(crate) mod diversions;
 pub(crate) mod expression;
 pub(crate) mod ruleset;
 pub(crate) mod table;

@@ -133,6 +133,7 @@ impl Sandboxes {
             state.networks.clone()
         };
         self.set_address_owner(id, &endpoints, true);
+        self.occupy(&endpoints);
         let outcome = self.install_sandbox(config, &endpoints, &networks);
         if outcome.is_err() {
             self.set_address_owner(id, &endpoints, false);
@@ -296,6 +297,7 @@ impl Sandboxes {
         record.endpoints.push(endpoint.clone());
         record::write(&self.host.run_dir.sandbox(&id.0), &record)?;
         self.set_address_owner(id, std::slice::from_ref(&endpoint), true);
+        self.occupy(std::slice::from_ref(&endpoint));
         let outcome = self.attach(&before, &record, &endpoint, &networks);
         let outcome = outcome.and_then(|()| self.move_ports(&before, &record, &networks));
         if let Err(error) = outcome {
@@ -355,6 +357,8 @@ impl Sandboxes {
         self.host.delete_links(std::slice::from_ref(&endpoint.host_interface))?;
         self.delete_lan_interfaces(id, std::slice::from_ref(&endpoint), &networks);
         record::write(&self.host.run_dir.sandbox(&id.0), &record)?;
+        self.change_sandbox(id, |sandbox| sandbox.record = record.clone());
+        self.vacate(std::iter::once(&endpoint));
         self.set_address_owner(id, std::slice::from_ref(&endpoint), false);
         let namespace = self.open_namespace(&record)?;
         let work = || {
@@ -362,7 +366,6 @@ impl Sandboxes {
             update_default_routes(&mut inside, &before, &record, &networks)
         };
         namespace.run(work).map_err(NetdError::system("enter a sandbox's network namespace"))??;
-        self.change_sandbox(id, |sandbox| sandbox.record = record.clone());
         self.ingress.services.update_sandbox(&record, false)
     }
 
@@ -412,6 +415,7 @@ impl Sandboxes {
         }
         let records: Vec<&SandboxRecord> = removed.iter().map(|sandbox| &sandbox.record).collect();
         self.uninstall_sandboxes(&records, &mut errors);
+        self.vacate(records.iter().flat_map(|record| &record.endpoints));
         HeldPort::close(held);
         for record in records {
             self.set_address_owner(&record.config.id, &record.endpoints, false);

@@ -15,6 +15,7 @@ use crate::lock::lock;
 use crate::name::{BRIDGE_PREFIX, TUNNEL_PREFIX};
 use crate::record::{self, SandboxRecord};
 use crate::state::{Networks, SandboxState, State};
+use crate::vacated::Vacated;
 
 /// How often to check whether the kernel has removed a link.
 const LINK_POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -30,6 +31,8 @@ pub(crate) struct Sandboxes {
     state: Mutex<State>,
     /// Serialises changes of networks and of the cluster. It is locked before `state`.
     network_changes: Mutex<()>,
+    /// It is locked after `network_changes` and before `state`.
+    pub(crate) vacated: Mutex<Vacated>,
 }
 
 /// Marks a sandbox as being changed for as long as this value lives.
@@ -48,7 +51,13 @@ impl Sandboxes {
     pub(crate) fn new(host: Host) -> Result<Sandboxes, NetdError> {
         let host = Arc::new(host);
         let ingress = Ingress::new(Arc::clone(&host))?;
-        Ok(Sandboxes { host, ingress, state: Mutex::default(), network_changes: Mutex::default() })
+        Ok(Sandboxes {
+            host,
+            ingress,
+            state: Mutex::default(),
+            network_changes: Mutex::default(),
+            vacated: Mutex::default(),
+        })
     }
 
     /// While it is locked, only file system calls are made.
@@ -136,6 +145,9 @@ impl Sandboxes {
         let mut report = ClusterReport { version: desired.version, ..ClusterReport::default() };
         let before = self.ingress.apply_tunnels_and_ports(desired, &self.networks(), &mut report)?;
         report.refused = std::mem::take(&mut report.refused).into_iter().map(|error| self.name_owner(error)).collect();
+        if *desired != DesiredCluster::default() {
+            self.end_refusals();
+        }
         if before.mesh.is_some() != desired.mesh.is_some() {
             self.refresh_foreign();
         }

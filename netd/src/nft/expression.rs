@@ -13,6 +13,8 @@ const VERDICT_REGISTER: u32 = 0;
 /// The key of a `meta` expression, `NFT_META_*`.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Meta {
+    /// The type of a frame's content, two bytes.
+    Protocol = 1,
     /// The packet's mark, which routing rules use.
     Mark = 3,
     /// Name of the input interface.
@@ -23,6 +25,8 @@ pub(crate) enum Meta {
     Family = 15,
     /// Transport protocol, one byte.
     Transport = 16,
+    /// Whom a frame is for, one byte; 0 = this host.
+    PacketType = 19,
 }
 
 /// The key of a `ct` expression, `NFT_CT_*`.
@@ -173,6 +177,25 @@ impl Rule {
     /// The sender's MAC.
     pub(crate) fn ether_source(self, register: u32) -> Rule {
         self.payload(0, 6, 6, register)
+    }
+
+    /// Matches frames with this type of content (`ETH_P_*`).
+    pub(crate) fn ether_type(self, kind: u16) -> Rule {
+        self.meta(Meta::Protocol, 0).equal(0, &kind.to_be_bytes())
+    }
+
+    /// Addresses a frame to the MAC in register 0, which is one of this host.
+    pub(crate) fn send_to_host(self) -> Rule {
+        let addressed = self.expression("payload", |b| {
+            number(b, 2, 0);
+            number(b, 3, 0);
+            number(b, 4, 6);
+            number(b, 5, FIRST_REGISTER);
+        });
+        addressed.load(0, &[0]).expression("meta", |b| {
+            number(b, 2, Meta::PacketType as u32);
+            number(b, 3, FIRST_REGISTER);
+        })
     }
 
     /// Matches replies.

@@ -12,8 +12,9 @@
 //!   ip daddr 127.0.0.0/8 drop                     # ports published on loopback are not reachable from outside
 //!   iifname @mesh ct original zone set ether saddr map @zones    # see `mesh`
 //!   iifname @mesh accept                          # from another node's published port
-//!   ip daddr @sub4 iifname != @br drop }          # nor are container addresses
-//! chain raw-out  { type filter hook output priority raw; udp dport @tunnel notrack }
+//!   ip daddr @sub4 iifname != @br drop            # nor are container addresses
+//!   ip daddr @vacated4 reject }                   # see `vacated`
+//! chain raw-out  { type filter hook output priority raw; udp dport @tunnel notrack; ip daddr @vacated4 reject }
 //! chain do-dnat  {
 //!   ip6 daddr ::1 return                          # the kernel cannot route ::1 to a container: the relay serves it
 //!   dnat ip to ip daddr . meta l4proto . th dport map @pub4
@@ -129,6 +130,10 @@ pub(crate) enum Set {
     Closed4,
     /// Host links between which no IPv6 is forwarded.
     Closed6,
+    /// Addresses of sandboxes that are gone.
+    Vacated4,
+    /// Addresses of sandboxes that are gone.
+    Vacated6,
 }
 
 use Field::{Interface, Ipv4, Ipv6, Service};
@@ -145,7 +150,7 @@ pub(crate) const MARK_SHIFT: u32 = 20;
 
 impl Set {
     /// All sets, in the order of their creation.
-    pub(crate) const ALL: [Set; 33] = [
+    pub(crate) const ALL: [Set; 35] = [
         Set::Bridges,
         Set::Internal,
         Set::Same,
@@ -179,6 +184,8 @@ impl Set {
         Set::Peers6,
         Set::Closed4,
         Set::Closed6,
+        Set::Vacated4,
+        Set::Vacated6,
     ];
 
     /// The map for this number of slots, for ports on every address or (`at`) on one.
@@ -229,6 +236,8 @@ impl Set {
             Set::Peers6 => set("peers6", &[Ipv6], false),
             Set::Closed4 => set("closed4", &[Interface], false),
             Set::Closed6 => set("closed6", &[Interface], false),
+            Set::Vacated4 => set("vacated4", &[Ipv4], false),
+            Set::Vacated6 => set("vacated6", &[Ipv6], false),
             Set::Published4 => map("pub4", &[Ipv4, Field::Protocol, Service], &[Ipv4, Service]),
             Set::Published6 => map("pub6", &[Ipv6, Field::Protocol, Service], &[Ipv6, Service]),
             Set::PublishedAny4 => map("pub4any", &[Field::Protocol, Service], &[Ipv4, Service]),
@@ -343,7 +352,7 @@ pub(crate) fn write(transaction: &mut Transaction, table: &str, zoned: bool) {
     }
     let chains = [
         ("raw-pre", on("filter", hook::PREROUTING, -300), raw_prerouting(zoned)),
-        ("raw-out", on("filter", hook::OUTPUT, -300), vec![to_tunnel().notrack()]),
+        ("raw-out", on("filter", hook::OUTPUT, -300), [vec![to_tunnel().notrack()], to_vacated()].concat()),
         ("mark-in", on("filter", hook::PREROUTING, -150), marks()),
         ("mark-out", on("filter", hook::POSTROUTING, -150), vec![into_mesh().load(0, &[0; 4]).set_mark()]),
         ("refuse", on("filter", hook::INPUT, 0), refusals()),
@@ -402,7 +411,22 @@ fn raw_prerouting(zoned: bool) -> Vec<Rule> {
         from_outside(Rule::new().family(Family::Ipv4).destination4(0).lookup("sub4", 0, false)),
         from_outside(Rule::new().family(Family::Ipv6).destination6(0).lookup("sub6", 0, false)),
     ]);
+    rules.extend(to_vacated());
     rules
+}
+
+fn to_vacated() -> Vec<Rule> {
+    let matches = [
+        Rule::new().family(Family::Ipv4).destination4(0).lookup("vacated4", 0, false),
+        Rule::new().family(Family::Ipv6).destination6(0).lookup("vacated6", 0, false),
+    ];
+    matches.into_iter().flat_map(refused).collect()
+}
+
+/// Answers the packets that a rule matches like a closed port.
+fn refused(matches: Rule) -> [Rule; 2] {
+    let tcp = matches.clone().meta(Meta::Transport, 0).equal(0, &[Protocol::Tcp.number()]);
+    [tcp.reject(Reject::TcpReset), matches.reject(Reject::PortUnreachable)]
 }
 
 fn from_mesh() -> Rule {
@@ -431,10 +455,6 @@ fn refusals() -> Vec<Rule> {
             false,
         ),
     ];
-    let refused = |unbalanced: Rule| {
-        let tcp = unbalanced.clone().meta(Meta::Transport, 0).equal(0, &[Protocol::Tcp.number()]);
-        [tcp.reject(Reject::TcpReset), unbalanced.reject(Reject::PortUnreachable)]
-    };
     unbalanced.into_iter().flat_map(refused).collect()
 }
 

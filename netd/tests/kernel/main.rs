@@ -17,5 +17,6 @@ mod ports;
 mod restart;
 mod scale;
 mod service;
+mod vacated;
 mod virtual_machine;
 mod world;
