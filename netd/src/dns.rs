@@ -234,10 +234,11 @@ impl Dns {
             .add(udp, client.clone())
             .map_err(|source| AttachError::Serve { sandbox: sandbox.clone(), source })?;
         let (alive, tcp_gone) = std_mpsc::channel();
-        let task = stream::serve(tcp, client.clone(), self.shared.clone());
+        // In this order also when the task is aborted before it runs: the socket is closed before `release` returns.
+        let mut task = (Box::pin(stream::serve(tcp, client.clone(), self.shared.clone())), alive);
         let tcp = self.runtime.spawn(async move {
-            let _alive = alive;
-            task.await;
+            task.0.as_mut().await;
+            drop(task);
         });
         self.attached().insert(sandbox, Attached { client, serving, tcp: tcp.abort_handle(), tcp_gone });
         Ok(())
