@@ -507,7 +507,8 @@ impl Hint for Refusal {
                 Some("wait until `orch ps` shows it on another node, or switch the host off and use --force".to_owned())
             }
             Self::OnlyCopy { .. } => Some(
-                "its containers wait for this node; with --force they start on other nodes with an empty volume"
+                "move it with `orch volume mv`; `cluster leave --force` lets its containers wait for the data, \
+                 `node rm --force` starts them on other nodes with an empty volume"
                     .to_owned(),
             ),
             Self::InUse { kind, .. } => Some(format!("remove the containers or services that use the {kind} first")),

@@ -102,7 +102,8 @@ pub(super) async fn remove(
         let last = state.security.managers().count() <= 1;
         let volumes = if query.force { Vec::new() } else { state.only_copies(&node) };
         let hostname = record.map(|record| record.facts.hostname.clone()).unwrap_or_default();
-        let only = (!answers && !volumes.is_empty()).then_some(Refusal::OnlyCopy { node: hostname, volumes });
+        // Also for a node that answers: `--force` would give these volumes up.
+        let only = (!volumes.is_empty()).then_some(Refusal::OnlyCopy { node: hostname, volumes });
         let votes = state.members.managers.len() > 1 && state.members.id_of(&node).is_some();
         Ok::<_, Refused>((node, votes, answers || last, only))
     })?;

@@ -153,13 +153,14 @@ fn data_of_a_host_that_joins_again_is_given_back_to_its_service() {
     let hosts = with_database(1);
     let host = hosts.host(1);
     host.exec("db", "echo precious >/data/file");
+    host.orch(&["node", "rm", "host2"]).fails().says(&["only copy of volume v_d", "with an empty volume"]);
     hosts.segment.cut(2).expect("the port has a cable");
     label(&hosts, "host1", "yes");
     eventually(WAIT_TIMEOUT, "the node is down", || {
         let state = hosts.states(1);
         if state["host2"] == "down" { Ok(()) } else { Err(format!("{state:?}")) }
     });
-    host.orch(&["node", "rm", "--force", "host2"]).ok();
+    host.orch(&["node", "rm", "--force", "host2"]).ok().says(&["volume v_d was on host2"]);
     let own = hosts.id(1);
     host.becomes("db", "running with an empty volume", |task| task["node"] == *own && task["state"] == "running");
     hosts.segment.reconnect(2).expect("the port has a cable");

@@ -1,6 +1,7 @@
 //! Scenarios that take long: random faults, large images, schedules, upgrades, virtual machines. `tests/quick` leaves them out.
 
 mod crash;
+mod database;
 mod faults;
 mod histories;
 mod public;

@@ -63,7 +63,13 @@ pub(super) async fn run(settings: &Settings, command: NodeCommand) -> Result<Exi
         NodeCommand::Demote { nodes } => return set_role(settings, &client, &nodes, "worker").await,
         NodeCommand::Rm { force, nodes } => {
             return each::each(settings, &nodes, async |name| {
+                let given_up = if force { volumes_in_use(&client, name).await } else { Vec::new() };
                 client.call(&routes::REMOVE_NODE, [name], &ForceQuery { force }).await?;
+                for volume in given_up {
+                    printer::message(&format!(
+                        "warning: volume {volume} was on {name}: its services start with an empty one, unless another node has its data"
+                    ));
+                }
                 printer::line(name);
                 Ok(())
             })
@@ -71,6 +77,15 @@ pub(super) async fn run(settings: &Settings, command: NodeCommand) -> Result<Exi
         }
     }
     Ok(Exit::Done)
+}
+
+/// The volumes on a node that containers use. If they cannot be read, the removal reports the error.
+async fn volumes_in_use(client: &Client, name: &str) -> Vec<String> {
+    let (Ok(node), Ok(volumes)) = (get(client, name).await, client.call(&routes::VOLUMES, [], &()).await) else {
+        return Vec::new();
+    };
+    let used = volumes.into_iter().filter(|volume| volume.node == node.id && !volume.users.is_empty());
+    used.map(|volume| volume.name).collect()
 }
 
 /// One row of `node ls`. Its JSON fields are part of the interface.

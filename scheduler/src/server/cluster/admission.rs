@@ -93,8 +93,14 @@ fn address_conflict(state: &State, candidate: &Candidate) -> Option<ErrorDetail>
     let has = managers.find(|other| other.address == candidate.address && other.node != candidate.node)?;
     let name = state.nodes.get(&has.node).map_or(has.node.as_str(), |node| node.facts.hostname.as_str());
     let text = format!("manager {name} ({}) has the address {} already", has.node, candidate.address);
-    let hint =
-        format!("if this host was {name} before it was reinstalled, run `orch node rm {name}` on a manager first");
+    let hint = if state.only_copies(&has.node).is_empty() {
+        format!("if this host was {name} before it was reinstalled, run `orch node rm {name}` on a manager first")
+    } else {
+        format!(
+            "if this host was {name} and has kept its volumes, run `orch node demote {name}` on a manager first, \
+             and `orch volume pin` after the join"
+        )
+    };
     Some(ErrorDetail::new(ErrorCode::Conflict, text).with_hint(hint))
 }
 
