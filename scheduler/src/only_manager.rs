@@ -5,9 +5,7 @@ use orch_core::{Member, MemberRole, NodeRole, State};
 use orch_spec::assignment::NodeId;
 use orch_spec::role::Role;
 
-/// Nodes refuse older assignments than they have seen, and a lost state may have been newer than this one. More entries than a cluster
-/// writes in a month.
-const SKIPPED_INDEXES: u64 = 1 << 32;
+use crate::replica::recovery::continued_index;
 
 /// More managers than can have joined the lost cluster after this state. A raft id is never used twice.
 const SKIPPED_IDS: u64 = 16;
@@ -39,7 +37,7 @@ impl OnlyManager {
         if let Some(known) = state.nodes.get_mut(&node) {
             known.role = NodeRole::Manager;
         }
-        state.skip(state.index + SKIPPED_INDEXES);
+        state.skip(continued_index(state.index, now_ms));
         if let Some(former) = state.members.id_of(&node) {
             state.members.managers.remove(&former);
             state.members.removed.insert(former, node.clone());
@@ -71,7 +69,7 @@ mod tests {
         assert_eq!(state.members.voters(), [id]);
         assert!(state.members.removed.contains_key(&1), "the lost manager has no vote any more");
         assert_eq!(state.security.admits("new", Role::Manager, "k"), Some(Role::Manager));
-        assert!(state.removed_nodes.is_empty() && state.index >= SKIPPED_INDEXES);
+        assert!(state.removed_nodes.is_empty() && state.index >= 1 << 32);
         let known = OnlyManager { node: "b".into(), key: "key of b".to_owned(), address: "b:2".to_owned(), now_ms: 9 };
         known.install(&mut state);
         assert_eq!(

@@ -10,8 +10,19 @@ use super::record::{self, Identity};
 use super::{OpenError, Records, Replica};
 use crate::log::Recovered;
 
-/// Log indexes that are skipped at least: lost managers may have made as many changes that this log lacks.
-const SKIPPED_INDEXES: u64 = 1_000_000_000;
+/// Log indexes that are skipped when the clock is behind: more entries than a cluster writes in a month.
+const SKIPPED_INDEXES: u64 = 1 << 32;
+/// More than a log grows. Indexes stay below 2^53, the limit of JSON in JavaScript, for two centuries.
+const INDEXES_PER_MS: u64 = 1024;
+
+/// The index at which a restored or recovered state continues. `now_ms` is the time since the epoch.
+///
+/// Nodes refuse an assignment that is older than their last one. So it is greater than any index of the lost state, also when that came
+/// from another restore or recovery: it follows the clock, which is faster than a log.
+pub(crate) fn continued_index(index: u64, now_ms: u64) -> u64 {
+    let by_clock = SKIPPED_INDEXES + now_ms * INDEXES_PER_MS;
+    if index < by_clock { by_clock } else { index + SKIPPED_INDEXES }
+}
 
 /// A control log with one voter.
 #[derive(Debug)]
@@ -41,9 +52,6 @@ impl Replica {
 ///
 /// All entries of the log are applied, also those that are not known to be committed: a lost majority may have acknowledged them.
 ///
-/// The next index is greater than any that the lost managers or an earlier recovery have used, because nodes refuse an assignment that is
-/// older than their last one: `now_ms`, the time in milliseconds, always is, since a log grows more slowly.
-///
 /// # Errors
 /// When the log is unreadable, or its owner is no manager any more.
 pub fn survivor(recovered: &Recovered, node: &NodeId, address: &str, now_ms: u64) -> Result<Rewritten, OpenError> {
@@ -56,9 +64,28 @@ pub fn survivor(recovered: &Recovered, node: &NodeId, address: &str, now_ms: u64
         return Err(unusable("this node was removed from the managers").into());
     }
     state.recover_members(node, address);
-    let (index, term) = (now_ms.max(state.index + SKIPPED_INDEXES), found.hard_state.term + 1);
+    let (index, term) = (continued_index(state.index, now_ms), found.hard_state.term + 1);
     state.skip(index);
     let hard_state = HardState { term, commit: index, ..HardState::default() };
     let keep = vec![record::identity_record(&found.identity), record::hard_state_record(&hard_state)];
     Ok(Rewritten { snapshot: encode_snapshot(index, term, &state), identity: found.identity, keep })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_restore_continues_beyond_all_earlier_ones_whatever_the_age_of_its_backup() {
+        let mut now_ms = 1_800_000_000_000;
+        // The last two are those of a restore and of a recovery by 0.1.0.
+        let mut backups = vec![70, 70 + (1 << 32), now_ms];
+        for round in 0..20 {
+            now_ms += 1000;
+            let restored = continued_index(backups[round % 2 * (backups.len() - 1)], now_ms);
+            assert!(backups.iter().all(|lost| restored > *lost) && restored < 1 << 53, "{restored} after {backups:?}");
+            backups.push(restored + 100_000);
+        }
+        assert!(continued_index(backups[5], 0) > backups[5] + 1_000_000, "with a clock that is behind");
+    }
 }
