@@ -88,7 +88,8 @@ pub(super) fn plan(
         let Some(directory) = &context.files else {
             return Err(PrepareError::invalid("files", format!("{target} has no content")));
         };
-        let mut mount = bind(target, directory.join(index.to_string()), RESTRICTED | MOUNT_ATTR_RDONLY);
+        let attrs = if file.mode & 0o111 == 0 { RESTRICTED } else { RESTRICTED & !MOUNT_ATTR_NOEXEC };
+        let mut mount = bind(target, directory.join(index.to_string()), attrs | MOUNT_ATTR_RDONLY);
         mark_generated(&mut mount);
         asked.push(mount);
     }

@@ -248,10 +248,13 @@ services:
       - /anonymous
       - ./host/file:/one-file
     volumes_from: ['filler:ro']
-    configs: [inline, {source: variable, target: /etc/variable.conf, mode: 0440, uid: '5', gid: '6'}]
+    configs:
+      - inline
+      - {source: variable, target: /etc/variable.conf, mode: 0440, uid: '5', gid: '6'}
+      - {source: script, mode: 0755}
     secrets: [file, {source: variable, target: renamed, mode: 0400, uid: '1000'}]
 volumes: {full: {}, empty: {}, shared: {}}
-configs: {inline: {content: 'inline $WHO'}, variable: {environment: WHO}}
+configs: {inline: {content: 'inline $WHO'}, variable: {environment: WHO}, script: {content: echo ran}}
 secrets: {file: {file: ./secret.txt}, variable: {environment: SECRET}}",
     );
     host.invoke(&["up", "-d", "--wait"]).env("WHO", "me").env("SECRET", "hidden").run().ok();
@@ -261,6 +264,7 @@ secrets: {file: {file: ./secret.txt}, variable: {environment: SECRET}}",
         "below\nof the host\nof the host\nof the host"
     );
     assert_eq!(host.exec("user", "cat /v/a/b/file"), "below");
+    assert_eq!(host.exec("user", "/script"), "ran");
     for path in ["/part/x", "/v/x", "/host/x", "/inline", "/run/secrets/file"] {
         host.orch(&["exec", "-T", "user", "sh", "-c", &format!("echo x >{path}")]).fails().says(&["Read-only"]);
     }

@@ -170,6 +170,12 @@ impl Compiler<'_> {
                 }
                 let tree = self.bind(source, subpath, (*recursive, *propagation), attrs, *mapped)?;
                 let stat = raw::fstat(tree.as_raw_fd()).map_err(|errno| open_error("look at", source, errno))?;
+                // A generated file is in the run directory, which is mostly mounted with `noexec`.
+                if !mapped && stat.st_mode & 0o111 != 0 && attrs & raw::MOUNT_ATTR_NOEXEC == 0 {
+                    let attr = MountAttr { clear: raw::MOUNT_ATTR_NOEXEC, ..MountAttr::default() };
+                    raw::mount_setattr(tree.as_raw_fd(), false, &attr)
+                        .map_err(|errno| open_error("allow the execution of", source, errno))?;
+                }
                 let place = match (stat.st_mode & libc::S_IFMT == libc::S_IFDIR, *replace) {
                     (true, _) => Place::Directory,
                     (false, true) => Place::Replaceable,
