@@ -146,6 +146,11 @@ fn begin_rollout(
     present: &[(TaskId, Option<RecreateReason>)],
     rolled: &[(TaskId, String)],
 ) {
+    let last = before(draft, desired.service).and_then(|service| service.rollout.as_ref());
+    if let Some(last) = last.filter(|last| last.state == RolloutState::RolledBack) {
+        let (name, why) = (desired.service, &last.message);
+        draft.warn(format!("the last update of service {name} was rolled back ({why}); it is updated again now"));
+    }
     let former = record_former(draft, desired);
     let rules = match &draft.revision(desired.revision).spec.deploy.update_config {
         None if !draft.state.is_cluster() => RolloutRules::at_once(),

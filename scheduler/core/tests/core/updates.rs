@@ -110,6 +110,8 @@ fn failed_update_rolls_back_to_the_previous_version() {
         assert!(images(&fleet, "app").iter().all(|image| image == "app:1"));
         assert_eq!(fleet.running("app").len(), 5);
         assert!(least >= if order == "start-first" { 5 } else { 4 }, "{order}: only {least} ran");
+        let again = fleet.up(&file(&text(2))).expect("it can be updated").warnings.concat();
+        assert!(again.contains("the last update of service app was rolled back (rolling back because"), "{again}");
         fleet.replay();
     }
 }
