@@ -232,7 +232,7 @@ pub(crate) fn array_for_compose<T: Serialize>(
     listing(format, quiet, rows, titles, cells, name)
 }
 
-/// Text of an image, a process or a log, with placeholders for the characters that would steer a terminal or begin a new line.
+/// Text of an image, a process or a log, with placeholders for the characters that would steer a terminal or a CI system, or begin a new line.
 pub(crate) fn inert(text: &str) -> String {
     let replace = |letter: char| match letter {
         '\t' | '\n' => ' ',
@@ -241,7 +241,8 @@ pub(crate) fn inert(text: &str) -> String {
         _ if letter.is_control() => char::REPLACEMENT_CHARACTER,
         _ => letter,
     };
-    text.chars().map(replace).collect()
+    // GitHub and Azure find these anywhere in a line.
+    text.chars().map(replace).collect::<String>().replace("##[", "#\u{fffd}[").replace("##vso[", "#\u{fffd}vso[")
 }
 
 /// Aligned columns, three spaces apart. Cells are made [`inert`].
@@ -272,12 +273,15 @@ pub(crate) fn table(titles: &[&str], rows: &[Vec<String>]) -> String {
     text
 }
 
-/// Several lines, made [`inert`]. Those that a CI system would take for its commands get a prefix.
+/// A whole line, made [`inert`]. One that a CI system would take for its command gets a prefix.
+pub(crate) fn inert_line(line: &str) -> String {
+    let is_command = ["::", "##"].iter().any(|start| line.trim_start().starts_with(start));
+    format!("{}{}", if is_command { "| " } else { "" }, inert(line))
+}
+
+/// The rest of a line and further lines, made [`inert`].
 fn inert_lines(text: &str) -> String {
-    let line = |(number, line): (usize, &str)| {
-        let is_command = number > 0 && ["::", "##"].iter().any(|start| line.trim_start().starts_with(start));
-        format!("{}{}", if is_command { "| " } else { "" }, inert(line))
-    };
+    let line = |(number, line)| if number == 0 { inert(line) } else { inert_line(line) };
     text.lines().enumerate().map(line).collect::<Vec<_>>().join("\n")
 }
 
@@ -341,6 +345,7 @@ mod tests {
             "A               B\n\u{fffd}]0;title\u{fffd}\u{fffd}2J   a b\u{fffd}\n"
         );
         assert_eq!(inert_lines("failed:\n ::add-mask::x\nplain"), "failed:\n|  ::add-mask::x\nplain");
+        assert_eq!(inert("db | ##[error]x ##vso[task.complete]"), "db | #\u{fffd}[error]x #\u{fffd}vso[task.complete]");
     }
 
     #[test]

@@ -106,6 +106,7 @@ impl BuildState {
     /// `build 4/7  RUN npm ci`.
     fn step_text(&self, index: usize) -> String {
         let text = self.steps.get(index).map_or("", |step| step.text.as_str());
+        let text = printer::inert(text);
         let mut shown: String = text.chars().take(INSTRUCTION_WIDTH_MAX).collect();
         if shown.len() < text.len() {
             shown.push('…');
@@ -228,7 +229,7 @@ impl BuildProgress {
             let failed = build.state.failed_step().and_then(|index| build.last_lines.get(&index));
             if let Some(lines) = failed.filter(|lines| !lines.is_empty()) {
                 printer::message("last output of the step:");
-                lines.iter().for_each(|line| printer::message(&format!("  {line}")));
+                lines.iter().for_each(|line| printer::message(&format!("  {}", printer::inert_line(line))));
             }
             if let Some((_, path)) = build.log.take().and_then(|log| log.keep().ok()) {
                 printer::message(&format!("whole output of the build: {}", path.display()));
