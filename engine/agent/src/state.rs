@@ -220,10 +220,7 @@ impl State {
     /// Containers within their grace period that are now to be killed: a second Ctrl-C, `kill`.
     pub fn stops_to_kill(&self) -> Vec<ContainerId> {
         let is_killed = |t: &&TaskAssignment| {
-            let kill = t
-                .stop_signal
-                .as_deref()
-                .is_some_and(|s| matches!(s.to_ascii_uppercase().as_str(), "KILL" | "SIGKILL" | "9"));
+            let kill = t.stop_signal.as_deref().is_some_and(orch_spec::signal::is_kill);
             kill && matches!(t.desired, DesiredTask::Stopped | DesiredTask::Removed)
         };
         self.assignment

@@ -39,10 +39,7 @@ impl Operation {
             Self::Restart => Action::Restart,
             Self::Pause => Action::Pause,
             Self::Unpause => Action::Unpause,
-            Self::Kill => match request.signal.as_deref().map(str::to_ascii_uppercase).as_deref() {
-                None | Some("KILL" | "SIGKILL" | "9") => Action::Kill,
-                Some(_) => return None,
-            },
+            Self::Kill => request.signal.as_deref().is_none_or(orch_spec::signal::is_kill).then_some(Action::Kill)?,
         })
     }
 }

@@ -27,6 +27,11 @@ pub fn number(text: &str) -> Option<u8> {
     standard.or_else(|| Some(RTMIN + offset("RTMIN", '+')?)).or_else(|| Some(RTMAX - offset("RTMAX", '-')?))
 }
 
+/// Whether a text names SIGKILL.
+pub fn is_kill(text: &str) -> bool {
+    number(text) == Some(9)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -115,9 +115,7 @@ pub(crate) async fn kill(settings: &Settings, mut args: Kill) -> Result<Exit> {
 
 /// SIGKILL stops the service; any other signal is only delivered.
 async fn send(settings: &Settings, args: Kill) -> Result<Exit> {
-    let name = args.signal.to_ascii_uppercase();
-    let name = name.strip_prefix("SIG").unwrap_or(&name);
-    if matches!(name, "KILL" | "9") {
+    if orch_spec::signal::is_kill(&args.signal) {
         let request = ActRequest { signal: Some(args.signal), ..request(Action::Kill, &args.services) };
         return act_and_follow(settings, request, DesiredState::Stopped, None).await;
     }
