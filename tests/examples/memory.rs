@@ -1,12 +1,16 @@
 //! The agent's memory while stacks come and go: see `tests/bench/memory`.
 #![expect(clippy::print_stdout, reason = "its output is its purpose")]
 
+use std::time::Duration;
+
 use orch_tests::host::Host;
 
 /// Stacks that come and go at the same time.
 const WORKERS: usize = 4;
 /// Stacks between two readings.
 const STEP: usize = 200;
+/// The pause before a reading: an idle agent returns free memory to the kernel.
+const REST: Duration = Duration::from_secs(3);
 
 const STACK: &str = "
 services:
@@ -33,6 +37,7 @@ fn main() {
             }
         };
         std::thread::scope(|scope| (0..WORKERS).for_each(|worker| drop(scope.spawn(move || cycle(worker)))));
+        std::thread::sleep(REST);
         let status = std::fs::read_to_string(process.join("status")).expect("the agent runs");
         let memory = status.lines().find_map(|line| line.strip_prefix("RssAnon:")?.split_whitespace().next());
         let descriptors = std::fs::read_dir(process.join("fd")).map_or(0, Iterator::count);

@@ -253,7 +253,7 @@ pub(crate) async fn prune(State(docker): State<Arc<Docker>>, query: Query) -> An
     let all = !filters.flag("dangling")?.unwrap_or(true);
     let (mut removed, mut reclaimed) = (Vec::new(), 0);
     for (image, details) in docker.images(&filters).await? {
-        if image.containers > 0 || (!all && !image.references.is_empty()) {
+        if image.containers > 0 || image.needed || (!all && !image.references.is_empty()) {
             continue;
         }
         let created = details["Created"].as_str().map_or(0, crate::container::list::seconds);

@@ -452,6 +452,9 @@ pub struct ImageView {
     pub created: String,
     /// Containers that use it.
     pub containers: u32,
+    /// A rollback, a job, a hook or a service without containers needs it: `prune` keeps it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub needed: bool,
     /// `name@sha256:…`, as registries know it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub digests: Vec<String>,

@@ -314,3 +314,19 @@ fn move_names_anonymous_volumes_keeps_a_tmpfs_and_refuses_a_folder_of_the_host()
     let other = if volumes(host).contains(&("v_d".to_owned(), "host1".to_owned())) { "host2" } else { "host1" };
     host.orch(&["volume", "mv", "v_d", other]).fails().says(&["v_o cannot be moved", "/tmp", "orch volume pin"]);
 }
+
+#[test]
+fn calls_to_a_node_end_when_it_is_down() {
+    let hosts = with_database(1);
+    let host = hosts.host(1);
+    let shell = host.start(&["exec", "-T", "db", "sh", "-c", "echo inside; sleep 600"]);
+    shell.prints("inside");
+    // Its kernel still acknowledges every packet.
+    let agent = hosts.host(2).agent().expect("it answers");
+    hosts.host(2).signal(agent, Signal::SIGSTOP);
+    let export = host.start(&["volume", "export", "--node", "host2", "-o", "v.tar", "v_d"]);
+    shell.exits_within(2 * WAIT_TIMEOUT).fails();
+    export.exits_within(2 * WAIT_TIMEOUT).fails();
+    assert!(!host.folder().join("v.tar").exists());
+    hosts.host(2).signal(agent, Signal::SIGCONT);
+}

@@ -28,9 +28,12 @@ fn host() -> (Host, PathBuf) {
 
 /// `docker build` in this folder.
 fn build(host: &Host, folder: &Path, arguments: &[&str]) -> Command {
+    docker(host, folder, &[&["build", "--progress=plain"], arguments].concat())
+}
+
+fn docker(host: &Host, folder: &Path, arguments: &[&str]) -> Command {
     let mut command = Command::new(&*DOCKER);
     command
-        .args(["build", "--progress=plain"])
         .args(arguments)
         .current_dir(folder)
         .stdin(Stdio::null())
@@ -108,5 +111,32 @@ fn interrupted_docker_build_leaves_nothing() {
     });
     kill(Pid::from_raw(running.id().try_into().expect("a pid")), Signal::SIGINT).expect("a signal");
     assert!(!running.wait().expect("an end").success());
+    end(host);
+}
+
+#[test]
+fn docker_prunes_keep_recent_build_cache_and_the_image_of_a_rollback() {
+    let (host, folder) = host();
+    let docker = |arguments: &[&str]| run(docker(&host, &folder, arguments));
+    let built = |word: &str| {
+        let text = format!("FROM busybox AS one\nRUN echo {word} $(cat /proc/sys/kernel/random/uuid) >/id\n");
+        write(&folder, "Dockerfile", &(text + "FROM busybox\nCOPY --from=one /id /id\n"));
+        run(build(&host, &folder, &["-t", "built", "."])).ok();
+        host.orch(&["container", "run", "--rm", "built", "cat", "/id"]).ok().text().to_owned()
+    };
+    let first = built("first");
+    docker(&["builder", "prune", "-f", "--filter", "until=24h"]).ok();
+    docker(&["builder", "prune", "-f", "--filter", "type=source.local"]).fails();
+    docker(&["builder", "prune", "-f", "--keep-storage", "10GB"]).fails();
+    assert_eq!(built("first"), first, "the build cache was emptied");
+
+    host.stack("name: s\nservices: {app: {image: built, init: true, command: [sleep, infinity]}}");
+    host.up();
+    built("second");
+    host.up();
+    docker(&["image", "prune", "-af"]).ok();
+    host.orch(&["service", "rollback", "app"]).ok();
+    assert_eq!(host.exec("app", "cat /id"), first);
+    host.down();
     end(host);
 }

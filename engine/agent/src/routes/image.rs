@@ -32,6 +32,7 @@ pub(super) fn view(shared: &Shared, image: &Image) -> ImageView {
         size: image.size,
         created: image.created.clone().unwrap_or_default(),
         containers: u32::try_from(containers).unwrap_or(u32::MAX),
+        needed: false,
         digests: image.digests.clone(),
         nodes: Vec::new(),
     }
@@ -44,7 +45,12 @@ pub(super) async fn list(
     let inner = shared.clone();
     let own: Vec<ImageView> = blocking(move || {
         let images = inner.engine.images().list()?;
-        Ok(images.iter().map(|image| view(&inner, image)).collect())
+        let used = crate::image::disk_space::used(&inner);
+        let listed = |image: &Image| {
+            let view = view(&inner, image);
+            ImageView { needed: view.containers == 0 && used.contains(&image.id), ..view }
+        };
+        Ok(images.iter().map(listed).collect())
     })
     .await?;
     let elsewhere = if query.all_nodes { shared.control.images_elsewhere().await } else { Vec::new() };
@@ -68,6 +74,7 @@ fn merged(nodes: impl Iterator<Item = (String, Vec<ImageView>)>) -> Vec<ImageVie
             };
             known.nodes.push(hostname.clone());
             known.containers += image.containers;
+            known.needed |= image.needed;
             for (all, more) in [(&mut known.references, image.references), (&mut known.digests, image.digests)] {
                 all.extend(more);
                 all.sort();
