@@ -59,6 +59,9 @@ pub struct ContainerConfig {
     /// Mounts beyond the runtime's defaults, in any order; the runtime sorts them by depth.
     #[serde(default)]
     pub mounts: Vec<Mount>,
+    /// Volumes among them that it asks for by name although that looks like a generated one. They are not removed with it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub borrowed_volumes: Vec<String>,
     /// Secrets and configs: files on a tmpfs, bind-mounted read-only.
     #[serde(default)]
     pub files: Vec<InjectedFile>,
@@ -159,6 +162,7 @@ impl ContainerConfig {
             },
             user_namespace: UserNamespace::Host,
             mounts: Vec::new(),
+            borrowed_volumes: Vec::new(),
             files: Vec::new(),
             etc_hosts: None,
             etc_resolv_conf: None,

@@ -136,6 +136,11 @@ pub struct VolumeStore {
     mounting: Mutex<()>,
 }
 
+/// Whether a name has the form of those of anonymous volumes.
+pub fn is_generated_name(name: &str) -> bool {
+    name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
 impl VolumeStore {
     pub(crate) fn open(root: &Path, trash: &Path) -> Result<Self, VolumeError> {
         for entry in std::fs::read_dir(root).map_err(IoError::on("read", root))? {

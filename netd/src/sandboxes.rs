@@ -14,8 +14,7 @@ use crate::ingress::Ingress;
 use crate::lock::lock;
 use crate::name::{BRIDGE_PREFIX, TUNNEL_PREFIX};
 use crate::record::{self, SandboxRecord};
-use crate::state::{Networks, SandboxState, State};
-use crate::vacated::Vacated;
+use crate::state::{Networks, SandboxState, State, Vacated};
 
 /// How often to check whether the kernel has removed a link.
 const LINK_POLL_INTERVAL: Duration = Duration::from_millis(2);

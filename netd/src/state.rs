@@ -1,8 +1,9 @@
 //! What netd knows of the networks and sandboxes of this host.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::IpAddr;
 
+use crate::address::Mac;
 use crate::config::{NetworkId, SandboxId};
 use crate::held_port::HeldPort;
 use crate::record::{NetworkRecord, SandboxRecord};
@@ -37,4 +38,21 @@ pub(crate) struct State {
     pub(crate) addresses: BTreeMap<(NetworkId, IpAddr), SandboxId>,
     /// Host ends of veth pairs that the kernel is removing.
     pub(crate) removed_links: BTreeSet<String>,
+}
+
+/// The addresses of removed sandboxes that are refused; see `vacated`.
+#[derive(Debug, Default)]
+pub(crate) struct Vacated {
+    /// Oldest first.
+    pub(crate) addresses: VecDeque<Refusal>,
+    /// The table that diverts frames to the host exists.
+    pub(crate) has_table: bool,
+}
+
+/// One of them.
+#[derive(Debug, Clone)]
+pub(crate) struct Refusal {
+    pub(crate) network: NetworkId,
+    pub(crate) address: IpAddr,
+    pub(crate) bridge: Mac,
 }

@@ -5,36 +5,19 @@
 //!
 //! In a cluster the address may continue on another node, and callers use virtual addresses: see `sandbox_flows`.
 
-use std::collections::VecDeque;
 use std::net::IpAddr;
 
-use crate::address::Mac;
-use crate::config::{Endpoint, NetworkId};
+use crate::config::Endpoint;
 use crate::lock::lock;
 use crate::network::bridge_mac;
 use crate::nft::ruleset::{self, Set};
 use crate::nft::table::Change;
 use crate::nft::{Element, diversions};
 use crate::sandboxes::Sandboxes;
+use crate::state::{Refusal, Vacated};
 
 /// The most addresses that are refused; the oldest one makes room. By then its callers have long forgotten its MAC.
 const MAX_VACATED: usize = 512;
-
-/// The refused addresses.
-#[derive(Debug, Default)]
-pub(crate) struct Vacated {
-    /// Oldest first.
-    addresses: VecDeque<Refusal>,
-    /// The table of [`diversions`] exists.
-    has_table: bool,
-}
-
-#[derive(Debug, Clone)]
-struct Refusal {
-    network: NetworkId,
-    address: IpAddr,
-    bridge: Mac,
-}
 
 impl Refusal {
     fn element(&self) -> (Set, Element) {

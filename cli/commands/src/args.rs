@@ -375,15 +375,15 @@ pub(crate) struct LogStyle {
 
 #[derive(Debug, Args)]
 pub(crate) struct Down {
-    /// Also remove the stack's volumes, except external ones
+    /// Also remove the volumes that the file names, except external ones, and anonymous volumes
     #[arg(short = 'v', long)]
     pub volumes: bool,
     /// Also remove images: `all`, or `local` for those without an `image` name
     #[arg(long, value_name = "WHICH")]
     pub rmi: Option<String>,
-    /// Remove containers of services that the file no longer has
-    #[arg(long)]
-    pub remove_orphans: bool,
+    /// Apply -v and --rmi also to services that the file no longer has; `--remove-orphans=false` keeps their containers
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = clap::builder::BoolishValueParser::new(), hide_possible_values = true)]
+    pub remove_orphans: Option<bool>,
     /// Seconds to wait for a container to stop before it is killed
     #[arg(short = 't', long, value_name = "SECONDS", allow_negative_numbers = true)]
     pub timeout: Option<i64>,

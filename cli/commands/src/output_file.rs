@@ -15,13 +15,13 @@ pub(crate) enum OutputFile {
 }
 
 impl OutputFile {
-    /// Begins a file. A symbolic link at the path stays, and its target is replaced.
+    /// Begins a file. A symbolic link to a file is replaced, and that file stays as it is.
     pub(crate) fn create(path: &Path) -> io::Result<Self> {
         let is_descriptor = ["/dev/stdout", "/dev/stderr", "/dev/fd", "/proc"].iter().any(|it| path.starts_with(it));
         if is_descriptor || path.metadata().is_ok_and(|present| !present.is_file()) {
             return File::options().append(true).open(path).map(Self::Special);
         }
-        let path = path.canonicalize().or_else(|_| std::path::absolute(path))?;
+        let path = std::path::absolute(path)?;
         let folder = path.parent().ok_or(io::ErrorKind::IsADirectory)?;
         let file = tempfile::Builder::new().prefix(".orch-").suffix(".part").tempfile_in(folder)?;
         Ok(Self::New(file, path))
@@ -76,13 +76,13 @@ mod tests {
     }
 
     #[test]
-    fn links_and_devices_stay() {
+    fn target_of_a_link_and_devices_stay() {
         let folder = tempfile::tempdir().unwrap();
         let (link, target) = (folder.path().join("link"), folder.path().join("target"));
         std::fs::write(&target, "former").unwrap();
         std::os::unix::fs::symlink(&target, &link).unwrap();
         write(&link, b"new").unwrap();
-        assert!(link.is_symlink() && std::fs::read(target).unwrap() == b"new");
+        assert!(std::fs::read(link).unwrap() == b"new" && std::fs::read(target).unwrap() == b"former");
         assert!(matches!(OutputFile::create(Path::new("/dev/null")).unwrap(), OutputFile::Special(_)));
         assert!(Path::new("/dev/null").metadata().unwrap().file_type().is_char_device());
     }

@@ -211,7 +211,12 @@ pub(crate) fn listing<T: Serialize>(
 
 /// Whether the program was called by the name `docker-compose`.
 pub(crate) fn is_called_compose() -> bool {
-    std::env::args_os().next().is_some_and(|path| std::path::Path::new(&path).ends_with("docker-compose"))
+    is_called("docker-compose")
+}
+
+/// Whether the program was called by this name.
+pub(crate) fn is_called(name: &str) -> bool {
+    std::env::args_os().next().is_some_and(|path| std::path::Path::new(&path).ends_with(name))
 }
 
 /// As [`listing`], but prints one JSON array when orch is called as `docker-compose`, as Compose does.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use anyhow::Result;
 use orch_spec::load::{LoadRequest, ReadError, Skip, Source, is_true, load as load_spec};
@@ -175,7 +175,9 @@ struct Disk;
 impl Source for Disk {
     fn read(&self, path: &str, limit: usize) -> Result<Vec<u8>, ReadError> {
         if path == "-" {
-            return bounded(std::io::stdin().lock(), limit);
+            // A command may load its file several times.
+            static INPUT: OnceLock<Result<Vec<u8>, ReadError>> = OnceLock::new();
+            return INPUT.get_or_init(|| bounded(std::io::stdin().lock(), limit)).clone();
         }
         let error = |e: std::io::Error| match e.kind() {
             std::io::ErrorKind::NotFound => ReadError::Missing,
@@ -275,12 +277,23 @@ fn print_problems(loaded: &orch_spec::load::Loaded, settings: &Settings, news: N
     }
 }
 
-/// Name of the stack: `-p`, else that of the stack file. An otherwise invalid file does not prevent commands from showing or removing the
-/// stack.
+/// Name of the stack: `-p`, else that of the stack file. An invalid file does not prevent commands from showing the stack.
 ///
 /// # Errors
 /// [`Exit::Usage`] when there is no name.
 pub(crate) fn name(settings: &Settings) -> Result<String> {
+    find_name(settings, false)
+}
+
+/// As [`name`], for commands that change a stack. Errors in the file do not matter unless they may hide its name.
+///
+/// # Errors
+/// [`Exit::Usage`] when there is no name, or it may be that of another stack.
+pub(crate) fn name_to_change(settings: &Settings) -> Result<String> {
+    find_name(settings, true)
+}
+
+fn find_name(settings: &Settings, must_be_certain: bool) -> Result<String> {
     let from_environment = std::env::var("COMPOSE_PROJECT_NAME").ok().filter(|n| !n.is_empty());
     if let Some(name) = settings.project_name.clone().or(from_environment.filter(|_| settings.files.is_empty())) {
         return Ok(name);
@@ -290,7 +303,53 @@ pub(crate) fn name(settings: &Settings) -> Result<String> {
         print_problems(&loaded, settings, News::All);
         return Err(Failure::reported(Exit::Usage).into());
     }
+    if must_be_certain && !loaded.is_name_certain {
+        print_problems(&loaded, settings, News::All);
+        let hint = "`orch -p NAME …` needs no file; `orch ls` lists the stacks";
+        return Err(Failure::usage("cannot tell which stack is meant").hint(hint).into());
+    }
     Ok(loaded.name)
+}
+
+/// What a stack file names, with all profiles.
+#[derive(Debug, Default)]
+pub(crate) struct Declared {
+    /// Its services.
+    pub services: BTreeSet<String>,
+    /// Those with a `build` section.
+    pub built: BTreeSet<String>,
+    /// The names of its volumes that are not external.
+    pub volumes: BTreeSet<String>,
+}
+
+/// What the stack file names, as far as it can be read; `None` = the stack is given by its name alone.
+pub(crate) fn declared(settings: &Settings) -> Option<Declared> {
+    if settings.project_name.is_some() && settings.files.is_empty() {
+        return None;
+    }
+    let (skip, profiles) = (Skip { consistency: true, ..Skip::default() }, vec!["*".to_owned()]);
+    let request = LoadRequest { read_contents: false, all_resources: true, skip, profiles, ..request(settings).ok()? };
+    let loaded = load_spec(&request, &Disk);
+    // Only the environment names the stack.
+    if loaded.tree.is_none() && loaded.problems.iter().any(|problem| problem.code == code::NO_STACK_FILE) {
+        return None;
+    }
+    let entries = |key| loaded.tree.iter().filter_map(move |tree| tree.get(key)?.as_map()).flatten();
+    let built = entries("services").filter(|(_, service)| service.node.get("build").is_some());
+    let volumes = match &loaded.spec {
+        Some(spec) => {
+            spec.volumes.values().filter(|volume| !volume.external).map(|volume| volume.name.clone()).collect()
+        }
+        None => {
+            let own = entries("volumes").filter(|(_, volume)| volume.node.get("external").is_none());
+            own.filter_map(|(_, volume)| Some(volume.node.get("name")?.as_text()?.to_owned())).collect()
+        }
+    };
+    Some(Declared {
+        services: entries("services").map(|(name, _)| name.to_string()).collect(),
+        built: built.map(|(name, _)| name.to_string()).collect(),
+        volumes,
+    })
 }
 
 /// The effect of profiles on the services of a stack file.
@@ -312,14 +371,7 @@ pub(crate) fn profiles(settings: &Settings) -> Result<Option<Profiles>> {
     if settings.project_name.is_some() && settings.files.is_empty() && settings.profiles.is_empty() {
         return Ok(None);
     }
-    // Standard input can be read only once.
-    let Some(request) = request(settings).ok().filter(|request| !request.files.iter().any(|file| file == "-")) else {
-        return if settings.profiles.is_empty() {
-            Ok(None)
-        } else {
-            Err(Failure::usage("--profile needs a stack file that is not standard input").into())
-        };
-    };
+    let Ok(request) = request(settings) else { return Ok(None) };
     let skip = Skip { consistency: true, ..Skip::default() };
     let request = LoadRequest { read_contents: false, all_resources: true, skip, ..request };
     let mut loaded = load_spec(&request, &Disk);

@@ -151,7 +151,11 @@ impl Log {
 
 /// `POST /build/prune`.
 pub(crate) async fn prune(State(docker): State<Arc<Docker>>, query: Query) -> Answer {
-    let filters = Filters::parse(query.get("filters"), &["until", "unused-for"])?;
+    let filters = Filters::parse(query.get("filters"), &["until", "unused-for", "label", "label!"])?;
+    // `docker system prune` passes these on. The cache has no labels that a person could select it by.
+    if !(filters.get("label").is_empty() && filters.get("label!").is_empty()) {
+        return Ok(Json(json!({ "CachesDeleted": null, "SpaceReclaimed": 0 })).into_response());
+    }
     let is_set = |name: &&&str| query.get(name).is_some_and(|value| !matches!(value, "" | "0"));
     if let Some(limit) = ["keep-storage", "reserved-space", "max-used-space", "min-free-space"].iter().find(is_set) {
         return Err(Refusal::invalid(format!("{limit} is not supported: use the filter `until`")));

@@ -40,7 +40,8 @@ impl Filters {
         let filters = parsed.into_iter().map(|(name, values)| {
             let values = match values {
                 Values::List(values) => values,
-                Values::Set(values) => values.into_iter().filter(|(_, on)| *on).map(|(value, _)| value).collect(),
+                // As in Docker, also `false` counts.
+                Values::Set(values) => values.into_keys().collect(),
             };
             (name, values)
         });
@@ -58,9 +59,19 @@ impl Filters {
         values.is_empty() || values.iter().any(|value| matches(value))
     }
 
+    /// The value of a filter that can have only one.
+    fn single(&self, name: &str) -> Result<Option<&str>, Refusal> {
+        match self.get(name) {
+            [first, rest @ ..] if rest.iter().any(|other| other != first) => {
+                Err(Refusal::invalid(format!("invalid filter '{name}': more than one value")))
+            }
+            values => Ok(values.first().map(String::as_str)),
+        }
+    }
+
     /// A filter with a truth value.
     pub(crate) fn flag(&self, name: &str) -> Result<Option<bool>, Refusal> {
-        match self.get(name).first().map(String::as_str) {
+        match self.single(name)? {
             None => Ok(None),
             Some("1" | "true" | "True" | "TRUE" | "t") => Ok(Some(true)),
             Some("0" | "false" | "False" | "FALSE" | "f") => Ok(Some(false)),
@@ -87,7 +98,7 @@ impl Filters {
 
     /// Whether a time, in seconds since the epoch, is before the `until` filter: a duration ago, a Unix time or RFC 3339.
     pub(crate) fn until(&self, created: i64) -> Result<bool, Refusal> {
-        let Some(text) = self.get("until").first() else { return Ok(true) };
+        let Some(text) = self.single("until")? else { return Ok(true) };
         let until = moment(text).ok_or_else(|| Refusal::invalid(format!("invalid filter 'until={text}'")))?;
         Ok(created < until.as_second())
     }
@@ -137,7 +148,7 @@ mod tests {
 
     #[test]
     fn both_forms_of_filters_are_read_and_unknown_ones_refused() {
-        for text in [r#"{"label":["a=b","c"]}"#, r#"{"label":{"a=b":true,"c":true,"d":false}}"#] {
+        for text in [r#"{"label":["a=b","c"]}"#, r#"{"label":{"a=b":true,"c":false}}"#] {
             let filters = Filters::parse(Some(text), &["label"]).unwrap();
             assert_eq!(filters.get("label"), ["a=b", "c"]);
         }

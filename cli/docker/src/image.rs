@@ -194,6 +194,9 @@ pub(crate) async fn write(
 
 /// `DELETE /images/{name}`.
 pub(crate) async fn remove(State(docker): State<Arc<Docker>>, Path(name): Path<String>, query: Query) -> Answer {
+    if query.get("platforms").is_some_and(|platforms| !platforms.is_empty()) {
+        return Err(Refusal::invalid("platforms is not supported: an image has one platform; nothing was removed"));
+    }
     Ok(Json(docker.remove_image(&name, query.flag("force")).await?).into_response())
 }
 
@@ -241,6 +244,9 @@ impl Docker {
             None => refusal.message,
         };
         Refusal::conflict(match is_by_id {
+            true if user.is_some_and(|user| is_alive(user)) => {
+                format!("conflict: unable to delete {id:.12} (cannot be forced) - {why}")
+            }
             true => format!("conflict: unable to delete {id:.12} (must be forced) - {why}"),
             false => format!("conflict: unable to remove repository reference \"{name}\" (must force) - {why}"),
         })

@@ -18,6 +18,8 @@ use crate::body::{self, Query};
 use crate::filter::{Filters, name_matches};
 use crate::refusal::{Answer, Refusal};
 
+/// The label of a volume that was created without a name.
+const ANONYMOUS: &str = "com.docker.volume.anonymous";
 const FILTERS: &[&str] = &["dangling", "driver", "label", "name"];
 
 /// The body of `POST /volumes/create`.
@@ -49,7 +51,7 @@ impl Docker {
         let of_stacks = self.of_managers(&routes::VOLUMES).await?.unwrap_or_default();
         for volume in &mut volumes {
             if is_anonymous(volume) {
-                volume.labels.insert("com.docker.volume.anonymous".to_owned(), String::new());
+                volume.labels.insert(ANONYMOUS.to_owned(), String::new());
             }
             let Some(known) = of_stacks.iter().find(|known| known.name == volume.name) else { continue };
             volume.labels.extend(known.labels.clone());
@@ -108,11 +110,14 @@ pub(crate) async fn inspect(State(docker): State<Arc<Docker>>, Path(name): Path<
 
 /// `POST /volumes/create`.
 pub(crate) async fn create(State(docker): State<Arc<Docker>>, body: body::Json<CreateRequest>) -> Answer {
-    let body::Json(request) = body;
+    let body::Json(mut request) = body;
     if !matches!(request.driver.as_str(), "" | "local") {
         let message =
             format!("create {}: error looking up volume plugin {}: plugin not found", request.name, request.driver);
         return Err(Refusal::not_found(message));
+    }
+    if request.name.is_empty() {
+        request.labels.insert(ANONYMOUS.to_owned(), String::new());
     }
     let name = match request.name.as_str() {
         // An anonymous one: 64 hex digits, as those of containers.
@@ -138,7 +143,7 @@ pub(crate) async fn remove(State(docker): State<Arc<Docker>>, Path(name): Path<S
 
 /// Whether it has a generated name, as one that a client creates without a name.
 fn is_anonymous(volume: &VolumeView) -> bool {
-    volume.anonymous || (volume.name.len() == 64 && volume.name.bytes().all(|byte| byte.is_ascii_hexdigit()))
+    volume.anonymous || volume.labels.contains_key(ANONYMOUS)
 }
 
 /// `POST /volumes/prune`: anonymous ones, with the filter `all` also named ones.

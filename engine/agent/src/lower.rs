@@ -10,6 +10,7 @@ use orch_engine::config::{
 };
 use orch_engine::container::merge::{ContainerRequest, MergeError, Merged, merge};
 use orch_engine::image::{Healthcheck, ImageConfig};
+use orch_engine::volume::is_generated_name;
 use orch_spec::assignment::{TaskAssignment, TaskId, TaskNetwork};
 use orch_spec::model::{HealthTest, MountSource, NamespaceMode, NoDevice, SeccompProfile, ServiceSpec};
 use orch_spec::ready::Ready;
@@ -163,6 +164,7 @@ pub fn lower(task: &TaskAssignment, context: &LowerContext<'_>) -> Result<Contai
             _ => UserNamespace::Host,
         },
         mounts: merged.mounts,
+        borrowed_volumes: task.volumes.values().filter(|name| is_generated_name(name)).cloned().collect(),
         files: files(task),
         etc_resolv_conf: Some(context.resolv_conf.clone()),
         hosts_of: network_owner.clone().filter(|_| !has_own_hosts(task)),

@@ -325,7 +325,7 @@ pub(crate) fn has_start_hooks(task: &TaskAssignment) -> bool {
     !task.one_off && !task.spec.post_start.is_empty()
 }
 
-fn state(desired: &TaskAssignment, seen: &ObservedTask, now: u64) -> TaskState {
+pub(crate) fn state(desired: &TaskAssignment, seen: &ObservedTask, now: u64) -> TaskState {
     let is_wanted = matches!(desired.desired, DesiredTask::Running | DesiredTask::Paused);
     match (seen.activity, seen.container.as_ref().map(|container| container.state)) {
         (Some(Activity::Creating), _) => return TaskState::Preparing,

@@ -368,6 +368,10 @@ impl Place<'_> {
         if directory && is_directory {
             return Ok(());
         }
+        // What is in it is the container's own: files that came by updates are deleted by updates.
+        if self.options.update && kind(&stat) == SFlag::S_IFDIR {
+            return Ok(unlinkat(self.parent, self.name.as_c_str(), UnlinkatFlags::RemoveDir)?);
+        }
         if self.options.update || self.options.replace_kinds && is_directory {
             return Ok(tree::remove(self.parent, OsStr::from_bytes(self.name.as_bytes()))?);
         }

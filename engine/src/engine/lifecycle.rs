@@ -18,6 +18,7 @@ use crate::name::is_valid_name;
 use crate::record::{ExitRecord, Loss, write_exit};
 use crate::runtime;
 use crate::shim::protocol::{Reply, Request, Start, Target};
+use crate::volume::is_generated_name;
 
 /// How long to wait for a process after SIGKILL. It dies in milliseconds, or hangs in the kernel. Docker waits ten seconds; callers need
 /// an answer within five.
@@ -250,7 +251,7 @@ impl Inner {
     fn create_on_disk(&self, config: ContainerConfig) -> Result<Arc<Container>, EngineError> {
         for mount in &config.mounts {
             if let MountKind::Volume { name, .. } = &mount.kind {
-                self.volumes.ensure(name, is_anonymous(name))?;
+                self.volumes.ensure(name, is_generated_name(name) && !config.borrowed_volumes.contains(name))?;
                 if !mount.read_only {
                     self.volumes.note_writer(name)?;
                 }
@@ -573,6 +574,7 @@ impl Inner {
         for mount in &config.mounts {
             if let MountKind::Volume { name, .. } = &mount.kind
                 && self.volumes.is_anonymous(name)
+                && !config.borrowed_volumes.contains(name)
                 && self.volume_users(name).is_empty()
                 && let Err(error) = self.discard_volume(name, &crate::volume::Removal::Requested)
             {
@@ -611,10 +613,6 @@ fn start_request(config: &ContainerConfig, terminal_size: Option<(u16, u16)>, pl
 pub(super) fn log_plan(config: &ContainerConfig) -> LogPlan {
     let logging = &config.logging;
     LogPlan { none: logging.none, max_size: logging.max_size, max_file: logging.max_file, joined: logging.joined }
-}
-
-fn is_anonymous(name: &str) -> bool {
-    name.len() == 64 && name.bytes().all(|b| b.is_ascii_hexdigit())
 }
 
 /// Validates what becomes a path or the name of a kernel object, before anything is created (ADV-36).

@@ -44,6 +44,7 @@ impl PruneFilter {
             match filter.split_once('=') {
                 Some(("label", text)) if !text.is_empty() => parsed.labels.push(label(text)),
                 Some(("label!", text)) if !text.is_empty() => parsed.without_labels.push(label(text)),
+                Some(("until", _)) if parsed.until.is_some() => return Err(wrong("until= is given twice")),
                 Some(("until", text)) => {
                     let expected = "expected a duration such as 24h or 7d, or a time such as 2026-01-31T12:00:00";
                     parsed.until = Some(time(text, now).ok_or_else(|| wrong(expected))?);

@@ -25,7 +25,7 @@ pub(crate) enum Meta {
     Family = 15,
     /// Transport protocol, one byte.
     Transport = 16,
-    /// Whom a frame is for, one byte; 0 = this host.
+    /// The destination of a frame, one byte; 0 = this host.
     PacketType = 19,
 }
 

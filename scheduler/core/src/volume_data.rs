@@ -233,6 +233,12 @@ impl State {
                     "volume {name} waits until {former} confirms the move; `orch volume pin {name} {node}` ends the wait"
                 ));
             }
+            (Some(node), Some(_))
+                if self.node_state(node) == NodeState::Down
+                    && self.stamps(name).any(|(other, stamp)| other != node && stamp.is_live()) =>
+            {
+                (format!("its node {} is down", host(node)), "NODE".to_owned())
+            }
             (Some(node), Some(data)) => {
                 let copy = self.local_copy(node, name).filter(|it| !data.is_met_by(it) && data.take(it).is_none())?;
                 let has = match copy {

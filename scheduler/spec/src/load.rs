@@ -128,6 +128,8 @@ pub struct Loaded {
     pub files: Files,
     /// The project's name.
     pub name: String,
+    /// No file or variable that could not be read may give the project another name.
+    pub is_name_certain: bool,
     /// The folder that relative paths count from.
     pub project_directory: String,
     /// The stack files of the command line (or those that were found), absolute.
@@ -171,6 +173,7 @@ pub fn load(request: &LoadRequest, source: &dyn Source) -> Loaded {
         tree,
         files,
         name: project.name,
+        is_name_certain: project.is_name_certain,
         project_directory: project.folder,
         stack_files: project.files,
         environment: project.environment.iter().map(|(name, value, _)| (name.to_owned(), value.to_owned())).collect(),
@@ -208,6 +211,7 @@ struct Scope {
 impl Loader<'_> {
     fn run(&mut self) -> Option<(Option<StackSpec>, Node, discover::Project)> {
         let mut project = self.discover()?;
+        let has_environment = !self.report.has_errors();
         let mut parsed = Vec::new();
         let mut complete = true;
         for path in &project.files {
@@ -216,7 +220,7 @@ impl Loader<'_> {
                 None => complete = false,
             }
         }
-        self.name(&mut project, &parsed);
+        self.name(&mut project, &parsed, has_environment, complete);
         let name = project.name.clone();
         let mut scope = Scope {
             id: 0,

@@ -140,3 +140,22 @@ fn docker_prunes_keep_recent_build_cache_and_the_image_of_a_rollback() {
     host.down();
     end(host);
 }
+
+#[test]
+fn docker_refuses_filters_and_options_that_it_cannot_carry_out() {
+    let (host, folder) = host();
+    let docker = |arguments: &[&str]| run(docker(&host, &folder, arguments));
+    docker(&["image", "prune", "-af", "--filter", "dangling=true"]).fails();
+    docker(&["image", "prune", "-af", "--filter", "until=0s", "--filter", "until=100000h"]).fails();
+    host.orch(&["image", "prune", "-af", "--filter", "until=100000h", "--filter", "until=0s"]).fails();
+    host.orch(&["image", "inspect", "busybox"]).ok();
+
+    let name = "a".repeat(64);
+    docker(&["volume", "create", &name]).ok();
+    docker(&["volume", "create"]).ok();
+    docker(&["system", "prune", "-f", "--filter", "label=none"]).ok();
+    docker(&["volume", "prune", "-f"]).ok();
+    assert_eq!(docker(&["volume", "ls", "-q"]).ok().text(), name);
+    docker(&["volume", "rm", &name]).ok();
+    end(host);
+}

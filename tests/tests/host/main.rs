@@ -25,5 +25,6 @@ mod objects;
 mod ready;
 mod refusal;
 mod released;
+mod removals;
 mod stack_builds;
 mod takeover;

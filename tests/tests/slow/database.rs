@@ -196,9 +196,13 @@ impl Bank<'_> {
                 if ids.contains(&node["id"]) {
                     self.orch(&["node", "update", "--availability", "active", "--role", "manager", id]);
                 } else if self.orch(&["node", "rm", id]).stderr.contains("only copy") {
-                    // The managers did not learn that its host has left.
-                    let number = (2..=3).find(|number| node["hostname"] == name(*number)).expect("a host that leaves");
-                    self.orch(&["volume", "pin", VOLUME, &self.hosts.id(number)]);
+                    // Its host has a new id, and the managers cannot know that a copy continues its data.
+                    let is_live =
+                        |id: &&str| self.orch(&["volume", "inspect", "--node", id, VOLUME]).stdout.contains("\"live\"");
+                    let live: Vec<&str> = ids.iter().filter_map(Value::as_str).filter(is_live).collect();
+                    if let [id] = live[..] {
+                        self.orch(&["volume", "pin", VOLUME, id]);
+                    }
                 }
             }
             if wrong.is_empty() {

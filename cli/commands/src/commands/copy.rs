@@ -41,7 +41,7 @@ fn parse_side(text: &str) -> Side {
 
 /// `cp` of a stack.
 pub(super) async fn stack(settings: &Settings, args: Cp) -> Result<Exit> {
-    let stack = stack_file::name(settings)?;
+    let stack = stack_file::name_to_change(settings)?;
     let client = connect(settings)?;
     let containers = async |service: String| -> Result<Vec<String>> {
         let tasks = act::with_container(&client, &stack, &service).await?;

@@ -10,7 +10,6 @@ mod show;
 mod words;
 
 use std::ffi::OsString;
-use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::Result;
@@ -34,7 +33,7 @@ const MAX_ANSWER_BYTES: usize = 256 << 20;
 
 /// Whether the program was called by this name.
 pub fn is_called() -> bool {
-    std::env::args_os().next().is_some_and(|path| Path::new(&path).ends_with("docker"))
+    crate::printer::is_called("docker")
 }
 
 /// Runs a command line of Docker. `run_orch` runs one of orch, and exits with the given code if it is invalid.

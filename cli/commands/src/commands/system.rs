@@ -137,7 +137,12 @@ pub(super) async fn run(settings: &Settings, daemon: Daemon, command: SystemComm
             Ok(Exit::Done)
         }
         SystemCommand::Prune { all, volumes, all_nodes, force } => {
+            // Docker's command never takes named volumes.
+            let all_volumes = all && volumes && !printer::is_called("docker");
             let what = match (all, volumes) {
+                (true, true) if !all_volumes => {
+                    "unused images, the build cache, anonymous volumes and stopped containers that belong to no stack"
+                }
                 (true, true) => {
                     "unused images, the build cache, unused volumes and stopped containers that belong to no stack"
                 }
@@ -157,7 +162,7 @@ pub(super) async fn run(settings: &Settings, daemon: Daemon, command: SystemComm
                 images: true,
                 all_images: all,
                 volumes,
-                all_volumes: all && volumes,
+                all_volumes,
                 build_cache: true,
                 ..PruneRequest::default()
             };

@@ -145,7 +145,7 @@ pub(super) fn stop_container(shared: &Arc<Shared>, id: &TaskId, by_request: bool
 pub(super) fn remove_container(shared: &Arc<Shared>, id: &TaskId) -> bool {
     let (container, volumes) = {
         let state = shared.lock();
-        let volumes = state.task(id).is_some_and(|t| t.remove_volumes || t.one_off);
+        let volumes = state.task(id).is_some_and(|t| t.remove_volumes);
         (state.observed.tasks.get(id).and_then(|t| t.container.as_ref()).map(|c| c.id.clone()), volumes)
     };
     let mut succeeded = remove_sandbox(shared, id);

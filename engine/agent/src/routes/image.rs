@@ -97,7 +97,11 @@ pub(super) async fn remove(
     Query(query): Query<ImageRemovalQuery>,
 ) -> Answer<Vec<String>> {
     blocking(move || {
-        let removed = shared.engine.remove_image(&query.name, query.force).map_err(|e| {
+        // As in Docker, `force` takes single names from the image of a running container, but not all of them by its id.
+        let id = shared.engine.images().id_of(&query.name).map(|id| id.to_string()).unwrap_or_default();
+        let is_by_id = id.trim_start_matches("sha256:").starts_with(query.name.trim_start_matches("sha256:"));
+        let runs = || shared.engine.list().iter().any(|it| it.config.image_id == id && it.state.phase.is_alive());
+        let removed = shared.engine.remove_image(&query.name, query.force && !(is_by_id && runs())).map_err(|e| {
             let mut detail = super::detail(&e);
             if detail.code == ErrorCode::InUse {
                 detail.message = format!("{} ({})", detail.message, users(&shared, &query.name).join(", "));

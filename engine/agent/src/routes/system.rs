@@ -12,7 +12,7 @@ use orch_api::node::{DiskUse, Info, PruneRequest, Pruned};
 use orch_api::routes;
 use orch_engine::engine::EngineError;
 use orch_engine::image::PruneFilter;
-use orch_spec::assignment::{DesiredTask, TaskId};
+use orch_spec::assignment::{DesiredTask, TaskId, TaskState};
 
 use super::{Answer, blocking};
 use crate::task::ContainerState;
@@ -184,5 +184,10 @@ fn stopped(shared: &Arc<Shared>) -> Vec<TaskId> {
                     .is_some_and(|c| matches!(c.state, ContainerState::Exited | ContainerState::Created))
         })
     };
-    state.locals.keys().filter(|id| is_stopped(id)).cloned().collect()
+    let now = crate::now_ms();
+    let restarts = |id: &TaskId| {
+        let task = state.task(id).zip(state.observed.tasks.get(id));
+        task.is_some_and(|(desired, seen)| crate::task::state(desired, seen, now) == TaskState::Restarting)
+    };
+    state.locals.keys().filter(|id| is_stopped(id) && !restarts(id)).cloned().collect()
 }

@@ -33,6 +33,7 @@ pub(super) struct Project {
     pub(super) folder: String,
     pub(super) environment: Environment,
     pub(super) name: String,
+    pub(super) is_name_certain: bool,
     pub(super) profiles: Vec<String>,
 }
 
@@ -70,7 +71,7 @@ impl Loader<'_> {
             self.report.add(Problem::error(code::REMOTE, format!("{remote} is not a local file")));
             return None;
         }
-        Some(Project { files, folder, environment, name: String::new(), profiles: Vec::new() })
+        Some(Project { files, folder, environment, ..Project::default() })
     }
 
     /// A path of the command line, absolute. Shells leave the `~` of `--env-file=~/file` alone.
@@ -186,8 +187,14 @@ impl Loader<'_> {
         }
     }
 
-    /// The project's name: the command line's, the environment's, the file's, or the folder's.
-    pub(super) fn name(&mut self, project: &mut Project, parsed: &[(String, Vec<Node>)]) {
+    /// The project's name: the command line's, the environment's, the file's, or the folder's. `has_…`: these were read without errors.
+    pub(super) fn name(
+        &mut self,
+        project: &mut Project,
+        parsed: &[(String, Vec<Node>)],
+        has_environment: bool,
+        has_files: bool,
+    ) {
         let given = self.request.project_name.as_deref().or_else(|| project.environment.get("COMPOSE_PROJECT_NAME"));
         if let Some(name) = given.filter(|name| !name.is_empty()) {
             if normal_name(name) != name {
@@ -203,8 +210,10 @@ impl Loader<'_> {
                 );
             }
             project.name = name.to_owned();
+            project.is_name_certain = has_environment || self.request.environment.contains_key("COMPOSE_PROJECT_NAME");
             return;
         }
+        project.is_name_certain = has_environment && has_files;
         let written = parsed
             .iter()
             .rev()
@@ -214,6 +223,7 @@ impl Loader<'_> {
             && let Some(text) = node.as_text()
         {
             let expanded = expand(text, &|name| project.environment.get(name));
+            project.is_name_certain &= expanded.is_ok();
             project.name = normal_name(&expanded.map_or_else(|_| String::new(), |expansion| expansion.text));
         }
         if project.name.is_empty() {

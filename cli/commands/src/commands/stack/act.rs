@@ -53,7 +53,7 @@ async fn act_and_follow(
     desired: DesiredState,
     timeout: Option<u64>,
 ) -> Result<Exit> {
-    let stack = stack_file::name(settings)?;
+    let stack = stack_file::name_to_change(settings)?;
     let client = connect(settings)?;
     if act(&client, settings, &stack, &request).await? {
         let services = followed(&request.services);
@@ -101,7 +101,7 @@ pub(crate) async fn kill(settings: &Settings, mut args: Kill) -> Result<Exit> {
     let remove_orphans = args.remove_orphans;
     let exit = send(settings, args).await?;
     if remove_orphans {
-        let stack = stack_file::name(settings)?;
+        let stack = stack_file::name_to_change(settings)?;
         let client = connect(settings)?;
         let view = client.call(&routes::STACK, [&stack], &()).await?;
         let orphans: Vec<String> = view.services.into_iter().filter(|s| s.orphan).map(|s| s.name).collect();
@@ -119,7 +119,7 @@ async fn send(settings: &Settings, args: Kill) -> Result<Exit> {
         let request = ActRequest { signal: Some(args.signal), ..request(Action::Kill, &args.services) };
         return act_and_follow(settings, request, DesiredState::Stopped, None).await;
     }
-    let stack = stack_file::name(settings)?;
+    let stack = stack_file::name_to_change(settings)?;
     let client = connect(settings)?;
     for task in running(&client, &stack, &args.services).await? {
         if settings.dry_run {
@@ -182,7 +182,7 @@ pub(crate) fn check_services(view: &StackView, services: &[String]) -> Result<()
 pub(crate) async fn pause(settings: &Settings, mut args: Services, pause: bool) -> Result<Exit> {
     let Some(services) = scope::names(settings, args.services).await? else { return Ok(Exit::Done) };
     args.services = services;
-    let stack = stack_file::name(settings)?;
+    let stack = stack_file::name_to_change(settings)?;
     let client = connect(settings)?;
     let action = if pause { Action::Pause } else { Action::Unpause };
     let request = request(action, &args.services);
@@ -217,10 +217,19 @@ pub(crate) async fn pause(settings: &Settings, mut args: Services, pause: bool) 
 pub(crate) async fn remove(settings: &Settings, mut args: Rm) -> Result<Exit> {
     let Some(services) = scope::names(settings, args.services).await? else { return Ok(Exit::Done) };
     args.services = services;
-    let stack = stack_file::name(settings)?;
+    let stack = stack_file::name_to_change(settings)?;
     let client = connect(settings)?;
     let view = client.call(&routes::STACK, [&stack], &()).await?;
     check_services(&view, &args.services)?;
+    let declared = stack_file::declared(settings);
+    let (orphans, own): (Vec<_>, Vec<_>) = view.services.iter().partition(|it| scope::is_orphan(it, declared.as_ref()));
+    if args.services.is_empty() && !orphans.is_empty() {
+        args.services = own.iter().map(|service| service.name.clone()).collect();
+        if args.services.is_empty() {
+            printer::message("no stopped containers");
+            return Ok(Exit::Done);
+        }
+    }
     let chosen: Vec<_> = view
         .tasks
         .iter()
@@ -252,7 +261,7 @@ pub(crate) async fn remove(settings: &Settings, mut args: Rm) -> Result<Exit> {
 
 /// `wait`.
 pub(crate) async fn wait(settings: &Settings, args: Wait) -> Result<Exit> {
-    let stack = stack_file::name(settings)?;
+    let stack = stack_file::name_to_change(settings)?;
     let client = connect(settings)?;
     let view = client.call(&routes::STACK, [&stack], &()).await?;
     check_services(&view, &args.services)?;
@@ -263,7 +272,7 @@ pub(crate) async fn wait(settings: &Settings, args: Wait) -> Result<Exit> {
     }
     if args.down_project {
         let down =
-            crate::args::Down { volumes: false, rmi: None, remove_orphans: false, timeout: None, services: Vec::new() };
+            crate::args::Down { volumes: false, rmi: None, remove_orphans: None, timeout: None, services: Vec::new() };
         super::down::run(settings, down).await?;
     }
     Ok(Exit::Code(code))

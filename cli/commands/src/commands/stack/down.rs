@@ -4,27 +4,49 @@ use std::collections::BTreeSet;
 
 use anyhow::Result;
 use orch_api::client::{Client, ClientError};
-use orch_api::control::{DownRequest, ServiceView, StackView};
+use orch_api::control::{DownRequest, ServiceView, StackView, VolumeView};
 use orch_api::error::ErrorCode;
 use orch_api::query::ImageRemovalQuery;
 use orch_api::routes;
 
 use super::follow::{Follow, follow};
-use super::scope::Scope;
+use super::scope::{self, Scope};
 use crate::args::Down;
 use crate::exit::{Exit, Failure};
 use crate::progress::DesiredState;
 use crate::settings::Settings;
-use crate::stack_file::Profiles;
+use crate::stack_file::{Declared, Profiles};
 use crate::{connect, printer, stack_file};
 
+/// What `down` removes.
+#[derive(Debug, Default)]
+struct Removal {
+    requests: Vec<DownRequest>,
+    /// The services whose containers go.
+    services: BTreeSet<String>,
+    /// Named volumes that go.
+    volumes: Vec<String>,
+    /// Why the other volumes stay. If any does, the requests take none.
+    kept: Vec<String>,
+    images: BTreeSet<String>,
+}
+
+/// What the stack file says; nothing for a stack that is given by its name alone.
+#[derive(Debug, Default)]
+struct File {
+    declared: Option<Declared>,
+    profiles: Option<Profiles>,
+}
+
 /// Removes a stack and waits until it is gone.
-pub(crate) async fn run(settings: &Settings, args: Down) -> Result<Exit> {
+pub(crate) async fn run(settings: &Settings, mut args: Down) -> Result<Exit> {
     if let Some(other) = args.rmi.as_deref().filter(|which| !matches!(*which, "all" | "local")) {
         return Err(Failure::usage(format!("--rmi {other}: use `all` or `local`")).into());
     }
-    let stack = stack_file::name(settings)?;
+    args.remove_orphans = args.remove_orphans.or(settings.remove_orphans.then_some(true));
+    let stack = stack_file::name_to_change(settings)?;
     let profiles = if args.services.is_empty() { stack_file::profiles(settings)? } else { None };
+    let file = File { declared: stack_file::declared(settings), profiles };
     let nothing = || printer::message(&format!("warning: nothing to remove for stack {stack}"));
     let Some(client) = connect::connect_existing(settings)? else {
         nothing();
@@ -36,52 +58,94 @@ pub(crate) async fn run(settings: &Settings, args: Down) -> Result<Exit> {
         Err(ClientError::Refused(e)) if e.code == ErrorCode::NotFound => StackView::default(),
         Err(e) => return Err(e.into()),
     };
-    let remove_orphans = args.remove_orphans || settings.remove_orphans;
-    let mut scope = Scope::new(&args.services, &view, profiles.as_ref());
-    if let (Scope::Only(names), Some(profiles)) = (&mut scope, profiles.as_ref().filter(|_| remove_orphans)) {
-        let is_orphan = |it: &&ServiceView| !profiles.on.contains(&it.name) && !profiles.off.contains(&it.name);
-        let orphans = view.services.iter().filter(is_orphan).filter(|it| it.orphan || it.job.is_none());
-        names.extend(orphans.map(|service| service.name.clone()));
+    let mut volumes = Vec::new();
+    if args.volumes && args.services.is_empty() {
+        volumes = client.call(&routes::VOLUMES, [], &()).await?;
+        volumes.retain(|volume| volume.stack == stack);
     }
-    let is_chosen = |name: &String| !matches!(&scope, Scope::Only(names) if !names.contains(name));
+    let removal = plan(&args, &stack, &view, &volumes, &file);
+    removal.kept.iter().for_each(|why| printer::message(&format!("note: {why}")));
     if settings.dry_run {
-        let containers = view.tasks.iter().filter(|task| is_chosen(&task.service)).count();
-        printer::message(&format!("would remove {containers} containers of stack {stack}"));
+        let containers = view.tasks.iter().filter(|task| removal.services.contains(&task.service)).count();
+        let with = if args.volumes { ", with their anonymous volumes" } else { "" };
+        printer::message(&format!("would remove {containers} containers of stack {stack}{with}"));
+        removal.volumes.iter().for_each(|name| printer::message(&format!("would remove volume {name}")));
+        removal.images.iter().for_each(|name| printer::message(&format!("would remove image {name}")));
         return Ok(Exit::Done);
     }
-    let request = |services: Vec<String>, volumes| {
-        // `down` of the whole stack always removes orphans.
-        let remove_orphans = remove_orphans || services.is_empty();
-        DownRequest { volumes, services, timeout: args.timeout, remove_orphans }
-    };
-    // A request for the whole stack would also take the volumes of services whose profile is off.
-    let profiles = profiles.filter(|_| args.volumes);
-    let deployed: Vec<String> = view.services.iter().map(|service| service.name.clone()).collect();
-    let requests = match &scope {
-        Scope::Only(names) if names.is_empty() => Vec::new(),
-        Scope::Only(names) => vec![request(names.clone(), args.volumes)],
-        Scope::Whole if profiles.is_none() || deployed.is_empty() => {
-            vec![request(Vec::new(), args.volumes && profiles.is_none())]
-        }
-        Scope::Whole => vec![request(deployed, true), request(Vec::new(), false)],
-    };
-    let mut is_removed = false;
-    for request in requests {
+    let takes_volumes = removal.requests.iter().any(|request| request.volumes && request.services.is_empty());
+    let mut is_removed = !volumes.is_empty();
+    for request in removal.requests {
         is_removed |= remove(settings, &client, &stack, request, !view.name.is_empty()).await?;
     }
-    if let Some(profiles) = &profiles {
-        is_removed |= remove_volumes(&client, &stack, profiles).await?;
+    if !takes_volumes && !removal.volumes.is_empty() {
+        remove_volumes(&client, &removal.volumes).await?;
     }
     if !is_removed {
         nothing();
     }
+    remove_images(&client, &removal.images).await;
+    Ok(Exit::Done)
+}
+
+/// Decides what goes. `volumes` are those of the stack, if the command asks for them.
+fn plan(args: &Down, stack: &str, view: &StackView, volumes: &[VolumeView], file: &File) -> Removal {
+    let is_orphan = |service: &ServiceView| scope::is_orphan(service, file.declared.as_ref());
+    let orphans: Vec<&String> = view.services.iter().filter(|it| is_orphan(it)).map(|it| &it.name).collect();
+    let deployed = || view.services.iter().map(|service| service.name.clone());
+    let scope = match (Scope::new(&args.services, view, file.profiles.as_ref()), args.remove_orphans) {
+        (Scope::Only(mut names), Some(true)) if args.services.is_empty() => {
+            names.extend(orphans.iter().copied().cloned());
+            Scope::Only(names)
+        }
+        (Scope::Whole, Some(false)) if !orphans.is_empty() => {
+            Scope::Only(deployed().filter(|name| !orphans.contains(&name)).collect())
+        }
+        (scope, _) => scope,
+    };
+    let services: BTreeSet<String> = match &scope {
+        Scope::Whole => deployed().chain(view.tasks.iter().map(|task| task.service.clone())).collect(),
+        Scope::Only(names) => names.iter().cloned().collect(),
+    };
+    // Unless they were asked for, orphans lose their containers and nothing else.
+    let is_asked =
+        |name: &String| args.remove_orphans == Some(true) || args.services.contains(name) || !orphans.contains(&name);
+    let asked: Vec<String> = services.iter().filter(|name| is_asked(name)).cloned().collect();
+
+    let mut removal = Removal::default();
+    for volume in volumes {
+        let name = &volume.name;
+        if file.profiles.as_ref().is_some_and(|profiles| profiles.volumes_of_off.contains(&volume.key)) {
+            removal.kept.push(format!("volume {name} is kept for another service; `--profile '*'` includes all"));
+        } else if file.declared.as_ref().is_some_and(|declared| !declared.volumes.contains(name)) {
+            let why = "the file does not name it, or as external";
+            removal.kept.push(format!("volume {name} is kept: {why}; `orch volume rm {name}` removes it"));
+        } else {
+            removal.volumes.push(name.clone());
+        }
+    }
+    let request = |services: Vec<String>, volumes| {
+        let remove_orphans = args.remove_orphans == Some(true) || services.is_empty();
+        DownRequest { volumes, services, timeout: args.timeout, remove_orphans }
+    };
+    let some = |names: Vec<String>| (!names.is_empty()).then(|| request(names, args.volumes));
+    removal.requests = match scope {
+        Scope::Only(names) => some(names).into_iter().collect(),
+        // A request for the whole stack with volumes takes all of them.
+        Scope::Whole if !args.volumes || removal.kept.is_empty() && asked.len() == services.len() => {
+            vec![request(Vec::new(), args.volumes)]
+        }
+        Scope::Whole => some(asked.clone()).into_iter().chain([request(Vec::new(), false)]).collect(),
+    };
     if let Some(which) = &args.rmi {
         // `local`: images that have their name from the service, because the file gives them none.
-        let is_wanted = |it: &&ServiceView| which == "all" || it.image == format!("{stack}-{}", it.name);
-        let services = view.services.iter().filter(|service| is_chosen(&service.name)).filter(is_wanted);
-        remove_images(&client, services.map(|service| &service.image).collect()).await;
+        let is_built = |name: &String| file.declared.as_ref().is_none_or(|declared| declared.built.contains(name));
+        let is_wanted =
+            |it: &&ServiceView| which == "all" || it.image == format!("{stack}-{}", it.name) && is_built(&it.name);
+        let services = view.services.iter().filter(|service| asked.contains(&service.name)).filter(is_wanted);
+        removal.images = services.map(|service| service.image.clone()).collect();
     }
-    Ok(Exit::Done)
+    Removal { services, ..removal }
 }
 
 /// Sends a request and waits for its end. Returns whether there was anything to remove.
@@ -106,23 +170,21 @@ async fn remove(settings: &Settings, client: &Client, stack: &str, request: Down
     Ok(true)
 }
 
-/// Removes the volumes that only services of active profiles have used, and names the others. Returns whether there were any.
-async fn remove_volumes(client: &Client, stack: &str, profiles: &Profiles) -> Result<bool> {
-    let volumes = client.call(&routes::VOLUMES, [], &()).await?;
-    let own: Vec<_> = volumes.iter().filter(|volume| volume.stack == stack).collect();
-    for volume in &own {
+/// Removes those of these volumes that no remaining service needs.
+async fn remove_volumes(client: &Client, names: &[String]) -> Result<()> {
+    for volume in client.call(&routes::VOLUMES, [], &()).await?.iter().filter(|volume| names.contains(&volume.name)) {
         let name = &volume.name;
-        if volume.declared || !volume.users.is_empty() || profiles.volumes_of_off.contains(&volume.key) {
-            printer::message(&format!("note: volume {name} is kept for another service; `--profile '*'` includes all"));
+        if volume.declared || !volume.users.is_empty() {
+            printer::message(&format!("note: volume {name} is kept for another service"));
         } else {
             client.call(&routes::REMOVE_VOLUME, [name], &()).await?;
             printer::message(&format!("volume {name}  Removed"));
         }
     }
-    Ok(!own.is_empty())
+    Ok(())
 }
 
-async fn remove_images(client: &Client, images: BTreeSet<&String>) {
+async fn remove_images(client: &Client, images: &BTreeSet<String>) {
     for image in images {
         let query = ImageRemovalQuery { name: image.clone(), force: false };
         match client.call(&routes::REMOVE_IMAGE, [], &query).await {

@@ -1,11 +1,11 @@
 //! The services that a command without names acts on: as in Compose, not those of profiles that are off.
 
 use anyhow::Result;
-use orch_api::control::StackView;
+use orch_api::control::{ServiceView, StackView};
 
 use crate::printer;
 use crate::settings::Settings;
-use crate::stack_file::{self, Profiles};
+use crate::stack_file::{self, Declared, Profiles};
 
 /// The services of a stack to act on.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,6 +34,12 @@ impl Scope {
     }
 }
 
+/// Whether a deployed service is not in the stack file. A run of a job belongs to its job.
+pub(super) fn is_orphan(service: &ServiceView, declared: Option<&Declared>) -> bool {
+    let run = service.job.as_ref().and_then(|job| job.run.as_ref());
+    declared.is_some_and(|declared| !declared.services.contains(run.map_or(&service.name, |run| &run.job)))
+}
+
 /// The names for a request, where none means all; `None` = no service is left.
 ///
 /// # Errors
@@ -41,7 +47,7 @@ impl Scope {
 pub(super) async fn names(settings: &Settings, given: Vec<String>) -> Result<Option<Vec<String>>> {
     let profiles = if given.is_empty() { stack_file::profiles(settings)? } else { None };
     let Some(profiles) = profiles else { return Ok(Some(given)) };
-    let (stack, client) = (stack_file::name(settings)?, crate::connect::connect(settings)?);
+    let (stack, client) = (stack_file::name_to_change(settings)?, crate::connect::connect(settings)?);
     let view = client.call(&orch_api::routes::STACK, [&stack], &()).await?;
     Ok(match Scope::new(&[], &view, Some(&profiles)) {
         Scope::Whole => Some(Vec::new()),

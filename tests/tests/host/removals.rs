@@ -1,0 +1,110 @@
+//! One host: `down`, `rm` and the prunes take what Compose and Docker take, and no more data.
+
+use orch_tests::host::Host;
+use orch_tests::wait::{WAIT_TIMEOUT, eventually};
+
+const SERVICE: &str = "{image: busybox, init: true, command: [sleep, infinity]";
+
+/// Services with a named and an anonymous volume each.
+fn file(services: &[&str], volumes: &str) -> String {
+    let service = |name: &&str| format!("  {name}: {SERVICE}, volumes: ['{name}:/named', /anonymous]}}\n");
+    format!("services:\n{}volumes: {{{volumes}}}\n", services.iter().map(service).collect::<String>())
+}
+
+/// The named volumes, and the number of anonymous ones.
+fn volumes(host: &Host) -> (String, usize) {
+    let listed = host.orch(&["volume", "ls", "-q"]).ok();
+    let (anonymous, named): (Vec<&str>, Vec<&str>) = listed.lines().into_iter().partition(|name| name.len() == 64);
+    (named.join(" "), anonymous.len())
+}
+
+#[test]
+fn file_that_cannot_be_read_does_not_select_the_stack_of_the_folder() {
+    let host = Host::with_busybox();
+    let good = file(&["a"], "a: {}");
+    host.stack(&good);
+    host.up();
+    let before = (host.running(), volumes(&host));
+    host.write("broken.yaml", &format!("name: other\n{good}: ["));
+    host.write("unset.yaml", &format!("name: ${{STAGE:?}}\n{good}"));
+    host.write("broken.env", "A=\"x\nCOMPOSE_PROJECT_NAME=other\n");
+    for options in [
+        &["--env-file", "mistyped.env"][..],
+        &["--env-file", "broken.env"],
+        &["-f", "broken.yaml"],
+        &["-f", "unset.yaml"],
+        &["-f", "stack.yaml", "-f", "missing.yaml"],
+    ] {
+        for command in [&["down", "-v"][..], &["rm", "-fsv"], &["stop"]] {
+            host.orch(&[options, command].concat()).code(2);
+            assert_eq!((host.running(), volumes(&host)), before, "{options:?} {command:?}");
+        }
+    }
+    // Other errors do not hide the name.
+    host.stack(&good.replace("image: busybox", "image: '${IMAGE:?}'"));
+    host.orch(&["down", "-v", "-t", "0"]).ok();
+    host.leaves_no_trace();
+}
+
+#[test]
+fn down_takes_only_the_volumes_that_the_file_names() {
+    let host = Host::with_busybox();
+    let with = |services: &[&str], volumes: &str| host.stack(&format!("name: p\n{}", file(services, volumes)));
+    with(&["a", "b", "c", "d"], "a: {}, b: {}, c: {}, d: {}");
+    host.up();
+    with(&["a", "b", "c"], "a: {}, b: {name: p_b, external: true}, c: {name: renamed}");
+    let said =
+        host.orch(&["down", "-v", "--rmi", "all", "--dry-run"]).ok().says(&["would remove image busybox"]).stderr;
+    assert_eq!(
+        said.lines().filter(|line| line.contains("remove volume")).collect::<Vec<_>>(),
+        ["would remove volume p_a"]
+    );
+
+    host.orch(&["rm", "-fsv"]).ok();
+    host.orch(&["down", "--remove-orphans=false", "-t", "0"]).ok();
+    assert_eq!(host.running().into_keys().collect::<Vec<_>>(), ["p-d-1"]);
+    host.orch(&["down", "-v", "-t", "0"]).ok().says(&["p_b is kept", "p_c is kept", "orch volume rm p_d"]);
+    assert_eq!((host.running().len(), volumes(&host)), (0, ("p_b p_c p_d".to_owned(), 1)));
+
+    host.orch(&["-p", "p", "down", "-v"]).ok();
+    host.orch(&["volume", "prune", "-f"]).ok();
+    host.leaves_no_trace();
+}
+
+#[test]
+fn anonymous_volume_outlives_a_plain_down_and_a_container_that_borrows_it() {
+    let host = Host::with_busybox();
+    host.stack(&format!("name: p\nservices: {{a: {SERVICE}, volumes: [/anonymous]}}}}"));
+    host.orch(&["run", "-T", "a", "sh", "-c", "echo precious >/anonymous/file"]).ok();
+    host.down();
+    let mount = format!("{}:/v", host.orch(&["volume", "ls", "-q"]).ok().text());
+    for _ in 0..2 {
+        let read = host.orch(&["container", "run", "--rm", "-v", &mount, "-v", "/own", "busybox", "cat", "/v/file"]);
+        assert_eq!(read.ok().text(), "precious");
+    }
+    assert_eq!(volumes(&host).1, 1);
+    host.orch(&["volume", "prune", "-f"]).ok();
+    host.leaves_no_trace();
+}
+
+#[test]
+fn container_that_restarts_is_not_pruned_and_a_running_one_keeps_its_image() {
+    let host = Host::with_busybox();
+    let run = ["container", "run", "-d", "--name"];
+    host.orch(&[&run[..], &["failing", "--restart", "on-failure", "-v", "/anonymous", "busybox", "false"]].concat())
+        .ok();
+    host.orch(&[&run[..], &["running", "busybox", "sleep", "infinity"]].concat()).ok();
+    let inspect = |name| host.orch(&["container", "inspect", name]).ok().json()[0].clone();
+    for _ in 0..3 {
+        eventually(WAIT_TIMEOUT, "it waits for its restart", || match inspect("failing") {
+            shown if shown["state"] == "restarting" => Ok(()),
+            shown => Err(shown.to_string()),
+        });
+        host.orch(&["system", "prune", "-f", "--volumes"]).ok();
+    }
+    assert_eq!(volumes(&host).1, 1);
+    host.orch(&["image", "rm", "-f", inspect("running")["image_id"].as_str().expect("it has an image")]).fails();
+    host.orch(&["image", "inspect", "busybox"]).ok();
+    host.orch(&["container", "rm", "-fv", "failing", "running"]).ok();
+    host.leaves_no_trace();
+}
