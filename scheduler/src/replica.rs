@@ -209,6 +209,8 @@ pub struct Replica {
     admitted: u64,
     reserving: bool,
     compact_at: u64,
+    /// What `compact_at` becomes when the compaction that is under way succeeds.
+    compact_next_at: u64,
     building: bool,
     proposals: Proposals,
     /// Proposals of this batch.
@@ -290,6 +292,7 @@ impl Replica {
             durable_commit: hard_state.commit,
             hard_state,
             compact_at: settings.compact_at,
+            compact_next_at: settings.compact_at,
             identity,
             settings,
             raw,
@@ -452,6 +455,9 @@ impl Replica {
 
     /// A write and all earlier ones are done.
     pub fn written(&mut self, number: u64, space: Space) {
+        if space.size < self.space.size && space.size <= self.compact_next_at {
+            self.compact_at = self.compact_next_at;
+        }
         self.space = space;
         self.full = None;
         while self.unwritten.front().is_some_and(|write| write.number <= number) {
@@ -535,6 +541,10 @@ impl Replica {
             // A new member must start with a snapshot: the entries do not contain the first manager's configuration.
             self.raw.mut_store().compact(1);
         }
+        // No follower needs them. A snapshot that is being built needs those after it, and `position` the last one.
+        if self.is_alone() && !self.building {
+            self.raw.mut_store().compact(applied.index.saturating_sub(1));
+        }
         self.record_founder();
         self.agree_on_rules();
     }
@@ -562,10 +572,8 @@ impl Replica {
             keep.extend(self.raw.store().from(index + 1).map(record::entry_record));
             self.push_write(Job::Replace { snapshot: bytes.clone(), keep, own: true }, Unwritten::default());
             // A state that is large by itself must not be rewritten repeatedly, nor a full disk be tried with every change.
-            self.compact_at = self.settings.compact_at.max(4 * length);
-            if self.space.size > self.compact_at {
-                self.compact_at = self.space.size + self.settings.compact_at;
-            }
+            self.compact_next_at = self.settings.compact_at.max(4 * length);
+            self.compact_at = self.compact_next_at.max(self.space.size + self.settings.compact_at);
         }
         if !self.is_alone() {
             let check = crc32c::crc32c(&bytes);

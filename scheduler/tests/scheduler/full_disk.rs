@@ -56,10 +56,10 @@ fn compacted_log_gives_the_same_state() {
                 .propose(Command::RemoveVolume { name: format!("volume-{round}") })
                 .await
                 .expect("it can be removed");
+            assert!(disk.used() < 6 << 20, "the log has grown to {} bytes in round {round}", disk.used());
         }
         control.propose(volume(1)).await.expect("it can be made");
         let before = control.read(Clone::clone);
-        assert!(disk.used() < 10 << 20, "the log has grown to {} bytes", disk.used());
         control.shutdown().await;
         let control =
             Control::start_on(Box::new(disk.after_power_loss(Loss::Everything))).await.expect("it starts again");
