@@ -183,6 +183,8 @@ impl Bank<'_> {
                     }
                     let token = succeeded(self.orch(&["-q", "cluster", "token", "--once", "manager"]))?;
                     succeeded(self.hosts.join(number, token.text().trim()))?;
+                    let id = self.hosts.id(number);
+                    eventually(WAIT_TIMEOUT, "the node is listed", || succeeded(self.orch(&["node", "inspect", &id])));
                     return Err(format!("host {number} has joined again"));
                 }
                 ids.push(id);
