@@ -75,6 +75,9 @@ pub enum VolumeError {
     /// The volume has files, which an archive would replace.
     #[error("volume {name} has files already")]
     HasFiles { name: String },
+    /// Something is mounted on or in the volume's folder, and would be emptied with it.
+    #[error("{} is a mount point in volume {name}: unmount it first", path.display())]
+    HasMount { name: String, path: PathBuf },
     /// The files of the volume are on a file system of its own, which cannot be replaced.
     #[error("volume {name} has a file system of its own; `orch cp` copies files into a container that mounts it")]
     Foreign { name: String },
@@ -360,12 +363,17 @@ fn check(name: &str) -> Result<(), VolumeError> {
 
 /// The volumes that an earlier agent has left mounted.
 fn mounted_below(root: &Path) -> io::Result<BTreeSet<String>> {
-    let (root, mounts) = (root.canonicalize()?, std::fs::read_to_string("/proc/self/mountinfo")?);
-    let places = mounts.lines().filter_map(|line| line.split(' ').nth(4)).map(unescape);
-    let volume = |place: String| {
-        let below = Path::new(&place).strip_prefix(&root).ok()?.to_owned();
+    let volume = |below: PathBuf| {
         let name = below.parent().filter(|name| name.components().count() == 1 && below.ends_with(DATA_DIRECTORY))?;
         Some(name.to_str()?.to_owned())
     };
-    Ok(places.filter_map(volume).collect())
+    Ok(mount_points(root)?.into_iter().filter_map(volume).collect())
+}
+
+/// The mount points at and below a folder, relative to it.
+fn mount_points(folder: &Path) -> io::Result<Vec<PathBuf>> {
+    let (folder, mounts) = (folder.canonicalize()?, std::fs::read("/proc/self/mountinfo")?);
+    let mounts = String::from_utf8_lossy(&mounts);
+    let places = mounts.lines().filter_map(|line| line.split(' ').nth(4)).map(unescape);
+    Ok(places.filter_map(|place| Some(Path::new(&place).strip_prefix(&folder).ok()?.to_owned())).collect())
 }

@@ -411,8 +411,12 @@ fn ensure_volume(shared: &Arc<Shared>, name: &str) -> Result<(), ErrorDetail> {
     crate::copies::check_writable(shared, name).map_err(|detail| detail.with_exit_code(125))?;
     let assignment = shared.lock().assignment.clone();
     let lost = assignment.volumes.iter().find(|volume| volume.name == name && !volume.problem.is_empty());
-    if let Some(lost) = lost.filter(|_| !volumes.inspect(name).is_ok_and(|volume| volume.stamp.is_some())) {
-        return Err(ErrorDetail::new(ErrorCode::Conflict, lost.problem.clone()).with_exit_code(125));
+    let has_had_data = lost.is_some() || assignment.volumes_with_data.contains(name);
+    if has_had_data && !volumes.inspect(name).is_ok_and(|volume| volume.stamp.is_some()) {
+        let plain =
+            || format!("volume {name} has had data, but it is missing: bring it back, or run `orch volume rm {name}`");
+        let problem = lost.map_or_else(plain, |lost| lost.problem.clone());
+        return Err(ErrorDetail::new(ErrorCode::Conflict, problem).with_exit_code(125));
     }
     if volumes.inspect(name).is_err()
         && let Err(e) = volumes.create(name, BTreeMap::new())

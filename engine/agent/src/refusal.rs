@@ -60,7 +60,9 @@ pub(crate) fn volume_detail(error: &VolumeError) -> ErrorDetail {
     let text = chain(error);
     match error {
         VolumeError::NotFound { .. } => ErrorDetail::new(ErrorCode::NotFound, text),
-        VolumeError::Exists { .. } | VolumeError::Foreign { .. } => ErrorDetail::new(ErrorCode::Conflict, text),
+        VolumeError::Exists { .. } | VolumeError::Foreign { .. } | VolumeError::HasMount { .. } => {
+            ErrorDetail::new(ErrorCode::Conflict, text)
+        }
         VolumeError::HasFiles { .. } => {
             ErrorDetail::new(ErrorCode::Conflict, text).with_hint("`orch volume import --force` replaces them")
         }

@@ -62,8 +62,13 @@ impl Engine {
     ///
     /// # Errors
     /// Those of [`crate::image::ImageStore::remove`].
-    pub fn remove_image(&self, reference: &str, force: bool) -> Result<image::Removed, EngineError> {
-        Ok(self.images().remove(reference, &self.used_images(), force)?)
+    pub fn remove_image(
+        &self,
+        reference: &str,
+        needed: &BTreeSet<Digest>,
+        force: bool,
+    ) -> Result<image::Removed, EngineError> {
+        Ok(self.images().remove(reference, &(&self.used_images() | needed), force)?)
     }
 
     /// Removes images that no container uses, that are not `needed`, and that the filter matches.

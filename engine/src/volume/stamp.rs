@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use orch_stamp::{LocalCopy, Proof, Stamp};
 
-use super::{Stored, VOLUME_FILE, VolumeError, VolumeInfo, VolumeStore, check};
+use super::{Stored, VOLUME_FILE, VolumeError, VolumeInfo, VolumeStore, check, mount_points};
 use crate::clock::now;
 use crate::container::directory::discard;
 use crate::io_error::IoError;
@@ -59,6 +59,13 @@ impl VolumeStore {
         vacate: impl FnOnce() -> Result<PathBuf, VolumeError>,
     ) -> Result<PathBuf, VolumeError> {
         volume.check_removal(why)?;
+        // A file system of its own is unmounted by `vacate`. An empty anonymous volume is the common case, and has no mount in it.
+        if volume.file_system.is_none() && !(volume.anonymous && volume.is_empty()) {
+            let folder = self.root.join(&volume.name);
+            if let Some(below) = mount_points(&folder).map_err(IoError::on("look for mounts in", &folder))?.first() {
+                return Err(VolumeError::HasMount { name: volume.name.clone(), path: folder.join(below) });
+            }
+        }
         let directory = vacate()?;
         Ok(discard(&directory, &self.trash).map_err(IoError::on("remove", &directory))?)
     }

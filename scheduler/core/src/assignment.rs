@@ -81,8 +81,13 @@ impl Assignments {
         };
         let unassigned = copies.into_iter().flatten().filter_map(|(name, _)| state.volumes.get(name).filter(is_kept));
         let retired = |volume: &Volume| Some((volume.name.clone(), volume.retired.get(node)?.clone()));
+        let has_data = |volume: &&Volume| {
+            let is_confirmed = volume.data.as_ref().is_some_and(|data| data.claim == orch_stamp::Claim::Confirmed);
+            is_confirmed && !volume.removing && volume.pinned.as_ref() == Some(node)
+        };
         Assignment {
             kept_volumes: unassigned.map(|volume| volume.name.clone()).collect(),
+            volumes_with_data: state.volumes.values().filter(has_data).map(|volume| volume.name.clone()).collect(),
             retired_volumes: state.volumes.values().filter_map(retired).collect(),
             volume_reports: match copies {
                 _ if !state.follows_stamps() => VolumeReports::None,

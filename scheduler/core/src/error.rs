@@ -281,6 +281,14 @@ pub enum Missing {
     /// No such volume.
     #[error("no such volume: {0}")]
     Volume(String),
+    /// A volume that a deployed service mounts was removed.
+    #[error("volume {name} of service {service} was removed")]
+    RemovedVolume {
+        /// The volume.
+        name: String,
+        /// The service.
+        service: String,
+    },
     /// No such node.
     #[error("no such node: {0}")]
     Node(String),
@@ -595,7 +603,7 @@ impl VolumeFault {
                 "`orch volume pin {name} {node}` uses it; `orch volume rm --node {node} {name}` removes it"
             )),
             Self::Unfinished { name, node } => {
-                Some(format!("`orch volume pin {name} {node}` returns to the former copy"))
+                Some(format!("it ends when the service is ready; `orch volume pin {name} {node}` returns to the former copy"))
             }
             Self::Unfit { .. } => Some("`orch service explain` shows what each node lacks".to_owned()),
         }
@@ -616,6 +624,7 @@ impl Missing {
                     "create it with `orch {kind} create {name}`, or remove `external: true` to let the stack create it"
                 )
             }
+            Self::RemovedVolume { .. } => "`orch up` creates the volumes of its file again, empty".to_owned(),
             Self::Stack(_) => "`orch ls` lists the stacks that exist".to_owned(),
             Self::Network(_) => "`orch network ls` lists the networks that exist".to_owned(),
             Self::Volume(_) => "`orch volume ls` lists the volumes that exist".to_owned(),

@@ -249,8 +249,11 @@ impl State {
         if let Some(task) = self.leased_task(id).filter(|_| !force) {
             return Err(Refusal::MayRun { node, container: task.container_name.clone() });
         }
-        // The refusal without `force` has named these volumes.
-        for name in self.only_copies(id).iter().filter(|_| force) {
+        // The refusal without `force` has named these volumes. Between other copies and an empty one, a person has to choose.
+        let has_others = |name: &String| self.stamps(name).any(|(other, _)| other != id);
+        let given_up: Vec<String> =
+            self.only_copies(id).into_iter().filter(|name| force && !has_others(name)).collect();
+        for name in &given_up {
             self.volumes.get_mut(name).and_then(|volume| volume.data.take());
         }
         // Also revokes its membership, unless it is the last manager.

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use orch_spec::assignment::NodeId;
-use orch_stamp::{Claim, LocalCopy, Phase};
+use orch_stamp::{Claim, Expected, LocalCopy, Phase};
 
 use crate::command::{PlaceVolume, VolumeStep};
 use crate::error::{Missing, Refusal, VolumeFault};
@@ -26,7 +26,7 @@ impl Volume {
         }
         self.nodes.insert(node.clone());
         self.moved_from = former.filter(|_| was_moved);
-        self.moving = None;
+        (self.moving, self.awaits_service) = (None, false);
     }
 }
 
@@ -169,7 +169,13 @@ impl State {
             let may_create =
                 matches!(request.step, VolumeStep::Empty { .. }) || volume.data.is_none() && volume.pinned.is_none();
             let claim = if may_create && !has_data { Claim::First } else { Claim::Chosen };
-            let data = self.new_data(volume, node, claim, moment.nonce);
+            // The present copy keeps its id, by which a restore finds its later generations.
+            let is_present = |data: &Expected| {
+                let is_there = self.local_copy(node, name).is_some_and(|copy| data.allows_start(copy));
+                is_there && volume.pinned.as_ref() == Some(node)
+            };
+            let data =
+                volume.data.clone().filter(is_present).or_else(|| self.new_data(volume, node, claim, moment.nonce));
             let of_data = self.stamps(name).filter(|(_, stamp)| volume.includes(stamp)).map(|(node, _)| node);
             let others = of_data.chain(&volume.pinned).chain(&volume.moved_from).chain(volume.retired.keys());
             let retired = others.filter(|other| *other != node).map(|other| (other.clone(), Phase::Aside)).collect();

@@ -101,9 +101,11 @@ impl State {
 
     /// Whether the tasks that should run with this volume are ready, so that its former copy is not needed.
     fn is_back_in_use(&self, volume: &Volume) -> bool {
-        let mut users = volume.users.iter().filter_map(|id| self.tasks.get(id));
+        let users = volume.users.iter().filter_map(|id| self.tasks.get(id));
+        let mut wanted = users.filter(|task| task.desired == DesiredTask::Running).peekable();
         volume.data.as_ref().is_none_or(|data| data.claim == Claim::Confirmed)
-            && users.all(|task| task.desired != DesiredTask::Running || task.node == volume.pinned && task.is_ready())
+            && (wanted.peek().is_some() || !volume.awaits_service)
+            && wanted.all(|task| task.node == volume.pinned && task.is_ready())
     }
 
     /// Gives up the moves from and to a node that is down: a call to it may never end.
@@ -137,6 +139,8 @@ impl State {
                         volume.hand_over(&moving.to, reporting.contains(&moving.to), moment.nonce);
                     }
                     volume.pin(&moving.to, true);
+                    let is_wanted = |id| self.tasks.get(id).is_some_and(|task| task.desired == DesiredTask::Running);
+                    volume.awaits_service = stamps && volume.users.iter().any(is_wanted);
                     let copied = copies.get(&volume.name).copied().unwrap_or_default();
                     volume.last_move = Some(VolumeMoveEnd { since: *since, result: Ok(copied) });
                     attributes = vec![("node", moving.to.0)];

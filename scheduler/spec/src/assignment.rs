@@ -95,6 +95,9 @@ pub struct Assignment {
     /// Copies of volumes that belong to deployed stacks but are not assigned here: a prune keeps them.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub kept_volumes: BTreeSet<String>,
+    /// The volumes whose data is recorded to be on this node. No standalone container gets an empty one in their place.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub volumes_with_data: BTreeSet<String>,
     /// The [`NodeReport::Volumes`] that the control plane wants.
     #[serde(default)]
     pub volume_reports: VolumeReports,

@@ -330,3 +330,24 @@ fn calls_to_a_node_end_when_it_is_down() {
     assert!(!host.folder().join("v.tar").exists());
     hosts.host(2).signal(agent, Signal::SIGCONT);
 }
+
+#[test]
+fn former_copy_outlives_the_stop_of_a_service_that_was_never_ready() {
+    let hosts = with_database(1);
+    let host = hosts.host(1);
+    let checked = "    healthcheck: {test: 'test ! -e /data/sick', interval: 200ms, retries: 1000, start_period: 1h, start_interval: 200ms}\n";
+    host.stack(&DATABASE.replace("    init: true\n", &format!("    init: true\n{checked}")));
+    host.up();
+    host.exec("db", "touch /data/sick; echo precious >/data/file");
+    label(&hosts, "host1", "yes");
+    host.orch(&["volume", "mv", "--wait-timeout", "3", "v_d", "host1"]).code(124);
+    eventually(WAIT_TIMEOUT, "the service spoils its data", || {
+        let written = host.orch(&["exec", "-T", "db", "sh", "-c", "echo spoilt >/data/file"]);
+        if written.code == 0 { Ok(()) } else { Err(written.transcript()) }
+    });
+    host.orch(&["stop", "-t", "0"]).ok();
+    host.orch(&["volume", "mv", "v_d", "host2"]).fails().says(&["orch volume pin v_d host2"]);
+    host.orch(&["volume", "pin", "v_d", "host2"]).ok();
+    let data = hosts.host(2).data().join("engine/volumes/v_d/data/file");
+    assert_eq!(std::fs::read_to_string(data).expect("the copy is there"), "precious\n");
+}

@@ -34,6 +34,7 @@ fn lost_volume_is_not_created_again_until_a_person_says_so() {
     let (folder, away) = (host.data().join("engine/volumes/v_d"), host.data().join("unmounted"));
     std::fs::rename(&folder, &away).expect("both are on one disk");
 
+    host.orch(&["container", "run", "--rm", "-v", "v_d:/d", "busybox", "true"]).code(125).says(&["has had data"]);
     let up = host.start(&["up", "-d"]);
     up.says("v_d has had data, but");
     for command in [&["ps"][..], &["volume", "ls"]] {
@@ -153,6 +154,8 @@ fn prunes_keep_what_a_service_without_containers_needs() {
     );
     host.orch(&["system", "prune", "-af", "--volumes"]).ok();
     host.orch(&["volume", "prune", "-af"]).ok();
+    let image = host.orch(&["image", "ls", "-q"]).ok();
+    host.orch(&["image", "rm", image.text()]).fails();
     host.up();
     assert_eq!(host.exec("db", "cat /data/file"), "precious");
     host.orch(&["down", "-v", "-t", "0"]).ok();

@@ -1,6 +1,7 @@
 //! One host: `down`, `rm` and the prunes take what Compose and Docker take, and no more data.
 
 use orch_tests::host::Host;
+use orch_tests::machine::Place;
 use orch_tests::wait::{WAIT_TIMEOUT, eventually};
 
 const SERVICE: &str = "{image: busybox, init: true, command: [sleep, infinity]";
@@ -107,4 +108,33 @@ fn container_that_restarts_is_not_pruned_and_a_running_one_keeps_its_image() {
     host.orch(&["image", "inspect", "busybox"]).ok();
     host.orch(&["container", "rm", "-fv", "failing", "running"]).ok();
     host.leaves_no_trace();
+}
+
+#[test]
+fn file_system_that_is_mounted_in_a_volume_is_not_emptied() {
+    let host = Host::with_busybox();
+    host.orch(&["container", "run", "--rm", "-v", "v:/v", "busybox", "mkdir", "/v/below"]).ok();
+    host.orch(&["volume", "export", "v", "-o", "v.tar"]).ok();
+    host.write("disk/file", "precious");
+    let (disk, below) = (host.folder().join("disk"), host.data().join("engine/volumes/v/data/below"));
+    host.sh(Place::Host, &format!("mount --bind {} {}", disk.display(), below.display()));
+    host.orch(&["volume", "import", "--force", "v", "v.tar"]).fails().says(&["below is a mount point"]);
+    host.orch(&["volume", "rm", "v"]).fails().says(&["below is a mount point"]);
+    host.sh(Place::Host, &format!("umount {}", below.display()));
+    host.orch(&["volume", "rm", "v"]).ok();
+    assert!(disk.join("file").exists());
+    host.leaves_no_trace();
+}
+
+#[test]
+fn output_of_health_checks_and_hooks_stays_text() {
+    let host = Host::with_busybox();
+    let script = r#"[sh, -c, 'printf "\033[2J\n::error::x\n"; exit 1']"#;
+    let check = format!("healthcheck: {{test: [CMD, {}, interval: 100ms, retries: 1}}", &script[1..]);
+    for key in [check, format!("post_start: [{{command: {script}}}]")] {
+        host.stack(&format!("name: p\nservices: {{a: {SERVICE}, {key}}}}}"));
+        let said = host.orch(&["up", "-d", "--wait"]).fails().says(&["::error::x"]).stderr;
+        assert!(!said.contains('\x1b') && !said.lines().any(|line| line.trim_start().starts_with("::")), "{said:?}");
+        host.down();
+    }
 }

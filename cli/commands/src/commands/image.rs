@@ -46,7 +46,8 @@ pub(super) async fn run(settings: &Settings, command: ImageCommand) -> Result<Ex
             let on_nodes = images.iter().any(|image| !image.nodes.is_empty());
             let cells = |i: &ImageView| {
                 let names = if i.references.is_empty() { "<none>".to_owned() } else { i.references.join(", ") };
-                let used = i.containers.to_string();
+                let used =
+                    if i.needed && i.containers == 0 { "a service".to_owned() } else { i.containers.to_string() };
                 let mut cells = vec![names, short(&i.id, list.no_trunc), i.created.clone(), size(i.size), used];
                 cells.extend(on_nodes.then(|| i.nodes.join(", ")));
                 cells

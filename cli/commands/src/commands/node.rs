@@ -67,7 +67,7 @@ pub(super) async fn run(settings: &Settings, command: NodeCommand) -> Result<Exi
                 client.call(&routes::REMOVE_NODE, [name], &ForceQuery { force }).await?;
                 for volume in given_up {
                     printer::message(&format!(
-                        "warning: volume {volume} was on {name}: its services start with an empty one, unless another node has its data"
+                        "warning: volume {volume} was on {name}: its services start with an empty one, or wait if another node has a copy"
                     ));
                 }
                 printer::line(name);

@@ -28,6 +28,11 @@ pub(crate) struct Step {
 }
 
 impl Step {
+    /// Its line. The word may have the output of a health check or a hook.
+    fn text(&self) -> String {
+        printer::inert(&format!("{}  {}", self.resource, self.word))
+    }
+
     /// Output of `--progress json`.
     pub(super) fn json(&self) -> serde_json::Value {
         let status = match (self.failed, self.settled) {
@@ -93,14 +98,14 @@ impl ProgressWriter {
         self.last.insert(step.resource.clone(), step.word.clone());
         match self.mode {
             Progress::Quiet => {}
-            Progress::Plain => printer::message(&format!("{}  {}", shown.resource, shown.word)),
+            Progress::Plain => printer::message(&shown.text()),
             Progress::Json => printer::message(&shown.json().to_string()),
             Progress::Tty => self.draw(&shown),
         }
     }
 
     fn draw(&mut self, step: &Step) {
-        let text = format!("{}  {}", step.resource, step.word);
+        let text = step.text();
         let bar = self.bars.entry(step.resource.clone()).or_insert_with(|| {
             let bar = self.screen.add(ProgressBar::new_spinner());
             bar.set_style(style(self.template));

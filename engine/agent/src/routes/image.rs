@@ -101,13 +101,16 @@ pub(super) async fn remove(
         let id = shared.engine.images().id_of(&query.name).map(|id| id.to_string()).unwrap_or_default();
         let is_by_id = id.trim_start_matches("sha256:").starts_with(query.name.trim_start_matches("sha256:"));
         let runs = || shared.engine.list().iter().any(|it| it.config.image_id == id && it.state.phase.is_alive());
-        let removed = shared.engine.remove_image(&query.name, query.force && !(is_by_id && runs())).map_err(|e| {
-            let mut detail = super::detail(&e);
-            if detail.code == ErrorCode::InUse {
-                detail.message = format!("{} ({})", detail.message, users(&shared, &query.name).join(", "));
-            }
-            detail
-        })?;
+        let removed = shared
+            .engine
+            .remove_image(&query.name, &crate::image::disk_space::used(&shared), query.force && !(is_by_id && runs()))
+            .map_err(|e| {
+                let mut detail = super::detail(&e);
+                if detail.code == ErrorCode::InUse {
+                    detail.message = format!("{} ({})", detail.message, users(&shared, &query.name).join(", "));
+                }
+                detail
+            })?;
         let mut lines: Vec<String> = removed.untagged.iter().map(|name| format!("untagged: {name}")).collect();
         lines.extend(removed.deleted.map(|id| format!("deleted: {id}")));
         Ok(Json(lines))
@@ -120,7 +123,8 @@ fn users(shared: &Shared, name: &str) -> Vec<String> {
     let Ok(image) = shared.engine.images().find(name) else { return Vec::new() };
     let id = image.id.to_string();
     let containers = shared.engine.list().into_iter().filter(|c| c.config.image_id == id);
-    containers.map(|c| format!("container {}", c.config.name)).collect()
+    let users: Vec<String> = containers.map(|c| format!("container {}", c.config.name)).collect();
+    if users.is_empty() { vec!["a deployed service, or its rollback".to_owned()] } else { users }
 }
 
 pub(super) async fn tag(State(shared): State<Arc<Shared>>, Query(query): Query<TagQuery>) -> Answer<()> {

@@ -15,7 +15,7 @@ use crate::command::{NewNetwork, NewVolume, ReserveAddress};
 use crate::error::{Clash, Missing, Refusal, SpecFault};
 use crate::rules;
 use crate::state::{
-    Network, NetworkDefinition, NetworkPhase, Reservation, Revision, State, Volume, reservation_holder,
+    Network, NetworkDefinition, NetworkPhase, NodeState, Reservation, Revision, State, Volume, reservation_holder,
 };
 use crate::volume_data::new_id;
 
@@ -235,6 +235,7 @@ pub(crate) fn ensure_volumes(draft: &mut Draft<'_>, stack: &StackSpec, revision:
             }
             None => {
                 check_supported(draft.state, name, spec)?;
+                warn_of_unknown_copies(draft, name);
                 add_volume(draft, key, name, spec);
             }
             Some(_) if spec.external => {}
@@ -254,6 +255,17 @@ pub(crate) fn ensure_volumes(draft: &mut Draft<'_>, stack: &StackSpec, revision:
         }
     }
     Ok(())
+}
+
+/// After a restore, a node that has not reported yet may have data that the backup does not know.
+fn warn_of_unknown_copies(draft: &mut Draft<'_>, name: &str) {
+    let state = draft.state;
+    let silent = state.nodes.values().filter(|node| node.volumes.is_none() && node.state != NodeState::Ready);
+    let silent: Vec<&str> = silent.map(|node| node.facts.hostname.as_str()).collect();
+    if state.follows_stamps() && !silent.is_empty() {
+        let nodes = silent.join(", ");
+        draft.warn(format!("volume {name} is new and empty; it is not known whether {nodes} has one of this name"));
+    }
 }
 
 fn check_volume(present: &Volume, draft: &Draft<'_>, spec: &VolumeSpec) -> Result<(), Refusal> {

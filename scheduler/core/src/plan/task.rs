@@ -56,6 +56,13 @@ pub(crate) fn add(draft: &mut Draft<'_>, blueprint: Blueprint<'_>) -> Result<Tas
     let revision = draft.revision(blueprint.revision).clone();
     let spec = &revision.spec;
     check_supported(draft.state, blueprint.service, spec)?;
+    // A person can remove the volume of a service while it has no tasks.
+    let is_gone = |name: &&String| {
+        draft.volume(name).is_none_or(|it| it.removing && it.users.is_empty() && draft.state.follows_stamps())
+    };
+    if let Some(name) = revision.volumes.values().find(is_gone) {
+        return Err(Missing::RemovedVolume { name: name.clone(), service: blueprint.service.to_owned() }.into());
+    }
     let (id, sequence) = draft.next_task();
     let overlapping = blueprint.succession != Succession::After;
     let container_name = match (&blueprint.container_name, &spec.container_name) {

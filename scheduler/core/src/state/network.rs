@@ -232,6 +232,9 @@ pub struct Volume {
     /// The node with the copy that it was moved from.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moved_from: Option<NodeId>,
+    /// Its service was to run when it arrived: that copy stays until the service has been ready, also if it is stopped meanwhile.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_service: bool,
     /// How the last move that the managers carried out ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_move: Option<VolumeMoveEnd>,

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use orch_core::drain::{self, Fate};
 use orch_core::volume_move::Due;
 use orch_core::{
-    Act, Action, Availability, Command, Hint, NodeState, PlaceVolume, Refusal, UpdateNode, VolumeFault, VolumeMoveEnd,
-    VolumeStep,
+    Act, Action, Availability, Command, Hint, NodeState, PlaceVolume, Refusal, Scale, UpdateNode, VolumeFault,
+    VolumeMoveEnd, VolumeStep,
 };
 use orch_spec::assignment::{NodeId, TaskState};
 
@@ -223,4 +223,25 @@ fn managers_leave_the_move_of_an_older_client_to_it_at_first() {
     assert!(fleet.state.due_volume_steps().iter().all(is_left) && fleet.state.due_volume_steps().len() == 1);
     step(&mut fleet, VolumeStep::Pin { node: other }).expect("its data has arrived");
     assert!(fleet.state.due_volume_steps().iter().all(is_left) && fleet.state.due_volume_steps().len() == 2);
+}
+
+#[test]
+fn task_whose_volume_was_removed_is_refused_until_up_creates_it_again() {
+    let mut fleet = Fleet::new(2);
+    up(&mut fleet, DATABASE);
+    let scale = |fleet: &mut Fleet, replicas| {
+        let services = [("db".to_owned(), replicas)].into();
+        fleet.apply(Command::Scale(Scale { stack: "web".to_owned(), services, ..Scale::default() })).result.map(drop)
+    };
+    scale(&mut fleet, 0).expect("it can be scaled");
+    fleet.settle();
+    assert!(fleet.apply(Command::RemoveVolume { name: "web_data".to_owned() }).result.is_ok());
+    fleet.settle();
+    let refusal = scale(&mut fleet, 1).expect_err("its volume is gone");
+    assert_eq!(refusal.to_string(), "volume web_data of service db was removed");
+    up(&mut fleet, DATABASE);
+    scale(&mut fleet, 1).expect("it has a volume again");
+    fleet.settle();
+    assert_eq!(fleet.running("db").len(), 1);
+    fleet.replay();
 }
