@@ -129,9 +129,11 @@ pub fn parse_time(text: &str) -> Option<i64> {
     let text = text.strip_suffix('Z')?;
     let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
     let (date, clock) = whole.split_once('T')?;
-    let mut date = date.splitn(3, '-').map(|part| part.parse::<i64>().ok());
+    // With numbers of 16 bits, only the conversion to nanoseconds can overflow.
+    let number = |part: &str| part.parse::<u16>().ok().map(i64::from);
+    let mut date = date.splitn(3, '-').map(number);
     let (year, month, day) = (date.next()??, date.next()??, date.next()??);
-    let mut clock = clock.splitn(3, ':').map(|part| part.parse::<i64>().ok());
+    let mut clock = clock.splitn(3, ':').map(number);
     let (hour, minute, second) = (clock.next()??, clock.next()??, clock.next()??);
     if fraction.len() > 9 || !fraction.bytes().all(|b| b.is_ascii_digit()) || !(1..=12).contains(&month) {
         return None;
@@ -140,7 +142,7 @@ pub fn parse_time(text: &str) -> Option<i64> {
     for _ in fraction.len()..9 {
         nanos *= 10;
     }
-    let seconds = days(year, month, day).checked_mul(DAY_SECONDS)? + hour * 3600 + minute * 60 + second;
+    let seconds = days(year, month, day) * DAY_SECONDS + hour * 3600 + minute * 60 + second;
     seconds.checked_mul(SECOND_NS)?.checked_add(nanos)
 }
 
@@ -163,6 +165,20 @@ mod tests {
         assert_eq!(parse_time("2006-01-02T15:04:05.9Z"), Some(1_136_214_245_900_000_000));
         assert_eq!(parse_time("2006-01-02T15:04:05Z"), Some(1_136_214_245_000_000_000));
         assert_eq!(parse_time("yesterday"), None);
+    }
+
+    #[test]
+    fn time_with_a_huge_number_is_invalid() {
+        for text in [
+            "N-01-02T03:04:05Z",
+            "2006-01-NT03:04:05Z",
+            "2006-01-02TN:04:05Z",
+            "2006-01-02T03:N:05Z",
+            "2006-01-02T03:04:NZ",
+        ] {
+            assert_eq!(parse_time(&text.replace('N', &i64::MAX.to_string())), None, "{text}");
+        }
+        assert_eq!(parse_time("65535-01-02T03:04:05Z"), None);
     }
 
     #[test]
