@@ -32,6 +32,9 @@ pub enum ProfileError {
     /// Larger than the kernel allows.
     #[error("the profile compiles to {instructions} instructions; the kernel allows 4096")]
     Size { instructions: usize },
+    /// Too large to compile.
+    #[error("the profile has more than {limit} rules, counted for each call and architecture")]
+    Rules { limit: usize },
 }
 
 /// By the profile's text (`None`: the default) and capabilities.

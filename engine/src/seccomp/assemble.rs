@@ -456,6 +456,15 @@ mod tests {
     }
 
     #[test]
+    fn rules_are_counted_before_they_are_copied_to_every_call() {
+        let test = serde_json::json!({"index": 0, "value": 1, "op": "SCMP_CMP_EQ"});
+        let group = serde_json::json!({"names": vec!["read"; 300], "action": "SCMP_ACT_LOG", "args": vec![test; 300]});
+        let profile = serde_json::json!({"defaultAction": "SCMP_ACT_ALLOW", "syscalls": [group]});
+        let error = super::super::custom_filter(&profile.to_string(), 0).unwrap_err();
+        assert!(matches!(error, super::super::ProfileError::Rules { .. }), "{error}");
+    }
+
+    #[test]
     fn custom_profile_is_enforced() {
         let profile = r#"{
             "defaultAction": "SCMP_ACT_ALLOW",

@@ -28,6 +28,10 @@ const PERSONALITIES: [u64; 5] = [0, 8, 0x2_0000, 0x2_0008, 0xffff_ffff];
 /// The part of an `int` argument that the kernel uses.
 const INT: Comparison = Comparison::Masked(0xffff_ffff);
 
+/// Each call of a group gets a copy of the group's rules, so their number can be the square of a profile's length. Docker's profile comes to
+/// about a thousand.
+const MAX_RULES: usize = 1 << 16;
+
 /// The default profile for a container with these capabilities.
 pub(super) fn default_policy(capabilities: u64) -> Policy {
     let calls = |abi: Abi| {
@@ -128,6 +132,7 @@ pub(super) fn custom_policy(text: &str, capabilities: u64) -> Result<Policy, Pro
     let profile: Profile = serde_json::from_str(text)?;
     let default = action(&profile.default_action, profile.default_errno_ret)?;
     let mut abis: Vec<(Abi, Calls)> = abis(&profile).into_iter().map(|abi| (abi, Calls::new())).collect();
+    let mut count = 0;
     for group in profile.syscalls.iter().flatten() {
         let met = group.includes.as_ref().is_none_or(|condition| condition.holds(capabilities, true));
         let barred = group.excludes.as_ref().is_some_and(|condition| condition.holds(capabilities, false));
@@ -144,6 +149,10 @@ pub(super) fn custom_policy(text: &str, capabilities: u64) -> Result<Policy, Pro
         for call in group.names.iter().flatten().chain(&group.name).filter_map(|name| find(name)) {
             for (abi, calls) in &mut abis {
                 if let Some(number) = call.number(*abi) {
+                    count += rules.len();
+                    if count > MAX_RULES {
+                        return Err(ProfileError::Rules { limit: MAX_RULES });
+                    }
                     calls.entry(number).or_default().extend(rules.iter().cloned());
                 }
             }
