@@ -3,6 +3,7 @@
 //! Members are streamed to the store's ingest area and hashed on the way; a plain layer tar is stored compressed, ready to become the
 //! blob. Member names are keys of a map and never paths: whatever the names, nothing is read or written outside the store (ADV-51).
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufReader, Read, Write};
 use std::path::PathBuf;
@@ -32,6 +33,16 @@ const MAX_MEMBER_LINKS: usize = 8;
 /// An index may contain an index (buildx writes that); no tool nests deeper.
 const MAX_INDEX_DEPTH: usize = 2;
 
+/// Bytes of documents that one load may parse or copy: those of thousands of images. A document counts each time that another one refers to
+/// it, because a small archive can do that billions of times.
+const MAX_PARSED_BYTES: u64 = 128 << 20;
+
+/// Opening a document costs about as much as parsing this many bytes.
+const MIN_DOCUMENT_COST_BYTES: u64 = 2 << 10;
+
+/// An annotation takes about this much memory besides its text.
+const ANNOTATION_COST_BYTES: usize = 128;
+
 /// A loaded image.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Loaded {
@@ -48,6 +59,8 @@ struct Members {
     links: BTreeMap<Vec<u8>, Vec<u8>>,
     blobs: Vec<FreshBlob>,
     by_digest: BTreeMap<Digest, usize>,
+    /// At most [`MAX_PARSED_BYTES`].
+    parsed_bytes: Cell<u64>,
 }
 
 /// An image in the archive: its documents are consistent, its layers exist.
@@ -221,6 +234,17 @@ impl Members {
         self.by_digest.get(&digest).map(|index| &self.blobs[*index])
     }
 
+    /// Counts work on documents, and refuses it beyond the limit.
+    fn spend(&self, bytes: u64, document: &str) -> Result<(), LoadError> {
+        let total = self.parsed_bytes.get() + bytes;
+        if total > MAX_PARSED_BYTES {
+            let reason = format!("exceeds the limit of {} MiB for all documents of an archive", MAX_PARSED_BYTES >> 20);
+            return Err(LoadError::Document { document: document.into(), reason });
+        }
+        self.parsed_bytes.set(total);
+        Ok(())
+    }
+
     fn needed(&self, digest: Digest, document: &str) -> Result<&FreshBlob, LoadError> {
         self.by_digest(digest)
             .ok_or_else(|| LoadError::Missing { document: document.into(), member: digest.to_string() })
@@ -249,9 +273,14 @@ fn beside(name: &[u8], target: &[u8]) -> Vec<u8> {
     parts.join(&b'/')
 }
 
-fn document<T: serde::de::DeserializeOwned>(blob: &FreshBlob, name: &str) -> Result<(T, Vec<u8>), LoadError> {
+fn document<T: serde::de::DeserializeOwned>(
+    members: &Members,
+    blob: &FreshBlob,
+    name: &str,
+) -> Result<(T, Vec<u8>), LoadError> {
     let bad = |reason: String| LoadError::Document { document: name.into(), reason };
     let bytes = blob.read(MAX_DOCUMENT_BYTES).map_err(|error| bad(format!("cannot be read: {error}")))?;
+    members.spend(MIN_DOCUMENT_COST_BYTES.max(bytes.len() as u64), name)?;
     let value = serde_json::from_slice(&bytes).map_err(|error| bad(format!("is malformed: {error}")))?;
     Ok((value, bytes))
 }
@@ -260,7 +289,7 @@ fn document<T: serde::de::DeserializeOwned>(blob: &FreshBlob, name: &str) -> Res
 /// kept, so that its digest is preserved.
 fn describe(members: &Members) -> Result<Vec<Described>, LoadError> {
     let indexed = match members.get(b"index.json") {
-        Some(blob) => oci_images(members, &document::<Index>(blob, "index.json")?.0)?,
+        Some(blob) => oci_images(members, &document::<Index>(members, blob, "index.json")?.0)?,
         None => Vec::new(),
     };
     let Some(blob) = members.get(b"manifest.json") else {
@@ -269,7 +298,7 @@ fn describe(members: &Members) -> Result<Vec<Described>, LoadError> {
         }
         return for_this_machine(indexed);
     };
-    let archived: Vec<ArchivedImage> = document(blob, "manifest.json")?.0;
+    let archived: Vec<ArchivedImage> = document(members, blob, "manifest.json")?.0;
     let mut images = Vec::new();
     for image in archived {
         let mut described = docker_image(members, &image)?;
@@ -299,7 +328,7 @@ fn docker_image(members: &Members, image: &ArchivedImage) -> Result<Described, L
         let reason = format!("names a configuration by the digest {stem}, but its digest is {}", blob.digest);
         return Err(LoadError::Document { document: "manifest.json".into(), reason });
     }
-    let config = configuration(blob)?;
+    let config = configuration(members, blob)?;
     let layers = image
         .layers
         .iter()
@@ -312,8 +341,8 @@ fn docker_image(members: &Members, image: &ArchivedImage) -> Result<Described, L
     Ok(Described { id: blob.digest, manifest: None, config, layers, names })
 }
 
-fn configuration(blob: &FreshBlob) -> Result<ImageDocument, LoadError> {
-    let (config, _): (ImageDocument, _) = document(blob, "an image configuration")?;
+fn configuration(members: &Members, blob: &FreshBlob) -> Result<ImageDocument, LoadError> {
+    let (config, _): (ImageDocument, _) = document(members, blob, "an image configuration")?;
     Ok(config)
 }
 
@@ -339,7 +368,7 @@ fn oci_images(members: &Members, index: &Index) -> Result<Vec<Described>, LoadEr
             return Err(LoadError::Missing { document: "index.json".into(), member: descriptor.digest.to_string() });
         };
         check_size(&descriptor, blob)?;
-        let (value, bytes): (serde_json::Value, _) = document(blob, "a manifest")?;
+        let (value, bytes): (serde_json::Value, _) = document(members, blob, "a manifest")?;
         let bad = |reason: String| LoadError::Document { document: format!("manifest {}", descriptor.digest), reason };
         let parse_error = |error: serde_json::Error| bad(format!("is malformed: {error}"));
         let is_index = value.get("manifests").is_some();
@@ -368,6 +397,7 @@ fn oci_images(members: &Members, index: &Index) -> Result<Vec<Described>, LoadEr
             // The name is in the outer entry and applies to the image that will be selected.
             for mut found in inner.manifests.into_iter().rev() {
                 for (key, value) in &descriptor.annotations {
+                    members.spend((ANNOTATION_COST_BYTES + key.len() + value.len()) as u64, "an index")?;
                     found.annotations.entry(key.clone()).or_insert_with(|| value.clone());
                 }
                 ahead.push((found, depth + 1));
@@ -405,7 +435,7 @@ fn oci_image(
         let reason = "is an artifact, not an image that can run".into();
         return Err(LoadError::Document { document, reason });
     }
-    let config = configuration(config_blob)?;
+    let config = configuration(members, config_blob)?;
     check_layers(&config, manifest.layers.len())?;
     let mut layers = Vec::new();
     for layer in &manifest.layers {

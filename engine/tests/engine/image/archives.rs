@@ -433,3 +433,21 @@ fn archives_may_use_any_compression_but_layers_may_not() {
     let text = format!("{error} {:?}", std::error::Error::source(&error));
     assert!(text.contains("xz"), "{text}");
 }
+
+#[test]
+fn documents_count_each_time_that_another_refers_to_them() {
+    let config = config(&[layer()]);
+    let manifest = manifest(&config, &[layer()], "layer.v1.tar");
+    let mut padded = index(&[descriptor("manifest.v1+json", &manifest)]);
+    padded.resize(1 << 20, b' ');
+    let repeated = index(&vec![descriptor("index.v1+json", &padded); 200]);
+    // Each entry of an inner index inherits the annotations of the outer one.
+    let wide = index(&vec![descriptor("manifest.v1+json", &manifest); 200]);
+    let mut annotated = descriptor("index.v1+json", &wide);
+    annotated["annotations"] = json!({"note": "x".repeat(1 << 20)});
+    for (outer, inner) in [(repeated, padded), (index(&[annotated]), wide)] {
+        let tar = Tar::new().add(blob(&layer())).add(blob(&config)).add(blob(&manifest)).add(blob(&inner));
+        let error = load(&tar.add(file("index.json", outer)).build()).2.unwrap_err();
+        assert!(orch_engine::chain(&error).contains("limit of 128 MiB"), "{error}");
+    }
+}
