@@ -13,6 +13,13 @@ use serde_json::Value;
 
 use parse::{Command, Node, Operand, Pipeline};
 
+/// Bytes that a template may produce for one row, intermediate values included. Rows have kilobytes, but each assignment can double a text,
+/// and each `range` multiplies the steps of those inside it.
+const MAX_WORK_BYTES: usize = 32 << 20;
+
+/// What a step counts as: this leaves a row over a hundred thousand steps, a fraction of a second.
+const STEP_BYTES: usize = 256;
+
 /// Whose rules hold where a row has no text of its own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Form {
@@ -68,7 +75,7 @@ impl Template {
     /// # Errors
     /// For a field that the row does not have, and for operations that its value does not allow.
     pub(crate) fn fill(&self, row: &Value, labels: &BTreeMap<String, String>, form: Form) -> Result<String> {
-        let mut run = Run { root: row, labels, form, variables: Vec::new(), text: String::new() };
+        let mut run = Run { root: row, labels, form, variables: Vec::new(), text: String::new(), work: 0 };
         run.nodes(&self.nodes, &Item::Value(row.clone()))?;
         Ok(run.text)
     }
@@ -121,10 +128,28 @@ struct Run<'r> {
     form: Form,
     variables: Vec<(String, Item)>,
     text: String,
+    /// At most [`MAX_WORK_BYTES`].
+    work: usize,
 }
 
 impl Run<'_> {
+    fn spend(&mut self, bytes: usize) -> Result<()> {
+        self.work = self.work.saturating_add(bytes);
+        if self.work > MAX_WORK_BYTES {
+            return fail("the template takes too many steps, or its values grow too large");
+        }
+        Ok(())
+    }
+
+    fn counted(&mut self, item: Item) -> Result<Item> {
+        if let Item::Value(value) = &item {
+            self.spend(size(value))?;
+        }
+        Ok(item)
+    }
+
     fn nodes(&mut self, nodes: &[Node], dot: &Item) -> Result<End> {
+        self.spend(STEP_BYTES)?;
         let outer = self.variables.len();
         let mut end = End::Normal;
         for node in nodes {
@@ -139,7 +164,10 @@ impl Run<'_> {
 
     fn node(&mut self, node: &Node, dot: &Item) -> Result<End> {
         match node {
-            Node::Text(text) => self.text.push_str(text),
+            Node::Text(text) => {
+                self.spend(text.len())?;
+                self.text.push_str(text);
+            }
             Node::Print(pipeline) => {
                 let text = match self.pipeline(pipeline, dot)? {
                     Item::Missing(name) => return Err(Error::Field(name)),
@@ -219,6 +247,7 @@ impl Run<'_> {
     }
 
     fn command(&mut self, command: &Command, piped: Option<Item>, dot: &Item) -> Result<Item> {
+        self.spend(STEP_BYTES)?;
         let Some((first, rest)) = command.0.split_first() else { return fail("missing value") };
         if let Operand::Function(name) = first {
             return self.call(name, rest, piped, dot);
@@ -249,7 +278,8 @@ impl Run<'_> {
         }
         let mut arguments = operands.iter().map(|operand| self.operand(operand, dot)).collect::<Result<Vec<_>>>()?;
         arguments.extend(piped);
-        function::call(name, arguments, self.form)
+        self.spend(function::growth(name, &arguments))?;
+        self.counted(function::call(name, arguments, self.form)?)
     }
 
     fn operand(&mut self, operand: &Operand, dot: &Item) -> Result<Item> {
@@ -265,7 +295,7 @@ impl Run<'_> {
                 self.fields(value.clone(), path)
             }
             Operand::Function(name) => function::call(name, Vec::new(), self.form),
-            Operand::Literal(value) => Ok(Item::Value(value.clone())),
+            Operand::Literal(value) => self.counted(Item::Value(value.clone())),
             Operand::Group(pipeline, path) => {
                 let value = self.pipeline(pipeline, dot)?;
                 self.fields(value, path)
@@ -273,15 +303,18 @@ impl Run<'_> {
         }
     }
 
-    fn fields(&self, from: Item, path: &[String]) -> Result<Item> {
-        path.iter().try_fold(from, |item, name| match item {
+    fn fields(&mut self, from: Item, path: &[String]) -> Result<Item> {
+        // Objects are parts of the row, which no function makes larger: only the selected field counts.
+        let from = if matches!(from, Item::Value(Value::Object(_))) { from } else { self.counted(from)? };
+        let found = path.iter().try_fold(from, |item, name| match item {
             Item::Missing(missing) => Err(Error::Field(missing)),
             Item::NoValue => Ok(Item::NoValue),
             Item::Value(value) => {
                 let is_root = value == *self.root;
                 self.field(value, name, is_root)
             }
-        })
+        })?;
+        self.counted(found)
     }
 
     fn field(&self, value: Value, name: &str, is_root: bool) -> Result<Item> {
@@ -308,6 +341,17 @@ impl Run<'_> {
             _ => fail(format!("can't evaluate field {name}")),
         }
     }
+}
+
+/// About the bytes that a value takes in memory.
+fn size(value: &Value) -> usize {
+    let inside = match value {
+        Value::String(text) => text.len(),
+        Value::Array(list) => list.iter().map(size).sum(),
+        Value::Object(map) => map.iter().map(|(key, entry)| key.len() + size(entry)).sum(),
+        _ => 0,
+    };
+    size_of::<Value>() + inside
 }
 
 /// Whether a JSON object of Docker is a structure, not a map with free keys.

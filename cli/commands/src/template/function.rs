@@ -55,6 +55,19 @@ pub(super) fn call(name: &str, arguments: Vec<Item>, form: Form) -> Result<Item>
     Ok(Item::Value(value))
 }
 
+/// The bytes that a call adds, for the functions whose result can be far larger than their arguments.
+pub(super) fn growth(name: &str, arguments: &[Item]) -> usize {
+    match (name, arguments) {
+        ("join", [Item::Value(Value::Array(list)), Item::Value(Value::String(by))]) => {
+            list.len().saturating_mul(by.len())
+        }
+        ("split", [Item::Value(Value::String(text)), Item::Value(Value::String(by))]) => {
+            text.matches(by.as_str()).count() * size_of::<Value>()
+        }
+        _ => 0,
+    }
+}
+
 const KNOWN: [&str; 21] = [
     "json", "len", "index", "slice", "print", "println", "printf", "lower", "upper", "title", "split", "join", "pad",
     "truncate", "eq", "ne", "lt", "le", "gt", "ge", "not",

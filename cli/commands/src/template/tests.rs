@@ -97,3 +97,14 @@ fn rows_of_orch_match_regardless_of_case_and_show_json() {
     assert_eq!(fill(text).unwrap(), "web-1 3 80 [{\"published\":80}] |");
     assert_eq!(fill("{{.Nope}}"), Err(Error::Field("Nope".to_owned())));
 }
+
+#[test]
+fn template_that_grows_without_end_is_refused() {
+    let doubling = |times| format!("{{{{$a := .Id}}}}{}", "{{$a = print $a $a}}".repeat(times));
+    same(&(doubling(15) + "{{len $a}}"), "65536");
+    let squaring = doubling(15) + r#"{{join (split $a "") $a}}"#;
+    let nested = "{{range $}}".repeat(40) + &"{{end}}".repeat(40);
+    for text in [doubling(60), squaring, nested] {
+        assert!(fill(&text).unwrap_err().to_string().contains("too many steps"), "{text}");
+    }
+}
