@@ -41,16 +41,22 @@ pub(crate) fn parse(
     lookup: &dyn Fn(&str) -> Option<String>,
     earlier: BTreeMap<String, String>,
 ) -> Result<Vec<Assignment>, DotenvError> {
-    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-    let text = &text.replace("\r\n", "\n");
+    let body = text.strip_prefix('\u{feff}').unwrap_or(text);
+    // The reader sees neither the mark nor these carriage returns, but ranges must count them.
+    let mark = text.len() - body.len();
+    let returns: Vec<usize> = body.match_indices("\r\n").enumerate().map(|(before, (at, _))| at - before).collect();
+    let place = |at: usize| mark + at + returns.partition_point(|removed| *removed < at);
+    let in_file = |range: Range<usize>| place(range.start)..place(range.end);
+    let text = &body.replace("\r\n", "\n");
     // Some editors end lines by a carriage return alone.
     let text = &if text.contains('\n') { text.clone() } else { text.replace('\r', "\n") };
     let mut reader = Reader { text, at: 0, lookup, known: earlier, list: Vec::new(), expanded: 0 };
-    match format {
-        Format::Dotenv => while reader.statement()? {},
+    let read = match format {
+        Format::Dotenv => reader.statements(),
         Format::Raw => reader.raw(),
-    }
-    Ok(reader.list)
+    };
+    read.map_err(|error| DotenvError { range: in_file(error.range), ..error })?;
+    Ok(reader.list.into_iter().map(|found| Assignment { range: in_file(found.range), ..found }).collect())
 }
 
 struct Reader<'a> {
@@ -74,7 +80,7 @@ impl Reader<'_> {
         self.text[from..].find('\n').map_or(self.text.len(), |len| from + len)
     }
 
-    fn raw(&mut self) {
+    fn raw(&mut self) -> Result<(), DotenvError> {
         let mut start = 0;
         for line in self.text.split('\n') {
             let range = start..start + line.len();
@@ -85,22 +91,37 @@ impl Reader<'_> {
             }
             match line.split_once('=') {
                 Some((key, value)) => self.add(key.trim().to_owned(), value.to_owned(), range),
-                None => {
-                    if let Some(value) = self.find(line.trim()) {
-                        self.add(line.trim().to_owned(), value, range);
-                    }
-                }
+                None => self.inherit(line.trim().to_owned(), range)?,
             }
         }
+        Ok(())
     }
 
-    fn find(&self, name: &str) -> Option<String> {
-        (self.lookup)(name).or_else(|| self.known.get(name).cloned())
+    /// A key without a value takes the one that it has elsewhere, if any.
+    fn inherit(&mut self, key: String, range: Range<usize>) -> Result<(), DotenvError> {
+        if let Some(value) = (self.lookup)(&key).or_else(|| self.known.get(&key).cloned()) {
+            self.count_expansion(&value, range.start, range.end)?;
+            self.add(key, value, range);
+        }
+        Ok(())
+    }
+
+    fn count_expansion(&mut self, value: &str, start: usize, end: usize) -> Result<(), DotenvError> {
+        self.expanded += value.len();
+        if self.expanded > MAX_EXPANDED_BYTES {
+            return self.error("the values of this file grow too large".into(), start, end);
+        }
+        Ok(())
     }
 
     fn add(&mut self, key: String, value: String, range: Range<usize>) {
         self.known.insert(key.clone(), value.clone());
         self.list.push(Assignment { key, value, range });
+    }
+
+    fn statements(&mut self) -> Result<(), DotenvError> {
+        while self.statement()? {}
+        Ok(())
     }
 
     /// One assignment; false at the end of the file.
@@ -146,9 +167,7 @@ impl Reader<'_> {
         let key = key.to_owned();
         if key_len == line.len() {
             self.at = line_end;
-            if let Some(value) = self.find(&key) {
-                self.add(key, value, start..line_end);
-            }
+            self.inherit(key, start..line_end)?;
             return Ok(true);
         }
         self.at = key_start + key_len + 1;
@@ -253,10 +272,7 @@ impl Reader<'_> {
         let lookup = |name: &str| outside.get(name).or_else(|| self.known.get(name)).map(String::as_str);
         match expand(template, &lookup) {
             Ok(expansion) => {
-                self.expanded += expansion.text.len();
-                if self.expanded > MAX_EXPANDED_BYTES {
-                    return self.error("the values of this file grow too large".into(), start, end);
-                }
+                self.count_expansion(&expansion.text, start, end)?;
                 Ok(expansion.text)
             }
             Err(TemplateError::Required { name, message, .. }) => {
@@ -273,4 +289,34 @@ impl Reader<'_> {
 /// Everything in a template that could be the name of a variable.
 fn variable_names(template: &str) -> impl Iterator<Item = &str> {
     template.split(|c: char| !(c == '_' || c.is_ascii_alphanumeric())).filter(|name| !name.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(text: &str, format: Format) -> Result<Vec<Assignment>, DotenvError> {
+        parse(text, format, &|_| None, BTreeMap::new())
+    }
+
+    #[test]
+    fn ranges_count_carriage_returns_and_the_byte_order_mark() {
+        let text = "\u{feff}A=1\r\n\r\nB=é\r\n";
+        for format in [Format::Dotenv, Format::Raw] {
+            let lines: Vec<_> = read(text, format).unwrap().into_iter().map(|found| &text[found.range]).collect();
+            assert_eq!(lines, ["A=1", "B=é"]);
+        }
+        let text = format!("{text}!=3\r\n");
+        let error = read(&text, Format::Dotenv).unwrap_err();
+        assert_eq!((error.line, &text[error.range]), (4, "!"));
+    }
+
+    #[test]
+    fn keys_without_a_value_cannot_copy_one_without_end() {
+        let text = |copies| format!("A={}{}", "x".repeat(MAX_EXPANDED_BYTES / 64), "\nA".repeat(copies));
+        for format in [Format::Dotenv, Format::Raw] {
+            assert_eq!(read(&text(64), format).unwrap().len(), 65);
+            assert_eq!(read(&text(65), format).map(|list| list.len()).unwrap_err().line, 66);
+        }
+    }
 }
