@@ -361,10 +361,7 @@ fn mentions(template: &str) -> Vec<(&str, &str)> {
         if name.is_empty() {
             continue;
         }
-        let inside = match (braced, closing_brace(rest)) {
-            (Some(_), Some(len)) => &rest[1 + name.len()..len],
-            _ => "",
-        };
+        let inside = braced.and_then(|_| closing_brace(rest)).map_or("", |len| &rest[1 + name.len()..len]);
         list.push((name, inside));
         // The text in the braces may contain variables.
         rest = after;
@@ -375,4 +372,14 @@ fn mentions(template: &str) -> Vec<(&str, &str)> {
 /// A text in which every `$` means itself when it is read again.
 pub(crate) fn escape(text: &str) -> Arc<str> {
     if text.contains('$') { text.replace('$', "$$").into() } else { text.into() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn closing_brace_after_a_plain_variable_is_text() {
+        assert_eq!(mentions("{a: $A} ${B:-$C}"), [("A", ""), ("B", ":-$C"), ("C", "")]);
+    }
 }
