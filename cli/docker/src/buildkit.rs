@@ -10,7 +10,7 @@ mod control;
 mod export;
 mod filesync;
 mod folder;
-mod grpc;
+pub(crate) mod grpc;
 mod job;
 mod login;
 mod message;

@@ -41,6 +41,9 @@ use axum::http::{Request, Response};
 use orch_api::client::Client;
 use tower::ServiceExt;
 
+// For the fuzz target.
+#[doc(hidden)]
+pub use buildkit::grpc::{Messages, Status, answers, framed};
 pub use container::list::duration;
 pub use server::serve;
 pub use tls::{acceptor, serve_tls};

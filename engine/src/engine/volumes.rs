@@ -11,6 +11,13 @@ use crate::volume::{Content, Import, archive};
 #[derive(Debug)]
 pub struct VolumeFiles(OwnedFd);
 
+/// The files of any open directory.
+impl From<OwnedFd> for VolumeFiles {
+    fn from(directory: OwnedFd) -> Self {
+        Self(directory)
+    }
+}
+
 impl VolumeFiles {
     /// Writes them as a tar archive.
     ///

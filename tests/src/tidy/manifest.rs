@@ -68,6 +68,10 @@ pub const ARROWS: &[(&str, &[&str])] = &[
     ("orch", &["orch-commands", "orch-daemon", "orch-engine", "orch-launch"]),
     // Scenarios see the product as a user does, through its binary.
     ("orch-tests", &[]),
+    (
+        "orch-fuzz",
+        &["orch-core", "orch-docker", "orch-dockerfile", "orch-engine", "orch-oci", "orch-scheduler", "orch-spec"],
+    ),
     (TEST_NEEDS, &[]),
 ];
 

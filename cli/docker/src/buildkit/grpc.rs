@@ -37,11 +37,13 @@ pub(crate) enum Code {
 
 /// The error of a call: `google.rpc.Status`.
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct Status {
+pub struct Status {
+    /// The status code; 0 is success.
     #[prost(int32, tag = "1")]
-    pub(crate) code: i32,
+    pub code: i32,
+    /// The text for the user.
     #[prost(string, tag = "2")]
-    pub(crate) message: String,
+    pub message: String,
     #[prost(message, repeated, tag = "3")]
     pub(crate) details: Vec<Detail>,
 }
@@ -109,7 +111,7 @@ impl From<orch_api::client::ClientError> for Status {
 }
 
 /// A message with its length.
-pub(crate) fn framed(message: &impl Message) -> Bytes {
+pub fn framed(message: &impl Message) -> Bytes {
     let length = message.encoded_len();
     let mut out = BytesMut::with_capacity(PREFIX_BYTES + length);
     out.put_u8(0);
@@ -125,7 +127,7 @@ pub(crate) fn answer<M: Message>(result: Result<M, Status>) -> Response<Body> {
 }
 
 /// The answer to a call with any number of messages. The first error ends it.
-pub(crate) fn answers(messages: impl Stream<Item = Result<Bytes, Status>> + Send + 'static) -> Response<Body> {
+pub fn answers(messages: impl Stream<Item = Result<Bytes, Status>> + Send + 'static) -> Response<Body> {
     let ended = Status { code: 0, ..Status::default() };
     let messages = messages.map(Some).chain(futures_util::stream::iter([None]));
     let frames = messages.scan(false, move |is_over, message| {
@@ -146,7 +148,7 @@ pub(crate) fn answers(messages: impl Stream<Item = Result<Bytes, Status>> + Send
 }
 
 /// The messages of a request or an answer.
-pub(crate) struct Messages<B> {
+pub struct Messages<B> {
     body: B,
     buffer: BytesMut,
 }
@@ -155,12 +157,13 @@ impl<B: hyper::body::Body<Data = Bytes> + Unpin> Messages<B>
 where
     B::Error: Display,
 {
-    pub(crate) fn new(body: B) -> Self {
+    /// Reads this body.
+    pub fn new(body: B) -> Self {
         Self { body, buffer: BytesMut::new() }
     }
 
     /// The next message; `None` at the end.
-    pub(crate) async fn next<M: Message + Default>(&mut self) -> Result<Option<M>, Status> {
+    pub async fn next<M: Message + Default>(&mut self) -> Result<Option<M>, Status> {
         loop {
             if let Some(message) = split(&mut self.buffer)? {
                 let invalid = |error| Status::new(Code::Internal, format!("invalid message: {error}"));
