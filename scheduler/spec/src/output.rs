@@ -171,9 +171,27 @@ fn scalar(value: &Json, depth: usize) -> String {
     match value {
         Json::String(text) if is_plain(text) => text.clone(),
         Json::String(text) if is_block(text) => block(text, depth),
-        // JSON's quoting is YAML's double quoting.
+        Json::String(_) => quoted(value),
         other => other.to_string(),
     }
+}
+
+/// Whether YAML parsers refuse this character in a file, drop it, or take it for a line break.
+fn needs_escape(c: char) -> bool {
+    c.is_control() || matches!(c, '\u{2028}' | '\u{2029}' | '\u{feff}' | '\u{fffe}' | '\u{ffff}')
+}
+
+/// JSON's quoting is YAML's double quoting, but escapes fewer characters.
+fn quoted(text: &Json) -> String {
+    let mut out = String::new();
+    for c in text.to_string().chars() {
+        if needs_escape(c) {
+            let _ = write!(out, "\\u{:04x}", u32::from(c));
+        } else {
+            out.push(c);
+        }
+    }
+    out
 }
 
 fn is_plain(text: &str) -> bool {
@@ -192,8 +210,7 @@ fn is_plain(text: &str) -> bool {
 fn is_block(text: &str) -> bool {
     text.trim_end_matches('\n').contains('\n')
         && !text.starts_with([' ', '\t', '\n'])
-        && text.chars().all(|c| c == '\n' || c == '\t' || !c.is_control())
-        && !text.contains(['\u{feff}', '\u{85}', '\u{2028}', '\u{2029}'])
+        && text.chars().all(|c| c == '\n' || c == '\t' || !needs_escape(c))
         && !text.lines().any(|line| line.ends_with([' ', '\t']))
 }
 
@@ -213,4 +230,16 @@ fn block(text: &str, depth: usize) -> String {
         }
     }
     out
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn characters_that_yaml_refuses_are_escaped() {
+        let printed = |text: &str| scalar(&text.into(), 0);
+        assert_eq!(printed("é\u{7f}\u{85}\u{9f}"), r#""é\u007f\u0085\u009f""#);
+        assert_eq!(printed("a\nb\u{ffff}"), r#""a\nb\uffff""#);
+    }
 }
