@@ -23,6 +23,10 @@ fn header(mut header: Header, kind: u8, path: &[u8], link: &[u8], size: usize) -
     }
     header.set_entry_type(EntryType::new(kind));
     header.set_mode(0o755);
+    if matches!(kind, b'3' | b'4') {
+        // A major number for local use, which has no driver. In a layer, device 0:0 would be a whiteout.
+        header.set_device_major(60).expect("the header is ustar");
+    }
     header.set_mtime(1_700_000_000);
     header.set_size(size as u64);
     header

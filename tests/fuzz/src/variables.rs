@@ -109,7 +109,7 @@ pub(crate) fn env_file(input: &[u8]) -> bool {
     });
     let Some(Value::Object(variables)) = &found else { return found.is_some() };
     let line = |(name, value): (&String, &Value)| {
-        let value = value.as_str().unwrap_or_default().replace('\\', "\\\\");
+        let value = value.as_str().unwrap_or_default().replace('\\', "\\\\").replace('\0', "\\0000");
         format!("{name}=\"{}\"\n", value.replace('"', "\\\"").replace('$', "\\$").replace('\r', "\\r"))
     };
     // Expansion may have made the values longer than a file may be.

@@ -71,9 +71,8 @@ fn check(name: &str, mutations: usize) {
         })
     };
     let seeds = (target.seeds)();
-    for (number, seed) in seeds.iter().enumerate() {
-        assert!(run(seed), "{name} refuses its seed {number}");
-    }
+    let refused: Vec<_> = (0..seeds.len()).filter(|number| !run(&seeds[*number])).collect();
+    assert!(refused.is_empty(), "{name} refuses its seeds {refused:?}");
     let mut random = Random(0x9e37_79b9_7f4a_7c15);
     let mut accepted = 0;
     for _ in 0..mutations {
