@@ -200,7 +200,7 @@ async fn report_failures(
         let probe = task.status.health_output.trim();
         if !probe.is_empty() && failure.text.contains("unhealthy") {
             printer::message(&format!("--- last health check of {}", failure.container));
-            printer::message(probe);
+            probe.lines().for_each(|line| printer::message(&printer::inert_line(line)));
         }
         if show_logs && !task.status.container.is_empty() {
             let query = LogQuery { tail: Some(LAST_LINES_MAX as u64), ..LogQuery::default() };
