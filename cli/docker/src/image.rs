@@ -244,7 +244,7 @@ impl Docker {
             None => refusal.message,
         };
         Refusal::conflict(match is_by_id {
-            true if user.is_some_and(|user| is_alive(user)) => {
+            true if user.is_some_and(is_alive) => {
                 format!("conflict: unable to delete {id:.12} (cannot be forced) - {why}")
             }
             true => format!("conflict: unable to delete {id:.12} (must be forced) - {why}"),

@@ -200,7 +200,7 @@ fn matches(network: &NetworkView, shown: &Value, filters: &Filters) -> Answer<bo
         && filters.any("driver", |driver| shown["Driver"] == *driver)
         && filters.any("scope", |scope| shown["Scope"] == *scope)
         && filters.any("type", |kind| kind == if is_built_in(network) { "builtin" } else { "custom" })
-        && dangling.is_none_or(|dangling| dangling != (is_used || is_built_in(network)))
+        && dangling.is_none_or(|dangling| dangling != (is_used || network.declared || is_built_in(network)))
         && filters.labels(&labels))
 }
 

@@ -446,7 +446,7 @@ fn bind(source: PathBuf) -> MountKind {
 /// data (Compose's rule). One-offs, standalone containers and `-V` start with an empty volume.
 pub fn anonymous_volume(task: &TaskAssignment, target: &str) -> String {
     let fresh = task.one_off || task.stack.is_empty() || task.renew_anonymous_volumes;
-    let owner = if fresh { task.id.as_str() } else { "" };
+    let owner = if fresh { Some(&task.id) } else { task.anonymous_volumes_of.as_ref() }.map_or("", |id| id.as_str());
     let mut hasher = Sha256::new();
     for part in [owner, &task.stack, &task.service, &task.slot.to_string(), target.trim_end_matches('/')] {
         hasher.update(part.as_bytes());

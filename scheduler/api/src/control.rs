@@ -614,6 +614,9 @@ pub struct NetworkView {
     pub driver_opts: BTreeMap<String, String>,
     /// It is being removed.
     pub removing: bool,
+    /// It belongs to no stack, and a deployed service is on it, with or without containers.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub declared: bool,
     /// Connected containers: name → address.
     pub endpoints: BTreeMap<String, EndpointView>,
     /// When it was made, in milliseconds since the epoch.

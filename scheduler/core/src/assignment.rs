@@ -190,6 +190,7 @@ fn task_assignment(state: &State, task: &Task, assigned: DesiredTask) -> TaskAss
         volumes: revision.volumes.clone(),
         files: revision.files.clone(),
         renew_anonymous_volumes: task.renew_anonymous_volumes,
+        anonymous_volumes_of: task.anonymous_volumes_of.clone(),
         one_off: task.one_off,
         keeps_stdin: false,
         // A single host restarts containers as Docker does.

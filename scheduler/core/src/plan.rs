@@ -13,6 +13,7 @@ mod down;
 mod draft;
 mod global;
 mod job_run;
+mod left_behind;
 mod misplaced;
 mod objects;
 mod order;

@@ -258,6 +258,18 @@ impl State {
         Some(format!("volume {name} has had data, but {what}: bring the data back, or {}", ways.join(", or ")))
     }
 
+    /// Why the tasks of a volume wait for its node, with the ways out; `None` = they do not.
+    pub fn volume_absence(&self, volume: &Volume) -> Option<String> {
+        let node = volume.pinned.as_ref().filter(|node| self.node_state(node) == NodeState::Down)?;
+        let (name, node) = (&volume.name, self.hostname(node));
+        (!volume.users.is_empty() && !volume.removing).then(|| {
+            format!(
+                "volume {name} is on {node}, which is down: bring it back, or `orch volume import --node NODE {name} FILE` \
+                 and `orch volume pin {name} NODE` use an archive, or `orch volume pin --empty {name} NODE` starts with an empty one"
+            )
+        })
+    }
+
     /// Begins the removal of a volume that a person has asked for. It includes the copies of its moves.
     pub(crate) fn begin_volume_removal(&mut self, name: &str) {
         let Some(volume) = self.volumes.get(name) else { return };

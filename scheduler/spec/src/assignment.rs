@@ -267,6 +267,9 @@ pub struct TaskAssignment {
     pub files: Vec<FileAssignment>,
     /// Anonymous volumes start empty instead of being taken over from the slot's former container (`-V`).
     pub renew_anonymous_volumes: bool,
+    /// The earlier task whose new anonymous volumes it continues.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub anonymous_volumes_of: Option<TaskId>,
     /// Started by `orch run`: no service name in DNS, no restart.
     pub one_off: bool,
     /// Its standard input stays open when an attached client closes it or goes.

@@ -311,7 +311,11 @@ pub(crate) fn network(state: &State, network: &Network) -> NetworkView {
     let driver = &network.definition.driver;
     // Without a parent interface, or when a former version created it, the network is a bridge.
     let is_bridge = network.lan.is_none() && orch_spec::lan::is_lan_driver(driver);
+    let mut services = state.stacks.values().flat_map(|stack| stack.services.values());
+    let is_on_it = |service: &Service| state.revision(service.revision).networks.values().any(|it| *it == network.name);
     NetworkView {
+        // Prunes keep the networks of stacks anyway.
+        declared: network.stack.is_empty() && services.any(is_on_it),
         name: network.name.0.clone(),
         stack: network.stack.clone(),
         key: network.key.clone(),
@@ -345,7 +349,7 @@ pub(crate) fn volume(state: &State, volume: &Volume) -> VolumeView {
         created_at: volume.created_at,
         node: volume.pinned.as_ref().map(|node| node.0.clone()).unwrap_or_default(),
         hostname: node.map(|node| node.facts.hostname.clone()).unwrap_or_default(),
-        problem: state.volume_problem(volume).unwrap_or_default(),
+        problem: state.volume_problem(volume).or_else(|| state.volume_absence(volume)).unwrap_or_default(),
         declared: false,
         moving_to: volume.moving.as_ref().map(|moving| moving.to.0.clone()).unwrap_or_default(),
         move_id: volume.moving.as_ref().map(|moving| state.move_id(moving.since)).unwrap_or_default(),

@@ -629,6 +629,7 @@ volumes: {data: {}}
     let up = host.orch(&["up", "-d", "--wait-timeout", "1"]);
     assert_eq!(up.code, 124, "{}", up.stderr);
     assert!(up.stderr.contains("kept-db-1: Waiting for its node host2, which is down"), "{}", up.stderr);
+    host.orch(&["ps"]).ok().says(&["kept_data is on host2, which is down", "orch volume pin --empty kept_data"]);
     // A global service does not wait for nodes that are down.
     host.orch(&["up", "-d", "all"]).ok();
     let refused = host.orch(&["node", "rm", "host2"]);

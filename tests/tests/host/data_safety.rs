@@ -40,11 +40,14 @@ fn lost_volume_is_not_created_again_until_a_person_says_so() {
     for command in [&["ps"][..], &["volume", "ls"]] {
         host.orch(command).ok().says(&["v_d has had data", "orch volume pin --empty v_d", "orch volume import v_d"]);
     }
+    let one_off = host.start(&["run", "-T", "--rm", "db", "true"]);
+    one_off.says("v_d has had data");
     host.orch(&["service", "explain", "v_db"]).ok().prints(&["v_d has had data"]);
     host.orch(&["container", "run", "--rm", "-v", "v_d:/d", "busybox", "true"]).code(125).says(&["has had data"]);
     assert!(!folder.exists(), "an empty volume was created");
     std::fs::rename(&away, &folder).expect("both are on one disk");
     up.exits_within(WAIT_TIMEOUT).ok();
+    one_off.exits_within(WAIT_TIMEOUT).ok();
     assert_eq!(host.exec("db", "cat /data/file"), "precious");
 
     // An empty folder of the same name does not win either.

@@ -138,3 +138,17 @@ fn output_of_health_checks_and_hooks_stays_text() {
         host.down();
     }
 }
+
+#[test]
+fn renewed_anonymous_volume_is_the_one_that_later_containers_keep() {
+    let host = Host::with_busybox();
+    host.stack(&format!("name: p\nservices: {{a: {SERVICE}, volumes: [/anonymous]}}}}"));
+    host.up();
+    host.exec("a", "echo old >/anonymous/file");
+    host.orch(&["up", "-d", "--force-recreate", "-V", "-t", "0"]).ok();
+    host.exec("a", "echo new >>/anonymous/file");
+    for _ in 0..2 {
+        host.orch(&["up", "-d", "--force-recreate", "-t", "0"]).ok();
+        assert_eq!(host.exec("a", "cat /anonymous/file"), "new");
+    }
+}

@@ -101,6 +101,10 @@ impl Bank<'_> {
     fn move_with(&mut self, meanwhile: fn(&mut Self, usize)) {
         let from = self.home();
         let to = (from + self.pick(&[0, 1])) % 3 + 1;
+        // A copy that a pin has set aside would be in the way.
+        if self.orch(&["volume", "inspect", "--node", &name(to), VOLUME]).stdout.contains("\"aside\"") {
+            self.orch(&["volume", "rm", "--node", &name(to), VOLUME]);
+        }
         let command = self.hosts.host(1).start(&["volume", "mv", VOLUME, &name(to)]);
         self.chance.delay(Duration::from_secs(2));
         meanwhile(self, from);

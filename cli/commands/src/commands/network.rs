@@ -90,7 +90,7 @@ pub(super) async fn run(settings: &Settings, command: NetworkCommand) -> Result<
                 return Err(Failure::new(Exit::Failed, "nothing removed").hint("answer y, or use -f").into());
             }
             let networks = client.call(&routes::NETWORKS, [], &()).await?;
-            for network in networks.iter().filter(|n| n.stack.is_empty() && n.endpoints.is_empty()) {
+            for network in networks.iter().filter(|n| n.stack.is_empty() && n.endpoints.is_empty() && !n.declared) {
                 client.call(&routes::REMOVE_NETWORK, [&network.name], &()).await?;
                 printer::line(&network.name);
             }

@@ -52,6 +52,9 @@ pub(super) async fn run(settings: &Settings, command: NodeCommand) -> Result<Exi
         }
         NodeCommand::Update(args) => {
             let node = args.node.clone();
+            if matches!(args.availability, Some(crate::args::AvailabilityArg::Drain)) {
+                drain::warn(&client, &node).await;
+            }
             let made = post(&client, &node, &request(args)?).await?;
             printer::line(&made.hostname);
         }

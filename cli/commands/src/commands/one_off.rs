@@ -212,8 +212,17 @@ async fn desired(client: &Client, task: &str, desired: DesiredTask, remove_volum
 }
 
 async fn wait_created(client: &Client, task: &str, started: bool) -> Result<TaskView> {
+    let mut said = String::new();
     loop {
         let view = client.call(&routes::TASK, [task], &()).await?;
+        // Such as a volume whose data is missing.
+        if view.status.state == TaskState::Preparing
+            && view.status.note.starts_with("volume")
+            && view.status.note != said
+        {
+            said.clone_from(&view.status.note);
+            printer::message(&format!("container {} waits: {said}", view.container_name));
+        }
         let failed = view.status.state == TaskState::Failed || !view.blocked.is_empty();
         if failed {
             let why = if view.blocked.is_empty() { view.status.error.clone() } else { view.blocked.clone() };

@@ -7,7 +7,7 @@ use orch_spec::assignment::{NetworkName, TaskId};
 
 use super::draft::Draft;
 use crate::address::Pool;
-use crate::error::{Clash, Refusal, SpecFault};
+use crate::error::{Clash, Missing, Refusal, SpecFault};
 use crate::identity;
 use crate::state::NetworkDefinition;
 
@@ -198,6 +198,10 @@ pub(crate) struct Grant {
 
 /// Assigns addresses of both families.
 pub(crate) fn addresses(draft: &mut Draft<'_>, network: &NetworkName, claim: &Claim<'_>) -> Result<Grant, Refusal> {
+    // A person can remove the network of a service while it has no tasks.
+    if draft.network(network).is_none() {
+        return Err(Missing::Network(network.0.clone()).into());
+    }
     let mut after = Vec::new();
     let mut given: [Option<IpAddr>; 2] = [None, None];
     for (family, slot) in given.iter_mut().enumerate() {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use orch_spec::assignment::{DesiredTask, TaskId, TaskState};
-use orch_spec::model::{MountSource, RestartCondition, ServiceSpec};
+use orch_spec::model::{RestartCondition, ServiceSpec};
 
 use super::desired::{DesiredService, RecreateReason};
 use super::draft::Draft;
@@ -139,20 +139,6 @@ fn record_former(draft: &mut Draft<'_>, desired: &DesiredService<'_>) -> Option<
     if stands && differs { Some(former) } else { record.history.last().cloned() }
 }
 
-/// A new placement may move tasks, and their anonymous volumes stay behind.
-fn warn_of_anonymous_volumes(draft: &mut Draft<'_>, desired: &DesiredService<'_>) {
-    let Some(was) = before(draft, desired.service).filter(|_| draft.state.is_cluster()) else { return };
-    let (old, new) = (&draft.revision(was.revision).spec, &draft.revision(desired.revision).spec);
-    let anonymous = old.volumes.iter().filter(|mount| matches!(mount.source, MountSource::Volume { name: None, .. }));
-    let targets: Vec<&str> = anonymous.map(|mount| mount.target.as_str()).collect();
-    if old.deploy.placement != new.deploy.placement && !targets.is_empty() {
-        let (name, targets) = (desired.service, targets.join(", "));
-        draft.warn(format!(
-            "a container of service {name} that moves to another node gets an empty anonymous volume at {targets}"
-        ));
-    }
-}
-
 /// Starts a rolling update of the tasks that have changed.
 fn begin_rollout(
     draft: &mut Draft<'_>,
@@ -165,12 +151,15 @@ fn begin_rollout(
         let (name, why) = (desired.service, &last.message);
         draft.warn(format!("the last update of service {name} was rolled back ({why}); it is updated again now"));
     }
-    warn_of_anonymous_volumes(draft, desired);
     let former = record_former(draft, desired);
     let rules = match &draft.revision(desired.revision).spec.deploy.update_config {
         None if !draft.state.is_cluster() => RolloutRules::at_once(),
         config => RolloutRules::new(config.as_ref()),
     };
+    if rules.order == orch_spec::model::UpdateOrder::StartFirst {
+        let spec = draft.revision(desired.revision).spec.clone();
+        super::left_behind::by_start_first(draft, desired.service, &spec);
+    }
     let (started_at, begun) = (draft.moment.now_ms, draft.state.index);
     let Some(record) = draft.stack.services.get_mut(desired.service) else { return };
     record.generation += 1;

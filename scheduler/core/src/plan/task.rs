@@ -116,6 +116,11 @@ pub(crate) fn add(draft: &mut Draft<'_>, blueprint: Blueprint<'_>) -> Result<Tas
         Some(former) => former.unavailable_since.unwrap_or(draft.state.time),
         None => 0,
     };
+    let continued = blueprint.former.as_ref().and_then(|former| draft.task(former));
+    let continued = continued.filter(|_| !blueprint.renew_anonymous_volumes && draft.state.follows_stamps());
+    let anonymous_volumes_of = continued.and_then(|former| {
+        former.renew_anonymous_volumes.then(|| former.id.clone()).or(former.anonymous_volumes_of.clone())
+    });
     let task = Task {
         id: id.clone(),
         sequence,
@@ -135,6 +140,7 @@ pub(crate) fn add(draft: &mut Draft<'_>, blueprint: Blueprint<'_>) -> Result<Tas
         ungated: blueprint.ungated,
         after,
         renew_anonymous_volumes: blueprint.renew_anonymous_volumes,
+        anonymous_volumes_of,
         network: Some(network),
         pid_of,
         ipc_of,

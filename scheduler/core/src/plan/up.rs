@@ -10,7 +10,7 @@ use orch_spec::schedule;
 use super::desired::DesiredService;
 use super::draft::Draft;
 use super::replicas::{self, Cascade};
-use super::{Moment, Planned, Verb, diff, objects, order, publish, revision, task};
+use super::{Moment, Planned, Verb, diff, left_behind, objects, order, publish, revision, task};
 use crate::command::{ApplyStack, UpOptions, UpdateService};
 use crate::dependency::{self, namespace_services};
 use crate::error::{Clash, Missing, Refusal, SpecFault};
@@ -215,6 +215,7 @@ pub(crate) fn bring_up(
 
 /// Updates the service's record. Returns its new specification.
 fn enter(draft: &mut Draft<'_>, name: &str, resolved: Revision, replicas: u32, image_id: &str) -> RevisionId {
+    left_behind::by_placement(draft, name, &resolved);
     let present = draft.stack.services.get(name);
     let present_image = present.map(|service| service.image_id.clone()).unwrap_or_default();
     let former = present.filter(|service| !service.orphan).map(|service| draft.revision(service.revision));

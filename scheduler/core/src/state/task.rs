@@ -70,6 +70,9 @@ pub struct Task {
     pub remove_volumes: bool,
     /// Its anonymous volumes start empty.
     pub renew_anonymous_volumes: bool,
+    /// The earlier task of its slot whose new anonymous volumes it continues; `None` = it has those of the slot.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub anonymous_volumes_of: Option<TaskId>,
 
     /// Its network.
     pub network: Option<TaskNetwork>,

@@ -245,3 +245,47 @@ fn task_whose_volume_was_removed_is_refused_until_up_creates_it_again() {
     assert_eq!(fleet.running("db").len(), 1);
     fleet.replay();
 }
+
+#[test]
+fn task_whose_network_was_removed_is_refused() {
+    let mut fleet = Fleet::new(2);
+    up(&mut fleet, "services: {app: {image: app, networks: [old], deploy: {replicas: 1}}}\nnetworks: {old: {}}");
+    up(&mut fleet, "services: {app: {image: app, deploy: {replicas: 1}}}");
+    fleet.pass(60_000);
+    let _ = fleet.apply(Command::RemoveNetwork { name: "web_old".into() });
+    fleet.settle();
+    let _ = fleet.apply(Command::RollbackService { stack: "web".to_owned(), service: "app".to_owned() });
+    fleet.pass(60_000);
+    assert_eq!(fleet.running("app").len(), 1, "a rollback that cannot start a task stops none");
+
+    up(&mut fleet, "services: {app: {image: app, deploy: {replicas: 0}}}");
+    fleet.pass(60_000);
+    assert!(fleet.apply(Command::RemoveNetwork { name: "web_default".into() }).result.is_ok());
+    fleet.settle();
+    let scale = Scale { stack: "web".to_owned(), services: [("app".to_owned(), 1)].into(), ..Scale::default() };
+    let refusal = fleet.apply(Command::Scale(scale)).result.expect_err("its network is gone");
+    assert_eq!(refusal.to_string(), "no such network: web_default");
+    fleet.replay();
+}
+
+#[test]
+fn changes_that_leave_data_behind_are_warned_of() {
+    let text = |deploy: &str| {
+        format!(
+            "services: {{db: {{image: db, volumes: ['data:/data', /cache], deploy: {{{deploy}}}}}}}\nvolumes: {{data: {{}}}}"
+        )
+    };
+    for (changed, warning) in [
+        (text("placement: {constraints: [node.labels.a != b]}"), "the anonymous volume at /cache does not move"),
+        (text("mode: global, placement: {constraints: [node.labels.a == b]}"), "does volume web_data have its data"),
+        (
+            text("update_config: {order: start-first}").replace("image: db", "image: 'db:2'"),
+            "empty anonymous volume at /cache",
+        ),
+    ] {
+        let mut fleet = Fleet::new(2);
+        up(&mut fleet, &text(""));
+        let warnings = fleet.plan(&crate::cluster::file(&changed)).expect("it can be planned").warnings.concat();
+        assert!(warnings.contains(warning), "{warnings}");
+    }
+}

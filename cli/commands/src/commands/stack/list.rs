@@ -191,7 +191,8 @@ pub(crate) async fn ps(settings: &Settings, args: Ps) -> Result<Exit> {
         vec![r.name.clone(), r.image.clone(), r.service.clone(), ago(r.created), state_name(r.state), status, ports]
     };
     printer::listing(&format, settings.quiet, &rows, &PS_TITLES, cells, |r| r.id.clone())?;
-    let waits = |row: &PsRow| matches!(row.state, TaskState::Pending | TaskState::Preparing);
+    let waits =
+        |row: &PsRow| matches!(row.state, TaskState::Pending | TaskState::Preparing) || !row.waiting_on.is_empty();
     if matches!(format, Format::Table) && rows.iter().any(waits) {
         let volumes = client.call(&routes::VOLUMES, [], &()).await.unwrap_or_default();
         for volume in volumes.iter().filter(|volume| !volume.problem.is_empty()) {

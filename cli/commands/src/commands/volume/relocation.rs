@@ -112,7 +112,10 @@ async fn wait_for_copy(client: &Client, begun: &ControlVolume, target: &NodeView
     if volume.node != target.id {
         let last = volume.last_move.filter(|last| last.id == begun.move_id && !last.error.is_empty());
         let why = last.map_or_else(|| "another command has ended the move".to_owned(), |last| last.error);
-        return Err(Failure::new(Exit::Failed, why).into());
+        let (node, name, is_taken) = (&target.hostname, &begun.name, why.contains("has files already"));
+        let failure = Failure::new(Exit::Failed, why);
+        let hint = format!("that copy may have data of its own; `orch volume rm --node {node} {name}` removes it");
+        return Err(if is_taken { failure.hint(hint) } else { failure }.into());
     }
     for name in together(begun) {
         let VolumeMoveView { files, bytes, .. } = get(client, name).await?.last_move.unwrap_or_default();

@@ -1,0 +1,38 @@
+//! Warns when a change gives a service's containers other volumes than those with its data.
+
+use orch_spec::model::{MountSource, ServiceSpec};
+
+use super::draft::Draft;
+use crate::state::Revision;
+
+/// The paths of its anonymous volumes. Those that only the image declares are not known here.
+fn anonymous(spec: &ServiceSpec) -> Option<String> {
+    let mounts = spec.volumes.iter().filter(|mount| matches!(mount.source, MountSource::Volume { name: None, .. }));
+    Some(mounts.map(|mount| mount.target.as_str()).collect::<Vec<_>>().join(", ")).filter(|paths| !paths.is_empty())
+}
+
+/// For a new specification, which may place the service's tasks on other nodes.
+pub(super) fn by_placement(draft: &mut Draft<'_>, name: &str, new: &Revision) {
+    let state = draft.state;
+    let Some(service) = draft.stack.services.get(name).filter(|_| state.is_cluster()) else { return };
+    let old = draft.revision(service.revision).spec.clone();
+    if let Some(paths) = anonymous(&old).filter(|_| old.deploy.placement != new.spec.deploy.placement) {
+        draft.warn(format!("service {name}: the anonymous volume at {paths} does not move to another node"));
+    }
+    if new.spec.deploy.mode.is_global() && !old.deploy.mode.is_global() {
+        for volume in new.volumes.values().filter_map(|name| state.volumes.get(name)) {
+            let Some(node) = volume.pinned.as_ref().map(|node| state.hostname(node)) else { continue };
+            let volume = &volume.name;
+            draft.warn(format!("service {name} becomes global: only on {node} does volume {volume} have its data"));
+        }
+    }
+}
+
+/// For an update that starts each new container beside the old one, which still uses its volumes.
+pub(super) fn by_start_first(draft: &mut Draft<'_>, name: &str, spec: &ServiceSpec) {
+    if let Some(paths) = anonymous(spec) {
+        draft.warn(format!(
+            "service {name}: with `start-first`, new containers get an empty anonymous volume at {paths}"
+        ));
+    }
+}
