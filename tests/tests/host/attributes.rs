@@ -280,7 +280,8 @@ secrets: {file: {file: ./secret.txt}, variable: {environment: SECRET}}",
     assert_eq!(owners, "444 0 0\n440 5 6\n444 0 0\n400 1000 0");
     host.write("stack.yaml", "services: {lost: {image: busybox, volumes: [{type: bind, source: ./nowhere, target: /x, bind: {create_host_path: false}}]}}");
     host.orch(&["up", "-d", "--wait"]).fails().says(&["nowhere"]);
-    host.orch(&["down", "-v"]).ok();
+    // By its name, because the file no longer names the volumes.
+    host.orch(&["-p", "work", "down", "-v"]).ok();
     host.leaves_no_trace();
 }
 
