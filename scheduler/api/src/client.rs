@@ -335,7 +335,7 @@ impl Client {
                     Err(error) => Err(error),
                 };
                 match answer {
-                    Err(error) if error.is_unavailable() => {
+                    Err(error) if error.is_unavailable() || was_cancelled(&error) => {
                         let was_sent = !matches!(error, ClientError::Connect { .. });
                         if was_sent && !rule.may_be_sent_twice() || !attempts.repeat(recovery).await {
                             return Err(error);
@@ -587,4 +587,10 @@ impl<T: DeserializeOwned> Lines<T> {
     fn decode(&self, line: &[u8]) -> Result<T, ClientError> {
         serde_json::from_slice(line).map_err(|source| ClientError::Answer { doing: self.bytes.doing.clone(), source })
     }
+}
+
+/// Whether an agent has cancelled a request because it exits. It answers that like any failure.
+fn was_cancelled(error: &ClientError) -> bool {
+    let is_it = |text: &str| text.starts_with("the request ended unexpectedly") && text.ends_with("was cancelled");
+    matches!(error, ClientError::Refused(detail) if is_it(&detail.message))
 }
