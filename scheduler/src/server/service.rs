@@ -206,7 +206,7 @@ fn summary(state: &State, task: &Task, explanation: &Explanation) -> String {
         let only = if pinning_volumes.is_empty() {
             String::new()
         } else {
-            format!("; volume {} is nowhere else", pinning_volumes.join(", "))
+            format!("; volume {} is nowhere else (`orch volume ls` names the ways out)", pinning_volumes.join(", "))
         };
         let was = view::state_word(task.status.state);
         return format!("{name} was {was} on {host}, which is down{only}");

@@ -248,7 +248,9 @@ fn waits_for_node(state: &State, task: &Task, spec: &ServiceSpec) -> Option<Wait
     if spec.deploy.mode.is_global() || task.desired == DesiredTask::Removed {
         return None;
     }
-    let text = format!("its node {host}, which is down");
+    let has_volumes = !state.revision(task.revision).volumes.is_empty();
+    let ways = if has_volumes { " (`orch volume ls` names the ways out)" } else { "" };
+    let text = format!("its node {host}, which is down{ways}");
     Some(WaitView { kind: "node".to_owned(), on: host.to_owned(), text })
 }
 

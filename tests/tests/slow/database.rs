@@ -171,6 +171,15 @@ impl Bank<'_> {
         self.hosts.host(number).orch(&["cluster", "leave", "--force"]).ok();
     }
 
+    /// Gives the service the only copy that containers have used last.
+    fn choose_live_copy(&self) {
+        let is_live = |id: &String| self.orch(&["volume", "inspect", "--node", id, VOLUME]).stdout.contains("\"live\"");
+        let live: Vec<String> = (1..=3).map(|number| self.hosts.id(number)).filter(is_live).collect();
+        if let [id] = &live[..] {
+            self.orch(&["volume", "pin", VOLUME, id]);
+        }
+    }
+
     /// Does what an operator does until three active managers run and rows are written. It never gives a volume up.
     fn settle(&self) {
         eventually(SETTLE_TIMEOUT, "three active managers are ready", || {
@@ -203,12 +212,7 @@ impl Bank<'_> {
                     self.orch(&["node", "update", "--availability", "active", "--role", "manager", id]);
                 } else if self.orch(&["node", "rm", id]).stderr.contains("only copy") {
                     // Its host has a new id, and the managers cannot know that a copy continues its data.
-                    let is_live =
-                        |id: &&str| self.orch(&["volume", "inspect", "--node", id, VOLUME]).stdout.contains("\"live\"");
-                    let live: Vec<&str> = ids.iter().filter_map(Value::as_str).filter(is_live).collect();
-                    if let [id] = live[..] {
-                        self.orch(&["volume", "pin", VOLUME, id]);
-                    }
+                    self.choose_live_copy();
                 }
             }
             if wrong.is_empty() {
@@ -222,6 +226,10 @@ impl Bank<'_> {
         for _ in 0..2 {
             let before = self.written.load(Ordering::Relaxed);
             eventually(SETTLE_TIMEOUT, "rows are written", || {
+                // A restore goes back before the choice of a copy.
+                if self.orch(&["volume", "ls"]).stderr.contains("has had data") {
+                    self.choose_live_copy();
+                }
                 let is_written = self.written.load(Ordering::Relaxed) > before;
                 if is_written { Ok(()) } else { Err(self.orch(&["service", "explain", "bank_db"]).transcript()) }
             });

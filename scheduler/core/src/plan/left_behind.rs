@@ -14,12 +14,15 @@ fn anonymous(spec: &ServiceSpec) -> Option<String> {
 /// For a new specification, which may place the service's tasks on other nodes.
 pub(super) fn by_placement(draft: &mut Draft<'_>, name: &str, new: &Revision) {
     let state = draft.state;
-    let Some(service) = draft.stack.services.get(name).filter(|_| state.is_cluster()) else { return };
-    let old = draft.revision(service.revision).spec.clone();
-    if let Some(paths) = anonymous(&old).filter(|_| old.deploy.placement != new.spec.deploy.placement) {
+    if !state.is_cluster() {
+        return;
+    }
+    let old = draft.stack.services.get(name).map(|service| draft.revision(service.revision).spec.clone());
+    let moved = old.as_ref().filter(|old| old.deploy.placement != new.spec.deploy.placement);
+    if let Some(paths) = moved.and_then(|old| anonymous(old)) {
         draft.warn(format!("service {name}: the anonymous volume at {paths} does not move to another node"));
     }
-    if new.spec.deploy.mode.is_global() && !old.deploy.mode.is_global() {
+    if new.spec.deploy.mode.is_global() && old.is_none_or(|old| !old.deploy.mode.is_global()) {
         for volume in new.volumes.values().filter_map(|name| state.volumes.get(name)) {
             let Some(node) = volume.pinned.as_ref().map(|node| state.hostname(node)) else { continue };
             let volume = &volume.name;
