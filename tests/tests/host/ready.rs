@@ -32,7 +32,10 @@ fn dependents_start_when_x_ready_is_met() {
         "mkdir /www; httpd -p 80 -h /www; sleep 1; touch /notes/open; echo hi >/www/health; exec sleep infinity";
     let cases = [
         // First a temporary server on the loopback address, which must not count.
-        ("tcp", "httpd -p 127.0.0.1:80; sleep 1; killall httpd; touch /notes/open; exec httpd -f -p 80"),
+        (
+            "tcp",
+            "httpd -p 127.0.0.1:80; sleep 1; while killall httpd; do sleep 0.05; done; touch /notes/open; exec httpd -f -p 80",
+        ),
         ("{tcp: 5432}", "httpd -p 80; sleep 1; touch /notes/open; exec nc -ll -p 5432 -e true"),
         ("{http: /health}", PAGE),
         ("{log: is up}", "echo starting; sleep 1; touch /notes/open; echo it is up now; exec sleep infinity"),
