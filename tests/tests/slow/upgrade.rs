@@ -152,6 +152,14 @@ fn continue_on_new_hosts(hosts: &mut Hosts, backup: &Path) {
     }
     NEW.into_iter().for_each(answers);
     print_duration("until all new hosts answer", begun);
+    // They may have answered through the mesh. Without a health check, a new task gets requests before it listens.
+    for host in &hosts.hosts[OUTSIDE..] {
+        eventually(WAIT_TIMEOUT, "the host's own task listens", || {
+            let sockets = host.sh(Place::Host, "cat /proc/[0-9]*/net/tcp* 2>/dev/null || true");
+            let listens = |line: &str| line.contains(":0050 ") && line.split_whitespace().nth(3) == Some("0A");
+            if sockets.lines().any(listens) { Ok(()) } else { Err(sockets) }
+        });
+    }
 
     let ((), answers) = hosts.with_requests_to(NEW, OUTSIDE, || {
         for number in 1..=3 {
