@@ -1,6 +1,8 @@
 //! What an agent requests from the control plane beside its assignment: addresses for standalone containers, and images that other
 //! nodes have.
 
+use std::collections::BTreeSet;
+
 use futures_util::future::BoxFuture;
 
 use crate::control::{AddressRequest, AddressResponse};
@@ -23,8 +25,8 @@ pub trait ControlPlane: Send + Sync + 'static {
     /// The id of the image that got this name last on another node; `None` where there is none, or this node has no access.
     fn image_named(&self, name: String) -> BoxFuture<'_, Option<String>>;
 
-    /// Ids and names of the images that services may need later: for a start, a run, a step or a rollback; a worker knows none.
-    fn needed_images(&self) -> std::collections::BTreeSet<String>;
+    /// Ids and names of the images that services may need later: for a start, a run, a step or a rollback. A worker asks a manager.
+    fn needed_images(&self) -> BoxFuture<'_, Result<BTreeSet<String>, ErrorDetail>>;
 
     /// The other nodes that have the image with this id.
     fn image_holders(&self, image: String) -> BoxFuture<'_, Result<Holders, ErrorDetail>>;

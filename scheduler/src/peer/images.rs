@@ -176,6 +176,7 @@ pub fn routes(leader: Leader) -> Router {
     let leader = Asked { leader, granted: Mutex::default() };
     Router::new()
         .serve(&routes::PEER_RESOLVE_IMAGE, named)
+        .serve(&routes::PEER_NEEDED_IMAGES, needed)
         .serve(&routes::PEER_IMAGE_HOLDERS, who)
         .serve(&routes::PEER_IMAGE_OFFER, offer)
         .serve(&routes::PEER_IMAGE_BLOB, blob)
@@ -261,6 +262,10 @@ async fn named(
         asked.grant((node, named.id.clone()));
     }
     Ok(Json(found))
+}
+
+async fn needed(Inject(asked): Injected) -> Json<BTreeSet<String>> {
+    Json(asked.leader.control.read(State::needed_images))
 }
 
 async fn who(

@@ -296,3 +296,34 @@ fn client_pushes_only_missing_images_and_layers() {
     assert!(run.stderr.contains("pushing image other: 0 layers, 0B"), "{}", run.transcript());
     assert_eq!(run.text().trim(), "it runs");
 }
+
+#[test]
+fn worker_keeps_the_only_copy_of_an_image_that_a_rollback_or_a_stopped_service_needs() {
+    let hosts = Hosts::cluster(&["worker"]);
+    let (manager, worker) = (hosts.host(1), hosts.host(2));
+    for (name, megabytes) in [("old", 0), ("new", 1), ("later", 2), ("spare", 3)] {
+        import(worker, name, megabytes);
+    }
+    for image in ["old", "new"] {
+        let service = |image: &str, replicas: u32| {
+            format!(
+                "{{image: {image}, command: [sleep, infinity], init: true, \
+                 deploy: {{replicas: {replicas}, placement: {{constraints: [node.role == worker]}}}}}}"
+            )
+        };
+        manager.stack(&format!("services:\n  a: {}\n  b: {}\n", service(image, 1), service("later", 0)));
+        manager.up();
+    }
+    let names = || worker.images().iter().map(|name| name.replace(":latest", "")).collect::<BTreeSet<_>>();
+    let all = names();
+    hosts.segment.cut(2).expect("the port has a cable");
+    worker.orch(&["image", "prune", "-af"]).fails().says(&["cannot tell which images"]);
+    assert_eq!(names(), all);
+    hosts.segment.reconnect(2).expect("the port has a cable");
+    eventually(WAIT_TIMEOUT, "the prune reaches the manager", || {
+        let pruned = worker.orch(&["image", "prune", "-af"]);
+        if names() == all { Err(pruned.transcript()) } else { Ok(()) }
+    });
+    assert_eq!(names(), ["later", "new", "old"].map(String::from).into());
+    worker.orch(&["image", "rm", "later"]).fails().says(&["a deployed service"]);
+}

@@ -1,7 +1,8 @@
 //! Requests between the control plane and this node, wherever the leader is.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use orch_agent::Agent;
@@ -18,6 +19,9 @@ use orch_core::{Command, ReportOrder};
 use orch_scheduler::peer::forward::{Leader, Place};
 use orch_scheduler::peer::{Peers, images};
 use orch_spec::assignment::NodeReport;
+
+/// How long a manager may take to read its own state.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Resolves image names for the control plane: of all nodes, the image that got the name last wins. It is called before every plan, so it
 /// also reports changed routes of the host, to avoid that a new network overlaps with them.
@@ -147,8 +151,22 @@ fn detail(error: ClientError) -> ErrorDetail {
 }
 
 impl ControlPlane for ControlPlaneClient {
-    fn needed_images(&self) -> std::collections::BTreeSet<String> {
-        self.leader.iter().flat_map(|leader| leader.control.read(orch_core::State::needed_images)).collect()
+    fn needed_images(&self) -> BoxFuture<'_, Result<BTreeSet<String>, ErrorDetail>> {
+        Box::pin(async move {
+            if let Some(leader) = &self.leader {
+                return Ok(leader.control.read(orch_core::State::needed_images));
+            }
+            let asking = self.ask_managers(is_unavailable, |manager: Client| async move {
+                let answer = tokio::time::timeout(ANSWER_TIMEOUT, manager.call(&routes::PEER_NEEDED_IMAGES, [], &()));
+                let silent = |_| ClientError::Refused(ErrorDetail::new(ErrorCode::Unavailable, "no manager answers"));
+                answer.await.map_err(silent)?
+            });
+            match asking.await {
+                // A manager of version 0.1.0 does not know the route.
+                Err(error) if matches!(error.code, ErrorCode::NotFound | ErrorCode::Forbidden) => Ok(BTreeSet::new()),
+                answer => answer,
+            }
+        })
     }
 
     fn reserve_address(

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_engine::image::Digest;
 
 use crate::{Shared, chain, now_ms};
@@ -22,9 +23,10 @@ pub(crate) async fn watch(shared: Arc<Shared>) {
 /// Removes unused images if the disk is filling up, until `wanted` more bytes fit. Failures are only logged: the next write to a full disk
 /// fails by itself.
 pub(crate) async fn free_space(shared: &Arc<Shared>, wanted: u64) {
+    let Ok(needed) = needed(shared).await else { return };
     let shared = shared.clone();
     let freeing = tokio::task::spawn_blocking(move || {
-        let used = used(&shared);
+        let used = used(&shared, needed);
         match shared.engine.images().free_disk_space(&used, wanted, now_ms()) {
             Ok(cleared) if cleared.is_short => {
                 tracing::warn!(
@@ -40,9 +42,20 @@ pub(crate) async fn free_space(shared: &Arc<Shared>, wanted: u64) {
     let _ = freeing.await;
 }
 
-/// Images of containers and tasks, and those that services may need later.
-pub(crate) fn used(shared: &Shared) -> BTreeSet<Digest> {
-    let mut needed = shared.control.needed_images();
+/// Ids and names of the images that services may need later.
+///
+/// # Errors
+/// On a worker that reaches no manager. Any of its images may then be the only copy of one that is needed.
+pub(crate) async fn needed(shared: &Shared) -> Result<BTreeSet<String>, ErrorDetail> {
+    shared.control.needed_images().await.map_err(|error| {
+        let text = format!("this node cannot tell which images the services need: {}", error.message);
+        ErrorDetail::new(ErrorCode::Unavailable, text)
+            .with_hint("it needs contact to a manager; `image rm --force` does not")
+    })
+}
+
+/// Images of containers and tasks, and the [`needed`] ones.
+pub(crate) fn used(shared: &Shared, mut needed: BTreeSet<String>) -> BTreeSet<Digest> {
     for task in shared.lock().desired() {
         needed.extend(task.spec.further_images().chain([&task.image_id]).cloned());
     }

@@ -16,6 +16,7 @@ use orch_engine::image::{Image, ImageError, ImportOptions, Platform};
 use super::{Answer, Refusal, blocking, image_detail};
 use crate::Shared;
 use crate::body::{body_reader, written_body};
+use crate::image::disk_space;
 
 impl From<ImageError> for Refusal {
     fn from(error: ImageError) -> Self {
@@ -42,10 +43,10 @@ pub(super) async fn list(
     State(shared): State<Arc<Shared>>,
     Query(query): Query<ImageListQuery>,
 ) -> Answer<Vec<ImageView>> {
-    let inner = shared.clone();
+    let (inner, needed) = (shared.clone(), disk_space::needed(&shared).await.unwrap_or_default());
     let own: Vec<ImageView> = blocking(move || {
         let images = inner.engine.images().list()?;
-        let used = crate::image::disk_space::used(&inner);
+        let used = disk_space::used(&inner, needed);
         let listed = |image: &Image| {
             let view = view(&inner, image);
             ImageView { needed: view.containers == 0 && used.contains(&image.id), ..view }
@@ -96,6 +97,10 @@ pub(super) async fn remove(
     State(shared): State<Arc<Shared>>,
     Query(query): Query<ImageRemovalQuery>,
 ) -> Answer<Vec<String>> {
+    let needed = match disk_space::needed(&shared).await {
+        Err(_) if query.force => Default::default(),
+        needed => needed?,
+    };
     blocking(move || {
         // As in Docker, `force` takes single names from the image of a running container, but not all of them by its id.
         let id = shared.engine.images().id_of(&query.name).map(|id| id.to_string()).unwrap_or_default();
@@ -103,7 +108,7 @@ pub(super) async fn remove(
         let runs = || shared.engine.list().iter().any(|it| it.config.image_id == id && it.state.phase.is_alive());
         let removed = shared
             .engine
-            .remove_image(&query.name, &crate::image::disk_space::used(&shared), query.force && !(is_by_id && runs()))
+            .remove_image(&query.name, &disk_space::used(&shared, needed), query.force && !(is_by_id && runs()))
             .map_err(|e| {
                 let mut detail = super::detail(&e);
                 if detail.code == ErrorCode::InUse {

@@ -15,6 +15,7 @@ use orch_engine::image::PruneFilter;
 use orch_spec::assignment::{DesiredTask, TaskId, TaskState};
 
 use super::{Answer, blocking};
+use crate::image::disk_space;
 use crate::task::ContainerState;
 use crate::{Shared, facts, local, view};
 
@@ -104,6 +105,7 @@ pub(super) async fn prune(State(shared): State<Arc<Shared>>, Json(request): Json
     let now = jiff::Timestamp::now().as_millisecond();
     let filter = PruneFilter::parse(request.all_images, &request.image_filters, now)
         .map_err(|error| ErrorDetail::new(ErrorCode::Invalid, error.to_string()))?;
+    let needed = if request.images { Some(disk_space::needed(&shared).await?) } else { None };
     let mut pruned = Pruned::default();
     if request.containers {
         for id in stopped(&shared) {
@@ -118,8 +120,8 @@ pub(super) async fn prune(State(shared): State<Arc<Shared>>, Json(request): Json
         }
     }
     blocking(move || {
-        if request.images {
-            let images = shared.engine.prune_images(&filter, &crate::image::disk_space::used(&shared))?;
+        if let Some(needed) = needed {
+            let images = shared.engine.prune_images(&filter, &disk_space::used(&shared, needed))?;
             pruned.reclaimed += images.bytes;
             pruned.removed.extend(images.untagged);
             pruned.removed.extend(images.deleted.iter().map(ToString::to_string));
