@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Json;
 use axum::extract::{Path, State};
@@ -18,6 +19,10 @@ use crate::body::{self, Query};
 use crate::filter::{Filters, name_matches};
 use crate::refusal::{Answer, Refusal};
 
+/// How long a node may take to move a volume to its trash.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
+/// How often to ask whether it has.
+const REMOVAL_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The label of a volume that was created without a name.
 const ANONYMOUS: &str = "com.docker.volume.anonymous";
 const FILTERS: &[&str] = &["dangling", "driver", "label", "name"];
@@ -65,6 +70,27 @@ impl Docker {
 
     fn volume_event(&self, action: &str, name: &str) {
         self.events.record("volume", action, name, BTreeMap::from([("driver".to_owned(), "local".to_owned())]));
+    }
+
+    /// Removes a volume of no stack that the control plane has a record of, if its data is on this node.
+    async fn remove_recorded_volume(&self, name: &str) -> Option<()> {
+        let (own, record) = tokio::join!(
+            self.orch.call(&routes::NODE_VOLUME, [name], &()),
+            self.orch.call(&routes::VOLUME, [name], &())
+        );
+        let (own, record) = (own.ok()?, record.ok()?);
+        if !(own.used_by.is_empty() && own.live().is_some() && record.stack.is_empty() && !record.declared) {
+            return None;
+        }
+        self.orch.call(&routes::REMOVE_VOLUME, [name], &()).await.ok()?;
+        let is_gone = async {
+            while self.orch.call(&routes::NODE_VOLUME, [name], &()).await.is_ok() {
+                tokio::time::sleep(REMOVAL_POLL_INTERVAL).await;
+            }
+        };
+        tokio::time::timeout(REMOVAL_TIMEOUT, is_gone).await.ok()?;
+        self.volume_event("destroy", name);
+        Some(())
     }
 
     async fn remove_volume(&self, name: &str) -> Answer<()> {
@@ -136,6 +162,9 @@ pub(crate) async fn create(State(docker): State<Arc<Docker>>, body: body::Json<C
 /// `DELETE /volumes/{name}`.
 pub(crate) async fn remove(State(docker): State<Arc<Docker>>, Path(name): Path<String>, query: Query) -> Answer {
     match docker.remove_volume(&name).await {
+        Err(refusal) if refusal.status == StatusCode::CONFLICT => {
+            docker.remove_recorded_volume(&name).await.map(|()| StatusCode::NO_CONTENT.into_response()).ok_or(refusal)
+        }
         Err(refusal) if !(refusal.is_not_found() && query.flag("force")) => Err(refusal),
         _ => Ok(StatusCode::NO_CONTENT.into_response()),
     }

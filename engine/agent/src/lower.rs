@@ -455,6 +455,11 @@ pub fn anonymous_volume(task: &TaskAssignment, target: &str) -> String {
     hasher.finalize().iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
+/// Whether [`anonymous_volume`] may have made this name.
+pub(crate) fn is_anonymous_volume(name: &str) -> bool {
+    name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
 /// A container's labels for answers. Earlier versions have made the hash of its service from the content of its secrets too.
 pub(crate) fn public_labels(config: &ContainerConfig) -> BTreeMap<String, String> {
     let mut labels = config.labels.clone();

@@ -11,7 +11,7 @@ use orch_spec::assignment::{DesiredTask, Health, NetworkName, TaskId};
 use orch_spec::ready::Ready;
 
 use crate::health::Probe;
-use crate::lower::{CallerData, label};
+use crate::lower::{CallerData, is_anonymous_volume, label};
 use crate::record::Records;
 use crate::state::State;
 use crate::task::{ContainerState, ObservedContainer};
@@ -58,7 +58,7 @@ pub(crate) fn adopt(engine: &Engine, netd: &Netd, records: &Records) -> State {
         seen.sandbox = true;
         seen.attached = sandbox.endpoints.into_iter().map(|endpoint| NetworkName(endpoint.network.0)).collect();
     }
-    state.observed.networks = netd.networks().into_iter().map(|n| NetworkName(n.id.0)).collect();
+    netd.networks().iter().for_each(|network| state.observed.add_network(network));
     state.observed.volumes = engine.volumes().list().unwrap_or_default().into_iter().map(|v| v.name).collect();
     state
 }
@@ -74,6 +74,9 @@ pub(crate) fn observed(info: &ContainerInfo) -> Option<ObservedContainer> {
     };
     let created = serde_json::from_value::<CallerData>(info.config.caller.clone()).unwrap_or_default().created_at;
     let millis = |nanos: Option<i64>| nanos.and_then(|n| u64::try_from(n / 1_000_000).ok());
+    let mounts = info.config.mounts.iter();
+    let anonymous =
+        mounts.filter(|mount| matches!(&mount.kind, MountKind::Volume { name, .. } if is_anonymous_volume(name)));
     Some(ObservedContainer {
         id: info.config.id.clone(),
         name: info.config.name.clone(),
@@ -86,6 +89,7 @@ pub(crate) fn observed(info: &ContainerInfo) -> Option<ObservedContainer> {
         started_at: millis(info.state.started_at),
         finished_at: millis(info.state.finished_at),
         image_id: info.config.image_id.clone(),
+        anonymous_volumes: anonymous.map(|mount| mount.target.clone()).collect(),
     })
 }
 

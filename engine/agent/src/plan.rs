@@ -7,8 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use orch_api::lease::Lease;
+use orch_netd::Prefix;
 use orch_spec::assignment::{
-    Assignment, DesiredTask, NetworkName, TaskAssignment, TaskId, TaskNetwork, VolumeAssignment,
+    Assignment, DesiredTask, NetworkAssignment, NetworkName, TaskAssignment, TaskId, TaskNetwork, VolumeAssignment,
 };
 use orch_stamp::LocalCopy;
 
@@ -172,6 +173,8 @@ pub struct Observed {
     pub tasks: ObservedTasks,
     /// The agent's bridges that exist.
     pub networks: BTreeSet<NetworkName>,
+    /// Their subnets.
+    pub subnets: BTreeMap<NetworkName, Vec<Prefix>>,
     /// Bridges that are being created or removed.
     pub busy_networks: BTreeSet<NetworkName>,
     /// Volumes that exist.
@@ -191,6 +194,12 @@ pub struct Observed {
 }
 
 impl Observed {
+    pub(crate) fn add_network(&mut self, network: &orch_netd::NetworkConfig) {
+        let name = NetworkName(network.id.0.clone());
+        self.subnets.insert(name.clone(), network.subnet4.into_iter().chain(network.subnet6).collect());
+        self.networks.insert(name);
+    }
+
     fn copy(&self, name: &str) -> &LocalCopy {
         self.copies.get(name).unwrap_or(&LocalCopy::Missing)
     }
@@ -224,14 +233,14 @@ pub struct NodePlan {
 pub fn plan(assignment: &Assignment, desired: &[&TaskAssignment], observed: &Observed, now: u64) -> NodePlan {
     let mut out = NodePlan::default();
     let by_id: BTreeMap<&TaskId, &TaskAssignment> = desired.iter().map(|t| (&t.id, *t)).collect();
-    networks(assignment, &by_id, observed, &mut out);
-    volumes(assignment, observed, &mut out);
-    images(desired, observed, now, &mut out);
     // Containers of another control plane are kept: one that has lost its log comes back with a new identity.
     let is_ours = |seen: &ObservedTask| {
         seen.cluster.is_empty() || assignment.cluster.is_empty() || seen.cluster == assignment.cluster
     };
     let strays: Vec<_> = observed.tasks.iter().filter(|(id, seen)| !by_id.contains_key(id) && is_ours(seen)).collect();
+    let outdated = networks(assignment, &by_id, &strays, observed, &mut out);
+    volumes(assignment, observed, &mut out);
+    images(desired, observed, now, &mut out);
     // If a stack is removed and created again while this node is down, the assignment does not list the old containers, whose names the new
     // ones use.
     let leaving = strays.iter().filter_map(|(_, seen)| Some(seen.container.as_ref()?.name.as_str()));
@@ -248,7 +257,9 @@ pub fn plan(assignment: &Assignment, desired: &[&TaskAssignment], observed: &Obs
     let awaited = observed.awaited_volumes(assignment);
     out.operations.retain(|operation| match operation {
         Operation::CreateContainer(id) | Operation::StartContainer { task: id, .. } => {
-            by_id.get(id).is_none_or(|task| awaited_by(task, &awaited).is_none())
+            by_id.get(id).is_none_or(|task| {
+                awaited_by(task, &awaited).is_none() && !networks_of(task).any(|name| outdated.contains(name))
+            })
         }
         _ => true,
     });
@@ -260,17 +271,40 @@ pub fn plan(assignment: &Assignment, desired: &[&TaskAssignment], observed: &Obs
     out
 }
 
-fn networks(
-    assignment: &Assignment,
+fn subnets(network: &NetworkAssignment) -> Vec<Prefix> {
+    network.subnet4.iter().chain(&network.subnet6).filter_map(|text| text.parse().ok()).collect()
+}
+
+/// Plans the networks. Returns those that are replaced: after a restore, a name may stand for other addresses than before.
+fn networks<'a>(
+    assignment: &'a Assignment,
     by_id: &BTreeMap<&TaskId, &TaskAssignment>,
+    strays: &[(&TaskId, &ObservedTask)],
     observed: &Observed,
     out: &mut NodePlan,
-) {
-    let wanted: BTreeSet<&NetworkName> = assignment.networks.iter().map(|n| &n.name).collect();
-    for name in &wanted {
-        let is_missing = !observed.networks.contains(*name) && !observed.busy_networks.contains(*name);
-        if is_missing {
-            out.operations.push(Operation::CreateNetwork((*name).clone()));
+) -> BTreeSet<&'a NetworkName> {
+    // Containers that stay keep a network as it is.
+    let is_held = |name: &NetworkName| {
+        let mut attached = observed.tasks.iter().filter(|(_, seen)| seen.attached.contains(name));
+        attached.any(|(id, _)| !strays.iter().any(|(stray, _)| *stray == id))
+    };
+    let is_outdated = |network: &&NetworkAssignment| {
+        observed.subnets.get(&network.name).is_some_and(|present| *present != subnets(network))
+            && !is_held(&network.name)
+    };
+    let outdated: BTreeSet<&NetworkName> = assignment.networks.iter().filter(is_outdated).map(|n| &n.name).collect();
+    let wanted: BTreeSet<&NetworkName> =
+        assignment.networks.iter().map(|n| &n.name).filter(|name| !outdated.contains(name)).collect();
+    for network in &assignment.networks {
+        let name = &network.name;
+        let is_taken = || {
+            let mut leaving = observed.subnets.iter().filter(|(other, _)| !wanted.contains(other));
+            leaving.any(|(other, its)| {
+                its.iter().any(|one| subnets(network).iter().any(|own| own.overlaps(one))) && !is_held(other)
+            })
+        };
+        if !observed.networks.contains(name) && !observed.busy_networks.contains(name) && !is_taken() {
+            out.operations.push(Operation::CreateNetwork(name.clone()));
         }
     }
     // A bridge is removed only after the last namespace on it.
@@ -287,6 +321,7 @@ fn networks(
             out.operations.push(Operation::RemoveNetwork(name.clone()));
         }
     }
+    outdated
 }
 
 fn volumes(assignment: &Assignment, observed: &Observed, out: &mut NodePlan) {

@@ -49,6 +49,8 @@ pub struct ObservedContainer {
     pub finished_at: Option<u64>,
     /// Image of the container.
     pub image_id: String,
+    /// Where it mounts anonymous volumes.
+    pub anonymous_volumes: Vec<String>,
 }
 
 /// Why a task failed.
@@ -317,6 +319,7 @@ pub fn status(desired: &TaskAssignment, seen: Option<&ObservedTask>, now: u64) -
         started_at: container.and_then(|c| c.started_at).filter(|_| state != TaskState::Created),
         finished_at: container.and_then(|c| c.finished_at),
         ports: if running { record.ports.clone() } else { Vec::new() },
+        anonymous_volumes: container.map(|c| c.anonymous_volumes.clone()).unwrap_or_default(),
     }
 }
 

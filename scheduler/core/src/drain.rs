@@ -1,9 +1,10 @@
-//! What a drain does to the tasks of a node, before anyone drains it.
+//! What a drain or another change of a node does to tasks, before anyone makes it.
 
 use orch_spec::assignment::{NodeId, TaskId};
 
 use crate::command::{Command, Entry, UpdateNode};
 use crate::job;
+use crate::rebalance::TaskMove;
 use crate::state::{Availability, State, Task};
 
 /// A task on a node that is to be drained.
@@ -40,20 +41,32 @@ pub fn has_ended(state: &State, task: &Task) -> bool {
     job::has_stopped(&task.status) && (task.one_off || job::is_task(state, task))
 }
 
-/// What a drain of the node would do now. The state machine itself decides, on a copy of the state.
-pub fn plan(state: &State, node: &NodeId) -> Vec<DrainedTask> {
-    let mut drained = state.clone();
-    let request = UpdateNode { node: node.clone(), availability: Some(Availability::Drain), ..UpdateNode::default() };
-    let entry = Entry {
-        now_ms: state.time,
-        time_ms: Some(state.time),
-        nonce: 0,
-        request: None,
-        initiator: None,
-        command: Command::UpdateNode(request),
+/// The state after these commands. The state machine itself decides, on a copy; a refused command changes nothing.
+fn after(state: &State, commands: Vec<Command>) -> State {
+    let mut changed = state.clone();
+    for command in commands {
+        let (now_ms, time_ms) = (state.time, Some(state.time));
+        let entry = Entry { now_ms, time_ms, nonce: 0, request: None, initiator: None, command };
+        let _ = changed.apply(changed.index + 1, &entry);
+    }
+    changed
+}
+
+/// The tasks that these commands would replace on other nodes.
+pub fn moves(state: &State, commands: Vec<Command>) -> Vec<TaskMove> {
+    let changed = after(state, commands);
+    let moved = |task: &Task| {
+        let next = changed.slot_tasks(&task.stack, &task.service, task.slot).rfind(|next| next.is_replica())?;
+        let (from, to) = (task.node.clone()?, next.node.clone()?);
+        (from != to).then(|| TaskMove { task: task.id.clone(), container: task.container_name.clone(), from, to })
     };
-    // A removed node has no tasks.
-    let _ = drained.apply(state.index + 1, &entry);
+    state.tasks.values().filter(|task| task.is_replica()).filter_map(moved).collect()
+}
+
+/// What a drain of the node would do now.
+pub fn plan(state: &State, node: &NodeId) -> Vec<DrainedTask> {
+    let request = UpdateNode { node: node.clone(), availability: Some(Availability::Drain), ..UpdateNode::default() };
+    let drained = after(state, vec![Command::UpdateNode(request)]);
     let tasks = state.nodes.get(node).into_iter().flat_map(|node| &node.tasks).filter_map(|id| state.tasks.get(id));
     let mut tasks: Vec<_> = tasks.filter(|task| !task.is_retiring() && !has_ended(state, task)).collect();
     tasks.sort_by(|a, b| (&a.stack, a.order()).cmp(&(&b.stack, b.order())));

@@ -74,6 +74,8 @@ pub(crate) struct NodeCheck<'s> {
     first_volume: Option<&'s String>,
     /// A volume of it that is being moved.
     moving_volume: Option<&'s String>,
+    /// A volume of it that a node may have and has not reported yet.
+    unreported_volume: Option<&'s String>,
     /// Number of tasks of the service per node, including those placed in this pass.
     present: BTreeMap<&'s NodeId, u32>,
     /// Resources reserved in this pass.
@@ -94,7 +96,7 @@ impl<'s> NodeCheck<'s> {
             *present.entry(node).or_default() += 1;
         }
         let home = |name: &'s String| match state.home(state.volumes.get(name)?) {
-            Home::Anywhere => None,
+            Home::Anywhere | Home::Unreported => None,
             Home::Node(node) => Some((name, Some(node))),
             Home::Undecided => Some((name, None)),
         };
@@ -109,6 +111,8 @@ impl<'s> NodeCheck<'s> {
             first_volume: pinned.first().map(|(name, _)| *name),
             volume_nodes: pinned.into_iter().map(|(_, node)| node).collect(),
             moving_volume: local_volumes(state, revision).find(|name| state.is_moving(name)),
+            unreported_volume: local_volumes(state, revision)
+                .find(|name| state.volumes.get(*name).is_some_and(|volume| state.home(volume) == Home::Unreported)),
             present,
             reserved: BTreeMap::new(),
         }
@@ -116,7 +120,7 @@ impl<'s> NodeCheck<'s> {
 
     /// The same check as if the volumes were on every node.
     pub(crate) fn without_volumes(self) -> Self {
-        Self { first_volume: None, moving_volume: None, ..self }
+        Self { first_volume: None, moving_volume: None, unreported_volume: None, ..self }
     }
 
     /// Number of tasks of the service on a node.
@@ -148,6 +152,9 @@ impl<'s> NodeCheck<'s> {
         }
         if let Some(volume) = self.moving_volume {
             return Some(Obstacle::Moving(volume.clone()));
+        }
+        if let Some(volume) = self.unreported_volume {
+            return Some(Obstacle::Unreported(volume.clone()));
         }
         if let Some(kind) = self.missing_resource(id, node, replaced) {
             return Some(Obstacle::Resource(kind));

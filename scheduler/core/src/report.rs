@@ -46,6 +46,8 @@ impl State {
     fn record_statuses(&mut self, moment: Moment, node: &NodeId, statuses: &[TaskStatus], changes: &mut Changes) {
         let index = self.index;
         let (mut touched, mut failing, mut frees_resources) = (Vec::new(), BTreeSet::new(), false);
+        // A manager of an earlier version would drop this field.
+        let keeps_anonymous_volumes = self.follows_stamps();
         for status in statuses {
             let Some(task) = self.tasks.get_mut(&status.task) else { continue };
             // Ignore tasks that are not assigned to this node.
@@ -53,6 +55,7 @@ impl State {
                 continue;
             }
             let former = std::mem::replace(&mut task.status, status.clone());
+            task.status.anonymous_volumes.retain(|_| keeps_anonymous_volumes);
             task.changed = index;
             if task.remove_ended && task.desired == DesiredTask::Running && status.state == TaskState::Exited {
                 (task.desired, task.remove_volumes) = (DesiredTask::Removed, true);

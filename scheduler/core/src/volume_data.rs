@@ -24,6 +24,8 @@ pub(crate) enum Home<'s> {
     Node(&'s NodeId),
     /// A person has to choose.
     Undecided,
+    /// A node that is about to report may have data that is newer than the restored state.
+    Unreported,
 }
 
 impl Volume {
@@ -64,6 +66,7 @@ impl State {
         let live: Vec<&NodeId> = self.stamps(&volume.name).filter(|(_, it)| it.is_live()).map(|(id, _)| id).collect();
         match live.as_slice() {
             _ if volume.data.is_some() => Home::Undecided,
+            _ if self.nodes.values().any(|node| node.owes_volumes && node.state != NodeState::Down) => Home::Unreported,
             [node] => Home::Node(node),
             [] if self.stamps(&volume.name).next().is_none() => Home::Anywhere,
             _ => Home::Undecided,
@@ -101,6 +104,7 @@ impl State {
         if is_first && !all {
             return;
         }
+        node.owes_volumes = false;
         let known = node.volumes.get_or_insert_default();
         let mut names: BTreeSet<String> = BTreeSet::new();
         if all {
@@ -304,7 +308,7 @@ impl State {
     /// copy ends, and the nodes report again.
     pub fn end_volume_work(&mut self) {
         for node in self.nodes.values_mut() {
-            node.volumes = None;
+            node.owes_volumes |= node.volumes.take().is_some();
         }
         for volume in self.volumes.values_mut() {
             (volume.moving, volume.moved_from, volume.removing) = (None, None, false);

@@ -529,6 +529,9 @@ pub struct TaskStatus {
     pub finished_at: Option<u64>,
     /// Ports as they are published.
     pub ports: Vec<PublishedPort>,
+    /// Where its container mounts anonymous volumes, also those that only its image declares.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub anonymous_volumes: Vec<String>,
 }
 
 /// A port as it is published.

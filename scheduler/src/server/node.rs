@@ -33,6 +33,18 @@ pub(super) async fn update(
 ) -> Reply<NodeView> {
     let Json(request) = body?;
     let id = server.control.read(|state| node_name::find(state, &name))?;
+    let (update, role) = parse_update(id.clone(), request)?;
+    if update != (UpdateNode { node: id.clone(), ..UpdateNode::default() }) {
+        propose(&server, Command::UpdateNode(update)).await?;
+    }
+    if let Some(role) = role {
+        set_role(&server, &id, role).await?;
+    }
+    node(Inject(server), Path(id.0)).await
+}
+
+/// The command for a node's availability and labels, and its new role.
+pub(super) fn parse_update(node: NodeId, request: NodeUpdate) -> Result<(UpdateNode, Option<Role>), Refused> {
     let availability = match request.availability.as_deref() {
         None => None,
         Some("active") => Some(Availability::Active),
@@ -52,15 +64,7 @@ pub(super) async fn update(
             return Err(ErrorDetail::new(ErrorCode::Invalid, message).into());
         }
     };
-    let update =
-        UpdateNode { node: id.clone(), availability, labels: request.labels, remove_labels: request.remove_labels };
-    if update != (UpdateNode { node: id.clone(), ..UpdateNode::default() }) {
-        propose(&server, Command::UpdateNode(update)).await?;
-    }
-    if let Some(role) = role {
-        set_role(&server, &id, role).await?;
-    }
-    node(Inject(server), Path(id.0)).await
+    Ok((UpdateNode { node, availability, labels: request.labels, remove_labels: request.remove_labels }, role))
 }
 
 /// Changes a node's role. A worker never votes, so a node leaves the log before it becomes a worker, and joins it before it becomes a

@@ -9,8 +9,10 @@ use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::placement::{DrainedTaskView, TaskMoveRequest, TaskMoveView, VolumePlacement};
 use orch_api::router::Serve;
 use orch_api::routes;
+use orch_api::service::NodeUpdate;
 use orch_core::drain::{self, Fate};
-use orch_core::{Command, MoveTask, PlaceVolume, VolumeStep, rebalance};
+use orch_core::security::SecurityCommand;
+use orch_core::{Command, MoveTask, PlaceVolume, State, VolumeStep, rebalance};
 
 use super::{Body, Injected, Refused, Reply, Server, propose, volume};
 use crate::node_name::{self, hostname};
@@ -20,6 +22,7 @@ pub(super) fn routes() -> Router<Arc<Server>> {
     Router::new()
         .serve(&routes::PLACE_VOLUME, place)
         .serve(&routes::DRAIN_PLAN, drain_plan)
+        .serve(&routes::PLAN_NODE_UPDATE, node_update_plan)
         .serve(&routes::REBALANCE_PLAN, rebalance_plan)
         .serve(&routes::MOVE_TASK, move_task)
 }
@@ -78,15 +81,33 @@ async fn rebalance_plan(Inject(server): Injected) -> Reply<Vec<TaskMoveView>> {
         if !state.can_move_tasks() {
             return Err(unknown_to_a_manager("moves of tasks"));
         }
-        let view = |next: rebalance::TaskMove| TaskMoveView {
-            task: next.task.to_string(),
-            container_name: next.container,
-            from: hostname(state, &next.from),
-            to: hostname(state, &next.to),
-            to_node: next.to.0,
-        };
-        Ok(Json(rebalance::plan(state, state.tasks.len()).into_iter().map(view).collect()))
+        Ok(views(state, rebalance::plan(state, state.tasks.len())))
     })
+}
+
+async fn node_update_plan(
+    Inject(server): Injected,
+    Path(name): Path<String>,
+    body: Body<NodeUpdate>,
+) -> Reply<Vec<TaskMoveView>> {
+    let Json(request) = body?;
+    server.control.read(|state| {
+        let node = node_name::find(state, &name)?;
+        let (update, role) = super::node::parse_update(node.clone(), request)?;
+        let role = role.map(|role| Command::Security(SecurityCommand::SetRole { node, role }));
+        Ok(views(state, drain::moves(state, [Command::UpdateNode(update)].into_iter().chain(role).collect())))
+    })
+}
+
+fn views(state: &State, moves: Vec<rebalance::TaskMove>) -> Json<Vec<TaskMoveView>> {
+    let view = |next: rebalance::TaskMove| TaskMoveView {
+        task: next.task.to_string(),
+        container_name: next.container,
+        from: hostname(state, &next.from),
+        to: hostname(state, &next.to),
+        to_node: next.to.0,
+    };
+    Json(moves.into_iter().map(view).collect())
 }
 
 async fn move_task(

@@ -281,3 +281,50 @@ fn restore_replaces_a_running_cluster() {
     host.orch(&["node", "promote", "host2", "host3"]).ok();
     hosts.wait_for_voter_count(3);
 }
+
+#[test]
+fn up_right_after_a_restore_finds_a_volume_that_is_newer_than_the_backup() {
+    let hosts = Hosts::cluster(&["worker"]);
+    hosts.load("busybox");
+    let host = hosts.host(1);
+    let file = host.folder().join("cluster.age");
+    host.back_up(&file);
+    let on = |constraints: &str| {
+        host.stack(&format!(
+            "name: s\nservices: {{db: {{image: busybox, init: true, command: sleep infinity, volumes: ['d:/d'], \
+             deploy: {{placement: {{constraints: [{constraints}]}}}}}}}}\nvolumes: {{d: {{}}}}"
+        ));
+        host.up();
+    };
+    on("node.role == worker");
+    host.exec("db", "echo kept >/d/row");
+    host.restore(&file, PASSPHRASE, &["--force"]).ok();
+    on("");
+    assert_eq!(host.exec("db", "cat /d/row").trim(), "kept");
+}
+
+#[test]
+fn restore_replaces_networks_that_have_got_other_addresses_since_the_backup() {
+    let hosts = Hosts::cluster(&["worker"]);
+    hosts.load("busybox");
+    let host = hosts.host(1);
+    let up = |name: &str| {
+        host.stack(&format!(
+            "name: {name}\nservices: {{web: {{image: busybox, init: true, command: sleep infinity, deploy: {{mode: global}}}}}}"
+        ));
+        host.up();
+    };
+    up("s");
+    let file = host.folder().join("cluster.age");
+    host.back_up(&file);
+    host.down();
+    // Another stack takes the subnet.
+    up("other");
+    up("s");
+    host.restore(&file, PASSPHRASE, &["--force"]).ok();
+    up("s");
+    eventually(WAIT_TIMEOUT, "both tasks run", || {
+        let pinged = host.orch(&["exec", "-T", "web", "sh", "-c", "ping -c1 -W1 1.web && ping -c1 -W1 2.web"]);
+        if pinged.text().matches("1 packets received").count() == 2 { Ok(()) } else { Err(pinged.transcript()) }
+    });
+}

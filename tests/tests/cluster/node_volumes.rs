@@ -351,3 +351,41 @@ fn former_copy_outlives_the_stop_of_a_service_that_was_never_ready() {
     let data = hosts.host(2).data().join("engine/volumes/v_d/data/file");
     assert_eq!(std::fs::read_to_string(data).expect("the copy is there"), "precious\n");
 }
+
+#[test]
+fn anonymous_volume_of_an_image_is_named_before_a_label_a_role_or_the_file_moves_its_task() {
+    let hosts = Hosts::cluster(&["worker", "worker"]);
+    hosts.load("busybox");
+    let host = hosts.host(1);
+    host.orch(&["node", "update", "--availability", "pause", "host3"]).ok();
+    host.write("Dockerfile", "FROM busybox\nVOLUME /var/lib/db\n");
+    host.orch(&["image", "build", "-t", "db", "."]).ok();
+    let on = |constraint: &str| {
+        let rest = format!("deploy: {{placement: {{constraints: ['{constraint}']}}}}");
+        host.stack(&format!("name: v\nservices:\n  db: {{image: db, init: true, command: [sleep, infinity], {rest}}}"));
+        host.orch(&["up", "-d", "--wait"]).ok()
+    };
+    label(&hosts, "host2", "yes");
+    on("node.labels.data == yes");
+    let harmless = host.orch(&["node", "update", "--label-add", "data=yes", "host1"]).ok();
+    assert!(!harmless.stderr.contains("anonymous"), "{}", harmless.stderr);
+    let named = ["anonymous volume", "of v-db-1", "does not move"];
+    host.orch(&["node", "update", "--label-rm", "data", "host2"]).ok().says(&named);
+    host.up();
+    on("node.role == worker").says(&["the anonymous volume at /var/lib/db does not move"]);
+    host.orch(&["node", "update", "--availability", "active", "host3"]).ok();
+    host.orch(&["node", "promote", "host2"]).ok().says(&named);
+}
+
+#[test]
+fn change_to_global_mode_that_cannot_keep_a_container_names_the_way_out() {
+    let hosts = with_database(1);
+    let host = hosts.host(1);
+    host.exec("db", "echo precious >/data/file");
+    label(&hosts, "host1", "yes");
+    host.stack(&DATABASE.replace("deploy: {", "deploy: {mode: global, "));
+    host.orch(&["up", "-d"]).fails().says(&["a change to `mode: global`", "orch rm -s"]);
+    host.orch(&["rm", "-sf", "db"]).ok();
+    host.orch(&["up", "-d", "--wait"]).ok().says(&["only on host2 does volume v_d have its data"]);
+    assert_eq!(host.orch(&["exec", "-T", "--index", "2", "db", "cat", "/data/file"]).ok().text().trim(), "precious");
+}

@@ -152,3 +152,46 @@ fn renewed_anonymous_volume_is_the_one_that_later_containers_keep() {
         assert_eq!(host.exec("a", "cat /anonymous/file"), "new");
     }
 }
+
+#[test]
+fn volume_of_dockers_api_is_an_external_one_that_outlives_the_stack() {
+    let host = Host::with_busybox();
+    let docker = |arguments: &[&str]| host.invoke(arguments).called("docker").run().ok();
+    docker(&["volume", "create", "a"]);
+    docker(&["run", "--rm", "-v", "a:/v", "-v", "b:/w", "busybox", "sh", "-c", "echo one >/v/f; echo two >/w/f"]);
+    host.stack(&file(&["a", "b"], "a: {external: true}, b: {external: true}"));
+    for _ in 0..2 {
+        host.up();
+        assert_eq!([host.exec("a", "cat /named/f").trim(), host.exec("b", "cat /named/f").trim()], ["one", "two"]);
+        host.orch(&["down", "-v", "-t", "0"]).ok();
+    }
+    docker(&["volume", "rm", "a", "b"]);
+    host.orch(&["up", "-d"]).fails().says(&["external volume"]);
+}
+
+#[test]
+fn prunes_keep_what_a_service_without_containers_needs() {
+    let host = Host::with_busybox();
+    host.stack(&format!("name: p\n{}", file(&["a"], "a: {}")));
+    host.up();
+    host.exec("a", "echo kept >/named/f");
+    host.orch(&["scale", "a=0"]).ok();
+    eventually(
+        WAIT_TIMEOUT,
+        "the container is gone",
+        || if host.ps().is_empty() { Ok(()) } else { Err(String::new()) },
+    );
+    host.orch(&["network", "prune", "-f"]).ok();
+    host.orch(&["system", "prune", "-af", "--volumes"]).ok();
+    host.invoke(&["system", "prune", "-af", "--volumes"]).called("docker").run().ok();
+    host.orch(&["network", "ls"]).ok().prints(&["p_default"]);
+    host.orch(&["scale", "a=1"]).ok();
+    assert_eq!(host.exec("a", "cat /named/f").trim(), "kept");
+}
+
+#[test]
+fn backup_does_not_replace_its_own_key() {
+    let host = Host::new();
+    host.orch(&["cluster", "backup", "-o", "k", "--new-key", "./k"]).code(2).says(&["its own key"]);
+    assert!(!host.folder().join("k").exists());
+}

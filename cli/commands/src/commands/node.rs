@@ -52,10 +52,9 @@ pub(super) async fn run(settings: &Settings, command: NodeCommand) -> Result<Exi
         }
         NodeCommand::Update(args) => {
             let node = args.node.clone();
-            if matches!(args.availability, Some(crate::args::AvailabilityArg::Drain)) {
-                drain::warn(&client, &node).await;
-            }
-            let made = post(&client, &node, &request(args)?).await?;
+            let request = request(args)?;
+            warn_of_anonymous_volumes(&client, &node, &request).await;
+            let made = post(&client, &node, &request).await?;
             printer::line(&made.hostname);
         }
         NodeCommand::Drain { detach, wait_timeout, nodes } => {
@@ -181,9 +180,16 @@ async fn post(client: &Client, name: &str, request: &NodeUpdate) -> Result<NodeV
     Ok(client.call(&routes::UPDATE_NODE, [name], request).await?)
 }
 
+/// Names the anonymous volumes that a change of a node leaves behind. The change itself reports errors.
+async fn warn_of_anonymous_volumes(client: &Client, name: &str, request: &NodeUpdate) {
+    let moves = client.call(&routes::PLAN_NODE_UPDATE, [name], request).await.unwrap_or_default();
+    super::volume::anonymous::warn_of_moves(client, &moves).await;
+}
+
 async fn set_role(settings: &Settings, client: &Client, nodes: &[String], role: &str) -> Result<Exit> {
     let request = NodeUpdate { role: Some(role.to_owned()), ..NodeUpdate::default() };
     each::each(settings, nodes, async |name| {
+        warn_of_anonymous_volumes(client, name, &request).await;
         let begun = tokio::time::Instant::now();
         let made = loop {
             match client.call(&routes::UPDATE_NODE, [name], &request).await {

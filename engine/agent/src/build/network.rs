@@ -59,7 +59,7 @@ impl Networks {
         let assignment = self.runtime.block_on(self.assigned(network)).map_err(failed)?;
         let config = lower_network(&assignment).map_err(failed)?;
         self.shared.netd.ensure_network(&config).map_err(|error| failed(chain(&error)))?;
-        self.shared.lock().observed.networks.insert(assignment.name.clone());
+        self.shared.lock().observed.add_network(&config);
         let endpoint = EndpointConfig {
             network: NetworkId(network.to_owned()),
             ipv4: address.ipv4,

@@ -44,14 +44,15 @@ pub(super) fn create_network(shared: &Arc<Shared>, name: &NetworkName) -> bool {
     let created = match network {
         Some(network) => lower_network(&network)
             .and_then(|config| check_subnet_is_free(shared, &config).map(|()| config))
-            .and_then(|config| shared.netd.ensure_network(&config).map_err(|e| chain(&e))),
-        None => Ok(()),
+            .and_then(|config| shared.netd.ensure_network(&config).map(|()| Some(config)).map_err(|e| chain(&e))),
+        None => Ok(None),
     };
     let mut state = shared.lock();
     match created {
-        Ok(()) => {
+        Ok(config) => {
             state.observed.busy_networks.remove(name);
             state.observed.networks.insert(name.clone());
+            config.iter().for_each(|config| state.observed.add_network(config));
             state.resource_exists(&Resource::Network(name.clone()));
             return true;
         }
@@ -105,7 +106,11 @@ pub(super) fn remove_network(shared: &Arc<Shared>, name: &NetworkName) -> bool {
     match removed {
         Ok(()) => {
             state.observed.networks.remove(name);
-            state.networks_removed.push(name.clone());
+            state.observed.subnets.remove(name);
+            // Otherwise it is created again, with other addresses.
+            if !state.assignment.networks.iter().any(|network| network.name == *name) {
+                state.networks_removed.push(name.clone());
+            }
             true
         }
         Err(e) => {

@@ -95,6 +95,7 @@ impl Host {
                 started_at: Some(now),
                 finished_at: Some(now),
                 image_id: String::new(),
+                anonymous_volumes: Vec::new(),
             };
             seen.container = Some(made);
         };

@@ -61,6 +61,8 @@ routes! {
     UPDATE_NODE: POST "/v1/nodes/{id}", Json<NodeUpdate> => NodeView, Admin, Closed, ControlPlane;
     /// Removes a node from the cluster.
     REMOVE_NODE: DELETE "/v1/nodes/{id}", Query<ForceQuery> => IndexResponse, Admin, Closed, ControlPlane;
+    /// The tasks that such a change would move to other nodes.
+    PLAN_NODE_UPDATE: POST "/v1/nodes/{id}/plan", Json<NodeUpdate> => Vec<TaskMoveView>, Read, Closed, ControlPlane;
     /// What a drain of the node would do to its tasks.
     DRAIN_PLAN: GET "/v1/nodes/{id}/drain", () => Vec<DrainedTaskView>, Read, Closed, ControlPlane;
 }

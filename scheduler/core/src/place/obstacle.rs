@@ -36,6 +36,8 @@ pub enum Obstacle {
     Volume(String),
     /// The volume is being moved to another node.
     Moving(String),
+    /// After a restore, not all nodes have reported whether they have the volume.
+    Unreported(String),
     /// The task is bound to another node.
     OtherNode,
 }
@@ -64,7 +66,7 @@ impl Obstacle {
             Self::Platform(_) | Self::Image(_) => "platform",
             Self::Port(_) => "port",
             Self::MaxReplicas(_) => "max_replicas_per_node",
-            Self::Volume(_) | Self::Moving(_) => "volume",
+            Self::Volume(_) | Self::Moving(_) | Self::Unreported(_) => "volume",
             Self::OtherNode => "other_node",
         }
     }
@@ -89,6 +91,7 @@ impl Obstacle {
             Self::MaxReplicas(most) => format!("{has} the maximum of {most} replicas (max_replicas_per_node)"),
             Self::Volume(volume) => format!("{does} not have volume {volume}"),
             Self::Moving(volume) => format!("{does} not take it while volume {volume} is being moved"),
+            Self::Unreported(volume) => format!("{does} not take it until all nodes have looked for volume {volume}"),
             Self::OtherNode => format!("{is} not the node of this global task"),
         }
     }

@@ -10,7 +10,7 @@ use super::desired::{DesiredService, RecreateReason};
 use super::draft::Draft;
 use super::order::order_task;
 use super::task::{self, Blueprint};
-use crate::error::Refusal;
+use crate::error::{Refusal, SpecFault};
 use crate::job;
 use crate::place;
 use crate::state::{Availability, Task};
@@ -59,7 +59,15 @@ pub(super) fn add_missing(draft: &mut Draft<'_>, desired: &DesiredService<'_>) -
         .filter_map(|id| Some((id.clone(), draft.state.nodes.get(id)?.number)))
         .collect();
     let cause = desired.create_cause(draft);
+    let taken: BTreeSet<u32> =
+        draft.replicas_of(desired.service).iter().filter_map(|id| Some(draft.task(id)?.slot)).collect();
     for (node, number) in lacking {
+        // A global task has its node's number as its slot; one of the former replicas has that slot on another node.
+        if taken.contains(&u32::from(number)) {
+            let (of, what) = (format!("service {}", desired.service), "a change to `mode: global`".to_owned());
+            let hint = "remove its containers first: `orch rm -s SERVICE`";
+            return Err(SpecFault::Unsupported { of, what, hint }.into());
+        }
         let plain = desired.blueprint(draft, u32::from(number), None);
         let id = task::add(draft, Blueprint { bound: Some(node), ..plain })?;
         let operation = draft.task_operation(Verb::Create, &id, cause.as_str());

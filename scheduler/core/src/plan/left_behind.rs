@@ -1,14 +1,19 @@
 //! Warns when a change gives a service's containers other volumes than those with its data.
 
+use std::collections::BTreeSet;
+
 use orch_spec::model::{MountSource, ServiceSpec};
 
 use super::draft::Draft;
 use crate::state::Revision;
 
-/// The paths of its anonymous volumes. Those that only the image declares are not known here.
-fn anonymous(spec: &ServiceSpec) -> Option<String> {
+/// The paths of a service's anonymous volumes: those of its file, and those that its containers have from the image.
+fn anonymous(draft: &Draft<'_>, name: &str, spec: &ServiceSpec) -> Option<String> {
     let mounts = spec.volumes.iter().filter(|mount| matches!(mount.source, MountSource::Volume { name: None, .. }));
-    Some(mounts.map(|mount| mount.target.as_str()).collect::<Vec<_>>().join(", ")).filter(|paths| !paths.is_empty())
+    let tasks = draft.state.service_tasks(&draft.stack.name, name).filter(|task| task.is_replica());
+    let paths = mounts.map(|mount| &mount.target).chain(tasks.flat_map(|task| &task.status.anonymous_volumes));
+    let paths: BTreeSet<&str> = paths.map(|path| path.trim_end_matches('/')).collect();
+    (!paths.is_empty()).then(|| Vec::from_iter(paths).join(", "))
 }
 
 /// For a new specification, which may place the service's tasks on other nodes.
@@ -18,8 +23,11 @@ pub(super) fn by_placement(draft: &mut Draft<'_>, name: &str, new: &Revision) {
         return;
     }
     let old = draft.stack.services.get(name).map(|service| draft.revision(service.revision).spec.clone());
-    let moved = old.as_ref().filter(|old| old.deploy.placement != new.spec.deploy.placement);
-    if let Some(paths) = moved.and_then(|old| anonymous(old)) {
+    let moved = old.as_ref().filter(|old| {
+        old.deploy.placement != new.spec.deploy.placement
+            || old.deploy.mode.is_global() != new.spec.deploy.mode.is_global()
+    });
+    if let Some(paths) = moved.and_then(|old| anonymous(draft, name, old)) {
         draft.warn(format!("service {name}: the anonymous volume at {paths} does not move to another node"));
     }
     if new.spec.deploy.mode.is_global() && old.is_none_or(|old| !old.deploy.mode.is_global()) {
@@ -33,7 +41,7 @@ pub(super) fn by_placement(draft: &mut Draft<'_>, name: &str, new: &Revision) {
 
 /// For an update that starts each new container beside the old one, which still uses its volumes.
 pub(super) fn by_start_first(draft: &mut Draft<'_>, name: &str, spec: &ServiceSpec) {
-    if let Some(paths) = anonymous(spec) {
+    if let Some(paths) = anonymous(draft, name, spec) {
         draft.warn(format!(
             "service {name}: with `start-first`, new containers get an empty anonymous volume at {paths}"
         ));

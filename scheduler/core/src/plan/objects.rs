@@ -229,6 +229,12 @@ pub(crate) fn ensure_volumes(draft: &mut Draft<'_>, stack: &StackSpec, revision:
         }
         let Some(spec) = stack.volumes.get(key) else { continue };
         match draft.volume(name) {
+            // Docker's API creates volumes on the node alone, and a restored state may be older than the volume.
+            None if spec.external && draft.state.stamps(name).next().is_some() => {
+                let (driver, created_at) = ("local".to_owned(), draft.moment.now_ms);
+                let volume = Volume { name: name.clone(), key: name.clone(), driver, created_at, ..Volume::default() };
+                draft.records.volumes.insert(name.clone(), volume);
+            }
             None if spec.external => {
                 let (name, key, stack) = (name.clone(), key.clone(), stack.name.clone());
                 return Err(Missing::External { kind: "volume", name, key, stack }.into());

@@ -73,6 +73,9 @@ pub struct Node {
     /// Its copies of named volumes; `None` = it has not reported them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub volumes: Option<BTreeMap<String, LocalCopy>>,
+    /// A restore or a recovery has dropped its report of volumes, and it has not sent another.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub owes_volumes: bool,
     /// Tasks placed on it.
     pub tasks: BTreeSet<TaskId>,
     /// Resources reserved by its tasks.

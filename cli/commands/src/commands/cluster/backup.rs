@@ -1,16 +1,13 @@
 //! `cluster backup` and `cluster restore`. Encryption happens here, so that no agent gets a passphrase.
 
-use std::collections::BTreeSet;
 use std::io::{IsTerminal, Read, Write};
 use std::path::Path;
-use std::time::Duration;
 
 use anyhow::{Context, Result};
 use bytes::Bytes;
 use orch_api::backup::{BackupSchedule, BackupsView, RestoreQuery, Restored};
 use orch_api::client::Client;
 use orch_api::cluster::ClusterView;
-use orch_api::control::NodeState;
 use orch_api::routes;
 use orch_backup::Backup;
 use orch_backup::age::{self, Lock, PrivateKey, PublicKey, Unlock};
@@ -22,11 +19,6 @@ use crate::connect::connect;
 use crate::exit::{Exit, Failure};
 use crate::settings::Settings;
 use crate::{output_file, printer, terminal};
-
-/// How long a restore waits for the nodes that were ready before it. After a change of the authority they do not return.
-const RETURN_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often it asks for them.
-const RETURN_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Longest passphrase, bytes; longer input is another file.
 const MAX_PASSPHRASE_BYTES: u64 = 4 << 10;
@@ -218,9 +210,6 @@ pub(super) async fn restore(settings: &Settings, args: &ClusterRestore) -> Resul
         force: args.force,
         volumes: volumes.join(","),
     };
-    let connected =
-        ready_nodes(&client).await.into_iter().filter(|id| backup.state.nodes.keys().any(|node| node.0 == *id));
-    let connected: BTreeSet<String> = connected.collect();
     let content = Bytes::from(content);
     let parts = (0..content.len()).step_by(UPLOAD_PART_BYTES);
     let parts: Vec<_> =
@@ -233,20 +222,8 @@ pub(super) async fn restore(settings: &Settings, args: &ClusterRestore) -> Resul
         let message = format!("cluster {} is restored, but its agent has not restarted yet", restored.cluster);
         return Err(Failure::new(Exit::Failed, message).hint("check the agent's log").into());
     }
-    // They report their volumes when they return. Until then, `up` would not know of data that is newer than the backup.
-    let begun = tokio::time::Instant::now();
-    while begun.elapsed() < RETURN_TIMEOUT && !connected.is_subset(&ready_nodes(&client).await) {
-        tokio::time::sleep(RETURN_POLL_INTERVAL).await;
-    }
     report(&restored);
     Ok(())
-}
-
-/// The ids of the nodes that are ready; none if that cannot be read.
-async fn ready_nodes(client: &Client) -> BTreeSet<String> {
-    let nodes = tokio::time::timeout(RETURN_POLL_INTERVAL * 10, client.call(&routes::NODES, [], &())).await;
-    let nodes = nodes.ok().and_then(Result::ok).unwrap_or_default().into_iter();
-    nodes.filter(|node| node.state == NodeState::Ready).map(|node| node.id).collect()
 }
 
 fn decrypt(args: &ClusterRestore) -> Result<(Vec<u8>, Backup)> {

@@ -1,6 +1,5 @@
 //! `cluster rebalance`: moves tasks from full to empty nodes, one after the other.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::Result;
@@ -33,13 +32,7 @@ pub(crate) async fn run(settings: &Settings, most: Option<usize>) -> Result<Exit
     let client = connect(settings)?;
     let planned = plan(&client).await?;
     let most = most.unwrap_or(planned.len());
-    let mut moving: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
-    for next in planned.iter().take(most) {
-        moving.entry(&next.from).or_default().insert(next.container_name.clone());
-    }
-    for (node, containers) in &moving {
-        crate::commands::volume::anonymous::warn(&client, node, containers).await;
-    }
+    crate::commands::volume::anonymous::warn_of_moves(&client, &planned[..most.min(planned.len())]).await;
     if settings.dry_run {
         planned.iter().take(most).for_each(|next| printer::line(&text(next)));
         return Ok(Exit::Done);

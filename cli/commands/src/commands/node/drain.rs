@@ -42,11 +42,6 @@ async fn warn_of_anonymous_volumes(client: &Client, node: &str, tasks: &[Drained
     crate::commands::volume::anonymous::warn(client, node, &moving.collect()).await;
 }
 
-/// Names the anonymous volumes that a drain of this node leaves behind. The drain itself reports errors.
-pub(super) async fn warn(client: &Client, node: &str) {
-    warn_of_anonymous_volumes(client, node, &plan(client, node).await.unwrap_or_default()).await;
-}
-
 /// `node drain`.
 pub(super) async fn run(
     settings: &Settings,

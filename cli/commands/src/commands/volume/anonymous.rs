@@ -1,15 +1,27 @@
 //! Names the anonymous volumes that stay behind when containers move to another node.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use orch_api::client::Client;
+use orch_api::placement::TaskMoveView;
 use orch_api::routes;
 
 use crate::printer;
 
 /// A node that takes longer is about to be seen as down.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Warns of the anonymous volumes that these moves leave behind.
+pub(crate) async fn warn_of_moves(client: &Client, moves: &[TaskMoveView]) {
+    let mut moving: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
+    for next in moves {
+        moving.entry(&next.from).or_default().insert(next.container_name.clone());
+    }
+    for (node, containers) in &moving {
+        warn(client, node, containers).await;
+    }
+}
 
 /// Warns of the anonymous volumes of these containers. Only their node knows those that an image declares.
 pub(crate) async fn warn(client: &Client, node: &str, containers: &BTreeSet<String>) {
