@@ -318,6 +318,13 @@ pub struct Endpoint {
     pub ipv6: Option<Ipv6Addr>,
 }
 
+impl Endpoint {
+    /// Its addresses.
+    pub(crate) fn addresses(&self) -> impl Iterator<Item = IpAddr> + use<> {
+        self.ipv4.map(IpAddr::V4).into_iter().chain(self.ipv6.map(IpAddr::V6))
+    }
+}
+
 /// The desired state of this host, for [`crate::Netd::sync`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DesiredNetworking {

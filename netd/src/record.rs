@@ -64,7 +64,7 @@ pub(crate) struct SandboxRecord {
 impl SandboxRecord {
     /// Its addresses.
     pub(crate) fn addresses(&self) -> impl Iterator<Item = IpAddr> {
-        self.endpoints.iter().flat_map(|e| e.ipv4.map(IpAddr::V4).into_iter().chain(e.ipv6.map(IpAddr::V6)))
+        self.endpoints.iter().flat_map(Endpoint::addresses)
     }
 }
 

@@ -108,7 +108,7 @@ impl Sandboxes {
     fn set_address_owner(&self, id: &SandboxId, endpoints: &[Endpoint], owned: bool) {
         let mut state = self.state();
         for endpoint in endpoints {
-            for address in endpoint.ipv4.map(IpAddr::V4).into_iter().chain(endpoint.ipv6.map(IpAddr::V6)) {
+            for address in endpoint.addresses() {
                 let key = (endpoint.network.clone(), address);
                 if owned {
                     state.addresses.insert(key, id.clone());

@@ -261,7 +261,7 @@ impl Sandboxes {
                 }
                 let id = record.config.id.clone();
                 for endpoint in &record.endpoints {
-                    for address in endpoint.ipv4.map(IpAddr::V4).into_iter().chain(endpoint.ipv6.map(IpAddr::V6)) {
+                    for address in endpoint.addresses() {
                         state.addresses.insert((endpoint.network.clone(), address), id.clone());
                     }
                 }

@@ -5,8 +5,6 @@
 //!
 //! In a cluster the address may continue on another node, and callers use virtual addresses: see `sandbox_flows`.
 
-use std::net::IpAddr;
-
 use crate::config::Endpoint;
 use crate::lock::lock;
 use crate::network::bridge_mac;
@@ -34,10 +32,6 @@ impl Vacated {
     }
 }
 
-fn addresses(endpoint: &Endpoint) -> impl Iterator<Item = IpAddr> + use<> {
-    endpoint.ipv4.map(IpAddr::V4).into_iter().chain(endpoint.ipv6.map(IpAddr::V6))
-}
-
 impl Sandboxes {
     /// Refuses the addresses of endpoints whose links are down. They still own their addresses, so no new sandbox can have them.
     pub(crate) fn vacate<'e>(&self, endpoints: impl Iterator<Item = &'e Endpoint>) {
@@ -55,7 +49,7 @@ impl Sandboxes {
                     empty.push(&endpoint.network);
                 } else if let Some(config) = config.filter(|config| config.lan.is_none()) {
                     let refusal = |address| Refusal { network: config.id.clone(), address, bridge: bridge_mac(config) };
-                    new.extend(addresses(endpoint).map(refusal));
+                    new.extend(endpoint.addresses().map(refusal));
                 }
             }
         }
@@ -70,7 +64,8 @@ impl Sandboxes {
     /// Ends the refusals of the addresses of new endpoints.
     pub(crate) fn occupy(&self, endpoints: &[Endpoint]) {
         let mut vacated = lock(&self.vacated);
-        let ended = vacated.take(|refusal| endpoints.iter().flat_map(addresses).any(|new| new == refusal.address));
+        let ended =
+            vacated.take(|refusal| endpoints.iter().flat_map(Endpoint::addresses).any(|new| new == refusal.address));
         self.write_refusals(&mut vacated, &ended, &[]);
     }
 
