@@ -18,7 +18,7 @@ pub(crate) fn print(problems: &[&Problem], files: &Files, color: bool) {
     let renderer = if color { Renderer::styled() } else { Renderer::plain() };
     let (errors, warnings): (Vec<&Problem>, Vec<&Problem>) = problems.iter().copied().partition(|p| p.is_error());
     for problem in errors.iter().chain(&warnings).take(PROBLEMS_SHOWN_MAX) {
-        printer::message(&render(problem, files, &renderer));
+        printer::formatted_message(&render(problem, files, &renderer));
         printer::message("");
     }
     let left = (errors.len() + warnings.len()).saturating_sub(PROBLEMS_SHOWN_MAX);

@@ -17,8 +17,13 @@ pub(crate) fn out(text: &str) {
     write_or_exit(&mut std::io::stdout().lock(), text.as_bytes());
 }
 
-/// One line to stdout.
+/// One line for people to stdout, made [`inert`].
 pub(crate) fn line(text: &str) {
+    data_line(&inert_lines(text));
+}
+
+/// One line to stdout as it is: JSON, the result of a template, or what a process has written.
+pub(crate) fn data_line(text: &str) {
     let mut stdout = std::io::stdout().lock();
     write_or_exit(&mut stdout, text.as_bytes());
     write_or_exit(&mut stdout, b"\n");
@@ -44,10 +49,15 @@ pub(crate) fn print_messages_to_stdout() {
     MESSAGES_TO_STDOUT.store(true, Ordering::Relaxed);
 }
 
-/// Prints a message to stderr.
+/// Prints a message to stderr, made [`inert`].
 pub(crate) fn message(text: &str) {
+    formatted_message(&inert_lines(text));
+}
+
+/// Prints a message to stderr as it is: JSON, or one with colours whose foreign parts are inert already.
+pub(crate) fn formatted_message(text: &str) {
     if MESSAGES_TO_STDOUT.load(Ordering::Relaxed) {
-        return line(text);
+        return data_line(text);
     }
     let mut stderr = std::io::stderr().lock();
     // If stderr is closed, the message is lost.
@@ -69,7 +79,7 @@ fn write_or_exit(to: &mut impl Write, content: &[u8]) {
 /// # Errors
 /// When it cannot be serialised.
 pub(crate) fn json(value: &impl Serialize) -> Result<()> {
-    line(&serde_json::to_string(value)?);
+    data_line(&serde_json::to_string(value)?);
     Ok(())
 }
 
@@ -78,7 +88,7 @@ pub(crate) fn json(value: &impl Serialize) -> Result<()> {
 /// # Errors
 /// When it cannot be serialised.
 pub(crate) fn json_pretty(value: &impl Serialize) -> Result<()> {
-    line(&serde_json::to_string_pretty(value)?);
+    data_line(&serde_json::to_string_pretty(value)?);
     Ok(())
 }
 
@@ -144,7 +154,7 @@ pub(crate) fn details(format: Option<&str>, objects: &[impl Serialize]) -> Resul
         Some(text) => {
             let template = template(text)?;
             objects.iter().try_for_each(|object| {
-                line(&fill(&template, object, Form::Go)?);
+                data_line(&fill(&template, object, Form::Go)?);
                 Ok(())
             })
         }
@@ -190,7 +200,7 @@ pub(crate) fn listing<T: Serialize>(
         Format::Template(text) => {
             let template = template(text)?;
             rows.iter().try_for_each(|row| {
-                line(&fill(&template, row, Form::Json)?);
+                data_line(&fill(&template, row, Form::Json)?);
                 Ok(())
             })
         }
@@ -280,14 +290,21 @@ pub(crate) fn table(titles: &[&str], rows: &[Vec<String>]) -> String {
 
 /// A whole line, made [`inert`]. One that a CI system would take for its command gets a prefix.
 pub(crate) fn inert_line(line: &str) -> String {
-    let is_command = ["::", "##"].iter().any(|start| line.trim_start().starts_with(start));
-    format!("{}{}", if is_command { "| " } else { "" }, inert(line))
+    format!("{}{}", if is_ci_command(line) { "| " } else { "" }, inert(line))
+}
+
+fn is_ci_command(line: &str) -> bool {
+    ["::", "##"].iter().any(|start| line.trim_start().starts_with(start))
 }
 
 /// The rest of a line and further lines, made [`inert`].
 fn inert_lines(text: &str) -> String {
-    let line = |(number, line)| if number == 0 { inert(line) } else { inert_line(line) };
-    text.lines().enumerate().map(line).collect::<Vec<_>>().join("\n")
+    let line = |(number, line): (usize, &str)| {
+        let line = line.strip_suffix('\r').unwrap_or(line);
+        let prefix = if number > 0 && is_ci_command(line) { "| " } else { "" };
+        format!("{prefix}{}", line.split('\t').map(inert).collect::<Vec<_>>().join("\t"))
+    };
+    text.split('\n').enumerate().map(line).collect::<Vec<_>>().join("\n")
 }
 
 /// Prints an error to stderr and returns the exit code.
@@ -314,11 +331,11 @@ pub(crate) fn failure(error: &anyhow::Error, color: bool) -> Exit {
         chain(error.as_ref())
     };
     if !text.is_empty() {
-        message(&format!("{head}: {}", inert_lines(&text)));
+        formatted_message(&format!("{head}: {}", inert_lines(text.trim_end())));
     }
-    details.iter().for_each(|detail| message(&format!("  {}", inert_lines(detail))));
+    details.iter().for_each(|detail| message(&format!("  {detail}")));
     if !hint.is_empty() {
-        message(&format!("\n{}: {hint}", paint("36", "hint")));
+        formatted_message(&format!("\n{}: {}", paint("36", "hint"), inert_lines(&hint)));
     }
     exit
 }

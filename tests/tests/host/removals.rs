@@ -195,3 +195,41 @@ fn backup_does_not_replace_its_own_key() {
     host.orch(&["cluster", "backup", "-o", "k", "--new-key", "./k"]).code(2).says(&["its own key"]);
     assert!(!host.folder().join("k").exists());
 }
+
+#[test]
+fn names_of_files_and_processes_stay_text_in_both_clients() {
+    let host = Host::with_busybox();
+    let name = "x\x1b[2J\n::error::y";
+    let script = format!("mkdir /m; mkfifo '/m/{name}'; sleep 1000; true");
+    host.orch(&[
+        "container",
+        "run",
+        "-d",
+        "--name",
+        "c",
+        "--label",
+        &format!("l={name}"),
+        "busybox",
+        "sh",
+        "-c",
+        &script,
+    ])
+    .ok();
+    eventually(WAIT_TIMEOUT, "the file exists", || {
+        let listed = host.orch(&["container", "diff", "c"]).ok().stdout;
+        if listed.contains("[2J") { Ok(()) } else { Err(listed) }
+    });
+    let docker = |arguments: &[&str]| host.invoke(arguments).called("docker").run();
+    for output in [
+        host.orch(&["container", "diff", "c"]),
+        host.orch(&["container", "cp", "c:/m", "m"]),
+        docker(&["top", "c"]),
+        docker(&["ps", "--no-trunc"]),
+        docker(&["events", "--since", "1h", "--until", "0s"]),
+    ] {
+        let output = output.ok();
+        let text = format!("{}{}", output.stdout, output.stderr);
+        assert!(text.contains("[2J") && !text.contains('\x1b') && !text.contains("\n::"), "{text:?}");
+    }
+    assert_eq!(docker(&["inspect", "-f", "{{.Config.Labels.l}}", "c"]).ok().stdout, format!("{name}\n"));
+}

@@ -172,7 +172,7 @@ impl BuildProgress {
     pub(crate) fn show(&mut self, name: &str, event: &BuildEvent) {
         let Some(build) = self.builds.get_mut(name) else { return };
         if self.mode == Progress::Json {
-            printer::message(&serde_json::json!({"id": name, "event": event}).to_string());
+            printer::formatted_message(&serde_json::json!({"id": name, "event": event}).to_string());
         }
         if let BuildEvent::Output { index, text } = event {
             build.keep_output(*index, text);
@@ -220,7 +220,7 @@ impl BuildProgress {
         let exit = error.exit_code.map_or(Exit::Failed, Exit::Code);
         if let Some(build) = self.builds.get(name).filter(|_| !problems.is_empty()) {
             for problem in problems {
-                printer::message(&build.dockerfile.render(Severity::Error, problem, self.color));
+                printer::formatted_message(&build.dockerfile.render(Severity::Error, problem, self.color));
             }
         } else {
             printer::message(&format!("error: {name}: {}", error.message));

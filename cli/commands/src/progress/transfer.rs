@@ -175,12 +175,11 @@ impl TransferProgress {
             Progress::Quiet => {}
             Progress::Tty => self.progress.show(&line.drawn),
             Progress::Plain => line.plain.iter().for_each(|step| self.progress.show(step)),
-            Progress::Json => printer::message(&json(&line.drawn, event).to_string()),
+            Progress::Json => printer::formatted_message(&json(&line.drawn, event).to_string()),
         }
-        event
-            .warnings
-            .iter()
-            .for_each(|warning| self.progress.message(&format!("warning: {}: {warning}", event.image)));
+        event.warnings.iter().for_each(|warning| {
+            self.progress.message(&printer::inert(&format!("warning: {}: {warning}", event.image)))
+        });
     }
 
     /// Leaves the progress on the screen and stops redrawing it.

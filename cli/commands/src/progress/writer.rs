@@ -99,7 +99,7 @@ impl ProgressWriter {
         match self.mode {
             Progress::Quiet => {}
             Progress::Plain => printer::message(&shown.text()),
-            Progress::Json => printer::message(&shown.json().to_string()),
+            Progress::Json => printer::formatted_message(&shown.json().to_string()),
             Progress::Tty => self.draw(&shown),
         }
     }
@@ -126,7 +126,7 @@ impl ProgressWriter {
 
     /// Prints a message above the progress.
     pub(crate) fn message(&self, text: &str) {
-        self.screen.suspend(|| printer::message(text));
+        self.screen.suspend(|| printer::formatted_message(text));
     }
 
     /// Leaves the progress on the screen and stops redrawing it.

@@ -45,7 +45,7 @@ impl Listing {
             "table" if options.quiet => (self.quiet, false),
             "table" => (self.table, true),
             "json" | "{{json .}}" => {
-                self.rows.iter().for_each(|row| printer::line(&row.fields.to_string()));
+                self.rows.iter().for_each(|row| printer::data_line(&row.fields.to_string()));
                 return Ok(Exit::Done);
             }
             _ => format.strip_prefix("table ").map_or((format, false), |columns| (columns, true)),
@@ -68,7 +68,7 @@ impl Listing {
         if has_headings {
             printer::out(&aligned(&lines, MIN_COLUMN_WIDTH));
         } else {
-            lines.iter().for_each(|line| printer::line(line));
+            lines.iter().for_each(|line| printer::data_line(line));
         }
         Ok(Exit::Done)
     }
@@ -81,7 +81,7 @@ pub(super) fn template(text: &str) -> Result<Template, Failure> {
 
 /// Lines of cells that tabs separate.
 pub(super) fn aligned(lines: &[String], min_width: usize) -> String {
-    let rows: Vec<Vec<&str>> = lines.iter().map(|line| line.split('\t').collect()).collect();
+    let rows: Vec<Vec<String>> = lines.iter().map(|line| line.split('\t').map(printer::inert).collect()).collect();
     let mut widths: Vec<usize> = Vec::new();
     for row in &rows {
         for (place, cell) in row[..row.len() - 1].iter().enumerate() {

@@ -38,7 +38,7 @@ pub(super) async fn inspect(
     for name in names {
         match object(engine, kind, size, name).await {
             Ok(object) => match &parsed {
-                Some(template) => printer::line(&fill(template, &object)?),
+                Some(template) => printer::data_line(&fill(template, &object)?),
                 None => found.push(object),
             },
             Err(error) if kind.is_none() && is_missing(&error) => {
@@ -55,7 +55,7 @@ pub(super) async fn inspect(
             let mut text = Vec::new();
             let indented = serde_json::ser::PrettyFormatter::with_indent(b"    ");
             found.serialize(&mut serde_json::Serializer::with_formatter(&mut text, indented))?;
-            printer::line(&String::from_utf8_lossy(&text));
+            printer::data_line(&String::from_utf8_lossy(&text));
         }
     }
     Ok(exit)
@@ -83,7 +83,7 @@ fn formatted(format: Option<&str>, value: &Value) -> Result<bool> {
     match format {
         None => return Ok(false),
         Some("json") => printer::json(value)?,
-        Some(format) => printer::line(&fill(&template(format)?, value)?),
+        Some(format) => printer::data_line(&fill(&template(format)?, value)?),
     }
     Ok(true)
 }
@@ -218,10 +218,10 @@ pub(super) async fn events(
         while let Some(end) = buffer.iter().position(|byte| *byte == b'\n') {
             let line: Vec<u8> = buffer.drain(..=end).collect();
             let event: Value = serde_json::from_slice(&line)?;
-            printer::line(&match (&parsed, format) {
+            printer::data_line(&match (&parsed, format) {
                 (Some(template), _) => fill(template, &event)?,
                 (None, Some(_)) => event.to_string(),
-                (None, None) => event_line(&event),
+                (None, None) => printer::inert(&event_line(&event)),
             });
         }
     }

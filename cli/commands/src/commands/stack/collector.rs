@@ -189,7 +189,7 @@ impl Collector {
             text.push(' ');
         }
         text.push_str(log.strip_suffix('\n').unwrap_or(&log));
-        printer::line(&text);
+        printer::data_line(&text);
     }
 }
 
