@@ -156,6 +156,11 @@ impl State {
         images.cloned().collect()
     }
 
+    /// When it has last changed, by the leader's clock. [`State::time`] falls behind that with each restore.
+    pub fn changed_at(&self) -> u64 {
+        self.events.since(0).last().map_or(self.time, |event| event.time.max(self.time))
+    }
+
     /// The state of a new cluster.
     pub fn new(cluster: impl Into<String>) -> Self {
         Self { cluster: cluster.into(), ..Self::default() }

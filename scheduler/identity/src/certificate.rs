@@ -87,12 +87,12 @@ impl Certificate {
         })
     }
 
-    /// Whether it is valid at `now`, with tolerance for clock differences.
+    /// Whether it is valid at `now`, with tolerance for clock differences. A client's rights end at the time that was set.
     pub fn validity(&self, now: SystemTime) -> Validity {
         let skew = Duration::from_secs(CLOCK_SKEW);
         if now + skew < self.not_before {
             Validity::Early
-        } else if now > self.not_after + skew {
+        } else if now > self.not_after + if self.subject.role.is_node() { skew } else { Duration::ZERO } {
             Validity::Expired
         } else {
             Validity::Valid

@@ -364,6 +364,8 @@ mod tests {
         let answer = code(&node, Some(Access::Node), later);
         assert!(answer.contains("expired 3 h ago by this host's clock"), "{answer}");
         assert_eq!(code(&node, Some(Access::Node), made + Duration::from_secs(2 * 3600)), "ok", "an hour is tolerated");
+        let client = code(&caller(Role::Admin, made), Some(Access::Read), made + Duration::from_secs(3601));
+        assert!(client.contains("expired"), "{client}");
         let early = code(&node, Some(Access::Node), made - Duration::from_secs(4 * 3600));
         assert!(early.contains("begins in 3 h by this host's clock"), "{early}");
     }

@@ -62,7 +62,8 @@ pub async fn restore(
     let Backup { term, mut state } =
         decoded.map_err(|e| ErrorDetail::new(ErrorCode::Invalid, format!("the backup: {e}")))?;
     let volumes: BTreeSet<&str> = query.volumes.split(',').filter(|name| !name.is_empty()).collect();
-    let mut restored = Restored { cluster: state.cluster.clone(), changed_at: state.time, ..Restored::default() };
+    let mut restored =
+        Restored { cluster: state.cluster.clone(), changed_at: state.changed_at(), ..Restored::default() };
     state.skip_schedules(millis(clock::now()));
     let part = Staging::begin(&host.data_dir).map_err(|e| failed("prepare the restored files", &e))?;
     let node = if state.security.is_open() {

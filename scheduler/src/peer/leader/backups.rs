@@ -3,7 +3,6 @@
 //! The schedule is part of the state, which also says whose turn it is ([`State::backup_writer`]). Files are encrypted for a public key, whose
 //! private half the operator keeps: nothing on the hosts can read them.
 
-use std::collections::BTreeSet;
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -238,8 +237,13 @@ async fn make(control: &Control, node: &NodeId, schedule: &BackupSchedule) -> Re
     let key = check(schedule)?;
     control.read_index().await?;
     let (term, state) = control.snapshot();
-    let (folder, node) = (PathBuf::from(&schedule.folder), node.clone());
+    let (folder, node, schedule) = (PathBuf::from(&schedule.folder), node.clone(), recorded(schedule.clone()));
     let writing = tokio::task::spawn_blocking(move || {
+        // The first backup of a schedule is written before that is recorded; its restore must not end the backups.
+        let mut state = State::clone(&state);
+        if state.works_by_itself() {
+            state.backups.get_or_insert_default().schedule = schedule;
+        }
         let (at, prefix) = (clock::now_ms() / 1000, prefix(&state.cluster));
         let content = encrypt(&Backup::encode(term, &state), Lock::Key(key));
         drop(state);
@@ -297,16 +301,16 @@ async fn remove_surplus(control: &Control, cleaned: &mut Vec<MadeBackup>) {
     }
 }
 
-/// Removes the backups of a cluster that are not among the latest ones. Newer ones stay: another manager may just have written them.
+/// Removes the backups of a cluster that are older than the latest ones. Others stay: another manager may just have written them, or a
+/// restored state does not know them.
 fn remove_others(folder: &Path, prefix: &str, latest: &[MadeBackup]) -> Result<(), IoError> {
     let named = |doing, path: &Path| {
         let path = path.to_owned();
         move |source| IoError { doing, path, source }
     };
-    let kept: BTreeSet<&str> = latest.iter().map(|made| made.path.as_str()).collect();
-    let newest = latest.last().map_or(0, |made| made.at);
+    let oldest = latest.iter().map(|made| made.at).min().unwrap_or(0);
     let files = own_files(folder, prefix).map_err(named("read", folder))?;
-    for (_, path) in files.into_iter().filter(|(at, path)| *at < newest && !kept.contains(text(path).as_str())) {
+    for (_, path) in files.into_iter().filter(|(at, _)| *at < oldest) {
         let mut begin = [0; FORMAT.len()];
         let is_encrypted = std::fs::File::open(&path).and_then(|mut file| file.read_exact(&mut begin)).is_ok();
         if is_encrypted && begin == *FORMAT {
@@ -339,6 +343,9 @@ mod tests {
         remove_others(dir.path(), &own, &[made(times[1]), made(times[2])]).unwrap();
         let left: Vec<u64> = own_files(dir.path(), &own).unwrap().into_iter().map(|(time, _)| time).collect();
         assert_eq!(left, [times[3], times[2], times[1], 1_000_000_000]);
+        // After a restore, the one in between is the only way back.
+        remove_others(dir.path(), &own, &[made(times[1]), made(times[3])]).unwrap();
+        assert_eq!(own_files(dir.path(), &own).unwrap().len(), left.len());
         assert_eq!(own_files(dir.path(), &other).unwrap().len(), 4);
         assert!(dir.path().join("orch-0123456789ab-.age").exists() && dir.path().join(notes).exists());
     }

@@ -9,7 +9,7 @@ use crate::cells::timestamp;
 pub(super) fn effects(backup: &Backup, present: &ClusterView) -> Vec<String> {
     let state = &backup.state;
     let mut effects =
-        vec![format!("the state returns to {}; no copy of a volume is touched", timestamp(Some(state.time)))];
+        vec![format!("the state returns to {}; no copy of a volume is touched", timestamp(Some(state.changed_at())))];
     let hostname = |node: &str| {
         let known = present.versions.iter().find(|version| version.node == node);
         known.map_or(node.to_owned(), |version| version.hostname.clone())
@@ -37,6 +37,11 @@ pub(super) fn effects(backup: &Backup, present: &ClusterView) -> Vec<String> {
     }
     if state.security.is_open() {
         effects.push("clients and tokens that were revoked since are valid again; newer ones are not".to_owned());
+    }
+    if present.backups.is_some() && state.backups.is_none() {
+        effects.push(
+            "scheduled backups end: they began later; `orch cluster backup --every` starts them again".to_owned(),
+        );
     }
     let unfinished = state.volumes.values().filter(|volume| volume.moving.is_some() || volume.removing);
     effects.extend(unfinished.map(|volume| {
