@@ -5,6 +5,8 @@ use std::io::Write;
 use axum::body::{Body, Bytes};
 use futures_util::StreamExt;
 
+/// How long the rest of a body is read after its reader has failed. Otherwise the sender sees a broken pipe instead of the reason.
+const LINGER: std::time::Duration = std::time::Duration::from_secs(2);
 /// Queue between a connection and the thread that reads or writes its body.
 const MAX_QUEUED_CHUNKS: usize = 16;
 
@@ -54,9 +56,10 @@ pub(crate) fn body_reader(body: Body) -> impl std::io::Read + Send + 'static {
     tokio::spawn(async move {
         while let Some(chunk) = stream.next().await {
             if sender.send(chunk.map_err(std::io::Error::other)).await.is_err() {
-                return;
+                break;
             }
         }
+        let _ = tokio::time::timeout(LINGER, async { while let Some(Ok(_)) = stream.next().await {} }).await;
     });
     reader(receiver)
 }

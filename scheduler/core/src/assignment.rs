@@ -154,7 +154,7 @@ impl Assignments {
 fn part(state: &State, stack: &str) -> Part {
     let mut made = Part { names: names(state, stack), endpoints: endpoint::of_stack(state, stack), ..Part::default() };
     let awaited = restart::awaited(state, stack);
-    for task in state.stack_tasks(stack) {
+    for task in state.stack_tasks(stack).filter(|task| !task.cleared) {
         let (Some(node), Some(assigned)) = (&task.node, task.assigned) else { continue };
         let default_restart = restart::default_policy(state, task, &awaited);
         let assignment = TaskAssignment { default_restart, ..task_assignment(state, task, assigned) };

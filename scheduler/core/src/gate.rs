@@ -116,7 +116,7 @@ fn unchanged(task: &Task) -> Gate {
 
 fn evaluate_stop(state: &State, task: &Task, cache: &mut Cache) -> Gate {
     let mut gate = unchanged(task);
-    if task.assigned.is_none() {
+    if task.assigned.is_none() || task.cleared && task.desired == DesiredTask::Removed {
         gate.gone = task.desired == DesiredTask::Removed;
         return gate;
     }

@@ -366,9 +366,19 @@ pub(crate) fn place(state: &mut State, nonce: u64) -> Vec<Vec<TaskId>> {
 /// Why a task has no node. A single host needs no explanation: it has no node, or the node accepts no tasks.
 fn unplaced_reason(state: &State, id: &TaskId) -> String {
     let Some(task) = state.tasks.get(id).filter(|_| state.is_cluster()) else { return String::new() };
-    let mut volumes = local_volumes(state, state.revision(task.revision)).filter_map(|name| state.volumes.get(name));
-    if let Some(problem) = volumes.find_map(|volume| state.volume_problem(volume)) {
+    let volumes = || local_volumes(state, state.revision(task.revision)).filter_map(|name| state.volumes.get(name));
+    if let Some(problem) =
+        volumes().find_map(|volume| state.volume_problem(volume).or_else(|| state.volume_absence(volume)))
+    {
         return problem;
+    }
+    let mut homes = volumes().filter_map(|volume| Some((&volume.name, state.hostname(volume.pinned.as_ref()?))));
+    if let Some((one, here)) = homes.next()
+        && let Some((other, there)) = homes.find(|(_, there)| *there != here)
+    {
+        return format!(
+            "volume {one} is on {here} and volume {other} on {there}: take one out of the service, and `orch volume mv` it to the other's node"
+        );
     }
     let Some(parent) = task.namespace_parents().find_map(|parent| state.tasks.get(parent)) else {
         return Explanation::of(state, id).map_or_else(String::new, |explanation| explanation.to_string());

@@ -25,7 +25,7 @@ pub(crate) fn step(state: &mut State, moment: Moment, stack: &str, changes: &mut
     if !state.is_cluster() || state.stacks.get(stack).is_none_or(|stack| stack.removing.is_some()) {
         return false;
     }
-    let restored = keep_returned_tasks(state, stack);
+    let restored = keep_returned_tasks(state, stack) | clear_finished_tasks(state, stack, changes);
     let moves: Vec<Relocation> = state.stack_tasks(stack).filter_map(|task| relocation(state, task)).collect();
     let (missing, surplus) = check_global_services(state, stack);
     if moves.is_empty() && missing.is_empty() && surplus.is_empty() {
@@ -51,8 +51,12 @@ fn relocation(state: &State, task: &Task) -> Option<Relocation> {
     let is_active = matches!(task.desired, DesiredTask::Running | DesiredTask::Paused)
         && (task.status.again || !matches!(task.status.state, TaskState::Exited | TaskState::Failed));
     let spec = &state.revision(task.revision).spec;
+    let is_start_requested = task.desired_generation > task.status.restart_generation;
+    if task.cleared && !is_start_requested {
+        return None;
+    }
     // Also a stopped one: it would start without its data.
-    if task.is_replica() && state.must_follow_volume(task) {
+    if task.is_replica() && (task.cleared || state.must_follow_volume(task)) {
         return Some(Relocation { task: task.id.clone(), lost: false, beside: false, by: None });
     }
     if !task.is_replica() || !is_active || spec.deploy.mode.is_global() {
@@ -107,6 +111,27 @@ fn relocation(state: &State, task: &Task) -> Option<Relocation> {
     // Two tasks of a job in one slot would both do its work.
     let beside = beside && (lost || !job::is_job(state, spec));
     Some(Relocation { task: task_id, lost, beside, by })
+}
+
+/// Removes the containers of tasks that have run to their end from a node that their volume leaves. A replacement would do their work again.
+fn clear_finished_tasks(state: &mut State, stack: &str, changes: &mut Changes) -> bool {
+    let is_finished = |task: &Task| {
+        let has_exited =
+            task.status.state == TaskState::Exited && task.desired_generation <= task.status.restart_generation;
+        has_exited && !task.status.again && (task.desired == DesiredTask::Running || job::is_task(state, task))
+    };
+    let leaves =
+        |task: &&Task| task.is_replica() && !task.cleared && is_finished(task) && state.must_follow_volume(task);
+    let tasks = state.stack_tasks(stack).filter(|_| state.follows_stamps()).filter(leaves);
+    let (ids, index): (Vec<TaskId>, _) = (tasks.map(|task| task.id.clone()).collect(), state.index);
+    for id in &ids {
+        if let Some(task) = state.tasks.get_mut(id) {
+            (task.cleared, task.changed) = (true, index);
+            task.status.container.clear();
+            changes.stacks.insert(stack.to_owned());
+        }
+    }
+    !ids.is_empty()
 }
 
 /// Whether another node would accept the task, according to `obstacle`.

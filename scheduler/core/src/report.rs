@@ -51,7 +51,7 @@ impl State {
         for status in statuses {
             let Some(task) = self.tasks.get_mut(&status.task) else { continue };
             // Ignore tasks that are not assigned to this node.
-            if task.node.as_ref() != Some(node) || task.assigned.is_none() || task.status == *status {
+            if task.node.as_ref() != Some(node) || task.assigned.is_none() || task.cleared || task.status == *status {
                 continue;
             }
             let former = std::mem::replace(&mut task.status, status.clone());

@@ -234,12 +234,15 @@ impl State {
         let Some(node) = self.nodes.get(to) else { return Err(Missing::Node(to.0.clone()).into()) };
         for volume in volumes.iter().filter_map(|name| self.volumes.get(name)) {
             let users: Vec<&Task> = volume.users.iter().filter_map(|id| self.tasks.get(id)).collect();
-            let one_offs = users.iter().filter(|task| task.one_off).map(|task| task.container_name.clone());
+            // One that waits for a node gets the new one, and one on a node that is down must not block the way out.
+            let is_gone = |task: &Task| task.node.as_ref().is_none_or(|node| self.node_state(node) == NodeState::Down);
+            let is_bound = |task: &Task| task.one_off && !(is_gone(task) && self.follows_stamps());
+            let one_offs = users.iter().filter(|task| is_bound(task)).map(|task| task.container_name.clone());
             let one_offs: Vec<String> = one_offs.collect();
             if !one_offs.is_empty() {
                 return Err(Refusal::InUse { kind: "volume", name: volume.name.clone(), users: one_offs });
             }
-            for task in users.into_iter().filter(|task| task.is_replica()) {
+            for task in users.into_iter().filter(|task| task.is_replica() && !task.cleared) {
                 let obstacle = NodeCheck::new(self, task).without_volumes().obstacle(to, node, None);
                 if let Some(obstacle) = obstacle.filter(|obstacle| !matches!(obstacle, Obstacle::MaxReplicas(_))) {
                     let (name, service) = (volume.name.clone(), task.service.clone());

@@ -389,3 +389,59 @@ fn change_to_global_mode_that_cannot_keep_a_container_names_the_way_out() {
     host.orch(&["up", "-d", "--wait"]).ok().says(&["only on host2 does volume v_d have its data"]);
     assert_eq!(host.orch(&["exec", "-T", "--index", "2", "db", "cat", "/data/file"]).ok().text().trim(), "precious");
 }
+
+#[test]
+fn move_runs_no_finished_task_again_but_a_start_does() {
+    let hosts = with_database(1);
+    let host = hosts.host(1);
+    let once = |name: &str, rest: &str| {
+        format!(
+            "  {name}: {{image: busybox, command: [sh, -c, 'echo {name} >>/data/runs'], volumes: ['d:/data'], {rest}}}\n"
+        )
+    };
+    let job = "deploy: {mode: replicated-job}";
+    let services =
+        once("seed", job) + &once("plain", "restart: 'no'") + &once("yearly", &format!("{job}, x-schedule: '@yearly'"));
+    let waits = "    depends_on: {seed: {condition: service_completed_successfully}}\n";
+    host.stack(&DATABASE.replace("volumes: {d: {}}", &format!("{waits}{services}volumes: {{d: {{}}}}")));
+    host.orch(&["up", "-d"]).ok();
+    host.orch(&["job", "run", "yearly"]).ok();
+    host.becomes("plain", "it has exited", |row| row["state"] == "exited");
+    let runs = || host.exec("db", "sort /data/runs | xargs").trim().to_owned();
+    label(&hosts, "host1", "yes");
+    for node in ["host1", "host2", "host1"] {
+        host.orch(&["volume", "mv", "v_d", node]).ok();
+        assert_eq!(runs(), "plain seed yearly", "on {node}");
+        assert_eq!(volumes(host), [("v_d".to_owned(), node.to_owned())]);
+    }
+    assert_eq!(host.container("seed")["state"], "exited");
+    host.orch(&["logs"]).ok();
+    host.orch(&["start", "plain"]).ok();
+    host.orch(&["job", "run", "yearly"]).ok();
+    eventually(WAIT_TIMEOUT, "both have run again", || {
+        Some(runs()).filter(|runs| runs != "plain plain seed yearly yearly").map_or(Ok(()), Err)
+    });
+    host.orch(&["down", "-v", "-t", "0"]).ok();
+    assert_eq!(volumes(host), []);
+}
+
+#[test]
+fn commands_that_wait_for_the_node_of_a_volume_name_the_ways_out_and_do_not_block_them() {
+    let hosts = with_database(1);
+    let host = hosts.host(1);
+    host.down();
+    label(&hosts, "host1", "yes");
+    hosts.host(2).lose_power();
+    eventually(WAIT_TIMEOUT, "host2 is down", || {
+        Some(hosts.states(1)).filter(|it| it["host2"] != "down").map_or(Ok(()), |it| Err(format!("{it:?}")))
+    });
+    let run = host.start(&["run", "--rm", "db", "true"]);
+    run.says("orch volume pin --empty v_d");
+    run.signal(Signal::SIGINT);
+    run.exits_within(WAIT_TIMEOUT).code(130);
+    assert_eq!(host.ps(), [] as [Value; 0]);
+    let up = host.start(&["up", "-d", "--wait"]);
+    up.says("orch volume pin --empty v_d");
+    host.orch(&["volume", "pin", "--empty", "v_d", "host1"]).ok();
+    up.exits_within(WAIT_TIMEOUT).ok();
+}

@@ -13,6 +13,8 @@ use orch_spec::assignment::{DesiredTask, TaskState};
 use orch_spec::model::ServiceSpec;
 use serde_json::json;
 
+use tokio::signal::unix::{SignalKind, signal};
+
 use super::build::StackBuilds;
 use super::session::{self, Ended, SessionOptions};
 use super::stack::act;
@@ -162,7 +164,12 @@ pub(super) async fn run(settings: &Settings, args: Run) -> Result<Exit> {
     };
     let made: RunResponse =
         images.provide(settings, &client, async || client.call(&routes::RUN_ONE_OFF, [&stack], &request).await).await?;
-    let created = wait_created(&client, &made.task, args.detach).await;
+    let mut terminate = signal(SignalKind::terminate())?;
+    let created = tokio::select! {
+        created = wait_created(&client, &made.task, args.detach) => created,
+        _ = tokio::signal::ctrl_c() => return give_up(&client, &made.task, 130).await,
+        _ = terminate.recv() => return give_up(&client, &made.task, 143).await,
+    };
     if args.detach {
         // With --rm, a container that has exited may already be removed.
         if !(args.rm && created.as_ref().is_err_and(is_missing)) {
@@ -186,6 +193,12 @@ pub(super) async fn run(settings: &Settings, args: Run) -> Result<Exit> {
         printer::message(&format!("warning: container {} may not have been removed: {error}", made.container_name));
     }
     Ok(ended?.exit())
+}
+
+/// Removes a task that still waits for its container, which would otherwise start without anyone to see it.
+async fn give_up(client: &Client, task: &str, code: i32) -> Result<Exit> {
+    desired(client, task, DesiredTask::Removed, true).await?;
+    Ok(Exit::Code(code))
 }
 
 /// Removes a one-off container and waits until it is gone, so that later commands do not see it.
@@ -215,12 +228,11 @@ async fn wait_created(client: &Client, task: &str, started: bool) -> Result<Task
     let mut said = String::new();
     loop {
         let view = client.call(&routes::TASK, [task], &()).await?;
-        // Such as a volume whose data is missing.
-        if view.status.state == TaskState::Preparing
-            && view.status.note.starts_with("volume")
-            && view.status.note != said
-        {
-            said.clone_from(&view.status.note);
+        // Such as a volume whose data is missing, or whose node is down.
+        let unplaced = view.waiting_on.iter().filter(|_| view.node.is_empty()).map(|wait| &wait.text);
+        let note = Some(&view.status.note).filter(|note| note.starts_with("volume"));
+        if let Some(why) = unplaced.chain(note).next().filter(|why| **why != said) {
+            said.clone_from(why);
             printer::message(&format!("container {} waits: {said}", view.container_name));
         }
         let failed = view.status.state == TaskState::Failed || !view.blocked.is_empty();

@@ -105,6 +105,10 @@ pub struct Task {
     /// It is being replaced because its node is down. It stays if the node returns before the replacement exists.
     #[serde(default)]
     pub lost: bool,
+    /// It has run to its end, and its container was removed so that a volume could leave its node. It keeps its result; only a
+    /// replacement can start.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub cleared: bool,
     /// Why it has no node.
     #[serde(default)]
     pub unplaced: String,

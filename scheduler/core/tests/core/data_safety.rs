@@ -205,7 +205,7 @@ impl World {
             let state = &self.fleet.state;
             let is_named = state.volumes.values().any(|volume| state.volume_problem(volume).is_some());
             // Each volume may be on a node of its own, which placement says.
-            let is_split = state.tasks.values().any(|task| task.unplaced.contains("not have volume"));
+            let is_split = state.tasks.values().any(|task| task.unplaced.contains("to the other's node"));
             assert!(is_named || is_split, "D3: the service does not run, and nothing says why");
             *self.seen.entry("wait for a person").or_default() += 1;
             let place = self.dice.roll(HOSTS);

@@ -38,7 +38,7 @@ fn effect(node: &str, task: &DrainedTaskView) -> String {
 }
 
 async fn warn_of_anonymous_volumes(client: &Client, node: &str, tasks: &[DrainedTaskView]) {
-    let moving = tasks.iter().filter(|task| task.outcome == "moves").map(|task| task.container_name.clone());
+    let moving = tasks.iter().filter(|task| task.outcome != "stays").map(|task| task.container_name.clone());
     crate::commands::volume::anonymous::warn(client, node, &moving.collect()).await;
 }
 
