@@ -258,8 +258,12 @@ pub(crate) async fn prune(State(docker): State<Arc<Docker>>, query: Query) -> An
     let filters = Filters::parse(query.get("filters"), &["dangling", "label", "label!", "until"])?;
     let all = !filters.flag("dangling")?.unwrap_or(true);
     let (mut removed, mut reclaimed) = (Vec::new(), 0);
+    let query = orch_api::query::ImageListQuery { for_removal: true, all_nodes: false };
+    let listed = docker.orch.call(&routes::IMAGES, [], &query).await?;
+    let unused: std::collections::BTreeSet<&String> =
+        listed.iter().filter(|it| it.containers == 0 && !it.needed).map(|it| &it.id).collect();
     for (image, details) in docker.images(&filters).await? {
-        if image.containers > 0 || image.needed || (!all && !image.references.is_empty()) {
+        if !unused.contains(&image.id) || (!all && !image.references.is_empty()) {
             continue;
         }
         let created = details["Created"].as_str().map_or(0, crate::container::list::seconds);

@@ -72,14 +72,14 @@ impl Docker {
         self.events.record("volume", action, name, BTreeMap::from([("driver".to_owned(), "local".to_owned())]));
     }
 
-    /// Removes a volume of no stack that the control plane has a record of, if its data is on this node.
+    /// Removes a volume that the control plane has a record of, if no deployed service mounts it and its data is on this node.
     async fn remove_recorded_volume(&self, name: &str) -> Option<()> {
         let (own, record) = tokio::join!(
             self.orch.call(&routes::NODE_VOLUME, [name], &()),
             self.orch.call(&routes::VOLUME, [name], &())
         );
         let (own, record) = (own.ok()?, record.ok()?);
-        if !(own.used_by.is_empty() && own.live().is_some() && record.stack.is_empty() && !record.declared) {
+        if !(own.used_by.is_empty() && own.live().is_some() && !record.declared) {
             return None;
         }
         self.orch.call(&routes::REMOVE_VOLUME, [name], &()).await.ok()?;
@@ -186,7 +186,9 @@ pub(crate) async fn prune(State(docker): State<Arc<Docker>>, query: Query) -> An
             continue;
         }
         // One that a stack declares is refused, and stays.
-        if docker.remove_volume(&volume.name).await.is_ok() {
+        if docker.remove_volume(&volume.name).await.is_ok()
+            || docker.remove_recorded_volume(&volume.name).await.is_some()
+        {
             reclaimed += sizes.volume(&volume.name);
             deleted.push(volume.name);
         }

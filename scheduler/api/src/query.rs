@@ -184,6 +184,8 @@ pub struct UnpackQuery {
 pub struct ImageListQuery {
     /// Those of the other nodes, too, each with the nodes that have it.
     pub all_nodes: bool,
+    /// Fail if `needed` is not known, as on a worker that reaches no manager.
+    pub for_removal: bool,
 }
 
 /// One image.

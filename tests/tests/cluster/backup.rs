@@ -298,6 +298,9 @@ fn up_right_after_a_restore_finds_a_volume_that_is_newer_than_the_backup() {
     };
     on("node.role == worker");
     host.exec("db", "echo kept >/d/row");
+    host.restore(&file, PASSPHRASE, &["--dry-run"])
+        .ok()
+        .prints(&["stacks are removed, and their volumes stay: s", "needs --force"]);
     host.restore(&file, PASSPHRASE, &["--force"]).ok();
     on("");
     assert_eq!(host.exec("db", "cat /d/row").trim(), "kept");

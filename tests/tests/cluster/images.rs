@@ -318,6 +318,7 @@ fn worker_keeps_the_only_copy_of_an_image_that_a_rollback_or_a_stopped_service_n
     let all = names();
     hosts.segment.cut(2).expect("the port has a cable");
     worker.orch(&["image", "prune", "-af"]).fails().says(&["cannot tell which images"]);
+    worker.invoke(&["image", "prune", "-af"]).called("docker").run().fails().says(&["cannot tell which images"]);
     assert_eq!(names(), all);
     hosts.segment.reconnect(2).expect("the port has a cable");
     eventually(WAIT_TIMEOUT, "the prune reaches the manager", || {

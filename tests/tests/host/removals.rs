@@ -187,6 +187,11 @@ fn prunes_keep_what_a_service_without_containers_needs() {
     host.orch(&["network", "ls"]).ok().prints(&["p_default"]);
     host.orch(&["scale", "a=1"]).ok();
     assert_eq!(host.exec("a", "cat /named/f").trim(), "kept");
+    host.orch(&["scale", "a=0"]).ok();
+    let prune = || host.invoke(&["volume", "prune", "-af"]).called("docker").run().ok().stdout;
+    assert!(!prune().contains("p_a"));
+    host.down();
+    assert!(prune().contains("p_a"));
 }
 
 #[test]

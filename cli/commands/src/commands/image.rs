@@ -139,7 +139,7 @@ async fn images_to_list(client: &Client, quiet: bool, format: &Format) -> Result
     if quiet {
         return Ok(client.call(&routes::IMAGES, [], &ImageListQuery::default()).await?);
     }
-    let everywhere = client.call(&routes::IMAGES, [], &ImageListQuery { all_nodes: true }).await?;
+    let everywhere = client.call(&routes::IMAGES, [], &ImageListQuery { all_nodes: true, for_removal: false }).await?;
     if matches!(format, Format::Table | Format::Columns(_)) {
         return Ok(everywhere);
     }

@@ -43,7 +43,11 @@ pub(super) async fn list(
     State(shared): State<Arc<Shared>>,
     Query(query): Query<ImageListQuery>,
 ) -> Answer<Vec<ImageView>> {
-    let (inner, needed) = (shared.clone(), disk_space::needed(&shared).await.unwrap_or_default());
+    let needed = match disk_space::needed(&shared).await {
+        Err(_) if !query.for_removal => Default::default(),
+        needed => needed?,
+    };
+    let inner = shared.clone();
     let own: Vec<ImageView> = blocking(move || {
         let images = inner.engine.images().list()?;
         let used = disk_space::used(&inner, needed);

@@ -20,6 +20,8 @@ use crate::exit::{Exit, Failure};
 use crate::settings::Settings;
 use crate::{output_file, printer, terminal};
 
+/// How long a restore waits for the list of the present stacks.
+const STACKS_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
 /// Longest passphrase, bytes; longer input is another file.
 const MAX_PASSPHRASE_BYTES: u64 = 4 << 10;
 /// Size of the parts in which a backup is sent to the agent, bytes.
@@ -192,18 +194,24 @@ pub(super) async fn restore(settings: &Settings, args: &ClusterRestore) -> Resul
     let (content, backup) = decrypt(args)?;
     let client = connect(settings)?;
     let present = client.call(&routes::CLUSTER, [], &()).await?;
-    for effect in super::forecast::effects(&backup, &present) {
-        if settings.dry_run { printer::line(&effect) } else { printer::message(&format!("note: {effect}")) }
-    }
-    if settings.dry_run {
-        return Ok(());
-    }
     let volumes = client.call(&routes::NODE_VOLUMES, [], &()).await?;
     let known = volumes.iter().filter(|volume| backup.state.volumes.contains_key(&volume.name));
     // A folder is data if it has a live stamp, or if the backup knows of no data either.
     let has_data = |name: &String| backup.state.security.is_open() || backup.state.volumes[name].data.is_some();
     let known = known.filter(|volume| volume.live().is_some() || !has_data(&volume.name));
     let volumes: Vec<&str> = known.map(|volume| volume.name.as_str()).collect();
+    // They cannot be read without a quorum.
+    let stacks = tokio::time::timeout(STACKS_TIMEOUT, client.call(&routes::STACKS, [], &())).await;
+    let stacks: Vec<String> = stacks.into_iter().flatten().flatten().map(|stack| stack.name).collect();
+    for effect in super::forecast::effects(&backup, &present, &stacks, &volumes) {
+        if settings.dry_run { printer::line(&effect) } else { printer::message(&format!("note: {effect}")) }
+    }
+    if settings.dry_run {
+        if !args.force && (present.open || !stacks.is_empty()) {
+            printer::line("it needs --force, because this host has a cluster or stacks");
+        }
+        return Ok(());
+    }
     let query = RestoreQuery {
         advertise: args.advertise_addr.clone().unwrap_or_default(),
         listen: args.listen_addr.clone().unwrap_or_default(),

@@ -5,8 +5,8 @@ use orch_backup::Backup;
 
 use crate::cells::timestamp;
 
-/// The effects of restoring a backup on a host that is now in `present`.
-pub(super) fn effects(backup: &Backup, present: &ClusterView) -> Vec<String> {
+/// The effects of restoring a backup on a host that is now in `present`, with these stacks and the data of these volumes.
+pub(super) fn effects(backup: &Backup, present: &ClusterView, stacks: &[String], volumes: &[&str]) -> Vec<String> {
     let state = &backup.state;
     let mut effects =
         vec![format!("the state returns to {}; no copy of a volume is touched", timestamp(Some(state.changed_at())))];
@@ -37,6 +37,17 @@ pub(super) fn effects(backup: &Backup, present: &ClusterView) -> Vec<String> {
     }
     if state.security.is_open() {
         effects.push("clients and tokens that were revoked since are valid again; newer ones are not".to_owned());
+    }
+    let newer: Vec<&str> = stacks.iter().filter(|name| !state.stacks.contains_key(*name)).map(String::as_str).collect();
+    if !newer.is_empty() {
+        effects
+            .push(format!("the containers of these stacks are removed, and their volumes stay: {}", newer.join(", ")));
+    }
+    let used = state.volumes.values().filter(|volume| !volume.users.is_empty() && volume.has_own_files());
+    for volume in used.filter(|volume| !state.security.is_open() && !volumes.contains(&volume.name.as_str())) {
+        let fate =
+            if present.open || !stacks.is_empty() { "its service waits" } else { "with --force it starts empty" };
+        effects.push(format!("this host has no data of volume {}: {fate}", volume.name));
     }
     if present.backups.is_some() && state.backups.is_none() {
         effects.push(

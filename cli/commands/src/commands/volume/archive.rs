@@ -25,6 +25,15 @@ async fn record(client: &Client, name: &str) -> Result<Option<ControlVolume>, Cl
     }
 }
 
+/// Refuses a volume that binds a folder of the host: it has no files of its own, and an import would fill another volume.
+fn check_own_files(record: Option<&ControlVolume>) -> Result<(), Failure> {
+    let Some(ControlVolume { name, driver_opts, .. }) = record else { return Ok(()) };
+    let is_bind = driver_opts.get("o").is_some_and(|o| o.split(',').any(|word| matches!(word, "bind" | "rbind")));
+    let Some(folder) = driver_opts.get("device").filter(|_| is_bind) else { return Ok(()) };
+    let message = format!("volume {name} is the folder {folder} of its host");
+    Err(Failure::new(Exit::Failed, message).hint("use `tar` there, or `orch cp` with a container that mounts it"))
+}
+
 /// The copy that containers use, or the only one.
 fn current<'c>(copies: &'c Copies, name: &str, record: Option<&ControlVolume>) -> Result<Option<&'c Copy>> {
     let all: Vec<&Copy> = copies.of(name).collect();
@@ -49,6 +58,7 @@ pub(super) async fn export(client: &Client, name: &str, node: Option<&str>, outp
     }
     let copies = Copies::find(client, node).await?;
     let record = record(client, name).await?;
+    check_own_files(record.as_ref())?;
     let Some(copy) = current(&copies, name, record.as_ref())? else { return Err(copies.missing(name).into()) };
     if node.is_none() && copy.volume.stamp.is_some() && copy.volume.live().is_none() {
         let message = format!("the copy of volume {name}{} is outdated", copy.place());
@@ -71,6 +81,7 @@ pub(super) async fn export(client: &Client, name: &str, node: Option<&str>, outp
 pub(super) async fn import(client: &Client, name: &str, node: Option<&str>, force: bool, file: &str) -> Result<Exit> {
     let copies = Copies::find(client, node).await?;
     let record = record(client, name).await?;
+    check_own_files(record.as_ref())?;
     let place = match (node, record.as_ref().filter(|record| !record.node.is_empty())) {
         (Some(node), _) => node.to_owned(),
         (None, Some(record)) => record.node.clone(),
