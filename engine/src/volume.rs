@@ -333,6 +333,17 @@ impl VolumeStore {
         self.inspect(name).is_ok_and(|volume| volume.anonymous)
     }
 
+    /// Renames a volume; one that has the new name gets the former.
+    pub(crate) fn exchange(&self, one: &str, other: &str) -> Result<(), VolumeError> {
+        use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
+        check(other)?;
+        let _changing = lock(&self.changing);
+        let (from, to) = (self.root.join(one), self.root.join(other));
+        let flags = if to.exists() { RenameFlags::RENAME_EXCHANGE } else { RenameFlags::RENAME_NOREPLACE };
+        let renamed = renameat2(AT_FDCWD, &from, AT_FDCWD, &to, flags).map_err(io::Error::from);
+        Ok(renamed.map_err(IoError::on("rename", &from))?)
+    }
+
     /// Moves a volume to the trash; returns the new path.
     pub(crate) fn remove(&self, name: &str, why: &Removal) -> Result<PathBuf, VolumeError> {
         check(name)?;

@@ -418,6 +418,14 @@ fn ensure_volume(shared: &Arc<Shared>, name: &str) -> Result<(), ErrorDetail> {
         let problem = lost.map_or_else(plain, |lost| lost.problem.clone());
         return Err(ErrorDetail::new(ErrorCode::Conflict, problem).with_exit_code(125));
     }
+    if let Some(node) = shared.control.volume_elsewhere(name)
+        && !volumes.inspect(name).is_ok_and(|volume| volume.stamp.is_some())
+    {
+        let text = format!(
+            "the data of volume {name} is on {node}: run the container there, or use `orch volume export {name}`"
+        );
+        return Err(ErrorDetail::new(ErrorCode::Conflict, text).with_exit_code(125));
+    }
     if volumes.inspect(name).is_err()
         && let Err(e) = volumes.create(name, BTreeMap::new())
         && volumes.inspect(name).is_err()

@@ -99,6 +99,18 @@ impl Engine {
         self.inner.discard_volume(name, why)
     }
 
+    /// Gives an anonymous volume another name; one that has this name gets the former. Does nothing while a container mounts either.
+    ///
+    /// # Errors
+    /// When they cannot be renamed.
+    pub fn exchange_anonymous_volumes(&self, one: &str, other: &str) -> Result<(), EngineError> {
+        let is_unused = [one, other].iter().all(|name| self.inner.volume_users(name).is_empty());
+        if is_unused && self.volumes().is_anonymous(one) {
+            self.volumes().exchange(one, other)?;
+        }
+        Ok(())
+    }
+
     /// The containers that mount a volume.
     pub fn volume_users(&self, name: &str) -> Vec<ContainerInfo> {
         self.inner.volume_users(name)

@@ -28,6 +28,9 @@ pub trait ControlPlane: Send + Sync + 'static {
     /// Ids and names of the images that services may need later: for a start, a run, a step or a rollback. A worker asks a manager.
     fn needed_images(&self) -> BoxFuture<'_, Result<BTreeSet<String>, ErrorDetail>>;
 
+    /// The host name of the other node that has this volume's data; a worker knows none.
+    fn volume_elsewhere(&self, name: &str) -> Option<String>;
+
     /// The other nodes that have the image with this id.
     fn image_holders(&self, image: String) -> BoxFuture<'_, Result<Holders, ErrorDetail>>;
 

@@ -191,6 +191,12 @@ fn task_assignment(state: &State, task: &Task, assigned: DesiredTask) -> TaskAss
         files: revision.files.clone(),
         renew_anonymous_volumes: task.renew_anonymous_volumes,
         anonymous_volumes_of: task.anonymous_volumes_of.clone(),
+        bequeaths_volumes: assigned == DesiredTask::Removed
+            && !task.one_off
+            && (task.renew_anonymous_volumes || task.anonymous_volumes_of.is_some())
+            && state
+                .slot_tasks(&task.stack, &task.service, task.slot)
+                .all(|other| !other.is_replica() && other.sequence <= task.sequence),
         one_off: task.one_off,
         keeps_stdin: false,
         // A single host restarts containers as Docker does.

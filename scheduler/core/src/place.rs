@@ -46,6 +46,15 @@ pub(crate) fn local_volumes<'s>(state: &'s State, revision: &'s Revision) -> imp
 }
 
 impl State {
+    /// A service whose mounts a task inherits (`volumes_from`), and that has replicas, but none on this node.
+    pub(crate) fn missing_source<'s>(&self, stack: &str, spec: &'s ServiceSpec, node: &NodeId) -> Option<&'s String> {
+        let sources = spec.volumes_from.iter().filter(|from| !from.container && self.follows_stamps());
+        sources.map(|from| &from.source).find(|source| {
+            let mut replicas = self.service_tasks(stack, source).filter(|task| task.is_replica()).peekable();
+            replicas.peek().is_some() && !replicas.any(|task| task.node.as_ref() == Some(node) && !task.cleared)
+        })
+    }
+
     /// Volumes that tie a task to its node, because no other node has their data.
     pub fn pinning_volumes(&self, task: &Task) -> Vec<String> {
         let volumes = local_volumes(self, self.revision(task.revision));
@@ -62,6 +71,7 @@ fn is_remote(options: &BTreeMap<String, String>) -> bool {
 /// Checks nodes for the tasks of one service and specification.
 pub(crate) struct NodeCheck<'s> {
     state: &'s State,
+    stack: &'s str,
     revision: &'s Revision,
     demand: Usage,
     ports: Vec<PortAssignment>,
@@ -76,6 +86,8 @@ pub(crate) struct NodeCheck<'s> {
     moving_volume: Option<&'s String>,
     /// A volume of it that a node may have and has not reported yet.
     unreported_volume: Option<&'s String>,
+    /// The services of `volumes_from` must be on the node.
+    needs_sources: bool,
     /// Number of tasks of the service per node, including those placed in this pass.
     present: BTreeMap<&'s NodeId, u32>,
     /// Resources reserved in this pass.
@@ -103,6 +115,7 @@ impl<'s> NodeCheck<'s> {
         let pinned: Vec<(&String, Option<&NodeId>)> = local_volumes(state, revision).filter_map(home).collect();
         Self {
             state,
+            stack: &task.stack,
             revision,
             demand: demand(&revision.spec),
             image_platform: state.platforms.get(&task.image_id),
@@ -113,6 +126,7 @@ impl<'s> NodeCheck<'s> {
             moving_volume: local_volumes(state, revision).find(|name| state.is_moving(name)),
             unreported_volume: local_volumes(state, revision)
                 .find(|name| state.volumes.get(*name).is_some_and(|volume| state.home(volume) == Home::Unreported)),
+            needs_sources: true,
             present,
             reserved: BTreeMap::new(),
         }
@@ -120,7 +134,7 @@ impl<'s> NodeCheck<'s> {
 
     /// The same check as if the volumes were on every node.
     pub(crate) fn without_volumes(self) -> Self {
-        Self { first_volume: None, moving_volume: None, unreported_volume: None, ..self }
+        Self { first_volume: None, moving_volume: None, unreported_volume: None, needs_sources: false, ..self }
     }
 
     /// Number of tasks of the service on a node.
@@ -155,6 +169,11 @@ impl<'s> NodeCheck<'s> {
         }
         if let Some(volume) = self.unreported_volume {
             return Some(Obstacle::Unreported(volume.clone()));
+        }
+        if let Some(source) =
+            self.state.missing_source(self.stack, &self.revision.spec, id).filter(|_| self.needs_sources)
+        {
+            return Some(Obstacle::Source(source.clone()));
         }
         if let Some(kind) = self.missing_resource(id, node, replaced) {
             return Some(Obstacle::Resource(kind));
@@ -319,7 +338,9 @@ fn groups(state: &State) -> Vec<Vec<TaskId>> {
     let mut groups: BTreeMap<GroupKey<'_>, Vec<(u64, TaskId)>> = BTreeMap::new();
     for task in state.unplaced.iter().filter_map(|id| state.tasks.get(id)).filter(|task| !task.is_retiring()) {
         // A joined container is placed after its network owner, which is always older.
-        let joined = if task.namespace_parents().next().is_some() { task.sequence } else { 0 };
+        // So is one that inherits mounts after its source.
+        let inherits = !state.revision(task.revision).spec.volumes_from.is_empty() && state.follows_stamps();
+        let joined = if task.namespace_parents().next().is_some() || inherits { task.sequence } else { 0 };
         let key = (joined, task.stack.as_str(), task.service.as_str(), task.revision.0, task.bound.as_ref());
         groups.entry(key).or_default().push((task.sequence, task.id.clone()));
     }

@@ -39,6 +39,14 @@ pub(crate) fn step(state: &mut State, moment: Moment, stack: &str, changes: &mut
                 }
             }
             state.copy_records(moment, planned.records, None, changes);
+            // Those that inherit mounts from the replaced tasks follow.
+            let follows = |task: &Task| {
+                let spec = &state.revision(task.revision).spec;
+                task.is_replica() && !task.cleared && !spec.volumes_from.is_empty() && state.must_follow_volume(task)
+            };
+            if !moves.is_empty() && state.stack_tasks(stack).any(follows) {
+                step(state, moment, stack, changes);
+            }
             true
         }
         // Nothing has changed. The cause, for example no free address, is checked again with the next change.
@@ -118,10 +126,17 @@ fn clear_finished_tasks(state: &mut State, stack: &str, changes: &mut Changes) -
     let is_finished = |task: &Task| {
         let has_exited =
             task.status.state == TaskState::Exited && task.desired_generation <= task.status.restart_generation;
-        has_exited && !task.status.again && (task.desired == DesiredTask::Running || job::is_task(state, task))
+        // Others need a container of it for their mounts. It runs again, as with each `up`.
+        let inherits = |other: &Task| {
+            state.revision(other.revision).spec.volumes_from.iter().any(|from| from.source == task.service)
+        };
+        let is_source = || state.stack_tasks(stack).any(inherits);
+        has_exited
+            && !task.status.again
+            && (job::is_task(state, task) || task.desired == DesiredTask::Running && !is_source())
     };
     let leaves =
-        |task: &&Task| task.is_replica() && !task.cleared && is_finished(task) && state.must_follow_volume(task);
+        |task: &&Task| task.is_replica() && !task.cleared && state.must_follow_volume(task) && is_finished(task);
     let tasks = state.stack_tasks(stack).filter(|_| state.follows_stamps()).filter(leaves);
     let (ids, index): (Vec<TaskId>, _) = (tasks.map(|task| task.id.clone()).collect(), state.index);
     for id in &ids {

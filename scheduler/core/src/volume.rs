@@ -56,10 +56,13 @@ impl State {
         }
     }
 
-    /// Whether a task must leave its node, because a volume that it mounts is being moved or is on another node.
+    /// Whether a task must leave its node, because a volume that it mounts or inherits is being moved or is on another node.
     pub(crate) fn must_follow_volume(&self, task: &Task) -> bool {
         let mut volumes = local_volumes(self, self.revision(task.revision));
-        task.node.is_some() && volumes.any(|name| self.is_moving(name)) || self.has_data_elsewhere(task)
+        let spec = &self.revision(task.revision).spec;
+        let lacks_source = |node| task.bound.is_none() && self.missing_source(&task.stack, spec, node).is_some();
+        task.node.as_ref().is_some_and(|node| volumes.any(|name| self.is_moving(name)) || lacks_source(node))
+            || self.has_data_elsewhere(task)
     }
 
     /// Whether the data of a volume that a task mounts is on another node than the task.

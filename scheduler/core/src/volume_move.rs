@@ -139,7 +139,9 @@ impl State {
                         volume.hand_over(&moving.to, reporting.contains(&moving.to), moment.nonce);
                     }
                     volume.pin(&moving.to, true);
-                    let is_wanted = |id| self.tasks.get(id).is_some_and(|task| task.desired == DesiredTask::Running);
+                    let is_wanted = |id| {
+                        self.tasks.get(id).is_some_and(|task| task.desired == DesiredTask::Running && !task.cleared)
+                    };
                     volume.awaits_service = stamps && volume.users.iter().any(is_wanted);
                     let copied = copies.get(&volume.name).copied().unwrap_or_default();
                     volume.last_move = Some(VolumeMoveEnd { since: *since, result: Ok(copied) });

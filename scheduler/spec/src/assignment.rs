@@ -270,6 +270,10 @@ pub struct TaskAssignment {
     /// The earlier task whose new anonymous volumes it continues.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub anonymous_volumes_of: Option<TaskId>,
+    /// It is removed without a replacement, and has anonymous volumes other than its slot's first ones. A later task of the slot starts
+    /// with the slot's, so they take their place.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub bequeaths_volumes: bool,
     /// Started by `orch run`: no service name in DNS, no restart.
     pub one_off: bool,
     /// Its standard input stays open when an attached client closes it or goes.

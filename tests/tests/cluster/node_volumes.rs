@@ -313,6 +313,8 @@ fn move_names_anonymous_volumes_keeps_a_tmpfs_and_refuses_a_folder_of_the_host()
     host.up();
     let other = if volumes(host).contains(&("v_d".to_owned(), "host1".to_owned())) { "host2" } else { "host1" };
     host.orch(&["volume", "mv", "v_d", other]).fails().says(&["v_o cannot be moved", "/tmp", "orch volume pin"]);
+    host.orch(&["volume", "export", "-o", "o.tar", "v_o"]).fails().says(&["is the folder /tmp"]);
+    host.orch(&["volume", "import", "v_o", "stack.yaml"]).fails().says(&["is the folder /tmp"]);
 }
 
 #[test]
@@ -444,4 +446,59 @@ fn commands_that_wait_for_the_node_of_a_volume_name_the_ways_out_and_do_not_bloc
     up.says("orch volume pin --empty v_d");
     host.orch(&["volume", "pin", "--empty", "v_d", "host1"]).ok();
     up.exits_within(WAIT_TIMEOUT).ok();
+}
+
+#[test]
+fn service_that_inherits_mounts_runs_and_moves_with_their_source() {
+    let hosts = with_database(1);
+    let host = hosts.host(1);
+    let heir = "  a: {image: busybox, init: true, command: [sleep, infinity], volumes_from: [db]}\n";
+    host.down();
+    host.stack(&DATABASE.replace("volumes: {d: {}}", &format!("{heir}volumes: {{d: {{}}}}")));
+    host.up();
+    host.exec("a", "echo precious >/data/file");
+    host.orch(&["container", "run", "--rm", "-v", "v_d:/d", "busybox", "true"]).code(125).says(&["is on host2"]);
+    label(&hosts, "host1", "yes");
+    host.orch(&["volume", "mv", "v_d", "host1"]).ok();
+    host.becomes("a", "it runs again", |row| row["state"] == "running");
+    assert_eq!([host.exec("a", "cat /data/file").trim(), host.exec("db", "cat /data/file").trim()], ["precious"; 2]);
+}
+
+#[test]
+fn renewed_anonymous_volume_stays_the_current_one_and_is_named_when_it_is_left() {
+    let hosts = Hosts::cluster(&["worker"]);
+    hosts.load("busybox");
+    let host = hosts.host(1);
+    let availability = |node: &str, word: &str| drop(host.orch(&["node", "update", "--availability", word, node]).ok());
+    let with = |rest: &str| {
+        host.stack(&format!(
+            "services: {{a: {{image: busybox, init: true, command: [sleep, infinity], volumes: [/d], {rest}}}}}"
+        ));
+    };
+    availability("host2", "pause");
+    with("");
+    host.up();
+    host.exec("a", "touch /d/discarded");
+    host.orch(&["up", "-d", "--wait", "-V", "--force-recreate"]).ok();
+    assert_eq!(host.exec("a", "touch /d/current; ls /d").trim(), "current");
+    host.down();
+    host.up();
+    assert_eq!(host.exec("a", "ls /d").trim(), "current");
+    availability("host1", "pause");
+    availability("host2", "active");
+    with("environment: {A: b}");
+    host.orch(&["up", "-d", "--wait"]).ok().says(&["the anonymous volume at /d does not move"]);
+}
+
+#[test]
+fn service_that_was_global_can_move() {
+    let hosts = with_database(1);
+    let host = hosts.host(1);
+    host.down();
+    host.stack(&DATABASE.replace("deploy: {", "deploy: {mode: global, "));
+    host.up();
+    host.stack(DATABASE);
+    host.up();
+    label(&hosts, "host1", "yes");
+    host.orch(&["volume", "mv", "v_d", "host1"]).ok();
 }

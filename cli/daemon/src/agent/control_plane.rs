@@ -169,6 +169,13 @@ impl ControlPlane for ControlPlaneClient {
         })
     }
 
+    fn volume_elsewhere(&self, name: &str) -> Option<String> {
+        self.leader.as_ref()?.control.read(|state| {
+            let home = state.volumes.get(name).filter(|volume| volume.data.is_some())?.pinned.as_ref()?;
+            Some(state.nodes.get(home).filter(|_| home != self.peers.node())?.facts.hostname.clone())
+        })
+    }
+
     fn reserve_address(
         &self,
         network: String,

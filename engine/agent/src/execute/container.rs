@@ -142,17 +142,31 @@ pub(super) fn stop_container(shared: &Arc<Shared>, id: &TaskId, by_request: bool
     succeeded
 }
 
+/// Makes the anonymous volumes of a slot's last task those of the slot, so that the next `up` does not return to discarded ones.
+fn bequeath_volumes(shared: &Shared, task: &TaskAssignment, targets: &[String]) {
+    let first = TaskAssignment { renew_anonymous_volumes: false, anonymous_volumes_of: None, ..task.clone() };
+    for target in targets {
+        let [own, of_slot] = [task, &first].map(|task| crate::lower::anonymous_volume(task, target));
+        if let Err(error) = shared.engine.exchange_anonymous_volumes(&own, &of_slot) {
+            tracing::warn!(task = %task.id, error = chain(&error), "failed to keep an anonymous volume for the next container");
+        }
+    }
+}
+
 pub(super) fn remove_container(shared: &Arc<Shared>, id: &TaskId) -> bool {
-    let (container, volumes) = {
+    let (container, volumes, last) = {
         let state = shared.lock();
         let volumes = state.task(id).is_some_and(|t| t.remove_volumes);
-        (state.observed.tasks.get(id).and_then(|t| t.container.as_ref()).map(|c| c.id.clone()), volumes)
+        let last = state.task(id).filter(|task| task.bequeaths_volumes && !volumes).cloned();
+        let container = state.observed.tasks.get(id).and_then(|t| t.container.as_ref());
+        (container.map(|c| (c.id.clone(), c.anonymous_volumes.clone())), volumes, last)
     };
     let mut succeeded = remove_sandbox(shared, id);
-    if let Some(container) = container {
+    if let Some((container, targets)) = container {
         shared.removed_logs.keep(&shared.engine, &container, id);
         match shared.engine.remove(&container, true, volumes) {
             Ok(()) | Err(EngineError::NotFound { .. }) => {
+                last.iter().for_each(|task| bequeath_volumes(shared, task, &targets));
                 if let Some(seen) = shared.lock().observed.tasks.get_mut(id) {
                     seen.container = None;
                 }

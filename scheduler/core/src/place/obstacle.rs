@@ -38,6 +38,8 @@ pub enum Obstacle {
     Moving(String),
     /// After a restore, not all nodes have reported whether they have the volume.
     Unreported(String),
+    /// It has no container of this service, whose mounts the task inherits.
+    Source(String),
     /// The task is bound to another node.
     OtherNode,
 }
@@ -66,7 +68,7 @@ impl Obstacle {
             Self::Platform(_) | Self::Image(_) => "platform",
             Self::Port(_) => "port",
             Self::MaxReplicas(_) => "max_replicas_per_node",
-            Self::Volume(_) | Self::Moving(_) | Self::Unreported(_) => "volume",
+            Self::Volume(_) | Self::Moving(_) | Self::Unreported(_) | Self::Source(_) => "volume",
             Self::OtherNode => "other_node",
         }
     }
@@ -92,6 +94,7 @@ impl Obstacle {
             Self::Volume(volume) => format!("{does} not have volume {volume}"),
             Self::Moving(volume) => format!("{does} not take it while volume {volume} is being moved"),
             Self::Unreported(volume) => format!("{does} not take it until all nodes have looked for volume {volume}"),
+            Self::Source(service) => format!("{has} no container of service {service} (volumes_from)"),
             Self::OtherNode => format!("{is} not the node of this global task"),
         }
     }

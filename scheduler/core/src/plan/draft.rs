@@ -159,6 +159,12 @@ impl<'s> Draft<'s> {
         self.warnings.push(text.into());
     }
 
+    pub(crate) fn warn_once(&mut self, text: String) {
+        if !self.warnings.contains(&text) {
+            self.warnings.push(text);
+        }
+    }
+
     /// A new task id, with its creation number.
     pub(crate) fn next_task(&mut self) -> (TaskId, u64) {
         self.records.task_sequence += 1;

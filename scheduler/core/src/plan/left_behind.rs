@@ -2,9 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use orch_spec::assignment::TaskId;
 use orch_spec::model::{MountSource, ServiceSpec};
 
 use super::draft::Draft;
+use crate::place::{NodeCheck, Obstacle};
 use crate::state::Revision;
 
 /// The paths of a service's anonymous volumes: those of its file, and those that its containers have from the image.
@@ -28,7 +30,7 @@ pub(super) fn by_placement(draft: &mut Draft<'_>, name: &str, new: &Revision) {
             || old.deploy.mode.is_global() != new.spec.deploy.mode.is_global()
     });
     if let Some(paths) = moved.and_then(|old| anonymous(draft, name, old)) {
-        draft.warn(format!("service {name}: the anonymous volume at {paths} does not move to another node"));
+        warn_of_move(draft, name, &paths);
     }
     if new.spec.deploy.mode.is_global() && old.is_none_or(|old| !old.deploy.mode.is_global()) {
         for volume in new.volumes.values().filter_map(|name| state.volumes.get(name)) {
@@ -46,4 +48,25 @@ pub(super) fn by_start_first(draft: &mut Draft<'_>, name: &str, spec: &ServiceSp
             "service {name}: with `start-first`, new containers get an empty anonymous volume at {paths}"
         ));
     }
+}
+
+/// For a task that is replaced: its node may not take the new one.
+pub(super) fn by_replacement(draft: &mut Draft<'_>, id: &TaskId, new: &Revision) {
+    let state = draft.state;
+    let Some(task) = state.tasks.get(id).filter(|task| state.is_cluster() && !task.status.anonymous_volumes.is_empty())
+    else {
+        return;
+    };
+    let Some((home, node)) = task.node.as_ref().and_then(|home| state.nodes.get_key_value(home)) else { return };
+    let leaves = NodeCheck::with(state, task, new).obstacle(home, node, Some(task)).is_some_and(|obstacle| {
+        // The task itself frees these.
+        !matches!(obstacle, Obstacle::MaxReplicas(_) | Obstacle::Port(_))
+    });
+    if let Some(paths) = anonymous(draft, &task.service, &state.revision(task.revision).spec).filter(|_| leaves) {
+        warn_of_move(draft, &task.service, &paths);
+    }
+}
+
+fn warn_of_move(draft: &mut Draft<'_>, name: &str, paths: &str) {
+    draft.warn_once(format!("service {name}: the anonymous volume at {paths} does not move to another node"));
 }

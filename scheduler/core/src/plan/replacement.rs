@@ -93,7 +93,8 @@ pub(crate) fn plan_slots(
                 desired: former.desired,
                 ungated: former.ungated,
                 // Two tasks that run at the same time must not share an anonymous volume.
-                renew_anonymous_volumes: succession == Succession::Beside,
+                renew_anonymous_volumes: succession == Succession::Beside
+                    || record.generation > 0 && record.renewing_generation == record.generation,
             },
         )?;
         made.push((*slot, id));

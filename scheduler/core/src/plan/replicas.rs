@@ -47,6 +47,15 @@ pub(crate) fn plan(draft: &mut Draft<'_>, desired: &DesiredService<'_>, cascade:
     } else {
         scale_down(draft, desired, &mut present);
     }
+    for (id, reason) in &present {
+        if reason.is_some() {
+            super::left_behind::by_replacement(draft, id, &revision);
+        }
+        // It was a task of a global service.
+        if !is_global && draft.state.follows_stamps() && draft.task(id).is_some_and(|task| task.bound.is_some()) {
+            draft.task_mut(id).bound = None;
+        }
+    }
     let follows = restart_cause(&revision.spec, cascade);
     let mut rolled = Vec::new();
     let uses_rollout = uses_rollout(draft, desired, &revision.spec);
@@ -161,9 +170,11 @@ fn begin_rollout(
         super::left_behind::by_start_first(draft, desired.service, &spec);
     }
     let (started_at, begun) = (draft.moment.now_ms, draft.state.index);
+    let renews = desired.renew_anonymous_volumes && draft.state.follows_stamps();
     let Some(record) = draft.stack.services.get_mut(desired.service) else { return };
     record.generation += 1;
     let generation = record.generation;
+    record.renewing_generation = if renews { generation } else { 0 };
     let total = u32::try_from(rolled.len()).unwrap_or(u32::MAX);
     record.rollout = Some(Rollout { started_at, begun, rules, total, former, ..Rollout::default() });
     let in_turn: BTreeSet<&TaskId> = rolled.iter().map(|(id, _)| id).collect();

@@ -77,6 +77,9 @@ pub struct Service {
     /// The generation for which the shared `pre_start` steps have completed before the update to it.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub prepared_generation: u64,
+    /// The generation whose update gives its tasks new anonymous volumes (`up -V`).
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub renewing_generation: u64,
     /// Scheduled times up to this one have had their run, or are not due. Milliseconds since the epoch.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub scheduled_until: u64,
