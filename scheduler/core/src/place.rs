@@ -393,7 +393,10 @@ fn unplaced_reason(state: &State, id: &TaskId) -> String {
     {
         return problem;
     }
-    let mut homes = volumes().filter_map(|volume| Some((&volume.name, state.hostname(volume.pinned.as_ref()?))));
+    let mut homes = volumes().filter_map(|volume| match state.home(volume) {
+        Home::Node(node) => Some((&volume.name, state.hostname(node))),
+        _ => None,
+    });
     if let Some((one, here)) = homes.next()
         && let Some((other, there)) = homes.find(|(_, there)| *there != here)
     {
