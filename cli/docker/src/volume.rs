@@ -79,7 +79,10 @@ impl Docker {
             self.orch.call(&routes::VOLUME, [name], &())
         );
         let (own, record) = (own.ok()?, record.ok()?);
-        if !(own.used_by.is_empty() && own.live().is_some() && !record.declared) {
+        // This node may have another volume of that name than the one that the record describes.
+        let cluster = self.orch.call(&routes::CLUSTER, [], &()).await.ok()?;
+        let is_here = own.live().is_some() && (!cluster.open || record.node == cluster.node);
+        if !(own.used_by.is_empty() && is_here && !record.declared) {
             return None;
         }
         self.orch.call(&routes::REMOVE_VOLUME, [name], &()).await.ok()?;

@@ -502,3 +502,20 @@ fn service_that_was_global_can_move() {
     label(&hosts, "host1", "yes");
     host.orch(&["volume", "mv", "v_d", "host1"]).ok();
 }
+
+#[test]
+fn dockers_prune_of_a_volume_with_the_same_name_leaves_the_data_on_another_node() {
+    let hosts = with_database(1);
+    let host = hosts.host(1);
+    host.exec("db", "echo precious >/data/file");
+    host.orch(&["volume", "export", "-o", "v.tar", "v_d"]).ok();
+    host.orch(&["volume", "import", "--node", "host1", "v_d", "v.tar"]).ok();
+    host.stack(&DATABASE.replace("    volumes: ['d:/data']\n", "").replace("volumes: {d: {}}", ""));
+    host.up();
+    eventually(WAIT_TIMEOUT, "no container uses the volume", || {
+        let listed = host.orch(&["volume", "ls"]).ok().stdout;
+        if listed.contains("v-db-1") { Err(listed) } else { Ok(()) }
+    });
+    host.invoke(&["volume", "prune", "-af"]).called("docker").run().ok();
+    assert!(hosts.host(2).data().join("engine/volumes/v_d/data/file").exists());
+}
