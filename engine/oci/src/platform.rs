@@ -45,13 +45,22 @@ impl Platform {
             [os, architecture, variant] => (os, architecture, variant),
             _ => return None,
         };
-        let architecture = match architecture {
-            "x86_64" | "x86-64" => "amd64",
-            "aarch64" => "arm64",
-            "i386" => "386",
-            other => other,
+        Some(Self { os: os.into(), architecture: go_architecture(architecture).into(), variant: variant.into() })
+    }
+
+    /// The same platform in Go's notation. Tools write the kernel's names into images, and keep the variant of the host that built them.
+    #[must_use]
+    pub fn normalized(&self) -> Self {
+        let (written, variant) = (self.architecture.to_ascii_lowercase(), self.variant.to_ascii_lowercase());
+        let (architecture, variant) = match (go_architecture(&written), variant.as_str()) {
+            ("armhf", _) => ("arm", "v7".to_owned()),
+            ("armel", _) => ("arm", "v6".to_owned()),
+            (name @ ("arm" | "arm64"), "5" | "6" | "7" | "8" | "9") => (name, format!("v{variant}")),
+            // Versions of ARM.
+            (name @ ("amd64" | "386"), "v6" | "v7" | "v8") => (name, String::new()),
+            (name, _) => (name, variant.clone()),
         };
-        Some(Self { os: os.into(), architecture: architecture.into(), variant: variant.into() })
+        Self { os: self.os.to_ascii_lowercase(), architecture: architecture.into(), variant }
     }
 
     /// Whether an image for `self` runs on `wanted`.
@@ -62,6 +71,10 @@ impl Platform {
     /// Ranks an image for `self` on `wanted`: 0 is the best match, `None` means that it does not run. A processor also runs programs for
     /// its earlier versions and for its 32-bit mode, as in containerd's `platformVector`.
     pub fn distance(&self, wanted: &Platform) -> Option<u32> {
+        self.normalized().normalized_distance(&wanted.normalized())
+    }
+
+    fn normalized_distance(&self, wanted: &Platform) -> Option<u32> {
         /// Any version of the processor's own mode is preferred to its 32-bit mode.
         const OTHER_MODE: u32 = 100;
         if self.os != wanted.os {
@@ -86,6 +99,15 @@ impl Platform {
             ("amd64" | "arm" | "arm64", variant) => variant.strip_prefix('v')?.parse().ok(),
             _ => None,
         }
+    }
+}
+
+fn go_architecture(name: &str) -> &str {
+    match name {
+        "x86_64" | "x86-64" => "amd64",
+        "aarch64" => "arm64",
+        "i386" => "386",
+        other => other,
     }
 }
 
