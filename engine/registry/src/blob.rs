@@ -12,6 +12,7 @@ use crate::failure::{Failure, PullError};
 use crate::retry::combined;
 use crate::source::Source;
 use crate::transport::{Request, unreachable};
+use crate::wait::Waits;
 
 /// A connection that delivers this much resets the count of attempts. A server that always breaks off after a few bytes ends the pull.
 const PROGRESS_BYTES: u64 = 64 << 10;
@@ -60,6 +61,7 @@ pub struct BlobStatus(Arc<Mutex<Standing>>);
 struct Standing {
     host: String,
     state: State,
+    waits: Waits,
 }
 
 #[derive(Debug, Default)]
@@ -83,6 +85,9 @@ impl BlobStatus {
     /// The reason of a long wait: `no data from registry.example for 12 s`.
     pub fn note(&self) -> Option<String> {
         let standing = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(note) = standing.waits.note() {
+            return Some(note);
+        }
         match &standing.state {
             State::Waiting(since) if since.elapsed() >= SILENCE_REPORT_DELAY => {
                 Some(format!("no data from {} for {} s", standing.host, since.elapsed().as_secs()))
@@ -123,7 +128,8 @@ impl BlobStream {
     async fn advance(&mut self) -> Result<Option<Bytes>, Failure> {
         while self.offset < self.size {
             let Some(connection) = &mut self.connection else {
-                match self.connect().await {
+                let waits = self.status.0.lock().unwrap_or_else(PoisonError::into_inner).waits.clone();
+                match waits.record(self.connect()).await {
                     Ok(connection) => self.connection = Some(connection),
                     Err(failure) => self.recover(failure).await?,
                 }
@@ -168,8 +174,8 @@ impl BlobStream {
     /// Requests the remaining bytes from the current server.
     async fn connect(&mut self) -> Result<Connection, Failure> {
         let host = self.source.endpoints[self.at].host.clone();
-        *self.status.0.lock().unwrap_or_else(PoisonError::into_inner) =
-            Standing { host: host.clone(), state: State::Waiting(Instant::now()) };
+        self.status.0.lock().unwrap_or_else(PoisonError::into_inner).host.clone_from(&host);
+        self.status.set(State::Waiting(Instant::now()));
         let session = self.source.session(self.at).await?;
         let mut request = Request::new(Method::GET, session.url(&format!("blobs/{}", self.digest)));
         let ranged = self.offset > 0 && !self.servers[self.at].without_range;
@@ -260,7 +266,9 @@ mod tests {
 
     #[test]
     fn pause_is_reported_after_a_moment() {
-        let at = |state| BlobStatus(Arc::new(Mutex::new(Standing { host: "r.test".into(), state }))).note();
+        let at = |state| {
+            BlobStatus(Arc::new(Mutex::new(Standing { host: "r.test".into(), state, ..Standing::default() }))).note()
+        };
         let (now, long) = (Instant::now(), Duration::from_secs(12));
         assert_eq!(at(State::Idle), None);
         assert_eq!(at(State::Waiting(now)), None);

@@ -25,6 +25,7 @@ use crate::address::Zone;
 use crate::endpoint::{Endpoint, Purpose, Scheme};
 use crate::failure::Failure;
 use crate::login::canonical_host;
+use crate::proxy::ProxySettings;
 use crate::stamp::Stamp;
 use crate::tls::Trust;
 use file::{Damaged, Source};
@@ -46,6 +47,7 @@ pub(crate) struct Configuration {
     options: BTreeMap<String, HostOptions>,
     damaged: Vec<Damaged>,
     pub(crate) warnings: Vec<String>,
+    pub(crate) proxies: ProxySettings,
 }
 
 /// The paths of the configuration files.
@@ -91,13 +93,15 @@ impl Configuration {
             options: BTreeMap::new(),
             damaged: Vec::new(),
             warnings: Vec::new(),
+            proxies: ProxySettings::default(),
         };
         let (rules, options) = this.parse_file(&files.own, own::read).unwrap_or_default();
         this.options = options;
         this.sources.push(rules);
         let default = this.read_containerd(&files.containerd);
         this.read_containers(files);
-        let (rules, insecure) = this.parse_file(&files.daemon, daemon::read).unwrap_or_default();
+        let (rules, insecure, proxies) = this.parse_file(&files.daemon, daemon::read).unwrap_or_default();
+        this.proxies = proxies;
         this.sources.push(rules);
         for name in insecure {
             match name.parse() {
@@ -185,9 +189,10 @@ impl Configuration {
             .filter(|site| site.uses.allow(purpose))
             .map(|site| self.endpoint(site, &registry, repository, &rest, true))
             .collect();
+        let may_be_local = server.is_none() && !self.has_certificates(&registry);
         let server = server.unwrap_or_else(|| self.registry_itself(&registry, insecure));
         if server.uses.allow(purpose) || endpoints.is_empty() {
-            endpoints.push(self.endpoint(server, &registry, repository, &rest, false));
+            endpoints.push(Endpoint { may_be_local, ..self.endpoint(server, &registry, repository, &rest, false) });
         }
         Ok(endpoints)
     }
@@ -195,14 +200,17 @@ impl Configuration {
     fn registry_itself(&self, registry: &str, insecure: bool) -> Site {
         let host = if registry == "docker.io" { DOCKER_HUB } else { registry };
         let mut site = Site::new(host, Scheme::Https, Uses::ALL);
-        // A registry on this host must use the certificate that the configuration has for it.
-        let known = self.certificates.contains_key(registry)
-            || self.options.get(registry).is_some_and(|own| own.trust != Trust::default());
-        if insecure || (is_loopback(host) && !known) {
+        if insecure || (is_loopback(host) && !self.has_certificates(registry)) {
             site.scheme = Scheme::Either;
             site.trust.unverified = true;
         }
         site
+    }
+
+    /// A registry on this host must use the certificate that the configuration has for it.
+    fn has_certificates(&self, registry: &str) -> bool {
+        self.certificates.contains_key(registry)
+            || self.options.get(registry).is_some_and(|own| own.trust != Trust::default())
     }
 
     /// A site with all settings for its host.
@@ -227,7 +235,18 @@ impl Configuration {
             None => repository.to_owned(),
         };
         let namespace = site.namespace.then(|| registry.to_owned());
-        Endpoint { host: site.host, scheme, prefix: site.prefix, repository, namespace, mirror, trust, headers }
+        Endpoint {
+            host: site.host,
+            scheme,
+            prefix: site.prefix,
+            repository,
+            namespace,
+            mirror,
+            trust,
+            headers,
+            token_servers: more.map(|more| more.token_servers.clone()).unwrap_or_default(),
+            may_be_local: false,
+        }
     }
 
     fn is_insecure(&self, host: &str) -> bool {

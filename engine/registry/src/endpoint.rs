@@ -37,9 +37,19 @@ pub(crate) struct Endpoint {
     pub(crate) trust: Trust,
     /// Sent with each request to this host, and to no other.
     pub(crate) headers: Vec<(String, String)>,
+    /// `host[:port]` of token servers that are asked at any address.
+    pub(crate) token_servers: Vec<String>,
+    /// It counts as insecure if its name leads to this host.
+    pub(crate) may_be_local: bool,
 }
 
 impl Endpoint {
+    /// The same server, when its name has led to this host.
+    pub(crate) fn on_loopback(&self, name: &str) -> Self {
+        let trust = Trust { unverified: true, loopback_name: Some(name.to_owned()), ..self.trust.clone() };
+        Self { scheme: Scheme::Either, trust, ..self.clone() }
+    }
+
     /// Whether the user allowed passwords without encryption.
     pub(crate) fn insecure(&self) -> bool {
         self.trust.unverified || self.scheme != Scheme::Https

@@ -18,6 +18,14 @@ impl PullError {
     pub fn is_transient(&self) -> bool {
         self.failure.is_transient()
     }
+
+    /// The other ways to the image, when its registry cannot be reached.
+    pub fn hint(&self) -> Option<&'static str> {
+        self.failure.is_out_of_reach().then_some(
+            "if this network has a proxy, start the agent with HTTPS_PROXY; or configure a mirror in \
+             /etc/orch/registries.toml; or bring the image as an archive, with `orch image load`",
+        )
+    }
 }
 
 /// One refused or failed request. The error of an operation has it as its source.
@@ -39,6 +47,15 @@ pub enum Failure {
         reason: String,
         /// Whether it may work a moment later.
         transient: bool,
+    },
+    /// The name servers do not know the host.
+    #[error("cannot reach {host}{}: there is no host {name}: check the name", via(proxy.as_deref()))]
+    UnknownHost {
+        host: String,
+        /// The proxy that was used, without its password.
+        proxy: Option<String>,
+        /// The name of the host or of the proxy.
+        name: String,
     },
     /// The registry accepted the request and did not answer.
     #[error("{host}{} did not answer within {} s", via(proxy.as_deref()), seconds(*waited))]
@@ -124,6 +141,15 @@ impl Failure {
         }
     }
 
+    fn is_out_of_reach(&self) -> bool {
+        match self {
+            Self::Unreachable { transient, .. } => *transient,
+            Self::UnknownHost { .. } | Self::Silent { .. } => true,
+            Self::AfterMirrors { failure, .. } => failure.is_out_of_reach(),
+            _ => false,
+        }
+    }
+
     /// The delay that the registry asks for.
     pub(crate) fn retry_after(&self) -> Option<Duration> {
         match self {
@@ -137,7 +163,7 @@ impl Failure {
     }
 }
 
-fn via(proxy: Option<&str>) -> String {
+pub(crate) fn via(proxy: Option<&str>) -> String {
     proxy.map(|proxy| format!(" through the proxy {proxy}")).unwrap_or_default()
 }
 

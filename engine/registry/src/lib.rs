@@ -22,7 +22,9 @@ mod failure;
 mod limits;
 mod login;
 mod manifest;
+mod name_server;
 mod names;
+mod page;
 mod platform;
 mod progress;
 mod proxy;
@@ -41,12 +43,15 @@ mod tls;
 mod token;
 mod transport;
 mod upload;
+mod verifier;
+mod wait;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
 pub use blob::{BlobStatus, BlobStream};
+pub use download::DownloadOptions;
 pub use failure::{Failure, PullError};
 pub use limits::Limits;
 pub use login::{Login, Logins};
@@ -55,11 +60,12 @@ pub use pull::RemoteImage;
 pub use push::{PushError, Pushed};
 pub use search::{Found, SearchError};
 pub use sign_in::{LoginError, SignedIn};
+pub use wait::with_notes;
 
 use configuration::{Configuration, Files};
 use endpoint::{Endpoint, Purpose, Scheme};
 use names::Names;
-use proxy::Proxies;
+use proxy::ProxySettings;
 use session::Shared;
 use transport::Transport;
 
@@ -95,18 +101,20 @@ impl Registries {
     pub fn open(options: Options) -> Self {
         let files = Files::below(&options.root, options.file);
         let proxies = match options.environment {
-            Some(variables) => Proxies::new(|name| variables.get(name).cloned()),
-            None => Proxies::new(|name| std::env::var(name).ok()),
+            Some(variables) => ProxySettings::from_variables(|name| variables.get(name).cloned()),
+            None => ProxySettings::from_variables(|name| std::env::var(name).ok()),
         };
         let names = Arc::new(Names::new(&options.root));
         let configuration = Configuration::read(&files);
         for warning in &configuration.warnings {
             tracing::warn!(%warning, "invalid registry configuration");
         }
+        let transport = Transport::new(names, proxies, options.limits);
+        transport.reset(&configuration.proxies);
         Self {
             files: Arc::new(files),
             configuration: Arc::new(Mutex::new(Arc::new(configuration))),
-            shared: Arc::new(Shared::new(Transport::new(names, proxies, options.limits))),
+            shared: Arc::new(Shared::new(transport)),
         }
     }
 
@@ -122,7 +130,7 @@ impl Registries {
             let mut kept = this.configuration.lock().unwrap_or_else(PoisonError::into_inner);
             if kept.stamp != this.files.stamp() {
                 *kept = Arc::new(Configuration::read(&this.files));
-                this.shared.transport.reset();
+                this.shared.transport.reset(&kept.proxies);
             }
             Arc::clone(&kept)
         });

@@ -6,7 +6,7 @@ use std::time::Duration;
 /// Bounds of all operations. Only tests change the defaults.
 #[derive(Debug, Clone)]
 pub struct Limits {
-    /// For name resolution, TCP and TLS together. A host on another continent needs less than one second.
+    /// For TCP and TLS together; `resolv.conf` limits the lookup before them. A host on another continent needs less than one second.
     pub connect_timeout: Duration,
     /// From a request to the head of its answer. Pull-through caches ask their upstream before they answer.
     pub response_timeout: Duration,

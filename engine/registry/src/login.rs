@@ -7,12 +7,14 @@ use std::fmt;
 pub struct Login {
     /// `host[:port][/path]`; `docker.io` for Docker Hub. URLs as in Docker's configuration are understood, too.
     pub server: String,
-    /// The user; empty with an identity token.
+    /// The user; empty with a token.
     pub username: String,
-    /// The password or the identity token.
+    /// The password or the token.
     pub secret: String,
     /// `secret` is an identity token (OAuth2 refresh token).
     pub identity_token: bool,
+    /// `secret` is a bearer token for the registry itself: `registrytoken` of Docker's configuration.
+    pub registry_token: bool,
 }
 
 impl fmt::Debug for Login {
@@ -21,6 +23,7 @@ impl fmt::Debug for Login {
             .field("server", &self.server)
             .field("username", &self.username)
             .field("identity_token", &self.identity_token)
+            .field("registry_token", &self.registry_token)
             .finish_non_exhaustive()
     }
 }

@@ -2,19 +2,24 @@
 //!
 //! [`Names`] reads both files again when one of them changed: a laptop changes its network while the agent runs.
 
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
-use hickory_resolver::config::{LookupIpStrategy, ResolveHosts};
-use hickory_resolver::net::runtime::TokioRuntimeProvider;
+use hickory_resolver::Hosts;
 use hickory_resolver::proto::op::Query;
 use hickory_resolver::proto::rr::{Name, RecordType};
-use hickory_resolver::{Hosts, Resolver, TokioResolver};
 use reqwest::dns::{Addrs, Resolve, Resolving};
 
 use crate::address::{Reach, Zone};
+use crate::name_server::NameServers;
 use crate::stamp::Stamp;
+
+/// How long addresses are used without a new lookup. Each request needs them several times, and a slow server must delay it once.
+const ADDRESS_LIFETIME: Duration = Duration::from_secs(10);
 
 /// Why a host has no usable address.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -22,7 +27,7 @@ pub(crate) enum NameError {
     /// The name does not exist.
     #[error("there is no host {0}: check the name")]
     Unknown(String),
-    /// The name servers did not answer, or there are none.
+    /// The name servers did not answer, or failed.
     #[error("cannot look up {host}: {reason}")]
     Lookup { host: String, reason: String },
     /// All addresses are in zones that the request may not reach.
@@ -41,7 +46,8 @@ pub(crate) struct Names {
 struct Read {
     stamp: Stamp,
     hosts: Hosts,
-    resolver: Result<TokioResolver, String>,
+    servers: Result<NameServers, String>,
+    recent: Mutex<BTreeMap<String, (Instant, Vec<IpAddr>)>>,
 }
 
 impl Names {
@@ -62,7 +68,8 @@ impl Names {
                 {
                     tracing::warn!(file = %self.hosts_file.display(), %error, "cannot read the host names");
                 }
-                let fresh = Arc::new(Read { stamp, hosts, resolver: resolver(&self.resolv_conf) });
+                let fresh =
+                    Arc::new(Read { stamp, hosts, servers: name_servers(&self.resolv_conf), recent: Mutex::default() });
                 *read = Some(Arc::clone(&fresh));
                 fresh
             }
@@ -90,14 +97,18 @@ impl Names {
         if host == "localhost" || host.ends_with(".localhost") {
             return Ok(vec![Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()]);
         }
-        let resolver = read.resolver.as_ref().map_err(|reason| failed(reason.clone()))?;
-        match resolver.lookup_ip(name).await {
-            Ok(lookup) => Ok(lookup.iter().collect()),
-            Err(error) if error.is_nx_domain() || error.is_no_records_found() => {
-                Err(NameError::Unknown(host.to_owned()))
-            }
-            Err(error) => Err(failed(error.to_string())),
+        let recent = || read.recent.lock().unwrap_or_else(PoisonError::into_inner);
+        recent().retain(|_, (since, _)| since.elapsed() < ADDRESS_LIFETIME);
+        if let Some((_, addresses)) = recent().get(host) {
+            return Ok(addresses.clone());
         }
+        let servers = read.servers.as_ref().map_err(|reason| failed(reason.clone()))?;
+        let addresses = servers.addresses(&name).await.map_err(failed)?;
+        if addresses.is_empty() {
+            return Err(NameError::Unknown(host.to_owned()));
+        }
+        recent().insert(host.to_owned(), (Instant::now(), addresses.clone()));
+        Ok(addresses)
     }
 
     /// The zone of a host: the most public one when it has addresses in several.
@@ -107,30 +118,30 @@ impl Names {
     }
 }
 
-fn resolver(file: &Path) -> Result<TokioResolver, String> {
+fn name_servers(file: &Path) -> Result<NameServers, String> {
     let failed = |reason: String| format!("{}: {reason}", file.display());
-    let text = std::fs::read(file).map_err(|error| failed(error.to_string()))?;
-    let (config, mut options) =
-        hickory_resolver::system_conf::parse_resolv_conf(text).map_err(|error| failed(error.to_string()))?;
-    options.use_hosts_file = ResolveHosts::Never;
-    options.ip_strategy = LookupIpStrategy::Ipv4AndIpv6;
-    Resolver::builder_with_config(config, TokioRuntimeProvider::default())
-        .with_options(options)
-        .build()
-        .map_err(|error| failed(error.to_string()))
+    let text = match std::fs::read(file) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
+        read => read.map_err(|error| failed(error.to_string()))?,
+    };
+    NameServers::parse(&text).map_err(|error| failed(error.to_string()))
 }
 
 /// [`Names`] for one HTTP client, which connects only where its [`Reach`] allows.
 pub(crate) struct ReachableNames {
     pub(crate) names: Arc<Names>,
     pub(crate) reach: Reach,
+    /// A name of which only loopback addresses are used.
+    pub(crate) loopback_name: Option<String>,
 }
 
 impl Resolve for ReachableNames {
     fn resolve(&self, name: reqwest::dns::Name) -> Resolving {
         let (names, reach) = (Arc::clone(&self.names), self.reach);
+        let is_loopback = self.loopback_name.as_deref() == Some(name.as_str());
         Box::pin(async move {
-            let all = names.addresses(name.as_str()).await?;
+            let mut all = names.addresses(name.as_str()).await?;
+            all.retain(|address| !is_loopback || address.is_loopback());
             let allowed = reachable(name.as_str(), all, reach)?;
             Ok(Box::new(allowed.into_iter().map(|address| SocketAddr::new(address, 0))) as Addrs)
         })
@@ -149,9 +160,6 @@ pub(crate) fn reachable(host: &str, addresses: Vec<IpAddr>, reach: Reach) -> Res
 
 #[cfg(test)]
 mod tests {
-    use hickory_resolver::proto::op::{Message, OpCode, ResponseCode};
-    use hickory_resolver::proto::rr::{RData, Record};
-
     use super::*;
 
     #[tokio::test]
@@ -164,47 +172,20 @@ mod tests {
         assert_eq!(names.addresses("registry.test").await.unwrap(), ["127.0.0.9".parse::<IpAddr>().unwrap()]);
         std::fs::write(&file, "127.0.0.10 registry.test other.test\n").unwrap();
         assert_eq!(names.addresses("registry.test").await.unwrap(), ["127.0.0.10".parse::<IpAddr>().unwrap()]);
-        let error = names.addresses("unknown.test").await.unwrap_err().to_string();
-        assert!(error.contains("etc/resolv.conf"), "{error}");
-    }
-
-    /// Answers questions for `registry.test` with an address, and that there is no other name.
-    async fn serve_names(socket: tokio::net::UdpSocket) {
-        let mut buffer = [0; 512];
-        while let Ok((length, from)) = socket.recv_from(&mut buffer).await {
-            let question = Message::from_vec(&buffer[..length]).unwrap();
-            let query = question.queries[0].clone();
-            let mut answer = Message::response(question.metadata.id, OpCode::Query);
-            answer.metadata.recursion_desired = true;
-            answer.metadata.recursion_available = true;
-            match (query.name().to_ascii().as_str(), query.query_type()) {
-                ("registry.test.", RecordType::A) => {
-                    let address = RData::A(Ipv4Addr::new(127, 0, 0, 9).into());
-                    answer.answers.push(Record::from_rdata(query.name().clone(), 60, address));
-                }
-                ("registry.test.", _) => {}
-                _ => answer.metadata.response_code = ResponseCode::NXDomain,
-            }
-            answer.queries.push(query);
-            socket.send_to(&answer.to_vec().unwrap(), from).await.unwrap();
-        }
+        assert_eq!(names.addresses("localhost").await.unwrap().len(), 2);
+        assert_eq!(names.zone("registry.test").await, Zone::Loopback);
+        assert!(names.read().servers.is_ok(), "a missing resolv.conf is an empty one");
     }
 
     #[tokio::test]
-    async fn other_names_come_from_the_name_server_of_resolv_conf() {
-        // Name servers have no other port in that file.
-        orch_test_needs::root();
-        let socket = tokio::net::UdpSocket::bind("127.0.0.77:53").await.unwrap();
-        tokio::spawn(serve_names(socket));
+    async fn name_that_was_on_this_host_never_leads_elsewhere() {
         let root = tempfile::tempdir().unwrap();
         std::fs::create_dir(root.path().join("etc")).unwrap();
-        std::fs::write(root.path().join("etc/resolv.conf"), "nameserver 127.0.0.77\noptions ndots:1\n").unwrap();
-        let names = Names::new(root.path());
-        assert_eq!(names.addresses("registry.test").await.unwrap(), ["127.0.0.9".parse::<IpAddr>().unwrap()]);
-        let error = names.addresses("registri.test").await.unwrap_err();
-        assert!(matches!(error, NameError::Unknown(_)), "{error}");
-        assert_eq!(names.addresses("localhost").await.unwrap().len(), 2);
-        assert_eq!(names.zone("registry.test").await, Zone::Loopback);
+        std::fs::write(root.path().join("etc/hosts"), "192.0.2.1 registry.test storage.test\n").unwrap();
+        let names = Arc::new(Names::new(root.path()));
+        let names = ReachableNames { names, reach: Reach::Configured, loopback_name: Some("registry.test".into()) };
+        assert_eq!(names.resolve("registry.test".parse().unwrap()).await.unwrap().count(), 0);
+        assert_eq!(names.resolve("storage.test".parse().unwrap()).await.unwrap().count(), 1);
     }
 
     #[test]

@@ -48,6 +48,7 @@ fn amd64_levels() -> Vec<&'static str> {
 
 /// Whether an image that says it is for `image` runs on `wanted`. One that says nothing may.
 pub(crate) fn runs_on(image: &Platform, wanted: &Platform) -> bool {
+    let (image, wanted) = (image.normalized(), &wanted.normalized());
     image.architecture.is_empty()
         || (image.os == wanted.os || image.os.is_empty())
             && image.architecture == wanted.architecture
@@ -62,9 +63,10 @@ pub(crate) fn choose<'a>(entries: &'a [Descriptor], wanted: &Platform) -> Result
         .filter(|entry| !entry.annotations.contains_key("vnd.docker.reference.type"))
         .filter(|entry| entry.platform.as_ref().is_none_or(|platform| platform.os != "unknown"))
         .collect();
+    let wanted = &wanted.normalized();
     let with = |variant: &str| {
         images.iter().copied().find(|entry| {
-            entry.platform.as_ref().is_some_and(|platform| {
+            entry.platform.as_ref().map(Platform::normalized).is_some_and(|platform| {
                 platform.os == wanted.os && platform.architecture == wanted.architecture && platform.variant == variant
             })
         })

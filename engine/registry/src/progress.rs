@@ -5,6 +5,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use orch_oci::Digest;
 
+use crate::wait::Waits;
+
 /// Shows a push while it runs. Clones show the same push.
 #[derive(Clone, Debug, Default)]
 pub struct PushProgress(Arc<Mutex<Standing>>);
@@ -15,6 +17,7 @@ struct Standing {
     /// Bytes that the registry has of each blob.
     sent: BTreeMap<Digest, u64>,
     notes: BTreeMap<Digest, String>,
+    waits: Waits,
 }
 
 impl PushProgress {
@@ -32,13 +35,17 @@ impl PushProgress {
         self.with(|standing| standing.sent.values().sum())
     }
 
-    /// The failure that is being retried.
+    /// The server that does not answer, or the failure that is being retried.
     pub fn note(&self) -> Option<String> {
-        self.with(|standing| standing.notes.values().next().cloned())
+        self.with(|standing| standing.waits.note().or_else(|| standing.notes.values().next().cloned()))
+    }
+
+    pub(crate) fn waits(&self) -> Waits {
+        self.with(|standing| standing.waits.clone())
     }
 
     pub(crate) fn begin(&self, total: u64) {
-        self.with(|standing| *standing = Standing { total, ..Standing::default() });
+        self.with(|standing| *standing = Standing { total, waits: standing.waits.clone(), ..Standing::default() });
     }
 
     pub(crate) fn sent_of(&self, blob: Digest) -> u64 {

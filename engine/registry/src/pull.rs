@@ -193,7 +193,8 @@ impl Registries {
         let source = Arc::new(Source::new(session, endpoints, logins));
         let (fetched, manifest) = descend(&source, &from, top, platform).await?;
         let config = source.document(&manifest.config).await?;
-        check_platform(&config, platform)?;
+        let mut warnings = source.session(0).await?.take_warnings();
+        warnings.extend(check_platform(&config, platform)?);
         let text = |bytes: Bytes, what: &str| {
             String::from_utf8(bytes.into()).map_err(|_| Failure::unusable(&from, what, "is not in UTF-8"))
         };
@@ -205,7 +206,7 @@ impl Registries {
             id: manifest.config.digest,
             config: text(config, "the configuration")?,
             layers: manifest.layers,
-            warnings: source.session(0).await?.take_warnings(),
+            warnings,
             from,
             source,
         })
@@ -243,12 +244,17 @@ fn no_image(wanted: &Platform, available: Vec<String>) -> Failure {
     Failure::Platform { wanted: wanted.to_string(), available }
 }
 
-fn check_platform(config: &[u8], wanted: &Platform) -> Result<(), Failure> {
-    let Ok(view) = serde_json::from_slice::<ConfigView>(config) else { return Ok(()) };
-    if platform::runs_on(&view.platform, wanted) {
-        return Ok(());
+/// A warning for an image of another processor: an emulator may run it, or its configuration may be wrong. Another system is refused.
+fn check_platform(config: &[u8], wanted: &Platform) -> Result<Option<String>, Failure> {
+    let Ok(ConfigView { platform: own }) = serde_json::from_slice(config) else { return Ok(None) };
+    if platform::runs_on(&own, wanted) {
+        return Ok(None);
     }
-    Err(no_image(wanted, vec![view.platform.to_string()]))
+    let shown = crate::answer::printable(&own.to_string());
+    if !own.os.is_empty() && !own.os.eq_ignore_ascii_case(&wanted.os) {
+        return Err(no_image(wanted, vec![shown]));
+    }
+    Ok(Some(format!("the image says that it is for {shown}, not {wanted}; it may need an emulator")))
 }
 
 impl Source {

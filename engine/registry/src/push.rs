@@ -67,7 +67,7 @@ impl Registries {
         logins: &Logins,
         progress: &PushProgress,
     ) -> Result<Pushed, PushError> {
-        let pushed = self.push_all(target, images, logins, progress).await;
+        let pushed = progress.waits().record(Box::pin(self.push_all(target, images, logins, progress))).await;
         pushed.map_err(|failure| PushError { image: target.to_string(), failure })
     }
 

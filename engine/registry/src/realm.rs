@@ -6,6 +6,7 @@
 use reqwest::Url;
 
 use crate::address::{Reach, Zone};
+use crate::transport::shown;
 
 /// The registry that asks for credentials to be sent to a token server.
 #[derive(Debug, Clone)]
@@ -14,6 +15,8 @@ pub(crate) struct Asker<'a> {
     pub(crate) zone: Zone,
     /// The user allowed passwords without encryption for this registry.
     pub(crate) insecure: bool,
+    /// `host[:port]` of the token servers that the user allowed for it.
+    pub(crate) token_servers: &'a [String],
 }
 
 /// The decision whether a realm may be asked for a token.
@@ -27,28 +30,33 @@ pub(crate) enum Verdict {
     Refused(String),
 }
 
-/// Judges a realm by its address. Names are resolved when connecting, by the reach in the verdict.
-pub(crate) fn judge(realm: &Url, asker: &Asker<'_>) -> Verdict {
+/// Judges a realm by its address, or by `zone`, to which its name has led. The reach in the verdict holds when it is looked up again.
+pub(crate) fn judge(realm: &Url, zone: Zone, asker: &Asker<'_>) -> Verdict {
     let host = realm.host_str().unwrap_or_default();
     if !matches!(realm.scheme(), "http" | "https") || host.is_empty() {
-        return Verdict::Refused(format!(
-            "it names no server for tokens: {}",
-            crate::answer::printable(realm.as_str())
-        ));
+        return Verdict::Refused(format!("names no server: {}", crate::answer::printable(realm.as_str())));
     }
-    let literal = host.trim_start_matches('[').trim_end_matches(']').parse().ok().map(Zone::classify);
-    let same_host = asker.url.host_str() == Some(host);
-    let (trusted, redirected) = (Reach::Trusted(asker.zone), Reach::Redirected(asker.zone));
-    // A registry that the user configured at a link-local address may be its own token server.
-    let own = same_host && asker.zone == Zone::LinkLocal;
-    let (trusted, redirected) = if own { (Reach::Configured, Reach::Configured) } else { (trusted, redirected) };
-    if literal.is_some_and(|zone| !redirected.allows(zone)) {
-        return Verdict::Refused(format!(
-            "it wants tokens fetched from {host}, where a registry must not send its clients"
-        ));
+    let zone = host.trim_matches(['[', ']']).parse().map_or(zone, Zone::classify);
+    let with_port = format!("{host}:{}", realm.port_or_known_default().unwrap_or_default());
+    let is_allowed = asker.token_servers.iter().any(|server| server.eq_ignore_ascii_case(host) || server.eq_ignore_ascii_case(&with_port))
+        // A registry that the user configured at a link-local address may be its own token server.
+        || (asker.url.host_str() == Some(host) && asker.zone == Zone::LinkLocal);
+    let (trusted, redirected) = if is_allowed {
+        (Reach::Configured, Reach::Configured)
+    } else {
+        (Reach::Trusted(asker.zone), Reach::Redirected(asker.zone))
+    };
+    let remedy = format!(
+        "to allow that, set `token_servers = [\"{}\"]` for {} in /etc/orch/registries.toml",
+        shown(realm),
+        crate::login::canonical_host(&shown(asker.url))
+    );
+    if !redirected.allows(zone) {
+        return Verdict::Refused(format!("names {host}, where a registry must not send its clients; {remedy}"));
     }
-    if literal.is_some_and(|zone| !trusted.allows(zone)) {
-        return Verdict::Anonymous(redirected, format!("{host}, which issues its tokens, is at a private address"));
+    if !trusted.allows(zone) {
+        let reason = format!("{host}, which issues its tokens, is at a private address; {remedy}");
+        return Verdict::Anonymous(redirected, reason);
     }
     if realm.scheme() == "http" && !asker.insecure {
         return Verdict::Anonymous(redirected, format!("{host}, which issues its tokens, has no encryption"));
@@ -62,7 +70,23 @@ mod tests {
 
     fn verdict(registry: &str, zone: Zone, insecure: bool, realm: &str) -> Verdict {
         let url = Url::parse(registry).unwrap();
-        judge(&Url::parse(realm).unwrap(), &Asker { url: &url, zone, insecure })
+        judge(&Url::parse(realm).unwrap(), Zone::Public, &Asker { url: &url, zone, insecure, token_servers: &[] })
+    }
+
+    #[test]
+    fn private_token_server_of_a_public_registry_gets_a_login_only_when_allowed() {
+        let (url, realm) = (Url::parse("https://registry.test").unwrap(), Url::parse("https://git.test/jwt").unwrap());
+        let verdict = |zone, allowed: &str| {
+            let token_servers = &[allowed.to_owned()];
+            judge(&realm, zone, &Asker { url: &url, zone: Zone::Public, insecure: false, token_servers })
+        };
+        let Verdict::Anonymous(reach, reason) = verdict(Zone::Private, "git.test:8443") else { panic!() };
+        assert!(reach.allows(Zone::Private));
+        assert!(reason.contains(r#"`token_servers = ["git.test"]` for registry.test"#), "{reason}");
+        assert!(matches!(verdict(Zone::Loopback, "other.test"), Verdict::Refused(_)));
+        for (zone, allowed) in [(Zone::Private, "git.test"), (Zone::Loopback, "git.test:443")] {
+            assert_eq!(verdict(zone, allowed), Verdict::Credentials(Reach::Configured));
+        }
     }
 
     #[test]

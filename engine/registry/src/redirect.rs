@@ -7,13 +7,13 @@ use crate::address::{Reach, Zone};
 /// As many as browsers follow at most; real registries need one or two.
 pub(crate) const MAX_REDIRECTS: usize = 10;
 
-/// The next place of a redirect from `from`, or why it is not followed.
-pub(crate) fn target(from: &Url, location: &str, reach: Reach) -> Result<Url, String> {
+/// The next place of a redirect from `from`, or why it is not followed. `allows_http` lets it lead from https to http.
+pub(crate) fn target(from: &Url, location: &str, reach: Reach, allows_http: bool) -> Result<Url, String> {
     let url = from.join(location).map_err(|_| "to something that is no address".to_owned())?;
     let host = url.host_str().unwrap_or_default().to_owned();
     match url.scheme() {
         "https" => {}
-        "http" if from.scheme() == "http" => {}
+        "http" if allows_http || from.scheme() == "http" => {}
         "http" => return Err(format!("from https to unencrypted http on {host}")),
         scheme => return Err(format!("to {host} by {scheme:?}")),
     }
@@ -27,7 +27,7 @@ pub(crate) fn target(from: &Url, location: &str, reach: Reach) -> Result<Url, St
 }
 
 /// The next address of an upload. Registries behind a proxy with TLS often do not know of it, and name themselves by http.
-pub(crate) fn upload_target(from: &Url, location: &str, reach: Reach) -> Result<Url, String> {
+pub(crate) fn upload_target(from: &Url, location: &str, reach: Reach, allows_http: bool) -> Result<Url, String> {
     let mut named = from.join(location).map_err(|_| "at something that is no address".to_owned())?;
     if from.scheme() == "https" && named.scheme() == "http" && named.host_str() == from.host_str() {
         // Port 80 was left out of the address, so there is none that could be wrong.
@@ -36,7 +36,7 @@ pub(crate) fn upload_target(from: &Url, location: &str, reach: Reach) -> Result<
         }
         let _ = named.set_scheme("https");
     }
-    target(from, named.as_str(), reach)
+    target(from, named.as_str(), reach, allows_http)
 }
 
 /// Whether `to` may receive what is intended for `from`: credentials, private headers.
@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     fn follow(from: &str, location: &str, zone: Zone) -> Result<String, String> {
-        target(&Url::parse(from).unwrap(), location, Reach::Redirected(zone)).map(String::from)
+        target(&Url::parse(from).unwrap(), location, Reach::Redirected(zone), false).map(String::from)
     }
 
     #[test]
@@ -86,7 +86,7 @@ mod tests {
     fn upload_stays_encrypted_behind_a_tls_proxy() {
         let go_on = |location: &str| {
             let from = Url::parse("https://registry.test:8443/v2/a/blobs/uploads/").unwrap();
-            upload_target(&from, location, Reach::Redirected(Zone::Public)).map(String::from)
+            upload_target(&from, location, Reach::Redirected(Zone::Public), false).map(String::from)
         };
         assert_eq!(go_on("/v2/a/blobs/uploads/1?s=x").unwrap(), "https://registry.test:8443/v2/a/blobs/uploads/1?s=x");
         assert_eq!(go_on("1").unwrap(), "https://registry.test:8443/v2/a/blobs/uploads/1");

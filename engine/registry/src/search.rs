@@ -1,25 +1,23 @@
 //! Searching for repositories: by Docker Hub's own interface, and by the list of repositories elsewhere.
 
-use reqwest::Method;
-use reqwest::header::HeaderMap;
+use reqwest::Url;
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
 
 use crate::Registries;
 use crate::answer::printable;
-use crate::body;
 use crate::endpoint::Purpose;
 use crate::failure::Failure;
 use crate::login::Logins;
+use crate::page::{self, MAX_PAGES};
 use crate::session::Session;
-use crate::transport::Request;
 
 /// The host that Docker Hub searches at.
 const HUB_SEARCH: &str = "index.docker.io";
 
-/// Repositories a page of a registry's list, and pages that are read of it.
+/// Repositories a page of a registry's list.
 const REPOSITORIES_PER_PAGE: usize = 1000;
-const MAX_PAGES: usize = 10;
+
+const ANSWER: &str = "the answer to a search";
 
 /// Why a search failed.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -106,25 +104,16 @@ impl Registries {
     }
 }
 
-async fn get<T: DeserializeOwned>(session: &Session, path: &str, query: &[(&str, &str)]) -> Result<T, Failure> {
-    let what = "a search";
+fn address(session: &Session, path: &str, query: &[(&str, &str)]) -> Url {
     let mut url = session.origin.clone();
     url.set_path(path);
     url.query_pairs_mut().extend_pairs(query);
-    let mut request = Request::new(Method::GET, url);
-    request.headers = HeaderMap::new();
-    let response = session.send(request).await?;
-    if !response.status().is_success() {
-        return Err(session.refusal(response, what).await);
-    }
-    let body = body::read(response, "the answer to a search", &session.shared.transport.limits).await?;
-    serde_json::from_slice(&body).map_err(|error| {
-        Failure::unusable(&session.endpoint.host, "the answer to a search", format!("is damaged: {error}"))
-    })
+    url
 }
 
 async fn hub(session: &Session, prefix: &str, word: &str, limit: usize) -> Result<Vec<Found>, Failure> {
-    let results: Results = get(session, "/v1/search", &[("q", word), ("n", &limit.to_string())]).await?;
+    let url = address(session, "/v1/search", &[("q", word), ("n", &limit.to_string())]);
+    let (results, _): (Results, _) = page::read(session, &url, ANSWER).await?;
     let found = |entry: HubEntry| Found {
         name: format!("{prefix}{}", printable(&entry.name)),
         description: printable(&entry.description.unwrap_or_default()),
@@ -137,19 +126,19 @@ async fn hub(session: &Session, prefix: &str, word: &str, limit: usize) -> Resul
 /// Looks through the list of all repositories, as far as it is read.
 async fn catalog(session: &Session, host: &str, word: &str, limit: usize) -> Result<Vec<Found>, Failure> {
     let path = format!("{}/_catalog", session.endpoint.prefix);
-    let (mut found, mut last) = (Vec::new(), String::new());
+    let count = REPOSITORIES_PER_PAGE.to_string();
+    let (mut found, mut url) = (Vec::new(), address(session, &path, &[("n", &count)]));
     for _ in 0..MAX_PAGES {
-        let count = REPOSITORIES_PER_PAGE.to_string();
-        let query = [("n", count.as_str()), ("last", last.as_str())];
-        let page: Catalog = get(session, &path, if last.is_empty() { &query[..1] } else { &query }).await?;
+        let (page, link): (Catalog, _) = page::read(session, &url, ANSWER).await?;
         let names = page.repositories.unwrap_or_default();
-        let full = names.len() >= REPOSITORIES_PER_PAGE;
-        let next = names.last().cloned().unwrap_or_default();
+        // Not every registry names the page after a full one.
+        let last = names.last().filter(|_| names.len() >= REPOSITORIES_PER_PAGE);
+        let next = link.or_else(|| last.map(|last| address(session, &path, &[("n", &count), ("last", last)])));
         found.extend(names.into_iter().filter(|name| name.contains(word)));
-        if found.len() >= limit || !full || next == last {
-            break;
+        match next {
+            Some(next) if next != url && found.len() < limit => url = next,
+            _ => break,
         }
-        last = next;
     }
     found.truncate(limit);
     Ok(found

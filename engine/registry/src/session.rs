@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use orch_oci::Digest;
 use reqwest::header::{AUTHORIZATION, HeaderMap, HeaderName, HeaderValue, WARNING, WWW_AUTHENTICATE};
 use reqwest::{Method, Response, StatusCode, Url};
 use tokio::sync::OnceCell;
@@ -11,16 +12,19 @@ use crate::address::{Reach, Zone};
 use crate::answer::printable;
 use crate::body;
 use crate::challenge::{Challenge, choose};
-use crate::endpoint::Endpoint;
+use crate::endpoint::{Endpoint, Scheme};
 use crate::failure::Failure;
 use crate::login::{Login, Logins};
 use crate::realm::{Asker, Verdict, judge};
 use crate::redirect::same_origin;
-use crate::token::{Grant, Server, Tokens, basic, user_of};
+use crate::token::{Grant, Server, Tokens, basic, bearer, user_of};
 use crate::transport::{Request, Transport, shown};
 
 /// Authorizations tried for one request: a kept token, a fresh one, one with the scope that the registry then asks for.
 const MAX_AUTHORIZATIONS: usize = 3;
+
+/// Registries that a request is redirected to, one after the other: a vanity name, a gateway, the registry behind it.
+const MAX_OTHER_REGISTRIES: usize = 3;
 
 /// The state that all sessions share.
 pub(crate) struct Shared {
@@ -42,6 +46,9 @@ pub(crate) struct Session {
     pub(crate) endpoint: Endpoint,
     pub(crate) origin: Url,
     login: Option<Login>,
+    /// For the registries that this one redirects to.
+    other_logins: Logins,
+    reach: Reach,
     scopes: Vec<String>,
     notes: Mutex<Notes>,
     zone: OnceCell<Zone>,
@@ -52,14 +59,16 @@ struct Notes {
     warnings: Vec<String>,
     /// The login was refused, so public images are requested without it.
     anonymous: bool,
-    /// Resource → actions: the session's own scopes, and those that the registry asked for.
+    /// Why the token server did not get the login.
+    obstacle: Option<String>,
+    /// Resource → actions: the session's own scopes, and those that the registry asked for. A scope of another form has no actions.
     scopes: BTreeMap<String, BTreeSet<String>>,
 }
 
 /// An authorization that was sent.
 struct Ticket {
     header: HeaderValue,
-    /// `None` for user and password.
+    /// `None` for the login itself: user and password, or a registry token.
     token: Option<SentToken>,
 }
 
@@ -79,7 +88,8 @@ impl Session {
         actions: &str,
     ) -> Result<Self, Failure> {
         let scope = format!("repository:{}:{actions}", endpoint.repository);
-        Self::with_scopes(shared, endpoint, logins.find(&endpoint.host, &endpoint.repository), vec![scope]).await
+        let login = logins.find(&endpoint.host, &endpoint.repository);
+        Ok(Self { other_logins: logins.clone(), ..Self::with_scopes(shared, endpoint, login, vec![scope]).await? })
     }
 
     /// A session with any scopes, or none.
@@ -89,9 +99,48 @@ impl Session {
         login: Option<&Login>,
         scopes: Vec<String>,
     ) -> Result<Self, Failure> {
-        let origin = shared.transport.origin(endpoint).await?;
-        let (shared, endpoint, login) = (Arc::clone(shared), endpoint.clone(), login.cloned());
-        Ok(Self { shared, endpoint, origin, login, scopes, notes: Mutex::default(), zone: OnceCell::new() })
+        let endpoint = shared.transport.locate(endpoint).await?;
+        Ok(Self {
+            origin: shared.transport.origin(&endpoint).await?,
+            shared: Arc::clone(shared),
+            endpoint,
+            login: login.cloned(),
+            other_logins: Logins::default(),
+            reach: Reach::Configured,
+            scopes,
+            notes: Mutex::default(),
+            zone: OnceCell::new(),
+        })
+    }
+
+    /// A session with the registry that a request was redirected to. It has nothing of this registry's credentials.
+    async fn redirected_to(&self, url: &Url) -> Self {
+        let zone = self.zone().await.min(self.shared.transport.zone(url).await);
+        let path = url.path().split_once("/v2/").map_or("", |(_, path)| path);
+        let repository = path.rsplitn(3, '/').nth(2).unwrap_or_default();
+        let endpoint = Endpoint {
+            host: shown(url),
+            scheme: if url.scheme() == "https" { Scheme::Https } else { Scheme::Http },
+            prefix: "/v2".to_owned(),
+            repository: repository.to_owned(),
+            trust: self.endpoint.trust.without_identity(),
+            headers: Vec::new(),
+            ..self.endpoint.clone()
+        };
+        // That the first registry is insecure says nothing about the passwords of this one.
+        let is_safe = !endpoint.insecure() || zone == Zone::Loopback;
+        let scope = (!repository.is_empty()).then(|| format!("repository:{repository}:pull"));
+        Self {
+            shared: Arc::clone(&self.shared),
+            origin: url.join("/").unwrap_or_else(|_| url.clone()),
+            login: self.other_logins.find(&endpoint.host, repository).filter(|_| is_safe).cloned(),
+            endpoint,
+            other_logins: Logins::default(),
+            reach: Reach::Redirected(self.zone().await),
+            scopes: scope.into_iter().collect(),
+            notes: Mutex::default(),
+            zone: OnceCell::new_with(Some(zone)),
+        }
     }
 
     /// The address of something in the repository, such as `manifests/latest`, with its query.
@@ -141,22 +190,65 @@ impl Session {
     pub(crate) async fn refusal(&self, response: Response, what: &str) -> Failure {
         let (status, headers) = (response.status(), response.headers().clone());
         let elsewhere = (!same_origin(&self.origin, response.url())).then(|| shown(response.url()));
+        let is_missing = status == StatusCode::NOT_FOUND && response.url().path().contains("/manifests/");
         let said = body::read_error(response, &self.shared.transport.limits).await;
-        if let Some(host) = elsewhere {
+        if let Some(host) = elsewhere.filter(|_| !is_missing) {
             // A storage service knows neither logins nor names of images.
             return Failure::Answer { host, status: status.as_u16(), said: crate::answer::said(status, &said) };
         }
-        crate::answer::failure(&self.endpoint.host, what, self.user().as_deref(), status, &headers, &said)
+        self.with_obstacle(crate::answer::failure(
+            &self.endpoint.host,
+            what,
+            self.user().as_deref(),
+            status,
+            &headers,
+            &said,
+        ))
     }
 
-    /// Sends a request and answers challenges, as long as that can help.
+    /// Replaces the advice to log in, if there is a login that could not be used.
+    fn with_obstacle(&self, failure: Failure) -> Failure {
+        match (failure, &self.notes.lock().unwrap_or_else(PoisonError::into_inner).obstacle) {
+            (Failure::Login { host, .. }, Some(obstacle)) => {
+                Failure::Configuration(format!("{host} wants a login, which was not used: {obstacle}"))
+            }
+            (failure, _) => failure,
+        }
+    }
+
+    /// Sends a request and answers challenges, also those of registries that a read is redirected to.
     pub(crate) async fn send(&self, mut request: Request) -> Result<Response, Failure> {
+        let reads = matches!(request.method, Method::GET | Method::HEAD);
+        let by_digest = request.url.path().rsplit('/').next().is_some_and(|name| Digest::parse(name).is_ok());
+        request.allows_http = self.endpoint.insecure() || (reads && by_digest);
+        let mut response = self.send_here(request.clone()).await?;
+        for _ in 0..MAX_OTHER_REGISTRIES {
+            let is_challenge =
+                response.status() == StatusCode::UNAUTHORIZED && challenge_of(response.headers()).is_some();
+            if !reads || !is_challenge || same_origin(&self.origin, response.url()) {
+                break;
+            }
+            let other = self.redirected_to(response.url()).await;
+            request.url = response.url().clone();
+            // Few requests come here, and every request would carry the size of this future.
+            response = Box::pin(other.send_here(request.clone())).await?;
+            other.take_warnings().into_iter().for_each(|warning| self.warn(warning));
+            if response.status() == StatusCode::UNAUTHORIZED && same_origin(&other.origin, response.url()) {
+                return Err(other.refusal(response, "the image").await);
+            }
+        }
+        Ok(response)
+    }
+
+    /// Sends a request and answers the challenges of this registry, as long as that can help.
+    async fn send_here(&self, mut request: Request) -> Result<Response, Failure> {
         let transport = &self.shared.transport;
         if !same_origin(&self.origin, &request.url) {
             // An upload may go on at a storage service, which must not see the registry's credentials.
             request.reach = Reach::Redirected(self.zone().await);
             return transport.send(&self.endpoint.trust.without_identity(), request).await;
         }
+        request.reach = self.reach;
         for (name, value) in &self.endpoint.headers {
             let invalid = || {
                 Failure::Configuration(format!(
@@ -197,6 +289,9 @@ impl Session {
 
     /// The authorization for the registry's last challenge.
     async fn cached_authorization(&self) -> Result<Option<Ticket>, Failure> {
+        if let Some(login) = self.login.as_ref().filter(|login| login.registry_token && !self.is_anonymous()) {
+            return Ok(Some(Ticket { header: bearer(&self.endpoint.host, &login.secret)?, token: None }));
+        }
         let known =
             self.shared.challenges.lock().unwrap_or_else(PoisonError::into_inner).get(self.origin.as_str()).cloned();
         match known {
@@ -208,11 +303,17 @@ impl Session {
 
     /// The authorization that answers a 401, or `None` when there is no other than the refused one.
     async fn answer(&self, response: &Response, refused: Option<Ticket>) -> Result<Option<Ticket>, Failure> {
+        if self.login.as_ref().is_some_and(|login| login.registry_token)
+            && refused.as_ref().is_some_and(|ticket| ticket.token.is_none())
+        {
+            return Ok(None);
+        }
         let mut challenge = challenge_of(response.headers());
         if challenge.is_none() {
             // Some registries only say it here.
             let url = self.origin.join(&format!("{}/", self.endpoint.prefix)).unwrap_or_else(|_| self.origin.clone());
-            let ping = self.shared.transport.send(&self.endpoint.trust, Request::new(Method::GET, url)).await?;
+            let ping = Request { reach: self.reach, ..Request::new(Method::GET, url) };
+            let ping = self.shared.transport.send(&self.endpoint.trust, ping).await?;
             challenge = challenge_of(ping.headers());
         }
         let Some(challenge) = challenge else { return Ok(None) };
@@ -257,9 +358,10 @@ impl Session {
         let mut login = self.login.as_ref();
         if let (Some(obstacle), Some(_)) = (obstacle, login) {
             self.warn(format!("the login for {} was not used: {obstacle}", self.endpoint.host));
+            self.notes.lock().unwrap_or_else(PoisonError::into_inner).obstacle = Some(obstacle);
             login = None;
         }
-        login = login.filter(|_| !self.is_anonymous());
+        login = login.filter(|login| !login.registry_token && !self.is_anonymous());
         let refused = refused.as_ref().filter(|old| old.grant == grant).map(|old| old.value.as_str());
         let (transport, tokens) = (&self.shared.transport, &self.shared.tokens);
         let (value, fresh) = match tokens.get(transport, &server, &grant, login, refused).await {
@@ -269,11 +371,9 @@ impl Session {
                 self.go_on_without_login();
                 anonymous
             }
-            result => result?,
+            result => result.map_err(|failure| self.with_obstacle(failure))?,
         };
-        let mut header = HeaderValue::from_str(&format!("Bearer {value}"))
-            .map_err(|_| Failure::unusable(&self.endpoint.host, "the token", "has characters that no token has"))?;
-        header.set_sensitive(true);
+        let header = bearer(&self.endpoint.host, &value)?;
         Ok(Some(Ticket { header, token: Some(SentToken { value, grant, fresh }) }))
     }
 
@@ -283,12 +383,19 @@ impl Session {
         for scope in
             challenged.iter().flat_map(|scope| scope.split_whitespace()).chain(self.scopes.iter().map(String::as_str))
         {
-            let (resource, actions) = scope.rsplit_once(':').unwrap_or((scope, ""));
-            notes.scopes.entry(resource.to_owned()).or_default().extend(actions.split(',').map(str::to_owned));
+            // Amazon's public registry asks for `aws`.
+            let (resource, actions) =
+                scope.rsplit_once(':').filter(|(_, actions)| !actions.is_empty()).unwrap_or((scope, ""));
+            notes
+                .scopes
+                .entry(resource.to_owned())
+                .or_default()
+                .extend(actions.split_terminator(',').map(str::to_owned));
         }
         // Scopes are sorted, because some registries list them in a different order each time.
         let scope = |(resource, actions): (&String, &BTreeSet<String>)| {
-            format!("{resource}:{}", actions.iter().map(String::as_str).collect::<Vec<_>>().join(","))
+            let actions = actions.iter().map(String::as_str).collect::<Vec<_>>().join(",");
+            if actions.is_empty() { resource.clone() } else { format!("{resource}:{actions}") }
         };
         notes.scopes.iter().map(scope).collect()
     }
@@ -303,8 +410,13 @@ impl Session {
                 format!("is none: {}", printable(realm)),
             ));
         };
-        let asker = Asker { url: &self.origin, zone: self.zone().await, insecure: self.endpoint.insecure() };
-        let (reach, obstacle) = match judge(&url, &asker) {
+        let asker = Asker {
+            url: &self.origin,
+            zone: self.zone().await,
+            insecure: self.endpoint.insecure(),
+            token_servers: &self.endpoint.token_servers,
+        };
+        let (reach, obstacle) = match judge(&url, self.shared.transport.zone(&url).await, &asker) {
             Verdict::Credentials(reach) => (reach, None),
             Verdict::Anonymous(reach, reason) => (reach, Some(reason)),
             Verdict::Refused(reason) => return Err(Failure::unusable(host, "the address of a token server", reason)),

@@ -11,7 +11,7 @@ use crate::endpoint::Purpose;
 use crate::failure::Failure;
 use crate::login::{Login, canonical_host};
 use crate::session::{Session, challenge_of};
-use crate::token::{Grant, basic, log_in, user_of};
+use crate::token::{Grant, basic, bearer, log_in, user_of};
 use crate::transport::Request;
 
 /// Why a login was not accepted.
@@ -64,10 +64,11 @@ impl Registries {
         let ping = async |authorization: Option<HeaderValue>| {
             let mut request = Request::new(Method::GET, url.clone());
             request.private.extend(authorization.map(|value| (AUTHORIZATION, value)));
-            transport.send(&endpoint.trust, request).await
+            transport.send(&session.endpoint.trust, request).await
         };
         let first = ping(None).await?;
         let (authorization, identity_token) = match challenge_of(first.headers()) {
+            _ if login.registry_token => (bearer(&endpoint.host, &login.secret)?, None),
             Some(Challenge::Bearer { realm, service, scope, .. }) => {
                 let (server, obstacle) = session.token_server(&realm).await?;
                 if let Some(obstacle) = obstacle {
@@ -80,9 +81,7 @@ impl Registries {
                 let scopes = scope.iter().flat_map(|scope| scope.split_whitespace()).map(str::to_owned).collect();
                 let grant = Grant { realm, service, scopes };
                 let (token, identity) = log_in(transport, &server, &grant, login).await?;
-                let header = HeaderValue::try_from(format!("Bearer {token}"))
-                    .map_err(|_| Failure::unusable(&endpoint.host, "the token", "has characters that no token has"))?;
-                (header, identity)
+                (bearer(&endpoint.host, &token)?, identity)
             }
             _ => (basic(login), None),
         };

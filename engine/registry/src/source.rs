@@ -28,7 +28,10 @@ impl fmt::Debug for Source {
 impl Source {
     /// The servers that may be asked; there is a session with the first one.
     pub(crate) fn new(first: Session, mut endpoints: Vec<Endpoint>, logins: &Logins) -> Self {
-        endpoints.retain(|endpoint| *endpoint != first.endpoint);
+        let local = first.endpoint.trust.loopback_name.as_deref();
+        endpoints.retain(|endpoint| {
+            local.map_or_else(|| endpoint.clone(), |name| endpoint.on_loopback(name)) != first.endpoint
+        });
         endpoints.insert(0, first.endpoint.clone());
         let shared = Arc::clone(&first.shared);
         let sessions = tokio::sync::Mutex::new(BTreeMap::from([(0, Arc::new(first))]));

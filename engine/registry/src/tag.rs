@@ -1,16 +1,14 @@
 //! The tags of a repository, and suggestions for a mistyped one.
 
 use orch_oci::Reference;
-use reqwest::Method;
-use reqwest::header::{HeaderMap, LINK};
 use serde::Deserialize;
 
 use crate::Registries;
 use crate::answer::MISSING_REPOSITORY;
-use crate::body;
 use crate::endpoint::{Endpoint, Purpose};
 use crate::failure::{Failure, PullError};
 use crate::login::Logins;
+use crate::page::{self, MAX_PAGES};
 use crate::session::Session;
 
 /// Tags per request: Docker Hub's maximum.
@@ -33,38 +31,31 @@ impl Registries {
         let listed = async {
             let endpoints = self.endpoints(reference.registry(), reference.path(), Purpose::Push).await?;
             let Some(registry) = endpoints.last() else { return Ok(Vec::new()) };
-            let (mut tags, mut has_more) = (Vec::new(), true);
-            while has_more {
-                let page;
-                (page, has_more) = self.list(registry, logins, tags.last()).await?;
-                has_more &= !page.is_empty();
-                tags.extend(page);
-                if tags.len() > MAX_TAGS {
-                    return Err(Failure::Local(format!("it has more than {MAX_TAGS} tags: name those that you need")));
+            match self.list(registry, logins, MAX_PAGES).await? {
+                (tags, false) if tags.len() <= MAX_TAGS => Ok(tags),
+                (tags, _) => {
+                    let count = tags.len().min(MAX_TAGS);
+                    Err(Failure::Local(format!("it has more than {count} tags: name those that you need")))
                 }
             }
-            Ok(tags)
         };
         listed.await.map_err(|failure| PullError { image: reference.to_string(), failure })
     }
 
-    /// A page of tags, and whether another one follows.
-    async fn list(
-        &self,
-        endpoint: &Endpoint,
-        logins: &Logins,
-        after: Option<&String>,
-    ) -> Result<(Vec<String>, bool), Failure> {
+    /// The tags of the first pages, and whether another page follows.
+    async fn list(&self, endpoint: &Endpoint, logins: &Logins, pages: usize) -> Result<(Vec<String>, bool), Failure> {
         let session = Session::open(&self.shared, endpoint, logins, "pull").await?;
-        let what = "the list of tags";
-        let after = after.map(|tag| format!("&last={tag}")).unwrap_or_default();
-        let response =
-            session.get(Method::GET, &format!("tags/list?n={TAGS_PER_PAGE}{after}"), HeaderMap::new(), what).await?;
-        let has_more = response.headers().contains_key(LINK);
-        let body = body::read(response, what, &self.shared.transport.limits).await?;
-        let list: TagList = serde_json::from_slice(&body)
-            .map_err(|error| Failure::unusable(&endpoint.host, what, format!("is damaged: {error}")))?;
-        Ok((list.tags.unwrap_or_default(), has_more))
+        let (mut tags, mut url) = (Vec::new(), session.url(&format!("tags/list?n={TAGS_PER_PAGE}")));
+        for _ in 0..pages {
+            let (page, next): (TagList, _) = page::read(&session, &url, "the list of tags").await?;
+            tags.extend(page.tags.unwrap_or_default());
+            match next.filter(|next| *next != url) {
+                None => return Ok((tags, false)),
+                Some(_) if tags.len() > MAX_TAGS => break,
+                Some(next) => url = next,
+            }
+        }
+        Ok((tags, true))
     }
 
     /// A missing tag's failure with the tags that there are.
@@ -80,7 +71,7 @@ impl Registries {
             failure => failure,
         };
         if let (Failure::Missing { what, advice, .. }, Some(registry), None) = (own, registry, reference.digest()) {
-            match self.list(registry, logins, None).await {
+            match self.list(registry, logins, 1).await {
                 Ok((tags, _)) if !tags.is_empty() => {
                     let near = nearest(reference.tag().unwrap_or("latest"), tags);
                     *advice = Some(format!("there are {}", near.join(", ")));

@@ -18,6 +18,7 @@ use crate::failure::Failure;
 use crate::login::Login;
 use crate::tls::Trust;
 use crate::transport::{Payload, Request, Transport, shown};
+use crate::wait::Wait;
 
 /// The lifetime that the token specification guarantees.
 const TOKEN_SECONDS_MIN: u64 = 60;
@@ -85,6 +86,14 @@ pub(crate) fn basic(login: &Login) -> HeaderValue {
     value
 }
 
+/// `Authorization: Bearer …` for a registry.
+pub(crate) fn bearer(registry: &str, token: &str) -> Result<HeaderValue, Failure> {
+    let mut value = HeaderValue::from_str(&format!("Bearer {token}"))
+        .map_err(|_| Failure::unusable(registry, "the token", "has characters that no token has"))?;
+    value.set_sensitive(true);
+    Ok(value)
+}
+
 impl Tokens {
     /// A token for this grant, and whether it is new: a kept one, unless the registry refused it (`refused`), or a new one.
     pub(crate) async fn get(
@@ -108,7 +117,9 @@ impl Tokens {
             Arc::clone(kept.entry(key).or_default())
         };
         // Held while fetching: others that need the same token wait for this one.
+        let wait = Wait::begin(format!("the token server of {} does not answer", server.registry));
         let mut place = place.lock().await;
+        drop(wait);
         if let Some(token) = &*place
             && token.until > Instant::now()
             && refused != Some(token.value.as_str())
@@ -248,7 +259,9 @@ async fn parse(
 
 /// A login's user as messages name it.
 pub(crate) fn user_of(login: &Login) -> String {
-    if login.username.is_empty() || login.username == TOKEN_USER {
+    if login.registry_token {
+        "the registry token".to_owned()
+    } else if login.username.is_empty() || login.username == TOKEN_USER {
         "the identity token".to_owned()
     } else {
         format!("the login of {}", login.username)

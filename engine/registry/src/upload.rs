@@ -1,8 +1,8 @@
 //! Uploads one blob to a registry.
 //!
 //! A blob is skipped if the registry has it, or accepts a cross-repository mount. Otherwise it is sent in one PUT, which every registry
-//! supports. If that breaks off, or is too large for a proxy, the rest is sent in chunks. After a broken request the reference
-//! implementation forgets the whole upload; other registries resume it.
+//! supports. If that breaks off, some registries resume it: they get the rest in chunks. Others, like the reference implementation, forget
+//! it and get the PUT again. Chunks also pass a proxy that limits requests, but Google's registry takes none.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -32,6 +32,9 @@ const MAX_BUFFERED_PIECES: usize = 4;
 /// Amazon's registry takes no smaller chunks than 5 MB, except for the last one.
 const CHUNK_BYTES_AMAZON: u64 = 8 << 20;
 
+/// Failures of a PUT with the whole blob before chunks are tried. One may be chance; two suggest a limit of time or size.
+const WHOLE_ATTEMPTS: u32 = 2;
+
 /// The source repositories for cross-repository mounts must be in the target's registry.
 pub(crate) struct Mounts {
     registry: String,
@@ -58,7 +61,9 @@ pub(crate) struct Upload<'a> {
     digest: Digest,
     size: u64,
     begun: Option<Begun>,
-    in_chunks: bool,
+    /// Tries with the whole blob in one request.
+    whole_attempts: u32,
+    refuses_chunks: bool,
 }
 
 /// An upload that the registry has begun.
@@ -82,7 +87,8 @@ impl<'a> Upload<'a> {
             digest: descriptor.digest,
             size: descriptor.size,
             begun: None,
-            in_chunks: false,
+            whole_attempts: 0,
+            refuses_chunks: false,
         }
     }
 
@@ -91,12 +97,14 @@ impl<'a> Upload<'a> {
         let limits = &self.session.shared.transport.limits;
         let (mut failures, mut before) = (0, 0);
         loop {
+            let took_chunks = !self.refuses_chunks;
             let failure = match self.advance(mounts).await {
                 Ok(()) => {
                     self.progress.set(self.digest, self.size);
                     self.progress.set_note(self.digest, None);
                     return Ok(());
                 }
+                Err(_) if took_chunks && self.refuses_chunks => continue,
                 Err(failure) => failure,
             };
             let sent = self.progress.sent_of(self.digest);
@@ -113,7 +121,8 @@ impl<'a> Upload<'a> {
 
     /// One try, from where the last one ended.
     async fn advance(&mut self, mounts: &Mounts) -> Result<(), Failure> {
-        if let Some(mut upload) = self.begun.take() {
+        // Without chunks an upload cannot go on in its middle.
+        if let Some(mut upload) = self.begun.take().filter(|_| !self.refuses_chunks) {
             let found = self.find_offset(&mut upload).await;
             // When there was no answer, the upload may still be there.
             self.begun = (!matches!(found, Ok(false))).then_some(upload);
@@ -129,9 +138,19 @@ impl<'a> Upload<'a> {
         }
         // No upload was begun after a cross-repository mount.
         let Some(mut upload) = self.begun.take() else { return Ok(()) };
-        // A proxy's limit of time or size would break every attempt, so the next one uses chunks.
-        let in_chunks = std::mem::replace(&mut self.in_chunks, true);
-        let sent = if in_chunks { self.send_chunks(&mut upload).await } else { self.send_whole(&mut upload).await };
+        let is_limited = self.whole_attempts >= WHOLE_ATTEMPTS && self.size > upload.chunk && !self.refuses_chunks;
+        let sent = if upload.offset > 0 || is_limited {
+            let sent = self.send_chunks(&mut upload).await;
+            self.refuses_chunks = sent.as_ref().is_err_and(is_refusal);
+            if upload.offset == 0 {
+                // Not even one chunk came through, so they may be no better.
+                self.whole_attempts = WHOLE_ATTEMPTS - 1;
+            }
+            sent
+        } else {
+            self.whole_attempts += 1;
+            self.send_whole(&mut upload).await
+        };
         self.begun = Some(upload);
         sent
     }
@@ -207,7 +226,12 @@ impl<'a> Upload<'a> {
     async fn location(&self, response: &Response) -> Result<Option<Url>, Failure> {
         let Some(location) = response.headers().get(LOCATION) else { return Ok(None) };
         let location = String::from_utf8_lossy(location.as_bytes());
-        let url = upload_target(response.url(), &location, Reach::Redirected(self.session.zone().await));
+        let url = upload_target(
+            response.url(),
+            &location,
+            Reach::Redirected(self.session.zone().await),
+            self.session.endpoint.insecure(),
+        );
         url.map(Some).map_err(|reason| self.unusable(&format!("goes on {}", crate::answer::printable(&reason))))
     }
 
@@ -222,7 +246,7 @@ impl<'a> Upload<'a> {
     /// Queries how much the registry has; `false` when the upload cannot continue.
     async fn find_offset(&self, upload: &mut Begun) -> Result<bool, Failure> {
         let response = self.session.send(Request::new(Method::GET, upload.location.clone())).await?;
-        if response.status().is_client_error() {
+        if response.status().is_client_error() || response.status() == StatusCode::NOT_IMPLEMENTED {
             return Ok(false);
         }
         if !response.status().is_success() {
@@ -290,6 +314,7 @@ impl<'a> Upload<'a> {
         let sending = self.session.send(request);
         tokio::pin!(sending);
         let mut before = start;
+        self.progress.set(self.digest, start);
         loop {
             let sent = self.progress.sent_of(self.digest);
             let wait = if sent >= self.size { limits.commit_timeout } else { limits.stall_timeout };
@@ -334,13 +359,22 @@ fn body(image: Arc<Packed>, at: usize, range: std::ops::Range<u64>, progress: Pu
     Body::wrap_stream(stream::unfold((receiver, start), move |(mut receiver, sent)| {
         let progress = progress.clone();
         async move {
-            // The connection asks for the next piece only after it has sent the last one.
-            progress.set(digest, sent);
             let piece = receiver.recv().await?;
             let sent = sent + piece.as_ref().map_or(0, |piece| piece.len() as u64);
+            // Counted now: after the last piece the connection does not ask for another one.
+            progress.set(digest, sent);
             Some((piece, (receiver, sent)))
         }
     }))
+}
+
+/// Whether the registry would refuse the same request again.
+fn is_refusal(failure: &Failure) -> bool {
+    match failure {
+        Failure::Answer { status, .. } => !failure.is_transient() || *status == StatusCode::NOT_IMPLEMENTED.as_u16(),
+        Failure::Login { .. } | Failure::Missing { .. } => true,
+        _ => false,
+    }
 }
 
 fn unreadable(digest: Digest, error: &io::Error) -> String {

@@ -121,8 +121,12 @@ fn site(url: &str, host: &Host, folder: &Path) -> Result<Site, String> {
             pairs.first().map(|(certificate, key)| pair(certificate, if key.is_empty() { certificate } else { key }))
         }
     };
-    site.trust =
-        Trust { unverified: host.skip_verify, authorities: host.ca.list().iter().map(path).collect(), identity };
+    site.trust = Trust {
+        unverified: host.skip_verify,
+        authorities: host.ca.list().iter().map(path).collect(),
+        identity,
+        loopback_name: None,
+    };
     site.headers = host
         .header
         .iter()

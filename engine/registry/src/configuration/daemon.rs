@@ -1,9 +1,10 @@
-//! Docker's `/etc/docker/daemon.json`: mirrors of Docker Hub, and insecure registries.
+//! Docker's `/etc/docker/daemon.json`: mirrors of Docker Hub, insecure registries, and proxies.
 
 use serde::Deserialize;
 
 use super::file::{Damaged, Source};
 use super::site::{Rule, Site, Uses};
+use crate::proxy::ProxySettings;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "kebab-case", default)]
@@ -11,10 +12,11 @@ use super::site::{Rule, Site, Uses};
 struct File {
     registry_mirrors: Vec<String>,
     insecure_registries: Vec<String>,
+    proxies: Option<ProxySettings>,
 }
 
-/// Rules, and the insecure registries as written: `host[:port]` or a network.
-pub(crate) fn read(source: &Source) -> Result<(Vec<Rule>, Vec<String>), Damaged> {
+/// Rules, the insecure registries as written (`host[:port]` or a network), and the proxies.
+pub(crate) fn read(source: &Source) -> Result<(Vec<Rule>, Vec<String>, ProxySettings), Damaged> {
     let file: File = source.json()?;
     let mut rules = Vec::new();
     if !file.registry_mirrors.is_empty() {
@@ -25,5 +27,5 @@ pub(crate) fn read(source: &Source) -> Result<(Vec<Rule>, Vec<String>), Damaged>
         }
         rules.push(rule);
     }
-    Ok((rules, file.insecure_registries))
+    Ok((rules, file.insecure_registries, file.proxies.unwrap_or_default()))
 }

@@ -12,6 +12,7 @@
 //! certificate = "client.cert"
 //! key = "client.key"
 //! headers = { X-Team = "web" }
+//! token_servers = ["gitlab.example"]
 //!
 //! [registry."old.example"]
 //! blocked = true
@@ -52,6 +53,7 @@ struct Table {
     certificate: Option<PathBuf>,
     key: Option<PathBuf>,
     headers: BTreeMap<String, String>,
+    token_servers: Vec<String>,
 }
 
 /// The file's settings for one host, for every use of it.
@@ -59,6 +61,7 @@ struct Table {
 pub(crate) struct HostOptions {
     pub(crate) trust: Trust,
     pub(crate) headers: Vec<(String, String)>,
+    pub(crate) token_servers: Vec<String>,
 }
 
 /// Rules, and options by host.
@@ -88,10 +91,10 @@ pub(crate) fn read(source: &Source) -> Result<(Vec<Rule>, BTreeMap<String, HostO
             _ => return Err(wrong("`certificate` and `key` belong together; one is missing".to_owned())),
         };
         let authorities = table.ca.into_iter().map(|ca| folder.join(ca)).collect();
-        let trust = Trust { unverified: false, authorities, identity };
+        let trust = Trust { authorities, identity, ..Trust::default() };
         hosts.insert(
             crate::login::canonical_host(&name),
-            HostOptions { trust, headers: table.headers.into_iter().collect() },
+            HostOptions { trust, headers: table.headers.into_iter().collect(), token_servers: table.token_servers },
         );
     }
     Ok((rules, hosts))

@@ -2,13 +2,12 @@
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use orch_registry::{Login, Logins};
+use orch_registry::{DownloadOptions, Login, Logins};
 
-use crate::scripted::{Asked, Client, Contents, Part, Reply, Server, assert_says, words};
+use crate::scripted::{Asked, Client, Contents, Part, Reply, Server, assert_says, limits, words};
 
 fn login(server: &str, username: &str, secret: &str) -> Logins {
-    vec![Login { server: server.into(), username: username.into(), secret: secret.into(), identity_token: false }]
-        .into()
+    vec![Login { server: server.into(), username: username.into(), secret: secret.into(), ..Login::default() }].into()
 }
 
 /// `me:pw`.
@@ -185,16 +184,10 @@ async fn a_registry_with_passwords_gets_them_itself() {
     assert_says(&words(&error), &["wants a login: no"]);
     client
         .registries
-        .login(&Login {
-            server: server.host.clone(),
-            username: "me".into(),
-            secret: "pw".into(),
-            identity_token: false,
-        })
+        .login(&Login { server: server.host.clone(), username: "me".into(), secret: "pw".into(), ..Login::default() })
         .await
         .unwrap();
-    let wrong =
-        Login { server: server.host.clone(), username: "me".into(), secret: "no".into(), identity_token: false };
+    let wrong = Login { server: server.host.clone(), username: "me".into(), secret: "no".into(), ..Login::default() };
     assert_says(
         &words(&client.registries.login(&wrong).await.unwrap_err()),
         &["cannot log in to", "refuses the login of me"],
@@ -206,7 +199,7 @@ async fn a_login_gives_the_identity_token_of_the_registry() {
     let answer = r#"{"access_token":"t","refresh_token":"keep"}"#;
     let both = Guarded::start(move |_, _| Some(Reply::new(200, answer)), |_, token| token == "t").await;
     let login =
-        Login { server: both.registry.host.clone(), username: "me".into(), secret: "pw".into(), identity_token: false };
+        Login { server: both.registry.host.clone(), username: "me".into(), secret: "pw".into(), ..Login::default() };
     let signed_in = Client::new().registries.login(&login).await.unwrap();
     assert_eq!(signed_in.identity_token.as_deref(), Some("keep"));
     assert_says(&both.tokens.lines()[0], &["offline_token=true"]);
@@ -255,6 +248,109 @@ async fn a_host_behind_a_redirect_cannot_ask_for_credentials() {
     .await;
     let logins = login(&server.host, "me", "pw");
     let error = Client::new().image(&format!("{}/app:1", server.host), &logins).await.unwrap_err();
-    assert_says(&words(&error), &[&format!("{} answers 401: log in here", thief.host)]);
-    assert!(thief.asked().iter().all(|asked| asked.path == "/x" && asked.header("authorization").is_empty()));
+    assert_says(&words(&error), &[&format!("{} wants a login: log in here", thief.host)]);
+    assert!(thief.asked().iter().all(|asked| asked.header("authorization").is_empty()));
+}
+
+#[tokio::test]
+async fn registry_behind_a_redirect_gets_its_own_login_or_none() {
+    let both = Guarded::start(|_, _| None, |_, token| token.starts_with("token-")).await;
+    let to = both.registry.host.clone();
+    let gateway = Server::start(move |asked| match asked.header("authorization") {
+        "" => Reply::new(401, "").header("www-authenticate", "Basic"),
+        _ => Reply::new(307, "").header("location", &format!("http://{to}{}", asked.path.replace("/short/", "/app/"))),
+    })
+    .await;
+    let user = |server: &str, username: &str| Login {
+        server: server.into(),
+        username: username.into(),
+        secret: "pw".into(),
+        ..Login::default()
+    };
+    let (client, name) = (Client::new(), format!("{}/short:1", gateway.host));
+    for logins in
+        [vec![user(&gateway.host, "other")], vec![user(&gateway.host, "other"), user(&both.registry.host, "me")]]
+    {
+        let image = client.image(&name, &logins.into()).await.unwrap();
+        client.layer(&image, 1000).await.unwrap();
+    }
+    let asked = both.tokens.asked();
+    assert_eq!(asked.iter().map(|asked| asked.header("authorization")).collect::<Vec<_>>(), ["", BASIC]);
+    assert_eq!(asked[0].path, "/token?service=it&scope=repository%3Aapp%3Apull");
+    assert!(both.registry.asked().iter().all(|asked| !asked.header("authorization").starts_with("Basic")));
+}
+
+#[tokio::test]
+async fn token_server_on_this_host_needs_a_setting_for_a_registry_elsewhere() {
+    let tokens = Server::start(|_| Reply::new(200, r#"{"token":"t"}"#)).await;
+    let (host, contents) = (tokens.host.replace("127.0.0.1", "elsewhere.test"), Contents::new());
+    let challenge = format!("Bearer realm=\"http://{host}/token\"");
+    // A registry behind a proxy counts as public.
+    let proxy = Server::start(move |asked| match asked.header("authorization") {
+        "Bearer t" => contents.serve(asked),
+        _ => Reply::new(401, "").header("www-authenticate", &challenge),
+    })
+    .await;
+    let pull = async |setting: &str| {
+        let file = format!("[registry.\"registry.test\"]\nserver = \"http://registry.test\"\n{setting}\n");
+        let variables = [("HTTP_PROXY".into(), proxy.host.clone()), ("NO_PROXY".into(), host.clone())].into();
+        let client = Client::behind(limits(), &[("etc/orch/registries.toml", &file)], variables);
+        client.image("registry.test/app:1", &login("registry.test", "me", "pw")).await
+    };
+    let setting = format!("token_servers = [\"{host}\"]");
+    assert_says(&words(&pull("").await.unwrap_err()), &[&format!("set `{setting}` for registry.test")]);
+    assert!(tokens.asked().is_empty());
+    pull(&setting).await.unwrap();
+    assert_eq!(tokens.asked()[0].header("authorization"), BASIC);
+}
+
+#[tokio::test]
+async fn scope_of_another_form_is_passed_on_unchanged() {
+    let contents = Contents::new();
+    let server = Server::start(move |asked| {
+        let challenge = format!("Bearer realm=\"http://{}/token\",scope=\"aws\"", asked.header("host"));
+        match asked.header("authorization") {
+            _ if asked.path.starts_with("/token") => Reply::new(200, r#"{"token":"t"}"#),
+            "" => Reply::new(401, "").header("www-authenticate", &challenge),
+            _ => contents.serve(asked),
+        }
+    })
+    .await;
+    Client::new().image(&format!("{}/app:1", server.host), &Logins::default()).await.unwrap();
+    assert_eq!(server.lines()[1], "GET /token?scope=aws&scope=repository%3Aapp%3Apull");
+}
+
+#[tokio::test]
+async fn registry_token_goes_to_the_registry_and_not_to_its_token_server() {
+    let both = Guarded::start(
+        |_, _| None,
+        |asked, token| token == "mine" || (token.starts_with("token-") && asked.path.contains("/public/")),
+    )
+    .await;
+    let host = &both.registry.host;
+    let token =
+        |secret: &str| Login { server: host.clone(), secret: secret.into(), registry_token: true, ..Login::default() };
+    let client = Client::new();
+    client.image(&both.image(), &vec![token("mine")].into()).await.unwrap();
+    client.registries.login(&token("mine")).await.unwrap();
+    assert!(both.tokens.asked().is_empty());
+    let outdated = vec![token("old")].into();
+    assert_says(&words(&client.image(&both.image(), &outdated).await.unwrap_err()), &["refuses the registry token"]);
+    let image = client.image(&format!("{host}/public/app:1"), &outdated).await.unwrap();
+    assert_says(&image.warnings.concat(), &["continuing without a login"]);
+    assert!(both.tokens.asked().iter().all(|asked| asked.header("authorization").is_empty()));
+}
+
+#[tokio::test]
+async fn authorization_of_a_download_stays_with_its_host() {
+    let storage = Server::start(|_| Reply::new(200, "file")).await;
+    let location = format!("http://{}/x", storage.host);
+    let server = Server::start(move |_| Reply::new(302, "").header("location", &location)).await;
+    let (url, options) =
+        (format!("http://{}/x", server.host), DownloadOptions { authorization: Some("Bearer t"), has_checksum: false });
+    Client::new().registries.download_with(&url, options, |_| Ok(())).await.unwrap();
+    assert_eq!(
+        [&server, &storage].map(|server| server.asked()[0].header("authorization").to_owned()),
+        ["Bearer t", ""]
+    );
 }

@@ -69,7 +69,7 @@ impl Registry {
 }
 
 impl Registry {
-    /// By a name that is not this host's own, whose certificates are not checked.
+    /// By a name instead of its address.
     fn named(mut self, name: &str) -> Self {
         self.host = self.host.replace("127.0.0.1", name);
         self
@@ -88,7 +88,7 @@ async fn there_and_back(client: &Client, host: &str, logins: &Logins) {
 }
 
 fn me(host: &str, secret: &str) -> Login {
-    Login { server: host.into(), username: "me".into(), secret: secret.into(), identity_token: false }
+    Login { server: host.into(), username: "me".into(), secret: secret.into(), ..Login::default() }
 }
 
 #[tokio::test]
@@ -162,9 +162,9 @@ async fn a_certificate_of_an_own_authority_is_accepted_when_it_is_configured() {
     let path = files.path().display();
     let http = format!("http:\n  addr: 127.0.0.1:0\n  tls:\n    certificate: {path}/cert\n    key: {path}/key\n");
     let registry = Registry::start(&http);
-    // By a name that is not this host's own, whose certificates are not checked.
     let host = registry.host.replace("127.0.0.1", "elsewhere.test");
-    let error = Client::new().image(&format!("{host}/app:1"), &Logins::default()).await.unwrap_err();
+    let client = Client::with(limits(), &[(&format!("etc/docker/certs.d/{host}/ca.crt"), &certificates().0)]);
+    let error = client.image(&format!("{host}/app:1"), &Logins::default()).await.unwrap_err();
     assert_says(&words(&error), &["certificate is not accepted", &format!("/etc/docker/certs.d/{host}/ca.crt")]);
     assert!(!error.is_transient());
     let client = Client::with(limits(), &[(&format!("etc/docker/certs.d/{host}/ca.crt"), &authority)]);
@@ -318,7 +318,7 @@ async fn relay(to: &str, bytes: u64) -> String {
 }
 
 #[tokio::test]
-async fn an_upload_that_broke_off_is_repeated_in_chunks() {
+async fn an_upload_that_broke_off_is_repeated() {
     let registry = Registry::start("");
     let host = relay(&registry.host, 3 * CHUNK as u64).await;
     let image = packed(8 * CHUNK);

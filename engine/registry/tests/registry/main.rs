@@ -5,7 +5,9 @@
 mod authentication;
 mod debian;
 mod depot;
+mod network;
 mod pull;
 mod push;
 mod resume;
 mod scripted;
+mod tls;

@@ -1,8 +1,9 @@
 //! Manifests: what is requested, what is refused, and the messages for people.
 
 use orch_oci::{Platform, Reference, media};
-use orch_registry::{Limits, Logins};
+use orch_registry::{Limits, Logins, PushProgress, with_notes};
 
+use crate::depot::packed;
 use crate::scripted::{Client, Contents, Part, Reply, Server, assert_says, limits, words};
 
 #[tokio::test]
@@ -201,8 +202,8 @@ async fn an_index_leads_to_the_image_for_the_platform() {
     assert_says(&words(&error), &["no image for linux/s390x", &format!("{host}, linux/riscv64")]);
     // The index promises something else than the image's own configuration says.
     let wanted = Platform::parse("linux/riscv64").unwrap();
-    let error = client.registries.image(&reference, &wanted, &Logins::default()).await.unwrap_err();
-    assert_says(&words(&error), &["no image for linux/riscv64; there is one for", &host]);
+    let image = client.registries.image(&reference, &wanted, &Logins::default()).await.unwrap();
+    assert_says(&image.warnings.concat(), &[&format!("it is for {host}, not linux/riscv64")]);
     let error = client.image(&format!("{}/app:deep", server.host), &Logins::default()).await.unwrap_err();
     assert_says(&words(&error), &["more than 2 indexes"]);
 }
@@ -263,15 +264,8 @@ async fn a_proxy_is_used_and_named_when_it_fails() {
     let text = words(&error);
     assert_says(&text, &["cannot reach registry.test through the proxy http://127.0.0.1", "refused"]);
     assert!(!text.contains("secret"));
-    let error = behind("socks5://127.0.0.1:1080").image("registry.test/app:1", &Logins::default()).await.unwrap_err();
-    assert_says(&words(&error), &["the proxy socks5://127.0.0.1:1080 is not of the form http://host:port"]);
-}
-
-#[tokio::test]
-async fn unknown_host_fails_at_once() {
-    let client = Client::with(limits(), &[("etc/resolv.conf", "")]);
-    let error = client.image("nowhere.test/app:1", &Logins::default()).await.unwrap_err();
-    assert_says(&words(&error), &["cannot reach nowhere.test: cannot look up nowhere.test", "etc/resolv.conf"]);
+    let error = behind(&format!("ftp://{closed}")).image("registry.test/app:1", &Logins::default()).await.unwrap_err();
+    assert_says(&words(&error), &["the proxy ftp://127.0.0.1:", "is not of the form http://host:port"]);
 }
 
 #[tokio::test]
@@ -293,4 +287,63 @@ async fn docker_hub_is_searched_by_its_own_interface() {
     // A registry without a list of repositories may search in the same way.
     let found = client.registries.search(&format!("{}/nginx", server.host), 1, &Logins::default()).await.unwrap();
     assert_eq!(found[0].name, format!("{}/nginx", server.host));
+}
+
+#[tokio::test]
+async fn single_image_of_another_processor_is_pulled_with_a_warning() {
+    let wanted = Platform::parse("linux/amd64").unwrap();
+    for (os, architecture, variant, expected) in [
+        ("linux", "x86_64", "", ""),
+        ("linux", "amd64", "v8", ""),
+        ("linux", "arm64", "", "the image says that it is for linux/arm64, not linux/amd64; it may need an emulator"),
+        ("windows", "amd64", "", "there is no image for linux/amd64; there is one for windows/amd64"),
+    ] {
+        let platform = Platform { os: os.into(), architecture: architecture.into(), variant: variant.into() };
+        assert_eq!(platform.satisfies(&wanted), expected.is_empty(), "{platform}");
+        let contents = Contents::for_platform(&platform);
+        let server = Server::start(move |asked| contents.serve(asked)).await;
+        let reference = Reference::parse(&format!("{}/app:1", server.host)).unwrap();
+        let pulled = Client::new().registries.image(&reference, &wanted, &Logins::default()).await;
+        assert_eq!(pulled.is_ok(), os == "linux");
+        assert_eq!(pulled.map_or_else(|error| error.failure.to_string(), |image| image.warnings.concat()), expected);
+    }
+}
+
+#[tokio::test]
+async fn lists_follow_the_links_of_short_pages() {
+    let server = Server::start(|asked| {
+        let (path, query) = asked.path.split_once('?').unwrap_or((&asked.path, ""));
+        let (names, link) = match (path, query) {
+            ("/more", "") => (vec!["app-c"], String::new()),
+            (_, "cursor=a%2Fb") => (vec![], r#"</first>; rel="prev", </more>; rel=next"#.to_owned()),
+            // The name that the registry has behind its gateway.
+            (_, "n=1000") => (vec!["app-a", "app-b"], format!(r#"<http://inner.test{path}?cursor=a%2Fb>; rel="next""#)),
+            _ => return Reply::new(400, ""),
+        };
+        Reply::new(200, serde_json::json!({ "tags": names, "repositories": names }).to_string()).header("link", &link)
+    })
+    .await;
+    let (client, reference) = (Client::new(), Reference::parse(&format!("{}/app", server.host)).unwrap());
+    assert_eq!(client.registries.tags(&reference, &Logins::default()).await.unwrap(), ["app-a", "app-b", "app-c"]);
+    let found = client.registries.search(&format!("{}/-c", server.host), 10, &Logins::default()).await.unwrap();
+    assert_eq!(found[0].name, format!("{}/app-c", server.host));
+}
+
+/// The agent runs them on several threads. The compiler makes this check: no future is polled.
+#[test]
+fn operations_can_move_between_threads() {
+    fn is_send(_: impl Future + Send) {}
+    let (client, logins, progress) = (Client::new(), Logins::default(), PushProgress::default());
+    let (registries, name) = (&client.registries, &Reference::parse("app").unwrap());
+    is_send(async {
+        let image = with_notes(registries.image(name, &Platform::host(), &logins), drop).await.unwrap();
+        registries.blob(&image, &image.layers[0], 0).next().await.unwrap();
+        registries.resolve(name, &logins).await.unwrap();
+        registries.describe(name, &logins).await.unwrap();
+        registries.tags(name, &logins).await.unwrap();
+        registries.search("", 1, &logins).await.unwrap();
+        registries.login(&Default::default()).await.unwrap();
+        registries.push(name, packed(0), &logins, &progress).await.unwrap();
+        registries.download("", |_| Ok(())).await.unwrap();
+    });
 }

@@ -1,12 +1,14 @@
 //! Uploads to registries with different habits.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
 
 use orch_oci::Reference;
-use orch_registry::{Login, Logins, PushProgress};
+use orch_registry::{Limits, Login, Logins, PushProgress};
 
 use crate::depot::{Depot, Habit, packed};
-use crate::scripted::{Asked, CHUNK, Client, Reply, Server, assert_says, words};
+use crate::scripted::{Asked, CHUNK, Client, Reply, Server, assert_says, limits, words};
 
 /// Several chunks.
 const LARGE: usize = 5 * CHUNK + 1;
@@ -56,7 +58,8 @@ async fn interrupted_uploads_resume_with_every_kind_of_registry() {
             .unwrap_or_else(|error| panic!("{habit:?}: {error}\n{:#?}", server.lines()));
         assert!(depot.holds(&image), "{habit:?}");
         let bodies: usize = server.asked().iter().map(|asked| asked.body.len()).sum();
-        if habit != Habit::Forgetful {
+        // These two have kept nothing of the first request, so it is repeated.
+        if !matches!(habit, Habit::Forgetful | Habit::SmallChunks) {
             assert!(bodies < LARGE + 2 * CHUNK, "{habit:?}: {bodies} bytes were sent");
         }
     }
@@ -117,12 +120,57 @@ async fn an_upload_that_goes_on_elsewhere_has_no_credentials() {
         at_storage.serve(asked)
     })
     .await;
-    let login =
-        Login { server: server.host.clone(), username: "me".into(), secret: "pw".into(), identity_token: false };
+    let login = Login { server: server.host.clone(), username: "me".into(), secret: "pw".into(), ..Login::default() };
     let image = packed(1000);
     Client::new().push(&server.host, &image, &vec![login].into()).await.unwrap();
     assert!(depot.holds(&image));
     let asked = storage.asked();
     assert_eq!(asked.iter().filter(|asked| asked.method == "PUT").count(), 2);
     assert!(asked.iter().all(|asked| asked.header("authorization").is_empty()));
+}
+
+/// The methods of the requests that brought more than a configuration or manifest.
+fn methods_of_layer(server: &Server) -> Vec<String> {
+    server.asked().into_iter().filter(|asked| asked.body.len() > 1000).map(|asked| asked.method).collect()
+}
+
+#[tokio::test]
+async fn registry_may_take_longer_to_store_a_layer_than_to_accept_bytes() {
+    let (depot, stall_timeout) = (Depot::new("", Habit::Relative), Duration::from_secs(1));
+    let server = Server::start(move |asked| match depot.serve(asked) {
+        reply if asked.body.len() > LARGE => reply.after(3 * stall_timeout),
+        reply => reply,
+    })
+    .await;
+    let client = Client::with(Limits { stall_timeout, blob_attempts: 1, ..limits() }, &[]);
+    client.push(&server.host, &packed(LARGE), &Logins::default()).await.unwrap();
+    assert_eq!(methods_of_layer(&server), ["PUT"]);
+}
+
+#[tokio::test]
+async fn registry_without_chunks_gets_the_whole_layer_again() {
+    for (failures, is_cut, refusal, expected) in [
+        (1, false, 405, &["PUT", "PUT"][..]),
+        (2, false, 405, &["PUT", "PUT", "PATCH", "PUT"]),
+        (2, false, 501, &["PUT", "PUT", "PATCH", "PUT"]),
+        (2, false, 404, &["PUT", "PUT", "PATCH", "PUT"]),
+        (0, true, 405, &["PUT", "PATCH", "PUT"]),
+    ] {
+        let (depot, puts) = (Depot::new("", Habit::Relative), AtomicU32::new(0));
+        let held = depot.clone();
+        let server = Server::start(move |asked| match asked.method.as_str() {
+            "PATCH" => Reply::new(refusal, ""),
+            _ if asked.body.len() > LARGE && puts.fetch_add(1, Ordering::Relaxed) < failures => Reply::new(503, ""),
+            _ => depot.serve(asked),
+        })
+        .await;
+        if is_cut {
+            server.cut_next_body(CHUNK);
+        }
+        // Larger than the server's buffer, so that a cut leaves several chunks.
+        let image = packed(4 * LARGE);
+        Client::new().push(&server.host, &image, &Logins::default()).await.unwrap();
+        assert!(held.holds(&image));
+        assert_eq!(methods_of_layer(&server), expected, "{failures} {refusal}");
+    }
 }

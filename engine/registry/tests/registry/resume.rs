@@ -124,7 +124,7 @@ async fn layer_follows_redirects_without_credentials_and_renews_expired_ones() {
         server: server.host.clone(),
         username: "me".into(),
         secret: "pw".into(),
-        identity_token: false,
+        ..Default::default()
     };
     let client = Client::new();
     let image = client.image(&format!("{}/app:1", server.host), &vec![login].into()).await.unwrap();

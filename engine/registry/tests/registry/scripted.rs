@@ -55,11 +55,12 @@ pub(crate) struct Reply {
     status: u16,
     headers: Vec<(String, String)>,
     parts: Vec<Part>,
+    delay: Duration,
 }
 
 impl Reply {
     pub(crate) fn new(status: u16, body: impl Into<Bytes>) -> Self {
-        Self { status, headers: Vec::new(), parts: vec![Part::Data(body.into())] }.with_length()
+        Self { status, headers: Vec::new(), parts: vec![Part::Data(body.into())], delay: Duration::ZERO }.with_length()
     }
 
     fn with_length(self) -> Self {
@@ -84,6 +85,11 @@ impl Reply {
             self.parts = pieces.flat_map(|piece| [Part::Data(piece), Part::Pause]).collect();
         }
         self
+    }
+
+    /// The same answer after a while.
+    pub(crate) fn after(self, delay: Duration) -> Self {
+        Self { delay, ..self }
     }
 
     /// Sets the status.
@@ -230,6 +236,9 @@ async fn answer(
     };
     log.asked.lock().unwrap().push(asked.clone());
     let reply = script(&asked);
+    if !reply.delay.is_zero() {
+        tokio::time::sleep(reply.delay).await;
+    }
     if cut.is_some() { Err(std::io::Error::other("the script cuts the body")) } else { Ok(reply.into_response()) }
 }
 
@@ -251,11 +260,16 @@ pub(crate) fn descriptor(media_type: &str, bytes: &[u8]) -> Descriptor {
 impl Contents {
     /// An image for this machine with one layer of 300 000 bytes, which no two positions make look the same.
     pub(crate) fn new() -> Self {
+        Self::for_platform(&Platform::host())
+    }
+
+    /// The same image with another platform in its configuration.
+    pub(crate) fn for_platform(platform: &Platform) -> Self {
         let layer_bytes: Bytes = (0u32..75_000).flat_map(u32::to_le_bytes).collect::<Vec<u8>>().into();
         let layer = descriptor(media::LAYER_GZIP, &layer_bytes);
-        let platform = Platform::host();
         let config = serde_json::json!({
-            "os": platform.os, "architecture": platform.architecture, "rootfs": { "type": "layers", "diff_ids": [] },
+            "os": platform.os, "architecture": platform.architecture, "variant": platform.variant,
+            "rootfs": { "type": "layers", "diff_ids": [] },
         });
         let config = Bytes::from(config.to_string());
         let manifest = serde_json::json!({
@@ -314,7 +328,7 @@ impl Contents {
     }
 }
 
-/// Registries for one test, with a folder for its configuration. No name server is known there, so nothing else can be reached.
+/// Registries for one test, with a folder for its configuration. A test that uses a name outside its `hosts` starts a name server.
 pub(crate) struct Client {
     pub(crate) registries: Registries,
     pub(crate) root: tempfile::TempDir,
