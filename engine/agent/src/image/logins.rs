@@ -6,7 +6,7 @@ use orch_registry::{Login, Logins};
 /// One login.
 pub(crate) fn registry_login(login: RegistryLogin) -> Login {
     let RegistryLogin { server, username, secret, identity_token } = login;
-    Login { server, username, secret, identity_token }
+    Login { server, username, secret, identity_token, registry_token: false }
 }
 
 /// All logins of a request.
