@@ -1,11 +1,11 @@
-//! One file of the Container Device Interface, versions 0.3 to 1.0, and its validation.
+//! One file of the Container Device Interface, versions 0.3 to 1.1, and its validation.
 
 use std::collections::BTreeMap;
 
 use serde::Deserialize;
 
 /// The supported versions. Fields of later ones would be ignored, which may leave a device half prepared.
-const CDI_VERSIONS: [(u32, u32); 7] = [(0, 3), (0, 4), (0, 5), (0, 6), (0, 7), (0, 8), (1, 0)];
+const CDI_VERSIONS: [(u32, u32); 8] = [(0, 3), (0, 4), (0, 5), (0, 6), (0, 7), (0, 8), (1, 0), (1, 1)];
 
 /// Longest name of a device class.
 const MAX_CLASS_LENGTH: usize = 63;
@@ -48,6 +48,8 @@ pub(super) struct Edits {
     pub(super) additional_gids: Vec<u32>,
     /// Classes of cache and memory bandwidth. Only their presence matters.
     pub(super) intel_rdt: Option<serde::de::IgnoredAny>,
+    /// Network interfaces to move into the container. Only their presence matters.
+    pub(super) net_devices: Vec<serde::de::IgnoredAny>,
 }
 
 /// A device node.
@@ -114,7 +116,7 @@ impl Spec {
             return Err(format!("invalid cdiVersion {version:?}"));
         };
         if !CDI_VERSIONS.contains(&(major, minor)) {
-            return Err(format!("cdiVersion {version} is not supported; supported are 0.3 to 1.0"));
+            return Err(format!("cdiVersion {version} is not supported; supported are 0.3 to 1.1"));
         }
         let is_kind = self.kind.split_once('/').is_some_and(|(vendor, class)| {
             is_name(vendor, "_-.") && is_name(class, "_-.") && class.len() <= MAX_CLASS_LENGTH

@@ -156,6 +156,10 @@ impl Registry {
 }
 
 fn add(edits: &mut DeviceEdits, file: &Path, more: &Edits) -> Result<(), CdiError> {
+    if !more.net_devices.is_empty() {
+        let what = "`netDevices` moves network interfaces into the container, which orch does not do".to_owned();
+        return Err(CdiError::Unsupported { file: file.to_owned(), what });
+    }
     edits.env.extend(more.env.iter().cloned());
     edits.groups.extend(more.additional_gids.iter().copied().filter(|group| *group != 0));
     for node in &more.device_nodes {

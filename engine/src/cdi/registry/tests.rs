@@ -133,11 +133,22 @@ fn unsupported_fields_are_refused_or_reported() {
 }
 
 #[test]
+fn version_1_1_is_read_and_only_devices_with_network_interfaces_are_refused() {
+    let text = r#"{"cdiVersion":"1.1.0","kind":"v.com/c","devices":[
+        {"name":"x","containerEdits":{"env":["X=1"],"intelRdt":{"schemata":["L3:0=f"],"enableMonitoring":true}}},
+        {"name":"nic","containerEdits":{"netDevices":[{"hostInterfaceName":"eth1","name":"net0"}]}}]}"#;
+    let registry = Registry::new(vec![vec![file("a.json", text)]]);
+    assert_eq!(registry.edits(&names(&["v.com/c=x"])).unwrap().env, ["X=1"]);
+    let refused = registry.edits(&names(&["v.com/c=nic"])).unwrap_err().to_string();
+    assert!(refused.contains("`netDevices`") && refused.contains("a.json"), "{refused}");
+}
+
+#[test]
 fn invalid_files_are_reported_with_the_reason() {
     let reason = |text: &str| Spec::parse(text, true).unwrap_err();
     assert!(reason(&json("nokind", "x", "A=1")).contains("vendor.com/class"));
     assert!(reason(&json("v.com/c", "x y", "A=1")).contains("valid device name"));
     assert!(reason(&json("v.com/c", "x", "A")).contains("NAME=VALUE"));
-    assert!(reason(&json("v.com/c", "x", "A=1").replace("1.0.0", "2.0.0")).contains("0.3 to 1.0"));
+    assert!(reason(&json("v.com/c", "x", "A=1").replace("1.0.0", "2.0.0")).contains("0.3 to 1.1"));
     assert!(reason(&json("v.com/c", "x", "A=1").replace("env", "enf")).contains("enf"));
 }
