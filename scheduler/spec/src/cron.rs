@@ -24,6 +24,8 @@ pub(crate) struct Cron {
     weekdays: u64,
     /// Both day fields are restricted: as in every cron, one of them must match.
     either_day: bool,
+    /// The minute or the hour begins with `*`, as in cronie, or every hour matches: it means an interval, not a time of the day.
+    follows_elapsed_time: bool,
 }
 
 /// A field of an expression.
@@ -69,7 +71,8 @@ impl FromStr for Cron {
         let [minutes, hours, days, months, weekdays] = sets;
         let weekdays = (weekdays | weekdays >> 7) & 0x7f;
         let either_day = !parts[2].starts_with('*') && !parts[4].starts_with('*');
-        let cron = Self { minutes, hours, days, months, weekdays, either_day };
+        let follows_elapsed_time = parts[0].starts_with('*') || parts[1].starts_with('*') || hours == HOURS;
+        let cron = Self { minutes, hours, days, months, weekdays, either_day, follows_elapsed_time };
         // `0 0 30 2 *`
         if cron.next(Timestamp::UNIX_EPOCH, &TimeZone::UTC).is_none() {
             return Err("no date matches it".to_owned());
@@ -130,8 +133,8 @@ fn contains(set: u64, value: i8) -> bool {
 impl Cron {
     /// The first time after this one that matches.
     ///
-    /// When clocks change, a time that is skipped becomes the moment of the change, and one that comes twice counts once. With `*` as the
-    /// hour, both hours count: such jobs follow the time that passes.
+    /// When clocks change, a time that is skipped becomes the moment of the change, and one that comes twice counts once. For an interval, a
+    /// skipped time does not count and a repeated one counts twice.
     #[must_use]
     pub(crate) fn next(&self, after: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
         let mut date = after.to_zoned(zone.clone()).date();
@@ -153,7 +156,7 @@ impl Cron {
     }
 
     fn next_on(&self, date: Date, after: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
-        if self.hours & HOURS == HOURS {
+        if self.follows_elapsed_time {
             return self.next_minute(date, after, zone);
         }
         let times = (0..24).filter(|hour| contains(self.hours, *hour)).flat_map(|hour| {
@@ -168,13 +171,13 @@ impl Cron {
         let whole = after.as_second().div_euclid(60) * 60;
         let next = Timestamp::from_second(whole).ok()?.checked_add(1.minute()).ok()?;
         let mut time = start.max(next);
-        // A day has at most 25 hours; the hour after it begins the next day.
-        for _ in 0..=25 * MINUTES_PER_HOUR {
+        // A day has at most 26 hours, in Antarctica; the hour after it begins the next day.
+        for _ in 0..=26 * MINUTES_PER_HOUR {
             let local = zone.to_datetime(time);
             if local.date() != date {
                 return None;
             }
-            if contains(self.minutes, local.minute()) {
+            if contains(self.hours, local.hour()) && contains(self.minutes, local.minute()) {
                 return Some(time);
             }
             time = time.checked_add(1.minute()).ok()?;
@@ -279,6 +282,18 @@ mod tests {
             hours("2026-10-24T23:30:00Z"),
             "Sun 2026-10-25 02:00 +0200, Sun 2026-10-25 02:00 +0100, Sun 2026-10-25 03:00 +0100"
         );
+    }
+
+    #[test]
+    fn star_in_the_minute_or_hour_follows_elapsed_time() {
+        let berlin = |cron, after, count| times(cron, "Europe/Berlin", after, count).join(", ");
+        assert_eq!(
+            berlin("*/30 1-3 * * *", "2026-10-25T00:15:00Z", 4),
+            "Sun 2026-10-25 02:30 +0200, Sun 2026-10-25 02:00 +0100, Sun 2026-10-25 02:30 +0100, Sun 2026-10-25 03:00 +0100"
+        );
+        let spring = "2026-03-28T22:30:00Z";
+        assert_eq!(berlin("0 */2 * * *", spring, 2), "Sun 2026-03-29 00:00 +0100, Sun 2026-03-29 04:00 +0200");
+        assert_eq!(berlin("*/30 2 * * *", spring, 1), "Mon 2026-03-30 02:00 +0200");
     }
 
     fn field(first: u32, last: u32) -> impl Strategy<Value = String> {
