@@ -89,8 +89,9 @@ pub fn parse(text: &[u8]) -> Result<Dockerfile, Vec<Problem>> {
 pub(crate) fn foreign_syntax(value: &str) -> Option<Fault> {
     let image = value.split_whitespace().next().unwrap_or_default();
     let (name, _digest) = image.split_once('@').unwrap_or((image, ""));
-    let name = name.strip_prefix("docker.io/").unwrap_or(name);
-    let (repository, tag) = name.split_once(':').unwrap_or((name, ""));
+    let (repository, tag) = name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).unwrap_or((name, ""));
+    // Mirrors have the image below a host and a path of their own.
+    let repository = repository.rmatch_indices('/').nth(1).map_or(repository, |(at, _)| &repository[at + 1..]);
     let is_later =
         tag.split(|c: char| !c.is_ascii_digit()).next().and_then(|version| version.parse::<u32>().ok()) > Some(1);
     let is_own = match repository {

@@ -213,10 +213,15 @@ fn syntax_of_docker_is_built_in() {
         "docker/dockerfile",
         "docker.io/docker/dockerfile:1.7-labs",
         "docker/dockerfile-upstream:master",
+        "mirror.corp/docker/dockerfile:1",
+        "mirror.corp:5000/docker/dockerfile",
+        "mirror.corp:5000/hub/docker/dockerfile:1.7@sha256:12",
     ] {
         build(&format!("# syntax={image}\nFROM a"));
     }
-    assert!(build_with("# syntax=docker/dockerfile:2\nFROM a", Request::default(), &[]).is_err());
+    for image in ["docker/dockerfile:2", "mirror.corp:5000/docker/dockerfile:2", "mirror.corp/mydocker/dockerfile:1"] {
+        assert!(build_with(&format!("# syntax={image}\nFROM a"), Request::default(), &[]).is_err(), "{image}");
+    }
     let request = Request { args: args(&[("BUILDKIT_SYNTAX", "dockerfile.v0")]), ..Request::default() };
     assert!(build_with("# syntax=other\nFROM a", request, &[]).is_ok());
 }
