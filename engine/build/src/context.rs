@@ -1,5 +1,6 @@
 //! Remote build contexts: git repositories, archives, single Dockerfiles.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufReader, Read};
 use std::os::fd::OwnedFd;
@@ -18,7 +19,8 @@ use crate::cancel::Cancel;
 use crate::copy::{ARCHIVE_END_BYTES, Downloads};
 use crate::error::StepFailure;
 use crate::git::{GitAccess, Repository};
-use crate::host::{BuildError, Host};
+use crate::host::{BuildError, DownloadRequest, Host};
+use crate::login;
 use crate::size::Limited;
 use crate::tree::Tree;
 
@@ -31,6 +33,8 @@ const ARCHIVE: &str = "download";
 pub struct ContextAccess<'a> {
     /// The socket of the SSH agent `default`.
     pub ssh: Option<&'a String>,
+    /// The secrets of the build: some log in to servers.
+    pub secrets: &'a BTreeMap<String, Vec<u8>>,
     /// The user who asked for the build.
     pub rights: &'a Rights,
     /// Keep `.git` of a repository.
@@ -80,8 +84,8 @@ impl FetchedContext {
     }
 }
 
-/// The repository that an address names; `None` for a file.
-fn repository(url: &str) -> Result<Option<(String, Option<String>)>, StepFailure> {
+/// The repository or the file that an address names.
+fn source(url: &str) -> Result<CopySource, StepFailure> {
     let mut url = url.to_owned();
     // The short form of `docker build`.
     if let Some(rest) = url.strip_prefix("github.com/") {
@@ -89,10 +93,8 @@ fn repository(url: &str) -> Result<Option<(String, Option<String>)>, StepFailure
         let (address, fragment) = rest.split_at(at);
         url = format!("https://github.com/{}.git{fragment}", address.trim_end_matches(".git"));
     }
-    match evaluate::remote_source(&url).map_err(StepFailure::new)? {
-        Some(CopySource::Git { url, checksum, .. }) => Ok(Some((url, checksum))),
-        _ => Ok(None),
-    }
+    let source = evaluate::remote_source(&url).map_err(StepFailure::new)?;
+    Ok(source.unwrap_or(CopySource::Url { url, checksum: None }))
 }
 
 impl Builder {
@@ -121,8 +123,13 @@ impl Builder {
         cancel: &Cancel,
     ) -> Result<FetchedContext, StepFailure> {
         let downloads = Downloads::new(&self.folder.join("tmp"))?;
-        if let Some((url, checksum)) = repository(url)? {
-            let wanted = Repository { url: &url, checksum: checksum.as_deref(), keep_git_dir: with.keep_git_dir };
+        let source = source(url)?;
+        let authorization = login::authorization(&source, with.secrets)?;
+        let authorization = authorization.as_deref();
+        if let CopySource::Git { url, checksum, keep_git_dir, options } = &source {
+            let keep_git_dir = *keep_git_dir || with.keep_git_dir;
+            let wanted =
+                Repository { url, checksum: checksum.as_deref(), keep_git_dir, options: *options, authorization };
             let access = GitAccess::new(&self.folder, with.ssh, with.rights);
             let (_, subfolder) = access.clone_into(&wanted, downloads.path(), cancel)?;
             let tree = downloads.tree(None)?;
@@ -132,7 +139,8 @@ impl Builder {
             let folder = downloads.path().join(String::from_utf8_lossy(&found.path).as_ref());
             return Ok(FetchedContext { folder, is_dockerfile: false, bytes: 0, _downloads: downloads });
         }
-        host.download(url, &mut File::create_new(downloads.path().join(ARCHIVE))?)?;
+        let request = DownloadRequest { url, authorization, has_checksum: false };
+        host.download(request, &mut File::create_new(downloads.path().join(ARCHIVE))?)?;
         self.unpack(downloads, u64::MAX)
     }
 
@@ -180,7 +188,10 @@ mod tests {
 
     #[test]
     fn repositories_are_recognized_by_their_address() {
-        let found = |url: &str| repository(url).unwrap().map(|(url, _)| url);
+        let found = |url: &str| match source(url).unwrap() {
+            CopySource::Git { url, .. } => Some(url),
+            _ => None,
+        };
         for (url, address) in [
             ("https://a.example/x.git", "https://a.example/x.git"),
             ("https://a.example/x.git#v1:sub", "https://a.example/x.git#v1:sub"),

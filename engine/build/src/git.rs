@@ -5,7 +5,11 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use orch_dockerfile::plan::Permissions;
+use nix::fcntl::AT_FDCWD;
+use nix::sys::stat::{UtimensatFlags, utimensat};
+use nix::sys::time::TimeSpec;
+use orch_dockerfile::login::HttpAddress;
+use orch_dockerfile::plan::{GitOptions, Permissions};
 use orch_engine::rights::Rights;
 
 use crate::cancel::Cancel;
@@ -25,6 +29,9 @@ pub(crate) struct Repository<'r> {
     /// The beginning of the expected commit.
     pub(crate) checksum: Option<&'r str>,
     pub(crate) keep_git_dir: bool,
+    pub(crate) options: GitOptions,
+    /// The value of `Authorization` for its server.
+    pub(crate) authorization: Option<&'r str>,
 }
 
 /// Credentials and known hosts for git.
@@ -58,27 +65,53 @@ impl<'a> GitAccess<'a> {
         let is_ssh = address.starts_with("ssh://") || !address.contains("://");
         let agent = self.agent.filter(|_| is_ssh).map(|agent| self.connect(agent)).transpose()?;
         let socket = agent.as_ref().map(|(folder, _)| folder.path().join("agent"));
-        let git = |args: &[&str]| git(folder, args, &self.folder.join("known_hosts"), socket.as_deref(), cancel);
+        let (origin, logins) = origin_and_logins(address, wanted.authorization);
+        let known_hosts = self.folder.join("known_hosts");
+        let git = |args: &[&str]| git(folder, args, &known_hosts, socket.as_deref(), &logins, cancel);
         git(&["init", "--quiet"])?;
-        let is_commit = reference.len() >= 40 && reference.bytes().all(|byte| byte.is_ascii_hexdigit());
-        let shallow = git(&["fetch", "--quiet", "--depth=1", "--no-tags", "--", address, reference]);
+        // Relative addresses of submodules start here.
+        git(&["remote", "add", "--", "origin", &origin])?;
+        let pinned = wanted.checksum.filter(|_| wanted.options.fetches_by_commit);
+        let revision = pinned.unwrap_or(reference);
+        let is_commit = revision.len() >= 40 && revision.bytes().all(|byte| byte.is_ascii_hexdigit());
+        let shallow = git(&["fetch", "--quiet", "--depth=1", "--no-tags", "--", address, revision]);
         if let Err(failure) = shallow {
             if failure.message.contains("Permission denied") && self.agent.is_none() {
                 return Err(failure.hint("`--ssh default` lets the build use your SSH agent"));
             }
+            if failure.message.contains("could not read Username") {
+                return Err(
+                    failure.hint("the server wants a login: pass a valid token with `--secret id=GIT_AUTH_TOKEN`")
+                );
+            }
             // Some servers refuse to send a single commit.
-            let all = if is_commit { "+refs/heads/*:refs/remotes/origin/*" } else { reference };
+            let all = if is_commit { "+refs/heads/*:refs/remotes/origin/*" } else { revision };
             git(&["fetch", "--quiet", "--", address, all])?;
         }
-        let commit = if is_commit { reference } else { "FETCH_HEAD" };
-        git(&["checkout", "--quiet", "--force", commit])?;
-        git(&["submodule", "update", "--quiet", "--init", "--recursive", "--depth=1"])?;
+        let fetched = if is_commit { revision } else { "FETCH_HEAD" };
+        git(&["checkout", "--quiet", "--force", fetched])?;
         let commit = git(&["rev-parse", "HEAD"])?.trim().to_owned();
         if let Some(expected) = wanted.checksum.filter(|expected| !commit.starts_with(expected)) {
             return Err(StepFailure::new(format!("{url} is at commit {commit}, not {expected}")));
         }
+        if wanted.keep_git_dir {
+            // Tools such as `git describe` take a project's version from this name.
+            let name = if is_commit {
+                reference.starts_with("refs/").then(|| reference.to_owned())
+            } else {
+                fetched_reference(&String::from_utf8_lossy(&std::fs::read(folder.join(".git/FETCH_HEAD"))?))
+            };
+            name.map(|name| git(&["update-ref", &name, fetched])).transpose()?;
+        }
+        if !wanted.options.skips_submodules {
+            git(&["submodule", "update", "--quiet", "--init", "--recursive", "--depth=1"])?;
+        }
+        let time = wanted.options.has_commit_times.then(|| git(&["log", "-1", "--format=%ct"])).transpose()?;
         if !wanted.keep_git_dir {
             std::fs::remove_dir_all(folder.join(".git"))?;
+        }
+        if let Some(time) = time {
+            set_times(folder, time.trim().parse().unwrap_or_default())?;
         }
         Ok((commit, subfolder.to_owned()))
     }
@@ -89,6 +122,44 @@ impl<'a> GitAccess<'a> {
         let socket = AgentSocket::open(&folder.path().join("agent"), agent, self.rights, SOCKET_PERMISSIONS)?;
         Ok((folder, socket))
     }
+}
+
+/// The address of the remote `origin`, and git's settings with the logins for its server, which submodules there get as well. No
+/// login may be in `.git`: an image may keep that folder.
+fn origin_and_logins(address: &str, authorization: Option<&str>) -> (String, Vec<(String, String)>) {
+    let Some(HttpAddress { scheme, user, host, rest }) = HttpAddress::parse(address) else {
+        return (address.to_owned(), Vec::new());
+    };
+    let server = format!("{scheme}://{host}/");
+    let header = authorization.map(|value| (format!("http.{server}.extraHeader"), format!("Authorization: {value}")));
+    let user = user.map(|user| (format!("url.{scheme}://{user}@{host}/.insteadOf"), server));
+    (format!("{scheme}://{host}{rest}"), header.into_iter().chain(user).collect())
+}
+
+/// The full name of the reference in `FETCH_HEAD`, whose line says `tag 'v1' of ADDRESS`; `None` for `HEAD` and commits.
+fn fetched_reference(fetch_head: &str) -> Option<String> {
+    let (kind, rest) = fetch_head.lines().next()?.splitn(3, '\t').nth(2)?.split_once('\'')?;
+    let (name, _) = rest.split_once("' of ")?;
+    match kind {
+        "tag " => Some(format!("refs/tags/{name}")),
+        "branch " => Some(format!("refs/heads/{name}")),
+        _ => name.starts_with("refs/").then(|| name.to_owned()),
+    }
+}
+
+/// Gives a folder and everything in it one time of modification. Links are not followed.
+fn set_times(folder: &Path, seconds: i64) -> io::Result<()> {
+    let time = TimeSpec::new(seconds, 0);
+    let mut paths = vec![folder.to_owned()];
+    while let Some(path) = paths.pop() {
+        if path.symlink_metadata()?.is_dir() {
+            for entry in std::fs::read_dir(&path)? {
+                paths.push(entry?.path());
+            }
+        }
+        utimensat(AT_FDCWD, &path, &time, &time, UtimensatFlags::NoFollowSymlink)?;
+    }
+    Ok(())
 }
 
 /// `ssh` asks nothing, uses only keys of the agent, and remembers the key of a server that it sees for the first time.
@@ -117,6 +188,7 @@ fn git(
     args: &[&str],
     known_hosts: &Path,
     agent: Option<&Path>,
+    settings: &[(String, String)],
     cancel: &Cancel,
 ) -> Result<String, StepFailure> {
     let mut command = Command::new("git");
@@ -134,6 +206,11 @@ fn git(
     command.env("GIT_TERMINAL_PROMPT", "0").env("GIT_CONFIG_NOSYSTEM", "1").env("GIT_CONFIG_GLOBAL", "/dev/null");
     command.env("HOME", "/nonexistent").env("LC_ALL", "C").env("GIT_SSH_COMMAND", ssh_command(known_hosts));
     command.envs(agent.map(|agent| ("SSH_AUTH_SOCK", agent)));
+    // Every user of the host can read arguments, and these settings have secrets.
+    command.env("GIT_CONFIG_COUNT", settings.len().to_string());
+    for (at, (name, value)) in settings.iter().enumerate() {
+        command.env(format!("GIT_CONFIG_KEY_{at}"), name).env(format!("GIT_CONFIG_VALUE_{at}"), value);
+    }
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().map_err(|error| match error.kind() {
         io::ErrorKind::NotFound => {

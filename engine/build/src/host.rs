@@ -35,6 +35,17 @@ pub struct Connection {
     pub resolv_conf: Option<String>,
 }
 
+/// A file to download.
+#[derive(Clone, Copy)]
+pub struct DownloadRequest<'r> {
+    /// Its address.
+    pub url: &'r str,
+    /// The value of `Authorization`, for the host of the address only.
+    pub authorization: Option<&'r str>,
+    /// The build compares the file with a checksum.
+    pub has_checksum: bool,
+}
+
 /// A downloaded file.
 #[derive(Debug, Clone, Default)]
 pub struct Download {
@@ -63,7 +74,7 @@ pub trait Host: Sync {
     ///
     /// # Errors
     /// Those of the network and the server.
-    fn download(&self, url: &str, to: &mut File) -> Result<Download, Failure>;
+    fn download(&self, request: DownloadRequest<'_>, to: &mut File) -> Result<Download, Failure>;
 
     /// Finds an image in its registry, without its layers.
     ///

@@ -31,6 +31,7 @@ mod host;
 mod key;
 mod known;
 mod link;
+mod login;
 mod mode;
 mod mount;
 mod origin;
@@ -57,7 +58,9 @@ pub use builder::Builder;
 pub use cancel::Cancel;
 pub use change::{ChangeError, apply_changes};
 pub use context::{ContextAccess, FetchedContext};
-pub use host::{BuildError, Connection, Download, Event, Failure, Host, PlannedStep, RemoteImage, StepState};
+pub use host::{
+    BuildError, Connection, Download, DownloadRequest, Event, Failure, Host, PlannedStep, RemoteImage, StepState,
+};
 pub use request::{BuildRequest, Built, Settings, ShellAt};
 pub use size::{ContextTooLarge, Limited};
 pub use tree::Tree;

@@ -9,9 +9,10 @@ use orch_engine::root::Root;
 
 use crate::copy::{self, Downloads};
 use crate::error::StepFailure;
-use crate::fingerprint;
+use crate::fingerprint::{self, Contents};
 use crate::git::{GitAccess, Repository};
 use crate::key::Key;
+use crate::login;
 use crate::mount::{Sources, missing_points};
 use crate::parts::Parts;
 use crate::remote;
@@ -142,11 +143,7 @@ impl Work<'_> {
             }
             MountKind::Cache { id, .. } => drop(key.text("cache").text(id)),
             MountKind::Tmpfs { .. } => drop(key.text("tmpfs")),
-            // The key has a secret's id, never its value.
-            MountKind::Secret { id, env, .. } => {
-                key.text("secret").text(id).text(env.as_deref().unwrap_or_default());
-            }
-            MountKind::Ssh { id, .. } => drop(key.text("ssh").text(id)),
+            MountKind::Secret { .. } | MountKind::Ssh { .. } => add_credential(key, &mount.kind),
         }
         Ok(true)
     }
@@ -154,10 +151,13 @@ impl Work<'_> {
     /// Finds the sources of a copy. Dropping the second value removes the downloads.
     fn pieces(&self, copy: &Copy) -> Result<(Vec<Piece>, Vec<Downloads>), StepFailure> {
         let (mut pieces, mut downloads) = (Vec::new(), Vec::new());
-        let (tree, _) = self.tree(&copy.from)?;
+        let settings = &self.request.settings;
         for source in &copy.sources {
+            let authorization = login::authorization(source, &settings.secrets)?;
+            let authorization = authorization.as_deref();
             match source {
                 CopySource::Path(path) => {
+                    let (tree, _) = self.tree(&copy.from)?;
                     pieces.extend(select::find(&tree, path, copy.parents, copy.unpack != Unpack::Never)?);
                 }
                 CopySource::Inline { name, content } => {
@@ -165,19 +165,24 @@ impl Work<'_> {
                 }
                 CopySource::Url { url, checksum } => {
                     let folder = Downloads::new(&self.builder.folder.join("tmp"))?;
-                    let name = remote::file(self.host, url, checksum.as_deref(), folder.path())?;
+                    let name = remote::file(self.host, url, checksum.as_deref(), authorization, folder.path())?;
                     let tree = Arc::new(folder.tree(None)?);
                     pieces.extend(select::find_literally(&tree, name.as_bytes(), copy.unpack == Unpack::Always, None)?);
                     downloads.push(folder);
                 }
-                CopySource::Git { url, checksum, keep_git_dir } => {
+                CopySource::Git { url, checksum, keep_git_dir, options } => {
                     let folder = Downloads::new(&self.builder.folder.join("tmp"))?;
-                    let settings = &self.request.settings;
                     let access = GitAccess::new(&self.builder.folder, settings.ssh.get("default"), &settings.rights);
-                    let wanted = Repository { url, checksum: checksum.as_deref(), keep_git_dir: *keep_git_dir };
+                    let wanted = Repository {
+                        url,
+                        checksum: checksum.as_deref(),
+                        keep_git_dir: *keep_git_dir,
+                        options: *options,
+                        authorization,
+                    };
                     let (commit, subfolder) = access.clone_into(&wanted, folder.path(), &self.stop)?;
-                    // The commit decides the files; those in `.git` also have the time of the download.
-                    let revision = Digest::of(format!("{url} {commit}").as_bytes());
+                    // The commit and the options decide the files; those in `.git` also have the time of the download.
+                    let revision = Digest::of(format!("{url} {commit} {keep_git_dir} {options:?}").as_bytes());
                     let tree = Arc::new(folder.tree(None)?);
                     pieces.extend(select::find_literally(&tree, subfolder.as_bytes(), false, Some(revision))?);
                     downloads.push(folder);
@@ -189,8 +194,13 @@ impl Work<'_> {
 
     /// Adds the contents of the copied files to a key.
     fn add_pieces(&self, key: &mut Key, copy: &Copy, pieces: &[Piece]) -> Result<(), StepFailure> {
-        let (tree, _) = self.tree(&copy.from)?;
-        Ok(copy::add_pieces(key, pieces, &excluded(copy)?, &self.contents(&copy.from, &tree))?)
+        // Downloads and here-documents need no context, and a build may have none.
+        let contents = if copy.sources.iter().any(|source| matches!(source, CopySource::Path(_))) {
+            self.contents(&copy.from, &self.tree(&copy.from)?.0)
+        } else {
+            Arc::new(Contents::open(&self.builder.folder.join("files"), None))
+        };
+        Ok(copy::add_pieces(key, pieces, &excluded(copy)?, &contents)?)
     }
 
     pub(crate) fn copy(
@@ -285,6 +295,40 @@ impl Work<'_> {
     }
 }
 
+/// Adds the mount of a secret or an SSH agent: its id, never its value.
+fn add_credential(key: &mut Key, kind: &MountKind) {
+    match kind {
+        MountKind::Secret { id, env, .. } => drop(key.text("secret").text(id).text(env.as_deref().unwrap_or_default())),
+        MountKind::Ssh { id, .. } => drop(key.text("ssh").text(id)),
+        _ => {}
+    }
+    // The result of a command that ran without it must not serve one that requires it.
+    if matches!(kind, MountKind::Secret { required: true, .. } | MountKind::Ssh { required: true, .. }) {
+        key.text("required");
+    }
+}
+
 fn excluded(copy: &Copy) -> Result<Ignore, StepFailure> {
     Ignore::from_patterns(&copy.exclude).map_err(|problem| StepFailure::new(problem.message))
+}
+
+#[cfg(test)]
+mod tests {
+    use orch_dockerfile::plan::Permissions;
+
+    use super::*;
+
+    #[test]
+    fn required_secret_or_agent_has_a_cache_key_of_its_own() {
+        let keys = |required| {
+            let (id, permissions) = ("default".to_owned(), Permissions { mode: 0o400, uid: 0, gid: 0 });
+            let ssh = MountKind::Ssh { id: id.clone(), required, permissions };
+            [ssh, MountKind::Secret { id, required, permissions, env: None }].map(|kind| {
+                let mut key = Key::new("part");
+                add_credential(&mut key, &kind);
+                key.finish()
+            })
+        };
+        assert!(keys(true).iter().all(|key| !keys(false).contains(key)));
+    }
 }

@@ -6,5 +6,7 @@
 mod caching;
 #[path = "build/copying.rs"]
 mod copying;
+#[path = "build/remote.rs"]
+mod remote;
 #[path = "build/support.rs"]
 mod support;

@@ -18,6 +18,7 @@ mod heredoc;
 pub mod ignore;
 mod instruction;
 mod lex;
+pub mod login;
 pub mod parse;
 mod path;
 pub mod plan;

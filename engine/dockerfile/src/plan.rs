@@ -276,7 +276,20 @@ pub enum CopySource {
         checksum: Option<String>,
         /// Keep `.git`.
         keep_git_dir: bool,
+        /// The other options of its address.
+        options: GitOptions,
     },
+}
+
+/// Options in the query of a git address.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct GitOptions {
+    /// `submodules=false`.
+    pub skips_submodules: bool,
+    /// `mtime=commit`: files get the time of the commit.
+    pub has_commit_times: bool,
+    /// `fetch-by-commit`: the checksum is fetched, wherever the reference points now.
+    pub fetches_by_commit: bool,
 }
 
 impl CopySource {

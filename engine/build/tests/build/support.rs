@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use orch_build::{
-    BuildError, BuildRequest, Builder, Built, Cancel, Connection, Download, Event, Failure, Host, RemoteImage,
-    Settings, StepState, Tree,
+    BuildError, BuildRequest, Builder, Built, Cancel, Connection, Download, DownloadRequest, Event, Failure, Host,
+    RemoteImage, Settings, StepState, Tree,
 };
 use orch_dockerfile::evaluate::Request;
 use orch_dockerfile::ignore::Ignore;
@@ -23,6 +23,8 @@ pub(crate) struct Alone {
     pub(crate) events: Mutex<Vec<Event>>,
     /// What all addresses have; empty for a text that names them.
     pub(crate) content: Mutex<String>,
+    /// `Authorization` of each download, and whether it had a checksum.
+    pub(crate) downloads: Mutex<Vec<(Option<String>, bool)>>,
     /// Several benches may share it.
     pub(crate) registry: Arc<Mutex<BTreeMap<String, Pushed>>>,
 }
@@ -56,7 +58,9 @@ impl Host for Alone {
 
     fn disconnect(&self, _: Connection) {}
 
-    fn download(&self, url: &str, to: &mut File) -> Result<Download, Failure> {
+    fn download(&self, request: DownloadRequest<'_>, to: &mut File) -> Result<Download, Failure> {
+        let DownloadRequest { url, authorization, has_checksum } = request;
+        self.downloads.lock().unwrap().push((authorization.map(str::to_owned), has_checksum));
         let content = self.content.lock().unwrap();
         let text = if content.is_empty() { format!("content of {url}") } else { content.clone() };
         std::io::Write::write_all(to, text.as_bytes()).unwrap();

@@ -1,6 +1,6 @@
 //! Sources of `ADD` that are downloaded.
 
-use crate::plan::CopySource;
+use crate::plan::{CopySource, GitOptions};
 use crate::problem::Fault;
 
 /// Parses `text` as a file to download or a git repository; `None` for a path.
@@ -51,9 +51,15 @@ fn repository(text: &str, checksum: &str, keep_git_dir: Option<bool>) -> Result<
         *place = value;
         Ok(())
     };
+    let mut options = GitOptions::default();
     for option in query.split('&').filter(|option| !option.is_empty()) {
         let (name, value) = option.split_once('=').unwrap_or((option, ""));
-        if value.is_empty() && name != "keep-git-dir" {
+        let is_on = || match value {
+            "" | "1" | "t" | "T" | "true" | "True" | "TRUE" => Ok(true),
+            "0" | "f" | "F" | "false" | "False" | "FALSE" => Ok(false),
+            _ => Err(Fault::new(format!("{name} of {url} is {value}")).hint("write true or false")),
+        };
+        if value.is_empty() && !matches!(name, "keep-git-dir" | "submodules" | "fetch-by-commit") {
             return Err(Fault::new(format!("{name} of {url} has no value")));
         }
         match name {
@@ -62,9 +68,17 @@ fn repository(text: &str, checksum: &str, keep_git_dir: Option<bool>) -> Result<
             "branch" => set(&mut reference, "reference", full_reference("refs/heads/", value))?,
             "subdir" => set(&mut folder, "folder", value.to_owned())?,
             "checksum" | "commit" => set(&mut checksum, "checksum", value.to_owned())?,
-            "keep-git-dir" => keep_git_dir = Some(matches!(value, "" | "1" | "t" | "true")),
+            "keep-git-dir" => keep_git_dir = Some(is_on()?),
+            "submodules" => options.skips_submodules = !is_on()?,
+            "fetch-by-commit" => options.fetches_by_commit = is_on()?,
+            "mtime" if matches!(value, "checkout" | "commit") => options.has_commit_times = value == "commit",
+            "mtime" => return Err(Fault::new(format!("mtime of {url} is {value}")).hint("write checkout or commit")),
             _ => return Err(Fault::new(format!("{name} is not an option of a git address"))),
         }
+    }
+    let is_commit = matches!(checksum.len(), 40 | 64) && checksum.bytes().all(|b| b.is_ascii_hexdigit());
+    if options.fetches_by_commit && !is_commit {
+        return Err(Fault::new(format!("fetch-by-commit of {url} needs a whole commit as its checksum")));
     }
     let fragment = match (reference.as_str(), folder.as_str()) {
         ("", "") => String::new(),
@@ -75,6 +89,7 @@ fn repository(text: &str, checksum: &str, keep_git_dir: Option<bool>) -> Result<
         url: format!("{url}{fragment}"),
         checksum: (!checksum.is_empty()).then_some(checksum),
         keep_git_dir: keep_git_dir == Some(true),
+        options,
     })
 }
 
@@ -90,6 +105,20 @@ mod tests {
         match source(text, "", None).unwrap() {
             Some(CopySource::Git { url, .. }) => Some(url),
             _ => None,
+        }
+    }
+
+    #[test]
+    fn options_of_git_addresses_are_read_and_checked() {
+        let options = |query: &str| match source(&format!("https://h/a.git?{query}"), "", None) {
+            Ok(Some(CopySource::Git { options, .. })) => Some(options),
+            _ => None,
+        };
+        assert_eq!(options("submodules&mtime=checkout&fetch-by-commit=false"), Some(GitOptions::default()));
+        let all = GitOptions { skips_submodules: true, has_commit_times: true, fetches_by_commit: true };
+        assert_eq!(options(&format!("submodules=0&mtime=commit&fetch-by-commit&commit={}", "a".repeat(40))), Some(all));
+        for wrong in ["submodules=maybe", "mtime=now", "mtime", "fetch-by-commit&commit=abc", "other=1"] {
+            assert_eq!(options(wrong), None, "{wrong}");
         }
     }
 
