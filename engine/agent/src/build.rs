@@ -133,8 +133,11 @@ fn build(
     let rights = caller.map(|caller| Rights::of_process(caller.0)).transpose();
     let rights = rights.map_err(|error| wrong(format!("cannot read the rights of the calling process: {error}")))?;
     let rights = rights.unwrap_or_default();
+    let secrets: BTreeMap<String, Vec<u8>> =
+        std::mem::take(&mut request.secrets).into_iter().map(|(name, secret)| (name, secret.0)).collect();
     let access = ContextAccess {
         ssh: request.ssh.get("default"),
+        secrets: &secrets,
         rights: &rights,
         // BuildKit's name for it.
         keep_git_dir: request.args.get("BUILDKIT_CONTEXT_KEEP_GIT_DIR").is_some_and(|value| value == "1"),
@@ -237,7 +240,7 @@ fn build(
             shm_size: request.shm_size,
             max_processes: process_limit::default_limit(shared.config.pids_limit)
                 .filter(|_| shared.engine.limits_processes()),
-            secrets: request.secrets.into_iter().map(|(name, secret)| (name, secret.0)).collect(),
+            secrets,
             ssh: request.ssh,
             cache_from: caches(&request.cache_from, CacheLocation::parse, |place| place, caller, &host)?,
             cache_to: caches(&request.cache_to, CacheTarget::parse, |target| &target.location, caller, &host)?,

@@ -7,11 +7,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use orch_api::build::{BuildEvent, BuildStep, StepState as ApiState};
 use orch_api::registry::{PullImage, PullWhen, RegistryLogin, TransferStage};
-use orch_build::{Cancel, Connection, Download, Event, Failure, Host, RemoteImage, StepState};
+use orch_build::{Cancel, Connection, Download, DownloadRequest, Event, Failure, Host, RemoteImage, StepState};
 use orch_dockerfile::plan::{ImageRequest, Network};
 use orch_engine::config::NetworkNs;
 use orch_engine::image::{Packed, Platform, Reference};
-use orch_registry::{Logins, PushProgress, Registries};
+use orch_registry::{DownloadOptions, Logins, PushProgress, Registries};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
@@ -180,9 +180,11 @@ impl Host for BuildHost {
         self.networks.disconnect(connection);
     }
 
-    fn download(&self, url: &str, to: &mut File) -> Result<Download, Failure> {
+    fn download(&self, request: DownloadRequest<'_>, to: &mut File) -> Result<Download, Failure> {
+        let DownloadRequest { url, authorization, has_checksum } = request;
+        let options = DownloadOptions { authorization, has_checksum };
         let download = async {
-            let downloading = self.shared.images.registries.download(url, |piece| {
+            let downloading = self.shared.images.registries.download_with(url, options, |piece| {
                 if self.cancel.is_cancelled() {
                     return Err(std::io::Error::other("the build was cancelled"));
                 }
