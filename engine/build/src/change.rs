@@ -18,7 +18,7 @@ pub struct ChangeError {
 /// When an instruction is invalid, or changes more than the configuration.
 pub fn apply_changes(mut config: ImageConfig, changes: &[impl AsRef<str>]) -> Result<ImageConfig, ChangeError> {
     for text in changes.iter().map(AsRef::as_ref) {
-        let change = Change::parse(text).map_err(|problem| {
+        let change = Change::parse(text, &config).map_err(|problem| {
             let hint = if problem.hint.is_empty() { String::new() } else { format!("; {}", problem.hint) };
             ChangeError { instruction: text.to_owned(), reason: problem.message + &hint }
         })?;
@@ -73,6 +73,18 @@ mod tests {
         );
         assert_eq!(applied(&["HEALTHCHECK NONE"])["Healthcheck"]["Test"], serde_json::json!(["NONE"]));
         assert_eq!(applied(&["HEALTHCHECK CMD [\"a\"]"])["Healthcheck"]["Test"], serde_json::json!(["CMD", "a"]));
+    }
+
+    #[test]
+    fn changes_see_the_variables_of_the_image_and_of_earlier_changes() {
+        let image = ImageConfig { env: vec!["PATH=/bin".into()], ..ImageConfig::default() };
+        let changes = ["ENV PATH=/x:$PATH APP=/app", "WORKDIR $APP/src", r"LABEL a=${UNSET:-none} b=\$APP"];
+        let config = apply_changes(image, &changes).unwrap();
+        assert_eq!(config.env, ["PATH=/x:/bin", "APP=/app"]);
+        assert_eq!(config.working_dir, "/app/src");
+        assert_eq!((config.labels["a"].as_str(), config.labels["b"].as_str()), ("none", "$APP"));
+        let imported = applied(&["ENV PATH=/x:$PATH"]);
+        assert!(imported["Env"][0].as_str().unwrap().starts_with("PATH=/x:/usr/local/sbin:"));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Single instructions that change the configuration of an existing image: `--change` of an import.
+//! Single instructions that change the configuration of an existing image: `--change` of an import or a commit.
 
 use std::collections::BTreeSet;
 
@@ -11,18 +11,18 @@ use crate::problem::{Fault, Problem};
 use crate::{lex, syntax};
 
 use super::settings;
-use super::state::{Scope, State};
+use super::state::{DEFAULT_PATH, Scope, State};
 
 /// An instruction that changes only a configuration.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Change(Kind);
 
 impl Change {
-    /// Parses `INSTRUCTION arguments`. There are no variables to replace: `\$` is a dollar sign.
+    /// Parses `INSTRUCTION arguments`. Its variables get their values from `config`, to which it is applied next.
     ///
     /// # Errors
-    /// If it is not one instruction, or not one of those that change only the configuration.
-    pub fn parse(text: &str) -> Result<Self, Problem> {
+    /// If it is not one instruction, not one of those that change only the configuration, or has a variable without a value.
+    pub fn parse(text: &str, config: &ImageConfig) -> Result<Self, Problem> {
         let parts = lex::split(text.as_bytes());
         if let Some(problem) = parts.problems.into_iter().next() {
             return Err(problem);
@@ -34,20 +34,18 @@ impl Change {
             return Err(Fault::new("it has no argument").at(statement.lines));
         }
         let kind = syntax::instruction(statement, parts.escape).map_err(|fault| fault.at(statement.lines))?.kind;
-        Self::check(kind).map_err(|fault| fault.at(statement.lines))
+        Self::expand(&kind, config).map_err(|fault| fault.at(statement.lines))
     }
 
-    fn check(kind: Kind) -> Result<Self, Fault> {
+    fn expand(kind: &Kind, config: &ImageConfig) -> Result<Self, Fault> {
         if matches!(kind, Kind::Maintainer(_) | Kind::Shell(_)) {
             return Err(not_possible());
         }
-        let (state, budget) = (State::default(), Budget::default());
+        let (mut state, budget) = (State::from_config(config.clone()), Budget::default());
+        // Containers of an image without it have this one.
+        state.variables.entry("PATH".to_owned()).or_insert_with(|| DEFAULT_PATH.to_owned());
         let mut scope = Scope { state: &state, escape: '\\', budget: &budget, unset: BTreeSet::new() };
-        // A relative path depends on the configuration.
-        let expanded = match kind {
-            Kind::Workdir(path) => Some(Kind::Workdir(scope.expand(&path)?)),
-            kind => settings::expanded(&kind, &mut scope)?,
-        };
+        let expanded = settings::expanded(kind, &mut scope)?;
         match scope.unset.first() {
             Some(name) => {
                 Err(Fault::new(format!("the variable ${name} has no value here")).hint("write \\$ for a dollar sign"))
@@ -62,11 +60,7 @@ impl Change {
         // A command that is there comes from an earlier change, so an entry point does not clear it.
         let mut state = State::from_config(std::mem::take(config));
         state.has_cmd = true;
-        let kind = match self.0 {
-            Kind::Workdir(path) => Kind::Workdir(settings::working_dir(&state, path)),
-            kind => kind,
-        };
-        settings::apply(kind, &mut state);
+        settings::apply(self.0, &mut state);
         // Only builds set it.
         *config = ImageConfig { args_escaped, ..state.finished_config() };
     }

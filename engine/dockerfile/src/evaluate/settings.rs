@@ -122,7 +122,7 @@ pub(super) fn apply(kind: Kind, state: &mut State) -> Option<String> {
 }
 
 /// As in Docker, an absolute path stays as written.
-pub(super) fn working_dir(state: &State, folder: String) -> String {
+fn working_dir(state: &State, folder: String) -> String {
     if folder.starts_with('/') { folder } else { path::absolute(&state.working_dir(), &folder) }
 }
 
