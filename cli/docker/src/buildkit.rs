@@ -40,6 +40,9 @@ use crate::refusal::{Answer, Refusal};
 
 /// HTTP/2 without TLS.
 const PROTOCOL: &str = "h2c";
+/// Calls at the same time on one connection. All builds of a project share it, and each has three calls that wait for each other: there is
+/// room for those of the most builds, and for their sessions.
+const MAX_CALLS: u32 = 1024;
 
 /// The state that all calls share.
 #[derive(Debug, Default)]
@@ -55,7 +58,8 @@ pub(crate) async fn serve(State(docker): State<Arc<Docker>>, mut request: Reques
     tokio::spawn(async move {
         let Ok(client) = upgrade.await else { return };
         let service = hyper::service::service_fn(move |request| control::answer(docker.clone(), request));
-        let server = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
+        let mut server = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
+        server.max_concurrent_streams(MAX_CALLS);
         if let Err(error) = server.serve_connection(client, service).await {
             tracing::debug!(%error, "connection of a build client closed with an error");
         }

@@ -17,6 +17,7 @@ use super::message::{
     ReturnRequest, SolveRequest, SolveResponse, StatusRequest, Texts, Time, UsageRecord, Version, Worker, Workers,
 };
 use super::request::definition;
+use super::session::open_in_call;
 use super::solve::build;
 use crate::Docker;
 
@@ -47,6 +48,10 @@ pub(super) async fn answer(docker: Arc<Docker>, request: Request<Incoming>) -> R
     Ok(match (service, method) {
         ("moby.buildkit.v1.Control", "Solve") => grpc::answer(async { solve(&docker, body.one().await?).await }.await),
         ("moby.buildkit.v1.Control", "Status") => match async { status(&docker, &body.one().await?) }.await {
+            Ok(messages) => grpc::answers(messages),
+            Err(error) => grpc::answer::<Empty>(Err(error)),
+        },
+        ("moby.buildkit.v1.Control", "Session") => match open_in_call(docker, &head.headers, body) {
             Ok(messages) => grpc::answers(messages),
             Err(error) => grpc::answer::<Empty>(Err(error)),
         },
