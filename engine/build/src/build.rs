@@ -13,7 +13,7 @@ use crate::builder::Builder;
 use crate::cache_transfer::{self, CacheExport, ExportedEntry};
 use crate::cancel::Cancel;
 use crate::error::StepFailure;
-use crate::host::{BuildError, Event, Host, PlannedStep};
+use crate::host::{BuildError, Event, Failure, Host, PlannedStep};
 use crate::request::{BuildRequest, Built, ShellAt};
 use crate::shell::{self, KnownImages};
 use crate::stage_files::StageFiles;
@@ -141,7 +141,7 @@ impl Builder {
                             let hint = if problem.hint.is_empty() { hint } else { problem.hint.clone() };
                             BuildError::from(Problem { hint, ..problem })
                         };
-                        let id = host.image(&wanted).map_err(|failure| missing(failure.message, failure.hint))?;
+                        let id = self.image(&wanted, host).map_err(|failure| missing(failure.message, failure.hint))?;
                         let image = self.base_image(&id);
                         let image = image.map_err(|error| missing(orch_engine::chain(&error), String::new()))?;
                         known.insert(wanted.clone(), image);
@@ -150,6 +150,21 @@ impl Builder {
                 }
             }
         }
+    }
+
+    /// The id of an image that a build names. Results of other builds are named by their id, which no registry knows: it is never pulled.
+    fn image(&self, wanted: &ImageRequest, host: &dyn Host) -> Result<String, Failure> {
+        let is_id = wanted.reference.starts_with("sha256:");
+        let Some(image) = is_id.then(|| self.engine.images().find(&wanted.reference).ok()).flatten() else {
+            return host.image(wanted);
+        };
+        if !image.platform.architecture.is_empty() && !image.platform.satisfies(&wanted.platform) {
+            return Err(Failure {
+                message: format!("it is an image for {}, not for {}", image.platform, wanted.platform),
+                hint: "build one platform at a time, or push the image and use its name".into(),
+            });
+        }
+        Ok(image.id.to_string())
     }
 
     fn base_image(&self, id: &str) -> Result<BaseImage, orch_engine::image::ImageError> {

@@ -331,6 +331,9 @@ pub(crate) struct ReturnRequest {
 pub(crate) struct Definition {
     #[prost(bytes = "vec", repeated, tag = "1")]
     pub(crate) operations: Vec<Vec<u8>>,
+    /// By the digests of the operations. Clients refuse an operation without an entry.
+    #[prost(btree_map = "string, message", tag = "2")]
+    pub(crate) metadata: BTreeMap<String, Empty>,
 }
 
 #[derive(Clone, PartialEq, Message)]

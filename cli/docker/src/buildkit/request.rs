@@ -8,7 +8,7 @@ use prost::Message;
 use sha2::{Digest, Sha256};
 
 use super::grpc::{Code, Status};
-use super::message::{Definition, Input, Operation, SourceOperation, Texts};
+use super::message::{Definition, Empty, Input, Operation, SourceOperation, Texts};
 
 /// An archive that the client has: `docker build -`.
 const UPLOAD: &str = "http://buildkit-session/";
@@ -143,9 +143,13 @@ fn ulimits(text: &str) -> Result<BTreeMap<String, (i64, i64)>, Status> {
 pub(super) fn definition(image: &str) -> Definition {
     let source = Some(SourceOperation { identifier: format!("{IMAGE}{image}") });
     let read = Operation { source, inputs: Vec::new() }.encode_to_vec();
-    let digest: String = Sha256::digest(&read).iter().map(|byte| format!("{byte:02x}")).collect();
-    let end = Operation { source: None, inputs: vec![Input { digest: format!("sha256:{digest}"), index: 0 }] };
-    Definition { operations: vec![read, end.encode_to_vec()] }
+    let digest = |operation: &[u8]| {
+        let hash: String = Sha256::digest(operation).iter().map(|byte| format!("{byte:02x}")).collect();
+        format!("sha256:{hash}")
+    };
+    let end = Operation { source: None, inputs: vec![Input { digest: digest(&read), index: 0 }] };
+    let operations = vec![read, end.encode_to_vec()];
+    Definition { metadata: operations.iter().map(|operation| (digest(operation), Empty {})).collect(), operations }
 }
 
 /// The image of a graph that only reads one.
@@ -194,6 +198,14 @@ mod tests {
         assert_eq!(wanted.contexts["base"], Origin::Image("busybox:1".into()));
         assert_eq!(wanted.contexts["files"], Origin::Folder("files".into()));
         assert_eq!(wanted.contexts["other"], Origin::Image("sha256:ab".into()));
+    }
+
+    #[test]
+    fn each_operation_of_a_result_has_metadata() {
+        let definition = definition("sha256:ab");
+        let end = Operation::decode(&definition.operations[1][..]).unwrap();
+        assert!(definition.metadata.contains_key(&end.inputs[0].digest));
+        assert_eq!(definition.metadata.len(), definition.operations.len());
     }
 
     #[test]

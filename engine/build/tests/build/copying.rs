@@ -176,3 +176,17 @@ fn linked_copy_is_a_layer_that_serves_on_other_bases() {
     bench.build(&text.replace("--link ", ""));
     assert_eq!(bench.files(), files);
 }
+
+#[test]
+fn result_of_another_build_is_not_pulled() {
+    let bench = Bench::new();
+    bench.write("a", "one");
+    let id = bench.build("FROM scratch\nCOPY a /a").id.unwrap();
+    let mut request = bench.request("FROM base\nCOPY a /b");
+    let base = orch_dockerfile::evaluate::NamedContext::Image(id.to_string());
+    request.evaluation.contexts.insert("base".into(), base);
+    bench.run(&request).unwrap();
+    assert_eq!(bench.files().matches("one").count(), 2);
+    request.evaluation.platform.architecture = "other".into();
+    assert!(bench.run(&request).unwrap_err().to_string().contains("not for linux/other"));
+}
