@@ -27,3 +27,5 @@ mod reference;
 mod style;
 mod syntax;
 pub mod wildcard;
+
+pub use orch_oci::Platform;

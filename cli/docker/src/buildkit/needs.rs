@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use orch_api::build::BuildRequest;
-use orch_dockerfile::evaluate::{BaseImage, Evaluation, NamedContext, Request, evaluate};
-use orch_dockerfile::parse::parse;
+use orch_dockerfile::evaluate::{BaseImage, Evaluation, NamedContext, Request, evaluate, remote_source};
+use orch_dockerfile::parse::{Dockerfile, parse};
 use orch_dockerfile::plan::{Action, CopySource, MountKind, Plan, Source, Step};
+use orch_dockerfile::{Platform, login};
 
 /// The inputs that a build needs from its client.
 #[derive(Debug, Default, PartialEq)]
@@ -14,6 +15,8 @@ pub(super) struct Needs {
     pub(super) secrets: BTreeSet<String>,
     pub(super) ssh: BTreeSet<String>,
     pub(super) files: Files,
+    /// Whether the steps are known. Otherwise they may mount more secrets and SSH agents.
+    pub(super) has_steps: bool,
 }
 
 /// The files of the build context that are used, if the base images have no `ONBUILD` that uses more.
@@ -27,38 +30,72 @@ pub(super) enum Files {
 
 /// Reads a Dockerfile. One with mistakes needs nothing: the agent reports them.
 pub(super) fn needs(build: &BuildRequest, contexts: BTreeMap<String, NamedContext>) -> Needs {
-    let request = Request {
+    let mut needs = Needs { files: Files::Some(BTreeSet::new()), ..Needs::default() };
+    // Checks would miss the variables of base images.
+    let unchecked = BTreeMap::from([("BUILDKIT_DOCKERFILE_CHECK".to_owned(), "skip=all".to_owned())]);
+    let Ok(dockerfile) = parse(build.dockerfile.as_bytes()).and_then(|parsed| parsed.with_checks_of(&unchecked)) else {
+        return needs;
+    };
+    let mut request = Request {
         target: build.target.clone(),
         args: build.args.clone(),
+        build_platform: Platform::host(),
         contexts,
         entitlements: build.entitlements.iter().cloned().collect(),
         ..Request::default()
     };
-    let mut needs = Needs::default();
-    let Ok(dockerfile) = parse(build.dockerfile.as_bytes()) else {
-        return Needs { files: Files::Some(BTreeSet::new()), ..needs };
-    };
-    // The settings of base images do not matter here.
-    let mut images = BTreeMap::new();
-    loop {
-        match evaluate(&dockerfile, &request, &images) {
-            Ok(Evaluation::NeedsImages(more)) => {
-                needs.images.extend(more.iter().map(|image| image.reference.clone()));
-                images.extend(more.into_iter().map(|image| (image, BaseImage::default())));
-            }
-            Ok(Evaluation::Plan { plan, .. }) => {
-                needs.add_plan(&plan);
-                return needs;
-            }
-            Err(_) => return needs,
-        }
+    needs.has_steps = true;
+    for platform in build.platform.split(',') {
+        request.platform = Platform::parse(platform.trim()).unwrap_or_else(Platform::host);
+        needs.add_build(&dockerfile, &request);
     }
+    needs
 }
 
 impl Needs {
+    /// Adds what a context needs that the agent fetches.
+    pub(super) fn add_address(&mut self, address: &str) {
+        if let Ok(Some(source)) = remote_source(address) {
+            self.add_source(&source);
+        }
+    }
+
+    fn add_source(&mut self, source: &CopySource) {
+        self.secrets.extend(login::secrets(source).into_iter().map(|(name, _)| name));
+        // The submodules of any repository may be fetched by SSH.
+        if matches!(source, CopySource::Git { .. }) {
+            self.ssh.insert("default".to_owned());
+        }
+    }
+
+    /// Adds the build for one platform.
+    fn add_build(&mut self, dockerfile: &Dockerfile, request: &Request) {
+        // The settings of base images do not matter here.
+        let mut images = BTreeMap::new();
+        loop {
+            match evaluate(dockerfile, request, &images) {
+                Ok(Evaluation::NeedsImages(more)) => {
+                    self.images.extend(more.iter().map(|image| image.reference.clone()));
+                    images.extend(more.into_iter().map(|image| (image, BaseImage::default())));
+                }
+                Ok(Evaluation::Plan { plan, .. }) => return self.add_plan(&plan),
+                Err(_) => {
+                    (self.files, self.has_steps) = (Files::All, false);
+                    return;
+                }
+            }
+        }
+    }
+
     fn add_plan(&mut self, plan: &Plan) {
-        let mut paths = Some(BTreeSet::new());
+        let mut paths = match std::mem::take(&mut self.files) {
+            Files::Some(paths) => Some(paths),
+            Files::All => None,
+        };
         for step in plan.stages.iter().flat_map(|stage| &stage.steps) {
+            if let Some(Action::Copy(copy)) = &step.action {
+                copy.sources.iter().for_each(|source| self.add_source(source));
+            }
             for path in context_paths(step) {
                 let path = path.replace("/./", "/");
                 // Variables may be those of a base image.
@@ -122,8 +159,36 @@ mod tests {
             secrets: set(&["s"]),
             ssh: set(&["default"]),
             files: Files::Some(set(&[])),
+            has_steps: true,
         };
         assert_eq!(parse(dockerfile), expected);
+    }
+
+    #[test]
+    fn downloads_need_the_secrets_that_log_in_and_the_ssh_agent() {
+        let mut needs = parse("FROM a\nADD https://files.test/a /a\n");
+        assert_eq!(needs.secrets, set(&["HTTP_AUTH_HEADER_files.test", "HTTP_AUTH_TOKEN_files.test"]));
+        assert_eq!((&needs.ssh, &needs.files), (&set(&[]), &Files::Some(set(&[]))));
+        needs.add_address("https://git.test/a.git#v1");
+        assert!(needs.secrets.is_superset(&set(&["GIT_AUTH_TOKEN", "GIT_AUTH_HEADER.git.test"])));
+        assert_eq!(parse("FROM a\nADD git@git.test:a.git /a\n").ssh, set(&["default"]));
+    }
+
+    #[test]
+    fn stages_of_all_platforms_count() {
+        let dockerfile = "FROM a AS for-arm64\nCOPY arm /\nFROM a AS for-amd64\nCOPY amd /\nFROM for-$TARGETARCH\n";
+        let platform = "linux/arm64,linux/amd64".into();
+        let needs = needs(
+            &BuildRequest { dockerfile: dockerfile.into(), platform, ..BuildRequest::default() },
+            BTreeMap::new(),
+        );
+        assert_eq!((needs.images, needs.files), (set(&["a"]), Files::Some(set(&["amd", "arm"]))));
+    }
+
+    #[test]
+    fn variables_of_base_images_fail_no_check() {
+        let needs = parse("# check=error=true\nFROM a\nENV A=$OF_THE_IMAGE\nRUN --mount=type=secret,id=s x\n");
+        assert_eq!(needs.secrets, set(&["s"]));
     }
 
     #[test]

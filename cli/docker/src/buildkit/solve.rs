@@ -71,7 +71,13 @@ pub(super) async fn run(docker: &Docker, job: &Arc<Job>, session: &str, wanted: 
         _ => NamedContext::Files,
     };
     let named = wanted.contexts.iter().map(|(name, origin)| (name.clone(), named(origin))).collect();
-    let Needs { images, secrets, ssh, files } = needs(&request, named);
+    let mut needs = needs(&request, named);
+    for origin in wanted.contexts.values().chain([&wanted.context]) {
+        if let Origin::Url(address) = origin {
+            needs.add_address(address);
+        }
+    }
+    let Needs { images, secrets, ssh, files, .. } = needs;
     let files = if request.pull || client.may_use_more(&images).await { Files::All } else { files };
     (request.context, request.ignore) = client.main_context(&mut request, files).await?;
     for (name, origin) in &wanted.contexts {
