@@ -34,10 +34,10 @@ impl Change {
             return Err(Fault::new("it has no argument").at(statement.lines));
         }
         let kind = syntax::instruction(statement, parts.escape).map_err(|fault| fault.at(statement.lines))?.kind;
-        Self::expand(&kind, config).map_err(|fault| fault.at(statement.lines))
+        Self::expand(&kind, text, config).map_err(|fault| fault.at(statement.lines))
     }
 
-    fn expand(kind: &Kind, config: &ImageConfig) -> Result<Self, Fault> {
+    fn expand(kind: &Kind, text: &str, config: &ImageConfig) -> Result<Self, Fault> {
         if matches!(kind, Kind::Maintainer(_) | Kind::Shell(_)) {
             return Err(not_possible());
         }
@@ -46,7 +46,10 @@ impl Change {
         state.variables.entry("PATH".to_owned()).or_insert_with(|| DEFAULT_PATH.to_owned());
         let mut scope = Scope { state: &state, escape: '\\', budget: &budget, unset: BTreeSet::new() };
         let expanded = settings::expanded(kind, &mut scope)?;
-        match scope.unset.first() {
+        // These forms say what a variable without a value stands for.
+        let has_default =
+            |name: &str| [":-", "-", ":+", "+"].iter().any(|sign| text.contains(&format!("${{{name}{sign}")));
+        match scope.unset.iter().find(|name| !has_default(name)) {
             Some(name) => {
                 Err(Fault::new(format!("the variable ${name} has no value here")).hint("write \\$ for a dollar sign"))
             }
