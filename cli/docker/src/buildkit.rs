@@ -5,6 +5,8 @@
 //!
 //! Absent on purpose: graphs of operations (LLB), frontends but that of Dockerfiles, a history of builds.
 
+mod cache;
+mod check;
 mod context;
 mod control;
 mod export;

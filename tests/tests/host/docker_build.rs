@@ -85,6 +85,25 @@ fn docker_build_takes_files_and_secrets_from_its_session() {
 }
 
 #[test]
+fn docker_build_writes_files_and_warns_of_options_without_effect() {
+    let (host, folder) = host();
+    write(&folder, "src/file", "text\n");
+    write(&folder, "Dockerfile", "FROM scratch\nCOPY src/file /\n");
+    let built = run(build(&host, &folder, &["--cgroup-parent=other", "--output=out", "."])).ok();
+    built.says(&["the option cgroupparent has no effect"]);
+    assert_eq!(std::fs::read_to_string(folder.join("out/file")).expect("the file of the image"), "text\n");
+    end(host);
+}
+
+#[test]
+fn docker_build_needs_no_context_for_files_within_the_dockerfile() {
+    let (host, folder) = host();
+    write(&folder, "Dockerfile", "FROM busybox\nCOPY <<END /file\ntext\nEND\nRUN grep text /file\n");
+    run(build(&host, &folder, &["."])).ok();
+    end(host);
+}
+
+#[test]
 fn archives_without_an_end_are_contexts_too() {
     let (host, folder) = host();
     write(&folder, "src/file", "text\n");

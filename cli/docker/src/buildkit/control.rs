@@ -11,18 +11,21 @@ use orch_api::node::PruneRequest;
 use orch_api::routes;
 
 use super::export::export;
-use super::grpc::{self, Messages, Status, framed};
+use super::grpc::{self, Code, Messages, Status, framed};
 use super::message::{
     self, BridgeRequest, BridgeResponse, BuildResult, Capability, Empty, Platform, Pong, PruneCache, Reference,
-    ReturnRequest, SolveRequest, SolveResponse, StatusRequest, Texts, Time, UsageRecord, Version, Worker, Workers,
+    ReturnRequest, SolveRequest, SolveResponse, StatusRequest, Texts, Time, UsageRecord, UsageRequest, Version, Worker,
+    Workers,
 };
 use super::request::definition;
 use super::session::open_in_call;
-use super::solve::build;
+use super::solve::{Built, build};
 use crate::Docker;
 
 /// The label by which clients find the address for `host-gateway`.
 const GATEWAY_LABEL: &str = "org.mobyproject.buildkit.worker.moby.host-gateway-ip";
+/// Without this label, clients refuse to ask for several platforms, for cache exports and for images as archives.
+const STORE_LABEL: &str = "org.mobyproject.buildkit.worker.snapshotter";
 /// The capabilities of the bridge. Clients check them before they use a feature.
 const FRONTEND_CAPABILITIES: &[&str] = &[
     "frontend.inputs",
@@ -37,6 +40,24 @@ const FRONTEND_CAPABILITIES: &[&str] = &[
 ];
 /// The operations that occur in orch's results, or in graphs that clients derive from them.
 const OPERATION_CAPABILITIES: &[&str] = &["constraints", "platform", "source.image", "source.local", "source.http"];
+/// The operations by which clients look for a policy in a remote context. Without them, they give up the build before they ask.
+const REMOTE_CAPABILITIES: &[&str] = &[
+    "file.base",
+    "meta.description",
+    "source.git",
+    "source.git.checksum",
+    "source.git.fetchbycommit",
+    "source.git.fullurl",
+    "source.git.httpauth",
+    "source.git.keepgitdir",
+    "source.git.knownsshhosts",
+    "source.git.mountsshsock",
+    "source.git.mtime",
+    "source.git.skipsubmodules",
+    "source.git.subdir",
+];
+/// The capabilities of exports. Clients leave out caches of these types without a word unless they are named: the build warns of them.
+const EXPORT_CAPABILITIES: &[&str] = &["exporter.multiple", "exporter.sourcedateepoch", "cache.gha", "cache.s3"];
 
 /// Answers one call.
 pub(super) async fn answer(docker: Arc<Docker>, request: Request<Incoming>) -> Result<Response<Body>, Infallible> {
@@ -61,7 +82,9 @@ pub(super) async fn answer(docker: Arc<Docker>, request: Request<Incoming>) -> R
         ("moby.buildkit.v1.Control", "Info") => {
             grpc::answer(worker(&docker).await.map(|worker| message::Info { version: worker.version }))
         }
-        ("moby.buildkit.v1.Control", "DiskUsage") => grpc::answer(disk_usage(&docker).await),
+        ("moby.buildkit.v1.Control", "DiskUsage") => {
+            grpc::answer(async { disk_usage(&docker, &body.one().await?).await }.await)
+        }
         ("moby.buildkit.v1.Control", "Prune") => grpc::answer(async { prune(&docker, body.one().await?).await }.await),
         ("moby.buildkit.v1.frontend.LLBBridge", "Ping") => grpc::answer(ping(&docker, build).await),
         ("moby.buildkit.v1.frontend.LLBBridge", "Solve") => {
@@ -82,11 +105,11 @@ async fn solve(docker: &Docker, request: SolveRequest) -> Result<SolveResponse, 
     let job = docker.buildkit.jobs.open(&request.build)?;
     let _running = job.begin(request.clone())?;
     refuse_graph(request.definition.as_ref())?;
-    let image = match request.frontend.as_str() {
-        "" => job.ended().await?,
+    let Built { image, answer } = match request.frontend.as_str() {
+        "" => Built { image: job.ended().await?, ..Built::default() },
         frontend => build(docker, &job, &request, frontend, &request.attributes, &request.inputs).await?,
     };
-    let exported = if image.is_empty() { Texts::new() } else { export(docker, &job, &request, &image).await? };
+    let exported = if image.is_empty() { answer } else { export(docker, &job, &request, &image).await? };
     Ok(SolveResponse { exported })
 }
 
@@ -123,16 +146,21 @@ async fn worker(docker: &Docker) -> Result<Worker, Status> {
     let info = docker.orch.call(&routes::INFO, [], &()).await?;
     let gateway = docker.network("bridge").await.ok().and_then(|network| network.gateway4);
     let (os, architecture) = info.platform.split_once('/').unwrap_or(("linux", &info.platform));
+    let mut labels = Texts::from([(STORE_LABEL.to_owned(), "overlayfs".to_owned())]);
+    labels.extend(gateway.map(|address| (GATEWAY_LABEL.to_owned(), address.to_string())));
     let package = "github.com/moby/buildkit".to_owned();
     Ok(Worker {
         id: "orch".into(),
-        labels: gateway.map(|address| (GATEWAY_LABEL.to_owned(), address.to_string())).into_iter().collect(),
+        labels,
         platforms: vec![Platform { architecture: architecture.to_owned(), os: os.to_owned() }],
         version: Some(Version { package, version: format!("v0.0.0+orch-{}", info.version) }),
     })
 }
 
-async fn disk_usage(docker: &Docker) -> Result<message::DiskUsage, Status> {
+async fn disk_usage(docker: &Docker, wanted: &UsageRequest) -> Result<message::DiskUsage, Status> {
+    if wanted.filters.iter().any(|filter| !filter.is_empty()) {
+        return Err(Status::unsupported("filters for the size of the build cache", "it is one entry"));
+    }
     let usage = docker.orch.call(&routes::DISK_USE, [], &()).await?;
     let record = UsageRecord {
         id: "orch".into(),
@@ -161,19 +189,24 @@ async fn ping(docker: &Docker, build: &str) -> Result<Pong, Status> {
     let capabilities = |ids: &[&str]| ids.iter().map(|id| Capability { id: (*id).to_owned(), enabled: true }).collect();
     Ok(Pong {
         frontend: capabilities(FRONTEND_CAPABILITIES),
-        definitions: capabilities(OPERATION_CAPABILITIES),
+        definitions: capabilities(&[OPERATION_CAPABILITIES, REMOTE_CAPABILITIES, EXPORT_CAPABILITIES].concat()),
         workers: vec![worker(docker).await?],
     })
 }
 
 /// Builds an image within a build.
 async fn bridge(docker: &Docker, id: &str, request: BridgeRequest) -> Result<BridgeResponse, Status> {
-    refuse_graph(request.definition.as_ref())?;
     let job = docker.buildkit.jobs.open(id)?;
     let solve = job.request().await?;
-    let image = build(docker, &job, &solve, &request.frontend, &request.attributes, &request.inputs).await?;
-    let reference = Reference { definition: Some(definition(&image)), id: image };
-    Ok(BridgeResponse { result: Some(BuildResult { reference: Some(reference), references: None }) })
+    // By these words, a client that has looked for a policy goes on to the build, which warns of it.
+    let unread =
+        || Status::new(Code::NotFound, "files of a remote context are not found: orch reads them only for a build");
+    refuse_graph(request.definition.as_ref()).map_err(|refusal| if solve.is_internal { unread() } else { refusal })?;
+    let Built { image, answer } =
+        build(docker, &job, &solve, &request.frontend, &request.attributes, &request.inputs).await?;
+    let reference = (!image.is_empty()).then(|| Reference { definition: Some(definition(&image)), id: image });
+    let metadata = answer.into_iter().map(|(name, text)| (name, text.into_bytes())).collect();
+    Ok(BridgeResponse { result: Some(BuildResult { reference, references: None, metadata }) })
 }
 
 /// `Return`: the client names the final result of its build, or an error.

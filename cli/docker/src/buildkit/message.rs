@@ -51,12 +51,47 @@ pub(crate) struct SolveRequest {
     pub(crate) frontend: String,
     #[prost(btree_map = "string, string", tag = "7")]
     pub(crate) attributes: Texts,
+    #[prost(message, optional, tag = "8")]
+    pub(crate) caches: Option<Caches>,
     #[prost(string, repeated, tag = "9")]
     pub(crate) entitlements: Vec<String>,
     #[prost(btree_map = "string, message", tag = "10")]
     pub(crate) inputs: BTreeMap<String, Definition>,
+    /// The client asks for its own purposes, not for a result.
+    #[prost(bool, tag = "11")]
+    pub(crate) is_internal: bool,
+    #[prost(message, optional, tag = "12")]
+    pub(crate) policy: Option<Empty>,
     #[prost(message, repeated, tag = "13")]
     pub(crate) exporters: Vec<Exporter>,
+    /// The session that decides which sources the build may use.
+    #[prost(string, tag = "15")]
+    pub(crate) policy_session: String,
+    #[prost(bool, tag = "17")]
+    pub(crate) has_proxy_network: bool,
+}
+
+/// `CacheOptions`. Older clients name caches in registries by the first three fields.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Caches {
+    #[prost(string, tag = "1")]
+    pub(crate) export_image: String,
+    #[prost(string, repeated, tag = "2")]
+    pub(crate) import_images: Vec<String>,
+    #[prost(btree_map = "string, string", tag = "3")]
+    pub(crate) export_attributes: Texts,
+    #[prost(message, repeated, tag = "4")]
+    pub(crate) exports: Vec<Cache>,
+    #[prost(message, repeated, tag = "5")]
+    pub(crate) imports: Vec<Cache>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Cache {
+    #[prost(string, tag = "1")]
+    pub(crate) kind: String,
+    #[prost(btree_map = "string, string", tag = "2")]
+    pub(crate) attributes: Texts,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -223,6 +258,12 @@ pub(crate) struct Info {
 }
 
 #[derive(Clone, PartialEq, Message)]
+pub(crate) struct UsageRequest {
+    #[prost(string, repeated, tag = "1")]
+    pub(crate) filters: Vec<String>,
+}
+
+#[derive(Clone, PartialEq, Message)]
 pub(crate) struct DiskUsage {
     #[prost(message, repeated, tag = "1")]
     pub(crate) records: Vec<UsageRecord>,
@@ -301,6 +342,9 @@ pub(crate) struct BuildResult {
     pub(crate) reference: Option<Reference>,
     #[prost(message, optional, tag = "4")]
     pub(crate) references: Option<References>,
+    /// The answer to a request that builds nothing.
+    #[prost(btree_map = "string, bytes", tag = "10")]
+    pub(crate) metadata: BTreeMap<String, Vec<u8>>,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -22,6 +22,21 @@ fn digest(job: &Job, name: &str) -> String {
     format!("sha256:{}", hash.iter().map(|byte| format!("{byte:02x}")).collect::<String>())
 }
 
+/// Reports a warning that concerns no line of the Dockerfile.
+pub(super) async fn warn(job: &Job, text: &str) {
+    job.report(with_vertex(job, VertexWarning { short: text.as_bytes().to_vec(), ..VertexWarning::default() })).await;
+}
+
+/// Clients show a warning only together with its vertex, and most warnings come before the first step.
+fn with_vertex(job: &Job, warning: VertexWarning) -> StatusResponse {
+    let now = Some(Time::now());
+    let name = "[internal] warnings";
+    let vertex =
+        Vertex { digest: digest(job, name), name: name.into(), started: now, completed: now, ..Vertex::default() };
+    let warnings = vec![VertexWarning { vertex: vertex.digest.clone(), level: 1, ..warning }];
+    StatusResponse { vertexes: vec![vertex], warnings, ..StatusResponse::default() }
+}
+
 /// A step of this process, which is shown from now on.
 pub(super) struct Progress<'j> {
     job: &'j Job,
@@ -96,6 +111,8 @@ pub(super) struct Steps {
     /// The Dockerfile, for warnings.
     source: SourceInfo,
     steps: Vec<Vertex>,
+    /// Each platform has a plan, with the same names of steps.
+    plans: usize,
     /// Pulls of base images by name.
     pulls: BTreeMap<String, Vertex>,
     /// The step that has failed: its error comes with the last event.
@@ -105,7 +122,7 @@ pub(super) struct Steps {
 impl Steps {
     pub(super) fn new(job: Arc<Job>, name: &str, text: &str) -> Self {
         let source = SourceInfo { name: name.to_owned(), text: text.as_bytes().to_vec() };
-        Self { job, source, steps: Vec::new(), pulls: BTreeMap::new(), failed: None }
+        Self { job, source, steps: Vec::new(), plans: 0, pulls: BTreeMap::new(), failed: None }
     }
 
     /// The instruction of a step.
@@ -128,8 +145,9 @@ impl Steps {
         let now = Some(Time::now());
         match event {
             BuildEvent::Plan { steps } => {
+                self.plans += 1;
                 let named = names(steps).into_iter().enumerate().map(|(index, name)| Vertex {
-                    digest: digest(&self.job, &format!("{index}\n{name}")),
+                    digest: digest(&self.job, &format!("{}\n{index}\n{name}", self.plans)),
                     name,
                     ..Vertex::default()
                 });
@@ -157,10 +175,7 @@ impl Steps {
                 let logs = vec![VertexLog { vertex, timestamp: now, stream: 1, text }];
                 Some(StatusResponse { logs, ..StatusResponse::default() })
             }
-            BuildEvent::Warning(problem) => {
-                let warnings = vec![self.warning(problem)];
-                Some(StatusResponse { warnings, ..StatusResponse::default() })
-            }
+            BuildEvent::Warning(problem) => Some(with_vertex(&self.job, self.warning(problem))),
             BuildEvent::Pull(event) => self.pull(event),
             BuildEvent::Changed | BuildEvent::Done { .. } | BuildEvent::Failed { .. } => None,
         }
@@ -176,16 +191,13 @@ impl Steps {
     }
 
     fn warning(&self, problem: &BuildProblem) -> VertexWarning {
-        // Clients show warnings of a vertex only.
-        let vertex = self.steps.first().map_or_else(|| digest(&self.job, ""), |step| step.digest.clone());
         let rule = if problem.rule.is_empty() { String::new() } else { format!("{}: ", problem.rule) };
         VertexWarning {
-            vertex,
-            level: 1,
             short: format!("{rule}{}", problem.message).into_bytes(),
             detail: if problem.hint.is_empty() { Vec::new() } else { vec![problem.hint.clone().into_bytes()] },
             source: Some(self.source.clone()),
             ranges: range(problem.lines).into_iter().collect(),
+            ..VertexWarning::default()
         }
     }
 
@@ -269,6 +281,14 @@ mod tests {
         assert_eq!(names(&steps), ["[one 1/2] RUN a", "[one 2/2] RUN b", "[stage-1 1/1] COPY x y"]);
         assert_eq!(names(&steps[2..]), ["[1/1] COPY x y"]);
         assert!(names(&[]).is_empty());
+    }
+
+    #[tokio::test]
+    async fn warning_before_the_first_step_has_a_vertex() {
+        let job = Jobs::default().open("a").unwrap();
+        Steps::new(job.clone(), "Dockerfile", "").report(&BuildEvent::Warning(BuildProblem::default())).await;
+        let status = job.follow().unwrap().try_recv().unwrap();
+        assert_eq!(status.warnings[0].vertex, status.vertexes[0].digest);
     }
 
     #[tokio::test]

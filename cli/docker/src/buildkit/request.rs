@@ -13,6 +13,32 @@ use super::message::{Definition, Empty, Input, Operation, SourceOperation, Texts
 /// An archive that the client has: `docker build -`.
 const UPLOAD: &str = "http://buildkit-session/";
 const IMAGE: &str = "docker-image://";
+/// The attributes that are carried out, and those that ask for nothing: they describe the client, or repeat other fields of the request.
+const KNOWN_ATTRIBUTES: &[&str] = &[
+    "add-hosts",
+    "cache-from",
+    "cache-imports",
+    "cmdline",
+    "context",
+    "contextkey",
+    "dockerfilekey",
+    "filename",
+    "force-network-mode",
+    "frontend.caps",
+    "hostname",
+    "image-resolve-mode",
+    "no-cache",
+    "platform",
+    "requestid",
+    "shm-size",
+    "source",
+    "target",
+    "ulimit",
+];
+/// The same for attributes with a name after a colon.
+const KNOWN_KINDS: &[&str] = &["context", "input-metadata", "label", "local-sessionid", "sharedkey", "vcs"];
+/// Build arguments that are options of BuildKit, and mean nothing to orch's builder.
+const IGNORED_ARGUMENTS: &[&str] = &["BUILDKIT_CACHE_MOUNT_NS"];
 
 /// The source of a context's files.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -40,10 +66,26 @@ pub(super) struct Wanted {
     pub(super) contexts: BTreeMap<String, Origin>,
     /// Sessions other than that of the build, by folder.
     pub(super) sessions: Texts,
+    /// About what the client asks for and the build does not do.
+    pub(super) warnings: Vec<String>,
 }
 
-fn invalid(name: &str, value: &str) -> Status {
+pub(super) fn invalid(name: &str, value: &str) -> Status {
     Status::new(Code::InvalidArgument, format!("invalid value {value:?} of {name}"))
+}
+
+/// The warning about an option that is not carried out. It has no value, which could be a secret.
+pub(super) fn ignored(option: &str) -> String {
+    format!("the option {option} has no effect in orch")
+}
+
+/// A truth value as Go reads it. An option without a value is on.
+pub(super) fn truth(name: &str, value: &str) -> Result<bool, Status> {
+    match value {
+        "" | "1" | "t" | "T" | "true" | "True" | "TRUE" => Ok(true),
+        "0" | "f" | "F" | "false" | "False" | "FALSE" => Ok(false),
+        _ => Err(invalid(name, value)),
+    }
 }
 
 /// Reads the attributes. `inputs` are results of other builds.
@@ -53,16 +95,14 @@ pub(super) fn wanted(attributes: &Texts, inputs: &BTreeMap<String, Definition>) 
         let named = |(name, value): (&String, &String)| Some((name.strip_prefix(prefix)?.to_owned(), value.clone()));
         attributes.iter().filter_map(named).collect()
     };
-    match text("requestid") {
-        "" => {}
-        "frontend.lint" => return Err(Status::unsupported("checks", "use `orch image build --check`")),
+    let check = match text("requestid") {
+        "" => false,
+        "frontend.lint" => true,
         other => return Err(Status::unsupported(&format!("the request {other}"), "read the Dockerfile itself")),
-    }
-    if text("platform").contains(',') {
-        return Err(Status::unsupported(
-            "several platforms in one build",
-            "build each platform with a name of its own",
-        ));
+    };
+    // A warning would not do: other files would be built.
+    if !text("contextsubdir").is_empty() || inputs.get("context").is_some_and(|input| image_of(input).is_none()) {
+        return Err(Status::unsupported("a build context that the client computes", "name its folder or address"));
     }
     let context = match text("context") {
         "" => Origin::Folder(attributes.get("contextkey").cloned().unwrap_or_else(|| "context".into())),
@@ -81,10 +121,20 @@ pub(super) fn wanted(attributes: &Texts, inputs: &BTreeMap<String, Definition>) 
     }
     let no_cache = attributes.get("no-cache").map(|stages| stages.split(',').filter(|stage| !stage.is_empty()));
     let no_cache_filter: Vec<String> = no_cache.into_iter().flatten().map(str::to_owned).collect();
+    let mut args = with("build-arg:");
+    if let Some(name) = attributes.get("hostname") {
+        args.entry("BUILDKIT_SANDBOX_HOSTNAME".to_owned()).or_insert_with(|| name.clone());
+    }
+    // The builder knows only one way to write it.
+    if let Some(value) =
+        args.get_mut("BUILDKIT_CONTEXT_KEEP_GIT_DIR").filter(|value| value.eq_ignore_ascii_case("true"))
+    {
+        "1".clone_into(value);
+    }
     let request = BuildRequest {
         dockerfile_name: Some(text("filename")).filter(|name| !name.is_empty()).unwrap_or("Dockerfile").to_owned(),
         target: text("target").to_owned(),
-        args: with("build-arg:"),
+        args,
         labels: with("label:"),
         platform: text("platform").to_owned(),
         network: match text("force-network-mode") {
@@ -101,9 +151,27 @@ pub(super) fn wanted(attributes: &Texts, inputs: &BTreeMap<String, Definition>) 
         no_cache: attributes.contains_key("no-cache") && no_cache_filter.is_empty(),
         no_cache_filter,
         pull: text("image-resolve-mode") == "pull",
+        cache_from: text("cache-from").split_terminator(',').map(str::to_owned).collect(),
+        check,
         ..BuildRequest::default()
     };
-    Ok(Wanted { request, dockerfile, context, contexts, sessions: with("local-sessionid:") })
+    Ok(Wanted {
+        request,
+        dockerfile,
+        context,
+        contexts,
+        sessions: with("local-sessionid:"),
+        warnings: warnings(attributes),
+    })
+}
+
+fn warnings(attributes: &Texts) -> Vec<String> {
+    let warning = |name: &String| match name.split_once(':') {
+        Some(("build-arg", argument)) => IGNORED_ARGUMENTS.contains(&argument).then(|| ignored(argument)),
+        Some((kind, _)) => (!KNOWN_KINDS.contains(&kind)).then(|| ignored(name)),
+        None => (!KNOWN_ATTRIBUTES.contains(&name.as_str())).then(|| ignored(name)),
+    };
+    attributes.keys().filter_map(warning).collect()
 }
 
 fn origin(value: &str, inputs: &BTreeMap<String, Definition>) -> Result<Origin, Status> {
@@ -221,16 +289,28 @@ mod tests {
     }
 
     #[test]
+    fn options_that_are_not_carried_out_are_warned_of() {
+        let warnings = |name: &str| parse(&[(name, "1")]).unwrap().warnings;
+        for name in ["cgroup-parent", "memory", "attest:sbom", "multi-platform", "of-tomorrow"] {
+            assert_eq!(warnings(name), [ignored(name)]);
+        }
+        assert_eq!(warnings("build-arg:BUILDKIT_CACHE_MOUNT_NS").len(), 1);
+        for name in ["target", "hostname", "build-arg:A", "vcs:revision", "sharedkey:localdir:a"] {
+            assert!(warnings(name).is_empty(), "{name}");
+        }
+    }
+
+    #[test]
     fn what_cannot_be_built_is_refused() {
         for pair in [
             ("shm-size", "x"),
             ("add-hosts", "h"),
             ("ulimit", "nofile=x"),
             ("force-network-mode", "my-net"),
-            ("platform", "linux/amd64,linux/arm64"),
+            ("contextsubdir", "a"),
             ("context:a", "input:missing"),
             ("context:a", "oci-layout://x@sha256:ab"),
-            ("requestid", "frontend.lint"),
+            ("requestid", "frontend.outline"),
         ] {
             assert!(parse(&[pair]).is_err(), "{pair:?}");
         }

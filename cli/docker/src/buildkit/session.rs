@@ -1,4 +1,5 @@
-//! `POST /session` and `Control.Session`: a client offers services for its builds. Here the client is the server: it has the files, secrets and logins.
+//! `POST /session` and `Control.Session`: a client offers services for its builds. Here the client is the server: it has the files,
+//! secrets and logins.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};

@@ -5,25 +5,26 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use axum::http::HeaderMap;
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use futures_util::StreamExt;
-use orch_api::build::{ArchiveAnswer, BuildContext, BuildEvent, BuildProblem, BuildRequest, SecretBytes};
+use orch_api::build::{ArchiveAnswer, BuildContext, BuildEvent, BuildProblem, BuildRequest, BuildStep, SecretBytes};
 use orch_api::error::ErrorDetail;
 use orch_api::routes;
+use orch_dockerfile::cache_location::CacheLocation;
 use orch_dockerfile::evaluate::NamedContext;
 use serde_json::json;
 
-use super::context;
+use super::cache::add_caches;
+use super::export::add_exporters;
 use super::grpc::{Code, Detail, Messages, Status};
 use super::job::Job;
 use super::login::logins;
 use super::message::{Definition, Id, Piece, SolveRequest, Texts};
 use super::needs::{Files, Needs, needs};
-use super::progress::{Progress, Steps};
+use super::progress::{Progress, Steps, warn};
 use super::request::{Origin, Wanted, wanted};
 use super::session::{Session, add_metadata};
 use super::ssh::Sockets;
+use super::{check, context};
 use crate::Docker;
 use crate::refusal::Refusal;
 
@@ -32,8 +33,20 @@ const SECRET: &str = "/moby.buildkit.secrets.v1.Secrets/GetSecret";
 const UPLOAD: &str = "/moby.upload.v1.Upload/Pull";
 /// Longer Dockerfiles are not sent with an error: clients limit its size.
 const MAX_SOURCE_BYTES: usize = 64 << 10;
+/// A client gives secrets only by their names, which must be known before the build begins.
+const UNKNOWN_MOUNTS: &str = "secrets and SSH agents do not reach the steps of this Dockerfile, which is read only by the builder: \
+    use a folder as the context, or `orch image build`";
 
-/// Builds an image. Returns its id.
+/// The result of a build.
+#[derive(Debug, Default)]
+pub(super) struct Built {
+    /// The id of the image; empty for a check.
+    pub(super) image: String,
+    /// What a check has found.
+    pub(super) answer: Texts,
+}
+
+/// Builds an image, or checks its Dockerfile.
 pub(super) async fn build(
     docker: &Docker,
     job: &Arc<Job>,
@@ -41,7 +54,7 @@ pub(super) async fn build(
     frontend: &str,
     attributes: &Texts,
     inputs: &BTreeMap<String, Definition>,
-) -> Result<String, Status> {
+) -> Result<Built, Status> {
     let source = attributes.get("source").map(String::as_str).unwrap_or_default();
     let is_dockerfile =
         frontend == "dockerfile.v0" || (frontend == "gateway.v0" && source.contains("docker/dockerfile"));
@@ -53,14 +66,30 @@ pub(super) async fn build(
         ));
     }
     let mut wanted = wanted(attributes, inputs)?;
-    wanted.request.tags = super::export::names(solve);
+    let has_policy_session = !solve.policy_session.is_empty();
+    // With other contexts than folders, clients name this session even if there is no policy.
+    let is_folder = matches!(wanted.context, Origin::Folder(_));
+    if solve.policy.is_some() || solve.has_proxy_network || (has_policy_session && is_folder) {
+        return Err(Status::unsupported("policies for the sources of a build", "build without the policy"));
+    }
+    if has_policy_session {
+        wanted.warnings.push("if this build has a policy for its sources, orch does not apply it".into());
+    }
+    add_exporters(&mut wanted, solve)?;
+    if let Some(caches) = &solve.caches {
+        add_caches(&mut wanted, caches)?;
+    }
     wanted.request.entitlements.clone_from(&solve.entitlements);
     run(docker, job, &solve.session, &wanted).await
 }
 
-/// Runs a build whose files are with the client that has this session. Returns the id of the image.
-pub(super) async fn run(docker: &Docker, job: &Arc<Job>, session: &str, wanted: &Wanted) -> Result<String, Status> {
-    let client = Client { docker, job, session: docker.buildkit.sessions.find(session).await?, wanted };
+/// Runs a build whose files are with the client that has this session; empty for none.
+pub(super) async fn run(docker: &Docker, job: &Arc<Job>, session: &str, wanted: &Wanted) -> Result<Built, Status> {
+    let session = if session.is_empty() { None } else { Some(docker.buildkit.sessions.find(session).await?) };
+    let client = Client { docker, job, session, wanted };
+    for warning in &wanted.warnings {
+        warn(job, warning).await;
+    }
     let mut request = wanted.request.clone();
     if let Some(folder) = &wanted.dockerfile {
         (request.dockerfile, request.ignore) = client.dockerfile(folder).await?;
@@ -77,43 +106,83 @@ pub(super) async fn run(docker: &Docker, job: &Arc<Job>, session: &str, wanted: 
             needs.add_address(address);
         }
     }
-    let Needs { images, secrets, ssh, files, .. } = needs;
-    let files = if request.pull || client.may_use_more(&images).await { Files::All } else { files };
-    (request.context, request.ignore) = client.main_context(&mut request, files).await?;
-    for (name, origin) in &wanted.contexts {
-        let ignore = match origin {
-            Origin::Folder(folder) => {
-                client.ignore_file(folder, &format!("[context {name}] load {IGNORE_FILE}")).await?
+    let Needs { mut images, secrets, ssh, mut files, has_steps } = needs;
+    if request.check {
+        files = Files::Some(BTreeSet::new());
+    } else if request.pull || client.may_use_more(&images).await {
+        files = Files::All;
+    }
+    client.contexts(&mut request, files).await?;
+    let mut sockets = Sockets::default();
+    if let Some(session) = &client.session {
+        for cache in request.cache_from.iter().chain(&request.cache_to) {
+            if let Ok(CacheLocation::Registry(image)) = CacheLocation::parse(cache) {
+                images.insert(image);
             }
-            _ => String::new(),
-        };
-        let step = format!("[context {name}] load from client");
-        let context = client.context(origin, Vec::new(), &ignore, &step).await?;
-        request.contexts.insert(name.clone(), context);
-    }
-    request.logins.extend(logins(&client.session, images.iter().map(String::as_str)).await);
-    for id in secrets {
-        if let Some(secret) = client.secret(&id).await? {
-            request.secrets.insert(id, secret);
         }
+        request.logins.extend(logins(session, images.iter().map(String::as_str)).await);
+        for id in secrets {
+            if let Some(secret) = client.secret(&id).await? {
+                request.secrets.insert(id, secret);
+            }
+        }
+        sockets = Sockets::open(docker, session, ssh).await?;
     }
-    let sockets = Sockets::open(docker, &client.session, ssh).await?;
     request.ssh.clone_from(&sockets.paths);
-    let mut steps = Steps::new(job.clone(), &request.dockerfile_name, &request.dockerfile);
-    let mut events = docker.orch.call(&routes::BUILD, [], &request).await?;
+    follow(docker, job, &request, client.session.is_some() && !has_steps).await
+}
+
+/// Runs a complete request in the agent. `may_lack_mounts`: the client could not be asked for what the steps mount.
+async fn follow(
+    docker: &Docker,
+    job: &Arc<Job>,
+    request: &BuildRequest,
+    may_lack_mounts: bool,
+) -> Result<Built, Status> {
+    let (name, text) = (&request.dockerfile_name, &request.dockerfile);
+    let mut steps = Steps::new(job.clone(), name, text);
+    let mut warnings = Vec::new();
+    let mut events = docker.orch.call(&routes::BUILD, [], request).await?;
     while let Some(event) = events.next().await? {
-        match event {
-            BuildEvent::Done { id, .. } => return Ok(id),
+        match &event {
+            BuildEvent::Done { .. } if request.check => {
+                warnings.retain(|warning: &BuildProblem| warning.lines.0 > 0);
+                return Ok(Built { image: String::new(), answer: check::answer(&warnings, name, text) });
+            }
+            BuildEvent::Done { id, .. } => {
+                docker.events.record("image", "create", id, BTreeMap::from([("name".to_owned(), id.clone())]));
+                request.tags.iter().for_each(|tag| docker.tag_event(id, tag));
+                return Ok(Built { image: id.clone(), answer: Texts::new() });
+            }
             BuildEvent::Failed { error, problems, .. } => {
                 let failed = steps.failed.and_then(|index| steps.text(index));
-                let status = failure(error, &problems, failed, (&request.dockerfile_name, &request.dockerfile));
+                let status = failure(error.clone(), problems, failed, (name, text));
                 steps.fail(&status.message).await;
                 return Err(status);
             }
-            event => steps.report(&event).await,
+            // Each platform repeats them.
+            BuildEvent::Warning(warning) if warnings.contains(warning) => continue,
+            BuildEvent::Warning(warning) => {
+                warnings.push(warning.clone());
+                // The client prints these from the answer.
+                if request.check && warning.lines.0 > 0 {
+                    continue;
+                }
+            }
+            BuildEvent::Plan { steps } if may_lack_mounts && steps.iter().any(mounts_of_client) => {
+                warn(job, UNKNOWN_MOUNTS).await;
+            }
+            _ => {}
         }
+        steps.report(&event).await;
     }
     Err(Status::new(Code::Unavailable, "orch's agent has ended the build"))
+}
+
+/// Whether a step mounts a secret or an SSH agent.
+fn mounts_of_client(step: &BuildStep) -> bool {
+    let mut flags = step.text.split_whitespace().skip(1).take_while(|word| word.starts_with("--"));
+    flags.any(|flag| flag.contains("type=secret") || flag.contains("type=ssh"))
 }
 
 /// The error of a build in BuildKit's words, which tools search, with the place in the Dockerfile.
@@ -127,11 +196,9 @@ fn failure(error: ErrorDetail, problems: &[BuildProblem], step: Option<&str>, (n
         _ => Refusal::from(error).message,
     };
     let mut status = Status::new(Code::Unknown, message);
-    let lines = problems.iter().map(|problem| problem.lines).filter(|(first, _)| *first > 0);
-    let ranges: Vec<_> =
-        lines.map(|(first, last)| json!({ "start": { "line": first }, "end": { "line": last } })).collect();
+    let ranges: Vec<_> = problems.iter().filter(|problem| problem.lines.0 > 0).map(check::range).collect();
     if !ranges.is_empty() && text.len() <= MAX_SOURCE_BYTES {
-        let info = json!({ "filename": name, "data": STANDARD.encode(text) });
+        let info = check::source(name, text);
         status.details.push(Detail {
             kind: "github.com/moby/buildkit/errdefs.Source+json".into(),
             value: json!({ "info": info, "ranges": ranges }).to_string().into_bytes(),
@@ -144,16 +211,22 @@ fn failure(error: ErrorDetail, problems: &[BuildProblem], step: Option<&str>, (n
 struct Client<'b> {
     docker: &'b Docker,
     job: &'b Arc<Job>,
-    session: Arc<Session>,
+    /// `None` for one that has sent everything with its request.
+    session: Option<Arc<Session>>,
     wanted: &'b Wanted,
 }
 
 impl Client<'_> {
+    /// The session of the build.
+    fn session(&self) -> Result<&Arc<Session>, Status> {
+        self.session.as_ref().ok_or_else(|| Status::new(Code::InvalidArgument, "the client has named no session"))
+    }
+
     /// The session that has a folder.
     async fn session_of(&self, folder: &str) -> Result<Arc<Session>, Status> {
         match self.wanted.sessions.get(folder) {
             Some(id) => self.docker.buildkit.sessions.find(id).await,
-            None => Ok(self.session.clone()),
+            None => self.session().cloned(),
         }
     }
 
@@ -193,6 +266,26 @@ impl Client<'_> {
             }
         }
         false
+    }
+
+    /// Sends the build context and the named ones. A check reads no files.
+    async fn contexts(&self, request: &mut BuildRequest, files: Files) -> Result<(), Status> {
+        (request.context, request.ignore) = self.main_context(request, files).await?;
+        for (name, origin) in &self.wanted.contexts {
+            if request.check && !matches!(origin, Origin::Image(_)) {
+                request.contexts.insert(name.clone(), BuildContext::None);
+                continue;
+            }
+            let ignore = match origin {
+                Origin::Folder(folder) => {
+                    self.ignore_file(folder, &format!("[context {name}] load {IGNORE_FILE}")).await?
+                }
+                _ => String::new(),
+            };
+            let step = format!("[context {name}] load from client");
+            request.contexts.insert(name.clone(), self.context(origin, Vec::new(), &ignore, &step).await?);
+        }
+        Ok(())
     }
 
     /// Sends the build context, with its ignore file.
@@ -244,7 +337,7 @@ impl Client<'_> {
         let mut metadata = HeaderMap::new();
         add_metadata(&mut metadata, "urlpath", &[path.to_owned()]);
         add_metadata(&mut metadata, "urlhost", &["buildkit-session".to_owned()]);
-        let pieces = self.session.call(UPLOAD, metadata, Body::empty()).await?;
+        let pieces = self.session()?.call(UPLOAD, metadata, Body::empty()).await?;
         let bytes = futures_util::stream::unfold(pieces, |mut pieces: Messages<_>| async move {
             let piece = pieces.next::<Piece>().await.map_err(|status| std::io::Error::other(status.message));
             Some((piece.transpose()?.map(|piece| piece.data), pieces))
@@ -255,7 +348,7 @@ impl Client<'_> {
     }
 
     async fn secret(&self, id: &str) -> Result<Option<SecretBytes>, Status> {
-        match self.session.ask::<Piece>(SECRET, &Id { id: id.to_owned() }).await {
+        match self.session()?.ask::<Piece>(SECRET, &Id { id: id.to_owned() }).await {
             Ok(secret) => Ok(Some(SecretBytes(secret.data.to_vec()))),
             // The builder reports a missing secret if the step requires it.
             Err(error) if [Code::NotFound as i32, Code::Unimplemented as i32].contains(&error.code) => Ok(None),

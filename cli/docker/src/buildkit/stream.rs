@@ -1,6 +1,7 @@
-//! `POST /build` with a session: Docker's command up to version 22 uses it for BuildKit without `buildx`. The response has the progress.
+//! `POST /build` with `version=2`: Docker's command up to version 22 uses it for BuildKit without `buildx`. The response has the progress.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use axum::body::Body;
 use axum::extract::State;
@@ -10,11 +11,14 @@ use base64::engine::general_purpose::STANDARD;
 use orch_api::build::{ArchiveAnswer, BuildRequest};
 use orch_api::routes;
 use prost::Message;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use serde_json::json;
 
+use super::export::{add_exporters, export};
 use super::grpc::{Code, Status};
-use super::message::SolveRequest;
-use super::request::{Origin, Wanted};
+use super::message::{Exporter, SolveRequest, Texts, Time, VertexLog};
+use super::request::{Origin, Wanted, ignored};
 use super::solve::run;
 use crate::Docker;
 use crate::body::Query;
@@ -25,6 +29,20 @@ use crate::stream;
 const SESSION: &str = "client-session";
 /// Says that the context is an archive, which a request with this and the id of the build brings.
 const UPLOAD: &str = "upload-request";
+/// The parameters that orch's builder has no setting for. Clients send them with a zero or empty value if they are not set.
+const IGNORED_PARAMETERS: &[&str] =
+    &["cgroupparent", "cpuperiod", "cpuquota", "cpusetcpus", "cpusetmems", "cpushares", "memory", "memswap", "squash"];
+
+/// Counts the builds that clients give no id.
+static UNNAMED_BUILDS: AtomicU64 = AtomicU64::new(0);
+
+/// An entry of the parameter `outputs`.
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Output {
+    r#type: String,
+    attrs: Option<Texts>,
+}
 
 /// `POST /build/cancel`.
 pub(crate) async fn cancel(State(docker): State<Arc<Docker>>, query: Query) -> Answer {
@@ -42,19 +60,28 @@ pub(crate) async fn build(
     body: Body,
 ) -> Answer<Response<Body>> {
     let refused = |status: Status| Refusal::invalid(status.message);
-    // Older clients give no id of the build.
-    let id = query.get("buildid").or_else(|| query.get("session")).unwrap_or_default();
+    // Older clients give no id of the build, and libraries have no session either.
+    let unnamed = format!("unnamed:{}", UNNAMED_BUILDS.fetch_add(1, Ordering::Relaxed));
+    let id = query.get("buildid").or_else(|| query.get("session")).unwrap_or(&unnamed);
     if let Some(id) = id.strip_prefix(UPLOAD).and_then(|id| id.strip_prefix(':')) {
         let sent: ArchiveAnswer = docker.upload(routes::SEND_BUILD_ARCHIVE.with([], &()), body).await?;
         docker.buildkit.jobs.open(id).map_err(refused)?.received(sent.id);
         return Ok(Response::new(Body::empty()));
     }
-    let text = |name: &str| query.get(name).unwrap_or_default().to_owned();
-    if query.get("outputs").is_some_and(|outputs| !matches!(outputs, "null" | "[]")) {
-        return Err(Refusal::unsupported("--output", "use `docker buildx build` or `orch image build --output`"));
-    }
+    let outputs = list::<Output>(query, "outputs")?.into_iter().filter(|output| output.r#type != "cacheonly");
+    let solve = SolveRequest {
+        session: query.get("session").unwrap_or_default().to_owned(),
+        exporters: outputs
+            .map(|output| Exporter { kind: output.r#type, attributes: output.attrs.unwrap_or_default() })
+            .collect(),
+        ..SolveRequest::default()
+    };
     let context = match query.get("remote") {
-        Some(SESSION) | None => Origin::Folder("context".into()),
+        None => {
+            let sent: ArchiveAnswer = docker.upload(routes::SEND_BUILD_ARCHIVE.with([], &()), body).await?;
+            Origin::Archive(sent.id)
+        }
+        Some(SESSION) => Origin::Folder("context".into()),
         Some(UPLOAD) => {
             let archive = docker.buildkit.jobs.open(id).map_err(refused)?.archive().await;
             Origin::Archive(archive.ok_or_else(|| Refusal::invalid("the archive of the build context is missing"))?)
@@ -62,26 +89,39 @@ pub(crate) async fn build(
         Some(url) => Origin::Url(url.to_owned()),
     };
     let is_local = matches!(context, Origin::Folder(_));
-    let wanted = Wanted {
-        request,
+    let mut wanted = Wanted {
+        request: BuildRequest { cache_from: list(query, "cachefrom")?, ..request },
         dockerfile: is_local.then(|| "dockerfile".into()),
         context,
         contexts: Default::default(),
         sessions: Default::default(),
+        warnings: IGNORED_PARAMETERS.iter().copied().filter(|name| query.flag(name)).map(ignored).collect(),
     };
+    add_exporters(&mut wanted, &solve).map_err(refused)?;
     let job = docker.buildkit.jobs.open(id).map_err(refused)?;
     let running = job.begin(Arc::new(SolveRequest::default())).map_err(refused)?;
     let mut messages = job.follow().map_err(refused)?;
     let (sender, out) = stream::body();
-    let session = text("session");
     tokio::spawn(async move {
         let work = async {
-            let built = run(&docker, &job, &session, &wanted).await;
+            let built = async {
+                let image = run(&docker, &job, &solve.session, &wanted).await?.image;
+                export(&docker, &job, &solve, &image).await.map(|_| image)
+            }
+            .await;
             drop(running);
             built
         };
         let report = async {
-            while let Some(message) = messages.recv().await {
+            while let Some(mut message) = messages.recv().await {
+                // The clients of this route know no warnings: they get them as output.
+                let warnings = std::mem::take(&mut message.warnings);
+                message.logs.extend(warnings.into_iter().map(|warning| VertexLog {
+                    vertex: warning.vertex,
+                    timestamp: Some(Time::now()),
+                    stream: 2,
+                    text: [b"WARN: ", &warning.short[..], b"\n"].concat(),
+                }));
                 let trace = STANDARD.encode(message.encode_to_vec());
                 let line = json!({ "id": "moby.buildkit.trace", "aux": trace });
                 if sender.send(stream::line(&line)).await.is_err() {
@@ -104,4 +144,10 @@ pub(crate) async fn build(
         docker.buildkit.jobs.close(&job.id);
     });
     Ok(stream::response("application/json", out))
+}
+
+/// A parameter that is a list in JSON.
+fn list<T: DeserializeOwned>(query: &Query, name: &str) -> Answer<Vec<T>> {
+    let list: Result<Option<Vec<T>>, _> = serde_json::from_str(query.get(name).unwrap_or("null"));
+    list.map(Option::unwrap_or_default).map_err(|error| Refusal::invalid(format!("invalid {name}: {error}")))
 }
