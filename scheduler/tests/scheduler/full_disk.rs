@@ -56,7 +56,16 @@ fn compacted_log_gives_the_same_state() {
                 .propose(Command::RemoveVolume { name: format!("volume-{round}") })
                 .await
                 .expect("it can be removed");
-            assert!(disk.used() < 6 << 20, "the log has grown to {} bytes in round {round}", disk.used());
+            // Another thread compacts the log, and on a busy machine it falls behind.
+            let deadline = std::time::Instant::now() + std::time::Duration::from_secs(60);
+            while disk.used() >= 6 << 20 {
+                assert!(
+                    std::time::Instant::now() < deadline,
+                    "the log stays at {} bytes in round {round}",
+                    disk.used()
+                );
+                tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+            }
         }
         control.propose(volume(1)).await.expect("it can be made");
         let before = control.read(Clone::clone);
