@@ -93,12 +93,24 @@ pub struct ContainerConfig {
     /// Namespaced kernel parameters.
     #[serde(default)]
     pub sysctls: BTreeMap<String, String>,
-    /// All capabilities, all devices, no seccomp, no masked paths.
+    /// All capabilities, all devices, no default seccomp profile, no masked paths.
     #[serde(default)]
     pub privileged: bool,
     /// `security_opt: systempaths=unconfined` clears the masked and read-only paths.
     #[serde(default)]
     pub systempaths_unconfined: bool,
+    /// Paths that are hidden; `None`: the runtime's list.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub masked_paths: Option<Vec<String>>,
+    /// Paths that are read-only; `None`: the runtime's list.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub read_only_paths: Option<Vec<String>>,
+    /// The container may write to its own control group.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub writable_cgroups: bool,
+    /// Targets of read-only binds below which the host's mounts stay writable.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub writable_below: Vec<String>,
     /// AppArmor confinement.
     #[serde(default = "AppArmor::of_older_versions")]
     pub apparmor: AppArmor,
@@ -175,6 +187,10 @@ impl ContainerConfig {
             sysctls: BTreeMap::new(),
             privileged: false,
             systempaths_unconfined: false,
+            masked_paths: None,
+            read_only_paths: None,
+            writable_cgroups: false,
+            writable_below: Vec::new(),
             apparmor: AppArmor::Default,
             read_only: false,
             shm_size: 0,
@@ -452,6 +468,9 @@ pub struct Resources {
     pub cpu_shares: Option<u64>,
     /// `0-3,5`.
     pub cpuset: Option<String>,
+    /// Memory nodes, in the same notation.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cpuset_mems: Option<String>,
     /// Bytes.
     pub memory: Option<u64>,
     /// Memory plus swap in bytes, −1 unlimited. `None` with a memory limit: twice the memory.

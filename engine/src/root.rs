@@ -41,6 +41,23 @@ impl Root {
         if process.exists() { Ok(Self { ids, ..Self::from(OwnedFd::from(root)) }) } else { Err(gone()) }
     }
 
+    /// The root file system of a running process without the mounts on it.
+    pub(crate) fn without_mounts(process: Identity) -> io::Result<Self> {
+        let namespace = File::open(format!("/proc/{}/ns/mnt", process.pid))?;
+        // Checked after opening: the pid may have been reused.
+        if !process.exists() {
+            return Err(io::ErrorKind::NotFound.into());
+        }
+        // Only a thread in its namespace may clone the mount.
+        let clone = || -> io::Result<OwnedFd> {
+            nix::sched::unshare(nix::sched::CloneFlags::CLONE_FS)?;
+            raw::setns(namespace.as_raw_fd(), libc::CLONE_NEWNS)?;
+            Ok(own(raw::open_tree(libc::AT_FDCWD, c"/", raw::OPEN_TREE_CLONE | raw::OPEN_TREE_CLOEXEC)?))
+        };
+        let tree = std::thread::scope(|scope| scope.spawn(clone).join());
+        tree.map_err(|_| io::Error::other("cloning the root panicked"))?.map(Self::from)
+    }
+
     /// The merged layers, lowest first; writable with `upper` and `work`. Not attached anywhere; unmounted when the descriptor is closed.
     ///
     /// # Errors

@@ -38,6 +38,7 @@ pub use edits::{DeviceEdits, EditedMount, EditedNode};
 pub use error::{LaunchError, PrepareError, UserError};
 pub use init_layer::{create_init_layer, has_init_layer};
 pub use launch::{LAUNCH_TIMEOUT, LaunchTimes, Launched, Launcher, Launching};
+pub use mounts::{masked_paths, read_only_paths};
 pub use oci::configuration as oci_configuration;
 pub use plan::{
     ExecPlan, LaunchPlan, MountSource, NamespacePlan, PlannedDevice, PlannedMount, ProcessPlan, Propagation, RootPlan,
@@ -46,4 +47,5 @@ pub use plan::{
 pub use prepare::{ExecConfig, RunningContainer, cgroup_path, prepare, prepare_exec};
 pub(crate) use prepare::{cgroup_below, cgroup_root, check_user_namespace, mounts_of_stopped, with_edits};
 pub use stdio::{PipeEnds, Stdio};
+pub(crate) use user::ids_of;
 pub(crate) use user_namespace::missing as user_namespaces_missing;

@@ -186,6 +186,24 @@ impl VolumeStore {
         self.inspect(name)
     }
 
+    /// Creates an anonymous volume with labels or a file system of its own, unless it exists.
+    ///
+    /// # Errors
+    /// See [`Self::create`].
+    pub fn ensure_anonymous(
+        &self,
+        name: &str,
+        labels: BTreeMap<String, String>,
+        file_system: Option<FileSystem>,
+    ) -> Result<(), VolumeError> {
+        check(name)?;
+        let _changing = lock(&self.changing);
+        if self.inspect(name).is_err() {
+            self.make(name, Stored { created: now(), anonymous: true, labels, file_system, ..Stored::default() })?;
+        }
+        Ok(())
+    }
+
     /// Creates a volume unless it exists.
     pub(crate) fn ensure(&self, name: &str, anonymous: bool) -> Result<(), VolumeError> {
         check(name)?;
@@ -354,16 +372,30 @@ impl VolumeStore {
         self.delete(&self.inspect(name)?, why, || Ok(self.root.join(name)))
     }
 
-    /// Copies the image's files at `target` into an empty volume.
-    pub(crate) fn copy_up(&self, name: &str, layers: &[PathBuf], target: &str) -> Result<(), VolumeError> {
+    /// Copies the image's files at `target` into an empty volume, or into its empty folder `subpath`. `is_shared`: another container has it too.
+    pub(crate) fn copy_up(
+        &self,
+        (name, subpath): (&str, &str),
+        layers: &[PathBuf],
+        target: &str,
+        is_shared: impl FnOnce() -> bool,
+    ) -> Result<(), VolumeError> {
         let _changing = lock(&self.changing);
         let directory = self.root.join(name);
         let data = directory.join(DATA_DIRECTORY);
+        if !subpath.is_empty() {
+            return copy_up::fill_folder(layers, target, &data, subpath);
+        }
         let mut entries = std::fs::read_dir(&data).map_err(IoError::on("read", &data))?;
         if entries.next().is_some() {
             return Ok(());
         }
-        copy_up::copy_up(layers, target, &data, self.is_mounted(name))
+        let how = match () {
+            () if self.is_mounted(name) => copy_up::Fill::InPlace,
+            () if is_shared() => copy_up::Fill::ByEntries,
+            () => copy_up::Fill::AtOnce,
+        };
+        copy_up::copy_up(layers, target, &data, how)
     }
 }
 
@@ -382,7 +414,7 @@ fn mounted_below(root: &Path) -> io::Result<BTreeSet<String>> {
 }
 
 /// The mount points at and below a folder, relative to it.
-fn mount_points(folder: &Path) -> io::Result<Vec<PathBuf>> {
+pub(crate) fn mount_points(folder: &Path) -> io::Result<Vec<PathBuf>> {
     let (folder, mounts) = (folder.canonicalize()?, std::fs::read("/proc/self/mountinfo")?);
     let mounts = String::from_utf8_lossy(&mounts);
     let places = mounts.lines().filter_map(|line| line.split(' ').nth(4)).map(unescape);

@@ -187,6 +187,9 @@ pub struct EndpointConfig {
     /// The endpoint with the highest priority gives the default route, for each family separately; among equal ones, the network whose name
     /// comes first.
     pub gateway_priority: i32,
+    /// Further addresses of the interface, in 169.254.0.0/16 or fe80::/64.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub link_local: Vec<IpAddr>,
 }
 
 impl EndpointConfig {
@@ -199,6 +202,7 @@ impl EndpointConfig {
             mac: None,
             interface: None,
             gateway_priority: 0,
+            link_local: Vec::new(),
         }
     }
 }
@@ -316,6 +320,9 @@ pub struct Endpoint {
     pub ipv4: Option<Ipv4Addr>,
     /// IPv6 address.
     pub ipv6: Option<Ipv6Addr>,
+    /// See [`EndpointConfig::link_local`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub link_local: Vec<IpAddr>,
 }
 
 impl Endpoint {

@@ -62,6 +62,7 @@ fn plan_endpoints(
             mac,
             ipv4: config.ipv4,
             ipv6: config.ipv6,
+            link_local: config.link_local.clone(),
         });
     }
     endpoints
@@ -567,6 +568,9 @@ fn configure_endpoint(
         if let (Some(address), Some(subnet)) = (address, subnet) {
             batch.add_address(index, address, subnet.length);
         }
+    }
+    for address in &endpoint.link_local {
+        batch.add_address(index, *address, if address.is_ipv4() { 16 } else { 64 });
     }
     if network.lan.is_some() {
         // Other hosts on the LAN may have cached another MAC for this address. The kernel announces the new one if the address exists when

@@ -5,6 +5,7 @@ mod build;
 mod build_shell;
 mod chunks;
 mod cluster;
+mod compose_project;
 mod container;
 mod context;
 mod copy;
@@ -13,6 +14,7 @@ mod docker_names;
 mod download;
 mod each;
 mod events;
+mod from_docker;
 mod image;
 mod job;
 mod login;
@@ -55,11 +57,31 @@ pub fn main(daemon: Daemon) -> ExitCode {
     if docker::is_called() {
         return docker::main(|arguments, usage| run_arguments(arguments, usage, daemon));
     }
-    run_arguments(std::env::args_os().collect(), Exit::Usage, daemon)
+    let usage = if printer::is_called_compose() { Exit::Failed } else { Exit::Usage };
+    run_arguments(std::env::args_os().collect(), usage, daemon)
+}
+
+/// Answers `--help`; as Compose, also no argument at all and `--version`, by which scripts look for it.
+fn answer_without_command(arguments: &[OsString]) -> Option<Exit> {
+    // The link puts the agent's address first.
+    let is_own = |word: &&OsString| {
+        !word.to_str().is_some_and(|word| word.starts_with("--host=") || word.starts_with("--context="))
+    };
+    let words: Vec<&str> =
+        arguments.iter().skip(1).filter(is_own).take(2).map(|word| word.to_str().unwrap_or_default()).collect();
+    match (&words[..], printer::is_called_compose()) {
+        (["-h" | "--help"], _) | ([], true) => printer::out(&grammar::overview::text()),
+        (["-v" | "--version"], true) => system::compose_version(false),
+        _ => return None,
+    }
+    Some(Exit::Done)
 }
 
 /// Runs a command line, whose first argument is the program. `usage` is the exit code if it is invalid.
 fn run_arguments(arguments: Vec<OsString>, usage: Exit, daemon: Daemon) -> ExitCode {
+    if let Some(exit) = answer_without_command(&arguments) {
+        return exit.into();
+    }
     let cli = match grammar::parse(&arguments) {
         Ok(cli) => cli,
         Err(e) => {
@@ -89,9 +111,11 @@ fn run_arguments(arguments: Vec<OsString>, usage: Exit, daemon: Daemon) -> ExitC
         Err(failure) => return printer::failure(&failure.into(), false).into(),
     };
     let color = settings.color_stderr;
-    match run(cli, settings, daemon) {
-        Ok(exit) => exit.into(),
-        Err(e) => printer::failure(&e, color).into(),
+    // Compose has one code for all of its own failures; `exec` passes on that of the runtime.
+    let has_one_code = printer::is_called_compose() && !matches!(cli.command, Command::Exec(_) | Command::Plan(_));
+    match run(cli, settings, daemon).map_err(|e| printer::failure(&e, color)) {
+        Err(Exit::Usage | Exit::Deadline | Exit::Code(125..=127)) if has_one_code => Exit::Failed.into(),
+        Ok(exit) | Err(exit) => exit.into(),
     }
 }
 

@@ -4,6 +4,7 @@
 //! after commands where Docker uses the letter for something else (`logs -f`, `rm -f`, `run -p`). clap's global arguments cannot be
 //! overridden per subcommand, so both are added here to every command that leaves the letter free.
 
+pub(crate) mod overview;
 #[cfg(test)]
 mod reference;
 
@@ -76,7 +77,7 @@ where
     let matches = loop {
         match command().try_get_matches_from(&arguments) {
             Ok(matches) => break matches,
-            Err(error) => arguments = flag_values::without_value(&arguments, &error).ok_or(error)?,
+            Err(error) => arguments = rewritten(&arguments, &error).ok_or(error)?,
         }
     };
     let mut cli = Cli::from_arg_matches(&matches)?;
@@ -86,6 +87,11 @@ where
         add_stack_options(&mut cli, sub);
     }
     Ok(cli)
+}
+
+/// A command line that clap has refused, in the form that it takes.
+pub(crate) fn rewritten(arguments: &[OsString], error: &clap::Error) -> Option<Vec<OsString>> {
+    flag_values::without_value(arguments, error).or_else(|| crate::unsupported::without_option(arguments, error))
 }
 
 fn add_stack_options(cli: &mut Cli, sub: &ArgMatches) {

@@ -35,6 +35,20 @@ pub(crate) fn ulimits(texts: &[String]) -> Result<BTreeMap<String, Ulimit>, Fail
     texts.iter().map(parse).collect()
 }
 
+/// The fields of a value such as `a=1,"b=2,3"`: separated by commas, except within double quotes.
+pub(crate) fn fields(text: &str) -> Vec<String> {
+    let (mut fields, mut field, mut is_quoted) = (Vec::new(), String::new(), false);
+    for letter in text.chars() {
+        match letter {
+            '"' if is_quoted || field.is_empty() => is_quoted = !is_quoted,
+            ',' if !is_quoted => fields.push(std::mem::take(&mut field)),
+            _ => field.push(letter),
+        }
+    }
+    fields.push(field);
+    fields
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

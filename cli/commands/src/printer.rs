@@ -31,11 +31,17 @@ pub(crate) fn data_line(text: &str) {
 
 /// Bytes to stdout.
 pub(crate) fn bytes(content: &[u8]) {
+    if DISCARDED.get().is_some_and(|(stdout, _)| *stdout) {
+        return;
+    }
     write_or_exit(&mut std::io::stdout().lock(), content);
 }
 
 /// Bytes to stderr.
 pub(crate) fn error_bytes(content: &[u8]) {
+    if DISCARDED.get().is_some_and(|(_, stderr)| *stderr) {
+        return;
+    }
     let mut stderr = std::io::stderr().lock();
     let _ = stderr.write_all(content);
     let _ = stderr.flush();
@@ -213,15 +219,49 @@ pub(crate) fn listing<T: Serialize>(
             Ok(())
         }
         Format::Table => {
-            out(&table(titles, &rows.iter().map(cells).collect::<Vec<_>>()));
+            let mut rows: Vec<Vec<String>> = rows.iter().map(cells).collect();
+            if let Some((_, columns)) = crate::terminal::size(std::os::fd::AsFd::as_fd(&std::io::stdout())) {
+                crate::table_width::fit(titles, &mut rows, columns.into());
+            }
+            out(&table(titles, &rows));
             Ok(())
         }
     }
 }
 
-/// Whether the program was called by the name `docker-compose`.
+/// Whether a container's standard output and its standard error are not shown.
+static DISCARDED: std::sync::OnceLock<(bool, bool)> = std::sync::OnceLock::new();
+
+/// Keeps [`bytes`] or [`error_bytes`] from printing.
+pub(crate) fn discard_output(stdout: bool, stderr: bool) {
+    // A command runs one container.
+    let _ = DISCARDED.set((stdout, stderr));
+}
+
+/// The command line began with `docker compose`.
+static IS_DOCKER_COMPOSE: std::sync::atomic::AtomicBool = std::sync::atomic::AtomicBool::new(false);
+
+/// Makes this process speak as Compose does.
+pub(crate) fn speak_as_compose() {
+    IS_DOCKER_COMPOSE.store(true, std::sync::atomic::Ordering::Relaxed);
+}
+
+/// Whether the program was called as `docker-compose` or `docker compose`.
 pub(crate) fn is_called_compose() -> bool {
-    is_called("docker-compose")
+    IS_DOCKER_COMPOSE.load(std::sync::atomic::Ordering::Relaxed) || is_called("docker-compose")
+}
+
+/// The line of progress for a resource such as `container web-1`, in Compose's form if the program was called as that.
+pub(crate) fn progress_line(resource: &str, word: &str) -> String {
+    if !is_called_compose() {
+        return format!("{resource}  {word}");
+    }
+    let capital =
+        |text: &str| text.chars().take(1).flat_map(char::to_uppercase).chain(text.chars().skip(1)).collect::<String>();
+    match resource.split_once(' ') {
+        Some(("container" | "network" | "volume", _)) => format!(" {}  {}", capital(resource), capital(word)),
+        _ => format!(" {}  {}", resource.strip_prefix("image ").unwrap_or(resource), capital(word)),
+    }
 }
 
 /// Whether the program was called by this name.

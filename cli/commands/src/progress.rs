@@ -389,8 +389,8 @@ pub(crate) fn verdict(
                 // The restart policy of a job says how often it is tried.
                 if desired == DesiredState::Ready
                     && !is_job
-                    && restarts >= CRASH_LOOP_RESTARTS
                     && task.status.state == TaskState::Restarting
+                    && let Some(restarts) = crash_loop(task, restarts)
                 {
                     let (name, code) = (&task.container_name, code(task));
                     let text =
@@ -436,6 +436,17 @@ enum Judgement {
 }
 
 /// Evaluates a task of a job, which is ready when it has completed.
+/// How often a task in a crash loop has restarted. The loop may have begun before this command, which has seen `seen` of them.
+fn crash_loop(task: &TaskView, seen: u32) -> Option<u32> {
+    /// Docker's measure of a run that has succeeded, after which restarts are quick again.
+    const GOOD_RUN_MS: u64 = 10_000;
+    let status = &task.status;
+    let is_short =
+        status.finished_at.zip(status.started_at).is_some_and(|(end, start)| end.saturating_sub(start) < GOOD_RUN_MS);
+    let restarts = if is_short && !task.again && seen < CRASH_LOOP_RESTARTS { status.restarts } else { seen };
+    (restarts >= CRASH_LOOP_RESTARTS).then_some(restarts)
+}
+
 fn judge_job(task: &TaskView) -> Judgement {
     let (name, status) = (&task.container_name, &task.status);
     match (task.desired, status.state) {
@@ -457,6 +468,10 @@ fn judge_job(task: &TaskView) -> Judgement {
 
 /// Evaluates one task. `restarts` is the number of restarts by its policy since it was first observed.
 fn judge(task: &TaskView, desired: DesiredState, now: u64, restarts: u32) -> Judgement {
+    // `create` wants a container, whatever became of an earlier start.
+    if desired == DesiredState::Created && !task.status.container.is_empty() && task.desired != DesiredTask::Removed {
+        return Judgement::Good;
+    }
     use Judgement::{Bad, Good, Waiting};
     let steady = if restarts == 0 { READY_UPTIME_MS } else { READY_UPTIME_AFTER_RESTART_MS };
     let name = &task.container_name;

@@ -119,6 +119,16 @@ impl Loaded {
             .ok_or_else(|| failed(format!("the variable {variable} is not set")))
     }
 
+    /// The services whose images can be built: the stack's, and those of other profiles that these are built on.
+    pub(crate) fn buildable(&self) -> BTreeMap<&String, &ServiceSpec> {
+        self.spec.services.iter().chain(&self.inner.bases).collect()
+    }
+
+    /// Whether the file gives a service's image a name. Otherwise that follows from the stack's, and no registry has it.
+    pub(crate) fn names_image(&self, service: &str) -> bool {
+        self.spec.services.get(service).is_some_and(|spec| spec.image != format!("{}-{service}", self.spec.name))
+    }
+
     /// Profiles of all services.
     pub(crate) fn profiles(&self) -> &[String] {
         &self.inner.profiles
@@ -231,6 +241,18 @@ pub(crate) fn load(settings: &Settings, services: &[String]) -> Result<Loaded> {
     load_request(settings, LoadRequest { enabled: services.to_vec(), ..request(settings)? }, News::Only)
 }
 
+/// As [`load`], for commands that create no containers: files of secrets and configs need not exist.
+///
+/// # Errors
+/// As [`load`].
+pub(crate) fn load_images(settings: &Settings, services: &[String]) -> Result<Loaded> {
+    load_request(
+        settings,
+        LoadRequest { enabled: services.to_vec(), read_contents: false, ..request(settings)? },
+        News::Only,
+    )
+}
+
 /// For `config`: loads only these services and skips some stages. Files of secrets and configs need to exist only if `read_contents` is
 /// set.
 ///
@@ -253,7 +275,22 @@ fn load_request(settings: &Settings, request: LoadRequest, news: News) -> Result
     let mut loaded = load_spec(&request, &Disk);
     print_problems(&loaded, settings, news);
     match loaded.spec.take() {
-        Some(spec) if !loaded.has_errors() => {
+        Some(mut spec) if !loaded.has_errors() => {
+            let platform = loaded.environment.get("DOCKER_DEFAULT_PLATFORM").filter(|platform| !platform.is_empty());
+            for (name, service) in &mut spec.services {
+                crate::proxies::add_to(&mut service.environment);
+                let Some(platform) = platform.filter(|_| service.platform.is_none()) else { continue };
+                if service
+                    .build_spec()
+                    .is_some_and(|build| !build.platforms.is_empty() && !build.platforms.contains(platform))
+                {
+                    let text = format!(
+                        "service \"{name}\" build.platforms does not support value set by DOCKER_DEFAULT_PLATFORM: {platform}"
+                    );
+                    return Err(Failure::usage(text).into());
+                }
+                service.platform = Some(platform.clone());
+            }
             Ok(Loaded { spec: Arc::new(spec), files: loaded.stack_files.clone(), inner: loaded })
         }
         _ => Err(Failure::reported(Exit::Usage).into()),
@@ -318,6 +355,8 @@ pub(crate) struct Declared {
     pub services: BTreeSet<String>,
     /// Those with a `build` section.
     pub built: BTreeSet<String>,
+    /// The images that it names, by service.
+    pub images: BTreeMap<String, String>,
     /// The names of its volumes that are not external.
     pub volumes: BTreeSet<String>,
 }
@@ -348,6 +387,9 @@ pub(crate) fn declared(settings: &Settings) -> Option<Declared> {
     Some(Declared {
         services: entries("services").map(|(name, _)| name.to_string()).collect(),
         built: built.map(|(name, _)| name.to_string()).collect(),
+        images: entries("services")
+            .filter_map(|(name, service)| Some((name.to_string(), service.node.get("image")?.as_text()?.to_owned())))
+            .collect(),
         volumes,
     })
 }
@@ -457,7 +499,7 @@ pub(crate) fn service(keys: &serde_json::Value) -> Result<ServiceSpec> {
         project_directory: Some(folder.clone()),
         working_dir: folder,
         // An env_file entry without a value is taken from the environment.
-        environment: std::env::vars().filter(|_| !source.env_files.is_empty()).collect(),
+        environment: std::env::vars().filter(|(name, _)| name == "HOME" || !source.env_files.is_empty()).collect(),
         ..LoadRequest::default()
     };
     let mut loaded = load_spec(&request, &source);

@@ -1,5 +1,7 @@
 //! Reads JSON as Docker does: the names of fields match in any case. Clients send `NanoCPUs` and `NanoCpus`, `HostIP` and `HostIp`.
 
+use std::cell::RefCell;
+
 use serde::de::value::{MapDeserializer, SeqDeserializer};
 use serde::de::{DeserializeOwned, IntoDeserializer, Visitor};
 use serde::{Deserializer, forward_to_deserialize_any};
@@ -7,7 +9,25 @@ use serde_json::{Error, Map, Value};
 
 /// Reads a value, and renames its fields to those of the type. Keys of maps, such as labels, stay as they are.
 pub(crate) fn read<T: DeserializeOwned>(value: &mut Value) -> Result<T, Error> {
-    T::deserialize(AnyCase(value))
+    read_naming_unknown(value).map(|(read, _)| read)
+}
+
+/// As [`read`]; also returns the names of fields that have a value although the type does not know them.
+pub(crate) fn read_naming_unknown<T: DeserializeOwned>(value: &mut Value) -> Result<(T, Vec<String>), Error> {
+    let unknown = RefCell::default();
+    Ok((T::deserialize(AnyCase(value, &unknown))?, unknown.into_inner()))
+}
+
+/// Whether a value says something. Clients in Go send the zero values of all fields that they know.
+pub(crate) fn is_set(value: &Value) -> bool {
+    match value {
+        Value::Null => false,
+        Value::Bool(flag) => *flag,
+        Value::Number(_) => *value != 0,
+        Value::String(text) => !text.is_empty(),
+        Value::Array(items) => items.iter().any(is_set),
+        Value::Object(fields) => fields.values().any(is_set),
+    }
 }
 
 /// Renames the fields that differ from one of these names only in case.
@@ -18,7 +38,8 @@ fn rename(fields: &mut Map<String, Value>, names: &[&str]) {
     *fields = renamed.collect();
 }
 
-struct AnyCase<'v>(&'v mut Value);
+/// A value, and the unknown fields so far.
+struct AnyCase<'v>(&'v mut Value, &'v RefCell<Vec<String>>);
 
 impl IntoDeserializer<'_, Error> for AnyCase<'_> {
     type Deserializer = Self;
@@ -32,10 +53,13 @@ impl<'de> Deserializer<'de> for AnyCase<'_> {
     type Error = Error;
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        match self.0 {
-            Value::Array(items) => SeqDeserializer::new(items.iter_mut().map(AnyCase)).deserialize_any(visitor),
+        let Self(value, unknown) = self;
+        match value {
+            Value::Array(items) => {
+                SeqDeserializer::new(items.iter_mut().map(|item| AnyCase(item, unknown))).deserialize_any(visitor)
+            }
             Value::Object(fields) => {
-                let fields = fields.iter_mut().map(|(name, value)| (name.as_str(), AnyCase(value)));
+                let fields = fields.iter_mut().map(|(name, value)| (name.as_str(), AnyCase(value, unknown)));
                 MapDeserializer::new(fields).deserialize_any(visitor)
             }
             plain => plain.clone().deserialize_any(visitor),
@@ -54,6 +78,8 @@ impl<'de> Deserializer<'de> for AnyCase<'_> {
     ) -> Result<V::Value, Error> {
         if let Value::Object(fields) = self.0 {
             rename(fields, names);
+            let unknown = fields.iter().filter(|(name, value)| !names.contains(&name.as_str()) && is_set(value));
+            self.1.borrow_mut().extend(unknown.map(|(name, _)| name.clone()));
         }
         self.deserialize_any(visitor)
     }
@@ -81,7 +107,8 @@ mod tests {
     #[test]
     fn fields_match_in_any_case_and_keys_of_maps_stay() {
         let mut sent = json!({ "labels": { "nanocpus": "a" }, "INNER": [{ "NanoCPUs": 7 }], "other": 1 });
-        let request: Request = super::read(&mut sent).unwrap();
+        let (request, unknown): (Request, _) = super::read_naming_unknown(&mut sent).unwrap();
+        assert_eq!(unknown, ["other"]);
         assert_eq!((request.inner[0].nano_cpus, request.labels["nanocpus"].as_str()), (Some(7), "a"));
         assert_eq!(sent, json!({ "Labels": { "nanocpus": "a" }, "Inner": [{ "NanoCpus": 7 }], "other": 1 }));
     }

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use axum::body::{Body, to_bytes};
 use axum::extract::{FromRequest, FromRequestParts, Request};
-use axum::http::StatusCode;
+use axum::http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use axum::http::request::Parts;
+use axum::http::{HeaderMap, StatusCode};
 use orch_api::client::unescape;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -27,7 +28,20 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for Json<T> {
     type Rejection = Refusal;
 
     async fn from_request(request: Request, _: &S) -> Result<Self, Refusal> {
+        check_type(request.headers())?;
         read(request.into_body()).await.map(Self)
+    }
+}
+
+/// Refuses a body that its client calls something else than JSON. curl's default type says nothing about the body.
+pub(crate) fn check_type(headers: &HeaderMap) -> Result<(), Refusal> {
+    let is_empty = headers.get(CONTENT_LENGTH).is_some_and(|length| length == "0");
+    let Some(kind) = headers.get(CONTENT_TYPE).and_then(|kind| kind.to_str().ok()).filter(|_| !is_empty) else {
+        return Ok(());
+    };
+    match kind.split(';').next().unwrap_or_default().trim().to_ascii_lowercase().as_str() {
+        "" | "application/json" | "application/x-www-form-urlencoded" => Ok(()),
+        _ => Err(Refusal::invalid(format!("unsupported Content-Type header ({kind}): must be 'application/json'"))),
     }
 }
 

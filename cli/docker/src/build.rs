@@ -53,6 +53,7 @@ pub(crate) async fn build(State(docker): State<Arc<Docker>>, query: Query, heade
         let mut next = first;
         while let Some(event) = next {
             if let BuildEvent::Done { id, .. } = &event {
+                docker.events.record("image", "create", id, BTreeMap::new());
                 log.tags.iter().for_each(|tag| docker.tag_event(id, tag));
             }
             for message in log.messages(event) {

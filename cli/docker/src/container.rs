@@ -3,6 +3,7 @@
 pub(crate) mod archive;
 pub(crate) mod changes;
 pub(crate) mod create;
+mod describe;
 pub(crate) mod endpoint;
 pub(crate) mod inspect;
 pub(crate) mod lifecycle;
@@ -13,6 +14,7 @@ pub(crate) mod request;
 pub(crate) mod session;
 mod stack;
 pub(crate) mod state;
+pub(crate) mod support;
 pub(crate) mod top;
 
 use orch_api::client::ClientError;
@@ -26,12 +28,25 @@ impl Docker {
     /// Finds a container by id, the beginning of one, or its name.
     pub(crate) async fn container(&self, reference: &str) -> Answer<ContainerView> {
         let name = reference.strip_prefix('/').unwrap_or(reference);
-        self.orch.call(&routes::CONTAINER, [name], &()).await.map_err(|e| missing(e, reference))
+        if name.is_empty() {
+            return Err(Refusal::invalid("invalid name or ID supplied: \"\""));
+        }
+        let (owner, alias) = name.split_once('/').map_or((name, None), |(owner, alias)| (owner, Some(alias)));
+        let view = self.orch.call(&routes::CONTAINER, [owner], &()).await.map_err(|e| missing(e, reference))?;
+        // `web/db` is the container that `web` has linked as `db`.
+        let Some(alias) = alias else { return Ok(view) };
+        let links = self.details(&view.id).await?.links();
+        let (target, _) = links.iter().find(|(_, known)| known == alias).ok_or_else(|| no_such(reference))?;
+        self.orch.call(&routes::CONTAINER, [target], &()).await.map_err(|e| missing(e, reference))
     }
 }
 
 /// An error of a request about a container, with Docker's words if there is no such container.
 pub(crate) fn missing(error: ClientError, reference: &str) -> Refusal {
     let refusal = Refusal::from(error);
-    if refusal.is_not_found() { Refusal::not_found(format!("No such container: {reference}")) } else { refusal }
+    if refusal.is_not_found() { no_such(reference) } else { refusal }
+}
+
+fn no_such(reference: &str) -> Refusal {
+    Refusal::not_found(format!("No such container: {reference}"))
 }

@@ -118,6 +118,11 @@ pub(crate) async fn create(
     if detach_keys(config.detach_keys.as_deref()).is_none() {
         return Err(Refusal::invalid("Invalid escape keys provided"));
     }
+    if !config.user.is_empty() {
+        let user = orch_api::query::UserQuery { name: config.user.clone() };
+        let found = docker.orch.call(&routes::CONTAINER_USER, [&container.id], &user).await;
+        found.map_err(|error| Refusal::invalid(missing(error, &reference).message))?;
+    }
     let size = config.console_size;
     // Ids only need to be unique: a client that may use this API may enter every container anyway.
     let id: String = (0..4).map(|_| format!("{:016x}", RandomState::new().hash_one(0))).collect();
@@ -142,6 +147,7 @@ impl Docker {
 pub(crate) async fn start(State(docker): State<Arc<Docker>>, Path(id): Path<String>, mut request: Request) -> Answer {
     // Before the body is read, which ends the request.
     let upgrade = Connection::upgrade(&mut request);
+    body::check_type(request.headers())?;
     let options: ExecStart = body::read(request.into_body()).await?;
     let exec = docker.execs.with(&id, |exec| match exec.phase {
         Phase::Created => {
@@ -232,6 +238,10 @@ impl Docker {
 /// `POST /exec/{id}/resize`.
 pub(crate) async fn resize(State(docker): State<Arc<Docker>>, Path(id): Path<String>, query: Query) -> Answer {
     let (rows, columns) = size(&query)?;
+    let container = docker.execs.with(&id, |exec| exec.container.id.clone())?;
+    if !crate::container::list::is_alive(&docker.container(&container).await?) {
+        return Err(Refusal::conflict(format!("container {container} is not running")));
+    }
     let commands = docker.execs.with(&id, |exec| {
         exec.size = Some((rows, columns));
         exec.commands.clone()

@@ -98,9 +98,14 @@ impl Filters {
 
     /// Whether a time, in seconds since the epoch, is before the `until` filter: a duration ago, a Unix time or RFC 3339.
     pub(crate) fn until(&self, created: i64) -> Result<bool, Refusal> {
+        self.is_before_until(Timestamp::from_second(created).unwrap_or_default())
+    }
+
+    /// As [`Self::until`], for an exact time.
+    pub(crate) fn is_before_until(&self, created: Timestamp) -> Result<bool, Refusal> {
         let Some(text) = self.single("until")? else { return Ok(true) };
         let until = moment(text).ok_or_else(|| Refusal::invalid(format!("invalid filter 'until={text}'")))?;
-        Ok(created < until.as_second())
+        Ok(created < until)
     }
 }
 

@@ -49,6 +49,15 @@ impl Docker {
         self.orch.call(&routes::INSPECT_IMAGE, [], &ImageQuery::new(name)).await.map_err(|e| missing(e, name))
     }
 
+    /// Refuses an image of another platform than the parameter `platform`, which is JSON.
+    async fn check_platform(&self, name: &str, query: &Query) -> Answer<()> {
+        let Some(text) = query.get("platform") else { return Ok(()) };
+        let wanted: Value =
+            serde_json::from_str(text).map_err(|e| Refusal::invalid(format!("invalid platform: {e}")))?;
+        let parts = ["os", "architecture"].map(|field| wanted[field].as_str().unwrap_or_default());
+        crate::container::create::check_platform(name, &self.image(name).await?, Some(&parts.join("/")))
+    }
+
     /// Records that an image has got a name.
     pub(crate) fn tag_event(&self, id: &str, name: &str) {
         self.events.record("image", "tag", id, BTreeMap::from([("name".to_owned(), tagged(familiar(name)))]));
@@ -79,7 +88,10 @@ pub(crate) fn familiar(name: &str) -> &str {
 }
 
 /// `GET /images/{name}/json|history|get`.
-pub(crate) async fn read(State(docker): State<Arc<Docker>>, Path(path): Path<String>) -> Answer {
+pub(crate) async fn read(State(docker): State<Arc<Docker>>, Path(path): Path<String>, query: Query) -> Answer {
+    if let Some((name, _)) = path.rsplit_once('/') {
+        docker.check_platform(name, &query).await?;
+    }
     match path.rsplit_once('/') {
         Some((name, "json")) => {
             let mut image = docker.image(name).await?;
@@ -126,7 +138,8 @@ pub(crate) fn digests<'n>(names: impl IntoIterator<Item = &'n str>, tags: &[Stri
     let has_tag =
         |repository: &str| tags.iter().any(|tag| tag.rsplit_once(':').is_some_and(|(path, _)| path == repository));
     let names = names.into_iter().map(familiar);
-    names.filter(|name| tags.is_empty() || name.split_once('@').is_some_and(|(path, _)| has_tag(path))).collect()
+    let names = names.filter(|name| tags.is_empty() || name.split_once('@').is_some_and(|(path, _)| has_tag(path)));
+    names.collect::<std::collections::BTreeSet<_>>().into_iter().collect()
 }
 
 impl Docker {
@@ -177,6 +190,9 @@ pub(crate) async fn write(
     match path.rsplit_once('/') {
         Some((name, "tag")) => {
             let repository = query.get("repo").ok_or_else(|| Refusal::invalid("invalid reference format"))?;
+            if repository == "sha256" {
+                return Err(Refusal::invalid("refusing to create an ambiguous tag using digest algorithm as name"));
+            }
             let target = match query.get("tag") {
                 Some(tag) => format!("{repository}:{tag}"),
                 None => repository.to_owned(),

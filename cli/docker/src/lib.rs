@@ -47,6 +47,7 @@ pub use buildkit::grpc::{Messages, Status, answers, framed};
 pub use container::list::duration;
 pub use server::serve;
 pub use tls::{acceptor, serve_tls};
+pub use version::DOCKER_VERSION;
 
 /// The API: translates requests for the orch agent that `client` reaches.
 #[derive(Debug, Clone)]

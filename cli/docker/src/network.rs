@@ -22,6 +22,7 @@ use crate::container::endpoint::{hash, id, is_named, links, mac, shown_settings}
 use crate::container::list::is_alive;
 use crate::container::record::own_labels;
 use crate::container::request::EndpointSettings;
+use crate::container::support;
 use crate::filter::{Filters, name_matches};
 use crate::refusal::{Answer, Refusal};
 use crate::{Docker, any_case};
@@ -96,7 +97,9 @@ impl Docker {
     pub(crate) async fn network(&self, reference: &str) -> Answer<NetworkView> {
         let networks = self.networks().await?;
         let by_name = networks.iter().position(|network| network.name == reference);
-        let found = by_name.or_else(|| networks.iter().position(|network| is_named(network, reference)));
+        // A whole id counts more than a name, which anybody can choose.
+        let by_id = networks.iter().position(|network| id(network) == reference);
+        let found = by_id.or(by_name).or_else(|| networks.iter().position(|network| is_named(network, reference)));
         let missing = || Refusal::not_found(format!("network {reference} not found"));
         found.and_then(|at| networks.into_iter().nth(at)).ok_or_else(missing)
     }
@@ -243,6 +246,13 @@ pub(crate) struct CreateRequest {
     labels: BTreeMap<String, String>,
     scope: String,
     config_only: bool,
+    config_from: Value,
+    attachable: bool,
+    ingress: bool,
+    #[serde(rename = "EnableIPv4")]
+    enable_ipv4: Option<bool>,
+    /// Names are always unique, as in Docker since version 1.44.
+    check_duplicate: bool,
 }
 
 /// See [`CreateRequest`].
@@ -251,6 +261,7 @@ pub(crate) struct CreateRequest {
 struct Ipam {
     driver: String,
     config: Vec<Pool>,
+    options: BTreeMap<String, String>,
 }
 
 /// See [`CreateRequest`].
@@ -268,50 +279,86 @@ struct Pool {
 /// `POST /networks/create`.
 pub(crate) async fn create(State(docker): State<Arc<Docker>>, body: body::Json<Value>) -> Answer {
     let body::Json(mut raw) = body;
-    let request: CreateRequest =
-        any_case::read(&mut raw).map_err(|e| Refusal::invalid(format!("invalid network configuration: {e}")))?;
-    if request.name.is_empty() {
+    let (request, unknown): (CreateRequest, _) = any_case::read_naming_unknown(&mut raw)
+        .map_err(|e| Refusal::invalid(format!("invalid network configuration: {e}")))?;
+    // Without `..`, so that a new field must be judged here.
+    let CreateRequest {
+        name,
+        driver,
+        internal,
+        enable_ipv6,
+        ipam: Ipam { driver: ipam_driver, config, options: ipam_options },
+        options,
+        labels,
+        scope,
+        config_only,
+        config_from,
+        attachable,
+        ingress,
+        enable_ipv4,
+        check_duplicate: _,
+    } = request;
+    if name.is_empty() {
         return Err(Refusal::invalid("invalid network name: name is empty"));
     }
-    if matches!(request.driver.as_str(), "host" | "null") {
-        let message = format!("only one instance of \"{}\" network is allowed", request.driver);
-        return Err(Refusal::new(StatusCode::FORBIDDEN, message));
-    }
-    if request.config_only || request.scope == "swarm" {
-        return Err(Refusal::unsupported(
-            "networks of this scope",
-            "`orch network create --driver overlay` spans nodes",
+    if matches!(driver.as_str(), "host" | "null") {
+        return Err(Refusal::new(
+            StatusCode::FORBIDDEN,
+            format!("only one instance of \"{driver}\" network is allowed"),
         ));
     }
-    if !matches!(request.ipam.driver.as_str(), "" | "default") {
-        return Err(Refusal::invalid(format!("IPAM driver \"{}\" not found", request.ipam.driver)));
+    let subnets = |is_ipv6: bool| config.iter().filter(|pool| pool.subnet.contains(':') == is_ipv6).count();
+    let unsupported = [
+        (scope == "swarm" || ingress, "networks of this scope", "`orch network create --driver overlay` spans nodes"),
+        (
+            config_only || any_case::is_set(&config_from),
+            "networks that only hold a configuration",
+            "give each network its own",
+        ),
+        (enable_ipv4 == Some(false), "networks without IPv4", "a stack file has `enable_ipv4: false`"),
+        (subnets(false) > 1 || subnets(true) > 1, "several subnets of one family", "create a network for each"),
+    ];
+    if let Some((_, what, instead)) = unsupported.iter().find(|(applies, ..)| *applies) {
+        return Err(Refusal::unsupported(what, instead));
     }
-    if docker.networks().await?.iter().any(|network| network.name == request.name) {
-        return Err(Refusal::conflict(format!("network with name {} already exists", request.name)));
+    if !matches!(ipam_driver.as_str(), "" | "default") {
+        return Err(Refusal::invalid(format!("IPAM driver \"{ipam_driver}\" not found")));
     }
+    if docker.networks().await?.iter().any(|network| network.name == name) {
+        return Err(Refusal::conflict(format!("network with name {name} already exists")));
+    }
+    let mut warnings = orch_spec::network_option::warnings(&driver, &options);
+    warnings.extend(
+        ipam_options.keys().map(|key| format!("the IPAM option {key} has no effect: orch chooses addresses itself")),
+    );
+    warnings.extend(support::unknown(&unknown));
     let mut wanted = NetworkCreate {
-        name: request.name.clone(),
-        driver: request.driver,
-        enable_ipv6: request.enable_ipv6,
-        internal: request.internal,
-        driver_opts: request.options,
-        labels: request.labels,
+        name: name.clone(),
+        driver,
+        enable_ipv6,
+        internal,
+        driver_opts: options,
+        labels,
         ..NetworkCreate::default()
     };
-    if raw["Attachable"] == true {
+    if attachable {
         wanted.labels.insert(ATTACHABLE_LABEL.to_owned(), String::new());
     }
     let pools = &raw["IPAM"]["Config"];
     if pools.as_array().is_some_and(|pools| !pools.is_empty() && pools.iter().all(|pool| pool["Subnet"].is_string())) {
         wanted.labels.insert(IPAM_LABEL.to_owned(), pools.to_string());
     }
-    for pool in request.ipam.config {
+    for pool in config {
         let text = |text: String| Some(text).filter(|text| !text.is_empty());
         let gateway = text(pool.gateway).map(|text| {
             text.parse::<IpAddr>().map_err(|_| Refusal::invalid(format!("invalid gateway address {text}")))
         });
         let gateway = gateway.transpose()?;
         if pool.subnet.contains(':') {
+            warnings.extend(
+                text(pool.ip_range)
+                    .map(|range| format!("the IPv6 range {range} has no effect: orch uses the whole subnet")),
+            );
             wanted.subnet6 = text(pool.subnet);
             wanted.enable_ipv6 = true;
             wanted.gateway6 =
@@ -325,9 +372,9 @@ pub(crate) async fn create(State(docker): State<Arc<Docker>>, body: body::Json<V
         wanted.aux_addresses.extend(pool.auxiliary_addresses);
     }
     docker.orch.call(&routes::CREATE_NETWORK, [], &wanted).await?;
-    let network = docker.network(&request.name).await?;
+    let network = docker.network(&name).await?;
     docker.network_event("create", &network, None);
-    Ok((StatusCode::CREATED, Json(json!({ "Id": id(&network), "Warning": "" }))).into_response())
+    Ok((StatusCode::CREATED, Json(json!({ "Id": id(&network), "Warning": warnings.join("; ") }))).into_response())
 }
 
 impl Docker {
@@ -436,6 +483,15 @@ pub(crate) async fn connect(
         return Err(Refusal::invalid(message));
     }
     let settings = &request.endpoint_config;
+    // The answer has no place for a warning.
+    let of_interface = [support::INTERFACE_NAME, support::INTERFACE_SYSCTLS];
+    if let Some(option) = of_interface.iter().find(|option| settings.driver_opts.contains_key(**option)) {
+        return Err(Refusal::unsupported(
+            &format!("{option} for a further network"),
+            "name the network when you create the container",
+        ));
+    }
+    support::of_endpoint(settings).for_each(|warning| tracing::warn!(container = view.name, "{warning}"));
     let address = |text: &String| (!text.is_empty()).then(|| text.clone());
     let wrong = |text: &str| Refusal::invalid(format!("invalid address '{text}'"));
     let wanted = NetworkConnect {
@@ -445,6 +501,7 @@ pub(crate) async fn connect(
         ipv6: address(&settings.ipam_config.ipv6).map(|a| a.parse().map_err(|_| wrong(&a))).transpose()?,
         mac: address(&settings.mac_address),
         gw_priority: settings.gw_priority,
+        link_local: crate::container::create::attachment(settings)?.link_local_ips,
         links: links(&docker, &settings.links).await,
     };
     let connected = if view.stack.is_empty() {

@@ -40,6 +40,7 @@ fn containers() -> Router<Arc<Docker>> {
         .route("/containers/prune", post(lifecycle::prune))
         .route("/containers/{id}", delete(lifecycle::remove))
         .route("/containers/{id}/json", get(inspect::inspect))
+        .route("/containers/{id}/{alias}/json", get(inspect::inspect_link))
         .route("/containers/{id}/start", post(lifecycle::start))
         .route("/containers/{id}/stop", post(lifecycle::stop))
         .route("/containers/{id}/restart", post(lifecycle::restart))
@@ -84,6 +85,7 @@ fn images() -> Router<Arc<Docker>> {
 fn networks_and_volumes() -> Router<Arc<Docker>> {
     Router::new()
         .route("/networks", get(network::list))
+        .route("/networks/", get(network::list))
         .route("/networks/create", post(network::create))
         .route("/networks/prune", post(network::prune))
         .route("/networks/{id}", get(network::inspect).delete(network::remove))

@@ -83,6 +83,7 @@ async fn answer(router: Router, request: Request<Incoming>) -> Result<Response<B
     let mut response = match version::split(request.uri()) {
         Ok((version, uri)) => {
             *request.uri_mut() = uri;
+            request.extensions_mut().insert(version);
             tracing::debug!(method = %request.method(), uri = %request.uri(), %version, "request of a Docker client");
             in_dockers_form(router.oneshot(request).await?).await
         }

@@ -17,7 +17,7 @@ use orch_api::route::Route;
 use orch_api::routes;
 use orch_api::service::ServiceDetail;
 use orch_spec::assignment::{DesiredTask, Health, TaskState};
-use orch_spec::model::{EndpointMode, ServiceSpec};
+use orch_spec::model::{EndpointMode, PortSpec, ServiceSpec};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
@@ -64,8 +64,10 @@ fn service(detail: &ServiceDetail, networks: &[NetworkView]) -> Value {
         _ => json!({ "Replicated": { "Replicas": service.desired } }),
     };
     let ports = service.ports.iter().map(|port| {
+        let is_it = |written: &&PortSpec| written.target == port.target && written.published.map_or(0, |it| it.start) == port.host_ports.0;
+        let mode = spec.ports.iter().find(is_it).map(|written| written.mode).unwrap_or_default();
         json!({
-            "Protocol": port.protocol, "TargetPort": port.target, "PublishedPort": port.host_ports.0, "PublishMode": "ingress",
+            "Protocol": port.protocol, "TargetPort": port.target, "PublishedPort": port.host_ports.0, "PublishMode": mode,
         })
     });
     let ports: Vec<Value> = ports.collect();

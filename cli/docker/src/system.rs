@@ -1,5 +1,6 @@
 //! The engine itself: ping, version, info, disk usage.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::Json;
@@ -9,7 +10,7 @@ use axum::http::{HeaderValue, Method, Response};
 use axum::response::IntoResponse;
 use jiff::Timestamp;
 use orch_api::node::{ContainerView, DiskUse, ImageView};
-use orch_api::query::ImageListQuery;
+use orch_api::query::{ImageListQuery, ImageQuery};
 use orch_api::routes;
 use serde_json::{Value, json};
 
@@ -18,7 +19,7 @@ use crate::container::list::{is_alive, seconds, state, status};
 use crate::container::record::own_labels;
 use crate::image::{digests, tagged_names};
 use crate::refusal::{Answer, Refusal};
-use crate::version::{NEWEST, OLDEST};
+use crate::version::{DOCKER_VERSION, NEWEST, OLDEST, Version};
 use crate::{Docker, volume};
 
 /// Sizes of everything on disk.
@@ -77,8 +78,11 @@ pub(crate) async fn version(State(docker): State<Arc<Docker>>) -> Answer {
     });
     Ok(Json(json!({
         "Platform": { "Name": "orch" },
-        "Components": [{ "Name": "Engine", "Version": info.version, "Details": details }],
-        "Version": info.version,
+        "Components": [
+            { "Name": "Engine", "Version": DOCKER_VERSION, "Details": details },
+            { "Name": "orch", "Version": info.version, "Details": {} },
+        ],
+        "Version": DOCKER_VERSION,
         "ApiVersion": NEWEST.to_string(),
         "MinAPIVersion": OLDEST.to_string(),
         "GitCommit": "",
@@ -92,7 +96,7 @@ pub(crate) async fn version(State(docker): State<Arc<Docker>>) -> Answer {
 }
 
 /// `GET /info`.
-pub(crate) async fn info(State(docker): State<Arc<Docker>>) -> Answer {
+pub(crate) async fn info(State(docker): State<Arc<Docker>>, asked: Version) -> Answer {
     let info = docker.orch.call(&routes::INFO, [], &()).await?;
     let views = docker.container_views().await?;
     let count = |wanted: &str| views.iter().filter(|view| state(view) == wanted).count();
@@ -119,12 +123,16 @@ pub(crate) async fn info(State(docker): State<Arc<Docker>>) -> Answer {
         "Architecture": machine,
         "NCPU": info.cpus,
         "MemTotal": info.memory,
-        "ServerVersion": info.version,
+        "ServerVersion": DOCKER_VERSION,
+        "OSVersion": info.version,
         "Swarm": docker.swarm_info().await,
         "Warnings": info.warnings,
     });
     if let (Some(document), Value::Object(live)) = (document.as_object_mut(), live) {
         document.extend(live);
+        if asked < Version(50) {
+            document.extend(["BridgeNfIptables", "BridgeNfIp6tables"].map(|name| (name.to_owned(), json!(false))));
+        }
     }
     Ok(Json(document).into_response())
 }
@@ -139,18 +147,44 @@ const INFO: &str = r#"{
   "MemoryLimit": true, "SwapLimit": true, "CpuCfsPeriod": true, "CpuCfsQuota": true, "CPUShares": true, "CPUSet": true,
   "PidsLimit": true, "OomKillDisable": false, "IPv4Forwarding": true, "Debug": false, "NFd": 0, "NGoroutines": 0,
   "NEventsListener": 0, "LoggingDriver": "json-file", "CgroupDriver": "cgroupfs", "OperatingSystem": "orch",
-  "OSVersion": "", "OSType": "linux", "IndexServerAddress": "https://index.docker.io/v1/",
+  "OSType": "linux", "IndexServerAddress": "https://index.docker.io/v1/",
   "RegistryConfig": { "InsecureRegistryCIDRs": ["127.0.0.0/8"], "IndexConfigs": {}, "Mirrors": [] },
   "GenericResources": null, "HttpProxy": "", "HttpsProxy": "", "NoProxy": "", "Labels": [], "ExperimentalBuild": false,
   "Runtimes": { "runc": { "path": "orch" } }, "DefaultRuntime": "runc", "LiveRestoreEnabled": true, "Isolation": "",
   "ContainerdCommit": { "ID": "" }, "RuncCommit": { "ID": "" }, "InitCommit": { "ID": "" },
-  "BridgeNfIptables": false, "BridgeNfIp6tables": false,
   "InitBinary": "orch", "SecurityOptions": ["name=seccomp,profile=builtin"], "CDISpecDirs": []
 }"#;
 
 /// What a client can ask the usage of, with its field.
 const KINDS: &[(&str, &str)] =
     &[("image", "Images"), ("container", "Containers"), ("volume", "Volumes"), ("build-cache", "BuildCache")];
+
+/// The bytes of each image that are in layers of other images too.
+async fn shared_sizes(docker: &Docker, images: &[ImageView]) -> Vec<u64> {
+    // A layer is the same on disk only above the same layers.
+    let mut users: BTreeMap<String, usize> = BTreeMap::new();
+    let mut layers_of_images = Vec::new();
+    for image in images {
+        let history = docker.orch.call(&routes::IMAGE_HISTORY, [], &ImageQuery::new(&image.id)).await;
+        let steps: Vec<Value> = history.unwrap_or_default();
+        let sizes = steps
+            .iter()
+            .rev()
+            .filter(|step| step["empty_layer"] != true)
+            .map(|step| step["size"].as_u64().unwrap_or(0));
+        let mut chain = String::new();
+        let mut layers = Vec::new();
+        for (layer, size) in docker.layers_of(&image.id).await.iter().zip(sizes) {
+            chain = crate::container::endpoint::hash(&[&chain, layer]);
+            *users.entry(chain.clone()).or_default() += 1;
+            layers.push((chain.clone(), size));
+        }
+        layers_of_images.push(layers);
+    }
+    let shared =
+        |layers: Vec<(String, u64)>| layers.iter().filter(|(chain, _)| users[chain] > 1).map(|(_, size)| size).sum();
+    layers_of_images.into_iter().map(shared).collect()
+}
 
 /// `GET /system/df`.
 pub(crate) async fn disk_usage(State(docker): State<Arc<Docker>>, query: Query) -> Answer {
@@ -159,12 +193,13 @@ pub(crate) async fn disk_usage(State(docker): State<Arc<Docker>>, query: Query) 
         return Err(Refusal::invalid(format!("unknown object type: {unknown}")));
     }
     let sizes = docker.sizes().await?;
-    let images = sizes.images.iter().map(|image| {
+    let shared = shared_sizes(&docker, &sizes.images).await;
+    let images = sizes.images.iter().zip(shared).map(|(image, shared)| {
         let tags = tagged_names(image.references.iter().map(String::as_str));
         json!({
             "Id": image.id, "ParentId": "", "RepoTags": tags,
             "RepoDigests": digests(image.digests.iter().map(String::as_str), &tags),
-            "Created": seconds(&image.created), "Size": image.size, "SharedSize": 0, "VirtualSize": image.size,
+            "Created": seconds(&image.created), "Size": image.size, "SharedSize": shared, "VirtualSize": image.size,
             "Labels": {}, "Containers": image.containers,
         })
     });

@@ -1,11 +1,15 @@
 //! Versions of Docker's API. A client puts its own into the path (`/v1.44/info`); the differences are few.
 
+use axum::extract::FromRequestParts;
 use axum::http::Uri;
+use axum::http::request::Parts;
 
 use crate::refusal::Refusal;
 
 /// The newest version that this API answers as, that of Docker 28.
 pub(crate) const NEWEST: Version = Version(51);
+/// The release of Docker that has [`NEWEST`]. Installers and libraries compare it with the oldest one that they support.
+pub const DOCKER_VERSION: &str = "28.5.2";
 /// The oldest that current clients ask for.
 pub(crate) const OLDEST: Version = Version(24);
 
@@ -16,6 +20,14 @@ pub(crate) struct Version(pub(crate) u16);
 impl std::fmt::Display for Version {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "1.{}", self.0)
+    }
+}
+
+impl<S: Send + Sync> FromRequestParts<S> for Version {
+    type Rejection = std::convert::Infallible;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Self::Rejection> {
+        Ok(parts.extensions.get().copied().unwrap_or(NEWEST))
     }
 }
 

@@ -35,6 +35,7 @@ pub(crate) struct CreateRequest {
     driver: String,
     driver_opts: BTreeMap<String, String>,
     labels: BTreeMap<String, String>,
+    cluster_volume_spec: Option<Value>,
 }
 
 pub(crate) fn document(volume: &VolumeView) -> Value {
@@ -145,6 +146,12 @@ pub(crate) async fn create(State(docker): State<Arc<Docker>>, body: body::Json<C
             format!("create {}: error looking up volume plugin {}: plugin not found", request.name, request.driver);
         return Err(Refusal::not_found(message));
     }
+    if request.cluster_volume_spec.is_some() {
+        return Err(Refusal::unsupported(
+            "cluster volumes",
+            "a named volume of a stack keeps its tasks on the node that has its data",
+        ));
+    }
     if request.name.is_empty() {
         request.labels.insert(ANONYMOUS.to_owned(), String::new());
     }
@@ -179,9 +186,9 @@ fn is_anonymous(volume: &VolumeView) -> bool {
 }
 
 /// `POST /volumes/prune`: anonymous ones, with the filter `all` also named ones.
-pub(crate) async fn prune(State(docker): State<Arc<Docker>>, query: Query) -> Answer {
+pub(crate) async fn prune(State(docker): State<Arc<Docker>>, version: crate::version::Version, query: Query) -> Answer {
     let filters = Filters::parse(query.get("filters"), &["all", "label", "label!"])?;
-    let all = filters.flag("all")?.unwrap_or(false);
+    let all = filters.flag("all")?.unwrap_or(version < crate::version::Version(42));
     let sizes = docker.sizes().await?;
     let (mut deleted, mut reclaimed) = (Vec::new(), 0);
     for volume in docker.volumes().await? {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::inspect::{ContainerDetails, HealthDetails, ProbeView, StartTimes};
 use orch_engine::engine::ContainerInfo;
-use orch_spec::assignment::TaskId;
+use orch_spec::assignment::{TaskId, TaskNetwork};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
@@ -22,6 +22,8 @@ pub(crate) fn details(shared: &Arc<Shared>, info: &ContainerInfo) -> Result<Cont
     fields.remove("health");
     let mut config = orch_engine::config::ContainerConfig { labels: view.labels.clone(), ..(*info.config).clone() };
     config.files.iter_mut().filter(|file| file.secret).for_each(|file| file.digest.clear());
+    config.masked_paths = Some(orch_engine::runtime::masked_paths(&config));
+    config.read_only_paths = Some(orch_engine::runtime::read_only_paths(&config));
     let config = convert(&config)?;
     let times = shared.engine.start_times(&info.config.id).ok().flatten();
     let id = TaskId::from(info.config.labels.get(label::TASK).unwrap_or(&view.id).as_str());
@@ -31,6 +33,10 @@ pub(crate) fn details(shared: &Arc<Shared>, info: &ContainerInfo) -> Result<Cont
         view: fields,
         config,
         spec: task.map(|task| task.spec.clone()),
+        network_of: task.and_then(|task| match &task.network {
+            TaskNetwork::Task(owner) => Some(state.observed.tasks.get(owner)?.container.as_ref()?.id.0.clone()),
+            _ => None,
+        }),
         restart_policy: task.and_then(|task| task.restart_policy()),
         health: seen.map_or(HealthDetails::Status(view.health), probes),
         start_times: times.zip(seen).map(|(times, seen)| StartTimes {

@@ -1,5 +1,6 @@
 //! Executes one operation with the engine and netd. Decides nothing: it stores the outcome in the state, and the loop plans again.
 
+mod api_socket;
 mod configuration;
 mod connection;
 mod container;

@@ -160,6 +160,7 @@ fn store(shared: &Shared, run: &Run, course: Course, result: ProbeResult) -> Opt
         .then_some(KnownHealth { health: course.health, started_at: run.started_at });
     let has_changed = seen.record.health != known;
     seen.record.health = known;
+    seen.record.was_healthy |= course.health == Health::Healthy;
     Some(has_changed)
 }
 

@@ -8,6 +8,7 @@ use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::node::{ContainerRequest, Created};
 use orch_engine::config::ContainerId;
 use orch_engine::image::{Image, ImageError};
+use orch_engine::volume::FileSystem;
 use orch_spec::assignment::{
     DesiredTask, EndpointAssignment, NetworkName, PortAssignment, TaskAssignment, TaskId, TaskNetwork,
 };
@@ -45,7 +46,7 @@ pub(crate) async fn create(
     });
     let (pid_of, ipc_of) = (pid_of?, ipc_of?);
     let name = claim_name(shared, &request.name, &id)?;
-    let assembled = assemble(shared, &request.spec, &id, &name, at_once).await;
+    let assembled = assemble(shared, &request, &id, &name, at_once).await;
     let (network, reserved) = match assembled {
         Ok(assembled) => assembled,
         Err(e) => {
@@ -67,6 +68,7 @@ pub(crate) async fn create(
         ipc_of,
         volumes,
         needs_devices: true,
+        options: request.options,
         ..TaskAssignment::default()
     };
     let local = LocalTask { task, auto_remove: request.auto_remove, reserved };
@@ -173,13 +175,19 @@ fn volumes(spec: &ServiceSpec) -> BTreeMap<String, String> {
 
 async fn assemble(
     shared: &Arc<Shared>,
-    spec: &ServiceSpec,
+    request: &ContainerRequest,
     id: &str,
     name: &str,
     at_once: bool,
 ) -> Result<(TaskNetwork, Vec<String>), ErrorDetail> {
-    for volume in volumes(spec).keys() {
-        ensure_volume(shared, volume)?;
+    let spec = &request.spec;
+    for mount in &spec.volumes {
+        let MountSource::Volume { name, labels, .. } = &mount.source else { continue };
+        let file_system = request.options.volume_options.get(&mount.target).map_or(Ok(None), FileSystem::of);
+        let file_system = file_system.map_err(|why| ErrorDetail::new(ErrorCode::Invalid, why).with_exit_code(125))?;
+        if let Some(name) = name {
+            ensure_volume(shared, name, labels, file_system)?;
+        }
     }
     let names: Vec<String> = match &spec.network_mode {
         NetworkMode::None => return Ok((TaskNetwork::None, Vec::new())),
@@ -232,6 +240,7 @@ async fn assemble(
             interface_name: attachment.and_then(|a| a.interface_name.clone()),
             gw_priority: attachment.map_or(0, |a| a.gw_priority),
             links: spec.links.iter().map(|link| (link.alias.clone(), link.target.clone())).collect(),
+            link_local: attachment.map(|a| a.link_local_ips.clone()).unwrap_or_default(),
         });
     }
     let ports = spec
@@ -275,6 +284,7 @@ pub(crate) async fn connect(shared: &Arc<Shared>, id: &TaskId, request: NetworkC
         mac: request.mac,
         gw_priority: request.gw_priority,
         links: request.links,
+        link_local: request.link_local,
         ..EndpointAssignment::default()
     };
     let added = change_endpoints(shared, id, |endpoints, reserved| {
@@ -406,7 +416,13 @@ async fn save(shared: &Arc<Shared>, id: &TaskId) -> Result<(), ErrorDetail> {
     saved.map_err(|e| ErrorDetail::new(ErrorCode::Failed, chain(&e)))
 }
 
-fn ensure_volume(shared: &Arc<Shared>, name: &str) -> Result<(), ErrorDetail> {
+/// Creates a volume with these labels and this file system, unless it exists.
+fn ensure_volume(
+    shared: &Arc<Shared>,
+    name: &str,
+    labels: &BTreeMap<String, String>,
+    file_system: Option<FileSystem>,
+) -> Result<(), ErrorDetail> {
     let volumes = shared.engine.volumes();
     crate::copies::check_writable(shared, name).map_err(|detail| detail.with_exit_code(125))?;
     let assignment = shared.lock().assignment.clone();
@@ -426,8 +442,13 @@ fn ensure_volume(shared: &Arc<Shared>, name: &str) -> Result<(), ErrorDetail> {
         );
         return Err(ErrorDetail::new(ErrorCode::Conflict, text).with_exit_code(125));
     }
+    // Docker mounts the existing volume, and the data then goes to another place than the caller named.
+    if file_system.is_some() && volumes.inspect(name).is_ok_and(|volume| volume.file_system != file_system) {
+        let text = format!("volume {name} already exists with other driver options");
+        return Err(ErrorDetail::new(ErrorCode::Invalid, text).with_exit_code(125));
+    }
     if volumes.inspect(name).is_err()
-        && let Err(e) = volumes.create(name, BTreeMap::new())
+        && let Err(e) = volumes.create_with(name, labels.clone(), file_system)
         && volumes.inspect(name).is_err()
     {
         return Err(ErrorDetail::new(ErrorCode::Failed, chain(&e)).with_exit_code(125));

@@ -169,13 +169,22 @@ pub fn lower(task: &TaskAssignment, context: &LowerContext<'_>) -> Result<Contai
         etc_resolv_conf: Some(context.resolv_conf.clone()),
         hosts_of: network_owner.clone().filter(|_| !has_own_hosts(task)),
         resolv_conf_of: network_owner.filter(|_| !has_own_dns(task)),
-        resources: resources(spec, context.pids_limit),
+        resources: Resources { cpuset_mems: task.options.cpuset_mems.clone(), ..resources(spec, context.pids_limit) },
         devices: devices(spec),
         cdi_devices: if task.needs_devices { spec.cdi_devices(context.cdi_devices)? } else { Vec::new() },
         device_cgroup_rules: spec.device_cgroup_rules.clone(),
         sysctls: spec.sysctls.clone(),
         privileged: spec.privileged,
         systempaths_unconfined: spec.security_opt.systempaths_unconfined,
+        masked_paths: task.options.masked_paths.clone(),
+        read_only_paths: task.options.read_only_paths.clone(),
+        writable_cgroups: task.options.writable_cgroups,
+        writable_below: spec
+            .volumes
+            .iter()
+            .filter(|mount| is_writable_below(mount))
+            .map(|mount| mount.target.clone())
+            .collect(),
         apparmor: match spec.security_opt.apparmor.as_deref() {
             None => AppArmor::Default,
             Some("unconfined") => AppArmor::Unconfined,
@@ -195,6 +204,10 @@ pub fn lower(task: &TaskAssignment, context: &LowerContext<'_>) -> Result<Contai
         // Plain data: it always serialises.
         caller: serde_json::to_value(caller).unwrap_or_default(),
     })
+}
+
+fn is_writable_below(mount: &orch_spec::model::MountSpec) -> bool {
+    mount.read_only && matches!(&mount.source, MountSource::Bind { recursive: Some(mode), .. } if mode == "writable")
 }
 
 /// Whether a task sets its own name servers.
@@ -241,7 +254,7 @@ fn merged(task: &TaskAssignment, context: &LowerContext<'_>) -> Result<Merged, L
     Ok(merged)
 }
 
-fn health(check: &orch_spec::model::Healthcheck) -> Healthcheck {
+pub(crate) fn health(check: &orch_spec::model::Healthcheck) -> Healthcheck {
     let nanos = |d: Option<orch_spec::model::Duration>| d.and_then(|d| u64::try_from(d.as_nanos()).ok()).unwrap_or(0);
     Healthcheck {
         test: match &check.test {
@@ -512,6 +525,7 @@ fn resources(spec: &ServiceSpec, pids_limit: Option<i64>) -> Resources {
         cpu_quota: from.cpu_quota,
         cpu_shares: from.cpu_shares,
         cpuset: from.cpuset,
+        cpuset_mems: None,
         memory: from.memory.and_then(|m| m.limit()),
         memory_swap: from.memory_swap.map(|m| m.0),
         memory_reservation: from.reserved_memory.and_then(|m| m.limit()),
@@ -561,6 +575,13 @@ fn labels(task: &TaskAssignment, cluster: &str, mut labels: BTreeMap<String, Str
         compose("container-number", &task.slot.to_string());
         compose("oneoff", if task.one_off { "True" } else { "False" });
         compose("config-hash", &task.spec_hash);
+        if let Some(folder) = task.stack_files.first().and_then(|file| std::path::Path::new(file).parent()) {
+            compose("project.config_files", &task.stack_files.join(","));
+            compose("project.working_dir", &folder.to_string_lossy());
+        }
+        if task.one_off {
+            compose("slug", task.id.as_str());
+        }
     }
     labels
 }

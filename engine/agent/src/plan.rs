@@ -14,7 +14,9 @@ use orch_spec::assignment::{
 use orch_stamp::LocalCopy;
 
 use crate::copy_reports::Copies;
-use crate::task::{ContainerState, ObservedTask, ObservedTasks, Restart, TaskRecord, after_exit, retry};
+use crate::task::{
+    ContainerState, ObservedTask, ObservedTasks, Restart, TaskRecord, after_exit, restarts_for_health, retry,
+};
 
 /// One operation on this host.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -401,6 +403,9 @@ fn task_operation(
         (DesiredTask::Running, ContainerState::Paused) => out.operations.push(Operation::UnpauseContainer(id())),
         (DesiredTask::Paused, ContainerState::Running) => out.operations.push(Operation::PauseContainer(id())),
         (_, ContainerState::Running | ContainerState::Paused) if restart_requested => {
+            out.operations.push(Operation::StopContainer { task: id(), by_request: false });
+        }
+        (DesiredTask::Running, ContainerState::Running) if restarts_for_health(task, container, &seen.record, now) => {
             out.operations.push(Operation::StopContainer { task: id(), by_request: false });
         }
         (_, ContainerState::Running | ContainerState::Paused) => change_networks(task, seen, observed, out),

@@ -81,6 +81,7 @@ pub fn routes(shared: Arc<Shared>) -> Router {
         .serve(&routes::READ_ARCHIVE, container::archive_out)
         .serve(&routes::WRITE_ARCHIVE, container::archive_in)
         .serve(&routes::IS_DIRECTORY, container::is_directory)
+        .serve(&routes::CONTAINER_USER, container::user)
         .serve(&routes::STAT_PATH, container::stat)
         .serve(&routes::IMAGES, image::list)
         .serve(&routes::INSPECT_IMAGE, image::inspect)

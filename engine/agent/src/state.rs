@@ -163,7 +163,7 @@ impl State {
         for local in self.locals.values_mut().filter(|l| l.auto_remove && l.task.desired != DesiredTask::Removed) {
             let seen = self.observed.tasks.get(&local.task.id);
             let over = matches!(status(&local.task, seen, now).state, TaskState::Exited | TaskState::Failed);
-            if over && local.task.desired == DesiredTask::Running {
+            if over && matches!(local.task.desired, DesiredTask::Running | DesiredTask::Stopped) {
                 local.task.desired = DesiredTask::Removed;
                 local.task.remove_volumes = true;
             }

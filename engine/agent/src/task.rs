@@ -73,6 +73,10 @@ pub struct TaskRecord {
     pub restart_generation: u64,
     /// It was stopped on request; its restart policy is suspended until the next requested start.
     pub stopped_by_request: bool,
+    /// This run was sent its stop signal: as in Docker, its exit is then final.
+    pub got_stop_signal: bool,
+    /// A run of it has been healthy.
+    pub was_healthy: bool,
     /// Restarts by policy so far.
     pub restarts: u32,
     /// Times of the restarts by policy since the last requested start, milliseconds since the epoch. [`counted_attempts`] selects those
@@ -242,7 +246,7 @@ pub fn restart(policy: Option<EffectiveRestart>, exit_code: i32, finished_at: u6
         RestartCondition::Any => true,
     };
     let is_used_up = |most: u32| counted_attempts(&policy, finished_at, record) >= most as usize;
-    if !wanted || record.stopped_by_request || policy.max_attempts.is_some_and(is_used_up) {
+    if !wanted || record.stopped_by_request || record.got_stop_signal || policy.max_attempts.is_some_and(is_used_up) {
         return Restart::Never;
     }
     let wait = match policy.delay {
@@ -274,7 +278,27 @@ pub fn after_exit(task: &TaskAssignment, container: &ObservedContainer, record: 
         false if container.lost && task.comes_back => Some(ALWAYS),
         false => policy_of(task),
     };
-    restart(policy, container.exit_code.unwrap_or(0), container.finished_at.unwrap_or(now), record)
+    // A program that is stopped for its health has failed, also if it then exits with 0.
+    let code = if turned_unhealthy(task, container, record) { 1 } else { container.exit_code.unwrap_or(0) };
+    restart(policy, code, container.finished_at.unwrap_or(now), record)
+}
+
+/// Whether a task of a cluster has been healthy, and this run of it is unhealthy. One that never was healthy is left to `up` and to
+/// rolling updates, which report its probe.
+fn turned_unhealthy(task: &TaskAssignment, container: &ObservedContainer, record: &TaskRecord) -> bool {
+    let unhealthy = KnownHealth { health: Health::Unhealthy, started_at: container.started_at };
+    task.in_cluster && record.was_healthy && record.health == Some(unhealthy)
+}
+
+/// Whether a running container is stopped because it is unhealthy. Only one that its policy restarts is.
+pub fn restarts_for_health(
+    task: &TaskAssignment,
+    container: &ObservedContainer,
+    record: &TaskRecord,
+    now: u64,
+) -> bool {
+    let stopped = || ObservedContainer { finished_at: Some(now), lost: false, ..container.clone() };
+    turned_unhealthy(task, container, record) && after_exit(task, &stopped(), record, now) != Restart::Never
 }
 
 /// Decides whether a failed creation or first start is retried: as if the container had exited then. Never for standalone containers and

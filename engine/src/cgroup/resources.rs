@@ -23,6 +23,7 @@ pub fn settings(resources: &Resources, layout: &Layout) -> Result<Vec<Setting>, 
     lowering.memory(resources)?;
     lowering.cpu(resources)?;
     lowering.cpuset(resources)?;
+    lowering.memory_nodes(resources)?;
     lowering.pids(resources)?;
     lowering.io(resources)?;
     Ok(lowering.settings)
@@ -180,13 +181,24 @@ impl Lowering<'_> {
         Ok(())
     }
 
+    fn memory_nodes(&mut self, resources: &Resources) -> Result<(), CgroupError> {
+        let Some(nodes) = resources.cpuset_mems.as_deref().filter(|nodes| !nodes.is_empty()) else { return Ok(()) };
+        match self.version("a set of memory nodes", "cpuset", "cpuset")? {
+            Version::One => self.push("cpuset", "cpuset.mems", nodes, false),
+            Version::Two => self.push("", "cpuset.mems", nodes, false),
+        }
+        Ok(())
+    }
+
     fn pids(&mut self, resources: &Resources) -> Result<(), CgroupError> {
         let Some(limit) = resources.pids else { return Ok(()) };
-        // As with Docker: zero and negative mean unlimited, the default of a new group.
-        if limit <= 0 {
+        let version = self.version("a process limit", "pids", "pids");
+        // As with Docker: zero and negative mean unlimited. That is written too, since an update may lift a limit.
+        if limit <= 0 && version.is_err() {
             return Ok(());
         }
-        match self.version("a process limit", "pids", "pids")? {
+        let limit = if limit > 0 { limit.to_string() } else { "max".to_owned() };
+        match version? {
             Version::One => self.push("pids", "pids.max", limit, false),
             Version::Two => self.push("", "pids.max", limit, false),
         }

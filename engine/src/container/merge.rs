@@ -87,7 +87,7 @@ pub fn merge(
     };
     let mut args = request.entrypoint.clone().unwrap_or_else(|| image.entrypoint.clone());
     args.extend(command);
-    if args.is_empty() || args[0].is_empty() {
+    if args.is_empty() {
         return Err(MergeError::NoCommand);
     }
     let signal = request.stop_signal.as_deref().filter(|s| !s.is_empty()).unwrap_or(&image.stop_signal);

@@ -1,6 +1,7 @@
 //! `cp`: files of a container as a tar stream, in both directions.
 
 use std::io::{self, Read};
+use std::os::fd::AsFd;
 use std::sync::Arc;
 
 use super::{Container, Engine, EngineError, Inner};
@@ -70,6 +71,19 @@ impl Engine {
             extract::extract(root, directory, archive, options)
         });
         Ok(copied?)
+    }
+
+    /// The ids of `user[:group]` in a container.
+    ///
+    /// # Errors
+    /// When there is no such container, user or group.
+    pub fn user_ids(&self, id: &ContainerId, user: &str) -> Result<(u32, u32), EngineError> {
+        let container = self.inner.container(id)?;
+        let found = self.inner.with_root(&container, |root| {
+            let root = root.as_fd().try_clone_to_owned().map_err(CopyError::Host)?;
+            Ok(crate::runtime::ids_of(root, user))
+        })?;
+        Ok(found.map_err(crate::runtime::PrepareError::from)?)
     }
 
     /// Type, size and mode of a path in a container.

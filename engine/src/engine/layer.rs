@@ -8,6 +8,7 @@ use crate::config::ContainerId;
 use crate::copy::CopyError;
 use crate::copy::layer::{Change, changes, pack_layer};
 use crate::copy::pack::pack_content;
+use crate::identity::Identity;
 use crate::ids::IdRange;
 use crate::root::Root;
 
@@ -19,11 +20,17 @@ pub struct ContainerFiles {
     upper: PathBuf,
     scratch: PathBuf,
     ids: Option<IdRange>,
+    /// Its first process, while it runs.
+    process: Option<Identity>,
 }
 
 impl ContainerFiles {
     fn merged(&self, with_own: bool) -> Result<Root, CopyError> {
-        // Read-only, so the container's own layer may be mounted by the container at the same time.
+        // The kernel warns of a second overlay on a layer in use. The container's own one has other owners in a user namespace.
+        let process = self.process.filter(|_| with_own && self.ids.is_none());
+        if let Some(root) = process.and_then(|process| Root::without_mounts(process).ok()) {
+            return Ok(root);
+        }
         let own = with_own.then_some(&self.upper);
         let layers: Vec<PathBuf> = self.lower.iter().chain(own).cloned().collect();
         Root::of_layers(&layers, None, &self.scratch).map_err(CopyError::Host)
@@ -63,7 +70,9 @@ impl Engine {
         let container = self.inner.container(id)?;
         let config = container.config();
         let image = self.images().resolve(&config.image_id)?;
+        let state = container.state();
         Ok(ContainerFiles {
+            process: state.phase.is_alive().then_some(Identity { pid: state.pid, start_time: state.start_time }),
             lower: image.layers.into_iter().chain([self.inner.data.init_layer.clone()]).collect(),
             upper: container.directory.join("upper"),
             scratch: self.inner.config.run_dir.join("root"),

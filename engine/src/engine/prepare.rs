@@ -84,8 +84,9 @@ impl Inner {
                 MountKind::Volume { name, nocopy, subpath } => {
                     let data = self.volumes.data(name)?;
                     self.volumes.mount(name)?;
-                    if !nocopy && subpath.is_empty() {
-                        self.volumes.copy_up(name, &layers, &mount.target)?;
+                    if !nocopy {
+                        let is_shared = || self.volume_users(name).iter().any(|user| user.config.id != config.id);
+                        self.volumes.copy_up((name, subpath), &layers, &mount.target, is_shared)?;
                     }
                     volumes.insert(name.clone(), data);
                 }

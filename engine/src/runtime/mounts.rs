@@ -20,21 +20,36 @@ const DEFAULT_SHM_BYTES: u64 = 64 << 20;
 
 const RESTRICTED: u64 = MOUNT_ATTR_NOSUID | MOUNT_ATTR_NODEV | MOUNT_ATTR_NOEXEC;
 
+/// The paths that empty mounts hide in a container.
+pub fn masked_paths(config: &ContainerConfig) -> Vec<String> {
+    if is_confined(config) { config.masked_paths.clone().unwrap_or_else(masked) } else { Vec::new() }
+}
+
+/// The paths that are read-only in a container, beside its read-only mounts.
+pub fn read_only_paths(config: &ContainerConfig) -> Vec<String> {
+    if is_confined(config) { config.read_only_paths.clone().unwrap_or_else(read_only) } else { Vec::new() }
+}
+
+fn is_confined(config: &ContainerConfig) -> bool {
+    !config.privileged && !config.systempaths_unconfined
+}
+
 /// Paths that reveal or change the host, masked by empty mounts. The per-processor ones are those of this host.
-pub(super) fn masked() -> Vec<String> {
+fn masked() -> Vec<String> {
+    // In Docker's order, which clients compare.
     let fixed = [
-        "/proc/acpi",
         "/proc/asound",
+        "/proc/acpi",
         "/proc/interrupts",
         "/proc/kcore",
         "/proc/keys",
         "/proc/latency_stats",
-        "/proc/sched_debug",
-        "/proc/scsi",
         "/proc/timer_list",
         "/proc/timer_stats",
-        "/sys/devices/virtual/powercap",
+        "/proc/sched_debug",
+        "/proc/scsi",
         "/sys/firmware",
+        "/sys/devices/virtual/powercap",
     ];
     let mut masked: Vec<String> = fixed.map(str::to_owned).to_vec();
     for entry in fs::read_dir("/sys/devices/system/cpu").into_iter().flatten().flatten() {
@@ -43,12 +58,12 @@ pub(super) fn masked() -> Vec<String> {
             masked.push(throttle.to_string_lossy().into_owned());
         }
     }
-    masked.sort();
+    masked[fixed.len()..].sort();
     masked
 }
 
 /// Paths that change kernel settings: read-only.
-pub(super) fn read_only() -> Vec<String> {
+fn read_only() -> Vec<String> {
     ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"].map(str::to_owned).to_vec()
 }
 
@@ -76,7 +91,11 @@ pub(super) fn plan(
 ) -> Result<Vec<PlannedMount>, PrepareError> {
     let mut asked = Vec::new();
     for mount in &config.mounts {
-        asked.push(user_mount(mount, context)?);
+        let planned = user_mount(mount, context)?;
+        match config.writable_below.contains(&mount.target) {
+            true => asked.extend(with_writable_mounts(planned)?),
+            false => asked.push(planned),
+        }
     }
     for edit in &context.edits.mounts {
         let mount = edited_mount(edit)?;
@@ -127,7 +146,11 @@ fn defaults(config: &ContainerConfig, namespaces: &NamespacePlan) -> Vec<Planned
         mount("/dev", MountSource::Dev, MOUNT_ATTR_NOSUID | MOUNT_ATTR_STRICTATIME),
         mount("/dev/pts", MountSource::DevPts, MOUNT_ATTR_NOSUID | MOUNT_ATTR_NOEXEC),
         mount("/sys", MountSource::Sys, RESTRICTED | locked),
-        mount("/sys/fs/cgroup", MountSource::Cgroup, RESTRICTED | locked),
+        mount(
+            "/sys/fs/cgroup",
+            MountSource::Cgroup,
+            if config.writable_cgroups { RESTRICTED } else { RESTRICTED | locked },
+        ),
     ];
     let host = |path: &str| MountSource::Bind {
         source: path.into(),
@@ -256,6 +279,23 @@ fn user_mount(mount: &Mount, context: &PrepareContext) -> Result<PlannedMount, P
             Ok(PlannedMount { target, source: MountSource::Tmpfs { options, inherit_mode }, attrs: attrs | locked })
         }
     }
+}
+
+/// A read-only bind, and over it the host's mounts below its source as they are.
+fn with_writable_mounts(top: PlannedMount) -> Result<Vec<PlannedMount>, PrepareError> {
+    let MountSource::Bind { source, .. } = &top.source else { return Ok(vec![top]) };
+    let below = match crate::volume::mount_points(source) {
+        // It is created later, or the bind fails.
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Vec::new(),
+        below => below.map_err(|error| PrepareError::Read { path: source.clone(), source: error })?,
+    };
+    let below: std::collections::BTreeSet<&Path> =
+        below.iter().map(|path| path.as_path()).filter(|path| !path.as_os_str().is_empty()).collect();
+    let outermost = below.iter().filter(|path| !path.ancestors().skip(1).any(|above| below.contains(above)));
+    let mut mounts: Vec<PlannedMount> =
+        outermost.map(|path| bind(format!("{}/{}", top.target, path.display()), source.join(path), 0)).collect();
+    mounts.insert(0, top);
+    Ok(mounts)
 }
 
 /// A mount of a device's edits.

@@ -73,7 +73,6 @@ pub fn prepare(config: &ContainerConfig, context: &PrepareContext) -> Result<Lau
     let user = user::resolve(&view, &asked.user, &asked.group_add)?;
     let env = environment::merge(&asked, hostname, &user.home)?;
     let planned_devices = devices::plan(config, &edits.nodes, (user.uid, user.gid))?;
-    let confined = !config.privileged && !config.systempaths_unconfined;
     Ok(LaunchPlan {
         id: config.id.to_string(),
         root: RootPlan {
@@ -88,8 +87,8 @@ pub fn prepare(config: &ContainerConfig, context: &PrepareContext) -> Result<Lau
         domainname: (private_uts && !config.domainname.is_empty()).then(|| config.domainname.clone()),
         mounts: mounts::plan(config, context, &namespaces)?,
         devices: planned_devices.nodes,
-        masked: if confined { mounts::masked() } else { Vec::new() },
-        read_only_paths: if confined { mounts::read_only() } else { Vec::new() },
+        masked: mounts::masked_paths(config),
+        read_only_paths: mounts::read_only_paths(config),
         sysctls: sysctls::plan(config, &namespaces)?,
         cgroup: CgroupPlan {
             layout: context.layout.clone(),
@@ -212,7 +211,7 @@ fn process(
 ) -> Result<ProcessPlan, PrepareError> {
     let capabilities = capabilities::resolve(&config.cap_add, &config.cap_drop, privileged)?;
     let filter = match &config.seccomp {
-        _ if privileged => None,
+        Seccomp::Default if privileged => None,
         Seccomp::Unconfined => None,
         Seccomp::Default => Some(seccomp::default_filter(capabilities)?),
         Seccomp::Profile(text) => Some(seccomp::custom_filter(text, capabilities)?),

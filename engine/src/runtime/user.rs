@@ -174,6 +174,11 @@ fn unknown(kind: &'static str, name: &str, file: &'static str) -> UserError {
     UserError::Unknown { kind, name: name.to_owned(), file }
 }
 
+/// The ids of `user[:group]` in the files below a root.
+pub(crate) fn ids_of(root: OwnedFd, user: &str) -> Result<(u32, u32), UserError> {
+    resolve(&View(root), user, &[]).map(|user| (user.uid, user.gid))
+}
+
 /// Resolves `user[:group]` and additional groups. A number is never looked up as a name (CVE-2016-3697); the first matching line counts.
 pub(super) fn resolve(view: &View, user: &str, group_add: &[String]) -> Result<User, UserError> {
     let passwd = view.read("/etc/passwd")?.unwrap_or_default();

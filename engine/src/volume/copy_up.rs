@@ -1,15 +1,15 @@
 //! Fills an empty volume with the image's files at its mount point: contents, owners, modes, extended attributes, links.
 //!
 //! All paths are resolved within the image's root (CVE-2022-23648: an image whose volume path led to the host's /etc). The files are
-//! written to a private directory, which then replaces the volume's by one rename.
+//! written to a private directory, and then renamed into the volume.
 
 use std::fs::File;
 use std::io;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use nix::fcntl::{AT_FDCWD, AtFlags, OFlag};
+use nix::fcntl::{OFlag, RenameFlags, renameat2};
 use nix::sys::stat::Mode;
 
 use super::VolumeError;
@@ -18,15 +18,45 @@ use crate::copy::tree;
 use crate::io_error::IoError;
 use crate::root::Root;
 
-/// Copies `target` of the merged `layers` into `data`, which must be empty. A `mounted` volume cannot be replaced by a rename and is
-/// filled in place.
-pub(super) fn copy_up(layers: &[PathBuf], target: &str, data: &Path, mounted: bool) -> Result<(), VolumeError> {
+/// The merged `layers`, mounted for a moment beside the volume's `data`.
+fn image_root(layers: &[PathBuf], data: &Path) -> Result<Root, VolumeError> {
     let volume = data.parent().unwrap_or(data);
     let scratch = volume.join("mount");
-    let new = volume.join("data.new");
     let root = make(&scratch, 0o700).and_then(|()| Root::of_layers(layers, None, &scratch));
     let _ = std::fs::remove_dir(&scratch);
-    let root = root.map_err(IoError::on("mount the image for", volume))?;
+    Ok(root.map_err(IoError::on("mount the image for", volume))?)
+}
+
+/// Copies the folder `target` of the merged `layers` into the folder `subpath` of `data`, if that exists and is empty.
+pub(super) fn fill_folder(layers: &[PathBuf], target: &str, data: &Path, subpath: &str) -> Result<(), VolumeError> {
+    let folder = OFlag::O_RDONLY | OFlag::O_DIRECTORY;
+    let volume = Root::from(OwnedFd::from(File::open(data).map_err(IoError::on("open", data))?));
+    // The mount reports what is wrong with the path.
+    let Ok(to) = volume.open(subpath, folder) else { return Ok(()) };
+    let entries = std::fs::read_dir(format!("/proc/self/fd/{}", to.as_raw_fd()));
+    if entries.map_err(IoError::on("read", &data.join(subpath)))?.next().is_some() {
+        return Ok(());
+    }
+    let Ok(from) = image_root(layers, data)?.open(target, folder) else { return Ok(()) };
+    Ok(tree::copy(&from, &to).map_err(IoError::on("copy the image's content into", &data.join(subpath)))?)
+}
+
+/// How the files get into a volume.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Fill {
+    /// The copy replaces the volume's directory: after a power cut the volume is either empty or complete.
+    AtOnce,
+    /// The entries of the copy move into the directory. Another container may have that mounted, and would keep a replaced one.
+    ByEntries,
+    /// They are copied into the directory, which is a file system of its own.
+    InPlace,
+}
+
+/// Copies `target` of the merged `layers` into `data`, which must be empty.
+pub(super) fn copy_up(layers: &[PathBuf], target: &str, data: &Path, how: Fill) -> Result<(), VolumeError> {
+    let volume = data.parent().unwrap_or(data);
+    let new = volume.join("data.new");
+    let root = image_root(layers, data)?;
     let source = match root.open(target, OFlag::O_PATH) {
         Ok(found) => found,
         // Nothing to copy: the image does not have the path.
@@ -38,7 +68,7 @@ pub(super) fn copy_up(layers: &[PathBuf], target: &str, data: &Path, mounted: bo
     if !meta.is_dir() {
         return Err(VolumeError::OverFile { path: target.to_owned() });
     }
-    if mounted {
+    if how == Fill::InPlace {
         let copied = || -> io::Result<()> {
             let from = root.open(target, OFlag::O_RDONLY | OFlag::O_DIRECTORY)?;
             tree::copy(&from, &File::open(data)?.into())
@@ -52,20 +82,31 @@ pub(super) fn copy_up(layers: &[PathBuf], target: &str, data: &Path, mounted: bo
         let from = root.open(target, OFlag::O_RDONLY | OFlag::O_DIRECTORY)?;
         let to: OwnedFd = File::open(&new)?.into();
         tree::copy(&from, &to)?;
-        tree::copy_attributes(&from, &to)?;
-        nix::unistd::fchownat(
-            AT_FDCWD,
-            &new,
-            Some(meta.uid().into()),
-            Some(meta.gid().into()),
-            AtFlags::AT_SYMLINK_NOFOLLOW,
-        )?;
-        nix::sys::stat::fchmod(to.as_fd(), Mode::from_bits_truncate(meta.mode() & 0o7777))?;
-        // Synced before the rename: after a power cut the volume is either empty or complete.
+        let give_attributes = |directory: &OwnedFd| -> io::Result<()> {
+            tree::copy_attributes(&from, directory)?;
+            nix::unistd::fchown(directory, Some(meta.uid().into()), Some(meta.gid().into()))?;
+            Ok(nix::sys::stat::fchmod(directory, Mode::from_bits_truncate(meta.mode() & 0o7777))?)
+        };
+        give_attributes(&to)?;
+        // Before any rename, so that no file of the volume is incomplete after a power cut.
         nix::unistd::syncfs(&to)?;
-        // rename(2) may replace an empty directory.
-        std::fs::rename(&new, data)?;
-        File::open(volume)?.sync_all()
+        if how == Fill::AtOnce {
+            // rename(2) may replace an empty directory.
+            std::fs::rename(&new, data)?;
+            return File::open(volume)?.sync_all();
+        }
+        let directory = File::open(data)?;
+        for entry in std::fs::read_dir(&new)?.collect::<io::Result<Vec<_>>>()? {
+            let name = entry.file_name();
+            // What the other container has written meanwhile stays.
+            match renameat2(&to, name.as_os_str(), &directory, name.as_os_str(), RenameFlags::RENAME_NOREPLACE) {
+                Ok(()) | Err(nix::errno::Errno::EEXIST) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        give_attributes(&directory.try_clone()?.into())?;
+        directory.sync_all()?;
+        remove_tree(&new)
     };
     copied().map_err(|source| {
         let _ = remove_tree(&new);

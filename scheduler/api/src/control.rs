@@ -692,6 +692,8 @@ pub struct NetworkConnect {
     pub mac: Option<String>,
     /// The network with the highest priority has the default route. Not for containers of stacks.
     pub gw_priority: i32,
+    /// Further addresses of the interface. Not for containers of stacks.
+    pub link_local: Vec<IpAddr>,
     /// Names that this container alone resolves to others: name → container. Not for containers of stacks.
     pub links: BTreeMap<String, String>,
 }

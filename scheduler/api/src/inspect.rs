@@ -23,6 +23,9 @@ pub struct ContainerDetails {
     /// The service that it was created from. `None` without a task, from agents of 0.1.0, and if this version cannot read it.
     #[serde(default, deserialize_with = "none_if_unknown")]
     pub spec: Option<Arc<ServiceSpec>>,
+    /// The container whose network it joins.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub network_of: Option<String>,
     /// The restart policy in effect.
     pub restart_policy: Option<EffectiveRestart>,
     /// Its health probes.
@@ -106,6 +109,10 @@ pub struct RuntimeConfig {
     pub init: bool,
     pub annotations: BTreeMap<String, String>,
     pub caller: Option<AgentData>,
+    #[serde(default)]
+    pub masked_paths: Vec<String>,
+    #[serde(default)]
+    pub read_only_paths: Vec<String>,
     #[serde(flatten)]
     pub other: Map<String, Value>,
 }
@@ -172,6 +179,8 @@ pub struct Limits {
     pub cpu_quota: Option<i64>,
     pub cpu_shares: Option<u64>,
     pub cpuset: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cpuset_mems: Option<String>,
     pub memory: Option<u64>,
     pub memory_swap: Option<i64>,
     pub memory_reservation: Option<u64>,

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use orch_spec::assignment::{Health, PublishedPort, TaskState};
+use orch_spec::assignment::{Health, PublishedPort, StandaloneOptions, TaskState};
 use orch_spec::model::ServiceSpec;
 use serde::{Deserialize, Serialize};
 
@@ -34,6 +34,10 @@ pub struct ContainerRequest {
     /// Publish every port that the image and the service's `expose` name, each at a free port of the host.
     #[serde(default)]
     pub publish_all: bool,
+    /// Settings that services do not have.
+    #[serde(default)]
+    #[cfg_attr(test, schemars(with = "crate::schema::Model"))]
+    pub options: StandaloneOptions,
 }
 
 /// Answer to the making of a container.
@@ -187,6 +191,8 @@ pub struct ContainerUpdate {
     pub cpu_quota: Option<i64>,
     /// `0-2,4`.
     pub cpuset: Option<String>,
+    /// Memory nodes: `0-1`.
+    pub cpuset_mems: Option<String>,
     /// Bytes.
     pub memory: Option<u64>,
     /// Bytes of memory and swap together; -1: no limit.
@@ -197,6 +203,16 @@ pub struct ContainerUpdate {
     pub pids: Option<i64>,
     /// 10 to 1000.
     pub blkio_weight: Option<u16>,
+}
+
+/// The ids of a user in a container.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct UserView {
+    /// The user.
+    pub uid: u32,
+    /// Its group.
+    pub gid: u32,
 }
 
 /// The attributes of a path in a container.

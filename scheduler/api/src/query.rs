@@ -160,6 +160,15 @@ pub struct PathQuery {
     pub follow: bool,
 }
 
+/// A user of a container.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct UserQuery {
+    /// `user[:group]`, names or numbers.
+    pub name: String,
+}
+
 /// The destination of an archive in a container.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
@@ -175,6 +184,8 @@ pub struct UnpackQuery {
     pub update: bool,
     /// `false` lets a file replace a folder, and a folder a file.
     pub keep_kinds: Option<bool>,
+    /// The files belong to the user that the container runs as.
+    pub to_user: bool,
 }
 
 /// The extent of a list of images.

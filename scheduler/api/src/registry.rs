@@ -22,6 +22,9 @@ pub struct RegistryLogin {
     /// `secret` is an identity token (OAuth2 refresh token), not a password.
     #[serde(default)]
     pub identity_token: bool,
+    /// `secret` is a bearer token for the registry itself.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub registry_token: bool,
 }
 
 impl fmt::Debug for RegistryLogin {

@@ -9,6 +9,7 @@ use orch_spec::assignment::{
     TaskNetwork, TaskState, VolumeAssignment, VolumeReports,
 };
 use orch_spec::model::EndpointMode;
+use orch_spec::network_option;
 
 use crate::address::Pool;
 use crate::endpoint::{self, Endpoints};
@@ -16,11 +17,6 @@ use crate::operation::Changes;
 use crate::settle::is_leaving;
 use crate::state::{Network, Serving, State, Task, Volume};
 use crate::{pre_start, restart};
-
-/// Driver options of a network that affect its assignment.
-const OPTION_ICC: &str = "com.docker.network.bridge.enable_icc";
-/// See [`OPTION_ICC`].
-const OPTION_MTU: &str = "com.docker.network.driver.mtu";
 
 /// The assignments of all nodes, cached by stack: a change in one stack costs nothing in the others.
 #[derive(Debug, Clone, Default)]
@@ -154,10 +150,12 @@ impl Assignments {
 fn part(state: &State, stack: &str) -> Part {
     let mut made = Part { names: names(state, stack), endpoints: endpoint::of_stack(state, stack), ..Part::default() };
     let awaited = restart::awaited(state, stack);
+    let files = std::sync::Arc::new(state.stacks.get(stack).map(|stack| stack.files.clone()).unwrap_or_default());
     for task in state.stack_tasks(stack).filter(|task| !task.cleared) {
         let (Some(node), Some(assigned)) = (&task.node, task.assigned) else { continue };
         let default_restart = restart::default_policy(state, task, &awaited);
-        let assignment = TaskAssignment { default_restart, ..task_assignment(state, task, assigned) };
+        let assignment =
+            TaskAssignment { default_restart, stack_files: files.clone(), ..task_assignment(state, task, assigned) };
         made.tasks.entry(node.clone()).or_default().push((task.sequence, assignment));
     }
     made
@@ -198,13 +196,13 @@ fn task_assignment(state: &State, task: &Task, assigned: DesiredTask) -> TaskAss
                 .slot_tasks(&task.stack, &task.service, task.slot)
                 .all(|other| !other.is_replica() && other.sequence <= task.sequence),
         one_off: task.one_off,
-        keeps_stdin: false,
         // A single host restarts containers as Docker does.
         comes_back: state.is_cluster() && !task.one_off,
-        default_restart: None,
+        in_cluster: state.is_cluster(),
         needs_devices: revision.needs_devices,
         lease_ms: revision.lease_ms.filter(|_| !task.one_off),
         pre_start: pre_start::steps(state, task),
+        ..TaskAssignment::default()
     }
 }
 
@@ -223,8 +221,8 @@ fn network(network: &Network) -> NetworkAssignment {
         gateway6: gateway(&network.pool6)
             .and_then(|address| if let IpAddr::V6(six) = address { Some(six) } else { None }),
         internal: network.definition.internal,
-        icc: option(OPTION_ICC).is_none_or(|value| value != "false"),
-        mtu: option(OPTION_MTU).and_then(|value| value.parse().ok()).unwrap_or(0),
+        icc: option(network_option::ICC).is_none_or(|value| value != "false"),
+        mtu: option(network_option::MTU).and_then(|value| value.parse().ok()).unwrap_or(0),
         lan: network.lan.clone(),
         driver_opts: network.definition.driver_opts.clone(),
         labels: network.definition.labels.clone(),

@@ -47,6 +47,7 @@ impl State {
         let index = self.index;
         let (mut touched, mut failing, mut frees_resources) = (Vec::new(), BTreeSet::new(), false);
         // A manager of an earlier version would drop this field.
+        let removes_stopped = self.follows(crate::rules::AS_COMPOSE);
         let keeps_anonymous_volumes = self.follows_stamps();
         for status in statuses {
             let Some(task) = self.tasks.get_mut(&status.task) else { continue };
@@ -57,7 +58,10 @@ impl State {
             let former = std::mem::replace(&mut task.status, status.clone());
             task.status.anonymous_volumes.retain(|_| keeps_anonymous_volumes);
             task.changed = index;
-            if task.remove_ended && task.desired == DesiredTask::Running && status.state == TaskState::Exited {
+            if task.remove_ended
+                && (task.desired == DesiredTask::Running || removes_stopped && task.desired == DesiredTask::Stopped)
+                && status.state == TaskState::Exited
+            {
                 (task.desired, task.remove_volumes) = (DesiredTask::Removed, true);
             }
             let changes_use = job::has_stopped(status) != job::has_stopped(&former);

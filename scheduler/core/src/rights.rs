@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use orch_spec::assignment::{FileAssignment, NetworkName};
 use orch_spec::lan::is_lan_driver;
 use orch_spec::model::{ServiceSpec, StackSpec};
+use orch_spec::network_option::BRIDGE_NAME;
 use orch_spec::role::Role;
 
 use crate::command::{ApplyStack, Command, Entry};
@@ -19,9 +20,6 @@ use crate::operation::{Answer, Moment};
 use crate::plan::{self, Planned, Records};
 use crate::rules;
 use crate::state::{AuthorityCommand, Initiator, Revision, SecurityCommand, SecurityFault, State};
-
-/// Names the link of a network on its hosts.
-const OPTION_BRIDGE_NAME: &str = "com.docker.network.bridge.name";
 
 /// A client that is bound to stacks.
 #[derive(Debug, Clone)]
@@ -69,8 +67,8 @@ impl Bound {
                 return Err(self.setting(format!("network {key}"), format!("driver: {driver}")));
             }
             // Rules of the host's firewall may trust an interface by its name.
-            if network.driver_opts.contains_key(OPTION_BRIDGE_NAME) {
-                return Err(self.setting(format!("network {key}"), format!("driver_opts: {OPTION_BRIDGE_NAME}")));
+            if network.driver_opts.contains_key(BRIDGE_NAME) {
+                return Err(self.setting(format!("network {key}"), format!("driver_opts: {BRIDGE_NAME}")));
             }
         }
         Ok(())

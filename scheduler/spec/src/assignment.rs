@@ -6,6 +6,7 @@
 //! agent consumes them, and neither may depend on the other.
 
 mod cluster;
+mod options;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -18,6 +19,7 @@ pub use cluster::{
     Backend, MeshAssignment, MeshPeer, MeshPortAssignment, OverlayAssignment, OverlayPeer, RemoteEndpoint,
     ServiceAssignment,
 };
+pub use options::StandaloneOptions;
 
 use crate::lan::Lan;
 use crate::model::{ContentBytes, EffectiveRestart, ServiceSpec};
@@ -294,6 +296,15 @@ pub struct TaskAssignment {
     /// The init containers that run before its first start.
     #[serde(default, skip_serializing_if = "PreStart::is_none")]
     pub pre_start: PreStart,
+    /// The files of its stack, for the labels that Compose's tools read.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stack_files: Arc<Vec<String>>,
+    /// Further settings of a standalone container.
+    #[serde(default, skip_serializing_if = "StandaloneOptions::is_empty")]
+    pub options: StandaloneOptions,
+    /// Swarm's rules hold: placeholders are filled, and a container that turns unhealthy is restarted by its policy.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub in_cluster: bool,
 }
 
 impl TaskAssignment {
@@ -360,6 +371,9 @@ pub struct EndpointAssignment {
     /// Names that only this container sees (`links`): alias → service.
     #[serde(default)]
     pub links: BTreeMap<String, String>,
+    /// Further addresses of the interface, which no pool manages.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub link_local: Vec<IpAddr>,
 }
 
 /// One published port.

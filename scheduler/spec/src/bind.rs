@@ -7,11 +7,11 @@ mod service;
 
 use crate::code;
 use crate::environment::Environment;
-use crate::model::{Data, DataMap, StackSpec};
+use crate::model::{Data, DataMap, ServiceSpec, StackSpec};
 use crate::node::{Node, Value};
 use crate::problem::{Problem, Report};
 use crate::source::{MAX_CONTENT, ReadError, Source};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Carries the content of a secret or config from the scope whose variable it is; never shown.
 pub(crate) const CONTENT_KEY: &str = "x-#value";
@@ -25,9 +25,18 @@ pub(crate) struct Binder<'a> {
 }
 
 impl Binder<'_> {
-    pub(crate) fn stack(&mut self, tree: &Node, name: &str) -> StackSpec {
+    /// Files are read only for the selected services, unless `all_resources` asks for all secrets and configs.
+    pub(crate) fn stack(
+        &mut self,
+        tree: &Node,
+        name: &str,
+        is_selected: &dyn Fn(&str) -> bool,
+        all_resources: bool,
+    ) -> StackSpec {
+        let read_contents = self.read_contents;
         let mut spec = StackSpec { name: name.to_owned(), extensions: extensions(tree), ..StackSpec::default() };
         for (key, entry) in section(tree, "services") {
+            self.read_contents = read_contents && is_selected(key);
             let service = self.service(key, &entry.node, name);
             spec.services.insert(key.to_owned(), service);
         }
@@ -37,16 +46,25 @@ impl Binder<'_> {
         for (key, entry) in section(tree, "volumes") {
             spec.volumes.insert(key.to_owned(), resource::volume(&entry.node));
         }
+        let selected: Vec<&ServiceSpec> =
+            spec.services.iter().filter(|(name, _)| is_selected(name)).map(|(_, it)| it).collect();
+        let secrets: BTreeSet<&str> =
+            selected.iter().flat_map(|it| &it.secrets).map(|grant| grant.source.as_str()).collect();
+        let configs: BTreeSet<&str> =
+            selected.iter().flat_map(|it| &it.configs).map(|grant| grant.source.as_str()).collect();
         for (key, entry) in section(tree, "secrets") {
+            self.read_contents = read_contents && (all_resources || secrets.contains(key));
             let object = self.file_object("secret", key, &entry.node);
             spec.secrets.insert(key.to_owned(), object);
         }
         for (key, entry) in section(tree, "configs") {
+            self.read_contents = read_contents && (all_resources || configs.contains(key));
             let object = self.file_object("config", key, &entry.node);
             spec.configs.insert(key.to_owned(), object);
         }
         spec.models = tree.get("models").map(data_map).unwrap_or_default();
         own_container::resolve(&mut spec);
+        bind_ports_to_default_address(&mut spec);
         spec
     }
 
@@ -64,6 +82,21 @@ impl Binder<'_> {
                 self.report.add(Problem::error(code, format!("cannot read {what} {path}: {why}")).at(node.span, ""));
                 None
             }
+        }
+    }
+}
+
+/// Gives ports without an address the one that a network of their service names for that. They then stay out of the routing mesh, which
+/// listens on all addresses.
+fn bind_ports_to_default_address(spec: &mut StackSpec) {
+    for service in spec.services.values_mut() {
+        let mut networks = service.networks.keys().filter_map(|key| spec.networks.get(key));
+        let Some(address) = networks.find_map(|network| crate::network_option::host_binding(&network.driver_opts))
+        else {
+            continue;
+        };
+        for port in &mut service.ports {
+            port.host_ip.get_or_insert(address.into());
         }
     }
 }

@@ -165,6 +165,8 @@ pub(crate) struct Consistency<'a> {
     pub(crate) report: &'a mut Report,
     pub(crate) stack: &'a Node,
     pub(crate) inactive: &'a BTreeMap<String, Inactive>,
+    /// Whether the command acts on a service.
+    pub(crate) is_selected: &'a dyn Fn(&str) -> bool,
 }
 
 impl<'a> Consistency<'a> {
@@ -199,6 +201,7 @@ impl<'a> Consistency<'a> {
             self.mounts(name, service);
             if let Some(fixed) = service.get("container_name")
                 && let Some(text) = fixed.as_text()
+                && (self.is_selected)(name)
             {
                 if let Some((other, span)) = container_names.get(text) {
                     self.report.add(

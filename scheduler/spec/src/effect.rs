@@ -10,8 +10,8 @@ use crate::span::Span;
 const LOG_OPTIONS: [&str; 2] = ["max-size", "max-file"];
 
 /// Warns of each.
-pub(crate) fn warn(report: &mut Report, stack: &Node) {
-    let mut effects = Effects { report };
+pub(crate) fn warn(report: &mut Report, stack: &Node, selinux: bool) {
+    let mut effects = Effects { report, selinux };
     for (name, entry) in named(stack, "services") {
         effects.namespaces(name, &entry.node);
         effects.lonely(name, &entry.node);
@@ -19,6 +19,7 @@ pub(crate) fn warn(report: &mut Report, stack: &Node) {
         effects.devices(name, &entry.node);
         effects.logging(name, &entry.node);
         effects.mounts(name, &entry.node);
+        effects.watch(&entry.node);
     }
     for (name, entry) in named(stack, "networks") {
         effects.network(name, &entry.node);
@@ -35,6 +36,8 @@ fn text<'n>(node: &'n Node, key: &str) -> Option<(&'n str, Span)> {
 
 struct Effects<'r> {
     report: &'r mut Report,
+    /// The host has SELinux, and no warning has named its labels yet. Without SELinux, Docker ignores them too.
+    selinux: bool,
 }
 
 impl Effects<'_> {
@@ -124,19 +127,23 @@ impl Effects<'_> {
         for mount in node.get("volumes").map(Node::items).unwrap_or_default() {
             let target = text(mount, "target").map_or("", |(target, _)| target);
             let what = |key: &str| format!("`{key}` of the mount at {target} of service `{service}`");
-            if let Some(bind) = mount.some("bind") {
-                if let Some((_, span)) = text(bind, "selinux") {
-                    self.none(what("selinux"), span, "orch sets no SELinux labels");
-                }
-                let read_only = matches!(mount.get("read_only").map(|node| &node.value), Some(Value::Bool(true)));
-                if let Some(("writable", span)) = text(bind, "recursive").filter(|_| read_only) {
-                    self.none(what("recursive: writable"), span, "mounts below it are read-only too");
-                }
+            if let Some((_, span)) = mount.some("bind").and_then(|bind| text(bind, "selinux"))
+                && std::mem::take(&mut self.selinux)
+            {
+                self.none(what("selinux"), span, "orch sets no SELinux labels, here or on other mounts");
             }
             if let Some((kind @ ("cluster" | "npipe"), span)) = text(mount, "type") {
                 let why = "`up` refuses this service; orch has `bind`, `image`, `tmpfs` and `volume`";
                 self.none(what(&format!("type: {kind}")), span, why);
             }
+        }
+    }
+
+    fn watch(&mut self, node: &Node) {
+        let rules = node.get("develop").and_then(|develop| develop.get("watch")).map(Node::items).unwrap_or_default();
+        for old in rules.iter().filter_map(|rule| rule.some("x-initialSync")) {
+            let text = "x-initialSync is DEPRECATED, please use the official `initial_sync` attribute";
+            self.report.add(Problem::warning(code::OBSOLETE, text).at(old.span, "it still works"));
         }
     }
 
@@ -160,6 +167,13 @@ impl Effects<'_> {
                 (false, _) => {
                     self.none(what, span, "there are `bridge`, `overlay`, `macvlan` and `ipvlan`; it is a bridge")
                 }
+            }
+        }
+        let driver = text(node, "driver").map_or("", |(driver, _)| driver);
+        for (key, entry) in named(node, "driver_opts") {
+            let value = entry.node.scalar_text().unwrap_or_default();
+            if let Some(why) = crate::network_option::without_effect(driver, key, &value) {
+                self.none(format!("`driver_opts.{key}` of network `{network}`"), entry.key, why);
             }
         }
         let ipam = node.some("ipam").and_then(|ipam| text(ipam, "driver"));

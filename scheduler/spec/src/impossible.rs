@@ -56,10 +56,11 @@ fn key_of_parameter(name: &str) -> Option<&'static str> {
     OWN_PARAMETERS.into_iter().find(|(own, _)| is_same(own)).map(|(_, key)| key)
 }
 
-/// Reports impossible values of services.
-pub(crate) fn refuse(report: &mut Report, stack: &Node) {
-    for (name, entry) in stack.get("services").into_iter().flat_map(Node::entries) {
-        let mut service = Service { report, name, node: &entry.node };
+/// Reports impossible values of the selected services. `creates`: the command makes containers of them.
+pub(crate) fn refuse(report: &mut Report, stack: &Node, is_selected: &dyn Fn(&str) -> bool, creates: bool) {
+    for (name, entry) in stack.get("services").into_iter().flat_map(Node::entries).filter(|(name, _)| is_selected(name))
+    {
+        let mut service = Service { report, name, node: &entry.node, creates };
         service.addresses();
         service.environment();
         service.health();
@@ -76,6 +77,7 @@ struct Service<'a> {
     report: &'a mut Report,
     name: &'a str,
     node: &'a Node,
+    creates: bool,
 }
 
 impl Service<'_> {
@@ -163,7 +165,12 @@ impl Service<'_> {
         let (node, relative) = (self.node, |path: &str| !path.is_empty() && !path.starts_with('/'));
         for mount in node.get("volumes").map(Node::items).unwrap_or_default() {
             if let Some((target, text)) = text(mount, "target").filter(|(_, text)| relative(text)) {
+                let reported = self.report.problems.len();
                 self.bad("`volumes`", &format!("the target `{text}` is relative"), target, absolute);
+                // Compose loads such a file, and large projects have one among their services.
+                if let Some(problem) = self.report.problems.get_mut(reported).filter(|_| !self.creates) {
+                    problem.severity = crate::problem::Severity::Warning;
+                }
             }
         }
         for mount in node.get("tmpfs").map(Node::items).unwrap_or_default() {

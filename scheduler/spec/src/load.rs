@@ -23,7 +23,7 @@ use crate::code;
 use crate::environment::Environment;
 use crate::interpolate::{Interpolation, keep_variables};
 use crate::merge::{apply_marks, merge, strip_marks};
-use crate::model::StackSpec;
+use crate::model::{ServiceSpec, StackSpec};
 use crate::node::{Node, Value};
 use crate::paths::Base;
 use crate::problem::{Problem, Report};
@@ -120,6 +120,8 @@ impl Default for LoadRequest {
 pub struct Loaded {
     /// The spec; `None` when there is an error among the problems.
     pub spec: Option<StackSpec>,
+    /// Services whose profile is off, but whose images others are built on.
+    pub bases: BTreeMap<String, ServiceSpec>,
     /// Errors and warnings, in the order of files and lines.
     pub problems: Vec<Problem>,
     /// The merged tree in canonical form, for `config`. Present as far as the files could be read at all.
@@ -158,9 +160,10 @@ pub fn load(request: &LoadRequest, source: &dyn Source) -> Loaded {
         scopes: 0,
         extended_nodes: 0,
         expanded: 0,
+        bases: BTreeMap::new(),
     };
     let outcome = loader.run();
-    let Loader { files, mut report, .. } = loader;
+    let Loader { files, mut report, bases, .. } = loader;
     report.problems.sort_by_key(|problem| problem.labels.first().map(|label| (label.span.file, label.span.start)));
     let failed = report.has_errors();
     let (spec, tree, project) = match outcome {
@@ -169,6 +172,7 @@ pub fn load(request: &LoadRequest, source: &dyn Source) -> Loaded {
     };
     Loaded {
         spec,
+        bases,
         problems: report.problems,
         tree,
         files,
@@ -194,6 +198,8 @@ struct Loader<'a> {
     extended_nodes: usize,
     /// Bytes that variables expanded to so far.
     expanded: usize,
+    /// See [`Loaded::bases`].
+    bases: BTreeMap<String, ServiceSpec>,
 }
 
 /// What a group of files is read with: the command line's, or those of one `include`.
@@ -250,21 +256,23 @@ impl Loader<'_> {
         }
         project.profiles = select::profiles(&tree);
         let inactive = self.apply_profiles(&mut tree, &project);
+        let is_selected = self.selection(&tree, &inactive);
         if !self.request.skip.consistency && complete {
-            let mut check = consistency::Consistency { report: &mut self.report, stack: &tree, inactive: &inactive };
+            let (report, is_selected) = (&mut self.report, &is_selected);
+            let mut check = consistency::Consistency { report, stack: &tree, inactive: &inactive, is_selected };
             check.run();
         }
         select::drop_optional(&mut tree, &inactive);
         self.select(&mut tree);
         consistency::warn_unsupported(&mut self.report, &tree);
-        effect::warn(&mut self.report, &tree);
+        effect::warn(&mut self.report, &tree, self.source.is_file("/sys/fs/selinux/enforce"));
         lan::warn(&mut self.report, &tree);
         if !self.request.skip.consistency {
-            impossible::refuse(&mut self.report, &tree);
+            impossible::refuse(&mut self.report, &tree, &is_selected, self.request.read_contents);
             lan::refuse(&mut self.report, &tree);
         }
         if !self.request.skip.env_files {
-            self.resolve_env_files(&mut tree, &scope);
+            self.resolve_env_files(&mut tree, &scope, &is_selected);
         }
         if !complete || self.report.has_errors() {
             return Some((None, tree, project));
@@ -275,7 +283,11 @@ impl Loader<'_> {
             environment: &scope.environment,
             read_contents: self.request.read_contents,
         };
-        let mut spec = binder.stack(&tree, &name);
+        let mut spec = binder.stack(&tree, &name, &is_selected, self.request.all_resources);
+        for name in inactive.keys() {
+            self.bases.extend(spec.services.remove_entry(name));
+            tree.get_mut("services").and_then(Node::as_map_mut).map(|services| services.shift_remove(name.as_str()));
+        }
         spec.inactive_services = inactive.keys().cloned().collect();
         // A volume whose name is a variable is used as well.
         if !self.request.all_resources && !self.request.skip.interpolation {

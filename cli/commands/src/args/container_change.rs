@@ -36,6 +36,18 @@ pub(crate) struct ContainerExport {
 
 #[derive(Debug, Args)]
 pub(crate) struct ContainerUpdate {
+    /// CPU time in each period, in microseconds; -1 lifts the limit
+    #[arg(long, value_name = "N", allow_negative_numbers = true)]
+    pub cpu_quota: Option<i64>,
+    /// Length of that period, in microseconds
+    #[arg(long, value_name = "N")]
+    pub cpu_period: Option<u64>,
+    /// Memory nodes that it may use (0-1)
+    #[arg(long, value_name = "LIST")]
+    pub cpuset_mems: Option<String>,
+    /// Relative weight of block I/O, 10 to 1000
+    #[arg(long, value_name = "N")]
+    pub blkio_weight: Option<u16>,
     /// Processors, such as 1.5
     #[arg(long, value_name = "N")]
     pub cpus: Option<String>,

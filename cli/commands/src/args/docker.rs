@@ -150,6 +150,22 @@ pub(crate) enum DockerCommand {
     /// Remove volumes
     #[command(name = "volume-rm", hide = true)]
     VolumeRm(DockerRemoval),
+    /// Show the disk usage
+    #[command(name = "system-df", hide = true)]
+    Df {
+        /// List each image, container and volume
+        #[arg(short = 'v', long)]
+        verbose: bool,
+        /// Output format: `table`, `json`, or a template such as `{{.Size}}`
+        #[arg(long, value_name = "FORMAT")]
+        format: Option<String>,
+    },
+    /// Show the platforms of an image in its registry
+    #[command(name = "manifest-inspect", hide = true)]
+    Manifest {
+        /// Name of the image
+        name: String,
+    },
     /// Remove what nothing uses
     #[command(hide = true)]
     Prune(DockerPrune),
@@ -190,10 +206,13 @@ pub(crate) struct DockerRemoval {
     pub names: Vec<String>,
 }
 
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 pub(crate) struct DockerPrune {
-    /// containers, images, networks, volumes or build
+    /// containers, images, networks, volumes, build or system
     pub kind: String,
+    /// With `system`: also anonymous volumes
+    #[arg(long)]
+    pub volumes: bool,
     /// Also those that have a name
     #[arg(short = 'a', long)]
     pub all: bool,

@@ -26,7 +26,13 @@ pub(crate) struct ImageBuild {
     #[arg(long, value_name = "ID[=SOCKET]")]
     pub ssh: Vec<String>,
     /// Platform of the image, such as `linux/arm64`, or several with commas [default: that of the node]
-    #[arg(long, value_name = "OS/ARCH", default_value = "", hide_default_value = true)]
+    #[arg(
+        long,
+        value_name = "OS/ARCH",
+        env = "DOCKER_DEFAULT_PLATFORM",
+        default_value = "",
+        hide_default_value = true
+    )]
     pub platform: String,
     /// Network of `RUN`: `default`, `none`, `host`, or a network's name
     #[arg(long, value_name = "NETWORK", default_value = "", hide_default_value = true)]

@@ -69,6 +69,12 @@ pub(crate) enum ContainerCommand {
     },
     /// Start containers
     Start {
+        /// Attach to the container's output, and return its exit code
+        #[arg(short = 'a', long)]
+        attach: bool,
+        /// Attach standard input too
+        #[arg(short = 'i', long)]
+        interactive: bool,
         /// Names or IDs
         #[arg(required = true)]
         containers: Vec<String>,
@@ -115,6 +121,9 @@ pub(crate) enum ContainerCommand {
     },
     /// Show the resource usage of containers
     Stats {
+        /// Also show containers that are not running
+        #[arg(short = 'a', long)]
+        all: bool,
         /// Print one sample instead of a live stream
         #[arg(long)]
         no_stream: bool,
@@ -309,11 +318,21 @@ pub(crate) enum VolumeCommand {
     },
     /// Create a volume
     Create {
-        /// Label KEY=VALUE; repeatable
+        /// Set a label; repeatable
         #[arg(long, value_name = "KEY=VALUE")]
         label: Vec<String>,
+        /// Driver
+        #[arg(short = 'd', long, default_value = "local", value_parser = ["local"])]
+        driver: String,
+        /// Option of the driver: type, device or o; repeatable
+        #[arg(short = 'o', long, value_name = "KEY=VALUE")]
+        opt: Vec<String>,
+        /// Volume name, as older scripts give it
+        #[arg(long = "name", hide = true, conflicts_with = "name")]
+        name_option: Option<String>,
         /// Volume name
-        name: String,
+        #[arg(required_unless_present = "name_option")]
+        name: Option<String>,
     },
     /// Show details of volumes as JSON
     Inspect {
@@ -492,6 +511,9 @@ pub(crate) enum NetworkCommand {
     },
     /// Connect a running or stopped container to a network
     Connect {
+        /// Further link-local address; repeatable
+        #[arg(long, value_name = "IP")]
+        link_local_ip: Vec<IpAddr>,
         /// IPv4 address on the network
         #[arg(long, value_name = "IP")]
         ip: Option<Ipv4Addr>,
@@ -568,6 +590,21 @@ pub(crate) enum ContextCommand {
 #[derive(Debug, Subcommand)]
 #[command(defer = true)]
 pub(crate) enum SystemCommand {
+    /// Copy images and the volumes of projects from a running Docker on this host, which stays as it is
+    ImportDocker {
+        /// Docker's socket
+        #[arg(long, value_name = "PATH", default_value = "/var/run/docker.sock")]
+        socket: std::path::PathBuf,
+        /// Copy no images
+        #[arg(long)]
+        no_images: bool,
+        /// Copy this volume too; repeatable
+        #[arg(long, value_name = "NAME")]
+        volume: Vec<String>,
+        /// Compose projects whose volumes are copied
+        #[arg(value_name = "PROJECT")]
+        projects: Vec<String>,
+    },
     /// Connect standard input and output to the agent: the remote end of `--host ssh://`
     #[command(hide = true)]
     DialStdio,

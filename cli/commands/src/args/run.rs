@@ -34,8 +34,35 @@ pub(crate) struct ContainerRun {
     #[arg(long)]
     pub quiet_pull: bool,
     /// Platform of the image, such as `linux/arm64` [default: that of the host]
-    #[arg(long, value_name = "OS/ARCH")]
+    #[arg(long, value_name = "OS/ARCH", env = "DOCKER_DEFAULT_PLATFORM")]
     pub platform: Option<String>,
+    /// Show only these streams of the container: stdin, stdout, stderr; repeatable
+    #[arg(short = 'a', long, value_name = "STREAM", value_parser = ["stdin", "stdout", "stderr"], ignore_case = true, hide_possible_values = true)]
+    pub attach: Vec<String>,
+    /// Mount orch's socket for Docker's clients at /var/run/docker.sock
+    #[arg(long)]
+    pub use_api_socket: bool,
+    /// Further link-local address; repeatable
+    #[arg(long, value_name = "IP")]
+    pub link_local_ip: Vec<std::net::IpAddr>,
+    /// Memory nodes that it may use (0-1)
+    #[arg(long, value_name = "LIST")]
+    pub cpuset_mems: Option<String>,
+    /// Relative weight on a block device; repeatable
+    #[arg(long, value_name = "DEVICE:WEIGHT")]
+    pub blkio_weight_device: Vec<String>,
+    /// Bytes a second that it may read from a block device; repeatable
+    #[arg(long, value_name = "DEVICE:BYTES")]
+    pub device_read_bps: Vec<String>,
+    /// Bytes a second that it may write to a block device; repeatable
+    #[arg(long, value_name = "DEVICE:BYTES")]
+    pub device_write_bps: Vec<String>,
+    /// Reads a second from a block device; repeatable
+    #[arg(long, value_name = "DEVICE:N")]
+    pub device_read_iops: Vec<String>,
+    /// Writes a second to a block device; repeatable
+    #[arg(long, value_name = "DEVICE:N")]
+    pub device_write_iops: Vec<String>,
     /// Set an environment variable, or pass it on from this shell; repeatable
     #[arg(short = 'e', long, value_name = "KEY[=VALUE]")]
     pub env: Vec<String>,

@@ -8,9 +8,9 @@ use super::options::{AttachOptions, ExecOptions, PULL_POLICIES};
 pub(crate) struct Exec {
     #[command(flatten)]
     pub options: ExecOptions,
-    /// Replica number
-    #[arg(long, value_name = "N", default_value_t = 1)]
-    pub index: u32,
+    /// Replica number [default: the first that runs]
+    #[arg(long, value_name = "N")]
+    pub index: Option<u32>,
     /// Do not allocate a terminal
     #[arg(short = 'T', long, alias = "no-TTY")]
     pub no_tty: bool,
@@ -80,7 +80,7 @@ pub(crate) struct Run {
     #[arg(short = 'u', long, value_name = "USER[:GROUP]")]
     pub user: Option<String>,
     /// Mount a volume; repeatable
-    #[arg(short = 'v', long, value_name = "VOLUME")]
+    #[arg(short = 'v', long, alias = "volumes", value_name = "VOLUME")]
     pub volume: Vec<String>,
     /// Working folder in the container
     #[arg(short = 'w', long, value_name = "DIR")]
@@ -98,9 +98,9 @@ pub(crate) struct Run {
 
 #[derive(Debug, Args)]
 pub(crate) struct Attach {
-    /// Replica number
-    #[arg(long, value_name = "N", default_value_t = 1)]
-    pub index: u32,
+    /// Replica number [default: the first that runs]
+    #[arg(long, value_name = "N")]
+    pub index: Option<u32>,
     #[command(flatten)]
     pub options: AttachOptions,
     /// Service

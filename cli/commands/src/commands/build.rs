@@ -43,15 +43,12 @@ impl Builds {
     /// # Errors
     /// When a source cannot be read, or builds use each other's images.
     pub(super) fn plan(loaded: &Loaded, services: &BTreeSet<String>, options: &BuildOptions) -> Result<Self> {
-        let specs: BTreeMap<String, BuildSpec> = loaded
-            .spec
-            .services
-            .iter()
-            .filter_map(|(name, service)| Some((name.clone(), service.build_spec()?)))
-            .collect();
+        let buildable = loaded.buildable();
+        let specs: BTreeMap<String, BuildSpec> =
+            buildable.iter().filter_map(|(name, service)| Some(((*name).clone(), service.build_spec()?))).collect();
         let mut nodes = BTreeMap::new();
         for (name, spec) in &specs {
-            let names = loaded.spec.services.get(name).map(|service| image_names(service, spec)).unwrap_or_default();
+            let names = buildable.get(name).map(|service| image_names(service, spec)).unwrap_or_default();
             let text = match sources::dockerfile(name, spec) {
                 Ok((text, _)) => text,
                 // It may not be needed.
@@ -77,10 +74,11 @@ impl Builds {
         }
         let (mut requests, mut folders) = (BTreeMap::new(), Vec::new());
         for name in &chosen {
-            let (Some(service), Some(spec)) = (loaded.spec.services.get(name), specs.get(name)) else { continue };
+            let (Some(service), Some(spec)) = (buildable.get(name), specs.get(name)) else { continue };
             let (sources, opened) = sources::sources(loaded, name, spec)?;
             folders.extend(opened);
             let mut request = request(&loaded.spec.name, name, service, spec, sources, options);
+            crate::proxies::add_to(&mut request.args);
             for cache in request.cache_from.iter_mut().chain(&mut request.cache_to) {
                 *cache = absolute_cache(cache);
             }

@@ -59,7 +59,15 @@ pub(super) async fn run(settings: &Settings, command: ContainerCommand) -> Resul
         ContainerCommand::Attach { options, container } => {
             one_off::attach_to(&connect(settings)?, &container, &options, false).await
         }
-        ContainerCommand::Start { containers } => {
+        ContainerCommand::Start { attach, interactive, containers } if attach || interactive => {
+            let [container] = &containers[..] else {
+                return Err(
+                    crate::exit::Failure::usage("you cannot start and attach multiple containers at once").into()
+                );
+            };
+            start_attached(settings, container, interactive).await
+        }
+        ContainerCommand::Start { containers, .. } => {
             change(settings, &containers, Operation::Start, &StopRequest::default()).await
         }
         ContainerCommand::Stop(args) => stop(settings, args, Operation::Stop).await,
@@ -78,10 +86,10 @@ pub(super) async fn run(settings: &Settings, command: ContainerCommand) -> Resul
         ContainerCommand::Cp { archive, follow_link, source, destination } => {
             copy::containers(settings, archive, follow_link, &source, &destination).await
         }
-        ContainerCommand::Stats { no_stream, list, containers } => {
+        ContainerCommand::Stats { all, no_stream, list, containers } => {
             let client = connect(settings)?;
             let containers = if containers.is_empty() {
-                let views = client.call(&routes::CONTAINERS, [], &ContainerListQuery::default()).await?;
+                let views = client.call(&routes::CONTAINERS, [], &ContainerListQuery { all }).await?;
                 views.into_iter().map(|v| v.id).collect()
             } else {
                 containers
@@ -199,6 +207,25 @@ async fn act_on_task(client: &Client, view: &ContainerView, action: Action, stop
         }
         tokio::time::sleep(CONTAINER_POLL_INTERVAL).await;
     }
+}
+
+/// `start -a`: attaches first, so that no output is lost.
+async fn start_attached(settings: &Settings, container: &str, interactive: bool) -> Result<Exit> {
+    let client = connect(settings)?;
+    let view = container_view(&client, container).await?;
+    let request = orch_api::node::AttachRequest { stdin: interactive, size: super::session::window(), start: false };
+    let connection = client.call(&routes::ATTACH, [&view.id], &request).await?;
+    match view.stack.is_empty() {
+        true => client.call(&routes::START_CONTAINER, [&view.id], &()).await?,
+        false => act_on_task(&client, &view, Action::Start, &StopRequest::default()).await?,
+    }
+    let options = super::session::SessionOptions {
+        stdin: interactive,
+        tty: view.tty,
+        signals: true,
+        detach_keys: "ctrl-p,ctrl-q",
+    };
+    Ok(super::session::run(connection, &options).await?.exit())
 }
 
 async fn stop(settings: &Settings, args: ContainerStop, what: Operation) -> Result<Exit> {

@@ -4,9 +4,13 @@
 //! ([`show`], [`list`], [`act`]). Everything else becomes a command of orch, which takes Docker's options: [`words`] has the table.
 
 mod act;
+mod fixed;
 mod list;
 mod listing;
 mod show;
+#[cfg(test)]
+mod tests;
+mod usage;
 mod words;
 
 use std::ffi::OsString;
@@ -24,7 +28,7 @@ use crate::args::{Docker, DockerCommand, InspectFormat};
 use crate::connect::connect;
 use crate::exit::{Exit, Failure};
 use crate::settings::Settings;
-use crate::{flag_values, grammar, printer};
+use crate::{grammar, printer};
 
 /// Docker's exit code of an invalid command line.
 const USAGE: Exit = Exit::Code(125);
@@ -42,6 +46,10 @@ pub(super) fn main(run_orch: impl FnOnce(Vec<OsString>, Exit) -> ExitCode) -> Ex
     let parsed = match parse(&typed) {
         Ok(parsed) => parsed,
         Err(error) => {
+            if let Some(failure) = crate::unsupported::explain(&error, &typed) {
+                printer::failure(&failure.into(), false);
+                return USAGE.into();
+            }
             let is_usage = error.use_stderr();
             // clap knows that help goes to stdout and errors to stderr.
             let _ = error.print();
@@ -49,7 +57,11 @@ pub(super) fn main(run_orch: impl FnOnce(Vec<OsString>, Exit) -> ExitCode) -> Ex
         }
     };
     if parsed.version {
-        printer::line(&format!("Docker version {}, build orch", env!("CARGO_PKG_VERSION")));
+        printer::line(&format!(
+            "Docker version {}, build orch-{}",
+            orch_docker::DOCKER_VERSION,
+            env!("CARGO_PKG_VERSION")
+        ));
         return Exit::Done.into();
     }
     let target = match words::target(parsed.host.as_deref(), parsed.context.as_deref()) {
@@ -61,14 +73,17 @@ pub(super) fn main(run_orch: impl FnOnce(Vec<OsString>, Exit) -> ExitCode) -> Ex
             let _ = Docker::command().print_help();
             Exit::Done.into()
         }
-        Some(DockerCommand::Other(words)) if words.len() > 1 && words[..2] == ["compose", "version"] => {
-            super::system::compose_version(words.iter().any(|word| word == "--short"));
-            Exit::Done.into()
-        }
+        Some(DockerCommand::Other(words)) if fixed::answer(&words) => Exit::Done.into(),
         Some(DockerCommand::Other(words)) => match words::of_orch(&words) {
-            Ok(words) => {
-                let arguments = ["orch".to_owned()].into_iter().chain(target).chain(words);
-                run_orch(arguments.map(OsString::from).collect(), USAGE)
+            Ok(own) => {
+                let is_compose = words.first().is_some_and(|word| word == "compose");
+                if is_compose {
+                    printer::speak_as_compose();
+                }
+                // clap names the program by this in its help.
+                let name = if is_compose { "docker compose" } else { "docker" };
+                let arguments = [name.to_owned()].into_iter().chain(target).chain(own);
+                run_orch(arguments.map(OsString::from).collect(), if is_compose { Exit::Failed } else { USAGE })
             }
             Err(error) => printer::failure(&error.into(), false).into(),
         },
@@ -84,7 +99,7 @@ fn parse(typed: &[String]) -> Result<Docker, clap::Error> {
     let matches = loop {
         match Docker::command().args_override_self(true).try_get_matches_from(&arguments) {
             Ok(matches) => break matches,
-            Err(error) => arguments = flag_values::without_value(&arguments, &error).ok_or(error)?,
+            Err(error) => arguments = grammar::rewritten(&arguments, &error).ok_or(error)?,
         }
     };
     Docker::from_arg_matches(&matches)
@@ -124,12 +139,32 @@ fn run(target: Vec<String>, command: DockerCommand) -> Result<Exit> {
             }
             DockerCommand::Port { container, port } => show::port(&engine, &container, port.as_deref()).await,
             DockerCommand::Top { container, options } => show::top(&engine, &container, &options).await,
+            DockerCommand::Df { verbose, format } => usage::show(&engine, verbose, format.as_deref()).await,
+            DockerCommand::Manifest { name } => {
+                printer::json_pretty(&manifest(&connect(&settings)?, name).await?).map(|()| Exit::Done)
+            }
+            DockerCommand::Prune(args) if args.kind == "system" => act::prune_all(&engine, args).await,
             DockerCommand::Prune(args) => act::prune(&engine, args).await,
             command => act::run(&engine, command).await,
         }
     });
     runtime.shutdown_background();
     result
+}
+
+/// `docker manifest inspect`, as far as scripts use it: whether a registry has the image, and for which platforms.
+async fn manifest(client: &Client, name: String) -> Result<Value> {
+    let logins = crate::credentials::for_images([name.as_str()]).await;
+    let found = client
+        .call(&orch_api::routes::REGISTRY_MANIFEST, [], &orch_api::registry::LookupRequest { name, logins })
+        .await?;
+    let entry = |platform: &String| {
+        let parts: std::collections::BTreeMap<_, _> =
+            ["os", "architecture", "variant"].into_iter().zip(platform.split('/')).collect();
+        json!({ "platform": parts })
+    };
+    let manifests: Vec<Value> = found.platforms.iter().map(entry).collect();
+    Ok(json!({ "schemaVersion": 2, "mediaType": found.media_type, "digest": found.digest, "manifests": manifests }))
 }
 
 /// A request that Docker's API has refused.

@@ -28,8 +28,21 @@ pub(super) async fn login(settings: &Settings, args: Login) -> Result<Exit> {
     if args.password.is_some() {
         printer::message("warning: -p shows the password in the process list; use --password-stdin");
     }
+    // Scripts log in "if necessary" in this way.
+    if args.username.is_none()
+        && args.password.is_none()
+        && !args.password_stdin
+        && let Some((login, _)) = store.used(&server).await
+        && client.call(&routes::REGISTRY_LOGIN, [], &LoginRequest { login }).await.is_ok()
+    {
+        if !settings.quiet {
+            printer::message(&format!("logged in to {server} with the stored login"));
+        }
+        return Ok(Exit::Done);
+    }
     let (username, secret) = ask(&server, args)?;
-    let mut login = RegistryLogin { server: server.to_string(), username, secret, identity_token: false };
+    let mut login =
+        RegistryLogin { server: server.to_string(), username, secret, identity_token: false, registry_token: false };
     let request = LoginRequest { login: login.clone() };
     let answer = client.call(&routes::REGISTRY_LOGIN, [], &request).await?;
     if !answer.identity_token.is_empty() {

@@ -36,6 +36,8 @@ pub(super) async fn run(settings: &Settings, command: NetworkCommand) -> Result<
             printer::listing(&format, settings.quiet, &networks, &titles, cells, |n| n.name.clone())?;
         }
         NetworkCommand::Create { subnet, gateway, ip_range, aux_address, driver, opt, internal, ipv6, label, name } => {
+            let warnings = orch_spec::network_option::warnings(&driver, &crate::notation::labels(&opt));
+            warnings.iter().for_each(|warning| printer::message(&format!("warning: {warning}")));
             let (subnet6, subnet4): (Vec<String>, Vec<String>) =
                 subnet.into_iter().partition(|text| text.contains(':'));
             let gateways4 = gateway.iter().filter_map(|ip| if let IpAddr::V4(ip) = ip { Some(*ip) } else { None });
@@ -72,14 +74,22 @@ pub(super) async fn run(settings: &Settings, command: NetworkCommand) -> Result<
             })
             .await;
         }
-        NetworkCommand::Connect { ip, ip6, alias, link: links, gw_priority, network, container } => {
+        NetworkCommand::Connect { link_local_ip, ip, ip6, alias, link: links, gw_priority, network, container } => {
             let link = |text: &String| {
                 let (target, alias) = text.split_once(':').unwrap_or((text, text));
                 (alias.to_owned(), target.to_owned())
             };
             let links = links.iter().map(link).collect();
-            let request =
-                NetworkConnect { network, aliases: alias, ipv4: ip, ipv6: ip6, mac: None, gw_priority, links };
+            let request = NetworkConnect {
+                network,
+                aliases: alias,
+                ipv4: ip,
+                ipv6: ip6,
+                mac: None,
+                gw_priority,
+                links,
+                link_local: link_local_ip,
+            };
             connect(&client, &container, &request).await?;
         }
         NetworkCommand::Disconnect { force, network, container } => {

@@ -31,13 +31,25 @@ use crate::{notation, printer, stack_file};
 
 const REMOVAL_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
 
-async fn replica(client: &Client, stack: &str, service: &str, index: u32) -> Result<TaskView> {
+async fn replica(client: &Client, stack: &str, service: &str, index: Option<u32>) -> Result<TaskView> {
     let running = act::running(client, stack, &[service.to_owned()]).await?;
-    let found = running.into_iter().find(|t| t.slot == index);
+    // Without a number, the first replica that runs, else a container of `run`.
+    let found = running
+        .into_iter()
+        .filter(|t| index.is_none_or(|index| t.slot == index && !t.one_off))
+        .min_by_key(|t| (t.one_off, t.slot));
+    let index = index.map(|index| format!(" {index}")).unwrap_or_default();
     found.ok_or_else(|| {
-        Failure::new(Exit::Failed, format!("service {service} has no running container {index}"))
-            .hint(format!("`orch ps -a` lists all containers; `orch start {service}` starts them"))
-            .into()
+        Failure::new(
+            Exit::Failed,
+            match printer::is_called_compose() {
+                true if index.is_empty() => format!("service \"{service}\" is not running"),
+                true => format!("service \"{service}\" is not running container #{}", index.trim()),
+                false => format!("service {service} has no running container{index}"),
+            },
+        )
+        .hint(format!("`orch ps -a` lists all containers; `orch start {service}` starts them"))
+        .into()
     })
 }
 
@@ -126,9 +138,12 @@ pub(super) async fn run(settings: &Settings, args: Run) -> Result<Exit> {
     let client = connect(settings)?;
     let stack = loaded.spec.name.clone();
     let services = loaded.chosen(&chosen, !args.no_deps)?;
-    let images = pull::chosen(&loaded.spec, services.as_ref());
-    let images = Images::of(images, args.pull.as_deref(), args.quiet_pull);
-    let images = images.with_builds(StackBuilds::new(&loaded, services, &args.building), args.pull.as_deref());
+    let images_by = |pull: Option<&str>, building| {
+        let images = Images::of(pull::chosen(&loaded.spec, services.as_ref()), pull, args.quiet_pull);
+        images.with_builds(StackBuilds::new(&loaded, services.clone(), building), pull)
+    };
+    let mut images = images_by(args.pull.as_deref(), &args.building);
+    let built = crate::args::Building { build: false, ..args.building };
     let dependencies: Vec<String> = service.depends_on.keys().cloned().collect();
     if !args.no_deps && !dependencies.is_empty() {
         let options = ApplyOptions { services: dependencies.clone(), ..ApplyOptions::default() };
@@ -145,11 +160,13 @@ pub(super) async fn run(settings: &Settings, args: Run) -> Result<Exit> {
             since: None,
         };
         follow(&client, settings, &what).await?;
+        // `--build` has been carried out, also for the service itself.
+        images = images_by(args.pull.as_deref(), &built);
     }
     let terminal = std::io::stdin().is_terminal() && std::io::stdout().is_terminal();
     let tty = !args.no_tty && !args.detach && terminal;
     let stdin = !args.detach && args.interactive;
-    let spec = overridden(service, &args, tty, stdin)?;
+    let spec = overridden(service, &args, loaded.environment(), tty, stdin)?;
     let request = RunRequest {
         service: name.to_owned(),
         spec: Arc::new(spec),
@@ -164,6 +181,7 @@ pub(super) async fn run(settings: &Settings, args: Run) -> Result<Exit> {
     };
     let made: RunResponse =
         images.provide(settings, &client, async || client.call(&routes::RUN_ONE_OFF, [&stack], &request).await).await?;
+    super::stack::apply::warn(&loaded, &made.warnings);
     let mut terminate = signal(SignalKind::terminate())?;
     let created = tokio::select! {
         created = wait_created(&client, &made.task, args.detach) => created,
@@ -255,7 +273,13 @@ async fn wait_created(client: &Client, task: &str, started: bool) -> Result<Task
 }
 
 /// The service with the overrides of the command line.
-fn overridden(service: &ServiceSpec, args: &Run, tty: bool, stdin: bool) -> Result<ServiceSpec> {
+fn overridden(
+    service: &ServiceSpec,
+    args: &Run,
+    variables: &std::collections::BTreeMap<String, String>,
+    tty: bool,
+    stdin: bool,
+) -> Result<ServiceSpec> {
     let mut spec = service.clone();
     let (_, command) = name_and_command(&args.words);
     if !command.is_empty() {
@@ -273,7 +297,9 @@ fn overridden(service: &ServiceSpec, args: &Run, tty: bool, stdin: bool) -> Resu
     spec.cap_add.extend(typed.cap_add);
     spec.cap_drop.extend(typed.cap_drop);
     spec.environment.extend(typed.environment);
-    spec.environment.extend(args.env.iter().map(|text| notation::variable(text, |name| std::env::var(name).ok())));
+    // A name alone takes its value from the shell or from `.env`, and says nothing if neither has one.
+    let typed = args.env.iter().map(|text| notation::variable(text, |name| variables.get(name).cloned()));
+    spec.environment.extend(typed.filter(|(_, value)| value.is_some()));
     spec.labels.extend(notation::labels(&args.label));
     if let Some(user) = &args.user {
         spec.user = Some(user.clone());

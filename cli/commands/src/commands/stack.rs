@@ -1,7 +1,7 @@
 //! Commands that apply, change, list and watch a stack, and the wait for its state.
 
 pub(super) mod act;
-mod apply;
+pub(super) mod apply;
 pub(super) mod collector;
 pub(super) mod config;
 pub(super) mod down;

@@ -19,7 +19,7 @@ use crate::{notation, printer};
 
 /// `build`.
 pub(super) async fn run(settings: &Settings, args: Build) -> Result<Exit> {
-    let loaded = stack_file::load(settings, &args.services)?;
+    let loaded = stack_file::load_images(settings, &args.services)?;
     let chosen = loaded.chosen(&args.services, args.with_dependencies)?;
     let has_build = |name: &String| loaded.spec.services.get(name).is_some_and(|service| service.build.is_some());
     if let Some(name) = args.services.iter().find(|name| !has_build(name)) {
@@ -59,11 +59,14 @@ pub(super) async fn run(settings: &Settings, args: Build) -> Result<Exit> {
         return Ok(exit);
     }
     if args.push && !args.check {
-        let names = services.iter().filter_map(|name| {
+        let names = services.iter().filter(|name| loaded.names_image(name)).filter_map(|name| {
             let service = loaded.spec.services.get(name)?;
             Some(image_names(service, &service.build_spec()?))
         });
-        push::names(settings, &client, names.flatten().collect()).await?;
+        let names: Vec<String> = names.flatten().collect();
+        if !names.is_empty() {
+            push::names(settings, &client, names).await?;
+        }
     }
     Ok(Exit::Done)
 }

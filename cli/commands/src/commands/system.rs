@@ -32,6 +32,9 @@ pub(super) fn compose_version(short: bool) {
 pub(super) fn version(short: bool, format: Option<&str>) -> Result<Exit> {
     let number = env!("CARGO_PKG_VERSION");
     match format {
+        Some("json") if printer::is_called_compose() => {
+            printer::json(&serde_json::json!({ "version": format!("v{COMPOSE_VERSION}") }))?
+        }
         Some("json") => printer::json(&serde_json::json!({ "version": number, "Version": number }))?,
         _ if printer::is_called_compose() => compose_version(short),
         _ if short => printer::line(number),
@@ -174,6 +177,9 @@ pub(super) async fn run(settings: &Settings, daemon: Daemon, command: SystemComm
             Ok(Exit::Done)
         }
         SystemCommand::Doctor { format } => doctor(&(daemon.check_host)(), &format),
+        SystemCommand::ImportDocker { socket, no_images, volume, projects } => {
+            super::from_docker::import(&connect(settings)?, &socket, !no_images, &projects, &volume).await
+        }
         SystemCommand::DialStdio => dial_stdio(settings).await,
         SystemCommand::DockerSocket { state, tcp, tls_ca, tls_cert, tls_key } => {
             let file = |file: Option<PathBuf>| std::path::absolute(file.unwrap_or_default());

@@ -58,9 +58,15 @@ pub(super) async fn run(settings: &Settings, command: VolumeCommand) -> Result<E
             let format = Format::parse(&list.format)?;
             printer::listing(&format, settings.quiet, &volumes, titles, cells, |v| v.name.clone())?;
         }
-        VolumeCommand::Create { label, name } => {
+        VolumeCommand::Create { label, driver: _, opt, name_option, name } => {
+            let name = name.or(name_option).unwrap_or_default();
             // Registered in the control plane, so that stacks can use it as an external volume.
-            let request = VolumeCreate { name: name.clone(), labels: labels(&label), ..VolumeCreate::default() };
+            let request = VolumeCreate {
+                name: name.clone(),
+                labels: labels(&label),
+                driver_opts: labels(&opt),
+                ..VolumeCreate::default()
+            };
             let is_new = match client.call(&routes::CREATE_VOLUME, [], &request).await {
                 Ok(_) => true,
                 // As with Docker, an existing volume is not an error.
@@ -68,7 +74,12 @@ pub(super) async fn run(settings: &Settings, command: VolumeCommand) -> Result<E
                 Err(e) => return Err(e.into()),
             };
             // The node would create it on first use; creating it now reports errors.
-            let volume = VolumeView { name: name.clone(), labels: request.labels, ..VolumeView::default() };
+            let volume = VolumeView {
+                name: name.clone(),
+                labels: request.labels,
+                options: request.driver_opts,
+                ..VolumeView::default()
+            };
             if let Err(error) = client.call(&routes::CREATE_NODE_VOLUME, [], &volume).await {
                 if is_new {
                     let _ = client.call(&routes::REMOVE_VOLUME, [&name], &()).await;

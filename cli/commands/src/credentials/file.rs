@@ -70,6 +70,8 @@ struct Entry {
     password: String,
     #[serde(rename = "identitytoken", skip_serializing_if = "String::is_empty")]
     identity_token: String,
+    #[serde(rename = "registrytoken", skip_serializing)]
+    registry_token: String,
 }
 
 impl LoginFile {
@@ -150,7 +152,9 @@ impl LoginFile {
 
     /// The login for a repository in the file itself; the one with the longest path wins.
     pub(super) fn login(&self, repository: &Server) -> Result<Option<RegistryLogin>, LoginFileError> {
-        let entries = self.auths.iter().map(|(key, entry)| (Server::of_key(key), entry));
+        // `docker login` by browser stores its tokens beside the login.
+        let is_login = |(key, _): &(&String, _)| !key.ends_with("/access-token") && !key.ends_with("/refresh-token");
+        let entries = self.auths.iter().filter(is_login).map(|(key, entry)| (Server::of_key(key), entry));
         let covering = entries.filter(|(server, _)| server.covers(repository));
         let Some((server, entry)) = covering.max_by_key(|(server, _)| server.path.len()) else { return Ok(None) };
         let fault = || LoginFileError {
@@ -166,11 +170,19 @@ impl LoginFile {
             let (username, password) = text.split_once(':').ok_or_else(fault)?;
             (username.to_owned(), password.trim_end_matches('\0').to_owned())
         };
+        let registry_token = !entry.registry_token.is_empty() && entry.identity_token.is_empty();
+        let password = if registry_token { entry.registry_token } else { password };
         let secret = if entry.identity_token.is_empty() { password } else { entry.identity_token.clone() };
         let identity_token = !entry.identity_token.is_empty() || username == TOKEN_USER;
         let username = if identity_token { String::new() } else { username };
         // An entry without a secret means that a helper has the login.
-        Ok((!secret.is_empty()).then(|| RegistryLogin { server: server.to_string(), username, secret, identity_token }))
+        Ok((!secret.is_empty()).then(|| RegistryLogin {
+            server: server.to_string(),
+            username,
+            secret,
+            identity_token,
+            registry_token,
+        }))
     }
 
     /// Replaces the entries of this registry. `None` if a helper stores the login.

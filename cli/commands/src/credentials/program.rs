@@ -128,7 +128,13 @@ impl Helper {
         let login: Login = serde_json::from_slice(&answer).map_err(|_| HelperError::Answer(self.name.clone()))?;
         let identity_token = login.username == TOKEN_USER;
         let username = if identity_token { String::new() } else { login.username };
-        let found = RegistryLogin { server: server.to_string(), username, secret: login.secret, identity_token };
+        let found = RegistryLogin {
+            server: server.to_string(),
+            username,
+            secret: login.secret,
+            identity_token,
+            registry_token: false,
+        };
         Ok(Some(found).filter(|login| !login.secret.is_empty()))
     }
 

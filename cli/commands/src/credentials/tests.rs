@@ -58,7 +58,7 @@ impl Home {
     async fn find(&self, image: &str) -> (Vec<String>, Vec<String>) {
         let found = Found::at(&self.sources(), vec![Server::of_image(image).unwrap()]).await;
         let line = |found: &FoundLogin| {
-            let RegistryLogin { server, username, secret, identity_token } = &found.login;
+            let RegistryLogin { server, username, secret, identity_token, .. } = &found.login;
             format!("{server} {username}:{secret}{}", if *identity_token { " (token)" } else { "" })
         };
         (found.logins.iter().map(line).collect(), found.warnings.into_iter().collect())

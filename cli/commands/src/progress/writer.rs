@@ -30,7 +30,7 @@ pub(crate) struct Step {
 impl Step {
     /// Its line. The word may have the output of a health check or a hook.
     fn text(&self) -> String {
-        printer::inert(&format!("{}  {}", self.resource, self.word))
+        printer::inert(&printer::progress_line(&self.resource, &self.word))
     }
 
     /// Output of `--progress json`.

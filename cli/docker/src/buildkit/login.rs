@@ -22,7 +22,13 @@ pub(super) async fn logins(session: &Session, images: impl Iterator<Item = &str>
             Ok(Credentials { secret, .. }) if secret.is_empty() => {}
             Ok(Credentials { username, secret }) => {
                 let identity_token = username.is_empty();
-                logins.push(RegistryLogin { server: server.to_owned(), username, secret, identity_token });
+                logins.push(RegistryLogin {
+                    server: server.to_owned(),
+                    username,
+                    secret,
+                    identity_token,
+                    registry_token: false,
+                });
             }
             Err(error) => tracing::debug!(server, error = error.message, "the client gives no login"),
         }

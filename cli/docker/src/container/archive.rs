@@ -130,7 +130,8 @@ pub(crate) async fn write(
     let directory = query.get("path").ok_or_else(|| Refusal::invalid("missing query parameter 'path'"))?;
     let view = docker.container(&reference).await?;
     let keep_kinds = Some(query.flag("noOverwriteDirNonDir"));
-    let query = UnpackQuery { path: directory.to_owned(), owners: true, keep_kinds, ..UnpackQuery::default() };
+    let to_user = query.flag("copyUIDGID");
+    let query = UnpackQuery { path: directory.to_owned(), owners: true, keep_kinds, to_user, ..UnpackQuery::default() };
     let details = docker.details(&view.id).await?;
     let written = docker
         .upload(routes::WRITE_ARCHIVE.with([&view.id], &query), body)

@@ -41,37 +41,32 @@ pub(crate) async fn export(State(docker): State<Arc<Docker>>, Path(reference): P
     Ok(tar(archive))
 }
 
-/// The settings of a container that its image does not have, as instructions of a Dockerfile.
-fn settings(config: &Value, image: &Value) -> Vec<String> {
+/// The settings in the body of a commit, as instructions of a Dockerfile. The agent adds those of the container.
+fn settings(config: &Value) -> Vec<String> {
     let mut lines = Vec::new();
     let quoted = |text: &str| format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\"").replace('$', "\\$"));
-    let has = |name: &str, value: &Value| image[name].as_array().is_some_and(|known| known.contains(value));
-    for variable in config["Env"].as_array().into_iter().flatten().filter(|variable| !has("Env", variable)) {
+    for variable in config["Env"].as_array().into_iter().flatten() {
         let pair = variable.as_str().and_then(|pair| pair.split_once('='));
         lines.extend(pair.map(|(name, value)| format!("ENV {name}={}", quoted(value))));
     }
     for (name, value) in config["Labels"].as_object().into_iter().flatten() {
-        if image["Labels"].get(name) != Some(value) {
-            lines.push(format!("LABEL {}={}", quoted(name), quoted(value.as_str().unwrap_or_default())));
-        }
+        lines.push(format!("LABEL {}={}", quoted(name), quoted(value.as_str().unwrap_or_default())));
     }
     for (field, instruction) in [("ExposedPorts", "EXPOSE"), ("Volumes", "VOLUME")] {
         let names = config[field].as_object().into_iter().flatten().map(|(name, _)| name);
-        lines.extend(names.filter(|name| image[field].get(name).is_none()).map(|name| format!("{instruction} {name}")));
+        lines.extend(names.map(|name| format!("{instruction} {name}")));
     }
     // The command last: an entry point resets it.
     for (field, instruction) in [("Entrypoint", "ENTRYPOINT"), ("Cmd", "CMD")] {
         let words = &config[field];
-        if words.is_array() && (*words != image[field] || field == "Cmd") {
+        if words.is_array() {
             lines.push(format!("{instruction} {words}"));
         }
     }
     for (field, instruction) in [("User", "USER"), ("WorkingDir", "WORKDIR"), ("StopSignal", "STOPSIGNAL")] {
-        let value = config[field].as_str().filter(|value| !value.is_empty() && image[field] != **value);
+        let value = config[field].as_str().filter(|value| !value.is_empty());
         lines.extend(value.map(|value| format!("{instruction} {value}")));
     }
-    // An instruction is one line.
-    lines.retain(|line| !line.contains('\n'));
     lines
 }
 
@@ -84,12 +79,12 @@ pub(crate) async fn commit(State(docker): State<Arc<Docker>>, query: Query, conf
         (Some(repository), None) => repository.to_owned(),
         (None, _) => String::new(),
     };
-    let details = docker.details(&view.id).await?;
-    let mut changes = match &details.record {
-        Some(record) => settings(&record.config, &docker.image(&view.image_id).await?["Config"]),
-        None => Vec::new(),
-    };
-    changes.extend(settings(&config.0, &Value::Null));
+    let mut changes = settings(&config.0);
+    if changes.iter().any(|line| line.contains('\n')) {
+        return Err(Refusal::invalid(
+            "a setting in the body of a commit has several lines: give it to the container instead",
+        ));
+    }
     changes.extend(query.all("changes").flat_map(str::lines).filter(|line| !line.is_empty()).map(str::to_owned));
     let request = CommitRequest {
         name,
@@ -116,13 +111,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn image_of_a_container_keeps_the_settings_of_the_container() {
-        let image = json!({ "Env": ["PATH=/bin"], "Cmd": ["sh"], "User": "", "ExposedPorts": { "80/tcp": {} } });
+    fn settings_in_the_body_become_instructions() {
         let config = json!({
-            "Env": ["PATH=/bin", "A=b \"$c\""], "Cmd": ["cat", "/f"], "Entrypoint": null, "User": "5", "Labels": { "x": "y" },
-            "ExposedPorts": { "80/tcp": {}, "81/udp": {} }, "WorkingDir": "",
+            "Env": ["A=b \"$c\""], "Cmd": ["cat", "/f"], "Entrypoint": null, "User": "5", "Labels": { "x": "y" },
+            "ExposedPorts": { "81/udp": {} }, "WorkingDir": "",
         });
         let wanted = [r#"ENV A="b \"\$c\"""#, r#"LABEL "x"="y""#, "EXPOSE 81/udp", r#"CMD ["cat","/f"]"#, "USER 5"];
-        assert_eq!(settings(&config, &image), wanted);
+        assert_eq!(settings(&config), wanted);
     }
 }

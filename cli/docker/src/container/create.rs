@@ -10,23 +10,29 @@ use axum::http::StatusCode;
 use axum::response::IntoResponse;
 use orch_api::node::ContainerRequest;
 use orch_api::routes;
-use orch_spec::model::{LinkSpec, NetworkAttachment, NetworkMode, ServiceSpec};
+use orch_spec::model::{LinkSpec, MountSource, NetworkAttachment, NetworkMode, ServiceSpec};
 use serde_json::{Value, json};
 
-use super::endpoint;
 use super::record::{ANNOTATION, Record};
 use super::request::{CreateRequest, EndpointSettings};
+use super::{endpoint, support};
 use crate::body::{self, Query};
 use crate::refusal::{Answer, Refusal};
+use crate::version::Version;
 use crate::{Docker, any_case};
 
-mod service;
+pub(super) mod service;
 
 /// `POST /containers/create`.
-pub(crate) async fn create(State(docker): State<Arc<Docker>>, query: Query, body: body::Json<Value>) -> Answer {
+pub(crate) async fn create(
+    State(docker): State<Arc<Docker>>,
+    version: Version,
+    query: Query,
+    body: body::Json<Value>,
+) -> Answer {
     let body::Json(mut raw) = body;
-    let request: CreateRequest =
-        any_case::read(&mut raw).map_err(|e| Refusal::invalid(format!("invalid container configuration: {e}")))?;
+    let (request, unknown): (CreateRequest, _) = any_case::read_naming_unknown(&mut raw)
+        .map_err(|e| Refusal::invalid(format!("invalid container configuration: {e}")))?;
     if request.image.is_empty() {
         return Err(Refusal::invalid("config cannot be empty in order to create a container"));
     }
@@ -35,12 +41,17 @@ pub(crate) async fn create(State(docker): State<Arc<Docker>>, query: Query, body
     if !name.is_empty() {
         check_name(&name)?;
     }
+    let warnings = support::judge(&request)?;
+    let mut spec = service::spec(&request)?;
     let image = docker.image(&request.image).await?;
     check_platform(&request.image, &image, query.get("platform"))?;
-    let mut spec = service::spec(&request)?;
+    let mut host_config = raw["HostConfig"].clone();
+    if let Some(fields) = host_config.as_object_mut() {
+        fields.retain(|name, _| !unknown.contains(name) && !warnings.iter().any(|it| it.discards == Some(name)));
+    }
+    with_older_defaults(version, &request, &mut spec, &mut host_config)?;
     let endpoints = endpoints(&docker, &request, &mut spec).await.map_err(not_the_image)?;
     links(&docker, &request, &mut spec).await?;
-    let mut host_config = raw["HostConfig"].clone();
     for name in ["NetworkMode", "PidMode", "IpcMode"] {
         // Clients look the other container up by its id.
         if let Some(other) = host_config[name].as_str().and_then(|mode| mode.strip_prefix("container:")) {
@@ -58,7 +69,8 @@ pub(crate) async fn create(State(docker): State<Arc<Docker>>, query: Query, body
         start: false,
         size: None,
         attach_stdin: false,
-        keep_stdin: raw["StdinOnce"] != true,
+        keep_stdin: !request.stdin_once,
+        options: service::options(&request.host_config)?,
         publish_all: request.host_config.publish_all_ports,
     };
     let created = match docker.orch.call(&routes::CREATE_CONTAINER, [], &wanted).await {
@@ -71,13 +83,40 @@ pub(crate) async fn create(State(docker): State<Arc<Docker>>, query: Query, body
             });
         }
     };
-    let has_real_time = request.host_config.cpu_realtime_period != 0 || request.host_config.cpu_realtime_runtime != 0;
-    let warnings = Vec::from_iter(has_real_time.then_some("real-time limits have no effect: cgroup v2 has none"));
+    let warnings: Vec<String> = warnings.into_iter().map(|it| it.text).chain(support::unknown(&unknown)).collect();
     Ok((StatusCode::CREATED, Json(json!({ "Id": created.id, "Warnings": warnings }))).into_response())
 }
 
+/// Gives a client of an older version of the API the behaviour of that version.
+fn with_older_defaults(
+    version: Version,
+    request: &CreateRequest,
+    spec: &mut ServiceSpec,
+    host: &mut Value,
+) -> Answer<()> {
+    if version < Version(40) && request.host_config.ipc_mode.is_empty() {
+        host["IpcMode"] = json!("shareable");
+    }
+    if version >= Version(44) {
+        return Ok(());
+    }
+    let networks: Vec<&str> = request.networking_config.endpoints_config.keys().map(String::as_str).collect();
+    if networks.len() > 1 {
+        let networks = networks.join(", ");
+        return Err(Refusal::invalid(format!(
+            "Container cannot be created with multiple network endpoints: {networks}"
+        )));
+    }
+    for mount in spec.volumes.iter_mut().filter(|mount| mount.read_only) {
+        if let MountSource::Bind { recursive, .. } = &mut mount.source {
+            recursive.get_or_insert_with(|| "writable".to_owned());
+        }
+    }
+    Ok(())
+}
+
 /// Refuses an image of another platform than the wanted one. Clients then pull the right one.
-fn check_platform(name: &str, image: &Value, wanted: Option<&str>) -> Answer<()> {
+pub(crate) fn check_platform(name: &str, image: &Value, wanted: Option<&str>) -> Answer<()> {
     let Some(wanted) = wanted else { return Ok(()) };
     let [os, architecture] = ["Os", "Architecture"].map(|field| image[field].as_str().unwrap_or_default());
     let usual = wanted.replace("x86_64", "amd64").replace("aarch64", "arm64");
@@ -159,12 +198,29 @@ async fn endpoints(
             endpoint.mac_address.clone_from(&request.mac_address);
         }
         shown.insert(name.clone(), endpoint::shown_settings(&endpoint));
-        spec.networks.insert(name, attachment(&endpoint)?);
+        let mut attachment = attachment(&endpoint)?;
+        if let Some(sysctls) = endpoint.driver_opts.get(support::INTERFACE_SYSCTLS) {
+            // The interface gets the name now that the parameters have in them.
+            let interface = attachment.interface_name.get_or_insert_with(|| format!("eth{}", spec.networks.len()));
+            for setting in sysctls.split(',') {
+                let invalid = || Refusal::invalid(format!("invalid sysctl '{setting}': write net.X.Y.IFNAME.Z=VALUE"));
+                let (key, value) = setting.split_once('=').ok_or_else(invalid)?;
+                let parts: Vec<&str> = key.split('.').collect();
+                match parts[..] {
+                    ["net", family, kind, name, last] if name.eq_ignore_ascii_case("ifname") => {
+                        spec.sysctls.insert(format!("net.{family}.{kind}.{interface}.{last}"), value.to_owned())
+                    }
+                    _ => return Err(invalid()),
+                };
+            }
+        }
+        spec.networks.insert(name, attachment);
     }
     Ok(shown)
 }
 
-fn attachment(endpoint: &EndpointSettings) -> Answer<NetworkAttachment> {
+/// The settings of an endpoint in the model of a service.
+pub(crate) fn attachment(endpoint: &EndpointSettings) -> Answer<NetworkAttachment> {
     let address = |text: &str| -> Answer<Option<IpAddr>> {
         let parsed = (!text.is_empty()).then(|| text.parse()).transpose();
         parsed.map_err(|_| Refusal::invalid(format!("invalid address '{text}'")))
@@ -174,10 +230,22 @@ fn attachment(endpoint: &EndpointSettings) -> Answer<NetworkAttachment> {
         ipv4_address: address(&endpoint.ipam_config.ipv4)?,
         ipv6_address: address(&endpoint.ipam_config.ipv6)?,
         mac_address: Some(endpoint.mac_address.clone()).filter(|mac| !mac.is_empty()),
-        interface_name: endpoint.driver_opts.get("com.docker.network.endpoint.ifname").cloned(),
+        interface_name: endpoint.driver_opts.get(support::INTERFACE_NAME).cloned(),
         gw_priority: endpoint.gw_priority,
+        link_local_ips: endpoint.ipam_config.link_local.iter().map(|text| link_local(text)).collect::<Answer<_>>()?,
         ..NetworkAttachment::default()
     })
+}
+
+fn link_local(text: &str) -> Answer<IpAddr> {
+    let is_link_local = |address: &IpAddr| match address {
+        IpAddr::V4(address) => address.is_link_local(),
+        IpAddr::V6(address) => address.is_unicast_link_local(),
+    };
+    text.parse()
+        .ok()
+        .filter(is_link_local)
+        .ok_or_else(|| Refusal::invalid(format!("invalid link-local IP address: {text}")))
 }
 
 /// Links name other containers by a second name. On networks of their own, the name server answers for it; on the default one it is a line of
@@ -217,7 +285,7 @@ async fn links(docker: &Docker, request: &CreateRequest, spec: &mut ServiceSpec)
 }
 
 /// The request's `Config` with the image's settings where it has none, as `inspect` shows it.
-fn completed(request: &Value, image: &Value) -> Value {
+pub(super) fn completed(request: &Value, image: &Value) -> Value {
     let mut config = request.clone();
     let Some(fields) = config.as_object_mut() else { return config };
     fields.remove("HostConfig");
@@ -230,13 +298,21 @@ fn completed(request: &Value, image: &Value) -> Value {
         Some(_) => false,
     };
     // A new entry point also drops the image's command.
-    if is_empty(fields.get("Entrypoint")) {
+    let own = fields.get("Entrypoint");
+    let is_removed = own.is_some_and(|own| [json!([]), json!([""]), json!("")].contains(own));
+    if is_removed || own.is_none() {
         if is_empty(fields.get("Cmd")) {
             fields.insert("Cmd".to_owned(), image["Cmd"].clone());
         }
-        fields.insert("Entrypoint".to_owned(), image["Entrypoint"].clone());
-    } else if fields["Entrypoint"] == json!([""]) {
-        fields.insert("Entrypoint".to_owned(), Value::Null);
+        // With `null`, a container that is created from `inspect` would get the image's again.
+        let shown =
+            if is_removed && !is_empty(image.get("Entrypoint")) { json!([]) } else { image["Entrypoint"].clone() };
+        fields.insert("Entrypoint".to_owned(), shown);
+    }
+    if let Some(Value::String(folder)) = fields.get_mut("WorkingDir")
+        && folder.len() > 1
+    {
+        folder.truncate(folder.trim_end_matches('/').len().max(1));
     }
     for name in ["User", "WorkingDir", "StopSignal", "Healthcheck"] {
         if is_empty(fields.get(name)) && !is_empty(image.get(name)) {

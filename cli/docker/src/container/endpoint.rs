@@ -1,15 +1,18 @@
 //! A container's place on a network as Docker shows it.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 use orch_api::control::NetworkView;
 use orch_api::node::{Addresses, ContainerView};
+use orch_spec::model::ServiceSpec;
 use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
 
 use super::record::Details;
-use super::request::EndpointSettings;
+use super::request::{EndpointAddresses, EndpointSettings};
 use super::state::is_alive;
+use super::support::INTERFACE_NAME;
 use crate::Docker;
 
 /// The id of a network, which orch does not have: derived from name and creation time.
@@ -66,8 +69,50 @@ pub(crate) fn shown_settings(settings: &EndpointSettings) -> Value {
     })
 }
 
+/// The settings that a service gives its containers on a network.
+fn of_service(view: &ContainerView, spec: &ServiceSpec, name: &str, network: Option<&NetworkView>) -> EndpointSettings {
+    let key = network
+        .filter(|network| !view.stack.is_empty() && network.stack == view.stack)
+        .map_or(name, |network| &network.key);
+    // An external network has any key in the file.
+    let only = || spec.networks.values().next().filter(|_| spec.networks.len() == 1 && view.networks.len() == 1);
+    let attachment = spec.networks.get(key).or_else(only).cloned().unwrap_or_default();
+    let text = |address: Option<IpAddr>| address.map(|address| address.to_string()).unwrap_or_default();
+    let names = [view.name.clone(), view.service.clone()].into_iter().filter(|_| view.slot > 0);
+    let is_first = view.networks.keys().next().is_some_and(|first| first == name);
+    EndpointSettings {
+        ipam_config: EndpointAddresses {
+            ipv4: text(attachment.ipv4_address),
+            ipv6: text(attachment.ipv6_address),
+            link_local: Vec::new(),
+        },
+        links: Vec::new(),
+        aliases: names.chain(attachment.aliases).collect(),
+        mac_address: attachment
+            .mac_address
+            .or_else(|| spec.mac_address.clone().filter(|_| is_first))
+            .unwrap_or_default(),
+        driver_opts: attachment.interface_name.map(|name| (INTERFACE_NAME.to_owned(), name)).into_iter().collect(),
+        gw_priority: attachment.gw_priority,
+    }
+}
+
+/// A container's endpoints by network. As in Docker, `host` and `none` are among them.
+pub(crate) fn endpoints(
+    docker: &Docker,
+    view: &ContainerView,
+    details: &Details,
+    networks: &[NetworkView],
+) -> Map<String, Value> {
+    let (mode, none) = (details.network_mode(view), Addresses::default());
+    let built_in =
+        Some((&mode, &none)).filter(|_| view.networks.is_empty() && matches!(mode.as_str(), "host" | "none"));
+    let all = view.networks.iter().chain(built_in);
+    all.map(|(name, addresses)| (name.clone(), endpoint(docker, view, details, networks, name, addresses))).collect()
+}
+
 /// A container's endpoint on a network.
-pub(crate) fn endpoint(
+fn endpoint(
     docker: &Docker,
     view: &ContainerView,
     details: &Details,
@@ -77,7 +122,8 @@ pub(crate) fn endpoint(
 ) -> Value {
     let network = networks.iter().find(|network| network.name == name);
     let later = docker.connections.get(&view.id, name);
-    let record = later.or_else(|| details.record.as_ref()?.endpoints.get(name).cloned());
+    let record = later.or_else(|| details.record.endpoints.get(name).cloned());
+    let record = record.or_else(|| Some(shown_settings(&of_service(view, details.spec.as_ref()?, name, network))));
     let mut endpoint = record.unwrap_or_else(|| shown_settings(&EndpointSettings::default()));
     let prefix = |subnet: Option<&String>| -> u8 {
         subnet.and_then(|subnet| subnet.split_once('/')?.1.parse().ok()).unwrap_or(0)
@@ -103,12 +149,12 @@ pub(crate) fn endpoint(
         json!(if is_up && !addresses.ipv6.is_empty() { prefix(network.and_then(|n| n.subnet6.as_ref())) } else { 0 }),
     );
     let mut names = vec![view.name.clone()];
-    names.extend(
-        endpoint["Aliases"].as_array().into_iter().flatten().filter_map(|name| Some(name.as_str()?.to_owned())),
-    );
+    let aliases = endpoint["Aliases"].as_array().into_iter().flatten().filter_map(Value::as_str);
+    names.extend(aliases.filter(|alias| *alias != view.name).map(str::to_owned));
     names.push(view.id.get(..12).unwrap_or_default().to_owned());
     // The default network has no names in Docker.
-    endpoint["DNSNames"] = if name == Docker::DEFAULT_NETWORK { Value::Null } else { json!(names) };
+    endpoint["DNSNames"] =
+        if matches!(name, Docker::DEFAULT_NETWORK | "host" | "none") { Value::Null } else { json!(names) };
     if is_up && endpoint["MacAddress"].as_str().is_none_or(str::is_empty) {
         endpoint["MacAddress"] = json!(mac(&addresses.ipv4));
     }

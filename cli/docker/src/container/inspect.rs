@@ -10,7 +10,7 @@ use orch_api::control::NetworkView;
 use orch_api::inspect::{ContainerDetails, HealthDetails};
 use orch_api::node::ContainerView;
 use orch_spec::assignment::Health;
-use orch_spec::model::{EffectiveRestart, RestartCondition, ServiceSpec};
+use orch_spec::model::{EffectiveRestart, RestartCondition};
 use serde_json::{Map, Value, json};
 
 use super::endpoint;
@@ -41,6 +41,15 @@ pub(crate) async fn inspect(State(docker): State<Arc<Docker>>, Path(reference): 
         document["SizeRootFs"] = json!(own + image);
     }
     Ok(Json(document).into_response())
+}
+
+/// `GET /containers/{id}/{alias}/json`: the container behind a link.
+pub(crate) async fn inspect_link(
+    docker: State<Arc<Docker>>,
+    Path((owner, alias)): Path<(String, String)>,
+    query: Query,
+) -> Answer {
+    inspect(docker, Path(format!("{owner}/{alias}")), query).await
 }
 
 fn document(
@@ -134,7 +143,7 @@ fn config(view: &ContainerView, details: &Details) -> Value {
         "OpenStdin": engine.process.stdin_open,
         "StdinOnce": false,
         "Env": engine.process.env,
-        "Cmd": engine.process.args,
+        "Cmd": null,
         "Image": view.image,
         "Volumes": null,
         "WorkingDir": engine.process.cwd,
@@ -142,14 +151,10 @@ fn config(view: &ContainerView, details: &Details) -> Value {
         "OnBuild": null,
         "Labels": own_labels(&view.labels),
     });
-    let ports = details.exposed_ports();
-    if details.record.is_none() && !ports.is_empty() {
-        config["ExposedPorts"] = ports.into_iter().map(|port| (port, json!({}))).collect::<Map<_, _>>().into();
-    }
     if let Some(check) = healthcheck(details) {
         config["Healthcheck"] = check.clone();
     }
-    let requested = details.record.as_ref().and_then(|record| record.config.as_object());
+    let requested = details.record.config.as_object();
     for (name, value) in requested.into_iter().flatten() {
         let is_shown = match name.as_str() {
             // The engine knows those of the image, too.
@@ -161,10 +166,8 @@ fn config(view: &ContainerView, details: &Details) -> Value {
             config[name] = value.clone();
         }
     }
-    if let Some(record) = &details.record {
-        for name in ["Cmd", "Entrypoint"] {
-            config[name] = record.config.get(name).cloned().unwrap_or_default();
-        }
+    for name in ["Cmd", "Entrypoint"] {
+        config[name] = details.record.config[name].clone();
     }
     config
 }
@@ -173,7 +176,7 @@ fn config(view: &ContainerView, details: &Details) -> Value {
 fn host_config(view: &ContainerView, details: &Details, live: &ContainerDetails) -> Value {
     let engine = &details.engine;
     let mut config: Value = serde_json::from_str(HOST_CONFIG).unwrap_or_default();
-    let requested = details.record.as_ref().and_then(|record| record.host_config.as_object());
+    let requested = details.record.host_config.as_object();
     for (name, value) in requested.into_iter().flatten() {
         // What the docker command sends for "not set".
         let is_default = match name.as_str() {
@@ -188,10 +191,9 @@ fn host_config(view: &ContainerView, details: &Details, live: &ContainerDetails)
     if config["LogConfig"]["Type"].as_str().is_none_or(str::is_empty) {
         config["LogConfig"]["Type"] = json!("json-file");
     }
-    for link in config["Links"].as_array_mut().into_iter().flatten() {
-        let (target, alias) =
-            link.as_str().map(|link| link.split_once(':').unwrap_or((link, link))).unwrap_or_default();
-        *link = json!(format!("/{}:/{}/{alias}", target.trim_start_matches('/'), view.name));
+    if let Some(links) = config["Links"].as_array_mut() {
+        *links =
+            details.links().iter().map(|(target, alias)| json!(format!("/{target}:/{}/{alias}", view.name))).collect();
     }
     let resources = &engine.resources;
     let limits = [
@@ -205,6 +207,7 @@ fn host_config(view: &ContainerView, details: &Details, live: &ContainerDetails)
         ("CpuPeriod", json!(resources.cpu_period)),
         ("CpuQuota", json!(resources.cpu_quota)),
         ("CpusetCpus", json!(resources.cpuset)),
+        ("CpusetMems", json!(resources.cpuset_mems)),
     ];
     for (name, limit) in limits.into_iter().filter(|(_, limit)| !limit.is_null()) {
         config[name] = limit;
@@ -215,43 +218,10 @@ fn host_config(view: &ContainerView, details: &Details, live: &ContainerDetails)
     set("ShmSize", json!(if engine.shm_size == 0 { DEFAULT_SHM_BYTES } else { engine.shm_size }));
     set("RestartPolicy", restart_policy(live.restart_policy));
     set("NetworkMode", details.network_mode(view).into());
-    if details.record.is_none() {
-        set("PortBindings", port_bindings(view, details));
-        set("Binds", json!(details.binds()));
-        set("Init", json!(engine.init));
-        set("CapAdd", json!(engine.process.cap_add));
-        set("CapDrop", json!(engine.process.cap_drop));
-        for (name, value) in live.spec.iter().flat_map(|spec| service_settings(spec)) {
-            set(name, value);
-        }
+    for (name, paths) in [("MaskedPaths", &engine.masked_paths), ("ReadonlyPaths", &engine.read_only_paths)] {
+        set(name, json!(Some(paths).filter(|_| !engine.privileged)));
     }
     config
-}
-
-/// The fields of `HostConfig` that only the service has, in Docker's form.
-fn service_settings(spec: &ServiceSpec) -> [(&'static str, Value); 6] {
-    let ulimits =
-        spec.ulimits.iter().map(|(name, limit)| json!({ "Name": name, "Soft": limit.soft, "Hard": limit.hard }));
-    let hosts = spec
-        .extra_hosts
-        .iter()
-        .flat_map(|(name, addresses)| addresses.iter().map(move |address| format!("{name}:{address}")));
-    let hosts: Vec<String> = hosts.collect();
-    let devices = spec.devices.iter().filter(|device| !device.is_cdi()).map(|device| {
-        json!({
-            "PathOnHost": device.source,
-            "PathInContainer": if device.target.is_empty() { &device.source } else { &device.target },
-            "CgroupPermissions": if device.permissions.is_empty() { "rwm" } else { &device.permissions },
-        })
-    });
-    [
-        ("Ulimits", ulimits.collect()),
-        ("Dns", json!(spec.dns)),
-        ("DnsSearch", json!(spec.dns_search)),
-        ("DnsOptions", json!(spec.dns_opt)),
-        ("ExtraHosts", if hosts.is_empty() { Value::Null } else { json!(hosts) }),
-        ("Devices", devices.collect()),
-    ]
 }
 
 /// The policy that orch applies, in Docker's form.
@@ -288,25 +258,20 @@ const HOST_CONFIG: &str = r#"{
   "BlkioDeviceReadIOps": [], "BlkioDeviceWriteIOps": [], "CpuPeriod": 0, "CpuQuota": 0, "CpuRealtimePeriod": 0,
   "CpuRealtimeRuntime": 0, "CpusetCpus": "", "CpusetMems": "", "Devices": [], "DeviceCgroupRules": null,
   "DeviceRequests": null, "MemoryReservation": 0, "MemorySwap": 0, "MemorySwappiness": null, "OomKillDisable": null,
-  "PidsLimit": null, "Ulimits": [], "CpuCount": 0, "CpuPercent": 0, "IOMaximumIOps": 0, "IOMaximumBandwidth": 0,
-  "MaskedPaths": [], "ReadonlyPaths": []
+  "PidsLimit": null, "Ulimits": [], "CpuCount": 0, "CpuPercent": 0, "IOMaximumIOps": 0, "IOMaximumBandwidth": 0
 }"#;
 
 fn network_settings(docker: &Docker, view: &ContainerView, details: &Details, networks: &[NetworkView]) -> Value {
     let mut ports: Map<String, Value> = Map::new();
     if is_alive(view) {
         for port in details.exposed_ports() {
-            ports.insert(if port.contains('/') { port } else { format!("{port}/tcp") }, Value::Null);
+            ports.insert(port, Value::Null);
         }
         if let Value::Object(published) = port_bindings(view, details) {
             ports.extend(published);
         }
     }
-    let attached: Map<String, Value> = view
-        .networks
-        .iter()
-        .map(|(name, addresses)| (name.clone(), endpoint::endpoint(docker, view, details, networks, name, addresses)))
-        .collect();
+    let attached = endpoint::endpoints(docker, view, details, networks);
     // Older clients read the address on the default network here.
     let default = attached.get(Docker::DEFAULT_NETWORK).cloned().unwrap_or_default();
     let old = |name: &str| default.get(name).cloned().unwrap_or_else(|| json!(""));

@@ -14,7 +14,7 @@ use orch_api::operation::Operation;
 use orch_api::query::ContainerRemovalQuery;
 use orch_api::route::{Call, Lines};
 use orch_api::routes;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::create::{check_name, name_taken};
 use super::list::{is_alive, seconds, state};
@@ -24,7 +24,8 @@ use crate::Docker;
 use crate::body::{self, Query};
 use crate::filter::Filters;
 use crate::refusal::{Answer, Refusal};
-use crate::stream;
+use crate::version::Version;
+use crate::{any_case, stream};
 
 /// `304 Not Modified`: it is in this state already.
 const UNCHANGED: StatusCode = StatusCode::NOT_MODIFIED;
@@ -79,9 +80,17 @@ pub(crate) async fn start(State(docker): State<Arc<Docker>>, Path(reference): Pa
     if is_alive(&view) {
         return Ok(UNCHANGED.into_response());
     }
+    let details = docker.details(&view.id).await?;
+    if let Some(owner) = details.host_setting("IpcMode").and_then(|mode| mode.strip_prefix("container:"))
+        && let Ok(owner) = docker.details(owner).await
+        && details.spec.is_none()
+        && matches!(owner.host_setting("IpcMode"), None | Some("" | "private" | "none"))
+    {
+        let hint = "hint: use IpcMode:shareable for the donor container";
+        return Err(Refusal::invalid(format!("failed to join IPC namespace: non-shareable IPC ({hint})")));
+    }
     if view.tty
-        && let Some(record) = &docker.details(&view.id).await?.record
-        && let Ok((rows, columns)) = serde_json::from_value(record.host_config["ConsoleSize"].clone())
+        && let Ok((rows, columns)) = serde_json::from_value(details.record.host_config["ConsoleSize"].clone())
         && rows > 0
     {
         // The process may ask for the size before the client has sent it again.
@@ -148,9 +157,13 @@ pub(crate) async fn restart(State(docker): State<Arc<Docker>>, Path(reference): 
     let view = docker.container(&reference).await?;
     docker.kill_event(&view, request.signal.as_deref()).await;
     let before = now();
-    docker.control(&view, Operation::Restart, &request).await.map_err(|refusal| not_started(refusal, &view))?;
-    docker.events.record_after("start", before, "restart", &view).await;
-    Ok(DONE.into_response())
+    // The restart goes on when its client has left, and so does its event.
+    let restarted = tokio::spawn(async move {
+        docker.control(&view, Operation::Restart, &request).await.map_err(|refusal| not_started(refusal, &view))?;
+        docker.events.record_after("start", before, "restart", &view).await;
+        Ok(DONE.into_response())
+    });
+    restarted.await.map_err(|error| Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?
 }
 
 /// `POST /containers/{id}/kill`.
@@ -295,17 +308,38 @@ pub(crate) async fn rename(State(docker): State<Arc<Docker>>, Path(reference): P
     Ok(DONE.into_response())
 }
 
+/// The fields of `HostConfig` that an update carries out.
+const UPDATED: [&str; 12] = [
+    "BlkioWeight",
+    "CpuPeriod",
+    "CpuQuota",
+    "CpuShares",
+    "CpusetCpus",
+    "CpusetMems",
+    "Memory",
+    "MemoryReservation",
+    "MemorySwap",
+    "NanoCpus",
+    "PidsLimit",
+    "RestartPolicy",
+];
+
 /// `POST /containers/{id}/update`.
 pub(crate) async fn update(
     State(docker): State<Arc<Docker>>,
     Path(reference): Path<String>,
-    body: body::Json<HostConfig>,
+    version: Version,
+    body: body::Json<Value>,
 ) -> Answer {
-    let body::Json(request) = body;
+    let body::Json(mut raw) = body;
+    let request: HostConfig = any_case::read(&mut raw).map_err(|e| Refusal::invalid(format!("invalid update: {e}")))?;
+    let is_fixed = |(name, value): &(&String, &Value)| !UPDATED.contains(&name.as_str()) && any_case::is_set(value);
+    let fixed = raw.as_object().into_iter().flatten().filter(is_fixed);
+    let warnings: Vec<String> =
+        fixed.map(|(name, _)| format!("{name} has no effect: an update cannot change it")).collect();
     let view = docker.container(&reference).await?;
     let policy = &request.restart_policy;
-    let is_removed =
-        docker.details(&view.id).await?.record.as_ref().is_some_and(|r| r.host_config["AutoRemove"] == true);
+    let is_removed = docker.details(&view.id).await?.record.host_config["AutoRemove"] == true;
     if is_removed && !matches!(policy.name.as_str(), "" | "no") {
         let message = "Restart policy cannot be updated because AutoRemove is enabled for the container";
         return Err(Refusal::conflict(format!("Cannot update container {}: {message}", view.id)));
@@ -327,18 +361,23 @@ pub(crate) async fn update(
         memory: positive(request.memory),
         memory_swap: Some(request.memory_swap).filter(|swap| *swap != 0),
         memory_reservation: positive(request.memory_reservation),
-        pids: Some(request.pids_limit).filter(|limit| *limit != 0),
+        cpuset_mems: Some(request.cpuset_mems.clone()).filter(|nodes| !nodes.is_empty()),
+        // Before version 1.40 clients always send the field, and Docker ignores it.
+        pids: request.pids_limit.filter(|_| version >= Version(40)).map(|limit| limit.max(0)),
         blkio_weight: Some(request.blkio_weight).filter(|weight| *weight != 0),
     };
     docker.act(&view, routes::UPDATE_CONTAINER.with([&view.id], &update)).await?;
     docker.records.forget(&view.id);
-    Ok(Json(json!({ "Warnings": [] })).into_response())
+    Ok(Json(json!({ "Warnings": warnings })).into_response())
 }
 
 /// `POST /containers/{id}/resize`. Attaching sets the size, also before the start.
 pub(crate) async fn resize(State(docker): State<Arc<Docker>>, Path(reference): Path<String>, query: Query) -> Answer {
     let (rows, columns) = size(&query)?;
     let view = docker.container(&reference).await?;
+    if !is_alive(&view) {
+        return Err(Refusal::conflict(format!("container {} is not running", view.id)));
+    }
     docker.resize(&view, (rows, columns)).await?;
     Ok(StatusCode::OK.into_response())
 }

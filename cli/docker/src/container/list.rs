@@ -13,7 +13,7 @@ use orch_api::query::ContainerListQuery;
 use orch_api::routes;
 use orch_spec::assignment::{Health, PublishedPort};
 use orch_spec::model::ExposeSpec;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use super::endpoint;
 use super::record::{Details, own_labels};
@@ -157,6 +157,14 @@ pub(crate) async fn list(State(docker): State<Arc<Docker>>, query: Query) -> Ans
     let networks = docker.networks().await?;
     let mut listed: Vec<Value> =
         found.iter().map(|(view, details)| listing(&docker, view, details, &networks)).collect();
+    for (view, details) in &found {
+        for (target, alias) in details.links() {
+            let linked = found.iter().position(|(other, _)| other.name == target || other.id == target);
+            if let Some(Value::Array(names)) = linked.map(|at| &mut listed[at]["Names"]) {
+                names.push(json!(format!("/{}/{alias}", view.name)));
+            }
+        }
+    }
     if query.flag("size") {
         let sizes = docker.sizes().await?;
         for (entry, (view, _)) in listed.iter_mut().zip(&found) {
@@ -169,11 +177,11 @@ pub(crate) async fn list(State(docker): State<Arc<Docker>>, query: Query) -> Ans
 }
 
 fn listing(docker: &Docker, view: &ContainerView, details: &Details, networks: &[NetworkView]) -> Value {
-    let attached: Map<String, Value> = view
-        .networks
-        .iter()
-        .map(|(name, addresses)| (name.clone(), endpoint::endpoint(docker, view, details, networks, name, addresses)))
-        .collect();
+    let attached = endpoint::endpoints(docker, view, details, networks);
+    let mut host = json!({ "NetworkMode": details.network_mode(view) });
+    if let Some(annotations) = details.record.host_config.get("Annotations") {
+        host["Annotations"] = annotations.clone();
+    }
     json!({
         "Id": view.id,
         "Names": [format!("/{}", view.name)],
@@ -185,7 +193,7 @@ fn listing(docker: &Docker, view: &ContainerView, details: &Details, networks: &
         "Labels": own_labels(&view.labels),
         "State": state(view),
         "Status": status(view),
-        "HostConfig": { "NetworkMode": details.network_mode(view) },
+        "HostConfig": host,
         "NetworkSettings": { "Networks": attached },
         "Mounts": details.mounts(),
     })
@@ -193,10 +201,9 @@ fn listing(docker: &Docker, view: &ContainerView, details: &Details, networks: &
 
 /// The published ports. One that is published on all addresses is on those of IPv6, too, for which Docker has a further entry.
 pub(crate) fn published(view: &ContainerView, details: &Details) -> Vec<PublishedPort> {
-    let bindings = details.record.as_ref().map(|record| &record.host_config["PortBindings"]);
+    let bindings = &details.record.host_config["PortBindings"];
     let is_ipv4_only = |port: &PublishedPort| {
-        let bound =
-            bindings.and_then(|bindings| bindings.get(format!("{}/{}", port.target, port.protocol))?.as_array());
+        let bound = bindings[format!("{}/{}", port.target, port.protocol)].as_array();
         bound.is_some_and(|bound| bound.iter().any(|binding| binding["HostIp"] == "0.0.0.0"))
     };
     let mut published = Vec::new();

@@ -125,8 +125,7 @@ fn text(mut lines: Lines<LogLine>, format: Format) -> Pieces {
 
 /// The labels and variables that the log options `labels` and `env` name: `A=b,c=d`.
 fn logged_details(view: &ContainerView, details: &Details) -> String {
-    let Some(record) = &details.record else { return String::new() };
-    let options = &record.host_config["LogConfig"]["Config"];
+    let options = &details.record.host_config["LogConfig"]["Config"];
     let named = |option: &str| options[option].as_str().unwrap_or_default().split(',').map(str::to_owned);
     let mut found = BTreeMap::new();
     for name in named("labels") {
@@ -140,7 +139,7 @@ fn logged_details(view: &ContainerView, details: &Details) -> String {
 }
 
 fn has_no_log(details: &Details) -> bool {
-    details.record.as_ref().is_some_and(|record| record.host_config["LogConfig"]["Type"] == "none")
+    details.record.host_config["LogConfig"]["Type"] == "none"
 }
 
 async fn open(docker: &Docker, view: &ContainerView, query: &Query) -> Answer<Lines<LogLine>> {

@@ -1,16 +1,18 @@
 //! What is known about a container beside its state: the request that created it, and the engine's configuration.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use orch_api::client::ClientError;
 use orch_api::inspect::{ContainerDetails, Mount, MountKind, RuntimeConfig};
 use orch_api::node::ContainerView;
 use orch_api::routes;
+use orch_spec::model::ServiceSpec;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::missing;
+use super::create::completed;
+use super::{describe, missing};
 use crate::Docker;
 use crate::refusal::Answer;
 
@@ -35,32 +37,42 @@ pub(crate) struct Record {
 #[derive(Debug, Clone)]
 pub(crate) struct Details {
     pub(crate) engine: RuntimeConfig,
-    /// `None` of a container that was not created through this API.
-    pub(crate) record: Option<Record>,
+    /// The request that created it; for a container that was not created through this API, one that would.
+    pub(crate) record: Record,
+    /// Its service, unless it was created through this API.
+    pub(crate) spec: Option<Arc<ServiceSpec>>,
+    /// The container whose network it joins.
+    network_of: Option<String>,
     /// The agent's data folder.
     data_dir: String,
-    /// The ports that the image declares; of a container with a record, that has them.
-    image_ports: Vec<String>,
 }
 
 impl Details {
-    fn new(engine: RuntimeConfig, data_dir: &str) -> Self {
-        let record = engine.annotations.get(ANNOTATION).and_then(|text| serde_json::from_str(text).ok());
-        Self { engine, record, data_dir: data_dir.to_owned(), image_ports: Vec::new() }
-    }
-
     /// A setting of the host's part, such as `NetworkMode`.
     pub(crate) fn host_setting(&self, name: &str) -> Option<&str> {
-        self.record.as_ref()?.host_config.get(name)?.as_str()
+        self.record.host_config.get(name)?.as_str()
     }
 
     /// `NetworkMode` with the mode of containers that have none in their request.
     pub(crate) fn network_mode(&self, view: &ContainerView) -> String {
-        match self.host_setting("NetworkMode") {
-            Some("default" | "") => "bridge".to_owned(),
-            Some(mode) => mode.to_owned(),
-            None => view.networks.keys().next().cloned().unwrap_or_else(|| "none".to_owned()),
+        let is_host = self.engine.other.get("namespaces").is_some_and(|namespaces| namespaces["network"] == "host");
+        match (self.host_setting("NetworkMode"), &self.network_of) {
+            (Some("default" | ""), _) => "bridge".to_owned(),
+            (Some(mode), _) => mode.to_owned(),
+            (None, Some(owner)) => format!("container:{owner}"),
+            (None, None) if is_host => "host".to_owned(),
+            (None, None) => view.networks.keys().next().cloned().unwrap_or_else(|| "none".to_owned()),
         }
+    }
+
+    /// Its links on the default network: the other container, and the name that it has here.
+    pub(crate) fn links(&self) -> Vec<(String, String)> {
+        let links = self.record.host_config["Links"].as_array().into_iter().flatten().filter_map(Value::as_str);
+        let last = |path: &str| path.rsplit('/').next().unwrap_or(path).to_owned();
+        links
+            .map(|link| link.split_once(':').unwrap_or((link, link)))
+            .map(|(target, alias)| (last(target), last(alias)))
+            .collect()
     }
 
     /// The command line for listings: words with spaces are quoted.
@@ -76,15 +88,19 @@ impl Details {
 
     /// The ports that the image and the request declare: `80/tcp`.
     pub(crate) fn exposed_ports(&self) -> Vec<String> {
-        match &self.record {
-            Some(record) => keys(&record.config["ExposedPorts"]),
-            None => self.image_ports.clone(),
-        }
+        let with_protocol = |port: String| if port.contains('/') { port } else { format!("{port}/tcp") };
+        let ports: BTreeSet<String> =
+            keys(&self.record.config["ExposedPorts"]).into_iter().map(with_protocol).collect();
+        ports.into_iter().collect()
     }
 
     /// The mounts in Docker's form.
     pub(crate) fn mounts(&self) -> Vec<Value> {
-        self.engine.mounts.iter().filter_map(|mount| self.mount(mount)).collect()
+        // Compose binds secrets and configs from the host. Here they have no path that lasts.
+        let files = self.engine.other.get("files").and_then(Value::as_array).into_iter().flatten().map(|file| {
+            json!({ "Type": "bind", "Source": "", "Destination": file["target"], "Mode": "", "RW": false, "Propagation": "rprivate" })
+        });
+        self.engine.mounts.iter().filter_map(|mount| self.mount(mount)).chain(files).collect()
     }
 
     fn mount(&self, mount: &Mount) -> Option<Value> {
@@ -115,29 +131,16 @@ impl Details {
             MountKind::Other(_) => return None,
             // As in Docker, those of `--tmpfs` are only in the host's part.
             MountKind::Tmpfs { .. } => {
-                let requested = self.record.as_ref()?.host_config.get("Mounts")?.as_array()?;
+                let requested = self.record.host_config.get("Mounts")?.as_array()?;
                 requested.iter().find(|mount| mount["Target"] == **target)?;
                 json!({ "Type": "tmpfs", "Source": "", "Destination": target, "Mode": "", "RW": true, "Propagation": "" })
             }
         })
     }
 
-    /// The mounts as `Binds`, for a container that was created without this API.
-    pub(crate) fn binds(&self) -> Vec<String> {
-        let binds = self.engine.mounts.iter().filter_map(|mount| {
-            let source = match &mount.kind {
-                MountKind::Bind { source, .. } => source,
-                MountKind::Volume { name, .. } => name,
-                MountKind::Image { .. } | MountKind::Tmpfs { .. } | MountKind::Other(_) => return None,
-            };
-            Some(format!("{source}:{}{}", mount.target, if mount.read_only { ":ro" } else { "" }))
-        });
-        binds.collect()
-    }
-
     /// The options of a mount in `Binds`; Docker adds `z` to those of a volume without any.
     fn bind_mode(&self, target: &str) -> Option<String> {
-        let binds = self.record.as_ref()?.host_config.get("Binds")?.as_array()?;
+        let binds = self.record.host_config.get("Binds")?.as_array()?;
         let parts = binds.iter().filter_map(Value::as_str).map(|bind| bind.split(':').collect::<Vec<_>>());
         let found = parts.into_iter().find(|parts| parts.get(1).is_some_and(|path| *path == target))?;
         found.get(2).map(|mode| (*mode).to_owned())
@@ -185,12 +188,16 @@ impl Docker {
         let data_dir =
             self.data_dir.get_or_try_init(|| async { Ok(self.orch.call(&routes::INFO, [], &()).await?.data_dir) });
         let data_dir = data_dir.await.map_err(|e: ClientError| missing(e, id))?;
-        let mut details = Details::new(inspected.config, data_dir);
-        if details.record.is_none() {
-            let image = self.image(&details.engine.image_id).await;
-            details.image_ports = image.map(|image| keys(&image["Config"]["ExposedPorts"])).unwrap_or_default();
-        }
-        let details = Arc::new(details);
+        let stored = inspected.config.annotations.get(ANNOTATION).and_then(|text| serde_json::from_str(text).ok());
+        let (record, spec) = match stored {
+            Some(record) => (record, None),
+            None => {
+                let image = self.image(&inspected.config.image_id).await.unwrap_or_default();
+                (described(&inspected, &image["Config"]), inspected.spec)
+            }
+        };
+        let (engine, network_of) = (inspected.config, inspected.network_of);
+        let details = Arc::new(Details { engine, record, spec, network_of, data_dir: data_dir.clone() });
         self.records.set(id, details.clone());
         Ok(details)
     }
@@ -199,6 +206,25 @@ impl Docker {
     pub(crate) async fn inspected(&self, id: &str) -> Answer<ContainerDetails> {
         self.orch.call(&routes::INSPECT_CONTAINER, [id], &()).await.map_err(|e| missing(e, id))
     }
+}
+
+/// The request that would create a container. What the container has counts more than what its service says.
+fn described(container: &ContainerDetails, image: &Value) -> Record {
+    let engine = &container.config;
+    let mut spec = describe::on_host(&container.spec.clone().unwrap_or_default(), engine);
+    // With Swarm's placeholders filled.
+    spec.environment.retain(|_, value| value.is_none());
+    let variables = engine.process.env.iter().filter_map(|variable| variable.split_once('='));
+    spec.environment.extend(variables.map(|(name, value)| (name.to_owned(), Some(value.to_owned()))));
+    let mut config = completed(&describe::config(&spec), image);
+    let entrypoint = config["Entrypoint"].as_array().map_or(0, Vec::len);
+    config["Cmd"] = json!(engine.process.args.get(entrypoint..).filter(|words| !words.is_empty()));
+    if let Some(check) = engine.caller.as_ref().and_then(|caller| caller.healthcheck.clone()) {
+        config["Healthcheck"] = check;
+    }
+    let mut host_config = describe::host_config(&spec);
+    host_config["AutoRemove"] = json!(engine.other.get("ephemeral") == Some(&json!(true)));
+    Record { config, host_config, endpoints: BTreeMap::new() }
 }
 
 /// The labels that the container's creator gave it, and Compose's labels of a stack's containers.

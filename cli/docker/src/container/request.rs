@@ -1,4 +1,4 @@
-//! The body of `POST /containers/create`, as far as orch acts on it. Everything else is kept and shown ([`super::record`]).
+//! The body of `POST /containers/create`, with all fields of the API. [`super::support`] says what becomes of each.
 
 use std::collections::BTreeMap;
 
@@ -44,6 +44,13 @@ pub(crate) struct CreateRequest {
     pub(crate) labels: BTreeMap<String, String>,
     pub(crate) stop_signal: String,
     pub(crate) stop_timeout: Option<i64>,
+    pub(crate) attach_stdin: bool,
+    pub(crate) attach_stdout: bool,
+    pub(crate) attach_stderr: bool,
+    pub(crate) stdin_once: bool,
+    pub(crate) args_escaped: bool,
+    pub(crate) on_build: Vec<String>,
+    pub(crate) shell: Vec<String>,
     pub(crate) host_config: HostConfig,
     pub(crate) networking_config: NetworkingConfig,
 }
@@ -114,8 +121,50 @@ pub(crate) struct HostConfig {
     pub(crate) masked_paths: Option<Vec<String>>,
     pub(crate) oom_kill_disable: bool,
     pub(crate) init: Option<bool>,
-    pub(crate) pids_limit: i64,
+    pub(crate) pids_limit: Option<i64>,
     pub(crate) ulimits: Vec<Ulimit>,
+    pub(crate) readonly_paths: Option<Vec<String>>,
+    pub(crate) annotations: BTreeMap<String, String>,
+    #[serde(rename = "ContainerIDFile")]
+    pub(crate) container_id_file: String,
+    pub(crate) console_size: Value,
+    pub(crate) cgroup: String,
+    pub(crate) storage_opt: BTreeMap<String, String>,
+    pub(crate) isolation: String,
+    pub(crate) cpuset_mems: String,
+    pub(crate) memory_swappiness: Option<i64>,
+    pub(crate) kernel_memory: i64,
+    #[serde(rename = "KernelMemoryTCP")]
+    pub(crate) kernel_memory_tcp: i64,
+    pub(crate) blkio_weight_device: Vec<DeviceWeight>,
+    pub(crate) blkio_device_read_bps: Vec<DeviceRate>,
+    pub(crate) blkio_device_write_bps: Vec<DeviceRate>,
+    #[serde(rename = "BlkioDeviceReadIOps")]
+    pub(crate) blkio_device_read_iops: Vec<DeviceRate>,
+    #[serde(rename = "BlkioDeviceWriteIOps")]
+    pub(crate) blkio_device_write_iops: Vec<DeviceRate>,
+    pub(crate) cpu_count: i64,
+    pub(crate) cpu_percent: i64,
+    #[serde(rename = "IOMaximumIOps")]
+    pub(crate) io_maximum_iops: u64,
+    #[serde(rename = "IOMaximumBandwidth")]
+    pub(crate) io_maximum_bandwidth: u64,
+}
+
+/// See [`HostConfig`].
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(crate) struct DeviceWeight {
+    pub(crate) path: String,
+    pub(crate) weight: u16,
+}
+
+/// See [`HostConfig`].
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(crate) struct DeviceRate {
+    pub(crate) path: String,
+    pub(crate) rate: u64,
 }
 
 /// See [`HostConfig`].
@@ -156,6 +205,7 @@ pub(crate) struct Mount {
     pub(crate) volume_options: VolumeOptions,
     pub(crate) tmpfs_options: TmpfsOptions,
     pub(crate) image_options: ImageOptions,
+    pub(crate) consistency: String,
 }
 
 /// See [`Mount`].
@@ -165,6 +215,8 @@ pub(crate) struct BindOptions {
     pub(crate) propagation: String,
     pub(crate) non_recursive: bool,
     pub(crate) create_mountpoint: bool,
+    pub(crate) read_only_non_recursive: bool,
+    pub(crate) read_only_force_recursive: bool,
 }
 
 /// See [`Mount`].
@@ -191,6 +243,8 @@ pub(crate) struct DriverConfig {
 pub(crate) struct TmpfsOptions {
     pub(crate) size_bytes: i64,
     pub(crate) mode: Option<u32>,
+    /// Each is a name, or a name and a value.
+    pub(crate) options: Vec<Vec<String>>,
 }
 
 /// See [`Mount`].

@@ -38,7 +38,7 @@ pub(crate) async fn attach(
     if !query.flag("stream") {
         return Ok(attach::replay(Connection::of(request), view.tty, before.unwrap_or_else(|| stream::pieces().1)));
     }
-    let closes_stdin = details.record.as_ref().is_none_or(|record| record.config["StdinOnce"] == true);
+    let closes_stdin = details.spec.is_some() || details.record.config["StdinOnce"] == true;
     let stdin = query.flag("stdin") && details.engine.process.stdin_open;
     let wanted = AttachRequest { stdin, size: None, start: false };
     let process = docker.orch.call(&routes::ATTACH, [&view.id], &wanted).await.map_err(|e| missing(e, &reference))?;

@@ -15,7 +15,6 @@ use serde_json::{Value, json};
 use super::{digests, familiar, tagged, tagged_names};
 use crate::Docker;
 use crate::body::Query;
-use crate::container::list::seconds;
 use crate::filter::Filters;
 use crate::refusal::{Answer, Refusal};
 
@@ -49,15 +48,15 @@ pub(crate) async fn list(State(docker): State<Arc<Docker>>, query: Query) -> Ans
     let references: Vec<&str> =
         filters.get("reference").iter().map(String::as_str).chain(query.get("filter")).collect();
     let images = docker.images(&filters).await?;
+    // To the nanosecond: scripts build several images within one second.
+    let time = |image: &ImageView| image.created.parse::<jiff::Timestamp>().unwrap_or_default();
     let created = |name: &String| {
         let wanted = tagged(familiar(name));
         let is_it = |image: &ImageView| {
             image.references.iter().any(|known| tagged(familiar(known)) == wanted) || image.id.contains(name.as_str())
         };
         let found = images.iter().find(|(image, _)| is_it(image));
-        found
-            .map(|(image, _)| seconds(&image.created))
-            .ok_or_else(|| Refusal::not_found(format!("No such image: {wanted}")))
+        found.map(|(image, _)| time(image)).ok_or_else(|| Refusal::not_found(format!("No such image: {wanted}")))
     };
     let before = filters.get("before").first().map(created).transpose()?;
     let since = filters.get("since").first().map(created).transpose()?;
@@ -68,12 +67,12 @@ pub(crate) async fn list(State(docker): State<Arc<Docker>>, query: Query) -> Ans
             // Only the names that match: clients remove what is listed.
             tags.retain(|name| references.iter().any(|wanted| is_like(name, wanted)));
         }
-        let at = seconds(&image.created);
+        let at = time(image);
         let is_listed = (references.is_empty() || !tags.is_empty())
             && dangling.is_none_or(|dangling| dangling == tags.is_empty())
             && before.is_none_or(|before| at < before)
             && since.is_none_or(|since| at > since)
-            && filters.until(at)?;
+            && filters.is_before_until(at)?;
         if !is_listed {
             continue;
         }
@@ -82,7 +81,7 @@ pub(crate) async fn list(State(docker): State<Arc<Docker>>, query: Query) -> Ans
             "ParentId": "",
             "RepoTags": tags,
             "RepoDigests": digests(image.digests.iter().map(String::as_str), &tags),
-            "Created": at,
+            "Created": at.as_second(),
             "Size": image.size,
             "VirtualSize": image.size,
             "SharedSize": -1,

@@ -43,6 +43,8 @@ pub(crate) struct Auth {
     password: String,
     #[serde(alias = "identityToken")]
     identitytoken: String,
+    #[serde(alias = "registryToken")]
+    registrytoken: String,
     #[serde(alias = "serverAddress")]
     serveraddress: String,
 }
@@ -50,12 +52,10 @@ pub(crate) struct Auth {
 impl Auth {
     fn login(self, server: &str) -> Option<RegistryLogin> {
         let identity_token = !self.identitytoken.is_empty();
-        let secret = if identity_token { self.identitytoken } else { self.password };
-        if secret.is_empty() {
-            return None;
-        }
+        let registry_token = !identity_token && !self.registrytoken.is_empty();
+        let secret = [self.identitytoken, self.registrytoken, self.password].into_iter().find(|it| !it.is_empty())?;
         let server = if self.serveraddress.is_empty() { server.to_owned() } else { server_name(&self.serveraddress) };
-        Some(RegistryLogin { server, username: self.username, secret, identity_token })
+        Some(RegistryLogin { server, username: self.username, secret, identity_token, registry_token })
     }
 }
 
@@ -101,7 +101,12 @@ pub(crate) fn logins_for_build(headers: &HeaderMap) -> Answer<Vec<RegistryLogin>
     }
     let logins: Option<BTreeMap<String, Auth>> = serde_json::from_slice(&decoded)
         .map_err(|e| Refusal::invalid(format!("invalid X-Registry-Config header: {e}")))?;
-    Ok(logins.into_iter().flatten().filter_map(|(server, auth)| auth.login(&server_name(&server))).collect())
+    // A login by browser stores its tokens beside the login for Docker Hub.
+    let logins = logins
+        .into_iter()
+        .flatten()
+        .filter(|(server, _)| !server.ends_with("/access-token") && !server.ends_with("/refresh-token"));
+    Ok(logins.filter_map(|(server, auth)| auth.login(&server_name(&server))).collect())
 }
 
 /// `POST /images/create`: pulls an image, or imports an archive of files.
@@ -191,7 +196,7 @@ impl Pull {
 
 impl Docker {
     /// The layers of an image by the digests of their content.
-    pub(super) async fn layers_of(&self, image: &str) -> Vec<String> {
+    pub(crate) async fn layers_of(&self, image: &str) -> Vec<String> {
         let details = self.image(image).await.unwrap_or_default();
         serde_json::from_value(details["RootFS"]["Layers"].clone()).unwrap_or_default()
     }
@@ -338,6 +343,9 @@ pub(super) async fn push(docker: &Arc<Docker>, name: &str, query: &Query, header
         let lines = [stream::line(&repository), stream::line(&error)].concat();
         return Ok(stream::response("application/json", Body::from(lines)));
     }
+    for name in &names {
+        docker.check_platform(name, query).await?;
+    }
     let logins = logins(headers, name)?;
     let (sender, out) = stream::body();
     let docker = docker.clone();
@@ -387,13 +395,26 @@ async fn import(docker: &Docker, source: &str, query: &Query, body: Body) -> Ans
     let wanted = ImageImportQuery {
         reference: query.get("repo").map(tagged),
         message: query.get("message").map(str::to_owned),
-        platform: query.get("platform").map(str::to_owned),
+        platform: query.get("platform").map(import_platform).transpose()?,
         change: changes.map(str::to_owned).collect(),
         url: (source != "-").then(|| source.to_owned()),
     };
     let image = docker.upload(routes::IMPORT_IMAGE.with([], &wanted), body).await?;
     docker.image_event("import", &image.id);
     Ok(stream::response("application/json", Body::from(stream::line(&json!({ "status": image.id })))))
+}
+
+/// The platform of an import. Docker's may be only a system, which stands for the host's architecture.
+fn import_platform(text: &str) -> Answer<String> {
+    let host = std::env::consts::ARCH.replace("x86_64", "amd64").replace("aarch64", "arm64");
+    match text.split_once('/') {
+        None if text == "linux" => Ok(format!("linux/{host}")),
+        None if ["amd64", "arm", "arm64", "386", "ppc64le", "riscv64", "s390x"].contains(&text) => {
+            Ok(format!("linux/{text}"))
+        }
+        Some(("linux", architecture)) if !architecture.is_empty() => Ok(text.to_owned()),
+        _ => Err(Refusal::invalid(format!("invalid platform \"{text}\": operating system is not supported"))),
+    }
 }
 
 /// `POST /images/load`.
@@ -424,6 +445,9 @@ pub(crate) async fn load(State(docker): State<Arc<Docker>>, body: Body) -> Answe
 /// `GET /images/get?names=…`.
 pub(crate) async fn save(State(docker): State<Arc<Docker>>, query: Query) -> Answer {
     let names: Vec<&str> = query.all("names").flat_map(|names| names.split(',')).collect();
+    for name in &names {
+        docker.check_platform(name, &query).await?;
+    }
     saved(&docker, &names).await
 }
 

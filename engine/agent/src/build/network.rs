@@ -67,6 +67,7 @@ impl Networks {
             mac: None,
             interface: None,
             gateway_priority: 0,
+            link_local: Vec::new(),
         };
         let sandbox = SandboxId(id.clone());
         let made = self.shared.netd.create_sandbox(&SandboxConfig {

@@ -1,5 +1,6 @@
 //! Collects from the host and the state what a task's container needs, and lowers the task.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -8,9 +9,11 @@ use orch_engine::config::{ContainerConfig, ContainerId, Mount};
 use orch_engine::image::Image;
 use orch_netd::dns::resolv_conf;
 use orch_netd::dns::resolv_conf::ResolvOverrides;
-use orch_spec::assignment::{TaskAssignment, TaskNetwork, VolumeAssignment};
-use orch_spec::model::MountSource;
+use orch_spec::assignment::{TaskAssignment, TaskId, TaskNetwork, VolumeAssignment};
+use orch_spec::model::{MountSource, NamespaceMode, NetworkMode};
+use orch_spec::placeholder::{self, NodeNames};
 
+use super::api_socket;
 use super::outcome::TaskFailure;
 use super::volume::bound_path;
 use crate::lower::{HostNames, LowerContext, has_own_dns, lower};
@@ -25,13 +28,14 @@ pub(super) fn configuration(
     image: &Image,
     mut inherited_mounts: Vec<Mount>,
 ) -> Result<ContainerConfig, TaskFailure> {
+    let task = &*on_this_node(shared, task)?;
     let (containers, bound_volumes, cluster, owner, source_containers, ephemeral) = {
         let state = shared.lock();
         let bound = |v: &VolumeAssignment| Some((v.name.clone(), bound_path(v)?));
         let source_containers: Vec<_> = crate::plan::source_containers(task, state.desired().into_iter())
             .map(|(source, read_only)| (source.id.clone(), read_only))
             .collect();
-        let owner = network_owner(&state, task);
+        let owner = network_owner(&state, task).map(|owner| with_placeholders(shared, &owner).into_owned());
         let joined = [task.pid_of.as_ref(), task.ipc_of.as_ref(), owner.as_ref().map(|owner| &owner.id)];
         (
             state.containers_of(joined.into_iter().flatten().chain(source_containers.iter().map(|(source, _)| source))),
@@ -72,6 +76,59 @@ pub(super) fn configuration(
             .filter(|_| shared.engine.limits_processes()),
     };
     lower(task, &context).map_err(|e| TaskFailure::new(&e))
+}
+
+/// The task with the settings that depend on its node.
+fn on_this_node<'t>(shared: &Shared, task: &'t TaskAssignment) -> Result<Cow<'t, TaskAssignment>, TaskFailure> {
+    let mut task = with_placeholders(shared, task);
+    if let Some(network) = standalone_network(shared, &task)? {
+        task.to_mut().network = network;
+    }
+    if let (NamespaceMode::Container(name), None) = (&task.spec.pid, &task.pid_of) {
+        task.to_mut().pid_of = Some(standalone_task(shared, name)?);
+    }
+    if let (NamespaceMode::Container(name), None) = (&task.spec.ipc, &task.ipc_of) {
+        task.to_mut().ipc_of = Some(standalone_task(shared, name)?);
+    }
+    if api_socket::is_mounted(&task.spec) {
+        let spec = Arc::make_mut(&mut task.to_mut().spec);
+        api_socket::redirect(spec, &shared.config.run_dir).map_err(|message| TaskFailure { message, code: 125 })?;
+    }
+    Ok(task)
+}
+
+/// The network of a service that joins a standalone container's, which the control plane does not know.
+pub(super) fn standalone_network(shared: &Shared, task: &TaskAssignment) -> Result<Option<TaskNetwork>, TaskFailure> {
+    match (&task.spec.network_mode, &task.network) {
+        (NetworkMode::Container(name), TaskNetwork::None) => {
+            Ok(Some(TaskNetwork::Task(standalone_task(shared, name)?)))
+        }
+        _ => Ok(None),
+    }
+}
+
+fn standalone_task(shared: &Shared, name: &str) -> Result<TaskId, TaskFailure> {
+    let missing = |_| TaskFailure {
+        message: format!("it joins a namespace of container {name}, which does not exist"),
+        code: 125,
+    };
+    let container = shared.engine.find(name).map_err(missing)?;
+    Ok(shared.lock().task_of(&container).cloned().unwrap_or_else(|| TaskId::from(container.0.as_str())))
+}
+
+/// The task with Swarm's placeholders filled.
+fn with_placeholders<'t>(shared: &Shared, task: &'t TaskAssignment) -> Cow<'t, TaskAssignment> {
+    let mut texts = task.spec.environment.values().chain([&task.spec.hostname]).flatten();
+    if !task.in_cluster || !texts.any(|text| text.contains("{{")) {
+        return Cow::Borrowed(task);
+    }
+    let node = NodeNames { id: shared.config.node.as_str(), hostname: &crate::facts::hostname() };
+    let mut filled = task.clone();
+    let spec = Arc::make_mut(&mut filled.spec);
+    for text in spec.environment.values_mut().chain([&mut spec.hostname]).flatten() {
+        *text = placeholder::fill(text, task, node);
+    }
+    Cow::Owned(filled)
 }
 
 /// The images whose files a task mounts: name in the stack file → id.

@@ -9,7 +9,7 @@ use orch_engine::engine::EngineError;
 use orch_engine::image::ImageError;
 use orch_spec::assignment::{DesiredTask, Health, TaskAssignment, TaskId, TaskNetwork};
 
-use super::configuration::configuration;
+use super::configuration::{configuration, standalone_network};
 use super::outcome::{TaskFailure, container_of, finish};
 use super::pre_start;
 use super::sandbox::{owner_namespace, remove_sandbox, sandbox};
@@ -44,6 +44,7 @@ pub(super) fn create_container(shared: &Arc<Shared>, task: &TaskAssignment) -> R
     let id = if task.stack.is_empty() { task.id.to_string() } else { random_id().map_err(|e| TaskFailure::new(&e))? };
     let id = ContainerId(id);
     let config = configuration(shared, task, &id, &image, Vec::new())?;
+    super::volume::create_anonymous(shared, task).map_err(|message| TaskFailure { message, code: 125 })?;
     shared.engine.create(config)?;
     refresh(shared, &id);
     Ok(())
@@ -63,7 +64,7 @@ pub(super) fn start_container(
     count_start(shared, task, cause);
     require_resources(shared, task)?;
     let begun = Instant::now();
-    let network = match &task.network {
+    let network = match standalone_network(shared, task)?.as_ref().unwrap_or(&task.network) {
         TaskNetwork::None => NetworkNs::None,
         TaskNetwork::Host => NetworkNs::Host,
         TaskNetwork::Task(owner) => {
@@ -99,6 +100,7 @@ fn count_start(shared: &Arc<Shared>, task: &TaskAssignment, cause: StartCause) {
     let Some(seen) = state.observed.tasks.get_mut(&task.id) else { return };
     let record = &mut seen.record;
     record.stopped_by_request = false;
+    record.got_stop_signal = false;
     record.error = None;
     match cause {
         StartCause::Policy => record.note_attempt(now_ms()),

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use orch_netd::{NetworkConfig, NetworkId};
 use orch_spec::assignment::{NetworkAssignment, NetworkName};
+use orch_spec::network_option;
 
 use crate::network::cluster;
 use crate::plan::Resource;
@@ -22,7 +23,7 @@ pub(crate) fn lower_network(network: &NetworkAssignment) -> Result<NetworkConfig
             .transpose()
     };
     let option = |key: &str| network.driver_opts.get(key).map(String::as_str);
-    let mtu = option("com.docker.network.driver.mtu").and_then(|t| t.parse().ok()).unwrap_or(network.mtu);
+    let mtu = option(network_option::MTU).and_then(|t| t.parse().ok()).unwrap_or(network.mtu);
     Ok(NetworkConfig {
         id: NetworkId(network.name.0.clone()),
         subnet4: prefix(&network.subnet4)?,
@@ -31,9 +32,9 @@ pub(crate) fn lower_network(network: &NetworkAssignment) -> Result<NetworkConfig
         gateway6: network.gateway6,
         internal: network.internal,
         icc: network.icc,
-        masquerade: option("com.docker.network.bridge.enable_ip_masquerade") != Some("false"),
+        masquerade: option(network_option::MASQUERADE) != Some("false"),
         mtu,
-        bridge_name: option("com.docker.network.bridge.name").filter(|_| network.lan.is_none()).map(str::to_owned),
+        bridge_name: option(network_option::BRIDGE_NAME).filter(|_| network.lan.is_none()).map(str::to_owned),
         lan: network.lan.as_ref().map(crate::network::lan::lower),
     })
 }

@@ -1,5 +1,6 @@
 //! Creates and removes the network namespaces of tasks.
 
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -27,12 +28,13 @@ pub(super) fn sandbox(
     ports: &[PortAssignment],
 ) -> Result<PathBuf, TaskFailure> {
     let id = SandboxId(task.id.to_string());
+    let default_address = if ports.is_empty() { None } else { host_binding(shared, endpoints) };
     let sandbox = match shared.netd.sandbox(&id) {
         Some(sandbox) => sandbox,
         None => shared.netd.create_sandbox(&SandboxConfig {
             id: id.clone(),
             endpoints: endpoints.iter().map(lower_endpoint).collect::<Result<_, _>>()?,
-            ports: ports.iter().map(lower_port).collect::<Result<_, _>>()?,
+            ports: ports.iter().map(|port| lower_port(port, default_address)).collect::<Result<_, _>>()?,
             // Docker's defaults for a private namespace: low ports and ping need no capability.
             sysctls: vec![
                 ("net.ipv4.ip_unprivileged_port_start".to_owned(), "0".to_owned()),
@@ -73,10 +75,19 @@ pub(super) fn lower_endpoint(endpoint: &EndpointAssignment) -> Result<EndpointCo
         mac: mac.transpose()?,
         interface: endpoint.interface_name.clone(),
         gateway_priority: endpoint.gw_priority,
+        link_local: endpoint.link_local.clone(),
     })
 }
 
-fn lower_port(port: &PortAssignment) -> Result<PortRequest, TaskFailure> {
+/// The address that one of these networks names for ports without one.
+fn host_binding(shared: &Shared, endpoints: &[EndpointAssignment]) -> Option<IpAddr> {
+    let assignment = shared.lock().assignment.clone();
+    let mut networks =
+        assignment.networks.iter().filter(|it| endpoints.iter().any(|endpoint| endpoint.network == it.name));
+    networks.find_map(|network| orch_spec::network_option::host_binding(&network.driver_opts)).map(IpAddr::V4)
+}
+
+fn lower_port(port: &PortAssignment, default_address: Option<IpAddr>) -> Result<PortRequest, TaskFailure> {
     let protocol = match port.protocol.as_str() {
         "tcp" => Protocol::Tcp,
         "udp" => Protocol::Udp,
@@ -85,7 +96,12 @@ fn lower_port(port: &PortAssignment) -> Result<PortRequest, TaskFailure> {
             return Err(TaskFailure { message: format!("cannot publish ports of protocol `{other}`"), code: 125 });
         }
     };
-    Ok(PortRequest { host_ip: port.host_ip, host_ports: port.host_ports, target: port.target, protocol })
+    Ok(PortRequest {
+        host_ip: port.host_ip.or(default_address),
+        host_ports: port.host_ports,
+        target: port.target,
+        protocol,
+    })
 }
 
 pub(super) fn remove_sandbox(shared: &Arc<Shared>, id: &TaskId) -> bool {

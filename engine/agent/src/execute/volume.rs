@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use orch_engine::engine::EngineError;
 use orch_engine::volume::{FileSystem, Removal, VolumeError};
-use orch_spec::assignment::{TaskId, VolumeAssignment};
+use orch_spec::assignment::{TaskAssignment, TaskId, VolumeAssignment};
+use orch_spec::model::MountSource;
 use orch_stamp::{LocalCopy, Phase};
 
 use crate::plan::{Resource, awaited_by};
@@ -91,6 +92,19 @@ fn create_local_volume(shared: &Arc<Shared>, volume: VolumeAssignment) -> Result
             Err(e) => Err(chain(&e)),
         },
     }
+}
+
+/// Creates the anonymous volumes of a task that have labels or options. The engine creates the plain ones.
+pub(super) fn create_anonymous(shared: &Shared, task: &TaskAssignment) -> Result<(), String> {
+    for mount in &task.spec.volumes {
+        let MountSource::Volume { name: None, labels, .. } = &mount.source else { continue };
+        let file_system = task.options.volume_options.get(&mount.target).map_or(Ok(None), FileSystem::of)?;
+        if file_system.is_some() || !labels.is_empty() {
+            let name = crate::lower::anonymous_volume(task, &mount.target);
+            shared.engine.volumes().ensure_anonymous(&name, labels.clone(), file_system).map_err(|e| chain(&e))?;
+        }
+    }
+    Ok(())
 }
 
 /// The host path that a volume of the local driver binds, if it has one.

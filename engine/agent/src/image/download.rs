@@ -205,7 +205,7 @@ pub(crate) fn code(failure: &Failure) -> ErrorCode {
 
 /// Converts a registry's error to the API's type.
 pub(crate) fn detail(error: &PullError) -> ErrorDetail {
-    ErrorDetail::new(code(&error.failure), chain(error))
+    ErrorDetail::new(code(&error.failure), chain(error)).with_hint(error.hint().unwrap_or_default())
 }
 
 pub(crate) fn refused(error: &TransferError) -> ErrorDetail {

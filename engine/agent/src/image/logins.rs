@@ -5,8 +5,8 @@ use orch_registry::{Login, Logins};
 
 /// One login.
 pub(crate) fn registry_login(login: RegistryLogin) -> Login {
-    let RegistryLogin { server, username, secret, identity_token } = login;
-    Login { server, username, secret, identity_token, registry_token: false }
+    let RegistryLogin { server, username, secret, identity_token, registry_token } = login;
+    Login { server, username, secret, identity_token, registry_token }
 }
 
 /// All logins of a request.

@@ -108,14 +108,19 @@ impl Transfer<'_> {
         let download = Download { shared: self.shared, image: &self.image.name, progress: self.progress };
         download.stage(TransferStage::Resolving);
         let registries = &self.shared.images.registries;
+        let note = |note| self.progress.send_modify(|event| event.note = note);
         if let Some((id, Some(known))) = local {
-            let digest = registries.resolve(&reference, self.logins).await.map_err(|error| detail(&error))?;
+            let digest = orch_registry::with_notes(registries.resolve(&reference, self.logins), note)
+                .await
+                .map_err(|error| detail(&error))?;
             if digest == known {
                 self.confirm(digest).await?;
                 return Ok(Pulled { id, digest: local.and_then(|(_, digest)| digest), transferred: false });
             }
         }
-        let remote = registries.image(&reference, &platform, self.logins).await.map_err(|error| detail(&error))?;
+        let remote = orch_registry::with_notes(registries.image(&reference, &platform, self.logins), note)
+            .await
+            .map_err(|error| detail(&error))?;
         self.progress.send_modify(|event| {
             event.from.clone_from(&remote.from);
             event.warnings.clone_from(&remote.warnings);

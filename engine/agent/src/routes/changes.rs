@@ -8,15 +8,16 @@ use axum::extract::{Path, State};
 use axum::http::Response;
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::node::{CommitRequest, ContainerUpdate, ImageView, PathChange};
-use orch_engine::config::{ContainerId, Resources};
+use orch_engine::config::{ContainerConfig, ContainerId, Resources};
 use orch_engine::copy::ChangeKind;
 use orch_engine::engine::EngineError;
-use orch_engine::image::DeriveOptions;
+use orch_engine::image::{DeriveOptions, ImageConfig};
 use orch_spec::assignment::TaskId;
-use orch_spec::model::RestartPolicy;
+use orch_spec::model::{MountSource, RestartPolicy, ServiceSpec};
 
 use super::{Answer, Refusal, blocking, find, image};
 use crate::body::written_body;
+use crate::lower::{CallerData, label};
 use crate::{Shared, local};
 
 pub(super) async fn changes(State(shared): State<Arc<Shared>>, Path(id): Path<String>) -> Answer<Vec<PathChange>> {
@@ -68,10 +69,14 @@ pub(super) async fn commit(
 
 fn committed(shared: &Shared, container: &ContainerId, request: CommitRequest) -> Result<ImageView, Refusal> {
     let text = |text: String| Some(text).filter(|text| !text.is_empty());
-    let image_id = shared.engine.inspect(container)?.config.image_id.clone();
+    let config = shared.engine.inspect(container)?.config;
+    let image_id = config.image_id.clone();
+    let task = TaskId::from(config.labels.get(label::TASK).unwrap_or(&container.0).as_str());
+    let spec = shared.lock().task(&task).map(|task| task.spec.clone()).unwrap_or_default();
+    let defaults = with_settings(shared.engine.images().resolve(&image_id)?.config, &config, &spec);
     let options = DeriveOptions {
         reference: text(request.name),
-        config: orch_build::apply_changes(shared.engine.images().resolve(&image_id)?.config, &request.changes)?,
+        config: orch_build::apply_changes(defaults, &request.changes)?,
         author: text(request.author),
         message: text(request.comment),
     };
@@ -87,6 +92,32 @@ fn committed(shared: &Shared, container: &ContainerId, request: CommitRequest) -
         }
         Ok(image::view(shared, &derived?))
     })
+}
+
+/// An image's defaults with the settings of a container of it.
+fn with_settings(mut image: ImageConfig, container: &ContainerConfig, spec: &ServiceSpec) -> ImageConfig {
+    let process = &container.process;
+    image.entrypoint = spec.entrypoint.clone().unwrap_or(image.entrypoint);
+    image.cmd = process.args.get(image.entrypoint.len()..).unwrap_or_default().to_vec();
+    // The engine adds this one for a terminal.
+    let is_kept = |variable: &&String| !(process.tty && *variable == "TERM=xterm");
+    image.env = process.env.iter().filter(is_kept).cloned().collect();
+    image.user.clone_from(&process.user);
+    image.working_dir.clone_from(&process.cwd);
+    image.stop_signal = spec.stop_signal.clone().unwrap_or(image.stop_signal);
+    image.labels.extend(spec.labels.iter().map(|(key, value)| (key.clone(), value.clone())));
+    if let Some(check) = &spec.healthcheck {
+        let caller: CallerData = serde_json::from_value(container.caller.clone()).unwrap_or_default();
+        image.healthcheck = caller.healthcheck.or_else(|| Some(crate::lower::health(check)));
+    }
+    let exposed = spec.expose.iter().flat_map(|ports| (ports.start..=ports.end).map(|port| (port, ports.protocol)));
+    for (port, protocol) in exposed.chain(spec.ports.iter().map(|port| (port.target, port.protocol))) {
+        image.exposed_ports.entry(format!("{port}/{protocol}")).or_default();
+    }
+    for mount in spec.volumes.iter().filter(|mount| matches!(mount.source, MountSource::Volume { name: None, .. })) {
+        image.volumes.entry(mount.target.clone()).or_default();
+    }
+    image
 }
 
 pub(super) async fn update(
@@ -141,6 +172,7 @@ fn resources(old: &Resources, request: &ContainerUpdate) -> Result<Resources, Er
         cpu_quota: request.cpu_quota.or(old.cpu_quota),
         cpu_shares: request.cpu_shares.or(old.cpu_shares),
         cpuset: request.cpuset.clone().or_else(|| old.cpuset.clone()),
+        cpuset_mems: request.cpuset_mems.clone().or_else(|| old.cpuset_mems.clone()),
         memory: request.memory.or(old.memory),
         memory_swap: request.memory_swap.or(old.memory_swap),
         memory_reservation: request.memory_reservation.or(old.memory_reservation),

@@ -11,9 +11,9 @@ use hyper_util::rt::TokioIo;
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::inspect::ContainerDetails;
 use orch_api::node::{
-    AttachRequest, ContainerRequest, ContainerView, Created, PathView, StopRequest, WaitQuery, WaitUntil,
+    AttachRequest, ContainerRequest, ContainerView, Created, PathView, StopRequest, UserView, WaitQuery, WaitUntil,
 };
-use orch_api::query::{ContainerListQuery, ContainerRemovalQuery, PathQuery, UnpackQuery};
+use orch_api::query::{ContainerListQuery, ContainerRemovalQuery, PathQuery, UnpackQuery, UserQuery};
 use orch_api::stream::{Frame, Kind, write_frame};
 use orch_engine::config::ContainerId;
 use orch_engine::container::merge::parse_signal;
@@ -191,9 +191,17 @@ async fn change(
     reached: impl Fn(TaskState) -> bool,
 ) -> Answer<()> {
     let container = find(&shared, &id)?;
-    let task = TaskId::from(container.0);
+    let task = TaskId::from(container.0.as_str());
     local::change_task(&shared, &task, to).await?;
     wait_for_state(&shared, &task, reached).await?;
+    // One that is removed on exit is gone when its stop returns, so its name is free.
+    let is_leaving = |local: &crate::record::LocalTask| {
+        local.auto_remove && matches!(local.task.desired, DesiredTask::Stopped | DesiredTask::Removed)
+    };
+    let has_run = shared.engine.inspect(&container).is_ok_and(|info| info.state.started_at.is_some());
+    if has_run && shared.lock().locals.get(&task).is_some_and(is_leaving) {
+        removal(&shared, &container).await;
+    }
     Ok(Json(()))
 }
 
@@ -289,7 +297,17 @@ pub(super) async fn kill(
     let number = request.signal.as_deref().and_then(parse_signal).unwrap_or(nix::libc::SIGKILL);
     let container = find(&shared, &id)?;
     if number != nix::libc::SIGKILL {
-        blocking(move || Ok(shared.engine.kill(&container, number)?)).await?;
+        blocking(move || {
+            // Before the signal, since the container may exit at once.
+            let config = shared.engine.inspect(&container)?.config;
+            let task = TaskId::from(container.0.as_str());
+            if config.stop_signal == number && shared.lock().runs(&container) {
+                shared.lock().observed.tasks.entry(task.clone()).and_modify(|seen| seen.record.got_stop_signal = true);
+                shared.save_task(&task);
+            }
+            Ok(shared.engine.kill(&container, number)?)
+        })
+        .await?;
         return Ok(Json(()));
     }
     if !shared.lock().runs(&container) {
@@ -369,6 +387,18 @@ pub(super) async fn is_directory(
     .await
 }
 
+pub(super) async fn user(
+    State(shared): State<Arc<Shared>>,
+    Path(id): Path<String>,
+    Query(query): Query<UserQuery>,
+) -> Answer<UserView> {
+    let container = find(&shared, &id)?;
+    blocking(move || {
+        Ok(shared.engine.user_ids(&container, &query.name).map(|(uid, gid)| Json(UserView { uid, gid }))?)
+    })
+    .await
+}
+
 /// The attributes of a path. A final symbolic link is not followed.
 pub(super) async fn stat(
     State(shared): State<Arc<Shared>>,
@@ -399,7 +429,7 @@ pub(super) async fn archive_in(
 ) -> Answer<()> {
     let container = find(&shared, &id)?;
     let reader = body_reader(body);
-    let options = CopyIn {
+    let mut options = CopyIn {
         keep_owner: query.owners,
         follow: query.follow,
         replace_kinds: query.keep_kinds == Some(false),
@@ -407,6 +437,11 @@ pub(super) async fn archive_in(
         ..CopyIn::default()
     };
     blocking(move || {
+        if query.to_user {
+            let user = shared.engine.inspect(&container)?.config.process.user.clone();
+            // As in Docker, a container without a user keeps the owners of the archive.
+            options.owner = (!user.is_empty()).then(|| shared.engine.user_ids(&container, &user)).transpose()?;
+        }
         let archive = uncompressed(reader)
             .map_err(|e| ErrorDetail::new(ErrorCode::Invalid, format!("cannot read the archive: {e}")))?;
         Ok(shared.engine.copy_in(&container, &query.path, archive, &options)?)

@@ -328,7 +328,8 @@ fn open_bind(source: &Path, subpath: &str, recursive: bool) -> Result<OwnedFd, L
     let mut opened = own(raw::openat(libc::AT_FDCWD, &path_text(source)?, libc::O_PATH)
         .map_err(|errno| open_error("open the mount's source", source, errno))?);
     if !subpath.is_empty() {
-        let resolve = raw::IN_ROOT | raw::NO_MAGICLINKS;
+        // A link that leads out of the volume is refused, as in Docker.
+        let resolve = raw::BENEATH | raw::NO_MAGICLINKS;
         let below = beneath::open(opened.as_raw_fd(), &text("a subpath", subpath)?, libc::O_PATH, 0, resolve);
         opened = own(below.map_err(|errno| open_error("open the mount's source", &source.join(subpath), errno))?);
     }

@@ -23,6 +23,8 @@ routes! {
     REMOVE_CONTAINER: DELETE "/v1/containers/{id}", Query<ContainerRemovalQuery> => (), Deploy, Closed, CalledNode;
     /// All details of a container, in the format of `docker inspect`.
     INSPECT_CONTAINER: GET "/v1/containers/{id}/inspect", () => ContainerDetails, Read, Look, CalledNode;
+    /// Looks a user up in a container's /etc/passwd and /etc/group.
+    CONTAINER_USER: GET "/v1/containers/{id}/user", Query<crate::query::UserQuery> => crate::node::UserView, Read, Enter, CalledNode;
     /// Connects a standalone container to a further network; its view lists the network once connected.
     CONNECT_CONTAINER: POST "/v1/containers/{id}/networks", Json<NetworkConnect> => (), Deploy, Closed, CalledNode;
     /// Disconnects a standalone container from a network.

@@ -44,6 +44,7 @@ pub(crate) fn plan_attach(state: &State, request: &AttachTask, moment: Moment) -
         interface_name: None,
         gw_priority: 0,
         links: Default::default(),
+        link_local: Vec::new(),
     };
     let task = draft.task_mut(&request.task);
     task.attached.insert(endpoint.network.clone(), request.aliases.clone());

@@ -305,8 +305,16 @@ fn scale_down(
         return;
     }
     let slot = |id: &TaskId| draft.task(id).map_or(0, |task| task.slot);
+    // `scale` and `--no-recreate` give no reason to recreate an outdated one.
+    let is_outdated = |id: &TaskId| {
+        let differs = |task: &Task| {
+            let has_other_image = !desired.image_id.is_empty() && task.image_id != desired.image_id;
+            has_other_image || task.revision != desired.revision
+        };
+        desired.keep && draft.state.follows(rules::AS_COMPOSE) && draft.task(id).is_some_and(differs)
+    };
     let mut surplus_tasks: Vec<(bool, u32, TaskId)> =
-        present.iter().map(|(id, reason)| (reason.is_some(), slot(id), id.clone())).collect();
+        present.iter().map(|(id, reason)| (reason.is_some() || is_outdated(id), slot(id), id.clone())).collect();
     surplus_tasks.sort();
     let surplus_tasks: Vec<TaskId> = surplus_tasks.into_iter().rev().take(surplus).map(|(_, _, id)| id).collect();
     for id in &surplus_tasks {

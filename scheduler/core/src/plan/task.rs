@@ -249,9 +249,17 @@ fn namespace(
 ) -> Result<Option<TaskId>, Refusal> {
     match mode {
         NamespaceMode::Service(parent) => parent_task(draft, service, kind, parent, slot).map(Some),
+        NamespaceMode::Container(name) if may_be_standalone(draft, name) => Ok(None),
         NamespaceMode::Container(name) => container(draft, service, kind, name).map(Some),
         _ => Ok(None),
     }
+}
+
+/// Whether only the node can know this container. It looks for it when it creates the task's.
+fn may_be_standalone(draft: &Draft<'_>, name: &str) -> bool {
+    !draft.state.is_cluster()
+        && draft.state.follows(crate::rules::AS_COMPOSE)
+        && container(draft, "", "", name).is_err()
 }
 
 /// The replica with the same number, or the first.
@@ -296,6 +304,7 @@ fn network(
         NetworkMode::Service(parent) => {
             return parent_task(draft, service, "network", parent, slot).map(TaskNetwork::Task);
         }
+        NetworkMode::Container(name) if may_be_standalone(draft, name) => return Ok(TaskNetwork::None),
         NetworkMode::Container(name) => return container(draft, service, "network", name).map(TaskNetwork::Task),
         NetworkMode::Stack | NetworkMode::Bridge | NetworkMode::Network(_) => {}
     }
@@ -323,6 +332,7 @@ fn network(
             interface_name: attachment.interface_name,
             gw_priority: attachment.gw_priority,
             links: links.clone(),
+            link_local: Vec::new(),
         });
     }
     let ports = if publishes(draft, revision) { own_ports(draft.state.is_cluster(), spec) } else { Vec::new() };

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use orch_spec::assignment::NetworkName;
+use orch_spec::assignment::{NetworkName, TaskId, TaskState};
 use orch_spec::model::{NetworkMode, ServiceSpec, StackSpec};
 use orch_spec::schedule;
 
@@ -15,7 +15,7 @@ use crate::command::{ApplyStack, UpOptions, UpdateService};
 use crate::dependency::{self, namespace_services};
 use crate::error::{Clash, Missing, Refusal, SpecFault};
 use crate::rules;
-use crate::state::{Revision, RevisionId, State};
+use crate::state::{Revision, RevisionId, State, Task};
 
 /// More containers would not fit into the largest network either.
 const MAX_STACK_TASKS: u64 = 50_000;
@@ -26,10 +26,21 @@ pub(crate) fn plan(state: &State, request: &ApplyStack, moment: Moment) -> Resul
     draft.timeout = request.options.timeout;
     check_options(&spec, &request.options)?;
     let selection = select(&mut draft, &spec, &request.options.services, request.options.no_deps)?;
+    // A renamed service takes over the name and the addresses of its former container.
+    if request.options.remove_orphans
+        && state.follows(rules::AS_COMPOSE)
+        && spec.services.values().any(has_fixed_identity)
+    {
+        orphans(&mut draft, &spec, true);
+    }
     bring_up(&mut draft, &spec, &request.images, &request.options, &selection)?;
     orphans(&mut draft, &spec, request.options.remove_orphans);
     task::check_ports(&mut draft)?;
     Ok(draft.finish())
+}
+
+fn has_fixed_identity(spec: &ServiceSpec) -> bool {
+    spec.container_name.is_some() || spec.networks.values().any(|it| it.ipv4_address.or(it.ipv6_address).is_some())
 }
 
 /// Starts a draft for the stack of a file.
@@ -392,6 +403,27 @@ fn dependency_order(draft: &Draft<'_>, spec: &StackSpec, selected: &BTreeSet<Str
     dependency::sort(&graph).map_err(|services| SpecFault::Cycle { services }.into())
 }
 
+/// Containers of `run` that have exited: reported, and removed on request.
+fn exited_one_offs(draft: &mut Draft<'_>, remove: bool) {
+    let is_left = |task: &&Task| {
+        task.one_off && !task.remove_ended && !task.is_retiring() && task.status.state == TaskState::Exited
+    };
+    let tasks = draft.state.stack_tasks(&draft.stack.name).filter_map(|task| draft.task(&task.id));
+    let (ids, names): (Vec<TaskId>, Vec<String>) =
+        tasks.filter(is_left).map(|task| (task.id.clone(), task.container_name.clone())).unzip();
+    if remove {
+        for id in &ids {
+            draft.retire(id);
+            draft.task_operation(Verb::Remove, id, "its command has exited");
+        }
+    } else if !ids.is_empty() {
+        draft.warn(format!(
+            "orphan containers of `run` that have exited: {}; --remove-orphans removes them",
+            names.join(", ")
+        ));
+    }
+}
+
 /// Services that are no longer in the file: reported, and removed on request.
 pub(crate) fn orphans(draft: &mut Draft<'_>, spec: &StackSpec, remove: bool) {
     let gone = |name: &&String| !spec.services.contains_key(*name) && !spec.inactive_services.contains(*name);
@@ -425,6 +457,9 @@ pub(crate) fn orphans(draft: &mut Draft<'_>, spec: &StackSpec, remove: bool) {
         draft.warn(format!(
             "orphaned containers, whose services are no longer in the file: {list}; --remove-orphans removes them"
         ));
+    }
+    if draft.state.follows(rules::AS_COMPOSE) {
+        exited_one_offs(draft, remove);
     }
     for (name, service) in &mut draft.stack.services {
         let of_file = service.job(name).unwrap_or(name);

@@ -442,6 +442,8 @@ pub(crate) fn parse_mount(text: &str) -> Result<ShortMount, String> {
             "private" | "rprivate" | "shared" | "rshared" | "slave" | "rslave" => {
                 mount.propagation = Some(option.to_owned());
             }
+            // Hints for Docker Desktop's file sharing: on Linux every mount is consistent.
+            "cached" | "delegated" | "consistent" => {}
             other => mount.unknown.push(other.to_owned()),
         }
     }

@@ -29,9 +29,9 @@ pub(super) fn resolve_contents(stack: &mut Node, environment: &Environment) {
 
 impl Loader<'_> {
     /// Reads the files of all services into their `environment` and `labels`, which win over the files.
-    pub(super) fn resolve_env_files(&mut self, stack: &mut Node, scope: &Scope) {
+    pub(super) fn resolve_env_files(&mut self, stack: &mut Node, scope: &Scope, is_selected: &dyn Fn(&str) -> bool) {
         let Some(services) = stack.get_mut("services").and_then(Node::as_map_mut) else { return };
-        for (name, entry) in services {
+        for (name, entry) in services.iter_mut().filter(|(name, _)| is_selected(name)) {
             self.service_env_files(name, &mut entry.node, &scope.environment);
             self.service_label_files(name, &mut entry.node, &scope.environment);
         }

@@ -11,7 +11,7 @@ use crate::suggest::suggest;
 use std::collections::{BTreeMap, BTreeSet};
 
 impl Loader<'_> {
-    /// Removes the services that are not enabled, and returns them.
+    /// Returns the services that are not enabled, and removes them. Those that an enabled one is built on stay, with their `build` only.
     pub(super) fn apply_profiles(&mut self, stack: &mut Node, project: &Project) -> BTreeMap<String, Inactive> {
         let mut active: Vec<&str> = self.request.profiles.iter().map(String::as_str).collect();
         if active.is_empty() {
@@ -21,6 +21,7 @@ impl Loader<'_> {
         let named = &self.request.services;
         let mut inactive = BTreeMap::new();
         if let Some(services) = stack.get_mut("services").and_then(Node::as_map_mut) {
+            let all = services.clone();
             services.retain(|name, entry| {
                 let profiles: Vec<String> = entry
                     .node
@@ -39,8 +40,41 @@ impl Loader<'_> {
                 }
                 on
             });
+            let mut open: Vec<String> = services.values().flat_map(|entry| built_on(&entry.node)).collect();
+            while let Some(name) = open.pop() {
+                let Some(base) = all.get(name.as_str()).filter(|_| !services.contains_key(name.as_str())) else {
+                    continue;
+                };
+                let mut base = base.clone();
+                base.node
+                    .as_map_mut()
+                    .into_iter()
+                    .for_each(|keys| keys.retain(|key, _| matches!(&**key, "build" | "image" | "platform")));
+                open.extend(built_on(&base.node));
+                services.insert(name.into(), base);
+            }
         }
         inactive
+    }
+
+    /// Whether the command acts on a service: it is named, or a named one needs it. Only mistakes in these make the command fail.
+    pub(super) fn selection(
+        &self,
+        stack: &Node,
+        inactive: &BTreeMap<String, Inactive>,
+    ) -> impl Fn(&str) -> bool + use<> {
+        let mut open: Vec<String> = self.request.enabled.iter().chain(&self.request.services).cloned().collect();
+        let (is_whole, off): (bool, BTreeSet<String>) = (open.is_empty(), inactive.keys().cloned().collect());
+        let mut selected = BTreeSet::new();
+        while let Some(name) = open.pop() {
+            let Some(service) = stack.get("services").and_then(|services| services.get(&name)) else { continue };
+            if selected.insert(name) {
+                open.extend(
+                    service.get("depends_on").into_iter().flat_map(Node::entries).map(|(name, _)| name.to_string()),
+                );
+            }
+        }
+        move |name| !off.contains(name) && (is_whole || selected.contains(name))
     }
 
     /// Keeps the services that the command line names, and what they depend on.
@@ -87,6 +121,13 @@ impl Loader<'_> {
             }
         }
     }
+}
+
+/// The services whose images are contexts of this one's build.
+fn built_on(service: &Node) -> Vec<String> {
+    let contexts =
+        service.get("build").and_then(|build| build.get("additional_contexts")).into_iter().flat_map(Node::entries);
+    contexts.filter_map(|(_, entry)| Some(entry.node.as_text()?.strip_prefix("service:")?.to_owned())).collect()
 }
 
 /// The profiles that services name, sorted.

@@ -68,7 +68,7 @@ fn rule(entry: &Data) -> Option<WatchRule> {
         target: entry.text("target").unwrap_or_default(),
         ignore: entry.texts("ignore"),
         include: entry.texts("include"),
-        initial_sync: entry.flag("initial_sync"),
+        initial_sync: entry.flag("initial_sync") || entry.flag("x-initialSync"),
         exec: entry.key("exec").0.map(|exec| hook(View(Some(exec)))),
     })
 }

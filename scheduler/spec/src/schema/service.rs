@@ -102,7 +102,7 @@ const SERVICE_KEYS: &[Field] = &[
     key("tmpfs", ONE_OR_KEYED_TEXTS),
     key("tty", Kind::Bool),
     key("ulimits", Kind::Named(&ULIMITS)),
-    key("use_api_socket", Kind::Bool).unsupported(LATER),
+    key("use_api_socket", Kind::Bool),
     key("user", TEXT),
     key("userns_mode", Kind::Text(Some(scalar::userns_mode))),
     key("uts", Kind::Text(Some(scalar::uts_mode))),

@@ -103,7 +103,11 @@ pub(super) async fn update(settings: &Settings, args: args::ContainerUpdate) -> 
         memory_swap: size("--memory-swap", &args.memory_swap)?,
         memory_reservation: positive(size("--memory-reservation", &args.memory_reservation)?),
         pids: args.pids_limit,
-        ..ContainerUpdate::default()
+        cpu_quota: args.cpu_quota,
+        cpu_period: args.cpu_period,
+        cpuset_mems: args.cpuset_mems,
+        blkio_weight: args.blkio_weight,
+        name: None,
     };
     let client = connect(settings)?;
     each::each(settings, &args.containers, async |container| {

@@ -43,9 +43,17 @@ async fn make(settings: &Settings, args: ContainerRun, start: bool) -> Result<Ex
         return Err(Failure::usage(message).hint("omit one of them").into());
     }
     spec.stdin_open = args.interactive;
+    crate::proxies::add_to(&mut spec.environment);
+    // With `-a`, only the named streams are attached.
+    let is_attached =
+        |stream: &str| args.attach.is_empty() || args.attach.iter().any(|it| it.eq_ignore_ascii_case(stream));
+    if !args.detach && !args.tty {
+        printer::discard_output(!is_attached("stdout"), !is_attached("stderr"));
+    }
     let client = connect(settings)?;
     let images = Images::of([("", &spec)], args.pull.as_deref(), args.quiet_pull);
     let request = ContainerRequest {
+        options: options(&args)?,
         name: args.name.clone().unwrap_or_default(),
         spec,
         auto_remove: args.rm,
@@ -138,11 +146,19 @@ fn service(args: &ContainerRun, env_files: &[String]) -> Result<ServiceSpec> {
     structured_options(args, env_files, &mut keys)?;
     let mut spec = stack_file::service(&Value::Object(keys))?;
     spec.platform.clone_from(&args.platform);
+    spec.use_api_socket = args.use_api_socket;
     if !command.is_empty() {
         spec.command = Some(command.to_vec());
     }
     if let Some(entrypoint) = &args.entrypoint {
         spec.entrypoint = Some(if entrypoint.is_empty() { Vec::new() } else { vec![entrypoint.clone()] });
+    }
+    for text in &args.mount {
+        let typed = mount(text)?;
+        let own = spec.volumes.iter_mut().find(|own| own.target == typed.target()).map(|own| &mut own.source);
+        if let Some(orch_spec::model::MountSource::Volume { labels, .. }) = own {
+            *labels = typed.volume_labels;
+        }
     }
     spec.healthcheck = healthcheck(args)?.or(spec.healthcheck);
     spec.pid = namespace("pid", args.pid.as_deref(), spec.pid)?;
@@ -173,7 +189,7 @@ fn list_options(args: &ContainerRun, keys: &mut serde_json::Map<String, Value>) 
         ("dns_search", &args.dns_search),
         ("dns_opt", &args.dns_option),
         ("annotations", &args.annotation),
-        ("environment", &args.env.iter().filter_map(|e| one_off::variable(e)).collect()),
+        ("environment", &args.env.iter().map(|e| one_off::variable(e).unwrap_or_else(|| e.clone())).collect()),
         ("volumes_from", &args.volumes_from.iter().map(|name| format!("container:{name}")).collect()),
     ];
     for (key, list) in lists {
@@ -232,7 +248,7 @@ fn structured_options(
     }
     let mut mounts: Vec<Value> = args.volume.iter().map(|text| text.clone().into()).collect();
     for text in &args.mount {
-        mounts.push(mount(text)?);
+        mounts.push(mount(text)?.keys);
     }
     if !mounts.is_empty() {
         put("volumes", mounts.into());
@@ -255,8 +271,28 @@ fn structured_options(
     if let Some(gpus) = &args.gpus {
         put("gpus", json!([gpus::request(gpus)?]));
     }
-    if let Some(weight) = args.blkio_weight {
-        put("blkio_config", json!({"weight": weight}));
+    let mut block = serde_json::Map::from_iter(args.blkio_weight.map(|weight| ("weight".to_owned(), weight.into())));
+    for (key, field, typed) in [
+        ("weight_device", "weight", &args.blkio_weight_device),
+        ("device_read_bps", "rate", &args.device_read_bps),
+        ("device_write_bps", "rate", &args.device_write_bps),
+        ("device_read_iops", "rate", &args.device_read_iops),
+        ("device_write_iops", "rate", &args.device_write_iops),
+    ] {
+        let limit = |text: &String| match text.split_once(':') {
+            Some((path, value)) => Ok(
+                json!({"path": path, field: value.parse::<u64>().map_or_else(|_| json!(value), |number| json!(number))}),
+            ),
+            None => {
+                Err(Failure::usage(format!("invalid limit of a device {text}")).hint("use for example /dev/sda:10mb"))
+            }
+        };
+        if !typed.is_empty() {
+            block.insert(key.to_owned(), typed.iter().map(limit).collect::<Result<_, _>>()?);
+        }
+    }
+    if !block.is_empty() {
+        put("blkio_config", block.into());
     }
     Ok(())
 }
@@ -274,14 +310,15 @@ fn labels(args: &ContainerRun) -> Result<Vec<String>> {
 }
 
 /// Converts `--mount` to the long form of a stack file.
-fn mount(text: &str) -> Result<Value, Failure> {
+fn mount(text: &str) -> Result<Mount, Failure> {
     let invalid = |why: String| {
         Failure::usage(format!("--mount {text}: {why}"))
             .hint("use for example type=bind,source=/srv,target=/data,readonly or type=volume,source=data,target=/data")
     };
     let mut mount = json!({"type": "volume"});
-    for field in text.split(',') {
-        let (key, value) = field.split_once('=').map_or((field, None), |(key, value)| (key, Some(value)));
+    let (mut volume_options, mut volume_labels) = (Vec::new(), Vec::new());
+    for field in &notation::fields(text) {
+        let (key, value) = field.split_once('=').map_or((field.as_str(), None), |(key, value)| (key, Some(value)));
         let needed = || value.map(Value::from).ok_or_else(|| invalid(format!("`{key}` needs a value")));
         let on = || match value {
             None | Some("true" | "1") => Ok(true),
@@ -297,6 +334,13 @@ fn mount(text: &str) -> Result<Value, Failure> {
             "bind-recursive" => mount["bind"]["recursive"] = needed()?,
             "volume-nocopy" => mount["volume"]["nocopy"] = on()?.into(),
             "volume-subpath" => mount["volume"]["subpath"] = needed()?,
+            "volume-opt" => volume_options.extend(needed()?.as_str().map(str::to_owned)),
+            "volume-label" => volume_labels.extend(needed()?.as_str().map(str::to_owned)),
+            "volume-driver" if value == Some("local") => {}
+            "volume-driver" => return Err(invalid("only the volume driver `local` is supported".to_owned())),
+            "image-subpath" => mount["image"]["subpath"] = needed()?,
+            // On Linux every mount is consistent.
+            "consistency" => {}
             "tmpfs-size" => mount["tmpfs"]["size"] = needed()?,
             "tmpfs-mode" => mount["tmpfs"]["mode"] = needed()?,
             _ => return Err(invalid(format!("unknown option `{key}`"))),
@@ -309,7 +353,42 @@ fn mount(text: &str) -> Result<Value, Failure> {
         // As with Docker, a missing source is an error, unlike with `-v`.
         mount["bind"]["create_host_path"] = false.into();
     }
-    Ok(mount)
+    if mount["type"] != "volume" && !(volume_options.is_empty() && volume_labels.is_empty()) {
+        return Err(invalid("`volume-opt` and `volume-label` need `type=volume`".to_owned()));
+    }
+    Ok(Mount {
+        keys: mount,
+        volume_options: notation::labels(&volume_options),
+        volume_labels: notation::labels(&volume_labels),
+    })
+}
+
+/// A value of `--mount`.
+#[derive(Debug)]
+struct Mount {
+    /// As in a stack file.
+    keys: Value,
+    volume_options: BTreeMap<String, String>,
+    volume_labels: BTreeMap<String, String>,
+}
+
+impl Mount {
+    /// Its target, as the service has it.
+    fn target(&self) -> String {
+        let written = Path::new(self.keys["target"].as_str().unwrap_or_default());
+        written.components().collect::<PathBuf>().to_string_lossy().into_owned()
+    }
+}
+
+/// The settings that stack files do not have.
+fn options(args: &ContainerRun) -> Result<orch_spec::assignment::StandaloneOptions, Failure> {
+    let mounts: Vec<Mount> = args.mount.iter().map(|text| mount(text)).collect::<Result<_, _>>()?;
+    let with_options = mounts.into_iter().filter(|mount| !mount.volume_options.is_empty());
+    Ok(orch_spec::assignment::StandaloneOptions {
+        cpuset_mems: args.cpuset_mems.clone(),
+        volume_options: with_options.map(|mount| (mount.target(), mount.volume_options)).collect(),
+        ..Default::default()
+    })
 }
 
 /// The health check options; `None` if none is given.
@@ -370,6 +449,7 @@ fn network(args: &ContainerRun, spec: &mut ServiceSpec) -> Result<(), Failure> {
                         aliases: args.network_alias.clone(),
                         ipv4_address: args.ip.map(IpAddr::V4),
                         ipv6_address: args.ip6.map(IpAddr::V6),
+                        link_local_ips: args.link_local_ip.clone(),
                         ..NetworkAttachment::default()
                     };
                     spec.networks.insert(other.to_owned(), attachment);
@@ -377,10 +457,10 @@ fn network(args: &ContainerRun, spec: &mut ServiceSpec) -> Result<(), Failure> {
             },
         }
     }
-    let address = args.ip.is_some() || args.ip6.is_some();
+    let address = args.ip.is_some() || args.ip6.is_some() || !args.link_local_ip.is_empty();
     if (address && spec.networks.len() != 1) || (!args.network_alias.is_empty() && spec.networks.is_empty()) {
         return Err(Failure::usage(
-            "--ip and --ip6 need exactly one network created by `orch network create`, --network-alias at least one",
+            "--ip, --ip6 and --link-local-ip need exactly one network created by `orch network create`, --network-alias at least one",
         )
         .hint("`orch network create NAME --subnet 10.9.0.0/24`, then `--network NAME`"));
     }
@@ -404,11 +484,16 @@ mod tests {
         let bind = mount("type=bind,src=/a,dst=/b,readonly,bind-propagation=rshared").unwrap();
         let expected = json!({"type": "bind", "source": "/a", "target": "/b", "read_only": true,
             "bind": {"propagation": "rshared", "create_host_path": false}});
-        assert_eq!(bind, expected);
+        assert_eq!(bind.keys, expected);
         let volume = mount("source=v,target=/b,ro=false,volume-nocopy").unwrap();
         let expected =
             json!({"type": "volume", "source": "v", "target": "/b", "read_only": false, "volume": {"nocopy": true}});
-        assert_eq!(volume, expected);
+        assert_eq!(volume.keys, expected);
+        let nfs = mount("dst=/b/,volume-opt=type=nfs,\"volume-opt=o=addr=nas,rw\"").unwrap();
+        assert_eq!(
+            (nfs.target().as_str(), json!(nfs.volume_options)),
+            ("/b", json!({"type": "nfs", "o": "addr=nas,rw"}))
+        );
         for wrong in ["type=bind,source=/a", "target", "target=/b,color=red", "target=/b,readonly=maybe"] {
             assert!(mount(wrong).is_err(), "{wrong}");
         }

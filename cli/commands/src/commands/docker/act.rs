@@ -65,6 +65,32 @@ async fn remove(engine: &Engine, kind: &str, (force, more): (bool, &str), names:
     .await
 }
 
+/// `docker system prune --filter`: each kind in turn.
+pub(super) async fn prune_all(engine: &Engine, args: DockerPrune) -> Result<Exit> {
+    // Volumes have no such filter; refused before anything is removed.
+    if args.volumes && args.filter.iter().any(|filter| filter.starts_with("until=")) {
+        return Err(
+            crate::exit::Failure::new(Exit::Failed, "the filter `until` cannot be combined with --volumes").into()
+        );
+    }
+    if !args.force
+        && !confirmed("Remove all stopped containers, and the networks, images and build cache that nothing uses?")
+    {
+        return Ok(Exit::Done);
+    }
+    for kind in ["containers", "networks", "volumes", "images", "build"]
+        .into_iter()
+        .filter(|kind| args.volumes || *kind != "volumes")
+    {
+        prune(
+            engine,
+            DockerPrune { kind: kind.to_owned(), force: true, all: args.all && kind != "volumes", ..args.clone() },
+        )
+        .await?;
+    }
+    Ok(Exit::Done)
+}
+
 /// `docker container|image|network|volume|builder prune`.
 pub(super) async fn prune(engine: &Engine, args: DockerPrune) -> Result<Exit> {
     let kind = &args.kind;

@@ -17,7 +17,7 @@ const IMAGE_WORDS: [&str; 7] = ["pull", "push", "build", "save", "load", "import
 const SAME_WORDS: [&str; 7] = ["container", "image", "network", "volume", "system", "login", "logout"];
 
 /// Commands that orch does not have, and what does the same.
-const OTHERS: [(&str, &str); 12] = [
+const OTHERS: [(&str, &str); 14] = [
     ("swarm", "`orch cluster init` and `orch cluster join`"),
     ("node", "`orch node`"),
     ("service", "`orch up` with a stack file, and `orch service`"),
@@ -25,9 +25,14 @@ const OTHERS: [(&str, &str); 12] = [
     ("secret", "`orch secret`"),
     ("config", "`orch config`"),
     ("context", "`orch context`"),
-    ("buildx", "`docker build`"),
+    (
+        "buildx",
+        "one builder: `docker buildx build`, `prune`, `ls`, `inspect`; Docker's own buildx bakes on orch's socket",
+    ),
     ("builder", "`docker builder build` and `docker builder prune`"),
-    ("manifest", "`docker push`, which sends all platforms of an image"),
+    ("bake", "`orch build` for stack files; Docker's own buildx bakes on orch's socket"),
+    ("trust", "nothing: orch checks digests, not signatures"),
+    ("manifest", "`docker manifest inspect`, and `docker push`, which sends all platforms of an image"),
     ("plugin", "nothing: orch has no plug-ins"),
     ("checkpoint", "nothing: orch has no checkpoints"),
 ];
@@ -39,7 +44,16 @@ pub(super) fn short(typed: &[String]) -> Vec<String> {
         at += 1 + usize::from(VALUE_OPTIONS.contains(&option.as_str()));
     }
     let word = |place: usize| typed.get(place).map(String::as_str).unwrap_or_default();
+    let has = |options: &[&str]| {
+        typed.iter().skip(at).any(|word| options.contains(&word.split('=').next().unwrap_or_default()))
+    };
+    let is_attached = || has(&["-a", "-i", "-ai", "-ia", "--attach", "--interactive"]);
     let words: &[&str] = match (word(at), word(at + 1)) {
+        ("start", _) if is_attached() => return [&typed[..at], &["container".to_owned()], &typed[at..]].concat(),
+        ("container", "start") if is_attached() => return typed.to_vec(),
+        ("system", "df") => &["system-df"],
+        ("system", "prune") if has(&["--filter"]) => &["prune", "system"],
+        ("manifest", "inspect") => &["manifest-inspect"],
         ("container", "ls" | "list" | "ps") => &["ps"],
         ("image", "ls" | "list") => &["images"],
         ("image", "rm" | "remove") => &["rmi"],
@@ -52,7 +66,7 @@ pub(super) fn short(typed: &[String]) -> Vec<String> {
         ("container", "remove") => &["rm"],
         ("network", "rm" | "remove") => &["network-rm"],
         ("volume", "rm" | "remove") => &["volume-rm"],
-        ("buildx" | "builder", "build") => &["build"],
+        ("buildx" | "builder", "build" | "b") => &["build"],
         ("buildx" | "builder", "prune") => &["prune", "build"],
         ("container", "prune") => &["prune", "containers"],
         ("image", "prune") => &["prune", "images"],
@@ -84,7 +98,11 @@ pub(super) fn of_orch(words: &[String]) -> Result<Vec<String>, Failure> {
         _ if IMAGE_WORDS.contains(&word) => "image",
         _ if SAME_WORDS.contains(&word) => return Ok(words.to_vec()),
         _ => {
-            let failure = Failure::new(Exit::Failed, format!("unknown command: docker {word}"));
+            let verb = rest.first().filter(|_| matches!(word, "buildx" | "builder" | "context" | "manifest"));
+            let failure = Failure::new(
+                Exit::Failed,
+                format!("unknown command: docker {word} {}", verb.map_or("", String::as_str)).trim_end(),
+            );
             return Err(match OTHERS.iter().find(|(other, _)| *other == word) {
                 Some((_, instead)) => failure.hint(format!("orch has {instead}")),
                 None => failure.hint("`docker --help` and `orch --help` list what there is"),
@@ -94,12 +112,19 @@ pub(super) fn of_orch(words: &[String]) -> Result<Vec<String>, Failure> {
     Ok([&[group.to_owned()], words].concat())
 }
 
+/// Whether the refusal of this command names what does the same.
+#[cfg(test)]
+pub(super) fn has_alternative(word: &str) -> bool {
+    OTHERS.iter().any(|(other, _)| *other == word)
+}
+
 /// Options of orch that select the agent. Docker's socket is answered by the agent beside it.
 ///
 /// # Errors
 /// When the socket belongs to another engine.
 pub(super) fn target(host: Option<&str>, context: Option<&str>) -> Result<Vec<String>, Failure> {
-    if let Some(context) = context {
+    // Docker's name for "no context".
+    if let Some(context) = context.filter(|context| *context != "default") {
         return Ok(vec![format!("--context={context}")]);
     }
     let variable = std::env::var("DOCKER_HOST").ok();

@@ -33,8 +33,19 @@ struct Opened {
 }
 
 /// Runs the command.
-pub(super) async fn run(settings: &Settings, client: &Client, args: ImageBuild) -> Result<Exit> {
+pub(super) async fn run(settings: &Settings, client: &Client, mut args: ImageBuild) -> Result<Exit> {
     let outputs = output::parse(&args.output)?;
+    // As in buildx, the names of an output are those that are pushed.
+    let pushed = if outputs.push && !args.push && !outputs.names.is_empty() {
+        outputs.names.clone()
+    } else {
+        [&args.tags[..], &outputs.names].concat()
+    };
+    let pushed = if outputs.push || args.push { pushed } else { Vec::new() };
+    if (outputs.push || args.push) && pushed.is_empty() {
+        return Err(Failure::usage("an image needs a name to be pushed").hint("give it one with -t").into());
+    }
+    args.tags.extend(outputs.names);
     let mut opened = Opened::default();
     let mut request = request(&args, &mut opened)?;
     if let Some(mut archive) = opened.archive.take() {
@@ -52,25 +63,34 @@ pub(super) async fn run(settings: &Settings, client: &Client, args: ImageBuild) 
         Shell::NotWanted(built) => built,
     };
     let Some(id) = built.get(&name).filter(|id| !id.is_empty()) else { return Ok(Exit::Done) };
-    for output in &outputs {
+    for output in &outputs.files {
         output::write(client, id, &args.tags, output).await?;
     }
     if let Some(path) = &args.iidfile {
         std::fs::write(path, id).with_context(|| format!("write {}", path.display()))?;
     }
+    let mut digest = id.clone();
+    if let Some(first) = pushed.first() {
+        push::names(settings, client, pushed.clone()).await?;
+        // Registries know the image by the digest of its manifest.
+        if args.metadata_file.is_some() {
+            let lookup = orch_api::registry::LookupRequest {
+                name: first.clone(),
+                logins: credentials::for_images([first.as_str()]).await,
+            };
+            digest = client.call(&routes::REGISTRY_MANIFEST, [], &lookup).await?.digest;
+        }
+    }
     if let Some(path) = &args.metadata_file {
         let metadata = serde_json::json!({
             "containerimage.config.digest": id,
-            "containerimage.digest": id,
+            "containerimage.digest": digest,
             "image.name": args.tags.join(","),
         });
         std::fs::write(path, format!("{metadata:#}\n")).with_context(|| format!("write {}", path.display()))?;
     }
     if settings.quiet {
         printer::line(id);
-    }
-    if args.push {
-        push::names(settings, client, args.tags.clone()).await?;
     }
     Ok(Exit::Done)
 }
@@ -98,6 +118,7 @@ fn request(args: &ImageBuild, opened: &mut Opened) -> Result<BuildRequest> {
         request.contexts.insert(name.to_lowercase(), named_context(context, opened)?);
     }
     request.args = notation::build_arguments(&args.build_arg, |name| std::env::var(name).ok());
+    crate::proxies::add_to(&mut request.args);
     request.labels = notation::labels(&args.label);
     for text in &args.secret {
         let (id, secret) = secret(text)?;

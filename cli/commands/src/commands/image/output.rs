@@ -21,44 +21,65 @@ pub(super) enum Output {
     Image(Option<PathBuf>),
 }
 
-/// Parses the options. An image that is only to be in the image store gives none.
-pub(super) fn parse(texts: &[String]) -> Result<Vec<Output>, Failure> {
-    let parsed = texts.iter().map(|text| one(text)).collect::<Result<Vec<_>, _>>()?;
-    Ok(parsed.into_iter().flatten().collect())
+/// What all values of `--output` ask for.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Outputs {
+    pub(super) files: Vec<Output>,
+    /// Further names of the image.
+    pub(super) names: Vec<String>,
+    pub(super) push: bool,
 }
 
-fn one(text: &str) -> Result<Option<Output>, Failure> {
-    if text == "-" {
-        return Ok(Some(Output::Tar(None)));
-    }
+/// Parses the options. An image that is only to be in the image store gives none.
+pub(super) fn parse(texts: &[String]) -> Result<Outputs, Failure> {
+    let mut outputs = Outputs::default();
+    texts.iter().try_for_each(|text| one(text, &mut outputs))?;
+    Ok(outputs)
+}
+
+fn one(text: &str, outputs: &mut Outputs) -> Result<(), Failure> {
     if !text.contains('=') {
-        return Ok(Some(Output::Folder(text.into())));
+        outputs.files.push(if text == "-" { Output::Tar(None) } else { Output::Folder(text.into()) });
+        return Ok(());
     }
-    let (mut kind, mut target) = ("", None);
-    for part in text.split(',') {
-        match part.split_once('=') {
-            Some(("type", value)) => kind = value,
-            Some(("dest" | "destination", value)) => target = Some(PathBuf::from(value)),
-            _ => {}
+    let invalid = |why: &str| Failure::usage(format!("--output {text}: {why}"));
+    let (mut kind, mut target) = (String::new(), None);
+    for part in crate::notation::fields(text) {
+        match part.split_once('=').unwrap_or((&part, "true")) {
+            ("type", value) => value.clone_into(&mut kind),
+            ("dest" | "destination", value) => target = Some(PathBuf::from(value)),
+            ("name", names) => outputs.names.extend(names.split(',').map(str::to_owned)),
+            ("push", "true") => outputs.push = true,
+            ("push", "false") | ("tar" | "store" | "unpack", "true") => {}
+            ("tar", _) => {
+                return Err(
+                    invalid("orch writes an image only as an archive").hint("omit `tar=false`, and unpack the file")
+                );
+            }
+            ("push-by-digest", "true") => return Err(invalid("orch pushes an image only by its name")),
+            ("push", _) => return Err(invalid("`push` is true or false")),
+            (key, _) => crate::printer::message(&format!("warning: `{key}` of --output has no effect")),
         }
     }
     let target = target.filter(|path| path.as_os_str() != "-");
-    match (kind, target) {
-        ("local", Some(folder)) => Ok(Some(Output::Folder(folder))),
-        ("local", None) => Err(Failure::usage(format!("--output {text}: `dest=FOLDER` is missing"))),
-        ("tar", target) => Ok(Some(Output::Tar(target))),
-        ("oci", target) => Ok(Some(Output::Image(target))),
+    outputs.push |= kind == "registry";
+    outputs.files.extend(match (kind.as_str(), target) {
+        ("local", Some(folder)) => Some(Output::Folder(folder)),
+        ("local", None) => return Err(invalid("`dest=FOLDER` is missing")),
+        ("tar", target) => Some(Output::Tar(target)),
+        ("oci", target) => Some(Output::Image(target)),
         // Without a file, Docker loads the image, which orch always does.
-        ("docker", Some(target)) => Ok(Some(Output::Image(Some(target)))),
-        ("docker" | "image" | "cacheonly", _) => Ok(None),
+        ("docker", Some(target)) => Some(Output::Image(Some(target))),
+        ("docker" | "image" | "registry" | "cacheonly", _) => None,
         _ => {
-            let failure = Failure::usage(format!("--output {text}: unknown type {kind:?}"));
-            Err(failure.hint("known are local, tar, oci, docker and image"))
+            return Err(invalid(&format!("unknown type {kind:?}"))
+                .hint("known are local, tar, oci, docker, image and registry"));
         }
-    }
+    });
+    Ok(())
 }
 
-/// Writes the result.
+/// Writes the image with this id.
 pub(super) async fn write(client: &Client, id: &str, tags: &[String], output: &Output) -> Result<()> {
     let files = routes::IMAGE_FILES.with([], &ImageQuery::new(id));
     match output {
@@ -91,13 +112,17 @@ mod tests {
 
     #[test]
     fn outputs_are_those_of_docker() {
-        let parsed = |text: &str| one(text).ok().flatten();
+        let all = |text: &str| parse(&[text.to_owned()]);
+        let parsed = |text: &str| all(text).unwrap().files.pop();
+        let pushed = Outputs { names: vec!["a".into(), "b".into()], push: true, files: Vec::new() };
+        assert_eq!(all("type=image,\"name=a,b\",push=true").unwrap(), pushed);
+        assert!(all("type=registry").unwrap().push && all("type=oci,dest=x,tar=false").is_err());
         assert_eq!(parsed("out"), Some(Output::Folder("out".into())));
         assert_eq!(parsed("-"), Some(Output::Tar(None)));
         assert_eq!(parsed("type=local,dest=out"), Some(Output::Folder("out".into())));
         assert_eq!(parsed("type=tar,dest=x.tar"), Some(Output::Tar(Some("x.tar".into()))));
         assert_eq!(parsed("type=docker"), None);
         assert_eq!(parsed("type=oci,dest=-"), Some(Output::Image(None)));
-        assert!(one("type=local").is_err() && one("type=zip,dest=x").is_err());
+        assert!(all("type=local").is_err() && all("type=zip,dest=x").is_err());
     }
 }

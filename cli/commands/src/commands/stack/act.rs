@@ -37,14 +37,19 @@ fn followed(services: &[String]) -> Option<BTreeSet<String>> {
     (!services.is_empty()).then(|| services.iter().cloned().collect())
 }
 
-async fn act(client: &Client, settings: &Settings, stack: &str, request: &ActRequest) -> Result<bool> {
+async fn act(
+    client: &Client,
+    settings: &Settings,
+    stack: &str,
+    request: &ActRequest,
+) -> Result<Option<orch_api::control::PlanView>> {
     if settings.dry_run {
         printer::message(&format!("would {:?} the services of stack {stack}", request.action).to_lowercase());
-        return Ok(false);
+        return Ok(None);
     }
     let response = client.call(&routes::ACT_ON_STACK, [stack], request).await?;
     response.warnings.iter().for_each(|w| printer::message(&format!("warning: {w}")));
-    Ok(true)
+    Ok(Some(response.plan))
 }
 
 async fn act_and_follow(
@@ -55,8 +60,14 @@ async fn act_and_follow(
 ) -> Result<Exit> {
     let stack = stack_file::name_to_change(settings)?;
     let client = connect(settings)?;
-    if act(&client, settings, &stack, &request).await? {
-        let services = followed(&request.services);
+    if let Some(plan) = act(&client, settings, &stack, &request).await? {
+        let mut services = followed(&request.services);
+        // Dependencies that are started, and dependents that are restarted.
+        if let Some(services) = services.as_mut().filter(|_| matches!(request.action, Action::Start | Action::Restart))
+        {
+            services
+                .extend(plan.operations.into_iter().map(|operation| operation.service).filter(|name| !name.is_empty()));
+        }
         let timeout = timeout.map(Duration::from_secs);
         follow(
             &client,
@@ -96,15 +107,22 @@ pub(crate) async fn restart(settings: &Settings, mut args: Restart) -> Result<Ex
 
 /// `kill`.
 pub(crate) async fn kill(settings: &Settings, mut args: Kill) -> Result<Exit> {
-    let Some(services) = scope::names(settings, args.services).await? else { return Ok(Exit::Done) };
-    args.services = services;
     let remove_orphans = args.remove_orphans;
-    let exit = send(settings, args).await?;
+    let exit = match scope::names(settings, std::mem::take(&mut args.services)).await? {
+        Some(services) => send(settings, Kill { services, ..args }).await?,
+        None => Exit::Done,
+    };
     if remove_orphans {
         let stack = stack_file::name_to_change(settings)?;
         let client = connect(settings)?;
         let view = client.call(&routes::STACK, [&stack], &()).await?;
-        let orphans: Vec<String> = view.services.into_iter().filter(|s| s.orphan).map(|s| s.name).collect();
+        let declared = stack_file::declared(settings).filter(|declared| !declared.services.is_empty());
+        let orphans: Vec<String> = view
+            .services
+            .into_iter()
+            .filter(|s| s.orphan || scope::is_orphan(s, declared.as_ref()))
+            .map(|s| s.name)
+            .collect();
         if !orphans.is_empty() {
             let request = ActRequest { stop: true, ..request(Action::Remove, &orphans) };
             return act_and_follow(settings, request, DesiredState::Removed, None).await;
@@ -186,7 +204,7 @@ pub(crate) async fn pause(settings: &Settings, mut args: Services, pause: bool) 
     let client = connect(settings)?;
     let action = if pause { Action::Pause } else { Action::Unpause };
     let request = request(action, &args.services);
-    if act(&client, settings, &stack, &request).await? {
+    if act(&client, settings, &stack, &request).await?.is_some() {
         // Both states count as started, so wait for the state itself.
         let target = if pause { TaskState::Paused } else { TaskState::Running };
         let other = if pause { TaskState::Running } else { TaskState::Paused };
@@ -198,7 +216,7 @@ pub(crate) async fn pause(settings: &Settings, mut args: Services, pause: bool) 
             if !tasks.iter().any(|t| t.status.state == other) {
                 for task in tasks.iter().filter(|t| t.status.state == target) {
                     let word = if pause { "Paused" } else { "Unpaused" };
-                    printer::message(&format!("container {}  {word}", task.container_name));
+                    printer::message(&printer::progress_line(&format!("container {}", task.container_name), word));
                 }
                 break;
             }
@@ -221,15 +239,6 @@ pub(crate) async fn remove(settings: &Settings, mut args: Rm) -> Result<Exit> {
     let client = connect(settings)?;
     let view = client.call(&routes::STACK, [&stack], &()).await?;
     check_services(&view, &args.services)?;
-    let declared = stack_file::declared(settings);
-    let (orphans, own): (Vec<_>, Vec<_>) = view.services.iter().partition(|it| scope::is_orphan(it, declared.as_ref()));
-    if args.services.is_empty() && !orphans.is_empty() {
-        args.services = own.iter().map(|service| service.name.clone()).collect();
-        if args.services.is_empty() {
-            printer::message("no stopped containers");
-            return Ok(Exit::Done);
-        }
-    }
     let chosen: Vec<_> = view
         .tasks
         .iter()
@@ -246,7 +255,7 @@ pub(crate) async fn remove(settings: &Settings, mut args: Rm) -> Result<Exit> {
     }
     let request =
         ActRequest { stop: args.stop, remove_volumes: args.volumes, ..request(Action::Remove, &args.services) };
-    if act(&client, settings, &stack, &request).await? {
+    if act(&client, settings, &stack, &request).await?.is_some() {
         let services = followed(&args.services);
         let desired = DesiredState::Removed;
         follow(

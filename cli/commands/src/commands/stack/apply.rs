@@ -10,6 +10,7 @@ use orch_api::routes;
 use super::follow::{Follow, follow};
 use crate::args::{Building, UpCommon};
 use crate::commands::build::StackBuilds;
+use crate::commands::compose_project;
 use crate::commands::transfer::provision::Images;
 use crate::commands::transfer::pull::chosen;
 use crate::exit::Failure;
@@ -26,7 +27,8 @@ pub(crate) fn options(loaded: &Loaded, common: &UpCommon, services: &[String]) -
     Ok(ApplyOptions {
         services: services.to_vec(),
         no_deps: common.no_deps,
-        force_recreate: common.force_recreate,
+        // As in Compose: a container that stays would keep its volumes.
+        force_recreate: common.force_recreate || common.renew_anon_volumes && !common.no_recreate,
         no_recreate: common.no_recreate,
         always_recreate_deps: common.always_recreate_deps,
         renew_anonymous_volumes: common.renew_anon_volumes,
@@ -83,22 +85,25 @@ pub(crate) async fn apply(
     request: &ApplyRequest,
     images: &Images<'_>,
 ) -> Result<ApplyResponse> {
-    let response: ApplyResponse = images
-        .provide(settings, client, async || client.call(&routes::APPLY_STACK, [&request.spec.name], request).await)
-        .await?;
-    warn(loaded, &response);
+    let send = async || client.call(&routes::APPLY_STACK, [&request.spec.name], request).await;
+    let response: ApplyResponse = match images.provide(settings, client, send).await {
+        Err(error) if compose_project::take_over(client, request, &error).await? => send().await?,
+        response => response?,
+    };
+    warn(loaded, &response.warnings);
     Ok(response)
 }
 
 /// Prints the warnings of an answer.
-pub(crate) fn warn(loaded: &Loaded, response: &ApplyResponse) {
+pub(crate) fn warn(loaded: &Loaded, warnings: &[String]) {
     let known = |warning: &&String| !(loaded.is_set("COMPOSE_IGNORE_ORPHANS") && warning.contains("--remove-orphans"));
-    response.warnings.iter().filter(known).for_each(|warning| printer::message(&format!("warning: {warning}")));
+    warnings.iter().filter(known).for_each(|warning| printer::message(&format!("warning: {warning}")));
 }
 
-/// Starts services in the background, as `up -d` does: their images are built if they are missing.
+/// Starts services in the background, as `up -d --build` does: files may have changed while nothing watched them.
 pub(crate) async fn start(settings: &Settings, client: &Client, loaded: &Loaded, services: &[String]) -> Result<()> {
-    start_with(settings, client, loaded, services, &UpCommon::default()).await
+    let building = Building { build: true, ..Building::default() };
+    start_with(settings, client, loaded, services, &UpCommon { building, ..UpCommon::default() }).await
 }
 
 /// Recreates the containers of services whose image has changed.
@@ -107,7 +112,8 @@ pub(crate) async fn recreate(settings: &Settings, client: &Client, loaded: &Load
     start_with(settings, client, loaded, services, &UpCommon { no_deps: true, building, ..UpCommon::default() }).await
 }
 
-async fn start_with(
+/// `up -d` with these options.
+pub(super) async fn start_with(
     settings: &Settings,
     client: &Client,
     loaded: &Loaded,

@@ -50,6 +50,8 @@ pub(crate) struct Collector {
     /// Beginnings of incomplete lines, by prefix and stream.
     partial: BTreeMap<(String, String), String>,
     width: usize,
+    /// A container's standard error goes to standard error.
+    pub(crate) keeps_streams: bool,
 }
 
 /// The log of one container.
@@ -67,7 +69,17 @@ impl Collector {
     /// A collector without logs.
     pub(crate) fn new(client: Client, style: Style, follow: bool) -> Self {
         let (known, sources, partial) = (BTreeSet::new(), Vec::new(), BTreeMap::new());
-        Self { client, style, follow, known, finish: watch::Sender::new(false), sources, partial, width: 0 }
+        Self {
+            client,
+            style,
+            follow,
+            known,
+            finish: watch::Sender::new(false),
+            sources,
+            partial,
+            width: 0,
+            keeps_streams: false,
+        }
     }
 
     /// Starts reading the log of this container, once.
@@ -189,7 +201,10 @@ impl Collector {
             text.push(' ');
         }
         text.push_str(log.strip_suffix('\n').unwrap_or(&log));
-        printer::data_line(&text);
+        match self.keeps_streams && line.stream == "stderr" {
+            true => printer::error_bytes((text + "\n").as_bytes()),
+            false => printer::data_line(&text),
+        }
     }
 }
 

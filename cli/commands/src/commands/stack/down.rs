@@ -83,6 +83,7 @@ pub(crate) async fn run(settings: &Settings, mut args: Down) -> Result<Exit> {
     }
     if !is_removed {
         nothing();
+        crate::commands::compose_project::mention(&client, &stack).await;
     }
     remove_images(&client, &removal.images).await;
     Ok(Exit::Done)
@@ -101,6 +102,7 @@ fn plan(args: &Down, stack: &str, view: &StackView, volumes: &[VolumeView], file
         (Scope::Whole, Some(false)) if !orphans.is_empty() => {
             Scope::Only(deployed().filter(|name| !orphans.contains(&name)).collect())
         }
+        (Scope::Only(names), _) => Scope::Only(scope::deployed(names, view, file.declared.as_ref())),
         (scope, _) => scope,
     };
     let services: BTreeSet<String> = match &scope {
@@ -144,6 +146,19 @@ fn plan(args: &Down, stack: &str, view: &StackView, volumes: &[VolumeView], file
             |it: &&ServiceView| which == "all" || it.image == format!("{stack}-{}", it.name) && is_built(&it.name);
         let services = view.services.iter().filter(|service| asked.contains(&service.name)).filter(is_wanted);
         removal.images = services.map(|service| service.image.clone()).collect();
+        // Images of services without containers, for example after only `build`.
+        let is_on = |name: &&String| match &args.services[..] {
+            [] => file.profiles.as_ref().is_none_or(|profiles| profiles.on.contains(*name)),
+            named => named.contains(name),
+        };
+        if let Some(declared) = &file.declared {
+            for name in declared.services.iter().filter(is_on).filter(|name| !deployed().any(|it| it == **name)) {
+                removal.images.extend(match declared.images.get(name) {
+                    Some(image) => (which == "all").then(|| image.clone()),
+                    None => declared.built.contains(name).then(|| format!("{stack}-{name}")),
+                });
+            }
+        }
     }
     Removal { services, ..removal }
 }
@@ -189,6 +204,7 @@ async fn remove_images(client: &Client, images: &BTreeSet<String>) {
         let query = ImageRemovalQuery { name: image.clone(), force: false };
         match client.call(&routes::REMOVE_IMAGE, [], &query).await {
             Ok(_) => printer::message(&format!("image {image}  Removed")),
+            Err(ClientError::Refused(e)) if matches!(e.code, ErrorCode::NotFound | ErrorCode::ImageMissing) => {}
             Err(e) => printer::message(&format!("warning: image {image} was not removed: {e}")),
         }
     }

@@ -98,7 +98,7 @@ pub(crate) async fn follow(client: &Client, settings: &Settings, what: &Follow<'
             Verdict::Reached => return Ok(reached(client, what, observed, progress).await),
             Verdict::Failed(failures) => {
                 progress.finish();
-                last_lines.print().await;
+                last_lines.print(&observed, what.stack, what.since.filter(|_| what.show_logs)).await;
                 return Err(report_failures(client, &observed, failures, what.show_logs).await.into());
             }
         }

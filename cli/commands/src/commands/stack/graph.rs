@@ -14,7 +14,7 @@ use crate::{printer, stack_file};
 
 /// `graph`.
 pub(crate) fn run(settings: &Settings, args: &Graph) -> Result<Exit> {
-    let loaded = stack_file::load(settings, &[])?;
+    let loaded = stack_file::load_images(settings, &[])?;
     let text = match args.output.as_str() {
         "dot" => dot(&loaded.spec),
         "mermaid" => mermaid(&loaded.spec),

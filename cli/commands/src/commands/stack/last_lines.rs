@@ -7,6 +7,7 @@ use std::time::Duration;
 use orch_api::client::Client;
 use orch_api::control::TaskView;
 use orch_api::node::{FollowEnd, LogQuery};
+use orch_api::query::ClusterEventQuery;
 use orch_api::routes;
 use orch_spec::assignment::{DesiredTask, Health};
 use tokio::sync::watch;
@@ -117,8 +118,10 @@ impl LastLines {
     }
 
     /// Prints the last lines of failed containers. If no failure was observed because it was too short, those of the newest containers.
-    pub(crate) async fn print(&self) {
+    /// `since` is the index of the change.
+    pub(crate) async fn print(&self, observed: &ObservedStack, stack: &str, since: Option<u64>) {
         let deadline = Instant::now() + FIRST_LINES_TIMEOUT;
+        let mut has_printed = false;
         let newest = self.readers.iter().rev().map(|reader| &reader.task).filter(|_| self.failed.is_empty());
         let tasks = self.failed.iter().chain(newest).filter_map(|id| self.new.get(id));
         for task in tasks.take(FAILED_CONTAINERS_MAX) {
@@ -130,8 +133,34 @@ impl LastLines {
             if lines.is_empty() {
                 lines = read(self.client.clone(), task).lines(deadline).await;
             }
+            has_printed |= !lines.is_empty();
             print(&task.container_name, lines.iter());
         }
+        if let Some(since) = since.filter(|_| !has_printed) {
+            let deadline = Instant::now() + FIRST_LINES_TIMEOUT;
+            let removed = timeout_at(deadline, self.removed_failures(observed, stack, since)).await;
+            for task in removed.unwrap_or_default().iter().take(FAILED_CONTAINERS_MAX) {
+                print(&task.container_name, read(self.client.clone(), task).lines(deadline).await.iter());
+            }
+        }
+    }
+
+    /// Tasks that have failed and are gone, by the stack's events. A rollback can remove one before any change has shown it on its node.
+    async fn removed_failures(&self, observed: &ObservedStack, stack: &str, since: u64) -> Vec<TaskView> {
+        let query = ClusterEventQuery { since_index: Some(since), follow: false, stack: Some(stack.to_owned()) };
+        let Ok(mut events) = self.client.call(&routes::EVENTS, [], &query).await else { return Vec::new() };
+        let mut failed = Vec::new();
+        while let Ok(Some(mut event)) = events.next().await {
+            // Every ordinary stop ends with one of these.
+            let has_failed =
+                event.attributes.get("exit_code").is_some_and(|code| !matches!(code.as_str(), "0" | "137" | "143"));
+            let is_gone = observed.tasks.get(&event.id).is_none_or(|task| task.desired == DesiredTask::Removed);
+            if event.action == "die" && has_failed && is_gone {
+                let node = event.attributes.remove("node").unwrap_or_default();
+                failed.push(TaskView { id: event.id, container_name: event.name, node, ..TaskView::default() });
+            }
+        }
+        failed
     }
 }
 

@@ -190,7 +190,26 @@ pub(crate) async fn ps(settings: &Settings, args: Ps) -> Result<Exit> {
         let (status, ports) = (r.docker.status.clone(), port_text(r.ports.iter().map(PublishedPort::shown)));
         vec![r.name.clone(), r.image.clone(), r.service.clone(), ago(r.created), state_name(r.state), status, ports]
     };
-    printer::listing(&format, settings.quiet, &rows, &PS_TITLES, cells, |r| r.id.clone())?;
+    if std::io::IsTerminal::is_terminal(&std::io::stdout()) {
+        // People get what fits 80 columns, and see a container that keeps crashing.
+        let restarts: std::collections::BTreeMap<&str, u32> =
+            view.tasks.iter().map(|it| (it.container_name.as_str(), it.status.restarts)).collect();
+        let cells = |r: &PsRow| {
+            let (count, ports) =
+                (restarts.get(r.name.as_str()).unwrap_or(&0), port_text(r.ports.iter().map(PublishedPort::shown)));
+            vec![r.name.clone(), r.image.clone(), r.docker.status.clone(), count.to_string(), ports]
+        };
+        printer::listing(
+            &format,
+            settings.quiet,
+            &rows,
+            &["NAME", "IMAGE", "STATUS", "RESTARTS", "PORTS"],
+            cells,
+            |r| r.id.clone(),
+        )?;
+    } else {
+        printer::listing(&format, settings.quiet, &rows, &PS_TITLES, cells, |r| r.id.clone())?;
+    }
     let waits =
         |row: &PsRow| matches!(row.state, TaskState::Pending | TaskState::Preparing) || !row.waiting_on.is_empty();
     if matches!(format, Format::Table) && rows.iter().any(waits) {

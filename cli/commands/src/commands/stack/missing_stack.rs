@@ -31,7 +31,8 @@ pub(crate) fn is_missing(error: &anyhow::Error) -> bool {
 /// Whether a command failed only because the stack has not been started, while the stack file defines it with all of these services. Prints
 /// a message in that case. A stack that is named by `-p` must exist.
 pub(crate) fn is_not_started(error: &anyhow::Error, settings: &Settings, services: &[String]) -> bool {
-    let missing = settings.project_name.is_none() && is_missing(error);
+    let missing = (settings.project_name.is_none() || !settings.files.is_empty() || printer::is_called_compose())
+        && is_missing(error);
     let known = || stack_file::known_services(settings);
     let Some((stack, known)) = missing.then(known).flatten() else { return false };
     if !services.iter().all(|service| known.contains(service)) {

@@ -46,11 +46,28 @@ pub(super) fn is_orphan(service: &ServiceView, declared: Option<&Declared>) -> b
 /// When the stack file has profiles and cannot be read.
 pub(super) async fn names(settings: &Settings, given: Vec<String>) -> Result<Option<Vec<String>>> {
     let profiles = if given.is_empty() { stack_file::profiles(settings)? } else { None };
-    let Some(profiles) = profiles else { return Ok(Some(given)) };
+    // A file that cannot be read selects nothing.
+    let declared = stack_file::declared(settings).filter(|declared| !declared.services.is_empty());
+    if declared.is_none() && profiles.is_none() {
+        return Ok(Some(given));
+    }
     let (stack, client) = (stack_file::name_to_change(settings)?, crate::connect::connect(settings)?);
     let view = client.call(&orch_api::routes::STACK, [&stack], &()).await?;
-    Ok(match Scope::new(&[], &view, Some(&profiles)) {
-        Scope::Whole => Some(Vec::new()),
-        Scope::Only(names) => Some(names).filter(|names| !names.is_empty()),
-    })
+    let own = view.services.iter().filter(|service| !is_orphan(service, declared.as_ref()));
+    let own: Vec<String> = own.map(|service| service.name.clone()).collect();
+    let names = match Scope::new(&given, &view, profiles.as_ref()) {
+        Scope::Whole if own.len() == view.services.len() => return Ok(Some(Vec::new())),
+        Scope::Whole => own,
+        Scope::Only(names) => deployed(names, &view, declared.as_ref()),
+    };
+    Ok(Some(names).filter(|names| !names.is_empty()))
+}
+
+/// The names without those that the file has but the stack does not: there is nothing to do for them. Unknown names stay, and are refused.
+pub(super) fn deployed(mut names: Vec<String>, view: &StackView, declared: Option<&Declared>) -> Vec<String> {
+    let exists = |name: &String| {
+        view.services.iter().any(|it| it.name == *name) || view.tasks.iter().any(|it| it.service == *name)
+    };
+    names.retain(|name| exists(name) || declared.is_none_or(|declared| !declared.services.contains(name)));
+    names
 }

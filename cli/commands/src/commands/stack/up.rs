@@ -19,7 +19,7 @@ use super::collector::{Collector, Style};
 use super::follow::{Follow, Watch, follow};
 use super::host_check;
 use super::watch::Watcher;
-use crate::args::{Create, Plan, Scale, Up};
+use crate::args::{Create, Plan, Scale, Up, UpCommon};
 use crate::cells::timestamp;
 use crate::commands::transfer::provision::Images;
 use crate::connect::connect;
@@ -39,7 +39,7 @@ async fn planned(
     let mut response = client.call(&routes::PLAN_STACK, [&request.spec.name], request).await?;
     images.check_plan(&response.plan).map_err(ClientError::Refused)?;
     images.name_builds(&mut response.plan);
-    warn(loaded, &response);
+    warn(loaded, &response.warnings);
     Ok(response)
 }
 
@@ -108,6 +108,19 @@ pub(crate) async fn scale(settings: &Settings, args: Scale) -> Result<Exit> {
     let client = connect(settings)?;
     let request = ScaleRequest { services: scales(&args.scale)?, no_deps: args.no_deps, timeout: None };
     let services: BTreeSet<String> = request.services.keys().cloned().collect();
+    if needs_file(settings, &client, &stack, &services).await {
+        let names: Vec<String> = services.into_iter().collect();
+        let common = UpCommon { no_deps: args.no_deps, no_recreate: true, scale: args.scale, ..UpCommon::default() };
+        let loaded = stack_file::load(settings, &names)?;
+        super::apply::start_with(settings, &client, &loaded, &names, &common).await?;
+        if args.wait {
+            let (services, desired) = (Some(names.into_iter().collect()), DesiredState::Ready);
+            let what =
+                Follow { stack: &stack, services, desired, timeout: None, show_logs: true, plan: None, since: None };
+            follow(&client, settings, &what).await?;
+        }
+        return Ok(Exit::Done);
+    }
     let response = client.call(&routes::SCALE_STACK, [&stack], &request).await?;
     response.warnings.iter().for_each(|w| printer::message(&format!("warning: {w}")));
     let desired = if args.wait { DesiredState::Ready } else { DesiredState::Started };
@@ -122,6 +135,14 @@ pub(crate) async fn scale(settings: &Settings, args: Scale) -> Result<Exit> {
     };
     follow(&client, settings, &what).await?;
     Ok(Exit::Done)
+}
+
+/// Whether `scale` goes by the stack file: for a service that is not deployed yet, and as Compose, which resets dependencies to it.
+async fn needs_file(settings: &Settings, client: &Client, stack: &str, services: &BTreeSet<String>) -> bool {
+    let view = client.call(&routes::STACK, [stack], &()).await.unwrap_or_default();
+    let is_deployed = services.iter().all(|name| view.services.iter().any(|service| service.name == *name));
+    (!is_deployed || printer::is_called_compose())
+        && stack_file::declared(settings).is_some_and(|declared| declared.services.is_superset(services))
 }
 
 /// `up`.
@@ -226,6 +247,7 @@ async fn attached(
         timestamps: args.style.timestamps,
     };
     let mut collector = Collector::new(client.clone(), style, true);
+    collector.keeps_streams = printer::is_called_compose();
     let shown = |service: &str| {
         let chosen = if !args.attach.is_empty() {
             args.attach.iter().any(|s| s == service)
@@ -240,10 +262,17 @@ async fn attached(
     };
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
+    // As in Compose, Ctrl-C leaves the dependencies of named services running.
+    let named = if args.services.is_empty() { services.clone() } else { Some(args.services.iter().cloned().collect()) };
+    let is_named = |task: &&&TaskView| named.as_ref().is_none_or(|named| named.contains(&task.service));
+    // After an abort, scripts of orch 0.1.0 find all of it stopped.
+    let mut stopped = if printer::is_called_compose() { &named } else { &services };
     let mut interrupts = 0u32;
     let mut stopping: Option<Exit> = None;
     let mut observed = ObservedStack::default();
     let mut ended: BTreeSet<String> = BTreeSet::new();
+    // Compose's lines for the ends of containers. They follow the last output.
+    let mut exits: Vec<String> = Vec::new();
     let mut progress = crate::progress::ProgressWriter::new(plain(settings), settings.color_stderr).of_plan(plan);
     let mut watch = Watch::open(settings, client, stack).await?;
     loop {
@@ -277,22 +306,29 @@ async fn attached(
                     printer::message(&format!("stack {stack} has no containers to run"));
                     break;
                 }
-                if stopping.is_none() {
-                    let newly: Vec<_> = tasks.iter().copied().filter(|t| has_finished(t)).filter(|t| !ended.contains(&t.id)).collect();
-                    for task in newly {
-                        ended.insert(task.id.clone());
-                        if let Some(exit) = exit_of_all(args, task) {
-                            stopping = Some(exit);
-                            stop_all(client, stack, &services, args.common.timeout).await?;
-                            break;
-                        }
+                for task in tasks.iter().filter(|t| has_finished(t) && ended.insert(t.id.clone())) {
+                    if printer::is_called_compose() && shown(&task.service) && let Some(code) = task.status.exit_code {
+                        let name = task.container_name.strip_prefix(&format!("{stack}-")).unwrap_or(&task.container_name);
+                        exits.push(format!("{name} exited with code {code}"));
+                    }
+                    let is_awaited = observed.services.get(&task.service).is_some_and(|service| service.one_shot);
+                    if stopping.is_none() && let Some(exit) = exit_of_all(args, task, is_awaited) {
+                        stopping = Some(exit);
+                        stop_all(client, stack, stopped, args.common.timeout).await?;
                     }
                 }
+                let awaited = if stopping.is_some() { stopped } else { &named };
+                let mut awaited = tasks.iter().filter(|t| awaited.as_ref().is_none_or(|names| names.contains(&t.service)));
                 // A watched container is started again when its files change.
-                if tasks.iter().all(|t| has_finished(t)) && (!args.watch || stopping.is_some()) {
+                if awaited.all(|t| has_finished(t) || stopping.is_some() && t.status.state == TaskState::Created) && (!args.watch || stopping.is_some()) {
+                    // The service that decides was stopped, or has never run. It does not count as a success then.
+                    let deciding = tasks.iter().filter(is_named).filter(|t| args.exit_code_from.as_ref() == Some(&t.service));
+                    if interrupts == 0 && let Some(code) = deciding.filter_map(|t| t.status.exit_code).find(|code| *code != 0) {
+                        stopping = Some(Exit::Code(code));
+                    }
                     let failed = tasks.iter().find(|t| t.status.state == TaskState::Failed || !t.blocked.is_empty());
                     if stopping.is_none() && let Some(task) = failed {
-                        collector.drain().await;
+                        collector.finish().await;
                         let why = if task.blocked.is_empty() { &task.status.error } else { &task.blocked };
                         let exit = task.status.error_code.map_or(Exit::Failed, Exit::Code);
                         return Err(Failure::new(exit, format!("container {}: {why}", task.container_name)).into());
@@ -303,17 +339,24 @@ async fn attached(
             () = collector.print_next() => {}
             _ = interrupt.recv() => {
                 interrupts += 1;
-                interrupted(client, stack, &services, interrupts, args.common.timeout).await?;
+                stopped = &named;
+                interrupted(client, stack, stopped, interrupts, args.common.timeout).await?;
                 stopping = Some(Exit::Code(130));
             }
             _ = terminate.recv() => {
                 interrupts += 1;
-                interrupted(client, stack, &services, interrupts, args.common.timeout).await?;
+                stopped = &named;
+                interrupted(client, stack, stopped, interrupts, args.common.timeout).await?;
                 stopping = Some(Exit::Code(143));
             }
         }
     }
-    collector.drain().await;
+    // Dependencies that go on running have logs without an end.
+    match observed.tasks.values().all(|task| task.one_off || has_finished(task)) {
+        true => collector.drain().await,
+        false => collector.finish().await,
+    }
+    exits.iter().for_each(|line| printer::line(line));
     progress.finish();
     Ok(stopping.unwrap_or(Exit::Done))
 }
@@ -324,19 +367,14 @@ fn plain(settings: &Settings) -> crate::settings::Progress {
     if settings.progress == Progress::Tty { Progress::Plain } else { settings.progress }
 }
 
-/// The exit code of `up` if the exit of this task stops all others.
-fn exit_of_all(args: &Up, task: &TaskView) -> Option<Exit> {
+/// The exit code of `up` if the exit of this task stops all others. `is_awaited`: another service waits for it to complete.
+fn exit_of_all(args: &Up, task: &TaskView, is_awaited: bool) -> Option<Exit> {
     let code = task.status.exit_code.or(task.status.error_code).unwrap_or(1);
-    if let Some(from) = &args.exit_code_from {
-        if task.service == *from {
-            return Some(Exit::Code(code));
-        }
-        let others = args.abort_on_container_exit || (args.abort_on_container_failure && code != 0);
-        // After the failure of a dependency, the service may never run.
-        return (others && code != 0).then_some(Exit::Code(code));
-    }
-    let all = args.abort_on_container_exit || (args.abort_on_container_failure && code != 0);
-    all.then_some(Exit::Code(code))
+    let stops_all = match &args.exit_code_from {
+        Some(from) => task.service == *from || code != 0 || printer::is_called_compose() && !is_awaited,
+        None => args.abort_on_container_exit || (args.abort_on_container_failure && code != 0),
+    };
+    stops_all.then_some(Exit::Code(code))
 }
 
 async fn interrupted(

@@ -99,7 +99,10 @@ impl<'a> Watcher<'a> {
             let initial: Vec<Changed> =
                 present.into_iter().filter(|file| is_copied_initially(&rules, &file.path)).collect();
             for (service, work) in rules::work(&rules, &initial) {
-                copied.insert(service, Copied { files: work.files, restart: work.restart });
+                // Another service may watch the same files without asking for this.
+                if rules.iter().any(|rule| rule.watch.initial_sync && rule.service == service) {
+                    copied.insert(service, Copied { files: work.files, restart: work.restart });
+                }
             }
         }
         let (containers, observed) = (BTreeSet::new(), ObservedStack::default());

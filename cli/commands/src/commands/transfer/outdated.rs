@@ -33,7 +33,7 @@ pub(crate) async fn run(settings: &Settings, args: Outdated) -> Result<Exit> {
     let in_stack = !args.services.is_empty() || stack_file::name_if_any(settings)?.is_some();
     let client = connect(settings)?;
     let names: BTreeSet<String> = if in_stack {
-        let loaded = stack_file::load(settings, &args.services)?;
+        let loaded = stack_file::load_images(settings, &args.services)?;
         let services = loaded.chosen(&args.services, false)?;
         let needed = needed(chosen(&loaded.spec, services.as_ref()), Some(PullPolicy::Always), PullPolicy::Always);
         needed.images.into_iter().map(|image| image.name).collect()

@@ -143,7 +143,7 @@ fn stricter(one: PullWhen, other: PullWhen) -> PullWhen {
 
 /// `pull`.
 pub(crate) async fn stack(settings: &Settings, args: StackPull) -> Result<Exit> {
-    let loaded = stack_file::load(settings, &args.services)?;
+    let loaded = stack_file::load_images(settings, &args.services)?;
     let services = loaded.chosen(&args.services, args.include_deps)?;
     let typed =
         args.policy.as_deref().map(|word| if word == "missing" { PullPolicy::Missing } else { PullPolicy::Always });

@@ -33,7 +33,7 @@ pub(crate) async fn names(settings: &Settings, client: &Client, images: Vec<Stri
 
 /// `push`: pushes the images of services with a `build` section, as Compose does; others came from a registry.
 pub(crate) async fn stack(settings: &Settings, args: StackPush) -> Result<Exit> {
-    let loaded = stack_file::load(settings, &args.services)?;
+    let loaded = stack_file::load_images(settings, &args.services)?;
     let services = loaded.chosen(&args.services, args.include_deps)?;
     let mut images = BTreeSet::new();
     for (name, service) in

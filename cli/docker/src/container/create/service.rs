@@ -3,56 +3,44 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use orch_spec::assignment::StandaloneOptions;
 use orch_spec::model::{
-    ByteSize, DeviceRequest, DeviceSpec, Duration, ExposeSpec, HealthTest, Healthcheck, LoggingSpec, MountSource,
-    MountSpec, NamespaceMode, NanoCpus, PortRange, PortSpec, Protocol, RestartPolicy, SeccompProfile, SecurityOptions,
-    ServiceSpec, TmpfsSpec, Ulimit, VolumesFrom,
+    BlkioConfig, ByteSize, DeviceRequest, DeviceSpec, Duration, ExposeSpec, HealthTest, Healthcheck, LoggingSpec,
+    MountSource, MountSpec, NamespaceMode, NanoCpus, PortRange, PortSpec, Protocol, RestartPolicy, SeccompProfile,
+    SecurityOptions, ServiceSpec, TmpfsSpec, Ulimit, VolumesFrom,
 };
 use serde_json::Value;
 
 use crate::container::request::{self, CreateRequest, HostConfig, Words};
 use crate::refusal::{Answer, Refusal};
 
-/// Docker's smallest memory limit: less does not start a process.
-const MIN_MEMORY_BYTES: i64 = 6 << 20;
-
 /// Docker's shortest times of a health check.
 const MIN_HEALTH_NANOS: i64 = 1_000_000;
-/// Options of Docker's log drivers for files. Those that orch has no use for only appear in `inspect`.
-const LOG_OPTIONS: &[&str] = &[
-    "compress",
-    "env",
-    "env-regex",
-    "labels",
-    "labels-regex",
-    "max-buffer-size",
-    "max-file",
-    "max-size",
-    "mode",
-    "tag",
-];
+
+/// The security option that lets a container write to its control group.
+const WRITABLE_CGROUPS: &str = "writable-cgroups";
 
 /// The service.
-pub(super) fn spec(request: &CreateRequest) -> Answer<ServiceSpec> {
+pub(in crate::container) fn spec(request: &CreateRequest) -> Answer<ServiceSpec> {
     let host = &request.host_config;
-    check(host)?;
     let text = |text: &String| Some(text.clone()).filter(|text| !text.is_empty());
     let words = |words: &Option<Words>| words.clone().map(Words::list);
     let mut spec = ServiceSpec {
         image: request.image.clone(),
         command: words(&request.cmd).filter(|words| !words.is_empty()),
-        // One empty word removes the image's.
+        // An empty list, or one empty word, removes the image's.
         entrypoint: match words(&request.entrypoint) {
             Some(words) if words == [""] => Some(Vec::new()),
-            words => words.filter(|words| !words.is_empty()),
+            words => words,
         },
-        environment: environment(&request.env),
+        environment: environment(&request.env)?,
         working_dir: text(&request.working_dir),
         user: text(&request.user),
         group_add: host.group_add.iter().map(group).collect(),
         hostname: text(&request.hostname),
         domainname: text(&request.domainname),
         labels: request.labels.clone(),
+        annotations: host.annotations.clone(),
         tty: request.tty,
         stdin_open: request.open_stdin,
         init: host.init,
@@ -64,7 +52,7 @@ pub(super) fn spec(request: &CreateRequest) -> Answer<ServiceSpec> {
         volumes_from: host.volumes_from.iter().map(|text| source_container(text)).collect(),
         read_only: host.readonly_rootfs,
         shm_size: positive(host.shm_size).map(ByteSize),
-        healthcheck: request.healthcheck.as_ref().map(healthcheck).transpose()?,
+        healthcheck: request.healthcheck.as_ref().map(|check| healthcheck(check, &request.shell)).transpose()?,
         restart: restart(host)?,
         stop_signal: text(&request.stop_signal),
         stop_grace_period: request.stop_timeout.map(Duration::from_secs),
@@ -79,7 +67,7 @@ pub(super) fn spec(request: &CreateRequest) -> Answer<ServiceSpec> {
         uts: namespace("UTS", &host.uts_mode)?,
         cgroup: namespace("cgroup namespace", &host.cgroupns_mode)?,
         userns_mode: namespace("USER", &host.userns_mode)?,
-        logging: logging(&host.log_config)?,
+        logging: logging(&host.log_config),
         ..ServiceSpec::default()
     };
     limits(&mut spec, host);
@@ -88,30 +76,44 @@ pub(super) fn spec(request: &CreateRequest) -> Answer<ServiceSpec> {
     Ok(spec)
 }
 
-/// Refuses what would be ignored otherwise.
-fn check(host: &HostConfig) -> Answer<()> {
-    if host.memory != 0 && host.memory < MIN_MEMORY_BYTES {
-        return Err(Refusal::invalid("Minimum memory limit allowed is 6MB"));
+/// The settings that services do not have.
+pub(in crate::container) fn options(host: &HostConfig) -> Answer<StandaloneOptions> {
+    let own_paths = |paths: &Option<Vec<String>>| paths.clone().filter(|_| !has_no_system_paths(host));
+    let with_options = host.mounts.iter().filter(|mount| !mount.volume_options.driver_config.options.is_empty());
+    let mut writable_cgroups = false;
+    for (name, value) in host.security_opt.iter().map(|option| security_option(option)) {
+        writable_cgroups |= name == WRITABLE_CGROUPS && is_on(name, value)?;
     }
-    if !matches!(host.runtime.as_str(), "" | "runc" | "io.containerd.runc.v2") {
-        return Err(Refusal::invalid(format!(
-            "unknown or invalid runtime name: {}; orch has its own runtime and supports no other",
-            host.runtime
-        )));
-    }
-    Ok(())
+    Ok(StandaloneOptions {
+        masked_paths: own_paths(&host.masked_paths),
+        read_only_paths: own_paths(&host.readonly_paths),
+        writable_cgroups,
+        cpuset_mems: Some(host.cpuset_mems.clone()).filter(|nodes| !nodes.is_empty()),
+        volume_options: with_options
+            .map(|mount| (mount.target.clone(), mount.volume_options.driver_config.options.clone()))
+            .collect(),
+    })
+}
+
+/// The docker command sends `systempaths=unconfined` as two empty lists.
+fn has_no_system_paths(host: &HostConfig) -> bool {
+    [&host.masked_paths, &host.readonly_paths].iter().all(|paths| paths.as_ref().is_some_and(Vec::is_empty))
 }
 
 fn positive(number: i64) -> Option<i64> {
     (number > 0).then_some(number)
 }
 
-fn environment(env: &[String]) -> BTreeMap<String, Option<String>> {
+/// A name without a value removes the image's variable.
+fn environment(env: &[String]) -> Answer<BTreeMap<String, Option<String>>> {
     let pair = |text: &String| match text.split_once('=') {
-        Some((name, value)) => (name.to_owned(), Some(value.to_owned())),
-        None => (text.clone(), None),
+        _ if text.is_empty() || text.starts_with('=') => {
+            Err(Refusal::invalid(format!("invalid environment variable: {text}")))
+        }
+        Some((name, value)) => Ok((name.to_owned(), Some(value.to_owned()))),
+        None => Ok((text.clone(), None)),
     };
-    env.iter().map(pair).filter(|(_, value)| value.is_some()).collect()
+    env.iter().map(pair).collect()
 }
 
 /// Clients send names, and numbers as numbers.
@@ -135,13 +137,14 @@ fn source_container(text: &str) -> VolumesFrom {
     VolumesFrom { source: source.to_owned(), container: true, read_only: mode.split(',').any(|word| word == "ro") }
 }
 
-fn healthcheck(check: &request::Healthcheck) -> Answer<Healthcheck> {
+fn healthcheck(check: &request::Healthcheck, shell: &[String]) -> Answer<Healthcheck> {
     let test = match check.test.split_first() {
         None => HealthTest::Inherit,
         Some((kind, rest)) => match (kind.as_str(), rest) {
             ("NONE", _) => HealthTest::Disabled,
             ("CMD", words) => HealthTest::Command(words.to_vec()),
-            ("CMD-SHELL", [line]) => HealthTest::Shell(line.clone()),
+            ("CMD-SHELL", [line]) if shell.is_empty() => HealthTest::Shell(line.clone()),
+            ("CMD-SHELL", [line]) => HealthTest::Command(shell.iter().chain([line]).cloned().collect()),
             _ => return Err(Refusal::invalid(format!("unknown type of health check '{kind}'"))),
         },
     };
@@ -193,12 +196,26 @@ pub(in crate::container) fn restart_policy(policy: &request::RestartPolicy) -> A
     })
 }
 
+fn security_option(option: &str) -> (&str, &str) {
+    option.split_once(['=', ':']).unwrap_or((option, ""))
+}
+
+/// The value of a security option that is a switch.
+fn is_on(name: &str, value: &str) -> Answer<bool> {
+    match value {
+        "" | "true" | "1" => Ok(true),
+        "false" | "0" => Ok(false),
+        _ => Err(Refusal::invalid(format!("invalid --security-opt 2: \"{name}={value}\""))),
+    }
+}
+
 fn security(host: &HostConfig) -> Answer<SecurityOptions> {
     let mut options = SecurityOptions::default();
     for option in &host.security_opt {
-        let (name, value) = option.split_once(['=', ':']).unwrap_or((option, ""));
+        let (name, value) = security_option(option);
         match name {
-            "no-new-privileges" => options.no_new_privileges = Some(value != "false"),
+            "no-new-privileges" => options.no_new_privileges = Some(is_on(name, value)?),
+            WRITABLE_CGROUPS => {}
             "seccomp" => {
                 options.seccomp = Some(match value {
                     "unconfined" => SeccompProfile::Unconfined,
@@ -209,11 +226,10 @@ fn security(host: &HostConfig) -> Answer<SecurityOptions> {
             "apparmor" => options.apparmor = Some(value.to_owned()),
             "systempaths" => options.systempaths_unconfined = value == "unconfined",
             "label" => options.label.push(value.to_owned()),
-            _ => return Err(Refusal::invalid(format!("invalid --security-opt: '{option}'"))),
+            _ => return Err(Refusal::invalid(format!("invalid --security-opt 2: \"{option}\""))),
         }
     }
-    // The docker command sends `systempaths=unconfined` in this form.
-    options.systempaths_unconfined |= host.masked_paths.as_ref().is_some_and(Vec::is_empty);
+    options.systempaths_unconfined |= has_no_system_paths(host);
     Ok(options)
 }
 
@@ -241,25 +257,22 @@ fn namespace(kind: &str, mode: &str) -> Answer<NamespaceMode> {
     })
 }
 
-fn logging(config: &request::LogConfig) -> Answer<Option<LoggingSpec>> {
-    if let Some(unknown) = config.config.keys().find(|option| !LOG_OPTIONS.contains(&option.as_str())) {
-        let driver = if config.kind.is_empty() { "json-file" } else { &config.kind };
-        return Err(Refusal::invalid(format!("unknown log opt '{unknown}' for {driver} log driver")));
-    }
-    match config.kind.as_str() {
-        "" if config.config.is_empty() => Ok(None),
-        "" | "json-file" | "local" | "none" => {
-            let driver = Some(config.kind.clone()).filter(|driver| !driver.is_empty());
-            Ok(Some(LoggingSpec { driver, options: config.config.clone() }))
-        }
-        other @ ("awslogs" | "fluentd" | "gcplogs" | "gelf" | "journald" | "splunk" | "syslog") => {
-            Err(Refusal::invalid(format!(
-                "log driver {other} is not supported: orch keeps logs itself, and `orch logs` reads them"
-            )))
-        }
-        other => {
-            Err(Refusal::invalid(format!("error looking up logging plugin {other}: plugin \"{other}\" not found")))
-        }
+fn logging(config: &request::LogConfig) -> Option<LoggingSpec> {
+    let driver = Some(config.kind.clone()).filter(|driver| !driver.is_empty());
+    let is_own = matches!(config.kind.as_str(), "" | "json-file" | "local" | "none");
+    let logging = LoggingSpec { driver, options: config.config.clone() };
+    (is_own && logging != LoggingSpec::default()).then_some(logging)
+}
+
+fn block_limits(host: &HostConfig) -> BlkioConfig {
+    let rates = |limits: &[request::DeviceRate]| limits.iter().map(|limit| (limit.path.clone(), limit.rate)).collect();
+    BlkioConfig {
+        weight: Some(host.blkio_weight).filter(|weight| *weight > 0),
+        weight_device: host.blkio_weight_device.iter().map(|limit| (limit.path.clone(), limit.weight)).collect(),
+        device_read_bps: rates(&host.blkio_device_read_bps),
+        device_write_bps: rates(&host.blkio_device_write_bps),
+        device_read_iops: rates(&host.blkio_device_read_iops),
+        device_write_iops: rates(&host.blkio_device_write_iops),
     }
 }
 
@@ -273,13 +286,12 @@ fn limits(spec: &mut ServiceSpec, host: &HostConfig) {
     spec.mem_limit = positive(host.memory).map(ByteSize);
     spec.mem_reservation = positive(host.memory_reservation).map(ByteSize);
     spec.memswap_limit = Some(host.memory_swap).filter(|swap| *swap != 0).map(ByteSize);
-    spec.pids_limit = Some(host.pids_limit).filter(|limit| *limit != 0);
+    spec.pids_limit = host.pids_limit.filter(|limit| *limit != 0);
+    spec.mem_swappiness = host.memory_swappiness.and_then(|percent| percent.try_into().ok());
     spec.oom_kill_disable = host.oom_kill_disable;
     spec.oom_score_adj = Some(host.oom_score_adj).filter(|score| *score != 0);
     spec.cgroup_parent = Some(host.cgroup_parent.clone()).filter(|parent| !parent.is_empty());
-    if host.blkio_weight > 0 {
-        spec.blkio_config.get_or_insert_default().weight = Some(host.blkio_weight);
-    }
+    spec.blkio_config = Some(block_limits(host)).filter(|limits| *limits != BlkioConfig::default());
     spec.ulimits =
         host.ulimits.iter().map(|limit| (limit.name.clone(), Ulimit { soft: limit.soft, hard: limit.hard })).collect();
     spec.sysctls = host.sysctls.clone();
@@ -331,21 +343,30 @@ fn mount(spec: &mut ServiceSpec, request: &CreateRequest) -> Answer<()> {
         spec.volumes.push(bound(bind)?);
     }
     for mount in &host.mounts {
-        spec.volumes.push(mounted(mount)?);
+        match mount.tmpfs_options.options.is_empty() {
+            true => spec.volumes.push(mounted(mount)?),
+            false => spec.tmpfs.push(tmpfs_with_options(mount)),
+        }
     }
     for (target, options) in &host.tmpfs {
         let options = options.split(',').filter(|option| !option.is_empty()).map(str::to_owned).collect();
         spec.tmpfs.push(TmpfsSpec { target: target.clone(), options });
     }
     let mut targets = BTreeSet::new();
-    for target in spec.volumes.iter().map(|mount| &mount.target).chain(host.tmpfs.keys()) {
+    for target in spec.volumes.iter().map(|mount| &mount.target).chain(spec.tmpfs.iter().map(|tmpfs| &tmpfs.target)) {
+        if !target.starts_with('/') {
+            return Err(Refusal::invalid(format!("invalid mount path: '{target}' mount path must be absolute")));
+        }
+        if target.split('/').all(|part| matches!(part, "" | "." | "..")) {
+            return Err(Refusal::invalid("invalid specification: destination can't be '/'"));
+        }
         if !targets.insert(target) {
             return Err(Refusal::invalid(format!("Duplicate mount point: {target}")));
         }
     }
     for target in request.volumes.keys() {
         let taken = spec.volumes.iter().any(|mount| mount.target == *target);
-        if !taken && !host.tmpfs.contains_key(target) {
+        if !taken && !spec.tmpfs.iter().any(|tmpfs| tmpfs.target == *target) {
             spec.volumes.push(MountSpec { target: target.clone(), ..MountSpec::default() });
         }
     }
@@ -392,6 +413,17 @@ fn bound(text: &str) -> Answer<MountSpec> {
     Ok(MountSpec { source, target: target.to_owned(), read_only: options.contains(&"ro") })
 }
 
+fn tmpfs_with_options(mount: &request::Mount) -> TmpfsSpec {
+    let tmpfs = &mount.tmpfs_options;
+    let size = positive(tmpfs.size_bytes).map(|bytes| format!("size={bytes}"));
+    let mode = tmpfs.mode.map(|mode| format!("mode={mode:o}"));
+    let fixed = [mount.read_only.then(|| "ro".to_owned()), size, mode].into_iter().flatten();
+    TmpfsSpec {
+        target: mount.target.clone(),
+        options: fixed.chain(tmpfs.options.iter().map(|it| it.join("="))).collect(),
+    }
+}
+
 fn mounted(mount: &request::Mount) -> Answer<MountSpec> {
     let text = |text: &String| Some(text.clone()).filter(|text| !text.is_empty());
     if mount.target.is_empty() {
@@ -410,7 +442,9 @@ fn mounted(mount: &request::Mount) -> Answer<MountSpec> {
                 path: mount.source.clone(),
                 create_host_path: options.create_mountpoint,
                 propagation: text(&options.propagation),
-                recursive: options.non_recursive.then(|| "disabled".to_owned()),
+                recursive: [(options.non_recursive, "disabled"), (options.read_only_non_recursive, "writable")]
+                    .into_iter()
+                    .find_map(|(is_set, mode)| is_set.then(|| mode.to_owned())),
                 selinux: None,
             }
         }
@@ -480,9 +514,12 @@ mod tests {
     }
 
     #[test]
-    fn unknown_runtime_and_log_driver_are_refused() {
-        assert!(service(json!({ "HostConfig": { "Runtime": "kata" } })).is_err());
-        let refusal = service(json!({ "HostConfig": { "LogConfig": { "Type": "syslog" } } })).unwrap_err();
-        assert!(refusal.message.contains("orch logs"), "{}", refusal.message);
+    fn unknown_runtime_is_refused_and_a_remote_log_driver_is_named() {
+        let judged =
+            |host| crate::container::support::judge(&serde_json::from_value(json!({ "HostConfig": host })).unwrap());
+        assert!(judged(json!({ "Runtime": "kata" })).is_err());
+        let warnings =
+            judged(json!({ "LogConfig": { "Type": "syslog", "Config": { "syslog-address": "a" } } })).unwrap();
+        assert!(warnings[0].text.contains("log driver syslog"), "{warnings:?}");
     }
 }

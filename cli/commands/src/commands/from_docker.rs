@@ -1,0 +1,246 @@
+//! `system import-docker`: copies images and volumes from a Docker on this host. Docker is only read.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use anyhow::{Context, Result};
+use axum::body::{Body, Bytes, to_bytes};
+use futures_util::{Stream, StreamExt, stream};
+use orch_api::client::{Client, escape};
+use orch_api::node::VolumeView;
+use orch_api::query::{ImageListQuery, VolumeImportQuery, VolumeRemovalQuery};
+use orch_api::routes;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+
+use crate::exit::{Exit, Failure};
+use crate::printer;
+use crate::units::size;
+
+const PROJECT: &str = "com.docker.compose.project";
+/// A listing of thousands of containers takes a few MiB.
+const MAX_LISTING_BYTES: usize = 256 << 20;
+/// The volume by which the agent reads one of Docker's.
+const SOURCE_PREFIX: &str = "orch-import-";
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Image {
+    id: String,
+    repo_tags: Option<Vec<String>>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Volumes {
+    volumes: Option<Vec<Volume>>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Volume {
+    name: String,
+    driver: String,
+    mountpoint: String,
+    labels: Option<BTreeMap<String, String>>,
+    options: Option<BTreeMap<String, String>>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Container {
+    names: Vec<String>,
+    state: String,
+    labels: Option<BTreeMap<String, String>>,
+    mounts: Option<Vec<Mount>>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Mount {
+    name: Option<String>,
+    destination: String,
+}
+
+fn project(labels: Option<&BTreeMap<String, String>>) -> Option<&String> {
+    labels?.get(PROJECT)
+}
+
+/// The body of Docker's answer to a GET.
+async fn get(socket: &Path, path: &str) -> Result<Body> {
+    let connected = tokio::net::UnixStream::connect(socket).await.map_err(|error| {
+        Failure::new(Exit::Failed, format!("cannot reach Docker at {}: {error}", socket.display()))
+            .hint("start it, or name its socket with --socket")
+    })?;
+    let (mut sender, connection) =
+        hyper::client::conn::http1::handshake(hyper_util::rt::TokioIo::new(connected)).await?;
+    tokio::spawn(connection);
+    let response = sender.send_request(hyper::Request::get(path).header("host", "docker").body(Body::empty())?).await?;
+    if response.headers().get("server").is_some_and(|server| server == "orch") {
+        return Err(Failure::new(Exit::Failed, format!("{} is orch's own socket", socket.display()))
+            .hint("name Docker's with --socket")
+            .into());
+    }
+    let (status, body) = (response.status(), Body::new(response.into_body()));
+    if !status.is_success() {
+        let text = to_bytes(body, MAX_LISTING_BYTES).await?;
+        anyhow::bail!("Docker answers {path} with {status}: {}", String::from_utf8_lossy(&text).trim());
+    }
+    Ok(body)
+}
+
+async fn listing<T: DeserializeOwned>(socket: &Path, path: &str) -> Result<T> {
+    let text = to_bytes(get(socket, path).await?, MAX_LISTING_BYTES).await?;
+    serde_json::from_slice(&text).with_context(|| format!("read Docker's answer to {path}"))
+}
+
+/// A stream that can be sent to the agent, which asks for one that threads may share.
+fn shareable<E: Into<Box<dyn std::error::Error + Send + Sync>>>(
+    pieces: impl Stream<Item = Result<Bytes, E>> + Send + 'static,
+) -> impl Stream<Item = std::io::Result<Bytes>> + Send + Sync + 'static {
+    let mut pieces = std::sync::Mutex::new(pieces.map(|piece| piece.map_err(std::io::Error::other)).boxed());
+    stream::poll_fn(move |context| {
+        pieces.get_mut().unwrap_or_else(std::sync::PoisonError::into_inner).poll_next_unpin(context)
+    })
+}
+
+/// Copies what orch does not have yet. One failure does not stop the others.
+pub(super) async fn import(
+    client: &Client,
+    socket: &Path,
+    with_images: bool,
+    projects: &[String],
+    named: &[String],
+) -> Result<Exit> {
+    let containers: Vec<Container> = listing(socket, "/containers/json?all=1").await?;
+    let mut volumes = listing::<Volumes>(socket, "/volumes").await?.volumes.unwrap_or_default();
+    let is_chosen =
+        |labels: Option<&BTreeMap<String, String>>| project(labels).is_some_and(|name| projects.contains(name));
+    check_names(projects, named, &volumes, &containers)?;
+    // External volumes have no label of the project; its containers tell.
+    let own_containers = containers.iter().filter(|container| is_chosen(container.labels.as_ref()));
+    let mounts: Vec<(&Container, &Mount)> =
+        own_containers.flat_map(|it| it.mounts.iter().flatten().map(move |mount| (it, mount))).collect();
+    let mounted = |name: &String| mounts.iter().find(|(_, mount)| mount.name.as_ref() == Some(name));
+    volumes.retain(|volume| {
+        named.contains(&volume.name) || is_chosen(volume.labels.as_ref()) || mounted(&volume.name).is_some()
+    });
+    let mut exit = Exit::Done;
+    let mut report = |what: String, outcome: Result<String>| match outcome {
+        Ok(word) => printer::line(&format!("{what}  {word}")),
+        Err(error) => exit = printer::failure(&error.context(what), false),
+    };
+    if with_images {
+        let own = client.call(&routes::IMAGES, [], &ImageListQuery::default()).await?;
+        let known = |name: &str| orch_oci::Reference::parse(name).ok().map(|name| name.canonical());
+        let own: Vec<_> = own.iter().flat_map(|image| &image.references).filter_map(|name| known(name)).collect();
+        for Image { id, repo_tags } in listing::<Vec<Image>>(socket, "/images/json").await? {
+            let tags = repo_tags.into_iter().flatten().filter(|tag| !tag.contains('<'));
+            // A name that orch has may stand for a newer image.
+            let (kept, tags): (Vec<String>, Vec<String>) =
+                tags.partition(|tag| known(tag).is_some_and(|tag| own.contains(&tag)));
+            kept.iter().for_each(|tag| report(format!("image {tag}"), Ok("Exists".to_owned())));
+            if !tags.is_empty() {
+                report(
+                    format!("image {}", tags.join(", ")),
+                    image(client, socket, &tags).await.with_context(|| format!("copy {id:.19}")),
+                );
+            }
+        }
+    }
+    for volume in &volumes {
+        let is_anonymous =
+            volume.labels.as_ref().is_some_and(|labels| labels.contains_key("com.docker.volume.anonymous"));
+        if let Some((container, mount)) = mounted(&volume.name).filter(|_| is_anonymous) {
+            printer::message(&format!(
+                "warning: {} of {} is an anonymous volume: a new container starts with an empty one, unless the stack file mounts {} there",
+                mount.destination,
+                container.names.concat().trim_start_matches('/'),
+                volume.name
+            ));
+        }
+        report(format!("volume {}", volume.name), copy(client, volume, &containers).await);
+    }
+    Ok(exit)
+}
+
+/// Refuses a name that Docker does not have, before anything is copied.
+fn check_names(
+    projects: &[String],
+    named: &[String],
+    volumes: &[Volume],
+    containers: &[Container],
+) -> Result<(), Failure> {
+    let labels = volumes.iter().map(|it| &it.labels).chain(containers.iter().map(|it| &it.labels));
+    let known: std::collections::BTreeSet<&str> =
+        labels.filter_map(|labels| project(labels.as_ref())).map(String::as_str).collect();
+    if let Some(name) = projects.iter().find(|name| !known.contains(name.as_str())) {
+        let known = known.into_iter().collect::<Vec<_>>().join(", ");
+        return Err(
+            Failure::new(Exit::Failed, format!("Docker has no project {name}")).hint(format!("its projects: {known}"))
+        );
+    }
+    match named.iter().find(|name| !volumes.iter().any(|volume| volume.name == **name)) {
+        Some(name) => Err(Failure::new(Exit::Failed, format!("Docker has no volume {name}"))),
+        None => Ok(()),
+    }
+}
+
+async fn image(client: &Client, socket: &Path, tags: &[String]) -> Result<String> {
+    let names: Vec<String> = tags.iter().map(|tag| format!("names={}", escape(tag))).collect();
+    let archive = get(socket, &format!("/images/get?{}", names.join("&"))).await?;
+    client.upload(routes::LOAD_IMAGES.with([], &()), shareable(archive.into_data_stream())).await?;
+    Ok("Copied".to_owned())
+}
+
+/// Copies the files of a volume. The agent reads them, with owners, links and extended attributes, through a read-only bind.
+async fn copy(client: &Client, volume: &Volume, containers: &[Container]) -> Result<String> {
+    if volume.driver != "local" || volume.options.as_ref().is_some_and(|options| !options.is_empty()) {
+        return Ok("Skipped: its data is outside of Docker, where the stack file's `driver_opts` find it".to_owned());
+    }
+    let mounts = |container: &&Container| {
+        container.mounts.iter().flatten().any(|mount| mount.name.as_ref() == Some(&volume.name))
+    };
+    if let Some(user) =
+        containers.iter().filter(mounts).find(|it| matches!(it.state.as_str(), "running" | "paused" | "restarting"))
+    {
+        let text = format!(
+            "Docker's container {} uses it, so a copy might be inconsistent",
+            user.names.concat().trim_start_matches('/')
+        );
+        return Err(Failure::new(Exit::Failed, text)
+            .hint("stop the project there first: `docker compose stop`")
+            .into());
+    }
+    let options = [("type", "none"), ("o", "bind,ro"), ("device", &volume.mountpoint)]
+        .map(|(key, value)| (key.to_owned(), value.to_owned()));
+    let source = VolumeView {
+        name: format!("{SOURCE_PREFIX}{}", volume.name),
+        options: options.into(),
+        ..VolumeView::default()
+    };
+    // An interrupted import has left it; anything else of that name is not this command's to read or remove.
+    let created = client.call(&routes::CREATE_NODE_VOLUME, [], &source).await?;
+    anyhow::ensure!(created.options == source.options, "orch has another volume called {}", source.name);
+    let copied = transfer(client, &source.name, &volume.name).await;
+    client.call(&routes::REMOVE_NODE_VOLUME, [&source.name], &VolumeRemovalQuery::default()).await?;
+    copied
+}
+
+async fn transfer(client: &Client, source: &str, name: &str) -> Result<String> {
+    let wanted = client.call(&routes::VOLUME_SUMMARY, [source], &()).await?;
+    if client.call(&routes::VOLUME_SUMMARY, [name], &()).await.is_ok_and(|own| own == wanted) {
+        return Ok("Exists".to_owned());
+    }
+    let archive = client.call(&routes::EXPORT_VOLUME, [source], &()).await?;
+    let pieces =
+        stream::unfold(archive, |mut archive| async move { Some((archive.next().await.transpose()?, archive)) });
+    // The import refuses a volume that has files.
+    client.upload(routes::IMPORT_VOLUME.with([name], &VolumeImportQuery::default()), shareable(pieces)).await?;
+    let copied = client.call(&routes::VOLUME_SUMMARY, [name], &()).await?;
+    anyhow::ensure!(
+        copied == wanted,
+        "its files have changed meanwhile: run `orch volume rm {name}`, and import it again"
+    );
+    Ok(format!("Copied  {} files, {}", copied.files, size(copied.bytes)))
+}

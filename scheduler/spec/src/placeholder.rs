@@ -1,0 +1,59 @@
+//! Swarm's placeholders, such as `{{.Task.Slot}}`, in the host name and the variables of a task.
+//!
+//! Only the names below are replaced. Other text in braces stays as it is: it is often a template for the program in the container.
+
+use crate::assignment::TaskAssignment;
+
+/// The node that runs the task.
+#[derive(Debug, Clone, Copy)]
+pub struct NodeNames<'a> {
+    /// Its id.
+    pub id: &'a str,
+    /// Its host name.
+    pub hostname: &'a str,
+}
+
+/// The text with the placeholders filled.
+pub fn fill(text: &str, task: &TaskAssignment, node: NodeNames<'_>) -> String {
+    let mut filled = String::with_capacity(text.len());
+    let mut parts = text.split("{{");
+    filled.push_str(parts.next().unwrap_or_default());
+    for part in parts {
+        match part.split_once("}}").and_then(|(name, rest)| Some((value(name.trim(), task, node)?, rest))) {
+            Some((value, rest)) => filled.extend([value.as_str(), rest]),
+            None => filled.extend(["{{", part]),
+        }
+    }
+    filled
+}
+
+fn value(name: &str, task: &TaskAssignment, node: NodeNames<'_>) -> Option<String> {
+    let service = || format!("{}_{}", task.stack, task.service);
+    // A task of a global service has no number in Swarm.
+    let slot = || if task.spec.deploy.mode.is_global() { node.id.to_owned() } else { task.slot.to_string() };
+    Some(match name {
+        ".Service.ID" | ".Service.Name" => service(),
+        ".Node.ID" => node.id.to_owned(),
+        ".Node.Hostname" => node.hostname.to_owned(),
+        ".Node.Platform.OS" => "linux".to_owned(),
+        ".Node.Platform.Architecture" => std::env::consts::ARCH.to_owned(),
+        ".Task.ID" => task.id.to_string(),
+        ".Task.Name" => format!("{}.{}.{}", service(), slot(), task.id),
+        ".Task.Slot" => slot(),
+        _ => return None,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn known_placeholders_are_filled_and_other_text_stays() {
+        let task = TaskAssignment { stack: "s".into(), service: "db".into(), slot: 2, ..TaskAssignment::default() };
+        let filled = |text| fill(text, &task, NodeNames { id: "n1", hostname: "{{.Task.Slot}}" });
+        assert_eq!(filled("{{.Service.Name}}-{{ .Task.Slot }}@{{.Node.ID}}"), "s_db-2@n1");
+        assert_eq!(filled("{{.Node.Hostname}}"), "{{.Task.Slot}}");
+        assert_eq!(filled("{{ .Name }} {{ {{.Task.Slot}} }} {{"), "{{ .Name }} {{ 2 }} {{");
+    }
+}
