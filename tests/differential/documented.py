@@ -60,10 +60,14 @@ TABLE = (
     Documented("docs/commands.md", "orch up", "Wait until all services are running and healthy and one-shot jobs have completed",
                lambda difference, scene: exit_codes(1, 0)(difference, scene) and "--wait" in scene.command.options
                and scene.compose.error.endswith("exited (0)")),
-    Documented("docs/configuration.md", "Exit codes", "wrong usage or an invalid stack file", exit_codes(1, 2)),
-    Documented("docs/configuration.md", "Exit codes",
-               "the container did not start, its command is not executable, its command was not found",
-               exit_codes(1, 125, 126, 127)),
+    Documented("docs/stack-file.md", "Differences from Compose", "`unpause` of running ones",
+               lambda difference, scene: exit_codes(1, 0)(difference, scene)
+               and (scene.command.verb in ("pause", "unpause", "start", "restart") or "paused" in scene.compose.error)),
+    Documented("docs/stack-file.md", "Differences from Compose", "keeps networks and named volumes, which other services may need",
+               lambda difference, scene: scene.command.verb == "down" and bool(scene.command.services)
+               and difference.sort in ("network", "volume") and difference.compose == ABSENT),
+    Documented("docs/stack-file.md", "Differences from Compose", "have no health check",
+               lambda difference, _: difference.sort == "one-off" and difference.aspect == "health"),
 )
 
 

@@ -25,4 +25,5 @@ mod rights;
 mod rolling;
 mod secrets;
 mod security;
+mod swarm_rules;
 mod underlay;

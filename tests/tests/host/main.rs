@@ -1,6 +1,7 @@
 //! Scenarios on one host.
 
 mod apply;
+mod as_compose;
 mod attached;
 mod attributes;
 mod build_contexts;
@@ -12,8 +13,10 @@ mod data_safety;
 mod devices;
 mod docker_build;
 mod docker_command;
+mod docker_settings;
 mod examples;
 mod exec_attach_cp;
+mod from_docker;
 mod harness;
 mod image_builds;
 mod jobs;

@@ -1,0 +1,157 @@
+//! Sequences of commands on which orch once differed from Docker Compose. `tests/differential` finds such sequences.
+
+use orch_tests::host::Host;
+
+/// A host whose stack `s` has these services, each a sleeping busybox with the given further keys, and these further top-level keys.
+fn host_with(services: &[(&str, &str)], rest: &str) -> Host {
+    let host = Host::with_busybox();
+    write(&host, services, rest);
+    host
+}
+
+fn write(host: &Host, services: &[(&str, &str)], rest: &str) {
+    let service = |(name, keys): &(&str, &str)| {
+        let command = if keys.contains("command:") { "" } else { "command: sleep 1000, " };
+        format!("  {name}: {{image: busybox, init: true, {command}{keys}}}\n")
+    };
+    host.stack(&format!("name: s\nservices:\n{}{rest}\n", services.iter().map(service).collect::<String>()));
+}
+
+fn running(host: &Host) -> Vec<String> {
+    host.orch(&["ps", "--format", "{{.Name}}"]).ok().lines().into_iter().map(str::to_owned).collect()
+}
+
+#[test]
+fn second_container_keeps_an_empty_volume_attached_to_the_first() {
+    // busybox has an empty /tmp, and files in /etc.
+    let host = host_with(&[("a", "volumes: ['one:/tmp']")], "volumes: {one: {}}");
+    host.up();
+    host.orch(&["run", "--rm", "a", "true"]).ok();
+    host.orch(&["container", "run", "--rm", "-v", "s_one:/etc", "busybox", "true"]).ok();
+    assert_eq!(host.exec("a", "echo mine >/tmp/own; ls /tmp/own /tmp/passwd | xargs"), "/tmp/own /tmp/passwd");
+}
+
+#[test]
+fn services_without_containers_do_not_stop_a_command() {
+    let host = host_with(&[("a", ""), ("b", "")], "");
+    host.orch(&["up", "-d", "a"]).ok();
+    let before = host.process(&host.container("a"));
+    host.orch(&["restart", "a", "b"]).ok();
+    assert_ne!(host.process(&host.container("a")), before);
+    host.orch(&["rm", "-f", "b"]).ok();
+    host.orch(&["start", "c"]).code(1).says(&["no such service: c"]);
+    host.orch(&["scale", "b=2"]).ok();
+    assert_eq!(running(&host), ["s-a-1", "s-b-1", "s-b-2"]);
+    write(&host, &[("a", ""), ("c", "")], "");
+    host.orch(&["stop"]).ok();
+    assert_eq!(running(&host), ["s-b-1", "s-b-2"], "b is not in this file");
+    host.orch(&["down", "a", "c"]).ok();
+    assert_eq!(host.ps().len(), 2);
+}
+
+#[test]
+fn only_selected_services_make_a_command_fail() {
+    let broken = "env_file: missing.env, secrets: [key], volumes: [relative], container_name: one";
+    let host = host_with(&[("a", "container_name: one"), ("b", broken)], "secrets: {key: {file: missing}}");
+    host.orch(&["up", "-d", "a"]).ok();
+    host.orch(&["run", "--rm", "a", "true"]).ok();
+    host.orch(&["up", "-d", "b"]).code(2).says(&["missing.env", "`relative` is relative"]);
+    host.orch(&["up", "-d"]).code(2).says(&["the same `container_name`"]);
+}
+
+#[test]
+fn scaling_down_removes_the_outdated_replica() {
+    let host = host_with(&[("a", "environment: {V: old}")], "");
+    host.up();
+    write(&host, &[("a", "environment: {V: new}")], "");
+    host.orch(&["up", "-d", "--no-recreate", "--scale", "a=2"]).ok();
+    host.orch(&["scale", "a=1"]).ok();
+    assert_eq!((running(&host), host.exec("a", "echo $V")), (vec!["s-a-2".to_owned()], "new".to_owned()));
+}
+
+#[test]
+fn renamed_service_takes_over_the_name_and_the_address() {
+    let keys = "container_name: fixed, networks: {default: {ipv4_address: 10.77.0.9}}";
+    let network = "networks: {default: {ipam: {config: [{subnet: 10.77.0.0/24}]}}}";
+    let host = host_with(&[("old", keys)], network);
+    host.up();
+    write(&host, &[("new", keys)], network);
+    host.orch(&["up", "-d"]).code(1);
+    host.orch(&["up", "-d", "--remove-orphans"]).ok();
+    assert_eq!(host.exec("new", "hostname -i"), "10.77.0.9");
+}
+
+#[test]
+fn containers_of_run_are_found_by_exec_and_are_orphans_after_their_exit() {
+    let host = host_with(&[("a", "")], "");
+    host.write(".env", "FROM_FILE=yes\n");
+    let printed = host.orch(&["run", "--name", "left", "-e", "FROM_FILE", "-e", "PATH_", "a", "printenv", "FROM_FILE"]);
+    assert_eq!(printed.ok().text(), "yes");
+    host.becomes("a", "exited", |container| container["state"] == "exited");
+    host.orch(&["run", "-d", "--rm", "--name", "going", "-e", "WHO=one-off", "a"]).ok().says(&["orphan", "left"]);
+    assert_eq!(host.exec("a", "echo $WHO"), "one-off");
+    host.orch(&["container", "stop", "going"]).ok();
+    host.orch(&["up", "-d", "--remove-orphans"]).ok();
+    orch_tests::wait::until(orch_tests::wait::WAIT_TIMEOUT, "only the replica is left", || host.ps().len() == 1);
+}
+
+#[test]
+fn attached_up_ends_with_the_named_service_or_with_a_crash() {
+    let host = host_with(&[("db", ""), ("job", "command: 'true', depends_on: [db]")], "");
+    host.orch(&["up", "job"]).ok();
+    assert_eq!(running(&host), ["s-db-1"]);
+    write(&host, &[("db", "command: sh -c 'sleep 1; exit 3'"), ("job", "depends_on: [db]")], "");
+    host.orch(&["up", "--exit-code-from", "job"]).code(143);
+}
+
+#[test]
+fn wait_reports_a_crash_loop_that_began_before_it() {
+    let host = host_with(&[("a", "command: 'false', restart: always")], "");
+    host.orch(&["up", "-d"]).ok();
+    host.becomes("a", "restarted often", |container| container["restarts"].as_u64() >= Some(7));
+    // The next restarts are 12 and 25 seconds away.
+    host.orch(&["up", "-d", "--wait", "--wait-timeout", "30"]).code(1).says(&["crash loop"]);
+}
+
+#[test]
+fn service_joins_the_namespaces_of_a_standalone_container() {
+    let host = host_with(&[("a", "ipc: 'container:own', pid: 'container:own', network_mode: 'container:own'")], "");
+    host.orch(&["up", "-d"]).fails().says(&["container own, which does not exist"]);
+    host.orch(&["container", "run", "-d", "--init", "--name", "own", "busybox", "sleep", "1000"]).ok();
+    host.up();
+    let script = "for kind in ipc pid net; do readlink /proc/self/ns/$kind; done";
+    assert_eq!(host.exec("a", script), host.orch(&["container", "exec", "own", "sh", "-c", script]).ok().text());
+}
+
+#[test]
+fn options_of_networks_are_carried_out_or_named() {
+    let options = "{encrypted: 'true', com.docker.network.bridge.host_binding_ipv4: 127.0.0.1}";
+    let host = host_with(&[("a", "ports: ['8080:80']")], &format!("networks: {{default: {{driver_opts: {options}}}}}"));
+    host.orch(&["up", "-d"]).ok().says(&["`driver_opts.encrypted` of network `default` has no effect"]);
+    assert_eq!(host.orch(&["port", "a", "80"]).ok().text(), "127.0.0.1:8080");
+}
+
+#[test]
+fn called_as_compose_it_has_its_words_streams_and_exit_codes() {
+    let host = host_with(&[("a", "command: sh -c 'echo out; echo err >&2; exit 4'")], "");
+    let compose = |arguments: &[&str]| host.invoke(&[&["compose"], arguments].concat()).called("docker").run();
+    compose(&[]).ok().prints(&["Usage"]);
+    assert_eq!(compose(&["version", "--format", "json"]).ok().json()["version"], "v2.40.0");
+    let up = compose(&["up"]).ok().says(&[" Container s-a-1  ", "a-1  | err"]);
+    assert_eq!(up.lines(), ["a-1  | out", "a-1 exited with code 4"]);
+    assert_eq!(compose(&["ls", "-a", "--format", "json"]).ok().json()[0]["Name"], "s");
+    host.stack("services: {a: {image: [1]}}");
+    compose(&["up"]).code(1);
+    host.orch(&["up"]).code(2);
+}
+
+#[test]
+fn proxies_of_dockers_configuration_reach_containers() {
+    let host = host_with(&[("a", "environment: {NO_PROXY: own}")], "");
+    host.write(
+        "docker/config.json",
+        r#"{"proxies": {"default": {"httpProxy": "http://proxy:3128", "noProxy": "db"}}}"#,
+    );
+    host.invoke(&["up", "-d"]).env("DOCKER_CONFIG", "docker").run().ok();
+    assert_eq!(host.exec("a", "echo $http_proxy $NO_PROXY"), "http://proxy:3128 own");
+}

@@ -1,0 +1,216 @@
+//! Settings of Docker's API have their effect in the container, and `inspect` describes the container that exists.
+
+use orch_tests::host::{Host, RUN};
+use orch_tests::http::call_at_socket;
+use orch_tests::wait::WAIT_TIMEOUT;
+use serde_json::{Value, json};
+
+fn host() -> Host {
+    let host = Host::with_busybox();
+    host.orch(&["system", "docker-socket", "on"]).ok();
+    host
+}
+
+/// The status and the body of an answer.
+#[track_caller]
+fn call(host: &Host, method: &str, path: &str, body: &Value) -> (u16, Value) {
+    let (socket, body) =
+        (host.path(format!("{RUN}/docker.sock")), if body.is_null() { String::new() } else { body.to_string() });
+    let answer = call_at_socket(&socket, [method, path], &[], &body, WAIT_TIMEOUT).expect("an answer");
+    (answer.status, serde_json::from_str(&answer.body).unwrap_or_default())
+}
+
+/// Creates and starts a container, and returns the warnings.
+#[track_caller]
+fn run(host: &Host, name: &str, request: &Value) -> Value {
+    let (status, created) = call(host, "POST", &format!("/containers/create?name={name}"), request);
+    assert_eq!(status, 201, "{created}");
+    assert_eq!(call(host, "POST", &format!("/containers/{name}/start"), &Value::Null), (204, Value::Null));
+    created["Warnings"].clone()
+}
+
+fn sleeping(mut host_config: Value) -> Value {
+    host_config["Init"] = json!(true);
+    json!({ "Image": "busybox", "Cmd": ["sleep", "1000"], "HostConfig": host_config })
+}
+
+fn inspect(host: &Host, name: &str) -> Value {
+    call(host, "GET", &format!("/containers/{name}/json"), &Value::Null).1
+}
+
+#[track_caller]
+fn sh(host: &Host, name: &str, script: &str) -> String {
+    host.orch(&["container", "exec", name, "sh", "-c", script]).ok().text().to_owned()
+}
+
+#[test]
+fn container_created_from_inspect_of_a_stacks_container_is_equal() {
+    let host = host();
+    host.stack(
+        "
+name: s
+services:
+  a:
+    image: busybox
+    entrypoint: [sleep]
+    command: ['1000']
+    init: true
+    user: '5:6'
+    group_add: ['44']
+    stop_signal: SIGQUIT
+    tmpfs: ['/scratch:size=1m']
+    volumes: ['data:/data:ro', {type: bind, source: /etc, target: /host, read_only: true, bind: {recursive: disabled}}]
+    extra_hosts: ['printer:192.0.2.9']
+    dns_search: [corp.example]
+    cap_drop: [CHOWN]
+    security_opt: ['no-new-privileges:true']
+    sysctls: {net.core.somaxconn: '999'}
+    ulimits: {nofile: 2000}
+    mem_limit: 64m
+    logging: {options: {max-size: 1m}}
+    healthcheck: {test: 'true', interval: 1s}
+volumes: {data: {}}
+",
+    );
+    host.up();
+    let shown = inspect(&host, "s-a-1");
+    let mut request = shown["Config"].clone();
+    request["HostConfig"] = shown["HostConfig"].clone();
+    request["NetworkingConfig"] = json!({ "EndpointsConfig": shown["NetworkSettings"]["Networks"] });
+    assert_eq!(run(&host, "copy", &request), json!([]));
+    let settings = |name: &str| {
+        let mut config = host.orch(&["container", "inspect", name]).ok().json()[0]["config"].clone();
+        let own = ["id", "name", "group", "labels", "annotations", "etc_hosts", "caller"];
+        config.as_object_mut().expect("an object").retain(|key, _| !own.contains(&key.as_str()));
+        config["process"]["env"].as_array_mut().expect("a list").sort_by_key(ToString::to_string);
+        config["mounts"].as_array_mut().expect("a list").sort_by_key(|mount| mount["target"].to_string());
+        config
+    };
+    assert_eq!(settings("copy"), settings("s-a-1"));
+    assert_eq!(sh(&host, "copy", "grep -c ' /proc/sys .* ro,' /proc/mounts; grep -c printer /etc/hosts"), "1\n1");
+    assert_eq!(inspect(&host, "copy")["Config"]["Healthcheck"], shown["Config"]["Healthcheck"]);
+}
+
+#[test]
+fn settings_have_their_effect_or_are_refused_or_named() {
+    let host = host();
+    let volume =
+        json!({ "Labels": { "a": "b" }, "DriverConfig": { "Options": { "type": "tmpfs", "device": "tmpfs" } } });
+    let mut request = sleeping(json!({
+        "MaskedPaths": ["/etc/passwd"], "ReadonlyPaths": ["/tmp"], "CpusetMems": "0", "CpuPercent": 5, "Novelty": true,
+        "Mounts": [
+            { "Type": "volume", "Source": "named", "Target": "/named", "VolumeOptions": volume },
+            { "Type": "volume", "Target": "/anonymous", "VolumeOptions": volume },
+            { "Type": "tmpfs", "Target": "/runnable", "TmpfsOptions": { "Options": [["exec"]] } },
+        ],
+    }));
+    let endpoint = json!({
+        "IPAMConfig": { "LinkLocalIPs": ["169.254.7.7"] },
+        "DriverOpts": { "com.docker.network.endpoint.sysctls": "net.ipv4.conf.IFNAME.log_martians=1" },
+    });
+    request["NetworkingConfig"] = json!({ "EndpointsConfig": { "bridge": endpoint } });
+    let warnings = run(&host, "a", &request);
+    assert_eq!(
+        warnings,
+        json!(["CpuPercent has no effect: it is for Windows", "Novelty has no effect: orch does not know this field"])
+    );
+    assert_eq!(inspect(&host, "a")["HostConfig"]["CpuPercent"], 0);
+    for (script, wanted) in [
+        ("wc -c </etc/passwd", "0"),
+        ("touch /tmp/x 2>&1 | grep -c Read-only", "1"),
+        ("grep -c -E '^tmpfs /(named|anonymous) ' /proc/mounts", "2"),
+        ("grep ' /runnable ' /proc/mounts | grep -vc noexec", "1"),
+        ("ip address show eth0 | grep -c 169.254.7.7/16", "1"),
+        ("cat /proc/sys/net/ipv4/conf/eth0/log_martians", "1"),
+    ] {
+        assert_eq!(sh(&host, "a", script), wanted, "{script}");
+    }
+    assert_eq!(call(&host, "GET", "/volumes/named", &Value::Null).1["Labels"]["a"], "b");
+    for refused in
+        [json!({ "StorageOpt": { "size": "1G" } }), json!({ "CpuShares": -1 }), json!({ "Tmpfs": { "/": "" } })]
+    {
+        assert_eq!(call(&host, "POST", "/containers/create", &sleeping(refused.clone())).0, 400, "{refused}");
+    }
+    assert_eq!(call(&host, "POST", "/networks/create", &json!({ "Name": "n", "EnableIPv4": false })).0, 501);
+}
+
+#[test]
+fn stop_signal_ends_a_restart_policy_and_a_stop_removes_a_temporary_container() {
+    let host = host();
+    run(&host, "kept", &sleeping(json!({ "RestartPolicy": { "Name": "always" } })));
+    call(&host, "POST", "/containers/kept/kill?signal=TERM", &Value::Null);
+    orch_tests::wait::until(WAIT_TIMEOUT, "it has exited", || inspect(&host, "kept")["State"]["Status"] == "exited");
+    run(&host, "gone", &sleeping(json!({ "AutoRemove": true })));
+    assert_eq!(call(&host, "POST", "/containers/gone/restart", &Value::Null).0, 204);
+    assert_eq!(call(&host, "POST", "/containers/gone/stop", &Value::Null).0, 204);
+    assert_eq!(call(&host, "GET", "/containers/gone/json", &Value::Null).0, 404);
+}
+
+#[test]
+fn committed_image_has_the_settings_of_its_container() {
+    let host = host();
+    let options = ["-e", "A=1\n2", "-w", "/tmp", "--entrypoint", "sh", "busybox", "-c", "echo \"$A\" $PWD"];
+    host.orch(&[&["container", "run", "--name", "a"], &options[..]].concat()).ok();
+    host.orch(&["container", "commit", "a", "made"]).ok();
+    assert_eq!(host.orch(&["container", "run", "--rm", "made"]).ok().text(), "1\n2 /tmp");
+}
+
+#[test]
+fn mount_of_dockers_socket_gets_that_of_orch() {
+    let host = Host::with_busybox();
+    let service = |name, keys| format!("  {name}: {{image: busybox, init: true, command: sleep 1000, {keys}}}\n");
+    let mounted = service("a", "volumes: ['/var/run/docker.sock:/var/run/docker.sock']");
+    host.stack(&format!("services:\n{mounted}{}", service("b", "use_api_socket: true")));
+    host.orch(&["up", "-d"]).fails().says(&["orch system docker-socket on"]);
+    host.orch(&["system", "docker-socket", "on"]).ok();
+    host.up();
+    let own =
+        std::os::unix::fs::MetadataExt::ino(&host.path(format!("{RUN}/docker.sock")).metadata().expect("the socket"));
+    for service in ["a", "b"] {
+        assert_eq!(host.exec(service, "stat -c %i /var/run/docker.sock"), own.to_string());
+    }
+}
+
+#[test]
+fn up_takes_over_a_project_that_compose_has_made() {
+    let host = host();
+    let labels = json!({ "com.docker.compose.project": "s", "com.docker.compose.service": "a" });
+    assert_eq!(call(&host, "POST", "/networks/create", &json!({ "Name": "s_default", "Labels": labels })).0, 201);
+    assert_eq!(call(&host, "POST", "/volumes/create", &json!({ "Name": "s_data", "Labels": labels })).0, 201);
+    let mut request = sleeping(json!({ "NetworkMode": "s_default", "Binds": ["s_data:/data"] }));
+    (request["Labels"], request["Volumes"]) = (labels, json!({ "/cache": {} }));
+    run(&host, "s-a-1", &request);
+    sh(&host, "s-a-1", "echo kept >/data/file");
+    host.stack("name: s\nservices: {a: {image: busybox, init: true, command: sleep 1000, volumes: ['data:/data']}}\nvolumes: {data: {}}");
+    host.orch(&["down"]).ok().says(&["Docker Compose has made the project s"]);
+    host.orch(&["up", "-d"]).code(1).says(&["anonymous volume"]);
+    assert_eq!(inspect(&host, "s-a-1")["State"]["Status"], "running");
+    host.orch(&["up", "-d", "-V"]).ok().says(&["taking over"]);
+    assert_eq!(host.exec("a", "cat /data/file"), "kept");
+}
+
+#[test]
+fn installers_find_a_docker_that_is_new_enough() {
+    let host = host();
+    let docker = |arguments: &[&str]| host.invoke(arguments).called("docker").run().ok();
+    assert!(docker(&["--version"]).text().starts_with("Docker version 28."));
+    assert_eq!(docker(&["version", "--format", "{{.Server.Version}} {{.Client.Version}}"]).text(), "28.5.2 28.5.2");
+    docker(&["buildx", "version"]).prints(&["buildx v0."]);
+    assert_eq!(
+        docker(&["context", "inspect", "-f", "{{.Endpoints.docker.Host}}"]).text(),
+        "unix:///run/orch/docker.sock"
+    );
+    assert_eq!(
+        docker(&["volume", "create", "--name=v", "-d", "local", "-o", "type=tmpfs", "-o", "device=tmpfs"]).text(),
+        "v"
+    );
+    docker(&["network", "create", "--attachable", "n"]);
+    let both = ["busybox", "sh", "-c", "echo out; echo err >&2"];
+    let shown = docker(&[&["run", "--name", "a", "-a", "stdin", "-a", "stdout"], &both[..]].concat());
+    assert_eq!((shown.text(), shown.stderr.as_str()), ("out", ""));
+    docker(&["start", "-a", "a"]).prints(&["out"]).says(&["err"]);
+    docker(&["logs", "--details", "a"]).prints(&["out"]).says(&["--details has no effect"]);
+    assert_eq!(docker(&["system", "df", "--format", "{{.Type}} {{.TotalCount}}"]).lines()[1], "Containers 1");
+    docker(&["system", "prune", "-f", "--filter", "until=1h"]);
+    assert_eq!(docker(&["ps", "-aq"]).lines().len(), 1);
+}
