@@ -177,6 +177,7 @@ async fn up_command(
             no_recreate: options.no_recreate,
             always_recreate_deps: options.always_recreate_deps,
             renew_anonymous_volumes: options.renew_anonymous_volumes,
+            all_resources: options.all_resources,
             remove_orphans: options.remove_orphans,
             no_start: options.no_start,
             scale: options.scale,

@@ -24,7 +24,7 @@ pub(crate) use build::{Build, Building, Watch};
 pub(crate) use cluster::{
     CaCommand, ClientCommand, ClusterCa, ClusterCommand, ClusterInit, ClusterJoin, ClusterRecover, ClusterToken,
 };
-pub(crate) use container_change::{ContainerCommit, ContainerExport, ContainerUpdate};
+pub(crate) use container_change::{Commit, ContainerCommit, ContainerExport, ContainerUpdate, Export};
 pub(crate) use docker::{Docker, DockerCommand, DockerImages, DockerList, DockerPrune, DockerPs, DockerStop};
 pub(crate) use image_build::ImageBuild;
 pub(crate) use job::{JobCommand, JobRun};
@@ -185,6 +185,10 @@ pub(crate) enum Command {
     Events(Events),
     /// Copy files between a container and the local file system
     Cp(Cp),
+    /// Make an image of the container of a service
+    Commit(Commit),
+    /// Write the files of the container of a service as a tar archive
+    Export(Export),
     /// Wait until the containers of services exit
     Wait(Wait),
     /// Set the number of replicas of services

@@ -7,6 +7,7 @@ mod chunks;
 mod cluster;
 mod compose_project;
 mod container;
+mod container_files;
 mod context;
 mod copy;
 pub(crate) mod docker;
@@ -221,7 +222,13 @@ async fn dispatch(command: Command, settings: &Settings, daemon: Daemon) -> Resu
         Command::Ls(args) => list::ls(settings, args).await,
         Command::Images(args) => list::images(settings, args).await,
         Command::Volumes(args) => list::volumes(settings, args).await,
-        Command::Build(args) => stack_build::run(settings, args).await,
+        // Compose exits with a code where orch dies of the signal.
+        Command::Build(args) => tokio::select! {
+            exit = stack_build::run(settings, args) => exit,
+            _ = tokio::signal::ctrl_c(), if printer::is_called_compose() => Ok(Exit::Code(130)),
+        },
+        Command::Commit(args) => container_files::commit(settings, args).await,
+        Command::Export(args) => container_files::export(settings, args).await,
         Command::Watch(args) => watch::run(settings, args).await,
         Command::Pull(args) => pull::stack(settings, args).await,
         Command::Push(args) => push::stack(settings, args).await,

@@ -16,14 +16,14 @@ use crate::args::{Cli, STACK_OPTIONS};
 use crate::flag_values;
 
 /// Commands that work on a stack file.
-const STACK_COMMANDS: [&str; 33] = [
+const STACK_COMMANDS: [&str; 35] = [
     "up", "down", "plan", "config", "ps", "logs", "exec", "run", "create", "start", "stop", "restart", "kill", "pause",
     "unpause", "rm", "attach", "port", "top", "stats", "events", "cp", "wait", "scale", "images", "graph", "ls",
-    "pull", "push", "outdated", "volumes", "build", "watch",
+    "pull", "push", "outdated", "volumes", "build", "watch", "commit", "export",
 ];
 
 /// Stack commands that use one of the two letters for something else.
-const RESERVED_LETTERS: [(&str, char); 3] = [("logs", 'f'), ("rm", 'f'), ("run", 'p')];
+const RESERVED_LETTERS: [(&str, char); 4] = [("commit", 'p'), ("logs", 'f'), ("rm", 'f'), ("run", 'p')];
 
 /// Flags of Docker and Compose that are always in effect and therefore ignored: `exec` and `run` allocate a terminal if there is one, and
 /// `up` and `create` ask nothing.

@@ -7,6 +7,7 @@ mod args;
 mod build;
 mod cells;
 mod commands;
+mod compose_words;
 mod connect;
 mod contexts;
 mod credentials;

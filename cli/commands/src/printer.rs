@@ -370,6 +370,7 @@ pub(crate) fn failure(error: &anyhow::Error, color: bool) -> Exit {
     } else {
         chain(error.as_ref())
     };
+    let text = is_called_compose().then(|| crate::compose_words::translate(&text)).flatten().unwrap_or(text);
     if !text.is_empty() {
         formatted_message(&format!("{head}: {}", inert_lines(text.trim_end())));
     }

@@ -23,6 +23,8 @@ pub(crate) struct Loaded {
     pub spec: Arc<StackSpec>,
     /// Absolute paths of its files.
     pub files: Vec<String>,
+    /// Networks and volumes that no service uses are wanted too.
+    pub all_resources: bool,
     inner: orch_spec::load::Loaded,
 }
 
@@ -291,7 +293,12 @@ fn load_request(settings: &Settings, request: LoadRequest, news: News) -> Result
                 }
                 service.platform = Some(platform.clone());
             }
-            Ok(Loaded { spec: Arc::new(spec), files: loaded.stack_files.clone(), inner: loaded })
+            Ok(Loaded {
+                spec: Arc::new(spec),
+                files: loaded.stack_files.clone(),
+                all_resources: settings.all_resources,
+                inner: loaded,
+            })
         }
         _ => Err(Failure::reported(Exit::Usage).into()),
     }
@@ -311,6 +318,14 @@ fn print_problems(loaded: &orch_spec::load::Loaded, settings: &Settings, news: N
     }
     if !problems.is_empty() {
         diagnostics::print(&problems, &loaded.files, settings.color_stderr);
+    }
+    if printer::is_called_compose() && loaded.problems.iter().any(|it| it.is_error() && it.code == code::FIXED_NAME) {
+        let services = loaded.tree.iter().filter_map(|tree| tree.get("services")?.as_map()).flatten();
+        let names = services.filter_map(|(_, service)| service.node.get("container_name")?.as_text());
+        let mut seen = BTreeSet::new();
+        for name in names.filter(|name| !seen.insert(*name)) {
+            printer::message(&format!("container name \"{name}\" is already in use"));
+        }
     }
 }
 
@@ -414,11 +429,13 @@ pub(crate) fn profiles(settings: &Settings) -> Result<Option<Profiles>> {
         return Ok(None);
     }
     let Ok(request) = request(settings) else { return Ok(None) };
-    let skip = Skip { consistency: true, ..Skip::default() };
+    let skip = Skip { consistency: true, env_files: true, ..Skip::default() };
     let request = LoadRequest { read_contents: false, all_resources: true, skip, ..request };
     let mut loaded = load_spec(&request, &Disk);
     let Some(active) = loaded.spec.take() else {
-        if loaded.profiles.is_empty() && settings.profiles.is_empty() {
+        // Compose acts on the whole project of `-p` when it finds no file.
+        let has_no_file = loaded.problems.iter().any(|problem| problem.code == code::NO_STACK_FILE);
+        if loaded.profiles.is_empty() && (settings.profiles.is_empty() || has_no_file && printer::is_called_compose()) {
             return Ok(None);
         }
         print_problems(&loaded, settings, News::All);

@@ -31,8 +31,6 @@ const UNSUPPORTED_COMMANDS: &[(&str, &str, &str, &str)] = &[
         "`orch graph` prints the dependency graph, `--dry-run` shows changes without applying them",
     ),
     ("volume", "update", "orch has no cluster volumes", "`orch volume pin` and `orch volume mv` place a volume"),
-    ("", "commit", "there is no `orch commit`", "use `orch container commit CONTAINER NAME`"),
-    ("", "export", "there is no `orch export`", "use `orch container export CONTAINER`"),
     ("", "compose", "there is no `orch compose`", "omit the word: `orch up`, `orch ps`, `orch down`"),
     (
         "",

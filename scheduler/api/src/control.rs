@@ -75,6 +75,9 @@ pub struct ApplyOptions {
     pub renew_anonymous_volumes: bool,
     /// Remove tasks of services that the file does not have any more.
     pub remove_orphans: bool,
+    /// Create the networks and volumes that no selected service uses, too.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub all_resources: bool,
     /// Create, do not start (`create`, `up --no-start`).
     pub no_start: bool,
     /// Numbers of replicas that override the file's.

@@ -109,9 +109,9 @@ pub struct RuntimeConfig {
     pub init: bool,
     pub annotations: BTreeMap<String, String>,
     pub caller: Option<AgentData>,
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub masked_paths: Vec<String>,
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub read_only_paths: Vec<String>,
     #[serde(flatten)]
     pub other: Map<String, Value>,

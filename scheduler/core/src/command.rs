@@ -316,6 +316,9 @@ pub struct UpOptions {
     pub renew_anonymous_volumes: bool,
     /// Remove tasks of services that are no longer in the file.
     pub remove_orphans: bool,
+    /// Create the networks and volumes that no selected service uses, too.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub all_resources: bool,
     /// Create containers without starting them.
     pub no_start: bool,
     /// Replicas that override the file's.

@@ -15,11 +15,29 @@ pub struct NodeNames<'a> {
 
 /// The text with the placeholders filled.
 pub fn fill(text: &str, task: &TaskAssignment, node: NodeNames<'_>) -> String {
+    replace(text, |name| value(name, task, node))
+}
+
+/// The placeholders.
+pub(crate) const NAMES: [&str; 9] = [
+    ".Service.ID",
+    ".Service.Name",
+    ".Node.ID",
+    ".Node.Hostname",
+    ".Node.Platform.OS",
+    ".Node.Platform.Architecture",
+    ".Task.ID",
+    ".Task.Name",
+    ".Task.Slot",
+];
+
+/// The text with a value for each name in braces that has one.
+pub(crate) fn replace(text: &str, value: impl Fn(&str) -> Option<String>) -> String {
     let mut filled = String::with_capacity(text.len());
     let mut parts = text.split("{{");
     filled.push_str(parts.next().unwrap_or_default());
     for part in parts {
-        match part.split_once("}}").and_then(|(name, rest)| Some((value(name.trim(), task, node)?, rest))) {
+        match part.split_once("}}").and_then(|(name, rest)| Some((value(name.trim())?, rest))) {
             Some((value, rest)) => filled.extend([value.as_str(), rest]),
             None => filled.extend(["{{", part]),
         }

@@ -112,7 +112,9 @@ pub(crate) fn hostname(text: &str) -> Canonical {
             && !label.ends_with('-')
             && label.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_'))
     };
-    if text.is_empty() || (text.len() <= 253 && text.split('.').all(label)) {
+    let filled =
+        crate::placeholder::replace(text, |name| crate::placeholder::NAMES.contains(&name).then(|| "x".to_owned()));
+    if text.is_empty() || (filled.len() <= 253 && filled.split('.').all(label)) {
         return Ok(text.to_owned());
     }
     Err(format!("`{text}` is no host name: letters, digits and `-`, at most 63 between two dots"))

@@ -85,7 +85,8 @@ fn renamed_service_takes_over_the_name_and_the_address() {
 fn containers_of_run_are_found_by_exec_and_are_orphans_after_their_exit() {
     let host = host_with(&[("a", "")], "");
     host.write(".env", "FROM_FILE=yes\n");
-    let printed = host.orch(&["run", "--name", "left", "-e", "FROM_FILE", "-e", "PATH_", "a", "printenv", "FROM_FILE"]);
+    let printed =
+        host.orch(&["run", "--name", "left", "-e", "FROM_FILE", "-e", "PATH_", "a", "sh", "-c", "echo $FROM_FILE"]);
     assert_eq!(printed.ok().text(), "yes");
     host.becomes("a", "exited", |container| container["state"] == "exited");
     host.orch(&["run", "-d", "--rm", "--name", "going", "-e", "WHO=one-off", "a"]).ok().says(&["orphan", "left"]);

@@ -67,6 +67,7 @@ services:
     sysctls: {net.core.somaxconn: '999'}
     ulimits: {nofile: 2000}
     mem_limit: 64m
+    shm_size: 32m
     logging: {options: {max-size: 1m}}
     healthcheck: {test: 'true', interval: 1s}
 volumes: {data: {}}
@@ -109,12 +110,12 @@ fn settings_have_their_effect_or_are_refused_or_named() {
         "DriverOpts": { "com.docker.network.endpoint.sysctls": "net.ipv4.conf.IFNAME.log_martians=1" },
     });
     request["NetworkingConfig"] = json!({ "EndpointsConfig": { "bridge": endpoint } });
-    let warnings = run(&host, "a", &request);
+    let warnings = run(&host, "set", &request);
     assert_eq!(
         warnings,
         json!(["CpuPercent has no effect: it is for Windows", "Novelty has no effect: orch does not know this field"])
     );
-    assert_eq!(inspect(&host, "a")["HostConfig"]["CpuPercent"], 0);
+    assert_eq!(inspect(&host, "set")["HostConfig"]["CpuPercent"], 0);
     for (script, wanted) in [
         ("wc -c </etc/passwd", "0"),
         ("touch /tmp/x 2>&1 | grep -c Read-only", "1"),
@@ -123,7 +124,7 @@ fn settings_have_their_effect_or_are_refused_or_named() {
         ("ip address show eth0 | grep -c 169.254.7.7/16", "1"),
         ("cat /proc/sys/net/ipv4/conf/eth0/log_martians", "1"),
     ] {
-        assert_eq!(sh(&host, "a", script), wanted, "{script}");
+        assert_eq!(sh(&host, "set", script), wanted, "{script}");
     }
     assert_eq!(call(&host, "GET", "/volumes/named", &Value::Null).1["Labels"]["a"], "b");
     for refused in

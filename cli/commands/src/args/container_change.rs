@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 
 #[derive(Debug, Args)]
-pub(crate) struct ContainerCommit {
+pub(crate) struct CommitOptions {
     /// Author of the image
     #[arg(short = 'a', long)]
     pub author: Option<String>,
@@ -18,6 +18,38 @@ pub(crate) struct ContainerCommit {
     /// Pause the container meanwhile
     #[arg(short = 'p', long, default_value_t = true, num_args = 0..=1, require_equals = true, default_missing_value = "true", action = clap::ArgAction::Set)]
     pub pause: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Commit {
+    #[command(flatten)]
+    pub options: CommitOptions,
+    /// Number of the replica
+    #[arg(long, value_name = "N")]
+    pub index: Option<u32>,
+    /// The service
+    pub service: String,
+    /// Name of the image
+    #[arg(value_name = "NAME[:TAG]")]
+    pub image: Option<String>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Export {
+    /// Write to this file instead of standard output
+    #[arg(short = 'o', long, value_name = "FILE")]
+    pub output: Option<PathBuf>,
+    /// Number of the replica
+    #[arg(long, value_name = "N")]
+    pub index: Option<u32>,
+    /// The service
+    pub service: String,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ContainerCommit {
+    #[command(flatten)]
+    pub options: CommitOptions,
     /// Name or ID
     pub container: String,
     /// Name of the image

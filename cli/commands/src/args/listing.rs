@@ -30,8 +30,8 @@ pub(crate) struct Config {
     #[command(subcommand)]
     pub command: Option<ObjectCommand>,
     /// Output format: `yaml` or `json`
-    #[arg(long, value_name = "FORMAT", default_value = "yaml", value_parser = ["yaml", "json"])]
-    pub format: String,
+    #[arg(long, value_name = "FORMAT", value_parser = ["yaml", "json"])]
+    pub format: Option<String>,
     /// Print only the service names
     #[arg(id = "only-services", long = "services")]
     pub services: bool,

@@ -2,6 +2,7 @@
 
 mod run;
 mod sources;
+mod ssh_keys;
 mod stale;
 mod upload;
 

@@ -1,6 +1,6 @@
 //! `container …`: single containers, including those of stacks.
 
-mod changes;
+pub(super) mod changes;
 mod gpus;
 mod run;
 
@@ -190,7 +190,16 @@ async fn act_on_task(client: &Client, view: &ContainerView, action: Action, stop
         _ => matches!(state, TaskState::Running | TaskState::Exited | TaskState::Failed),
     };
     loop {
-        let task = get_task().await?;
+        let task = match get_task().await {
+            // A container of `run --rm` goes when it stops.
+            Err(orch_api::client::ClientError::Refused(error))
+                if error.code == orch_api::error::ErrorCode::NotFound
+                    && matches!(action, Action::Stop | Action::Kill) =>
+            {
+                return Ok(());
+            }
+            task => task?,
+        };
         let starts = matches!(action, Action::Start | Action::Restart);
         if starts && task.status.state == TaskState::Failed {
             let message = format!("container {}: {}", view.name, task.status.error);

@@ -106,7 +106,7 @@ async fn copy_out(client: &Client, container: &str, path: &str, to: Side, follow
         }
         Side::Local(path) => link::follow_links(path),
     };
-    if destination.as_os_str().as_encoded_bytes().ends_with(b"/") && !destination.is_dir() {
+    if destination.as_os_str().as_encoded_bytes().ends_with(b"/") && !destination.is_dir() && !is_content(path) {
         return Err(no_folder(&destination.to_string_lossy(), "locally").into());
     }
     // The copy has the name of the link, not that of its target.

@@ -228,6 +228,11 @@ fn filters(typed: &[String]) -> Result<String> {
     Ok(escape(&Value::Object(filters).to_string()))
 }
 
+/// What Docker's API answers to a `GET` of this path.
+pub(super) async fn get(client: &Client, path: &str) -> Result<Value> {
+    Engine::new(client.clone()).get(path).await
+}
+
 /// An object's details, for a template with the fields that Docker has for it, so that those written for Docker work.
 pub(super) async fn with_fields(client: &Client, format: &InspectFormat, path: &str, mut own: Value) -> Result<Value> {
     if format.format.as_ref().is_none_or(|format| format == "json") {

@@ -45,7 +45,7 @@ pub(super) struct Container {
     pub(super) status: String,
     health: String,
     exit_code: i32,
-    ports: String,
+    pub(super) ports: String,
     publishers: Vec<Publisher>,
     labels: String,
     networks: String,
@@ -105,6 +105,26 @@ impl Container {
             size: "0B".to_owned(),
         }
     }
+
+    /// Adds the ports of Docker's listing that are not published.
+    pub(super) fn add_exposed_ports(&mut self, listed: &serde_json::Value) {
+        let exposed = listed.as_array().into_iter().flatten().filter(|port| port.get("PublicPort").is_none());
+        let exposed = exposed.filter_map(|port| {
+            let (target_port, protocol) = (u16::try_from(port["PrivatePort"].as_u64()?).ok()?, port["Type"].as_str()?);
+            Some(Publisher { url: String::new(), target_port, published_port: 0, protocol: protocol.to_owned() })
+        });
+        let is_new = |new: &Publisher| {
+            !self.publishers.iter().any(|it| it.target_port == new.target_port && it.protocol == new.protocol)
+        };
+        let exposed: Vec<Publisher> = exposed.filter(is_new).collect();
+        self.publishers.extend(exposed);
+        self.publishers.sort_by_key(|port| port.target_port);
+        self.ports = port_text(self.publishers.iter().map(|port| Port {
+            published: (port.published_port != 0).then_some((port.url.as_str(), port.published_port)),
+            target: port.target_port,
+            protocol: &port.protocol,
+        }));
+    }
 }
 
 /// `Up 3 seconds (healthy)`, `Exited (3) 2 minutes ago`; for other states the reason.
@@ -162,8 +182,8 @@ pub(super) struct Image {
     #[serde(rename = "ID")]
     id: String,
     container_name: String,
-    repository: String,
-    tag: String,
+    pub(super) repository: String,
+    pub(super) tag: String,
     size: u64,
     created: String,
 }

@@ -142,6 +142,7 @@ pub(super) async fn run(settings: &Settings, args: Run) -> Result<Exit> {
         let images = Images::of(pull::chosen(&loaded.spec, services.as_ref()), pull, args.quiet_pull);
         images.with_builds(StackBuilds::new(&loaded, services.clone(), building), pull)
     };
+    super::stack::apply::record_external_volumes(&client, &loaded.spec).await;
     let mut images = images_by(args.pull.as_deref(), &args.building);
     let built = crate::args::Building { build: false, ..args.building };
     let dependencies: Vec<String> = service.depends_on.keys().cloned().collect();

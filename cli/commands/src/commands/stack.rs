@@ -2,6 +2,7 @@
 
 pub(super) mod act;
 pub(super) mod apply;
+mod as_compose;
 pub(super) mod collector;
 pub(super) mod config;
 pub(super) mod down;

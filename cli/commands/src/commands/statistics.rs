@@ -27,9 +27,25 @@ const STATS_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) async fn top(settings: &Settings, args: Services) -> Result<Exit> {
     let stack = stack_file::name(settings)?;
     let client = connect(settings)?;
-    for task in act::running(&client, &stack, &args.services).await? {
-        show_top(&client, &task.status.container).await?;
+    let tasks = act::running(&client, &stack, &args.services).await?;
+    if !printer::is_called_compose() {
+        for task in tasks {
+            show_top(&client, &task.status.container).await?;
+        }
+        return Ok(Exit::Done);
     }
+    // One table, with the columns of `ps -ef`.
+    let mut rows = Vec::new();
+    for task in tasks {
+        let top = client.call(&routes::CONTAINER_TOP, [&task.status.container], &DetailQuery { all: true }).await?;
+        for process in &top.processes {
+            let cell = |title: &str| process.get(top.titles.iter().position(|it| it == title)?).cloned();
+            let cells =
+                ["USER", "PID", "PPID", "C", "START", "TTY", "TIME", "CMD"].map(|it| cell(it).unwrap_or_default());
+            rows.push([task.service.clone(), task.slot.to_string()].into_iter().chain(cells).collect());
+        }
+    }
+    printer::out(&printer::table(&["SERVICE", "#", "UID", "PID", "PPID", "C", "STIME", "TTY", "TIME", "CMD"], &rows));
     Ok(Exit::Done)
 }
 

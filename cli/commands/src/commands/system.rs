@@ -11,15 +11,13 @@ use orch_launch::{Daemon, Finding};
 
 use super::volume::prune;
 use crate::args::SystemCommand;
+use crate::compose_words::COMPOSE_VERSION;
 use crate::connect::connect;
 use crate::exit::{Exit, Failure};
 use crate::settings::Settings;
 use crate::terminal::confirmed;
 use crate::units::size;
 use crate::{grammar, printer};
-
-/// The version of Docker Compose whose commands and files orch takes. Tools compare it to decide what they may use.
-const COMPOSE_VERSION: &str = "2.40.0";
 
 /// `docker compose version`.
 pub(super) fn compose_version(short: bool) {

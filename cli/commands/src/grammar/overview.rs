@@ -7,7 +7,7 @@ const FIRST: [&str; 8] = ["up", "down", "ps", "logs", "exec", "run", "build", "p
 /// The others, which are only named.
 const GROUPS: [(&str, &str); 6] = [
     ("Control the stack", "create start stop restart kill pause unpause rm scale wait watch attach cp"),
-    ("Look at the stack", "config ls images volumes port top stats events graph"),
+    ("Look at the stack", "config ls images volumes port top stats events graph commit export"),
     ("Registries", "pull push outdated search login logout"),
     ("Objects of this host", "container image volume network secret system"),
     ("Cluster", "cluster node service task job context"),

@@ -99,6 +99,33 @@ impl BuildState {
         }
     }
 
+    /// The lines of an event that is not applied yet, in the form that Compose prints to stdout: `#4 [web 2/3] RUN make`.
+    fn numbered_lines(&self, name: &str, first: usize, event: &BuildEvent) -> Vec<String> {
+        match event {
+            BuildEvent::Step { index, state, millis } => {
+                let (number, count) = (first + index, self.steps.len());
+                let step = self.steps.get(*index).filter(|_| self.states.get(*index) == Some(&None));
+                let title =
+                    step.map(|step| format!("#{number} [{name} {}/{count}] {}", index + 1, printer::inert(&step.text)));
+                let end = match state {
+                    StepState::Running => None,
+                    StepState::Cached => Some(format!("#{number} CACHED")),
+                    StepState::Done => Some(format!("#{number} DONE {}.{}s", millis / 1000, millis % 1000 / 100)),
+                    StepState::Failed => Some(format!("#{number} ERROR")),
+                };
+                title.into_iter().chain(end).collect()
+            }
+            BuildEvent::Output { index, text } => {
+                text.lines().map(|line| format!("#{} {line}", first + index)).collect()
+            }
+            BuildEvent::Warning(BuildProblem { rule, message, lines, .. }) => {
+                let line = if lines.0 == 0 { String::new() } else { format!(" (line {})", lines.0) };
+                vec![format!("#{first} WARN: {rule}: {message}{line}")]
+            }
+            _ => Vec::new(),
+        }
+    }
+
     fn failed_step(&self) -> Option<usize> {
         self.states.iter().position(|state| *state == Some(StepState::Failed))
     }
@@ -121,6 +148,8 @@ struct Build {
     dockerfile: Dockerfile,
     /// The step that has just begun. It gets a line in a log only if it lasts: most turn out to be cached.
     begun: Option<Step>,
+    /// The number that its first step has in a log in BuildKit's form.
+    first_number: usize,
     /// The last lines of the steps that run.
     last_lines: BTreeMap<usize, VecDeque<String>>,
     /// All output, in a file that stays only after a failure. `None` until there is some, and when it cannot be written.
@@ -150,6 +179,8 @@ pub(crate) struct BuildProgress {
     color: bool,
     /// Also print the output of the steps.
     shows_output: bool,
+    /// How many steps are planned, if the log has BuildKit's form.
+    numbered: Option<usize>,
     progress: ProgressWriter,
     builds: BTreeMap<String, Build>,
 }
@@ -159,13 +190,22 @@ impl BuildProgress {
     pub(crate) fn new(settings: &Settings) -> Self {
         let (mode, color) = (settings.progress, settings.color_stderr);
         let shows_output = settings.shows_output;
-        Self { mode, color, shows_output, progress: ProgressWriter::new(mode, color), builds: BTreeMap::new() }
+        let numbered = (printer::is_called_compose() && mode == Progress::Plain).then_some(0);
+        Self {
+            mode,
+            color,
+            shows_output,
+            numbered,
+            progress: ProgressWriter::new(mode, color),
+            builds: BTreeMap::new(),
+        }
     }
 
     /// Announces a build. `name` is that of its service or image.
     pub(crate) fn add(&mut self, name: &str, dockerfile: Dockerfile) {
         let (state, last_lines) = (BuildState::default(), BTreeMap::new());
-        self.builds.insert(name.to_owned(), Build { state, dockerfile, begun: None, last_lines, log: None });
+        self.builds
+            .insert(name.to_owned(), Build { state, dockerfile, begun: None, first_number: 0, last_lines, log: None });
     }
 
     /// Prints an event of an announced build.
@@ -178,6 +218,17 @@ impl BuildProgress {
             build.keep_output(*index, text);
             // Its output proves that it runs.
             build.begun.take().iter().for_each(|step| self.progress.show(step));
+        }
+        if let Some(count) = &mut self.numbered
+            && !matches!(event, BuildEvent::Done { .. } | BuildEvent::Failed { .. } | BuildEvent::Pull(_))
+        {
+            if let BuildEvent::Plan { steps } = event {
+                build.first_number = *count + 1;
+                *count += steps.len();
+            }
+            build.state.numbered_lines(name, build.first_number, event).iter().for_each(|line| printer::line(line));
+            build.state.fold(event);
+            return;
         }
         match event {
             BuildEvent::Output { index, text } if self.shows_output => {

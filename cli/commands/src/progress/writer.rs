@@ -81,6 +81,18 @@ impl ProgressWriter {
         Self { changed: Some(plan.operations.iter().map(|op| op.resource.clone()).collect()), ..self }
     }
 
+    /// Prints the networks and volumes of a plan: they exist before the stack is watched.
+    pub(crate) fn show_created(&mut self, plan: &PlanView) {
+        for op in plan.operations.iter().filter(|op| op.action == "create" && !op.resource.starts_with("container ")) {
+            self.show(&Step {
+                resource: op.resource.clone(),
+                word: "Created".to_owned(),
+                settled: true,
+                failed: false,
+            });
+        }
+    }
+
     /// The state of a resource for people: a container that the command leaves alone was not started by it. Those of an update that are not
     /// in the plan are seen in other states before.
     fn word<'s>(&self, step: &'s Step) -> &'s str {

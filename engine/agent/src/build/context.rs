@@ -62,7 +62,10 @@ impl ReceivedContexts {
         let id = Digest::of(&list).hex();
         let lists = self.folder.join("lists");
         fs::create_dir_all(&lists)?;
-        fs::write(lists.join(&id), list)?;
+        // Another build of the same context may read the list meanwhile.
+        let mut new = tempfile::NamedTempFile::new_in(&self.folder)?;
+        io::Write::write_all(&mut new, &list)?;
+        new.persist(lists.join(&id))?;
         let digests = offer.entries.values().filter_map(|entry| match &entry.kind {
             ContextEntryKind::File(digest) => Some(digest),
             _ => None,

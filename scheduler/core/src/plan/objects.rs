@@ -15,7 +15,7 @@ use crate::command::{NewNetwork, NewVolume, ReserveAddress};
 use crate::error::{Clash, Missing, Refusal, SpecFault};
 use crate::rules;
 use crate::state::{
-    Network, NetworkDefinition, NetworkPhase, NodeState, Reservation, Revision, State, Volume, reservation_holder,
+    Network, NetworkDefinition, NetworkPhase, NodeState, Reservation, State, Volume, reservation_holder,
 };
 use crate::volume_data::new_id;
 
@@ -31,10 +31,10 @@ pub(crate) fn is_name(name: &str) -> bool {
 pub(crate) fn ensure_networks(
     draft: &mut Draft<'_>,
     stack: &StackSpec,
-    revision: &Revision,
+    networks: &BTreeMap<String, NetworkName>,
     endpoints: &BTreeMap<NetworkName, usize>,
 ) -> Result<(), Refusal> {
-    for (key, name) in &revision.networks {
+    for (key, name) in networks {
         if !draft.seen.insert((ResourceKind::Network, name.0.clone())) {
             continue;
         }
@@ -219,8 +219,12 @@ fn changed(old: &NetworkDefinition, new: &NetworkDefinition) -> String {
 }
 
 /// Creates or updates the volumes that a specification uses.
-pub(crate) fn ensure_volumes(draft: &mut Draft<'_>, stack: &StackSpec, revision: &Revision) -> Result<(), Refusal> {
-    for (key, name) in &revision.volumes {
+pub(crate) fn ensure_volumes(
+    draft: &mut Draft<'_>,
+    stack: &StackSpec,
+    volumes: &BTreeMap<String, String>,
+) -> Result<(), Refusal> {
+    for (key, name) in volumes {
         if !draft.seen.insert((ResourceKind::Volume, name.clone())) {
             continue;
         }

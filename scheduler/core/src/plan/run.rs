@@ -65,8 +65,8 @@ fn add(draft: &mut Draft<'_>, spec: &StackSpec, request: &RunOneOff) -> Result<o
         }
         _ => {
             let resolved = revision::resolve(draft.state, spec, &request.service, &request.one_off)?;
-            objects::ensure_networks(draft, spec, &resolved, &std::collections::BTreeMap::new())?;
-            objects::ensure_volumes(draft, spec, &resolved)?;
+            objects::ensure_networks(draft, spec, &resolved.networks, &std::collections::BTreeMap::new())?;
+            objects::ensure_volumes(draft, spec, &resolved.volumes)?;
             resolved
         }
     };

@@ -191,9 +191,16 @@ pub(crate) fn bring_up(
         }
         check_placement(draft, name, service)?;
         let revision = revision::resolve(draft.state, spec, name, service)?;
-        objects::ensure_networks(draft, spec, &revision, &endpoints)?;
-        objects::ensure_volumes(draft, spec, &revision)?;
+        objects::ensure_networks(draft, spec, &revision.networks, &endpoints)?;
+        objects::ensure_volumes(draft, spec, &revision.volumes)?;
         resolved.insert(name, revision);
+    }
+    if options.all_resources && draft.state.follows(rules::AS_COMPOSE) {
+        let networks =
+            spec.networks.iter().map(|(key, it)| (key.clone(), orch_spec::assignment::NetworkName(it.name.clone())));
+        objects::ensure_networks(draft, spec, &networks.collect(), &endpoints)?;
+        let volumes = spec.volumes.iter().map(|(key, it)| (key.clone(), it.name.clone()));
+        objects::ensure_volumes(draft, spec, &volumes.collect())?;
     }
     let mut cascade = Cascade::default();
     for name in &order {

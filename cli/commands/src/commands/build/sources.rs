@@ -103,7 +103,7 @@ pub(super) fn sources(loaded: &Loaded, service: &str, spec: &BuildSpec) -> Resul
 
 fn context(loaded: &Loaded, service: &str, text: &str, folders: &mut Folders) -> Result<BuildContext> {
     if let Some(other) = text.strip_prefix("service:") {
-        let image = loaded.spec.services.get(other).map(|other| other.image.clone());
+        let image = loaded.buildable().get(&other.to_owned()).map(|other| other.image.clone());
         let missing =
             || Failure::new(Exit::Usage, format!("service {service}: there is no service {other} to build from"));
         return Ok(BuildContext::Image(image.ok_or_else(missing)?));
@@ -141,7 +141,7 @@ pub(in super::super) fn ssh_sockets(options: &[String]) -> Result<BTreeMap<Strin
     options.iter().map(socket).collect()
 }
 
-/// The socket of an SSH agent; without a path that of the user.
+/// The socket of an SSH agent: the user's, the one at a path, or a new one with the keys in these files.
 fn ssh_socket(id: &str, path: Option<&str>) -> Result<String, Failure> {
     use std::os::unix::fs::FileTypeExt;
     let own = || std::env::var("SSH_AUTH_SOCK").ok().filter(|path| !path.is_empty());
@@ -151,9 +151,10 @@ fn ssh_socket(id: &str, path: Option<&str>) -> Result<String, Failure> {
     };
     match std::fs::metadata(&path) {
         Ok(found) if found.file_type().is_socket() => Ok(path),
-        Ok(_) => Err(Failure::new(Exit::Failed, format!("--ssh {id}: {path} is no socket of an SSH agent"))
-            .hint(format!("load the key into an agent: `ssh-add {path}`, then use `--ssh {id}`"))),
-        Err(error) => Err(Failure::new(Exit::Failed, format!("--ssh {id}: {path}: {error}"))),
+        _ => super::ssh_keys::agent(&path).map_err(|error| {
+            Failure::new(Exit::Failed, format!("--ssh {id}: {error:#}"))
+                .hint(format!("load a key that has a passphrase into an agent with `ssh-add`, then use `--ssh {id}`"))
+        }),
     }
 }
 

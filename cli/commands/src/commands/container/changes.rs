@@ -15,13 +15,13 @@ use crate::settings::Settings;
 use crate::{args, printer};
 
 /// `container commit`.
-pub(super) async fn commit(settings: &Settings, args: args::ContainerCommit) -> Result<Exit> {
+pub(crate) async fn commit(settings: &Settings, args: args::ContainerCommit) -> Result<Exit> {
     let request = CommitRequest {
         name: args.image.unwrap_or_default(),
-        author: args.author.unwrap_or_default(),
-        comment: args.message.unwrap_or_default(),
-        changes: args.change,
-        pause: args.pause,
+        author: args.options.author.unwrap_or_default(),
+        comment: args.options.message.unwrap_or_default(),
+        changes: args.options.change,
+        pause: args.options.pause,
     };
     let image = connect(settings)?.call(&routes::COMMIT_CONTAINER, [&args.container], &request).await?;
     printer::line(&image.id);
@@ -43,7 +43,7 @@ pub(super) async fn diff(settings: &Settings, container: &str) -> Result<Exit> {
 }
 
 /// `container export`.
-pub(super) async fn export(settings: &Settings, args: args::ContainerExport) -> Result<Exit> {
+pub(crate) async fn export(settings: &Settings, args: args::ContainerExport) -> Result<Exit> {
     if args.output.is_none() && std::io::IsTerminal::is_terminal(&std::io::stdout()) {
         let message = "refusing to write an archive to a terminal";
         return Err(Failure::usage(message).hint("use -o FILE, or redirect the output").into());

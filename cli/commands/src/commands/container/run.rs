@@ -246,7 +246,7 @@ fn structured_options(
     if !labels.is_empty() {
         put("labels", labels.into());
     }
-    let mut mounts: Vec<Value> = args.volume.iter().map(|text| text.clone().into()).collect();
+    let mut mounts: Vec<Value> = args.volume.iter().map(|text| at_home(text).into()).collect();
     for text in &args.mount {
         mounts.push(mount(text)?.keys);
     }
@@ -255,7 +255,7 @@ fn structured_options(
     }
     if !env_files.is_empty() {
         // As with Docker, every line is used literally.
-        let raw = env_files.iter().map(|path| json!({"path": path, "format": "raw"}));
+        let raw = env_files.iter().map(|path| json!({"path": at_home(path), "format": "raw"}));
         put("env_file", raw.collect());
     }
     if let Some(seconds) = args.stop_timeout {
@@ -473,6 +473,14 @@ fn network(args: &ContainerRun, spec: &mut ServiceSpec) -> Result<(), Failure> {
         .hint("use only names of networks; `orch network ls` lists them"));
     }
     Ok(())
+}
+
+/// A path with the home folder for its `~`, which the shell leaves after a `=`.
+fn at_home(text: &str) -> String {
+    match (text.strip_prefix('~').filter(|rest| rest.starts_with(['/', ':'])), std::env::var("HOME")) {
+        (Some(rest), Ok(home)) => home + rest,
+        _ => text.to_owned(),
+    }
 }
 
 #[cfg(test)]

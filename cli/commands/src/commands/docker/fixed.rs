@@ -6,7 +6,7 @@ use serde_json::json;
 use crate::printer;
 
 /// The version of buildx whose options `build` takes.
-const BUILDX_VERSION: &str = "0.29.1";
+pub(super) const BUILDX_VERSION: &str = "0.29.1";
 const ENDPOINT: &str = "unix:///run/orch/docker.sock";
 
 /// Prints the answer if this is one of those commands.

@@ -129,7 +129,12 @@ pub(super) async fn top(engine: &Engine, container: &str, options: &[String]) ->
 
 /// `docker info`.
 pub(super) async fn info(engine: &Engine, format: Option<&str>) -> Result<Exit> {
-    let info = engine.get("/info").await?;
+    let mut info = engine.get("/info").await?;
+    let plugin = |name: &str, version: &str| serde_json::json!({"Name": name, "Version": format!("v{version}"), "Vendor": "orch"});
+    let plugins =
+        [plugin("buildx", super::fixed::BUILDX_VERSION), plugin("compose", crate::compose_words::COMPOSE_VERSION)];
+    info["ClientInfo"] =
+        serde_json::json!({"Context": "default", "Debug": false, "Plugins": plugins, "Warnings": null});
     if formatted(format, &info)? {
         return Ok(Exit::Done);
     }

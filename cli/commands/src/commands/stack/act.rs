@@ -11,7 +11,7 @@ use orch_api::routes;
 use orch_spec::assignment::TaskState;
 
 use super::follow::{Follow, follow};
-use super::scope;
+use super::{as_compose, scope};
 use crate::args::{Kill, Restart, Rm, Services, Start, Stop, Wait};
 use crate::connect::connect;
 use crate::exit::{Exit, Failure};
@@ -184,7 +184,8 @@ pub(crate) async fn with_container(
 /// Rejects services that the stack does not have.
 pub(crate) fn check_services(view: &StackView, services: &[String]) -> Result<(), Failure> {
     for service in services {
-        if !view.services.iter().any(|s| s.name == *service) {
+        // A service that only `run` has used has tasks, but no record.
+        if !view.services.iter().any(|s| s.name == *service) && !view.tasks.iter().any(|t| t.service == *service) {
             let names: Vec<&str> = view.services.iter().map(|s| s.name.as_str()).collect();
             return Err(Failure::new(Exit::Failed, format!("no such service: {service}")).hint(format!(
                 "services of stack {}: {}",
@@ -202,6 +203,11 @@ pub(crate) async fn pause(settings: &Settings, mut args: Services, pause: bool) 
     args.services = services;
     let stack = stack_file::name_to_change(settings)?;
     let client = connect(settings)?;
+    if printer::is_called_compose()
+        && !as_compose::has_work_to_pause(&client, &stack, &mut args.services, pause).await?
+    {
+        return Ok(Exit::Done);
+    }
     let action = if pause { Action::Pause } else { Action::Unpause };
     let request = request(action, &args.services);
     if act(&client, settings, &stack, &request).await?.is_some() {

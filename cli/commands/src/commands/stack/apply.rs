@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use anyhow::Result;
 use orch_api::client::Client;
-use orch_api::control::{ApplyOptions, ApplyRequest, ApplyResponse};
+use orch_api::control::{ApplyOptions, ApplyRequest, ApplyResponse, VolumeCreate};
 use orch_api::routes;
+use orch_spec::model::StackSpec;
 
 use super::follow::{Follow, follow};
 use crate::args::{Building, UpCommon};
@@ -33,6 +34,7 @@ pub(crate) fn options(loaded: &Loaded, common: &UpCommon, services: &[String]) -
         always_recreate_deps: common.always_recreate_deps,
         renew_anonymous_volumes: common.renew_anon_volumes,
         remove_orphans: common.remove_orphans || loaded.is_set("COMPOSE_REMOVE_ORPHANS"),
+        all_resources: loaded.all_resources,
         no_start: false,
         scale: scales(&common.scale)?,
         timeout: common.timeout,
@@ -85,6 +87,7 @@ pub(crate) async fn apply(
     request: &ApplyRequest,
     images: &Images<'_>,
 ) -> Result<ApplyResponse> {
+    record_external_volumes(client, &request.spec).await;
     let send = async || client.call(&routes::APPLY_STACK, [&request.spec.name], request).await;
     let response: ApplyResponse = match images.provide(settings, client, send).await {
         Err(error) if compose_project::take_over(client, request, &error).await? => send().await?,
@@ -92,6 +95,23 @@ pub(crate) async fn apply(
     };
     warn(loaded, &response.warnings);
     Ok(response)
+}
+
+/// Tells the control plane of external volumes that only the node knows: those that Docker's API has created and nothing has used yet.
+///
+/// A cluster might place their services on another node, so there `orch volume create` must do it. If this fails, the request says what is
+/// missing.
+pub(crate) async fn record_external_volumes(client: &Client, spec: &StackSpec) {
+    for name in spec.volumes.values().filter(|volume| volume.external).map(|volume| &volume.name) {
+        if client.call(&routes::VOLUME, [name], &()).await.is_err()
+            && let Ok(volume) = client.call(&routes::NODE_VOLUME, [name], &()).await
+            && client.call(&routes::CLUSTER, [], &()).await.is_ok_and(|cluster| !cluster.open)
+        {
+            let (name, labels, driver_opts) = (volume.name, volume.labels, volume.options);
+            let request = VolumeCreate { name, labels, driver_opts, ..VolumeCreate::default() };
+            let _ = client.call(&routes::CREATE_VOLUME, [], &request).await;
+        }
+    }
 }
 
 /// Prints the warnings of an answer.

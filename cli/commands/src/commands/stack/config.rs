@@ -45,12 +45,14 @@ pub(crate) async fn with_digests(settings: &Settings, args: &Config) -> Result<E
 fn load(settings: &Settings, args: &Config) -> Result<Loaded> {
     // Values with variables cannot be checked without interpolation.
     let as_written = args.no_interpolate || args.variables;
+    let is_list =
+        args.services || args.images || args.volumes || args.networks || args.profiles || args.models || args.variables;
     let skip = Skip {
         interpolation: as_written,
         consistency: args.no_consistency || as_written,
         normalization: args.no_normalize,
         paths: args.no_path_resolution,
-        env_files: args.no_env_resolution,
+        env_files: args.no_env_resolution || is_list,
         ..Skip::default()
     };
     stack_file::load_with(settings, &args.only, skip, args.hash.is_some())
@@ -80,7 +82,7 @@ fn print(settings: &Settings, args: &Config, loaded: &Loaded) -> Result<Exit> {
     } else if args.environment {
         loaded.environment().iter().map(|(name, value)| format!("{name}={value}\n")).collect()
     } else if args.variables {
-        variables(&loaded.variables(), args.format == "json")?
+        variables(&loaded.variables(), args.format.as_deref())?
     } else if let Some(wanted) = &args.hash {
         let mut text = String::new();
         for (name, service) in &spec.services {
@@ -90,7 +92,7 @@ fn print(settings: &Settings, args: &Config, loaded: &Loaded) -> Result<Exit> {
         }
         text
     } else {
-        match args.format.as_str() {
+        match args.format.as_deref().unwrap_or("yaml") {
             "yaml" if as_written => loaded.yaml_with_variables(),
             "yaml" => loaded.canonical_yaml(),
             "json" => loaded.canonical_json(!as_written),
@@ -107,19 +109,34 @@ fn print(settings: &Settings, args: &Config, loaded: &Loaded) -> Result<Exit> {
 }
 
 /// Prints variables with the columns of Compose.
-fn variables(list: &[Variable], as_json: bool) -> Result<String> {
-    if as_json {
-        let one = |variable: &Variable| {
-            let fields = serde_json::json!({
-                "Name": variable.name,
-                "DefaultValue": variable.default,
-                "PresenceValue": variable.replacement,
-                "Required": variable.required,
-            });
-            (variable.name.clone(), fields)
+fn variables(list: &[Variable], format: Option<&str>) -> Result<String> {
+    #[derive(serde::Serialize)]
+    #[serde(rename_all = "PascalCase")]
+    struct Fields<'v> {
+        name: &'v str,
+        default_value: &'v str,
+        presence_value: &'v str,
+        required: bool,
+    }
+    if format == Some("json") {
+        let mut all = BTreeMap::new();
+        for Variable { name, default, replacement, required, .. } in list {
+            all.insert(name, Fields { name, default_value: default, presence_value: replacement, required: *required });
+        }
+        let text =
+            if printer::is_called_compose() { serde_json::to_string_pretty(&all) } else { serde_json::to_string(&all) };
+        return Ok(text? + "\n");
+    }
+    if format == Some("yaml") {
+        // A text in JSON is one in YAML too.
+        let quoted = |text: &str| serde_json::Value::from(text);
+        let entry = |Variable { name, default, replacement, required, .. }: &Variable| {
+            let (default, replacement) = (quoted(default), quoted(replacement));
+            format!(
+                "{name}:\n    name: {name}\n    defaultvalue: {default}\n    presencevalue: {replacement}\n    required: {required}\n"
+            )
         };
-        let all: serde_json::Map<String, serde_json::Value> = list.iter().map(one).collect();
-        return Ok(serde_json::to_string(&all)? + "\n");
+        return Ok(list.iter().map(entry).collect());
     }
     let row = |variable: &Variable| {
         let required = variable.required.to_string();

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use orch_api::client::{Client, Lines};
-use orch_api::control::{OperationView, PlanView, Reachability, StackChange};
+use orch_api::control::{PlanView, Reachability, StackChange};
 use orch_api::node::LogQuery;
 use orch_api::routes;
 use tokio::time::Instant;
@@ -14,7 +14,7 @@ use super::last_lines::{self, LAST_LINES_MAX, LastLines};
 use crate::connect::connect;
 use crate::exit::{Exit, Failure};
 use crate::printer;
-use crate::progress::{DesiredState, FailedResource, ObservedStack, ProgressWriter, Step, Verdict, verdict};
+use crate::progress::{DesiredState, FailedResource, ObservedStack, ProgressWriter, Verdict, verdict};
 use crate::settings::Settings;
 
 /// A container without a health check becomes ready after some uptime, without a change in the stack.
@@ -57,11 +57,7 @@ pub(crate) async fn follow(client: &Client, settings: &Settings, what: &Follow<'
     let mut observed = ObservedStack::since(what.since);
     let mut last_lines = LastLines::new(client);
     if let Some(plan) = what.plan {
-        let is_object = |op: &&OperationView| op.action == "create" && !op.resource.starts_with("container ");
-        for op in plan.operations.iter().filter(is_object) {
-            let (resource, word) = (op.resource.clone(), "Created".to_owned());
-            progress.show(&Step { resource, word, settled: true, failed: false });
-        }
+        progress.show_created(plan);
         progress = progress.of_plan(plan);
     }
     let mut watch = Watch::open(settings, client, what.stack).await?;
@@ -87,8 +83,11 @@ pub(crate) async fn follow(client: &Client, settings: &Settings, what: &Follow<'
                 }
             }
         };
-        for step in observed.fold(change) {
-            progress.show(&step);
+        let is_first = !observed.is_known();
+        let steps = observed.fold(change);
+        let untouched = if is_first { untouched(&observed, what) } else { BTreeSet::new() };
+        for step in steps.iter().filter(|step| !(step.settled && untouched.contains(&step.resource))) {
+            progress.show(step);
         }
         if what.show_logs {
             last_lines.update(&observed);
@@ -103,6 +102,13 @@ pub(crate) async fn follow(client: &Client, settings: &Settings, what: &Follow<'
             }
         }
     }
+}
+
+/// The containers that a command does not act on: those of other services, and those of `run`.
+fn untouched(observed: &ObservedStack, what: &Follow<'_>) -> BTreeSet<String> {
+    let is_other = |service: &String| what.services.as_ref().is_some_and(|services| !services.contains(service));
+    let others = observed.tasks.values().filter(|task| task.one_off || is_other(&task.service));
+    others.map(|task| format!("container {}", task.container_name)).collect()
 }
 
 /// The desired state is reached. Before this returns, every reachable node routes traffic to the started containers, so that they can be

@@ -14,7 +14,6 @@ use serde::Serialize;
 use crate::args::{CONTAINER_STATES, Images, Ls, Port, Ps};
 use crate::cells::{ago, short, state_name, timestamp};
 use crate::commands::docker_names::{self, PublishedPort};
-use crate::commands::port_text::port_text;
 use crate::connect::{self, connect};
 use crate::exit::{Exit, Failure};
 use crate::printer::{self, Format};
@@ -166,7 +165,7 @@ pub(crate) async fn ps(settings: &Settings, args: Ps) -> Result<Exit> {
     let alive = |state: TaskState| {
         !matches!(state, TaskState::Exited | TaskState::Created | TaskState::Removed | TaskState::Failed)
     };
-    let rows: Vec<PsRow> = view
+    let mut rows: Vec<PsRow> = view
         .tasks
         .iter()
         .filter(|t| args.services.is_empty() || args.services.contains(&t.service))
@@ -186,8 +185,17 @@ pub(crate) async fn ps(settings: &Settings, args: Ps) -> Result<Exit> {
         names.iter().for_each(|n| printer::line(n));
         return Ok(Exit::Done);
     }
+    if printer::is_called_compose() && !settings.quiet {
+        // Only the node of a container knows what its image exposes.
+        let listed = crate::commands::docker::get(&client, "/containers/json").await.unwrap_or_default();
+        let listed = listed.as_array().into_iter().flatten();
+        let listed: BTreeMap<_, _> = listed.filter_map(|it| Some((it["Id"].as_str()?, it))).collect();
+        for row in &mut rows {
+            listed.get(row.id.as_str()).iter().for_each(|listed| row.docker.add_exposed_ports(&listed["Ports"]));
+        }
+    }
     let cells = |r: &PsRow| {
-        let (status, ports) = (r.docker.status.clone(), port_text(r.ports.iter().map(PublishedPort::shown)));
+        let (status, ports) = (r.docker.status.clone(), r.docker.ports.clone());
         vec![r.name.clone(), r.image.clone(), r.service.clone(), ago(r.created), state_name(r.state), status, ports]
     };
     if std::io::IsTerminal::is_terminal(&std::io::stdout()) {
@@ -195,9 +203,8 @@ pub(crate) async fn ps(settings: &Settings, args: Ps) -> Result<Exit> {
         let restarts: std::collections::BTreeMap<&str, u32> =
             view.tasks.iter().map(|it| (it.container_name.as_str(), it.status.restarts)).collect();
         let cells = |r: &PsRow| {
-            let (count, ports) =
-                (restarts.get(r.name.as_str()).unwrap_or(&0), port_text(r.ports.iter().map(PublishedPort::shown)));
-            vec![r.name.clone(), r.image.clone(), r.docker.status.clone(), count.to_string(), ports]
+            let count = restarts.get(r.name.as_str()).unwrap_or(&0);
+            vec![r.name.clone(), r.image.clone(), r.docker.status.clone(), count.to_string(), r.docker.ports.clone()]
         };
         printer::listing(
             &format,
@@ -297,10 +304,16 @@ pub(crate) async fn images(settings: &Settings, args: Images) -> Result<Exit> {
         let mut seen = BTreeSet::new();
         rows.retain(|row| seen.insert(row.id.clone()));
     }
-    let cells =
-        |r: &ImageRow| vec![r.container.clone(), r.image.clone(), short(&r.id, args.list.no_trunc), size(r.size)];
-    let titles = ["CONTAINER", "IMAGE", "IMAGE ID", "SIZE"];
-    printer::array_for_compose(&format, settings.quiet, &rows, &titles, cells, |r| r.id.clone())?;
+    let is_compose = printer::is_called_compose();
+    let cells = |r: &ImageRow| {
+        let name =
+            if is_compose { vec![r.docker.repository.clone(), r.docker.tag.clone()] } else { vec![r.image.clone()] };
+        [vec![r.container.clone()], name, vec![short(&r.id, args.list.no_trunc), size(r.size)]].concat()
+    };
+    let name: &[&str] = if is_compose { &["REPOSITORY", "TAG"] } else { &["IMAGE"] };
+    let titles = [&["CONTAINER"], name, &["IMAGE ID", "SIZE"]].concat();
+    let id = |r: &ImageRow| r.id.strip_prefix("sha256:").filter(|_| is_compose).unwrap_or(&r.id).to_owned();
+    printer::array_for_compose(&format, settings.quiet, &rows, &titles, cells, id)?;
     Ok(Exit::Done)
 }
 

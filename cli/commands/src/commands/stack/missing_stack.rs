@@ -16,6 +16,7 @@ pub(crate) fn services(command: &Command) -> Option<Vec<String>> {
         Command::Kill(args) => args.services.clone(),
         Command::Rm(args) => args.services.clone(),
         Command::Logs(args) => args.services.clone(),
+        Command::Pause(_) | Command::Unpause(_) if printer::is_called_compose() => Vec::new(),
         Command::Pause(args) | Command::Unpause(args) | Command::Top(args) => args.services.clone(),
         Command::Images(args) | Command::Volumes(args) => args.services.clone(),
         Command::Stats(args) => args.services.clone(),
@@ -34,7 +35,9 @@ pub(crate) fn is_not_started(error: &anyhow::Error, settings: &Settings, service
     let missing = (settings.project_name.is_none() || !settings.files.is_empty() || printer::is_called_compose())
         && is_missing(error);
     let known = || stack_file::known_services(settings);
-    let Some((stack, known)) = missing.then(known).flatten() else { return false };
+    // Compose goes by the containers that it finds, and needs no file.
+    let named = || Some((settings.project_name.clone().filter(|_| printer::is_called_compose())?, services.to_vec()));
+    let Some((stack, known)) = missing.then(|| known().or_else(named)).flatten() else { return false };
     if !services.iter().all(|service| known.contains(service)) {
         return false;
     }

@@ -11,17 +11,19 @@ use orch_api::control::{
 use orch_api::error::ErrorCode;
 use orch_api::node::{FollowEnd, LogQuery};
 use orch_api::routes;
-use orch_spec::assignment::TaskState;
+use orch_spec::assignment::{Health, TaskState};
+use orch_spec::model::DependencyCondition;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::apply::{apply, apply_request, images, options, scales, warn};
 use super::collector::{Collector, Style};
 use super::follow::{Follow, Watch, follow};
-use super::host_check;
 use super::watch::Watcher;
+use super::{as_compose, host_check};
 use crate::args::{Create, Plan, Scale, Up, UpCommon};
 use crate::cells::timestamp;
 use crate::commands::transfer::provision::Images;
+use crate::commands::transfer::pull::chosen;
 use crate::connect::connect;
 use crate::exit::{Exit, Failure};
 use crate::printer;
@@ -159,6 +161,10 @@ pub(crate) async fn up(settings: &Settings, args: Up) -> Result<Exit> {
         print_plan(&planned(&client, &loaded, &request, &images).await?, false)?;
         return Ok(Exit::Done);
     }
+    let services = loaded.chosen(&args.services, !args.common.no_deps)?;
+    if printer::is_called_compose() {
+        as_compose::check_up(&client, &loaded.spec, services.as_ref()).await?;
+    }
     // Before anything changes: the stack file may have no rules.
     let watcher = args.watch.then(|| Watcher::new(settings, &client, &loaded, &args.services, true)).transpose()?;
     let attached_only = !args.detach && !args.wait && !args.no_start;
@@ -170,7 +176,6 @@ pub(crate) async fn up(settings: &Settings, args: Up) -> Result<Exit> {
     } else {
         host_check::print_host_warnings(&client).await;
     }
-    let services = loaded.chosen(&args.services, !args.common.no_deps)?;
     let desired = match () {
         () if args.no_start => DesiredState::Created,
         () if args.wait => DesiredState::Ready,
@@ -181,7 +186,10 @@ pub(crate) async fn up(settings: &Settings, args: Up) -> Result<Exit> {
     let (plan, since) = (Some(&response.plan), Some(response.index));
     let what = Follow { stack: &stack, services: services.clone(), desired, timeout, show_logs: true, plan, since };
     if !attached_only {
-        follow(&client, settings, &what).await?;
+        let observed = follow(&client, settings, &what).await?;
+        if !args.no_start && !args.common.no_deps {
+            warn_of_optional_dependencies(&loaded, services.as_ref(), &observed);
+        }
         return Ok(Exit::Done);
     }
     let Some(watcher) = watcher else {
@@ -191,6 +199,26 @@ pub(crate) async fn up(settings: &Settings, args: Up) -> Result<Exit> {
         exit = attached(settings, &client, &args, &loaded, services, (&before, &response.plan)) => exit,
         never = watcher.run(false) => match never? {},
     }
+}
+
+/// Names the dependencies with `required: false` that services have started without.
+fn warn_of_optional_dependencies(loaded: &Loaded, services: Option<&BTreeSet<String>>, observed: &ObservedStack) {
+    let dependencies = chosen(&loaded.spec, services).flat_map(|(_, service)| &service.depends_on);
+    let mut warnings = BTreeSet::new();
+    for (name, dependency) in dependencies.filter(|(_, dependency)| !dependency.required) {
+        for task in observed.tasks.values().filter(|task| task.service == *name && !task.one_off) {
+            let why = match (dependency.condition, task.status.state, task.status.health, task.status.exit_code) {
+                (DependencyCondition::Started, ..) => continue,
+                (_, TaskState::Exited, _, Some(code)) if code != 0 => format!("exited ({code})"),
+                (DependencyCondition::Healthy, _, Health::Unhealthy, _) => "is unhealthy".to_owned(),
+                (DependencyCondition::Healthy, TaskState::Running, Health::None, _) => "has no health check".to_owned(),
+                _ => continue,
+            };
+            let container = &task.container_name;
+            warnings.insert(format!("optional dependency \"{name}\" failed to start: container {container} {why}"));
+        }
+    }
+    warnings.iter().for_each(|warning| printer::message(&format!("warning: {warning}")));
 }
 
 /// Existing containers before `up` makes changes, with the time of their last start and whether they are running.
@@ -274,6 +302,8 @@ async fn attached(
     // Compose's lines for the ends of containers. They follow the last output.
     let mut exits: Vec<String> = Vec::new();
     let mut progress = crate::progress::ProgressWriter::new(plain(settings), settings.color_stderr).of_plan(plan);
+    progress.show_created(plan);
+    let mut is_announced = !printer::is_called_compose();
     let mut watch = Watch::open(settings, client, stack).await?;
     loop {
         tokio::select! {
@@ -285,6 +315,11 @@ async fn attached(
                 }
                 if removed {
                     break;
+                }
+                if !std::mem::replace(&mut is_announced, true) {
+                    let tasks = observed.tasks.values().filter(|t| !t.one_off && shown(&t.service));
+                    let names: BTreeSet<&str> = tasks.map(short_name).collect();
+                    printer::line(&format!("Attaching to {}", Vec::from_iter(names).join(", ")));
                 }
                 for task in observed.tasks.values().filter(|t| !t.one_off && shown(&t.service)) {
                     // Skip containers that have never started: their logs never end.
@@ -308,8 +343,7 @@ async fn attached(
                 }
                 for task in tasks.iter().filter(|t| has_finished(t) && ended.insert(t.id.clone())) {
                     if printer::is_called_compose() && shown(&task.service) && let Some(code) = task.status.exit_code {
-                        let name = task.container_name.strip_prefix(&format!("{stack}-")).unwrap_or(&task.container_name);
-                        exits.push(format!("{name} exited with code {code}"));
+                        exits.push(format!("{} exited with code {code}", short_name(task)));
                     }
                     let is_awaited = observed.services.get(&task.service).is_some_and(|service| service.one_shot);
                     if stopping.is_none() && let Some(exit) = exit_of_all(args, task, is_awaited) {
@@ -359,6 +393,12 @@ async fn attached(
     exits.iter().for_each(|line| printer::line(line));
     progress.finish();
     Ok(stopping.unwrap_or(Exit::Done))
+}
+
+/// The name of a container without that of its stack.
+fn short_name(task: &TaskView) -> &str {
+    let name = &task.container_name;
+    name.strip_prefix(task.stack.as_str()).and_then(|rest| rest.strip_prefix('-')).unwrap_or(name)
 }
 
 /// Log lines would break up redrawn progress, so the attached `up` prints plain lines.

@@ -169,7 +169,8 @@ impl<'a> Watcher<'a> {
     /// What is watched, in a line.
     fn summary(&self) -> String {
         let services: BTreeSet<&str> = self.rules.iter().map(|rule| rule.service.as_str()).collect();
-        format!("watching the files of {}", services.into_iter().collect::<Vec<_>>().join(", "))
+        let start = if printer::is_called_compose() { "Watch enabled: " } else { "" };
+        format!("{start}watching the files of {}", services.into_iter().collect::<Vec<_>>().join(", "))
     }
 
     /// Containers of a service that exist and stay.
@@ -285,6 +286,10 @@ impl Acts<'_> {
             work.iter().filter(|(_, work)| work.restart && !work.rebuild).map(|(service, _)| service.clone()).collect();
         if !restarted.is_empty() {
             restart_tasks(self.client, &self.loaded.spec.name, &restarted, Vec::new()).await;
+            if printer::is_called_compose() {
+                let names: Vec<String> = restarted.iter().map(|name| format!("{name:?}")).collect();
+                printer::line(&format!("service(s) [{}] restarted", names.join(" ")));
+            }
         }
     }
 
@@ -329,7 +334,8 @@ impl Acts<'_> {
         let command = command.join(" ");
         match result.await {
             Ok((code, output)) => {
-                String::from_utf8_lossy(&output).lines().for_each(|line| printer::message(&format!("{name}  {line}")));
+                let print = if printer::is_called_compose() { printer::line } else { printer::message };
+                String::from_utf8_lossy(&output).lines().for_each(|line| print(&format!("{name}  {line}")));
                 let ended = if code == 0 { "done".to_owned() } else { format!("exited with {code}") };
                 printer::message(&format!("{name}  `{command}` {ended}"));
             }

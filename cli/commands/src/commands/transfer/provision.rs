@@ -9,7 +9,7 @@ use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::registry::{PullImage, PullWhen};
 use orch_spec::model::{PullPolicy, ServiceSpec};
 
-use super::pull::{Needed, needed, pull};
+use super::pull::{Needed, needed};
 use super::{outdated, upload};
 use crate::commands::build::{BuildWhen, StackBuilds};
 use crate::settings::Settings;
@@ -137,7 +137,7 @@ impl<'a> Images<'a> {
         let mut refreshed = self.images_to_refresh();
         refreshed.retain(|image| self.builder(&image.name).is_none_or(|service| !first.contains(&service)));
         if !refreshed.is_empty() {
-            let mut outcome = pull(settings, client, refreshed, self.quiet).await?;
+            let mut outcome = self.needed.pull(settings, client, refreshed, self.quiet).await?;
             // They are built if they are missing.
             outcome.failed.retain(|failed| self.builder(&failed.image).is_none());
             outcome.check(settings)?;
@@ -150,7 +150,7 @@ impl<'a> Images<'a> {
                 let missing = upload::send_missing(settings, client, &detail.subjects).await?;
                 let missing = self.build_missing(settings, client, missing).await?;
                 let images = self.missing(&missing).map_err(ClientError::Refused)?;
-                pull(settings, client, images, self.quiet).await?.check(settings)?;
+                self.needed.pull(settings, client, images, self.quiet).await?.check(settings)?;
                 Ok(request().await?)
             }
             answer => Ok(answer?),

@@ -14,8 +14,10 @@ use crate::args::{ImagePull, StackPull};
 use crate::connect::connect;
 use crate::exit::Exit;
 use crate::progress::transfer::Direction;
-use crate::settings::Settings;
+use crate::settings::{Progress, Settings};
 use crate::{credentials, printer, stack_file};
+
+const MUST_BE_BUILT: &str = "its image must be built";
 
 /// Pulls images with the logins of their registries, and prints the progress.
 ///
@@ -58,8 +60,46 @@ pub(crate) struct Needed {
     pub buildable: BTreeSet<String>,
     /// Those for mounts and `pre_start` steps. The node does not report them as missing.
     pub further: BTreeSet<String>,
+    /// The services that run each of them.
+    pub services: BTreeMap<String, Vec<String>>,
     /// Services whose image is not pulled.
     pub skipped: Vec<Skipped>,
+}
+
+impl Needed {
+    /// [`pull`] of some of the images. Under Compose's name, the services are named as well.
+    ///
+    /// # Errors
+    /// As [`pull`].
+    pub(crate) async fn pull(
+        &self,
+        settings: &Settings,
+        client: &Client,
+        images: Vec<PullImage>,
+        quiet: bool,
+    ) -> Result<Outcome> {
+        let images = without_present_images(client, images).await;
+        let services = |image: &str| self.services.get(image).and_then(|services| services.split_first());
+        for (first, others) in images.iter().filter_map(|image| services(&image.name)) {
+            say(settings, first, "Pulling");
+            for other in others {
+                say(settings, other, &format!("Skipped - Image is already being pulled by {first}"));
+            }
+        }
+        let outcome = pull(settings, client, images, quiet).await?;
+        let done = outcome.done.iter().map(|event| (&event.image, "Pulled"));
+        for (image, word) in done.chain(outcome.failed.iter().map(|failed| (&failed.image, "Error"))) {
+            services(image).iter().for_each(|(first, _)| say(settings, first, word));
+        }
+        Ok(outcome)
+    }
+}
+
+/// Compose's line of progress for the image of a service.
+fn say(settings: &Settings, service: &str, word: &str) {
+    if printer::is_called_compose() && settings.progress == Progress::Plain {
+        printer::message(&format!(" {service} {word}"));
+    }
 }
 
 /// A service whose image is not pulled.
@@ -104,7 +144,7 @@ pub(crate) fn needed<'s>(
         let when = match typed.or(service.pull_policy).unwrap_or(otherwise) {
             PullPolicy::Never => Err("its pull policy is never"),
             PullPolicy::Build => Err("its pull policy is build"),
-            _ if service.build.is_some() && !is_published(service) => Err("its image must be built"),
+            _ if service.build.is_some() && !is_published(service) => Err(MUST_BE_BUILT),
             PullPolicy::Always => Ok(PullWhen::Always),
             PullPolicy::Missing => Ok(PullWhen::Missing),
             PullPolicy::Every(time) => Ok(PullWhen::OlderThan(time.to_std().as_secs())),
@@ -119,6 +159,7 @@ pub(crate) fn needed<'s>(
         if service.build.is_some() {
             needed.buildable.insert(service.image.clone());
         }
+        needed.services.entry(service.image.clone()).or_default().push(name.to_owned());
         let key = (service.image.clone(), service.platform.clone().unwrap_or_default());
         let strictest = images.entry(key).or_insert(when);
         *strictest = stricter(*strictest, when);
@@ -152,12 +193,37 @@ pub(crate) async fn stack(settings: &Settings, args: StackPull) -> Result<Exit> 
         let buildable = &needed.buildable;
         needed.images.retain(|image| !buildable.contains(&image.name));
     }
-    if !settings.quiet {
-        for Skipped { service, why, .. } in &needed.skipped {
-            printer::message(&format!("service {service} is skipped: {why}"));
+    let client = connect(settings)?;
+    if printer::is_called_compose() {
+        // Compose's `pull` asks for `latest` whatever the policy is.
+        let is_latest = |name: &str| canonical(name).is_some_and(|name| name.ends_with(":latest"));
+        for image in needed.images.iter_mut().filter(|image| typed.is_none() && is_latest(&image.name)) {
+            image.when = PullWhen::Always;
+        }
+        let missing = without_present_images(&client, needed.images.clone()).await;
+        let present = needed.images.iter().filter(|image| !missing.contains(image));
+        for service in present.filter_map(|image| needed.services.get(&image.name)).flatten() {
+            say(settings, service, "Skipped - Image is already present locally");
         }
     }
-    let mut outcome = pull(settings, &connect(settings)?, needed.images, false).await?;
+    for Skipped { service, why, .. } in needed.skipped.iter().filter(|_| !settings.quiet) {
+        match (printer::is_called_compose(), loaded.names_image(service)) {
+            (true, true) => say(settings, service, &format!("Skipped - {why}")),
+            (true, false) => say(settings, service, "Skipped - No image to be pulled"),
+            (false, _) => printer::message(&format!("service {service} is skipped: {why}")),
+        }
+    }
+    let mut outcome = needed.pull(settings, &client, needed.images.clone(), false).await?;
+    let unpublished = needed.skipped.iter().filter(|it| it.why == MUST_BE_BUILT && loaded.names_image(&it.service));
+    let failed = outcome.failed.iter().filter(|failed| needed.buildable.contains(&failed.image));
+    let failed = failed.filter_map(|failed| needed.services.get(&failed.image)).flatten();
+    let to_build: Vec<&str> = unpublished.map(|it| &it.service).chain(failed).map(String::as_str).collect();
+    if printer::is_called_compose() && !to_build.is_empty() && !args.ignore_buildable && !settings.quiet {
+        let command = format!("docker compose build {}", to_build.join(" "));
+        printer::message(&format!(
+            "WARNING: Some service image(s) must be built from source by running:\n    {command}"
+        ));
+    }
     let tolerated = |image: &str| args.ignore_pull_failures || needed.buildable.contains(image);
     let (tolerated, failed): (Vec<_>, Vec<_>) = outcome.failed.into_iter().partition(|failed| tolerated(&failed.image));
     for failed in tolerated {

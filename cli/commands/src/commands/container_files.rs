@@ -1,0 +1,34 @@
+//! `commit` and `export`: the files of a service's container as an image or an archive.
+
+use anyhow::Result;
+
+use super::container::changes;
+use super::stack::act;
+use crate::args::{Commit, ContainerCommit, ContainerExport, Export};
+use crate::connect::connect;
+use crate::exit::{Exit, Failure};
+use crate::settings::Settings;
+use crate::stack_file;
+
+/// The container of a replica; without a number, of the first that runs.
+async fn container(settings: &Settings, service: &str, index: Option<u32>) -> Result<String> {
+    let tasks = act::with_container(&connect(settings)?, &stack_file::name(settings)?, service).await?;
+    let found = tasks.into_iter().find(|task| index.is_none_or(|index| index == task.slot));
+    let missing = || {
+        Failure::new(Exit::Failed, format!("service {service} has no matching container"))
+            .hint("`orch ps -a` lists all containers")
+    };
+    Ok(found.ok_or_else(missing)?.status.container)
+}
+
+/// `commit`.
+pub(super) async fn commit(settings: &Settings, args: Commit) -> Result<Exit> {
+    let container = container(settings, &args.service, args.index).await?;
+    changes::commit(settings, ContainerCommit { options: args.options, container, image: args.image }).await
+}
+
+/// `export`.
+pub(super) async fn export(settings: &Settings, args: Export) -> Result<Exit> {
+    let container = container(settings, &args.service, args.index).await?;
+    changes::export(settings, ContainerExport { output: args.output, container }).await
+}
