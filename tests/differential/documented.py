@@ -2,11 +2,12 @@
 
 import re
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
+from typing import Any
 
 from case import Command, Stack
-from comparison import ABSENT, Difference, Result
+from comparison import ABSENT, CHANGE, Difference, Result, Things
 
 
 @dataclass(frozen=True)
@@ -17,6 +18,11 @@ class Scene:
     command: Command
     compose: Result
     orch: Result
+    # What each side had before it.
+    compose_before: Things = field(default_factory=dict)
+    orch_before: Things = field(default_factory=dict)
+    # The files of all commands so far.
+    stacks: tuple[Stack, ...] = ()
 
 
 @dataclass(frozen=True)
@@ -25,6 +31,8 @@ class Documented:
     heading: str
     words: str
     covers: Callable[[Difference, Scene], bool]
+    # Later commands can still be compared.
+    is_passing: bool = False
 
 
 def is_left_by_down(key: tuple[str, str], scene: Scene) -> bool:
@@ -52,22 +60,129 @@ def exit_codes(compose: int, *orch: int) -> Callable[[Difference, Scene], bool]:
     return lambda difference, _: difference.sort == "command" and difference.compose == compose and difference.orch in orch
 
 
+def containers(result: Result) -> list[dict[str, Any]]:
+    return [thing for (sort, _), thing in result.things.items() if sort in ("container", "one-off")]
+
+
+def service_of(difference: Difference, scene: Scene) -> str:
+    key = (difference.sort, difference.name)
+    return str((scene.compose.things.get(key) or scene.orch.things[key]).get("service", ""))
+
+
+def is_unused_object(difference: Difference, scene: Scene) -> bool:
+    """Whether only Compose has a network or a volume, which no container of orch needs."""
+    used = {name for thing in containers(scene.orch) for name in (*thing["networks"], *thing["mounts"].values())}
+    is_new = (difference.sort, difference.name) not in scene.orch_before
+    return difference.sort in ("network", "volume") and difference.orch == ABSENT and difference.name not in used and is_new
+
+
+def is_not_filled_yet(difference: Difference, scene: Scene) -> bool:
+    """Whether only the image's file is missing, in a volume that no started container has at its place."""
+
+    def own(files: Any) -> Any:
+        return [own(file) for file in files if "of-image" not in file or isinstance(file, list)] if isinstance(files, list) else files
+
+    started = (thing for thing in containers(scene.orch) if thing["state"] != "created")
+    filled = {thing["mounts"].get("/data/two") for thing in started}
+    mounts = scene.orch.things.get((difference.sort, difference.name), {}).get("mounts", {"": difference.name})
+    return difference.aspect == "data" and own(difference.compose) == own(difference.orch) and bool(set(mounts.values()) - filled)
+
+
+def has_former_anonymous_volume(difference: Difference, scene: Scene) -> bool:
+    """Whether a new container of orch has an anonymous volume of an earlier command, where Compose's has a new one."""
+
+    def is_back(key: tuple[str, str]) -> bool:
+        left, right = scene.compose.things.get(key, {}), scene.orch.things.get(key, {})
+        pairs = ((source, right.get("mounts", {}).get(target, "")) for target, source in left.get("mounts", {}).items())
+        return right.get(CHANGE) == "new" and any(a != b and a[:9] == b[:9] == "anonymous" for a, b in pairs)
+
+    if difference.sort == "anonymous volumes":
+        return any(map(is_back, scene.orch.things))
+    return difference.aspect in ("mounts", "data") and is_back((difference.sort, difference.name))
+
+
+def keeps_named_volume(difference: Difference, scene: Scene) -> bool:
+    """Whether Compose mounts a named volume where the file now has an anonymous one."""
+
+    def is_kept(key: tuple[str, str]) -> bool:
+        left, right = scene.compose.things[key].get("mounts", {}), scene.orch.things.get(key, {}).get("mounts", {})
+        return any(source[:9] != right.get(target, source)[:9] == "anonymous" for target, source in left.items())
+
+    return difference.sort != "command" and difference.aspect in ("mounts", "data") and any(map(is_kept, scene.compose.things))
+
+
+def keeps_other_replicas(difference: Difference, scene: Scene) -> bool:
+    """Whether both have as many replicas of a service, and orch has the lowest numbers."""
+
+    def has_others(service: str) -> bool:
+        left, right = ({key[1] for key, thing in side.things.items() if key[0] == "container" and thing["service"] == service}
+                       for side in (scene.compose, scene.orch))
+        return left != right and right == {f"{service}-{number + 1}" for number in range(len(left))}
+
+    if difference.sort == "anonymous volumes":
+        return any(has_others(thing["service"]) for thing in containers(scene.orch))
+    return difference.sort == "container" and has_others(service_of(difference, scene))
+
+
+def follows_dependency(difference: Difference, scene: Scene) -> bool:
+    """Whether only orch has restarted a service that has `restart: true`, or had it when it was deployed."""
+    if difference.sort != "container" or (difference.aspect, difference.compose, difference.orch) != (CHANGE, "untouched", "started"):
+        return False
+    service = service_of(difference, scene)
+    dependencies = (stack["services"].get(service, {}).get("depends_on", {}).values() for stack in scene.stacks)
+    return service not in scene.command.named() and any(keys.get("restart") for some in dependencies for keys in some)
+
+
+def has_changed_network(_: Difference, scene: Scene) -> bool:
+    """Whether the command has met a network that the file defines differently."""
+    wanted = {name: bool(keys.get("internal")) for name, keys in scene.stack.get("networks", {}).items()}
+    changed = (sort == "network" and thing["internal"] != wanted.get(name, False) for (sort, name), thing in scene.compose_before.items())
+    return scene.command.verb in ("up", "create", "run", "scale") and scene.orch.exit_code is not None and any(changed)
+
+
+def compose_stops_halfway(difference: Difference, scene: Scene) -> bool:
+    """Whether both have failed, and orch has either changed nothing or done what Compose has not reached."""
+    if not (scene.compose.exit_code and scene.orch.exit_code) or difference.sort == "command":
+        return False
+    is_untouched = scene.orch.things.keys() == scene.orch_before.keys() and all(
+        thing[CHANGE] == "untouched" for thing in containers(scene.orch))
+    left = scene.compose.things.get((difference.sort, difference.name))
+    return is_untouched or left is None or left.get("state") == "created" or left.get(CHANGE) == "untouched"
+
+
+def is_kept_for_profile(difference: Difference, scene: Scene) -> bool:
+    has_profile_off = any(set(keys.get("profiles", [])) - {scene.command.profile} for keys in scene.stack["services"].values())
+    return scene.command.verb == "down" and has_profile_off and difference.sort in ("network", "volume") and difference.compose == ABSENT
+
+
+def compose(words: str, covers: Callable[[Difference, Scene], bool], is_passing: bool = False) -> Documented:
+    return Documented("docs/stack-file.md", "Differences from Compose", words, covers, is_passing)
+
+
 TABLE = (
-    Documented("docs/stack-file.md", "Differences from Compose",
-               "also removes containers of `orch run`, and of services that are no longer in the file", down_removes_more),
-    Documented("docs/stack-file.md", "Differences from Compose", "works, unless they may hide the name of the stack",
-               lambda _, scene: scene.command.verb == "down" and "invalid compose project" in scene.compose.error),
-    Documented("docs/commands.md", "orch up", "Wait until all services are running and healthy and one-shot jobs have completed",
-               lambda difference, scene: exit_codes(1, 0)(difference, scene) and "--wait" in scene.command.options
-               and scene.compose.error.endswith("exited (0)")),
-    Documented("docs/stack-file.md", "Differences from Compose", "`unpause` of running ones",
-               lambda difference, scene: exit_codes(1, 0)(difference, scene)
-               and (scene.command.verb in ("pause", "unpause", "start", "restart") or "paused" in scene.compose.error)),
-    Documented("docs/stack-file.md", "Differences from Compose", "keeps networks and named volumes, which other services may need",
-               lambda difference, scene: scene.command.verb == "down" and bool(scene.command.services)
-               and difference.sort in ("network", "volume") and difference.compose == ABSENT),
-    Documented("docs/stack-file.md", "Differences from Compose", "have no health check",
-               lambda difference, _: difference.sort == "one-off" and difference.aspect == "health"),
+    compose("also removes containers of `orch run`, and of services that are no longer in the file", down_removes_more),
+    compose("works, unless they may hide the name of the stack",
+            lambda _, scene: scene.command.verb == "down" and "invalid compose project" in scene.compose.error),
+    compose("accepts a service that has ended with 0",
+            lambda difference, scene: exit_codes(1, 0)(difference, scene) and "--wait" in scene.command.options
+            and scene.compose.error.endswith("exited (0)")),
+    compose("`unpause` of running ones",
+            lambda difference, scene: exit_codes(1, 0)(difference, scene) and scene.command.verb in ("unpause", "start", "restart")),
+    compose("`up` leaves a paused container paused",
+            lambda _, scene: "cannot start a paused container" in scene.compose.error and scene.orch.exit_code is not None),
+    compose("keeps networks and named volumes, which other services may need",
+            lambda difference, scene: scene.command.verb == "down" and bool(scene.command.services)
+            and difference.sort in ("network", "volume") and difference.compose == ABSENT),
+    compose("keeps the networks and volumes of its deployed services", is_kept_for_profile),
+    compose("have no health check", lambda difference, _: difference.sort == "one-off" and difference.aspect == "health", True),
+    compose("are created for the services that a command deploys", is_unused_object, True),
+    compose("are copied at the first start of a container", is_not_filled_yet, True),
+    compose("the next container of the replica gets them back with their data", has_former_anonymous_volume),
+    compose("the container gets an empty one, and the named volume stays", keeps_named_volume),
+    compose("the lowest numbers stay", keeps_other_replicas),
+    compose("the dependent is restarted also when the command does not name it", follows_dependency),
+    compose("is recreated with all of its containers", has_changed_network),
+    compose("Compose stops halfway", compose_stops_halfway),
 )
 
 

@@ -1,11 +1,11 @@
 """One case on both sides."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, MutableMapping
 from contextlib import closing
 from dataclasses import dataclass, field
 
-from case import Case
-from comparison import Difference, Result, differences, kind_of
+from case import Case, Stack
+from comparison import Difference, Result, Things, differences, kind_of
 from documented import Documented, Scene, explanation
 
 Player = Callable[[Case], Iterator[Result]]
@@ -38,9 +38,9 @@ class Verdict:
 class Memory:
     """Remembers the results of a slow side for each beginning of a case."""
 
-    def __init__(self, player: Player) -> None:
+    def __init__(self, player: Player, results: MutableMapping[str, Result] | None = None) -> None:
         self.player = player
-        self.results: dict[str, Result] = {}
+        self.results = {} if results is None else results
 
     def play(self, case: Case) -> Iterator[Result]:
         with closing(self.player(case)) as live:
@@ -58,8 +58,12 @@ def compare(case: Case, compose: Player, orch: Player) -> Verdict:
     """Ends where the states of the sides part: all later differences would follow from that."""
     verdict = Verdict()
     with closing(compose(case)) as left, closing(orch(case)) as right:
+        before: tuple[Things, Things] = ({}, {})
+        stacks: tuple[Stack, ...] = ()
         for index, stack, command in case.commands():
-            scene = Scene(stack, command, next(left), next(right))
+            stacks += (stack,)
+            scene = Scene(stack, command, next(left), next(right), *before, stacks)
+            before = (scene.compose.things, scene.orch.things)
             verdict.commands += 1
             found = differences(scene.compose, scene.orch)
             entries = [explanation(difference, scene) for difference in found]
@@ -67,6 +71,6 @@ def compare(case: Case, compose: Player, orch: Player) -> Verdict:
             if unknown := [difference for difference, entry in zip(found, entries, strict=True) if not entry]:
                 kind = kind_of(command.verb, unknown[0], scene.compose, scene.orch)
                 verdict.findings.append(Finding(kind, case.until(index), unknown, scene))
-            if any(difference.lasts() for difference in found):
+            if any(one.lasts() and not (entry and entry.is_passing) for one, entry in zip(found, entries, strict=True)):
                 break
     return verdict

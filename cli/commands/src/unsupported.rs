@@ -76,7 +76,7 @@ mod tests {
     #[test]
     fn unsupported_commands_are_explained_and_typos_are_not() {
         assert!(explanation("orch swarm").is_some());
-        assert_eq!(explanation("orch commit x").as_deref(), Some("there is no `orch commit`"));
+        assert_eq!(explanation("orch stack x").as_deref(), Some("there is no `orch stack`"));
         assert_eq!(
             explanation("orch --host unix:///x image pull --disable-content-trust alpine").as_deref(),
             Some("orch checks digests, not signatures")

@@ -62,8 +62,11 @@ pub(crate) const VOLUME_STAMPS: u32 = 26;
 /// New networks and containers of a client that is bound to stacks have names that begin with their stack's.
 pub(crate) const OWN_NAMES: u32 = 26;
 
-/// Plans follow Compose in more cases: scaling down removes outdated replicas first, orphans give up their names and addresses to new
-/// containers, exited containers of `run` are orphans, a stop removes those of `run --rm`, and on a single host services may join the namespaces of standalone containers.
+/// Plans follow Compose in more cases:
+/// - Scaling down removes outdated replicas first. Orphans give up their names and addresses to new containers.
+/// - Exited containers of `run` are orphans, and a stop removes those of `run --rm`.
+/// - A restart does not wait for a stopped dependency, nor a changed network for containers that are not recreated.
+/// - Unused networks and volumes can be created. On a single host, services may join the namespaces of standalone containers.
 pub(crate) const AS_COMPOSE: u32 = 26;
 
 /// The newest rule of this version. The first release has none.

@@ -139,7 +139,7 @@ fn called_as_compose_it_has_its_words_streams_and_exit_codes() {
     compose(&[]).ok().prints(&["Usage"]);
     assert_eq!(compose(&["version", "--format", "json"]).ok().json()["version"], "v2.40.0");
     let up = compose(&["up"]).ok().says(&[" Container s-a-1  ", "a-1  | err"]);
-    assert_eq!(up.lines(), ["a-1  | out", "a-1 exited with code 4"]);
+    assert_eq!(up.lines(), ["Attaching to a-1", "a-1  | out", "a-1 exited with code 4"]);
     assert_eq!(compose(&["ls", "-a", "--format", "json"]).ok().json()[0]["Name"], "s");
     host.stack("services: {a: {image: [1]}}");
     compose(&["up"]).code(1);
@@ -155,4 +155,109 @@ fn proxies_of_dockers_configuration_reach_containers() {
     );
     host.invoke(&["up", "-d"]).env("DOCKER_CONFIG", "docker").run().ok();
     assert_eq!(host.exec("a", "echo $http_proxy $NO_PROXY"), "http://proxy:3128 own");
+}
+
+#[test]
+fn called_as_compose_it_prints_steps_of_builds_and_exposed_ports() {
+    let host = Host::with_busybox();
+    host.write("Dockerfile", "FROM busybox\nRUN echo building\nEXPOSE 80\nCMD [\"sleep\", \"1000\"]\n");
+    host.stack(
+        "{name: s, services: {a: {build: ., init: true, pull_policy: build}, b: {image: busybox, depends_on: [a]}}}",
+    );
+    let compose = |arguments: &[&str]| host.invoke(arguments).called("docker-compose").run();
+    let printed = compose(&["run", "--rm", "b", "true"]).ok().prints(&["#1 building"]);
+    assert_eq!(printed.text().matches("RUN echo building").count(), 1, "the dependency is built once");
+    assert_eq!(compose(&["ps", "--format", "json"]).ok().json()["Ports"], "80/tcp");
+    compose(&["top"]).ok().prints(&["STIME", "sleep 1000"]);
+    compose(&["pause", "a"]).ok();
+    compose(&["pause", "a"]).code(1).says(&["already paused"]);
+    host.orch(&["pause", "a"]).ok();
+    host.stack("{name: s, services: {a: {image: busybox, networks: [n]}}, networks: {n: {external: true}}}");
+    compose(&["up", "-d"]).code(1).says(&["network n declared as external, but could not be found"]);
+}
+
+#[test]
+fn commit_and_export_take_the_files_of_a_replica() {
+    let host = host_with(&[("a", "scale: 2")], "");
+    host.up();
+    host.orch(&["exec", "--index", "2", "a", "sh", "-c", "echo second >/own"]).ok();
+    host.orch(&["commit", "--index", "2", "a", "kept"]).ok();
+    assert_eq!(host.orch(&["container", "run", "--rm", "kept", "cat", "/own"]).ok().text(), "second");
+    host.orch(&["export", "--index", "2", "-o", "a.tar", "a"]).ok();
+    host.orch(&["image", "import", "a.tar", "imported"]).ok();
+    assert_eq!(host.orch(&["container", "run", "--rm", "imported", "cat", "/own"]).ok().text(), "second");
+    host.orch(&["export", "--index", "3", "-o", "a.tar", "a"]).code(1).says(&["no matching container"]);
+}
+
+#[test]
+fn all_resources_creates_what_no_service_uses() {
+    let host = host_with(&[("a", "")], "volumes: {spare: {}}\nnetworks: {spare: {}}");
+    let has = |kind: &str| host.orch(&[kind, "ls"]).ok().text().contains("s_spare");
+    host.up();
+    assert!(!has("volume") && !has("network"));
+    host.orch(&["--all-resources", "up", "-d"]).ok().says(&["volume s_spare  Created", "network s_spare  Created"]);
+    assert!(has("network"));
+    host.orch(&["down", "-v"]).ok();
+    assert!(!has("volume") && !has("network"));
+}
+
+#[test]
+fn missing_env_file_stops_only_commands_that_need_it() {
+    let host = host_with(&[("a", ""), ("b", "env_file: missing, profiles: [more]")], "");
+    host.up();
+    assert_eq!(host.orch(&["--profile", "more", "config", "--services"]).ok().lines(), ["a", "b"]);
+    host.orch(&["--profile", "more", "up", "-d"]).code(2);
+    host.orch(&["down"]).ok();
+    assert_eq!(running(&host), [""; 0]);
+}
+
+#[test]
+fn build_gets_an_ssh_agent_for_a_key_file() {
+    let host = Host::with_busybox();
+    let key = host.folder().join("key");
+    host.run(
+        orch_tests::machine::Place::Host,
+        "ssh-keygen",
+        &["-q", "-t", "ed25519", "-N", "", "-f", &key.to_string_lossy()],
+    )
+    .ok();
+    host.write("Dockerfile", "FROM busybox\nRUN --mount=type=ssh,id=own,required=true test -S $SSH_AUTH_SOCK\n");
+    host.orch(&["image", "build", "--ssh", "own=key", "."]).ok();
+    host.orch(&["image", "build", "--ssh", "own=Dockerfile", "."]).code(1).says(&["no usable key"]);
+}
+
+#[test]
+fn restart_does_not_wait_for_a_stopped_dependency() {
+    let host = host_with(&[("db", ""), ("web", "depends_on: [db]")], "");
+    host.up();
+    let before = host.process(&host.container("web"));
+    host.orch(&["container", "stop", "s-db-1"]).ok();
+    host.orch(&["restart", "web"]).ok();
+    assert_ne!(host.process(&host.container("web")), before);
+    assert_eq!(running(&host), ["s-web-1"]);
+}
+
+#[test]
+fn changed_network_does_not_wait_for_containers_of_run() {
+    let host = host_with(&[("a", "")], "");
+    host.up();
+    let before = host.running()["s-a-1"];
+    host.orch(&["run", "-d", "--name", "going", "a"]).ok();
+    write(&host, &[("a", "")], "networks: {default: {internal: true}}");
+    host.orch(&["run", "--rm", "a", "true"]).ok().says(&["network s_default stays as it is"]);
+    host.orch(&["up", "-d"]).fails().says(&["going"]);
+    assert_eq!(host.running()["s-a-1"], before);
+    host.orch(&["container", "stop", "going"]).ok();
+    host.up();
+    assert_eq!(running(&host), ["s-a-1"]);
+    assert_ne!(host.running()["s-a-1"], before);
+}
+
+#[test]
+fn down_of_a_service_removes_orphans_on_request() {
+    let host = host_with(&[("a", ""), ("b", ""), ("c", "")], "");
+    host.up();
+    write(&host, &[("a", ""), ("b", "")], "");
+    host.orch(&["down", "--remove-orphans", "b"]).ok();
+    assert_eq!(running(&host), ["s-a-1"]);
 }

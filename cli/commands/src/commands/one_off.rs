@@ -138,13 +138,9 @@ pub(super) async fn run(settings: &Settings, args: Run) -> Result<Exit> {
     let client = connect(settings)?;
     let stack = loaded.spec.name.clone();
     let services = loaded.chosen(&chosen, !args.no_deps)?;
-    let images_by = |pull: Option<&str>, building| {
-        let images = Images::of(pull::chosen(&loaded.spec, services.as_ref()), pull, args.quiet_pull);
-        images.with_builds(StackBuilds::new(&loaded, services.clone(), building), pull)
-    };
+    let images = Images::of(pull::chosen(&loaded.spec, services.as_ref()), args.pull.as_deref(), args.quiet_pull);
+    let images = images.with_builds(StackBuilds::new(&loaded, services, &args.building), args.pull.as_deref());
     super::stack::apply::record_external_volumes(&client, &loaded.spec).await;
-    let mut images = images_by(args.pull.as_deref(), &args.building);
-    let built = crate::args::Building { build: false, ..args.building };
     let dependencies: Vec<String> = service.depends_on.keys().cloned().collect();
     if !args.no_deps && !dependencies.is_empty() {
         let options = ApplyOptions { services: dependencies.clone(), ..ApplyOptions::default() };
@@ -161,8 +157,6 @@ pub(super) async fn run(settings: &Settings, args: Run) -> Result<Exit> {
             since: None,
         };
         follow(&client, settings, &what).await?;
-        // `--build` has been carried out, also for the service itself.
-        images = images_by(args.pull.as_deref(), &built);
     }
     let terminal = std::io::stdin().is_terminal() && std::io::stdout().is_terminal();
     let tty = !args.no_tty && !args.detach && terminal;
@@ -315,7 +309,8 @@ fn overridden(
     spec.ports.extend(ports);
     spec.volumes.extend(stack_file::mounts(&args.volume)?);
     spec.tty = tty;
-    spec.stdin_open = stdin;
+    // Compose keeps the input of a detached container open.
+    spec.stdin_open = stdin || args.interactive && printer::is_called_compose();
     spec.container_name = None;
     // One-off containers have no health check and are not restarted.
     spec.healthcheck = None;

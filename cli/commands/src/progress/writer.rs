@@ -81,15 +81,15 @@ impl ProgressWriter {
         Self { changed: Some(plan.operations.iter().map(|op| op.resource.clone()).collect()), ..self }
     }
 
-    /// Prints the networks and volumes of a plan: they exist before the stack is watched.
-    pub(crate) fn show_created(&mut self, plan: &PlanView) {
-        for op in plan.operations.iter().filter(|op| op.action == "create" && !op.resource.starts_with("container ")) {
-            self.show(&Step {
-                resource: op.resource.clone(),
-                word: "Created".to_owned(),
-                settled: true,
-                failed: false,
-            });
+    /// Prints the steps of a plan that may be over before the stack is watched: new networks and volumes, and restarts.
+    pub(crate) fn show_begun(&mut self, plan: &PlanView) {
+        for op in &plan.operations {
+            let (word, settled) = match op.action.as_str() {
+                "create" if !op.resource.starts_with("container ") => ("Created", true),
+                "restart" => ("Restarting", false),
+                _ => continue,
+            };
+            self.show(&Step { resource: op.resource.clone(), word: word.to_owned(), settled, failed: false });
         }
     }
 

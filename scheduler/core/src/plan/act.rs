@@ -133,12 +133,14 @@ fn restart(draft: &mut Draft<'_>, request: &Act, mut tasks: Vec<TaskId>) -> Resu
     if !request.no_deps {
         add_followers(draft, &mut tasks, &mut cascade);
     }
+    let restarted: BTreeSet<TaskId> = tasks.iter().cloned().collect();
     for id in in_order(draft, tasks)? {
         let Some(task) = draft.task(&id) else { continue };
+        let ungated = request.no_deps || needs_stopped_task(draft, task, &restarted);
         if !task.is_retiring() && job::has_ended(draft.state, task) {
             // As with `start`, it runs again only when it is named.
             if named.contains(&id) {
-                replicas::rerun(draft, &id, request.no_deps, "")?;
+                replicas::rerun(draft, &id, ungated, "")?;
             }
             continue;
         }
@@ -150,14 +152,26 @@ fn restart(draft: &mut Draft<'_>, request: &Act, mut tasks: Vec<TaskId>) -> Resu
                 replicas::restart(draft, &id, "")
             }
             DesiredTask::Created | DesiredTask::Stopped => {
-                replicas::start(draft, &id, request.no_deps);
+                replicas::start(draft, &id, ungated);
                 draft.task_operation(Verb::Start, &id, "")
             }
         };
-        draft.task_mut(&id).ungated = request.no_deps;
+        draft.task_mut(&id).ungated = ungated;
         order_task(draft, &id, operation);
     }
     Ok(())
+}
+
+/// Whether a dependency of the task is stopped, and stays so. The restart would wait for it without end.
+fn needs_stopped_task(draft: &Draft<'_>, task: &Task, restarted: &BTreeSet<TaskId>) -> bool {
+    let stays_stopped = |other: &Task| {
+        other.is_replica()
+            && matches!(other.desired, DesiredTask::Created | DesiredTask::Stopped)
+            && !restarted.contains(&other.id)
+    };
+    let mut dependencies = draft.revision(task.revision).spec.depends_on.keys();
+    draft.state.follows(rules::AS_COMPOSE)
+        && dependencies.any(|name| draft.tasks_of(name).into_iter().any(stays_stopped))
 }
 
 fn add_followers(draft: &Draft<'_>, tasks: &mut Vec<TaskId>, cascade: &mut Cascade) {

@@ -102,6 +102,11 @@ fn ensure_network(
         }
         return Ok(());
     }
+    let is_in_use = !removing && !present.users.is_empty();
+    if is_in_use && !draft.recreates && draft.state.follows(crate::rules::AS_COMPOSE) {
+        draft.warn(format!("network {name} stays as it is ({change}); `orch up` recreates it with its containers"));
+        return Ok(());
+    }
     replace_network(draft, key, name, definition, endpoints, &change)
 }
 
@@ -118,8 +123,23 @@ fn replace_network(
     let strangers = present.users.iter().filter_map(|id| draft.task(id)).filter(|task| task.stack != draft.stack.name);
     let mut users: Vec<String> = strangers.map(|task| task.container_name.clone()).collect();
     users.extend(present.reservations.values().map(|reservation| reservation.name.clone()));
+    // Containers of `run` are not recreated, and the network would wait for them without end.
+    let one_offs = present.users.iter().filter_map(|id| draft.task(id)).filter(|task| {
+        task.one_off
+            && task.stack == draft.stack.name
+            && !task.is_retiring()
+            && draft.state.follows(crate::rules::AS_COMPOSE)
+    });
+    let (exited, others): (Vec<_>, Vec<_>) =
+        one_offs.partition(|task| task.status.state == orch_spec::assignment::TaskState::Exited);
+    users.extend(others.iter().map(|task| task.container_name.clone()));
+    let exited: Vec<_> = exited.iter().map(|task| task.id.clone()).collect();
     if !users.is_empty() {
         return Err(Clash::NetworkShared { name: name.0.clone(), change: change.to_owned(), users }.into());
+    }
+    for id in &exited {
+        draft.retire(id);
+        draft.task_operation(Verb::Remove, id, "it cannot outlive its network");
     }
     let lan = lan_of(draft.state, name, &definition)?;
     let (pool4, pool6) = allocate::pools(draft, name, &definition, endpoints, lan.is_some())?;

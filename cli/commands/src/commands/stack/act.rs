@@ -65,14 +65,16 @@ async fn act_and_follow(
         // Dependencies that are started, and dependents that are restarted.
         if let Some(services) = services.as_mut().filter(|_| matches!(request.action, Action::Start | Action::Restart))
         {
-            services
-                .extend(plan.operations.into_iter().map(|operation| operation.service).filter(|name| !name.is_empty()));
+            services.extend(
+                plan.operations.iter().map(|operation| operation.service.clone()).filter(|name| !name.is_empty()),
+            );
         }
         let timeout = timeout.map(Duration::from_secs);
+        let plan = Some(&plan).filter(|_| request.action == Action::Restart);
         follow(
             &client,
             settings,
-            &Follow { stack: &stack, services, desired, timeout, show_logs: true, plan: None, since: None },
+            &Follow { stack: &stack, services, desired, timeout, show_logs: true, plan, since: None },
         )
         .await?;
     }

@@ -123,9 +123,12 @@ fn variables(list: &[Variable], format: Option<&str>) -> Result<String> {
         for Variable { name, default, replacement, required, .. } in list {
             all.insert(name, Fields { name, default_value: default, presence_value: replacement, required: *required });
         }
-        let text =
-            if printer::is_called_compose() { serde_json::to_string_pretty(&all) } else { serde_json::to_string(&all) };
-        return Ok(text? + "\n");
+        if !printer::is_called_compose() {
+            return Ok(serde_json::to_string(&all)? + "\n");
+        }
+        let (mut text, form) = (Vec::new(), serde_json::ser::PrettyFormatter::with_indent(b"    "));
+        serde::Serialize::serialize(&all, &mut serde_json::Serializer::with_formatter(&mut text, form))?;
+        return Ok(String::from_utf8(text)? + "\n");
     }
     if format == Some("yaml") {
         // A text in JSON is one in YAML too.

@@ -95,8 +95,9 @@ fn plan(args: &Down, stack: &str, view: &StackView, volumes: &[VolumeView], file
     let orphans: Vec<&String> = view.services.iter().filter(|it| is_orphan(it)).map(|it| &it.name).collect();
     let deployed = || view.services.iter().map(|service| service.name.clone());
     let scope = match (Scope::new(&args.services, view, file.profiles.as_ref()), args.remove_orphans) {
-        (Scope::Only(mut names), Some(true)) if args.services.is_empty() => {
-            names.extend(orphans.iter().copied().cloned());
+        (Scope::Only(names), Some(true)) => {
+            let mut names = scope::deployed(names, view, file.declared.as_ref());
+            names.extend(orphans.iter().copied().filter(|name| !args.services.contains(name)).cloned());
             Scope::Only(names)
         }
         (Scope::Whole, Some(false)) if !orphans.is_empty() => {

@@ -43,7 +43,7 @@ pub(crate) struct Follow<'a> {
     pub show_logs: bool,
     /// Wait for rolling updates that began at this log index or later; `None` = for none.
     pub since: Option<u64>,
-    /// What `up` changes: networks and volumes that were created before the stack was watched are printed first.
+    /// What the command changes: steps that were over before the stack was watched are printed first.
     pub plan: Option<&'a PlanView>,
 }
 
@@ -57,7 +57,7 @@ pub(crate) async fn follow(client: &Client, settings: &Settings, what: &Follow<'
     let mut observed = ObservedStack::since(what.since);
     let mut last_lines = LastLines::new(client);
     if let Some(plan) = what.plan {
-        progress.show_created(plan);
+        progress.show_begun(plan);
         progress = progress.of_plan(plan);
     }
     let mut watch = Watch::open(settings, client, what.stack).await?;

@@ -302,7 +302,7 @@ async fn attached(
     // Compose's lines for the ends of containers. They follow the last output.
     let mut exits: Vec<String> = Vec::new();
     let mut progress = crate::progress::ProgressWriter::new(plain(settings), settings.color_stderr).of_plan(plan);
-    progress.show_created(plan);
+    progress.show_begun(plan);
     let mut is_announced = !printer::is_called_compose();
     let mut watch = Watch::open(settings, client, stack).await?;
     loop {

@@ -21,6 +21,8 @@ pub(crate) struct Images<'a> {
     quiet: bool,
     /// For the services of a stack file.
     builds: Option<StackBuilds<'a>>,
+    /// The builds and pulls that policies and options ask for have run: a second request does not repeat them.
+    is_fresh: std::cell::Cell<bool>,
 }
 
 /// Value of `--pull`; `None` = the policy of the stack file. clap has validated the word.
@@ -41,7 +43,7 @@ impl<'a> Images<'a> {
         option: Option<&str>,
         quiet: bool,
     ) -> Self {
-        Self { needed: needed(services, policy(option), PullPolicy::Missing), quiet, builds: None }
+        Self { needed: needed(services, policy(option), PullPolicy::Missing), quiet, ..Self::default() }
     }
 
     /// The same images, of which some are built. `option` is `--pull`.
@@ -130,17 +132,8 @@ impl<'a> Images<'a> {
         client: &Client,
         request: impl AsyncFn() -> Result<T, ClientError>,
     ) -> Result<T> {
-        let first = self.builds.as_ref().map(StackBuilds::first).unwrap_or_default();
-        if let Some(builds) = self.builds.as_ref().filter(|_| !first.is_empty()) {
-            builds.build(settings, client, &first).await?;
-        }
-        let mut refreshed = self.images_to_refresh();
-        refreshed.retain(|image| self.builder(&image.name).is_none_or(|service| !first.contains(&service)));
-        if !refreshed.is_empty() {
-            let mut outcome = self.needed.pull(settings, client, refreshed, self.quiet).await?;
-            // They are built if they are missing.
-            outcome.failed.retain(|failed| self.builder(&failed.image).is_none());
-            outcome.check(settings)?;
+        if !self.is_fresh.replace(true) {
+            self.refresh(settings, client).await?;
         }
         match request().await {
             Err(ClientError::Refused(detail))
@@ -155,6 +148,23 @@ impl<'a> Images<'a> {
             }
             answer => Ok(answer?),
         }
+    }
+
+    /// Builds and pulls the images that policies and options ask for, whether they are missing or not.
+    async fn refresh(&self, settings: &Settings, client: &Client) -> Result<()> {
+        let first = self.builds.as_ref().map(StackBuilds::first).unwrap_or_default();
+        if let Some(builds) = self.builds.as_ref().filter(|_| !first.is_empty()) {
+            builds.build(settings, client, &first).await?;
+        }
+        let mut refreshed = self.images_to_refresh();
+        refreshed.retain(|image| self.builder(&image.name).is_none_or(|service| !first.contains(&service)));
+        if !refreshed.is_empty() {
+            let mut outcome = self.needed.pull(settings, client, refreshed, self.quiet).await?;
+            // They are built if they are missing.
+            outcome.failed.retain(|failed| self.builder(&failed.image).is_none());
+            outcome.check(settings)?;
+        }
+        Ok(())
     }
 
     /// Builds the images that can be built and are in no registry. Returns the others.
