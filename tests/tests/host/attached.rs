@@ -182,3 +182,12 @@ fn progress_is_animated_only_on_a_terminal() {
     }
     host.leaves_no_trace();
 }
+
+#[test]
+fn attached_up_on_a_terminal_marks_the_states_that_last() {
+    let host = Host::with_busybox();
+    host.stack("name: p\nservices: {a: {image: busybox, command: echo hello}}");
+    let shown = host.terminal(&["--color", "never", "up"]).exits_within(Duration::from_secs(60)).ok();
+    let shown = shown.prints(&["✔ network p_default  Created", "✔ container p-a-1  Exited (0)", "hello"]);
+    assert!(!shown.stdout.contains("Creating"), "{:?}", shown.stdout);
+}

@@ -133,8 +133,9 @@ fn near_names(image: &str, here: &[String]) -> Vec<String> {
         let reference = Reference::parse(name).ok()?;
         let (found, wanted) = (reference.name(), wanted.name());
         let distance = strsim::damerau_levenshtein(found, wanted);
-        // One wrong letter in four is a typo; with more it is another word.
-        (distance > 0 && distance <= (found.len().max(wanted.len()) / 4).max(1)).then_some((distance, name.clone()))
+        // One wrong letter in four is a typo; with more it is another word. A common registry and folder do not count.
+        let length = |name: &str| name.rsplit('/').next().map_or(0, str::len);
+        (distance > 0 && distance <= (length(found).max(length(wanted)) / 4).max(1)).then_some((distance, name.clone()))
     };
     let mut near: Vec<(usize, String)> = here.iter().filter(|name| *name != image).filter_map(distance).collect();
     near.sort();
@@ -176,6 +177,7 @@ mod tests {
             ("postgres:99", vec![]),
             ("registry.example/taem/app", vec!["registry.example/team/app:1"]),
             ("nginx", vec![]),
+            ("registry.example/team/web", vec![]),
         ] {
             assert_eq!(near_names(wanted, &here), near, "{wanted}");
         }

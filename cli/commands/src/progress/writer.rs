@@ -55,6 +55,8 @@ pub(crate) struct ProgressWriter {
     template: &'static str,
     /// Resources that the command changes, if that is known. Other containers are not started by it.
     changed: Option<BTreeSet<String>>,
+    /// Other output scrolls by, so no line is redrawn.
+    is_beside_logs: bool,
 }
 
 impl ProgressWriter {
@@ -73,7 +75,13 @@ impl ProgressWriter {
             color,
             template,
             changed: None,
+            is_beside_logs: false,
         }
+    }
+
+    /// For a terminal that also shows logs: the same signs, in one line for each state that lasts.
+    pub(crate) fn beside_logs(self) -> Self {
+        Self { is_beside_logs: true, ..self }
     }
 
     /// For the progress of this plan.
@@ -112,21 +120,30 @@ impl ProgressWriter {
             Progress::Quiet => {}
             Progress::Plain => printer::message(&shown.text()),
             Progress::Json => printer::formatted_message(&shown.json().to_string()),
-            Progress::Tty => self.draw(&shown),
+            Progress::Tty if !self.is_beside_logs => self.draw(&shown),
+            Progress::Tty if shown.settled => printer::formatted_message(&format!("{} {}", self.sign(&shown), shown.text())),
+            Progress::Tty if shown.word.starts_with("Waiting for") || shown.word.starts_with("Restarting (") => {
+                printer::formatted_message(&format!("  {}", shown.text()));
+            }
+            Progress::Tty => {}
         }
     }
 
+    /// The sign of a final state.
+    fn sign(&self, step: &Step) -> String {
+        let (sign, paint) = if step.failed { ("✘", "31") } else { ("✔", "32") };
+        if self.color { format!("\x1b[{paint}m{sign}\x1b[0m") } else { sign.to_owned() }
+    }
+
     fn draw(&mut self, step: &Step) {
-        let text = step.text();
+        let (text, sign) = (step.text(), self.sign(step));
         let bar = self.bars.entry(step.resource.clone()).or_insert_with(|| {
             let bar = self.screen.add(ProgressBar::new_spinner());
             bar.set_style(style(self.template));
             bar.enable_steady_tick(std::time::Duration::from_millis(100));
             bar
         });
-        let (sign, paint) = if step.failed { ("✘", "31") } else { ("✔", "32") };
         if step.settled {
-            let sign = if self.color { format!("\x1b[{paint}m{sign}\x1b[0m") } else { sign.to_owned() };
             bar.set_style(style("{msg}"));
             bar.disable_steady_tick();
             bar.set_message(format!("{sign} {text}  {:.1}s", bar.elapsed().as_secs_f64()));

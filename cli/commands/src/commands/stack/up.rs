@@ -301,7 +301,7 @@ async fn attached(
     let mut ended: BTreeSet<String> = BTreeSet::new();
     // Compose's lines for the ends of containers. They follow the last output.
     let mut exits: Vec<String> = Vec::new();
-    let mut progress = crate::progress::ProgressWriter::new(plain(settings), settings.color_stderr).of_plan(plan);
+    let mut progress = crate::progress::ProgressWriter::new(settings.progress, settings.color_stderr).beside_logs().of_plan(plan);
     progress.show_begun(plan);
     let mut is_announced = !printer::is_called_compose();
     let mut watch = Watch::open(settings, client, stack).await?;
@@ -399,12 +399,6 @@ async fn attached(
 fn short_name(task: &TaskView) -> &str {
     let name = &task.container_name;
     name.strip_prefix(task.stack.as_str()).and_then(|rest| rest.strip_prefix('-')).unwrap_or(name)
-}
-
-/// Log lines would break up redrawn progress, so the attached `up` prints plain lines.
-fn plain(settings: &Settings) -> crate::settings::Progress {
-    use crate::settings::Progress;
-    if settings.progress == Progress::Tty { Progress::Plain } else { settings.progress }
 }
 
 /// The exit code of `up` if the exit of this task stops all others. `is_awaited`: another service waits for it to complete.

@@ -114,9 +114,8 @@ impl<'a> Watcher<'a> {
     /// # Errors
     /// When the agent is lost.
     pub(crate) async fn run(mut self, shows_stack: bool) -> Result<Infallible> {
-        let mode = if self.settings.progress == Progress::Tty { Progress::Plain } else { self.settings.progress };
-        let mode = if shows_stack { mode } else { Progress::Quiet };
-        let mut progress = ProgressWriter::new(mode, self.settings.color_stderr);
+        let mode = if shows_stack { self.settings.progress } else { Progress::Quiet };
+        let mut progress = ProgressWriter::new(mode, self.settings.color_stderr).beside_logs();
         let mut stack = StackWatch::open(self.settings, self.client, &self.loaded.spec.name).await?;
         let mut later: BTreeMap<String, Work> = BTreeMap::new();
         let mut acting: OptionFuture<LocalBoxFuture<'a, ()>> = None.into();
