@@ -141,6 +141,9 @@ pub enum TransferError {
     /// The blob does not belong to an offered image.
     #[error("blob {0} is not expected: offer its image first")]
     Unexpected(Digest),
+    /// The transfer of another image with the same layer has brought the blob meanwhile. The caller goes on without it.
+    #[error("blob {0} is here already")]
+    Present(Digest),
     /// Blobs are missing.
     #[error("image {id} is not complete: {missing} blobs are missing")]
     Incomplete {

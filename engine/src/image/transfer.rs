@@ -94,7 +94,11 @@ impl ImageStore {
     pub fn begin_transfer(&self, digest: Digest, compressed: bool) -> Result<BlobTransfer, TransferError> {
         let (expected, is_alone) = {
             let mut transit = self.transit();
-            let expected = transit.expected.get(&digest).copied().ok_or(TransferError::Unexpected(digest))?;
+            let Some(expected) = transit.expected.get(&digest).copied() else {
+                // An image stays wanted until its blobs are stored.
+                let is_here = transit.wanted().contains(&digest) || self.blobs.has(digest);
+                return Err(if is_here { TransferError::Present(digest) } else { TransferError::Unexpected(digest) });
+            };
             // No part is written for a blob that is complete already.
             let is_free = !compressed && !transit.arrived.contains_key(&digest) && !self.blobs.has(digest);
             (expected, is_free && transit.claimed.insert(digest))

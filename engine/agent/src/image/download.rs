@@ -88,6 +88,10 @@ impl Download<'_> {
     ) -> Result<Result<(), (TransferError, String)>, ErrorDetail> {
         let incoming = match self.shared.engine.images().begin_transfer(layer.digest, false) {
             Ok(incoming) => incoming,
+            Err(TransferError::Present(_)) => {
+                self.progress.send_modify(|event| event.current += layer.size);
+                return Ok(Ok(()));
+            }
             Err(error) => return Ok(Err((error, remote.from.clone()))),
         };
         let offset = incoming.received();

@@ -289,7 +289,10 @@ impl Fetch<'_> {
         };
         let (incoming, sources) = match partial {
             Some((_, incoming, sources)) => (incoming, sources + 1),
-            None => (self.shared.engine.images().begin_transfer(missing.digest, stream.compressed)?.from_start(), 1),
+            None => match self.shared.engine.images().begin_transfer(missing.digest, stream.compressed) {
+                Err(TransferError::Present(_)) => return Ok(()),
+                begun => (begun?.from_start(), 1),
+            },
         };
         let (incoming, read) = receive(incoming, stream).await?;
         if let Err(error) = read {

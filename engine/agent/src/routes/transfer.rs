@@ -91,12 +91,19 @@ pub(super) async fn import_blob(
 ) -> Answer<()> {
     let digest = digest(&name)?;
     let compressed = headers.get(CONTENT_ENCODING).is_some_and(|value| value == ZSTD);
-    let reader = body_reader(body);
+    let mut reader = body_reader(body);
     blocking(move || {
         let images = shared.engine.images();
-        let mut incoming = images.begin_transfer(digest, compressed)?.from_start();
         let broken =
             |error: std::io::Error| ErrorDetail::new(ErrorCode::Invalid, format!("incomplete layer {digest}: {error}"));
+        let mut incoming = match images.begin_transfer(digest, compressed) {
+            Err(TransferError::Present(_)) => {
+                // The client takes a closed connection for a failure.
+                std::io::copy(&mut reader, &mut std::io::sink()).map_err(broken)?;
+                return Ok(Json(()));
+            }
+            begun => begun?.from_start(),
+        };
         incoming.read(reader, compressed).map_err(broken)?;
         images.finish_transfer(incoming)?;
         Ok(Json(()))

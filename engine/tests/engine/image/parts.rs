@@ -134,8 +134,9 @@ fn concurrent_transfers_of_one_blob_do_not_interfere() {
     store.finish_transfer(second).unwrap();
     store.finish_transfer(first).unwrap();
     let late = store.begin_transfer(missing.digest, false);
-    assert!(matches!(late, Err(TransferError::Unexpected(_))));
+    assert!(matches!(late, Err(TransferError::Present(_))));
     remote.pull(&store).unwrap();
+    assert!(matches!(store.begin_transfer(missing.digest, false), Err(TransferError::Present(_))));
 }
 
 #[test]
