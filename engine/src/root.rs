@@ -63,6 +63,10 @@ impl Root {
     /// # Errors
     /// Those of mounting.
     pub fn of_layers(lower: &[PathBuf], upper: Option<(&Path, &Path)>, scratch: &Path) -> io::Result<Self> {
+        if lower.is_empty() && upper.is_none() {
+            // An image without layers has no files.
+            return open_directory(scratch).map(Self::from);
+        }
         if let ([only], None) = (lower, upper) {
             // Overlayfs needs two layers; a single one is its own merged view.
             return open_directory(only).map(Self::from);

@@ -100,6 +100,7 @@ pub struct Manifest {
     /// The configuration.
     pub config: Descriptor,
     /// The layers, lowest first.
+    #[serde(deserialize_with = "null_is_default")]
     pub layers: Vec<Descriptor>,
 }
 
@@ -126,5 +127,6 @@ pub struct ArchivedImage {
     #[serde(default, deserialize_with = "null_is_default")]
     pub repo_tags: Vec<String>,
     /// The paths of the layers in the archive, lowest first.
+    #[serde(deserialize_with = "null_is_default")]
     pub layers: Vec<String>,
 }

@@ -47,7 +47,9 @@ pub(crate) fn read(content_type: Option<&str>, body: &[u8]) -> Result<Document, 
         return Err(format!("contradicts itself: it was sent as {said}, but says that it is {inside}"));
     }
     let kind = if view.media_type.is_empty() { said } else { view.media_type };
-    match (view.manifests, view.layers, view.config) {
+    // BuildKit writes `null` for an image without layers.
+    let layers = view.layers.or_else(|| view.config.as_ref().map(|_| Vec::new()));
+    match (view.manifests, layers, view.config) {
         // Readers that look at the one or the other would see two different images (CVE-2021-41190).
         (Some(_), Some(_), _) | (Some(_), _, Some(_)) => {
             Err("contradicts itself: it is a manifest and an index at once".to_owned())

@@ -61,7 +61,7 @@ pub(crate) fn find(root: &Root, path: &str, follow: bool) -> Result<(OwnedFd, Pa
     };
     let name = match path {
         // The content of the directory, without its name.
-        _ if path == "." || path.ends_with("/.") => OsStr::new("."),
+        _ if path.trim_end_matches('/').rsplit('/').next() == Some(".") => OsStr::new("."),
         _ => Path::new(path).file_name().unwrap_or(OsStr::new("/")),
     };
     let name = name.to_owned();

@@ -622,7 +622,8 @@ fn check_config(config: &ContainerConfig) -> Result<(), EngineError> {
         return Err(EngineError::Invalid(format!("{id:?} is not a container id: 64 lower-case hex digits")));
     }
     check_name(&config.name)?;
-    if config.process.args.first().is_none_or(String::is_empty) {
+    // An empty word fails only the start: people create such containers to copy files out of images without a command.
+    if config.process.args.is_empty() {
         return Err(EngineError::Invalid("no command specified".to_owned()));
     }
     if config.logging.max_file == 0 {

@@ -90,8 +90,7 @@ pub(super) fn check_layers(config: &ImageDocument, layers: usize) -> Result<(), 
         return bad(format!("has {} diff ids for {layers} layers", config.rootfs.diff_ids.len()));
     }
     match layers {
-        0 => bad("has no layers: there is nothing to run".into()),
-        1..=MAX_LAYERS => Ok(()),
+        0..=MAX_LAYERS => Ok(()),
         _ => bad(format!("has {layers} layers; overlayfs can stack {MAX_LAYERS}")),
     }
 }
@@ -103,7 +102,8 @@ struct Kinds {
     #[serde(default)]
     artifact_type: Option<String>,
     config: Kind,
-    layers: Vec<Kind>,
+    /// BuildKit writes `null` for an image without layers.
+    layers: Option<Vec<Kind>>,
 }
 
 #[derive(Deserialize)]
@@ -118,7 +118,7 @@ impl Kinds {
     fn refusal(&self) -> Option<String> {
         let config = self.config.media_type.as_str();
         let artifact = self.artifact_type.as_deref().unwrap_or_default();
-        let all = || self.layers.iter().map(|layer| layer.media_type.as_str()).chain([config, artifact]);
+        let all = || self.layers.iter().flatten().map(|layer| layer.media_type.as_str()).chain([config, artifact]);
         let any = |part: &str| all().any(|kind| kind.contains(part));
         let reason = if any("+encrypted") {
             "has encrypted layers, which orch cannot decrypt"

@@ -294,6 +294,7 @@ fn overlay_options(root: &RootPlan) -> Result<OverlayOptions, LaunchError> {
 pub(crate) fn image_tree(lower: &[PathBuf], scratch: &Path, attrs: u64) -> Result<OwnedFd, LaunchError> {
     let refused = |source| LaunchError::Overlay { what: "an image as a mount".to_owned(), source };
     let tree = match lower {
+        [] => open_bind(scratch, "", false)?,
         [only] => open_bind(only, "", false)?,
         _ => crate::root::Root::of_layers(lower, None, scratch).map_err(refused)?.into(),
     };
@@ -331,7 +332,12 @@ fn open_bind(source: &Path, subpath: &str, recursive: bool) -> Result<OwnedFd, L
         // A link that leads out of the volume is refused, as in Docker.
         let resolve = raw::BENEATH | raw::NO_MAGICLINKS;
         let below = beneath::open(opened.as_raw_fd(), &text("a subpath", subpath)?, libc::O_PATH, 0, resolve);
-        opened = own(below.map_err(|errno| open_error("open the mount's source", &source.join(subpath), errno))?);
+        let cause = |errno| match errno {
+            Errno::EXDEV => io::Error::other("a link in the subpath leads out of the mount"),
+            errno => errno.into(),
+        };
+        let failed = |errno| open_error("open the mount's source", &source.join(subpath), cause(errno));
+        opened = own(below.map_err(failed)?);
     }
     let flags = raw::OPEN_TREE_CLONE | raw::OPEN_TREE_CLOEXEC | libc::AT_EMPTY_PATH as u32;
     let flags = flags | if recursive { libc::AT_RECURSIVE as u32 } else { 0 };

@@ -226,7 +226,6 @@ fn inconsistent_archives_are_refused_and_leave_nothing() {
         ("config with another digest", docker(&other_digest, &good, json!(["l.tar"])).build(), "its digest is"),
         ("too few layers", docker(&name, &good, json!([])).build(), "diff ids"),
         ("wrong diff id", docker("c.json", &wrong, json!(["l.tar"])).build(), "instead of"),
-        ("no layers at all", docker("c.json", &config(&[]), json!([])).build(), "nothing to run"),
         (
             "bad name",
             Tar::new()
