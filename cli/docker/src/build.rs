@@ -17,10 +17,10 @@ use serde_json::{Value, json};
 use crate::body::Query;
 use crate::container::request::Ulimit;
 use crate::filter::{Filters, moment};
-use crate::image::{logins_for_build, tagged};
+use crate::image::{logins_for_build, new_name, tagged};
 use crate::refusal::{Answer, Refusal};
 use crate::stream;
-use crate::{Docker, buildkit};
+use crate::{Docker, buildkit, platform};
 
 /// `POST /build`.
 pub(crate) async fn build(State(docker): State<Arc<Docker>>, query: Query, headers: HeaderMap, body: Body) -> Answer {
@@ -85,12 +85,16 @@ fn request(query: &Query) -> Answer<BuildRequest> {
     let ulimits: Vec<Ulimit> = json_of(query, "ulimits")?;
     Ok(BuildRequest {
         dockerfile_name: query.get("dockerfile").unwrap_or("Dockerfile").to_owned(),
-        tags: query.all("t").filter(|tag| !tag.is_empty()).map(tagged).collect(),
+        tags: query
+            .all("t")
+            .filter(|tag| !tag.is_empty())
+            .map(|tag| new_name(&tagged(tag), None))
+            .collect::<Answer<_>>()?,
         target: text("target"),
         // An argument without a value is one that the client does not have.
         args: args.into_iter().filter_map(|(name, value)| Some((name, value?))).collect(),
         labels: json_of(query, "labels")?,
-        platform: text("platform"),
+        platform: platform::parameter(query.get("platform"))?,
         network: text("networkmode"),
         extra_hosts,
         ulimits: ulimits.into_iter().map(|limit| (limit.name, (limit.soft, limit.hard))).collect(),

@@ -1,5 +1,6 @@
 //! Containers.
 
+mod absolute_names;
 pub(crate) mod archive;
 pub(crate) mod changes;
 pub(crate) mod create;

@@ -98,14 +98,17 @@ impl Filters {
 
     /// Whether a time, in seconds since the epoch, is before the `until` filter: a duration ago, a Unix time or RFC 3339.
     pub(crate) fn until(&self, created: i64) -> Result<bool, Refusal> {
+        // A prune does not guess which of several limits is meant.
+        self.single("until")?;
         self.is_before_until(Timestamp::from_second(created).unwrap_or_default())
     }
 
-    /// As [`Self::until`], for an exact time.
+    /// As [`Self::until`], for an exact time and any number of values.
     pub(crate) fn is_before_until(&self, created: Timestamp) -> Result<bool, Refusal> {
-        let Some(text) = self.single("until")? else { return Ok(true) };
-        let until = moment(text).ok_or_else(|| Refusal::invalid(format!("invalid filter 'until={text}'")))?;
-        Ok(created < until)
+        self.get("until").iter().try_fold(true, |is_before, text| {
+            let until = moment(text).ok_or_else(|| Refusal::invalid(format!("invalid filter 'until={text}'")))?;
+            Ok(is_before && created < until)
+        })
     }
 }
 
@@ -185,5 +188,13 @@ mod tests {
         let ago = Timestamp::now().as_second() - moment("10m").unwrap().as_second();
         assert!((599..=601).contains(&ago), "{ago}");
         assert!(moment("soon").is_none());
+    }
+
+    #[test]
+    fn earliest_until_counts_in_a_listing_and_a_prune_refuses_several() {
+        let filters = Filters::parse(Some(r#"{"until":["20","10"]}"#), &["until"]).unwrap();
+        let is_listed = |second| filters.is_before_until(Timestamp::from_second(second).unwrap()).unwrap();
+        assert!(is_listed(5) && !is_listed(15));
+        assert!(filters.until(5).is_err());
     }
 }

@@ -51,11 +51,14 @@ impl Docker {
 
     /// Refuses an image of another platform than the parameter `platform`, which is JSON.
     async fn check_platform(&self, name: &str, query: &Query) -> Answer<()> {
+        if query.all("platform").count() > 1 {
+            return Err(Refusal::invalid("multiple platform parameters not supported"));
+        }
         let Some(text) = query.get("platform") else { return Ok(()) };
         let wanted: Value =
             serde_json::from_str(text).map_err(|e| Refusal::invalid(format!("invalid platform: {e}")))?;
         let parts = ["os", "architecture"].map(|field| wanted[field].as_str().unwrap_or_default());
-        crate::container::create::check_platform(name, &self.image(name).await?, Some(&parts.join("/")))
+        crate::platform::check(name, &self.image(name).await?, Some(&parts.join("/")))
     }
 
     /// Records that an image has got a name.
@@ -85,6 +88,15 @@ pub(crate) fn tagged(name: &str) -> String {
 /// A name as people write it: without the parts that Docker Hub's names share.
 pub(crate) fn familiar(name: &str) -> &str {
     name.strip_prefix("docker.io/library/").or_else(|| name.strip_prefix("docker.io/")).unwrap_or(name)
+}
+
+/// A new name of an image. Refuses one that would hide an id.
+pub(crate) fn new_name(repository: &str, tag: Option<&str>) -> Answer<String> {
+    let name = tag.map_or_else(|| repository.to_owned(), |tag| format!("{repository}:{tag}"));
+    if familiar(&name).split(':').next() == Some("sha256") && !familiar(&name).contains('/') {
+        return Err(Refusal::invalid("refusing to create an ambiguous tag using digest algorithm as name"));
+    }
+    Ok(name)
 }
 
 /// `GET /images/{name}/json|history|get`.
@@ -190,13 +202,7 @@ pub(crate) async fn write(
     match path.rsplit_once('/') {
         Some((name, "tag")) => {
             let repository = query.get("repo").ok_or_else(|| Refusal::invalid("invalid reference format"))?;
-            if repository == "sha256" {
-                return Err(Refusal::invalid("refusing to create an ambiguous tag using digest algorithm as name"));
-            }
-            let target = match query.get("tag") {
-                Some(tag) => format!("{repository}:{tag}"),
-                None => repository.to_owned(),
-            };
+            let target = new_name(repository, query.get("tag"))?;
             let wanted = TagQuery { name: name.to_owned(), target: target.clone() };
             docker.orch.call(&routes::TAG_IMAGE, [], &wanted).await.map_err(|e| missing(e, name))?;
             let id = docker.image(&target).await?["Id"].as_str().unwrap_or_default().to_owned();
@@ -312,5 +318,11 @@ mod tests {
         assert_eq!(tagged("host:5000/redis"), "host:5000/redis:latest");
         assert_eq!(tagged("redis:7"), "redis:7");
         assert_eq!(tagged("sha256:ab"), "sha256:ab");
+    }
+
+    #[test]
+    fn name_that_looks_like_an_id_is_refused() {
+        assert!(new_name("docker.io/library/sha256", Some("ab")).is_err() && new_name("sha256:ab", None).is_err());
+        assert!(new_name("team/sha256", Some("ab")).is_ok() && new_name("sha256:5000/a", None).is_ok());
     }
 }

@@ -21,6 +21,7 @@ mod exec;
 mod filter;
 mod image;
 mod network;
+mod platform;
 mod refusal;
 mod routes;
 mod server;

@@ -20,7 +20,7 @@ use serde_json::{Map, Value, json};
 use crate::body::{self, Query};
 use crate::container::endpoint::{hash, id, is_named, links, mac, shown_settings};
 use crate::container::list::is_alive;
-use crate::container::record::own_labels;
+use crate::container::record::{own_labels, project_labels};
 use crate::container::request::EndpointSettings;
 use crate::container::support;
 use crate::filter::{Filters, name_matches};
@@ -161,8 +161,7 @@ fn document(network: &NetworkView, containers: &[ContainerView], in_cluster: boo
         .collect();
     let mut labels = own_labels(&network.labels);
     if !network.stack.is_empty() {
-        labels.insert("com.docker.compose.project".to_owned(), network.stack.clone());
-        labels.insert("com.docker.compose.network".to_owned(), network.key.clone());
+        labels.extend(project_labels(&network.stack, "network", &network.key));
     }
     let created = Timestamp::from_millisecond(i64::try_from(network.created_at).unwrap_or(0)).unwrap_or_default();
     json!({
@@ -372,7 +371,9 @@ pub(crate) async fn create(State(docker): State<Arc<Docker>>, body: body::Json<V
         wanted.aux_addresses.extend(pool.auxiliary_addresses);
     }
     docker.orch.call(&routes::CREATE_NETWORK, [], &wanted).await?;
-    let network = docker.network(&name).await?;
+    // Only by name: that may be the id of another network.
+    let created = docker.networks().await?.into_iter().find(|network| network.name == name);
+    let network = created.ok_or_else(|| Refusal::not_found(format!("network {name} not found")))?;
     docker.network_event("create", &network, None);
     Ok((StatusCode::CREATED, Json(json!({ "Id": id(&network), "Warning": warnings.join("; ") }))).into_response())
 }
@@ -475,6 +476,27 @@ pub(crate) async fn connect(
     let body::Json(request) = body;
     let network = docker.network(&reference).await?;
     let view = docker.container(&request.container).await?;
+    join(&docker, &view, &network, &request.endpoint_config).await?;
+    Ok(StatusCode::OK.into_response())
+}
+
+/// Connects a container to the networks of its request that did not exist at its creation.
+pub(crate) async fn join_awaited(docker: &Docker, view: &ContainerView) -> Answer<()> {
+    // After the first start, a network that the container lacks is one that it has left.
+    if !view.started_at.is_empty() {
+        return Ok(());
+    }
+    for (name, settings) in &docker.details(&view.id).await?.record.awaited {
+        let network = docker.network(name).await?;
+        if !view.networks.contains_key(&network.name) {
+            join(docker, view, &network, &any_case::read(&mut settings.clone()).unwrap_or_default()).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Connects a container, and waits for its interface.
+async fn join(docker: &Docker, view: &ContainerView, network: &NetworkView, settings: &EndpointSettings) -> Answer<()> {
     if matches!(network.driver.as_str(), "host" | "null") {
         let message = format!(
             "cannot connect container to {0} network - container must be created in {0} network mode",
@@ -482,7 +504,6 @@ pub(crate) async fn connect(
         );
         return Err(Refusal::invalid(message));
     }
-    let settings = &request.endpoint_config;
     // The answer has no place for a warning.
     let of_interface = [support::INTERFACE_NAME, support::INTERFACE_SYSCTLS];
     if let Some(option) = of_interface.iter().find(|option| settings.driver_opts.contains_key(**option)) {
@@ -502,7 +523,7 @@ pub(crate) async fn connect(
         mac: address(&settings.mac_address),
         gw_priority: settings.gw_priority,
         link_local: crate::container::create::attachment(settings)?.link_local_ips,
-        links: links(&docker, &settings.links).await,
+        links: links(docker, &settings.links).await,
     };
     let connected = if view.stack.is_empty() {
         docker.orch.call(&routes::CONNECT_CONTAINER, [&view.id], &wanted).await
@@ -527,8 +548,8 @@ pub(crate) async fn connect(
         let message = format!("container {} has no interface on network {} yet", view.name, network.name);
         return Err(Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, message));
     }
-    docker.network_event("connect", &network, Some(&view.id));
-    Ok(StatusCode::OK.into_response())
+    docker.network_event("connect", network, Some(&view.id));
+    Ok(())
 }
 
 /// `POST /networks/{id}/disconnect`.

@@ -100,6 +100,8 @@ fn networks_and_volumes() -> Router<Arc<Docker>> {
 fn cluster() -> Router<Arc<Docker>> {
     let mut router = Router::new()
         .route("/swarm", get(swarm::swarm))
+        .route("/services/{id}/logs", get(swarm::log::of_service))
+        .route("/tasks/{id}/logs", get(swarm::log::of_task))
         .route("/swarm/leave", post(swarm::leave))
         .route("/swarm/{*rest}", any(swarm::change));
     for kind in ["services", "tasks", "nodes", "secrets", "configs"] {

@@ -24,6 +24,8 @@ use crate::stream;
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// What the kernel counts processor time in (`USER_HZ`): 10 ms.
 const NANOS_PER_TICK: u64 = 10_000_000;
+/// The zero of times in Go.
+const NO_TIME: &str = "0001-01-01T00:00:00Z";
 
 #[derive(Debug, Clone, Default)]
 struct Sample {
@@ -57,7 +59,8 @@ fn document(view: &ContainerView, now: &Sample, before: &Sample, memory: u64) ->
                 "usage_in_usermode": sample.details.cpu_user_ns,
             },
             "system_cpu_usage": sample.system,
-            "online_cpus": cpus,
+            // Clients know a sample that was not taken by its zeros.
+            "online_cpus": if sample.stats.time_ns == 0 { 0 } else { cpus },
             "throttling_data": {
                 "periods": sample.details.periods,
                 "throttled_periods": sample.details.throttled_periods,
@@ -65,8 +68,10 @@ fn document(view: &ContainerView, now: &Sample, before: &Sample, memory: u64) ->
             },
         })
     };
-    let time =
-        |sample: &Sample| Timestamp::from_nanosecond(i128::from(sample.stats.time_ns)).unwrap_or_default().to_string();
+    let time = |sample: &Sample| match sample.stats.time_ns {
+        0 => NO_TIME.to_owned(),
+        nanos => Timestamp::from_nanosecond(i128::from(nanos)).unwrap_or_default().to_string(),
+    };
     let Sample { stats, details, .. } = now;
     let block = |op: &str, value: u64| json!({ "major": 0, "minor": 0, "op": op, "value": value });
     json!({
@@ -148,5 +153,13 @@ mod tests {
     #[test]
     fn system_time_leaves_out_guests() {
         assert_eq!(system_time("cpu  1 2 3 4 5 6 7 8 100 100\ncpu0 9"), 36 * NANOS_PER_TICK);
+    }
+
+    #[test]
+    fn sample_that_was_not_taken_is_all_zeros() {
+        let now = Sample { stats: Stats { time_ns: 1, ..Stats::default() }, ..Sample::default() };
+        let shown = document(&ContainerView::default(), &now, &Sample::default(), 0);
+        assert_eq!((&shown["precpu_stats"]["online_cpus"], &shown["preread"]), (&json!(0), &json!(NO_TIME)));
+        assert_ne!(shown["cpu_stats"]["online_cpus"], 0);
     }
 }

@@ -28,6 +28,8 @@ const MAX_QUEUED_PIECES: usize = 16;
 pub(crate) enum Source {
     Stdout = 1,
     Stderr = 2,
+    /// Not of the process: the client reports it as its own failure.
+    Failure = 3,
 }
 
 /// Appends a frame: the stream, three zeros, the length, the bytes.

@@ -1,5 +1,7 @@
 //! The cluster as Docker's Swarm shows it, read-only: for Traefik, Dozzle and others that look for services.
 
+pub(crate) mod log;
+
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;

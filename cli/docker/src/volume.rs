@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 
 use crate::Docker;
 use crate::body::{self, Query};
+use crate::container::record::project_labels;
 use crate::filter::{Filters, name_matches};
 use crate::refusal::{Answer, Refusal};
 
@@ -62,8 +63,7 @@ impl Docker {
             let Some(known) = of_stacks.iter().find(|known| known.name == volume.name) else { continue };
             volume.labels.extend(known.labels.clone());
             if !known.stack.is_empty() {
-                volume.labels.insert("com.docker.compose.project".to_owned(), known.stack.clone());
-                volume.labels.insert("com.docker.compose.volume".to_owned(), known.key.clone());
+                volume.labels.extend(project_labels(&known.stack, "volume", &known.key));
             }
         }
         Ok(volumes)

@@ -38,6 +38,7 @@ const ADDITIONS: &[(&str, &str)] = &[
     ("wants a login", "no basic auth credentials"),
     ("refuses the login", "401 Unauthorized"),
     ("overlaps with network", "Pool overlaps with other one on this address space"),
+    ("leads out of the mount", "path concatenation escapes the base directory"),
     ("is not a capability", "unknown capability"),
 ];
 

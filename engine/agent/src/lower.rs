@@ -580,7 +580,9 @@ fn labels(task: &TaskAssignment, cluster: &str, mut labels: BTreeMap<String, Str
             compose("project.working_dir", &folder.to_string_lossy());
         }
         if task.one_off {
-            compose("slug", task.id.as_str());
+            // Compose ends a generated name with the beginning of the slug, and tools find the container by that.
+            let suffix = task.container_name.strip_prefix(&format!("{}-{}-run-", task.stack, task.service));
+            compose("slug", &format!("{}{}", suffix.unwrap_or_default(), task.id));
         }
     }
     labels

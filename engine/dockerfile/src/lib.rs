@@ -28,4 +28,4 @@ mod style;
 mod syntax;
 pub mod wildcard;
 
-pub use orch_oci::Platform;
+pub use orch_oci::{Platform, Reference};

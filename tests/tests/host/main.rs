@@ -11,6 +11,7 @@ mod contexts;
 mod damage;
 mod data_safety;
 mod devices;
+mod docker_api_answers;
 mod docker_build;
 mod docker_command;
 mod docker_settings;

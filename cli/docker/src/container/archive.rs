@@ -8,7 +8,8 @@ use axum::http::{HeaderValue, Method, Response, StatusCode};
 use axum::response::IntoResponse;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use futures_util::{StreamExt, stream};
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt, stream};
 use jiff::Timestamp;
 use orch_api::client::{ByteStream, ClientError};
 use orch_api::node::ContainerView;
@@ -17,6 +18,7 @@ use orch_api::route::Call;
 use orch_api::routes;
 use serde_json::json;
 
+use super::absolute_names::AbsoluteNames;
 use super::lifecycle::attributes;
 use super::missing;
 use super::record::Details;
@@ -98,12 +100,11 @@ pub(crate) async fn read(
     let mut response = if method == Method::HEAD {
         StatusCode::OK.into_response()
     } else {
-        let query = PathQuery { path: file.to_owned(), follow: false };
-        let archive = tar(docker
-            .orch
-            .call(&routes::READ_ARCHIVE, [&view.id], &query)
-            .await
-            .map_err(|e| no_file(e, &view, file))?);
+        let is_root = file.bytes().all(|byte| byte == b'/');
+        let query = PathQuery { path: if is_root { "/." } else { file }.to_owned(), follow: false };
+        let bytes =
+            docker.orch.call(&routes::READ_ARCHIVE, [&view.id], &query).await.map_err(|e| no_file(e, &view, file))?;
+        let archive = if is_root { tar_of_root(bytes) } else { tar(bytes) };
         docker.events.record("container", "archive-path", &view.id, attributes(&view));
         archive
     };
@@ -113,11 +114,19 @@ pub(crate) async fn read(
 
 /// A response of these bytes.
 pub(crate) fn tar(bytes: ByteStream) -> Response<Body> {
-    let pieces = stream::unfold(bytes, |mut bytes| async move {
+    crate::stream::response(TAR, Body::from_stream(pieces(bytes)))
+}
+
+fn tar_of_root(bytes: ByteStream) -> Response<Body> {
+    let mut names = AbsoluteNames::default();
+    crate::stream::response(TAR, Body::from_stream(pieces(bytes).map(move |piece| names.rewrite(&piece?))))
+}
+
+fn pieces(bytes: ByteStream) -> impl Stream<Item = std::io::Result<Bytes>> {
+    stream::unfold(bytes, |mut bytes| async move {
         let piece = bytes.next().await.transpose()?;
         Some((piece.map_err(std::io::Error::other), bytes))
-    });
-    crate::stream::response(TAR, Body::from_stream(pieces))
+    })
 }
 
 /// `PUT /containers/{id}/archive`.

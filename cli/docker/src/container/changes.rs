@@ -15,6 +15,7 @@ use super::lifecycle::attributes;
 use super::missing;
 use crate::Docker;
 use crate::body::{self, Query};
+use crate::image::new_name;
 use crate::refusal::{Answer, Refusal};
 
 /// `GET /containers/{id}/changes`.
@@ -74,11 +75,8 @@ fn settings(config: &Value) -> Vec<String> {
 pub(crate) async fn commit(State(docker): State<Arc<Docker>>, query: Query, config: body::Json<Value>) -> Answer {
     let reference = query.get("container").ok_or_else(|| Refusal::invalid("missing query parameter 'container'"))?;
     let view = docker.container(reference).await?;
-    let name = match (query.get("repo"), query.get("tag")) {
-        (Some(repository), Some(tag)) => format!("{repository}:{tag}"),
-        (Some(repository), None) => repository.to_owned(),
-        (None, _) => String::new(),
-    };
+    let name =
+        query.get("repo").map(|repository| new_name(repository, query.get("tag"))).transpose()?.unwrap_or_default();
     let mut changes = settings(&config.0);
     if changes.iter().any(|line| line.contains('\n')) {
         return Err(Refusal::invalid(

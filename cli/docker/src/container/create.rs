@@ -10,6 +10,7 @@ use axum::http::StatusCode;
 use axum::response::IntoResponse;
 use orch_api::node::ContainerRequest;
 use orch_api::routes;
+use orch_dockerfile::Reference;
 use orch_spec::model::{LinkSpec, MountSource, NetworkAttachment, NetworkMode, ServiceSpec};
 use serde_json::{Value, json};
 
@@ -19,7 +20,7 @@ use super::{endpoint, support};
 use crate::body::{self, Query};
 use crate::refusal::{Answer, Refusal};
 use crate::version::Version;
-use crate::{Docker, any_case};
+use crate::{Docker, any_case, platform};
 
 pub(super) mod service;
 
@@ -43,14 +44,14 @@ pub(crate) async fn create(
     }
     let warnings = support::judge(&request)?;
     let mut spec = service::spec(&request)?;
-    let image = docker.image(&request.image).await?;
-    check_platform(&request.image, &image, query.get("platform"))?;
+    let image = image(&docker, &request.image).await?;
+    platform::check(&request.image, &image, query.get("platform"))?;
     let mut host_config = raw["HostConfig"].clone();
     if let Some(fields) = host_config.as_object_mut() {
         fields.retain(|name, _| !unknown.contains(name) && !warnings.iter().any(|it| it.discards == Some(name)));
     }
     with_older_defaults(version, &request, &mut spec, &mut host_config)?;
-    let endpoints = endpoints(&docker, &request, &mut spec).await.map_err(not_the_image)?;
+    let (endpoints, awaited) = endpoints(&docker, &request, &mut spec).await.map_err(not_the_image)?;
     links(&docker, &request, &mut spec).await?;
     for name in ["NetworkMode", "PidMode", "IpcMode"] {
         // Clients look the other container up by its id.
@@ -59,7 +60,14 @@ pub(crate) async fn create(
                 json!(format!("container:{}", docker.container(other).await.map_err(not_the_image)?.id));
         }
     }
-    let record = Record { config: completed(&raw, &image["Config"]), host_config, endpoints };
+    let absent: Vec<String> =
+        awaited.iter().map(|name| format!("network {name} not found: create it before the container starts")).collect();
+    let with_settings = |name: String| {
+        let settings = raw["NetworkingConfig"]["EndpointsConfig"][&name].clone();
+        (name, settings)
+    };
+    let awaited = awaited.into_iter().map(with_settings).collect();
+    let record = Record { config: completed(&raw, &image["Config"]), host_config, endpoints, awaited };
     check_volume_driver(&request.host_config.volume_driver, &spec, &record.config)?;
     spec.annotations.insert(ANNOTATION.to_owned(), serde_json::to_string(&record).unwrap_or_default());
     let wanted = ContainerRequest {
@@ -83,7 +91,8 @@ pub(crate) async fn create(
             });
         }
     };
-    let warnings: Vec<String> = warnings.into_iter().map(|it| it.text).chain(support::unknown(&unknown)).collect();
+    let warnings: Vec<String> =
+        warnings.into_iter().map(|it| it.text).chain(support::unknown(&unknown)).chain(absent).collect();
     Ok((StatusCode::CREATED, Json(json!({ "Id": created.id, "Warnings": warnings }))).into_response())
 }
 
@@ -115,27 +124,20 @@ fn with_older_defaults(
     Ok(())
 }
 
-/// Refuses an image of another platform than the wanted one. Clients then pull the right one.
-pub(crate) fn check_platform(name: &str, image: &Value, wanted: Option<&str>) -> Answer<()> {
-    let Some(wanted) = wanted else { return Ok(()) };
-    let [os, architecture] = ["Os", "Architecture"].map(|field| image[field].as_str().unwrap_or_default());
-    let usual = wanted.replace("x86_64", "amd64").replace("aarch64", "arm64");
-    if usual.split('/').take(2).all(|part| part == os || part == architecture) {
-        return Ok(());
-    }
-    Err(Refusal::not_found(format!(
-        "image with reference {name} was found but its platform ({os}/{architecture}) does not match the specified platform ({wanted})"
-    )))
+/// The image of a request. A client that gets 404 for a malformed name would try to pull it.
+async fn image(docker: &Docker, name: &str) -> Answer<Value> {
+    let is_id = name.bytes().all(|byte| byte.is_ascii_hexdigit());
+    docker.image(name).await.map_err(|refusal| match Reference::parse(name) {
+        Err(_) if refusal.is_not_found() && !is_id => Refusal::invalid("invalid reference format"),
+        _ => refusal,
+    })
 }
 
 /// Refuses a driver of a plug-in for a container that has volumes.
 fn check_volume_driver(driver: &str, spec: &ServiceSpec, config: &Value) -> Answer<()> {
     let has_volumes =
         !spec.volumes.is_empty() || config["Volumes"].as_object().is_some_and(|volumes| !volumes.is_empty());
-    if has_volumes && !matches!(driver, "" | "local") {
-        return Err(Refusal::invalid(format!("error looking up volume plugin {driver}: not found")));
-    }
-    Ok(())
+    if has_volumes { support::of_volume_driver(driver) } else { Ok(()) }
 }
 
 /// Something other than the image is missing. Clients pull the image when the status is 404, so this has another one.
@@ -165,12 +167,13 @@ pub(super) async fn name_taken(docker: &Docker, name: &str) -> Option<Refusal> {
     )))
 }
 
-/// Sets the networks of a service to those of the request, by their full names. Returns the settings of each for `inspect`.
+/// Sets the networks of a service to those of the request, by their full names. Returns the settings of each for `inspect`, and the
+/// further networks that do not exist yet.
 async fn endpoints(
     docker: &Docker,
     request: &CreateRequest,
     spec: &mut ServiceSpec,
-) -> Answer<BTreeMap<String, Value>> {
+) -> Answer<(BTreeMap<String, Value>, Vec<String>)> {
     let mode = request.host_config.network_mode.as_str();
     spec.network_mode = match mode {
         _ if request.network_disabled => NetworkMode::None,
@@ -182,15 +185,19 @@ async fn endpoints(
         },
     };
     if spec.network_mode != NetworkMode::Stack {
-        return Ok(BTreeMap::new());
+        return Ok(Default::default());
     }
     let wanted = &request.networking_config.endpoints_config;
     let own = if matches!(mode, "" | "default") { Docker::DEFAULT_NETWORK } else { mode };
     let own = docker.network(own).await?.name;
     let mut settings = BTreeMap::from([(own.clone(), EndpointSettings::default())]);
+    let mut awaited = Vec::new();
     for (name, endpoint) in wanted {
-        let name = if name == "default" { own.clone() } else { docker.network(name).await?.name };
-        settings.insert(name, endpoint.clone());
+        match docker.network(if name == "default" { &own } else { name }).await {
+            // A later connection has no options of its interface.
+            Err(refusal) if refusal.is_not_found() && endpoint.driver_opts.is_empty() => awaited.push(name.clone()),
+            found => drop(settings.insert(found?.name, endpoint.clone())),
+        }
     }
     let mut shown = BTreeMap::new();
     for (name, mut endpoint) in settings {
@@ -216,7 +223,7 @@ async fn endpoints(
         }
         spec.networks.insert(name, attachment);
     }
-    Ok(shown)
+    Ok((shown, awaited))
 }
 
 /// The settings of an endpoint in the model of a service.

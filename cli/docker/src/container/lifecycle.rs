@@ -25,7 +25,7 @@ use crate::body::{self, Query};
 use crate::filter::Filters;
 use crate::refusal::{Answer, Refusal};
 use crate::version::Version;
-use crate::{any_case, stream};
+use crate::{any_case, network, stream};
 
 /// `304 Not Modified`: it is in this state already.
 const UNCHANGED: StatusCode = StatusCode::NOT_MODIFIED;
@@ -81,6 +81,19 @@ pub(crate) async fn start(State(docker): State<Arc<Docker>>, Path(reference): Pa
         return Ok(UNCHANGED.into_response());
     }
     let details = docker.details(&view.id).await?;
+    for (setting, kind) in [("PidMode", "PID"), ("IpcMode", "IPC")] {
+        if let Some(owner) = details.host_setting(setting).and_then(|mode| mode.strip_prefix("container:"))
+            && details.spec.is_none()
+            && let Ok(owner) = docker.container(owner).await
+            && !is_alive(&owner)
+        {
+            let message = format!("failed to join {kind} namespace: container {} is not running", owner.id);
+            return Err(Refusal::new(
+                StatusCode::INTERNAL_SERVER_ERROR,
+                format!("{message} (start {} first)", owner.name),
+            ));
+        }
+    }
     if let Some(owner) = details.host_setting("IpcMode").and_then(|mode| mode.strip_prefix("container:"))
         && let Ok(owner) = docker.details(owner).await
         && details.spec.is_none()
@@ -96,6 +109,7 @@ pub(crate) async fn start(State(docker): State<Arc<Docker>>, Path(reference): Pa
         // The process may ask for the size before the client has sent it again.
         docker.resize(&view, (rows, columns)).await?;
     }
+    network::join_awaited(&docker, &view).await?;
     let started = docker.control(&view, Operation::Start, &StopRequest::default()).await;
     started.map_err(|refusal| not_started(refusal, &view))?;
     Ok(DONE.into_response())
@@ -155,6 +169,7 @@ pub(crate) async fn stop(State(docker): State<Arc<Docker>>, Path(reference): Pat
 pub(crate) async fn restart(State(docker): State<Arc<Docker>>, Path(reference): Path<String>, query: Query) -> Answer {
     let request = stop_request(&query)?;
     let view = docker.container(&reference).await?;
+    network::join_awaited(&docker, &view).await?;
     docker.kill_event(&view, request.signal.as_deref()).await;
     let before = now();
     // The restart goes on when its client has left, and so does its event.

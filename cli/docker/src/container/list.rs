@@ -22,6 +22,7 @@ use crate::Docker;
 use crate::body::Query;
 use crate::filter::{Filters, name_matches};
 use crate::refusal::{Answer, Refusal};
+use crate::version::Version;
 
 const FILTERS: &[&str] = &[
     "ancestor",
@@ -73,6 +74,10 @@ impl Docker {
 
     /// The containers that match these filters.
     pub(crate) async fn filtered_containers(&self, filters: &Filters) -> Answer<Vec<Detailed>> {
+        self.matching(&self.containers().await?, filters).await
+    }
+
+    async fn matching(&self, all: &[Detailed], filters: &Filters) -> Answer<Vec<Detailed>> {
         filters.one_of("status", STATES)?;
         filters.one_of("health", HEALTHS)?;
         let is_task = filters.flag("is-task")?;
@@ -80,7 +85,6 @@ impl Docker {
             return Err(Refusal::invalid(format!("invalid filter 'exited={code}': an exit code is a number")));
         }
         let (published, exposed) = (port_ranges(filters, "publish")?, port_ranges(filters, "expose")?);
-        let all = self.containers().await?;
         let created = |name: &str| {
             let found =
                 all.iter().find(|(view, _)| view.name == name.trim_start_matches('/') || view.id.starts_with(name));
@@ -100,7 +104,7 @@ impl Docker {
             found.is_some_and(|network| view.networks.contains_key(&network.name))
         };
         let mut matching = Vec::new();
-        for (view, details) in &all {
+        for (view, details) in all {
             let is_in_range = |ranges: &[ExposeSpec], port: &str| {
                 let Ok(port) = port.parse::<ExposeSpec>() else { return false };
                 let is_in = |range: &ExposeSpec| range.start <= port.end && port.start <= range.end;
@@ -144,10 +148,11 @@ fn port_ranges(filters: &Filters, name: &str) -> Answer<Vec<ExposeSpec>> {
 }
 
 /// `GET /containers/json`.
-pub(crate) async fn list(State(docker): State<Arc<Docker>>, query: Query) -> Answer {
+pub(crate) async fn list(State(docker): State<Arc<Docker>>, version: Version, query: Query) -> Answer {
     let filters = Filters::parse(query.get("filters"), FILTERS)?;
     let limit = query.number::<i64>("limit")?.and_then(|limit| usize::try_from(limit).ok()).filter(|limit| *limit > 0);
-    let mut found = docker.filtered_containers(&filters).await?;
+    let all = docker.containers().await?;
+    let mut found = docker.matching(&all, &filters).await?;
     // A filter for a state selects stopped containers too.
     let selects_state = !filters.get("status").is_empty() || !filters.get("exited").is_empty();
     if !query.flag("all") && limit.is_none() && !selects_state {
@@ -156,8 +161,9 @@ pub(crate) async fn list(State(docker): State<Arc<Docker>>, query: Query) -> Ans
     found.truncate(limit.unwrap_or(usize::MAX));
     let networks = docker.networks().await?;
     let mut listed: Vec<Value> =
-        found.iter().map(|(view, details)| listing(&docker, view, details, &networks)).collect();
-    for (view, details) in &found {
+        found.iter().map(|(view, details)| listing(&docker, version, view, details, &networks)).collect();
+    // A link is a name of its target, whether or not the list has the other container.
+    for (view, details) in &all {
         for (target, alias) in details.links() {
             let linked = found.iter().position(|(other, _)| other.name == target || other.id == target);
             if let Some(Value::Array(names)) = linked.map(|at| &mut listed[at]["Names"]) {
@@ -176,10 +182,16 @@ pub(crate) async fn list(State(docker): State<Arc<Docker>>, query: Query) -> Ans
     Ok(Json(listed).into_response())
 }
 
-fn listing(docker: &Docker, view: &ContainerView, details: &Details, networks: &[NetworkView]) -> Value {
+fn listing(
+    docker: &Docker,
+    version: Version,
+    view: &ContainerView,
+    details: &Details,
+    networks: &[NetworkView],
+) -> Value {
     let attached = endpoint::endpoints(docker, view, details, networks);
     let mut host = json!({ "NetworkMode": details.network_mode(view) });
-    if let Some(annotations) = details.record.host_config.get("Annotations") {
+    if let Some(annotations) = details.record.host_config.get("Annotations").filter(|_| version >= Version(46)) {
         host["Annotations"] = annotations.clone();
     }
     json!({

@@ -24,7 +24,7 @@ const LOG_CHUNK_BYTES: usize = 32 * 1024;
 
 /// How lines are written.
 #[derive(Debug, Clone)]
-struct Format {
+pub(crate) struct Format {
     stdout: bool,
     stderr: bool,
     timestamps: bool,
@@ -35,6 +35,20 @@ struct Format {
 }
 
 impl Format {
+    /// The format that a request asks for.
+    pub(crate) fn of(query: &Query, tty: bool) -> Answer<Self> {
+        let (stdout, stderr) = (query.flag("stdout"), query.flag("stderr"));
+        if !stdout && !stderr {
+            return Err(Refusal::invalid("Bad parameters: you must choose at least one stream"));
+        }
+        Ok(Self { stdout, stderr, timestamps: query.flag("timestamps"), tty, details: None })
+    }
+
+    /// With this text before each line, if any.
+    pub(crate) fn with_details(&self, details: Option<String>) -> Self {
+        Self { details, ..*self }
+    }
+
     fn put(&self, out: &mut BytesMut, line: &LogLine) {
         let source = if line.stream == "stderr" { Source::Stderr } else { Source::Stdout };
         let is_wanted = if source == Source::Stderr { self.stderr } else { self.stdout };
@@ -66,16 +80,8 @@ pub(crate) async fn logs(State(docker): State<Arc<Docker>>, Path(reference): Pat
             "configured logging driver does not support reading",
         ));
     }
-    let format = Format {
-        stdout: query.flag("stdout"),
-        stderr: query.flag("stderr"),
-        timestamps: query.flag("timestamps"),
-        tty: view.tty,
-        details: query.flag("details").then(|| logged_details(&view, &details)),
-    };
-    if !format.stdout && !format.stderr {
-        return Err(Refusal::invalid("Bad parameters: you must choose at least one stream"));
-    }
+    let format =
+        Format::of(&query, view.tty)?.with_details(query.flag("details").then(|| logged_details(&view, &details)));
     Ok(response(&view, text(open(&docker, &view, &query).await?, format)))
 }
 
@@ -85,7 +91,7 @@ fn response(view: &ContainerView, log: Pieces) -> axum::http::Response<Body> {
 }
 
 /// The text of a log.
-fn text(mut lines: Lines<LogLine>, format: Format) -> Pieces {
+pub(crate) fn text(mut lines: Lines<LogLine>, format: Format) -> Pieces {
     let (sender, receiver) = stream::pieces();
     tokio::spawn(async move {
         let mut chunk = BytesMut::new();
@@ -143,19 +149,24 @@ fn has_no_log(details: &Details) -> bool {
 }
 
 async fn open(docker: &Docker, view: &ContainerView, query: &Query) -> Answer<Lines<LogLine>> {
-    let mut wanted = LogQuery::default();
+    let mut wanted = part(query)?;
     // As in Docker, a follower of a container that is not running gets what is there.
     if query.flag("follow") && is_alive(view) {
         (wanted.follow, wanted.until_end) = (true, FollowEnd::End);
     }
-    wanted.tail = query.get("tail").and_then(|tail| tail.parse().ok());
+    docker.orch.call(&routes::CONTAINER_LOGS, [&view.id], &wanted).await.map_err(|e| missing(e, &view.name))
+}
+
+/// The part of a log that a request asks for.
+pub(crate) fn part(query: &Query) -> Answer<LogQuery> {
+    let mut wanted = LogQuery { tail: query.get("tail").and_then(|tail| tail.parse().ok()), ..LogQuery::default() };
     for (name, limit) in [("since", &mut wanted.since), ("until", &mut wanted.until)] {
         // Clients send 0 for "not set".
         let Some(text) = query.get(name).filter(|text| *text != "0") else { continue };
         let time = moment(text).ok_or_else(|| Refusal::invalid(format!("invalid value for \"{name}\": {text}")))?;
         *limit = Some(time.to_string());
     }
-    docker.orch.call(&routes::CONTAINER_LOGS, [&view.id], &wanted).await.map_err(|e| missing(e, &view.name))
+    Ok(wanted)
 }
 
 /// The log so far as an attached client gets it before the live output.

@@ -31,6 +31,9 @@ pub(crate) struct Record {
     pub(crate) host_config: Value,
     /// Network → settings of the endpoint.
     pub(crate) endpoints: BTreeMap<String, Value>,
+    /// The same for further networks that did not exist at the creation. The first start connects them.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) awaited: BTreeMap<String, Value>,
 }
 
 /// Everything that does not change while a container exists, except by a request.
@@ -224,7 +227,7 @@ fn described(container: &ContainerDetails, image: &Value) -> Record {
     }
     let mut host_config = describe::host_config(&spec);
     host_config["AutoRemove"] = json!(engine.other.get("ephemeral") == Some(&json!(true)));
-    Record { config, host_config, endpoints: BTreeMap::new() }
+    Record { config, host_config, ..Record::default() }
 }
 
 /// The labels that the container's creator gave it, and Compose's labels of a stack's containers.
@@ -242,4 +245,10 @@ pub(crate) fn own_labels(labels: &BTreeMap<String, String>) -> BTreeMap<String, 
         add("version", env!("CARGO_PKG_VERSION"));
     }
     own
+}
+
+/// The labels that Compose gives a network or volume of a project. `kind` says which of them it is.
+pub(crate) fn project_labels(stack: &str, kind: &str, key: &str) -> [(String, String); 3] {
+    [("project", stack), (kind, key), ("version", env!("CARGO_PKG_VERSION"))]
+        .map(|(name, value)| (format!("{COMPOSE}{name}"), value.to_owned()))
 }

@@ -8,6 +8,7 @@ use orch_api::operation::Operation;
 use orch_api::routes;
 use orch_spec::assignment::{DesiredTask, TaskState};
 
+use super::missing;
 use crate::Docker;
 use crate::refusal::{Answer, Refusal};
 
@@ -25,7 +26,8 @@ impl Docker {
         request: &StopRequest,
     ) -> Answer<bool> {
         let Some(action) = operation.action(request) else { return Ok(false) };
-        let before = self.orch.call(&routes::TASK, [&view.task], &()).await?.status.started_at;
+        let task = self.orch.call(&routes::TASK, [&view.task], &()).await.map_err(|e| missing(e, &view.name))?;
+        let before = task.status.started_at;
         let wanted = ActRequest {
             services: Vec::new(),
             tasks: vec![view.task.clone()],
@@ -45,7 +47,11 @@ impl Docker {
         };
         let waiting = async {
             loop {
-                let task = self.orch.call(&routes::TASK, [&view.task], &()).await?;
+                let task = match self.orch.call(&routes::TASK, [&view.task], &()).await.map_err(Refusal::from) {
+                    // The container of `run --rm` is removed as soon as it has ended.
+                    Err(refusal) if refusal.is_not_found() => return Ok(true),
+                    task => task?,
+                };
                 if !task.again && reached(&task) {
                     return Ok(true);
                 }
@@ -61,7 +67,7 @@ impl Docker {
     pub(super) async fn remove_from_stack(&self, view: &ContainerView, volumes: bool) -> Answer<()> {
         let wanted =
             DesiredRequest { desired: DesiredTask::Removed, timeout: Some(0), signal: None, remove_volumes: volumes };
-        self.orch.call(&routes::SET_TASK_DESIRED, [&view.task], &wanted).await?;
+        self.orch.call(&routes::SET_TASK_DESIRED, [&view.task], &wanted).await.map_err(|e| missing(e, &view.name))?;
         let gone = async {
             while self.container(&view.id).await.is_ok() {
                 tokio::time::sleep(TASK_POLL_INTERVAL).await;

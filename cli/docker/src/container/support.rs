@@ -94,6 +94,7 @@ pub(super) fn judge(request: &CreateRequest) -> Answer<Vec<Warning>> {
 fn of_host(host: &HostConfig) -> Answer<Vec<Warning>> {
     let HostConfig {
         // Carried out, but for some values.
+        annotations,
         memory,
         cpu_shares,
         runtime,
@@ -116,7 +117,6 @@ fn of_host(host: &HostConfig) -> Answer<Vec<Warning>> {
         // Carried out by the client.
         container_id_file: _,
         // Carried out.
-        annotations: _,
         auto_remove: _,
         binds: _,
         blkio_device_read_bps: _,
@@ -171,6 +171,10 @@ fn of_host(host: &HostConfig) -> Answer<Vec<Warning>> {
         volumes_from: _,
     } = host;
     let refused = [
+        (
+            annotations.contains_key(""),
+            "invalid Annotations: the empty string is not permitted as an annotation key".to_owned(),
+        ),
         (*memory != 0 && *memory < MIN_MEMORY_BYTES, "Minimum memory limit allowed is 6MB".to_owned()),
         (*cpu_shares < 0, format!("invalid CPU shares ({cpu_shares}): value must be a positive integer")),
         (
@@ -275,9 +279,14 @@ fn of_mount(mount: &Mount) -> Answer<()> {
     if [subpath, of_image].iter().any(|path| path.starts_with('/') || path.split('/').any(|part| part == "..")) {
         return invalid("subpath must be a relative path within the volume");
     }
-    match driver.as_str() {
+    of_volume_driver(driver)
+}
+
+/// Refuses the driver of a plug-in.
+pub(super) fn of_volume_driver(driver: &str) -> Answer<()> {
+    match driver {
         "" | "local" => Ok(()),
-        _ => Err(Refusal::invalid(format!("error looking up volume plugin {driver}: plugin \"{driver}\" not found"))),
+        _ => Err(Refusal::not_found(format!("error looking up volume plugin {driver}: plugin \"{driver}\" not found"))),
     }
 }
 

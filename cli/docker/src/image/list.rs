@@ -58,8 +58,8 @@ pub(crate) async fn list(State(docker): State<Arc<Docker>>, query: Query) -> Ans
         let found = images.iter().find(|(image, _)| is_it(image));
         found.map(|(image, _)| time(image)).ok_or_else(|| Refusal::not_found(format!("No such image: {wanted}")))
     };
-    let before = filters.get("before").first().map(created).transpose()?;
-    let since = filters.get("since").first().map(created).transpose()?;
+    let before = filters.get("before").iter().map(created).collect::<Answer<Vec<_>>>()?.into_iter().min();
+    let since = filters.get("since").iter().map(created).collect::<Answer<Vec<_>>>()?.into_iter().max();
     let mut listed = Vec::new();
     for (image, details) in &images {
         let mut tags = tagged_names(image.references.iter().map(String::as_str));

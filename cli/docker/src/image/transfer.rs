@@ -22,13 +22,13 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
-use super::{familiar, missing, tagged};
+use super::{familiar, missing, new_name, tagged};
 use crate::Docker;
 use crate::body::{self, Query};
 use crate::container::archive::tar;
 use crate::filter::Filters;
 use crate::refusal::{Answer, Refusal};
-use crate::stream;
+use crate::{platform, stream};
 
 /// Clients expect twelve hex digits.
 const PROGRESS_ID: &str = "000000000000";
@@ -130,7 +130,7 @@ pub(crate) async fn create(State(docker): State<Arc<Docker>>, query: Query, head
                 .collect()
         }
     };
-    let platform = query.get("platform").unwrap_or_default().to_owned();
+    let platform = platform::parameter(query.get("platform"))?;
     let mut images =
         names.into_iter().map(move |name| PullImage { name, platform: platform.clone(), when: PullWhen::Always });
     let first = images.next().ok_or_else(|| Refusal::not_found(format!("repository {name} has no tags")))?;
@@ -389,11 +389,9 @@ impl Docker {
 }
 
 async fn import(docker: &Docker, source: &str, query: &Query, body: Body) -> Answer {
-    let tagged =
-        |repository: &str| query.get("tag").map_or_else(|| repository.to_owned(), |tag| format!("{repository}:{tag}"));
     let changes = query.all("changes").flat_map(str::lines).filter(|line| !line.trim().is_empty());
     let wanted = ImageImportQuery {
-        reference: query.get("repo").map(tagged),
+        reference: query.get("repo").map(|repository| new_name(repository, query.get("tag"))).transpose()?,
         message: query.get("message").map(str::to_owned),
         platform: query.get("platform").map(import_platform).transpose()?,
         change: changes.map(str::to_owned).collect(),
@@ -404,17 +402,13 @@ async fn import(docker: &Docker, source: &str, query: &Query, body: Body) -> Ans
     Ok(stream::response("application/json", Body::from(stream::line(&json!({ "status": image.id })))))
 }
 
-/// The platform of an import. Docker's may be only a system, which stands for the host's architecture.
+/// The platform of an import.
 fn import_platform(text: &str) -> Answer<String> {
-    let host = std::env::consts::ARCH.replace("x86_64", "amd64").replace("aarch64", "arm64");
-    match text.split_once('/') {
-        None if text == "linux" => Ok(format!("linux/{host}")),
-        None if ["amd64", "arm", "arm64", "386", "ppc64le", "riscv64", "s390x"].contains(&text) => {
-            Ok(format!("linux/{text}"))
-        }
-        Some(("linux", architecture)) if !architecture.is_empty() => Ok(text.to_owned()),
-        _ => Err(Refusal::invalid(format!("invalid platform \"{text}\": operating system is not supported"))),
+    let platform = platform::parse(text)?;
+    if platform.os != "linux" {
+        return Err(Refusal::invalid(format!("invalid platform \"{text}\": operating system is not supported")));
     }
+    Ok(platform.to_string())
 }
 
 /// `POST /images/load`.
