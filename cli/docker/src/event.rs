@@ -148,6 +148,14 @@ impl Journal {
         self.record("container", action, &view.id, attributes(view));
     }
 
+    /// The event of a container's last exit, if that is not longer ago than `age`.
+    pub(crate) fn recent_exit(&self, id: &str, age: Duration) -> Option<Arc<Event>> {
+        let since = Timestamp::now().checked_sub(age).ok()?.as_nanosecond();
+        let entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+        let exit = entries.events.iter().rfind(|event| event.action == "die" && event.id == id)?;
+        (i128::from(exit.time) >= since).then(|| exit.clone())
+    }
+
     /// The events after this number, and the number of the last one.
     fn after(&self, number: u64) -> (Vec<Arc<Event>>, u64) {
         let entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);

@@ -141,3 +141,18 @@ volumes: {data: {}}
     assert_eq!(name, format!("/s-a-run-{slug:.12}"));
     call(&host, ["POST", &format!("/containers{name}/stop")], &Value::Null, 204);
 }
+
+#[test]
+fn api_tells_only_compose_the_exit_of_a_container_that_is_gone() {
+    let host = host();
+    create(&host, "short", &sleeping(json!({})), 201);
+    start(&host, "short", 204);
+    let path = format!("/containers/{}/json", get(&host, "/containers/short/json")["Id"].as_str().expect("an id"));
+    call(&host, ["DELETE", "/containers/short?force=1"], &Value::Null, 204);
+    let (socket, agent) = (host.path(format!("{RUN}/docker.sock")), ["User-Agent: compose/2.40.3".to_owned()]);
+    eventually(WAIT_TIMEOUT, "Compose gets the exit code", || {
+        let answer = call_at_socket(&socket, ["GET", &path], &agent, "", WAIT_TIMEOUT)?;
+        if answer.body.contains(r#""ExitCode":137"#) { Ok(()) } else { Err(answer.body) }
+    });
+    call(&host, ["GET", &path], &Value::Null, 404);
+}

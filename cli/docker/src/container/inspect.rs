@@ -2,9 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Json;
 use axum::extract::{Path, State};
+use axum::http::HeaderMap;
+use axum::http::header::USER_AGENT;
 use axum::response::IntoResponse;
 use orch_api::control::NetworkView;
 use orch_api::inspect::{ContainerDetails, HealthDetails};
@@ -18,6 +21,7 @@ use super::list::{health, is_alive, published, state};
 use super::record::{Details, own_labels};
 use crate::Docker;
 use crate::body::Query;
+use crate::event::Event;
 use crate::refusal::Answer;
 use crate::wording::in_dockers_words;
 
@@ -27,14 +31,46 @@ const NEVER: &str = "0001-01-01T00:00:00Z";
 const DEFAULT_SHM_BYTES: u64 = 64 << 20;
 /// Docker's exit code of a probe that could not run, or not end in time.
 const NO_EXIT_CODE: i32 = -1;
+/// Compose handles events one by one: time for those of a large project on a busy host.
+const EXIT_KEPT_FOR_COMPOSE: Duration = Duration::from_secs(30);
 
 /// `GET /containers/{id}/json`.
-pub(crate) async fn inspect(State(docker): State<Arc<Docker>>, Path(reference): Path<String>, query: Query) -> Answer {
-    let view = docker.container(&reference).await?;
+pub(crate) async fn inspect(
+    State(docker): State<Arc<Docker>>,
+    Path(reference): Path<String>,
+    query: Query,
+    headers: HeaderMap,
+) -> Answer {
+    let is_compose = headers.get(USER_AGENT).is_some_and(|agent| agent.as_bytes().starts_with(b"compose/"));
+    match existing(&docker, &reference, &query).await {
+        // An attached Compose inspects each container that has exited, and crashes if that is gone. orch often removes it sooner.
+        Err(refusal) if refusal.is_not_found() && is_compose => {
+            let exit = docker.events.recent_exit(&reference, EXIT_KEPT_FOR_COMPOSE).ok_or(refusal)?;
+            Ok(Json(removed(&exit)).into_response())
+        }
+        answer => answer,
+    }
+}
+
+/// What the event of its exit says about a container that is gone.
+fn removed(exit: &Event) -> Value {
+    let attribute = |name: &str| exit.attributes.get(name).map(String::as_str).unwrap_or_default();
+    json!({
+        "Id": exit.id,
+        "Name": format!("/{}", attribute("name")),
+        "State": { "Status": "exited", "Running": false, "ExitCode": attribute("exitCode").parse().unwrap_or(0) },
+        "Config": { "Image": attribute("image") },
+        "HostConfig": {},
+        "NetworkSettings": {},
+    })
+}
+
+async fn existing(docker: &Docker, reference: &str, query: &Query) -> Answer {
+    let view = docker.container(reference).await?;
     let details = docker.details(&view.id).await?;
     let networks = docker.networks().await?;
     let live = docker.inspected(&view.id).await?;
-    let mut document = document(&docker, &view, &details, &networks, &live);
+    let mut document = document(docker, &view, &details, &networks, &live);
     if query.flag("size") {
         let (own, image) = docker.sizes().await?.of(&view);
         document["SizeRw"] = json!(own);
@@ -45,11 +81,11 @@ pub(crate) async fn inspect(State(docker): State<Arc<Docker>>, Path(reference): 
 
 /// `GET /containers/{id}/{alias}/json`: the container behind a link.
 pub(crate) async fn inspect_link(
-    docker: State<Arc<Docker>>,
+    State(docker): State<Arc<Docker>>,
     Path((owner, alias)): Path<(String, String)>,
     query: Query,
 ) -> Answer {
-    inspect(docker, Path(format!("{owner}/{alias}")), query).await
+    existing(&docker, &format!("{owner}/{alias}"), &query).await
 }
 
 fn document(
