@@ -27,6 +27,7 @@ pub mod logs;
 pub mod memory {
     pub use crate::sys_descriptor::{limit_arenas, release_free_memory};
 }
+mod mount_table;
 mod name;
 pub mod open_files;
 /// Extended attributes of open files.

@@ -20,12 +20,12 @@ pub use archive::{Content, Import};
 pub use file_system::FileSystem;
 pub use stamp::Removal;
 
-use crate::cgroup::unescape;
 use crate::clock::now;
 use crate::container::directory::{make, remove_tree};
 use crate::copy::CopyError;
 use crate::io_error::IoError;
 use crate::lock::lock;
+use crate::mount_table::mount_points;
 use crate::name::is_valid_name;
 use crate::record::read_json;
 
@@ -411,12 +411,4 @@ fn mounted_below(root: &Path) -> io::Result<BTreeSet<String>> {
         Some(name.to_str()?.to_owned())
     };
     Ok(mount_points(root)?.into_iter().filter_map(volume).collect())
-}
-
-/// The mount points at and below a folder, relative to it.
-pub(crate) fn mount_points(folder: &Path) -> io::Result<Vec<PathBuf>> {
-    let (folder, mounts) = (folder.canonicalize()?, std::fs::read("/proc/self/mountinfo")?);
-    let mounts = String::from_utf8_lossy(&mounts);
-    let places = mounts.lines().filter_map(|line| line.split(' ').nth(4)).map(unescape);
-    Ok(places.filter_map(|place| Some(Path::new(&place).strip_prefix(&folder).ok()?.to_owned())).collect())
 }

@@ -6,6 +6,7 @@ pub(crate) mod changes;
 pub(crate) mod create;
 mod describe;
 pub(crate) mod endpoint;
+mod image_defaults;
 pub(crate) mod inspect;
 pub(crate) mod lifecycle;
 pub(crate) mod list;

@@ -148,12 +148,12 @@ impl Journal {
         self.record("container", action, &view.id, attributes(view));
     }
 
-    /// The event of a container's last exit, if that is not longer ago than `age`.
-    pub(crate) fn recent_exit(&self, id: &str, age: Duration) -> Option<Arc<Event>> {
+    /// The attributes of a container's last exit, if that is not longer ago than `age`.
+    pub(crate) fn recent_exit(&self, id: &str, age: Duration) -> Option<BTreeMap<String, String>> {
         let since = Timestamp::now().checked_sub(age).ok()?.as_nanosecond();
         let entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
         let exit = entries.events.iter().rfind(|event| event.action == "die" && event.id == id)?;
-        (i128::from(exit.time) >= since).then(|| exit.clone())
+        (i128::from(exit.time) >= since).then(|| exit.attributes.clone())
     }
 
     /// The events after this number, and the number of the last one.

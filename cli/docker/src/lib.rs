@@ -20,6 +20,7 @@ mod event;
 mod exec;
 mod filter;
 mod image;
+mod image_name;
 mod network;
 mod platform;
 mod refusal;

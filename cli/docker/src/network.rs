@@ -97,7 +97,7 @@ impl Docker {
     pub(crate) async fn network(&self, reference: &str) -> Answer<NetworkView> {
         let networks = self.networks().await?;
         let by_name = networks.iter().position(|network| network.name == reference);
-        // A whole id counts more than a name, which anybody can choose.
+        // A whole id counts more than a name, which any client can choose.
         let by_id = networks.iter().position(|network| id(network) == reference);
         let found = by_id.or(by_name).or_else(|| networks.iter().position(|network| is_named(network, reference)));
         let missing = || Refusal::not_found(format!("network {reference} not found"));
@@ -480,19 +480,21 @@ pub(crate) async fn connect(
     Ok(StatusCode::OK.into_response())
 }
 
-/// Connects a container to the networks of its request that did not exist at its creation.
-pub(crate) async fn join_awaited(docker: &Docker, view: &ContainerView) -> Answer<()> {
-    // After the first start, a network that the container lacks is one that it has left.
-    if !view.started_at.is_empty() {
-        return Ok(());
-    }
-    for (name, settings) in &docker.details(&view.id).await?.record.awaited {
-        let network = docker.network(name).await?;
-        if !view.networks.contains_key(&network.name) {
-            join(docker, view, &network, &any_case::read(&mut settings.clone()).unwrap_or_default()).await?;
+impl Docker {
+    /// Connects a container to the networks of its request that did not exist at its creation.
+    pub(crate) async fn join_awaited_networks(&self, view: &ContainerView) -> Answer<()> {
+        // After the first start, a network that the container lacks is one that it has left.
+        if !view.started_at.is_empty() {
+            return Ok(());
         }
+        for (name, settings) in &self.details(&view.id).await?.record.awaited {
+            let network = self.network(name).await?;
+            if !view.networks.contains_key(&network.name) {
+                join(self, view, &network, &any_case::read(&mut settings.clone()).unwrap_or_default()).await?;
+            }
+        }
+        Ok(())
     }
-    Ok(())
 }
 
 /// Connects a container, and waits for its interface.

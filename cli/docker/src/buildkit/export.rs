@@ -16,7 +16,7 @@ use super::progress::Progress;
 use super::request::{Wanted, ignored, invalid, truth};
 use super::session::{Session, add_metadata, input};
 use crate::Docker;
-use crate::image::tagged;
+use crate::image_name::tagged;
 use crate::refusal::Refusal;
 
 /// In the response: the digest of the image at the registry, or its id if it is not pushed.

@@ -15,7 +15,7 @@ use super::lifecycle::attributes;
 use super::missing;
 use crate::Docker;
 use crate::body::{self, Query};
-use crate::image::new_name;
+use crate::image_name::new_name;
 use crate::refusal::{Answer, Refusal};
 
 /// `GET /containers/{id}/changes`.

@@ -21,7 +21,6 @@ use super::list::{health, is_alive, published, state};
 use super::record::{Details, own_labels};
 use crate::Docker;
 use crate::body::Query;
-use crate::event::Event;
 use crate::refusal::Answer;
 use crate::wording::in_dockers_words;
 
@@ -46,17 +45,17 @@ pub(crate) async fn inspect(
         // An attached Compose inspects each container that has exited, and crashes if that is gone. orch often removes it sooner.
         Err(refusal) if refusal.is_not_found() && is_compose => {
             let exit = docker.events.recent_exit(&reference, EXIT_KEPT_FOR_COMPOSE).ok_or(refusal)?;
-            Ok(Json(removed(&exit)).into_response())
+            Ok(Json(removed(&reference, &exit)).into_response())
         }
         answer => answer,
     }
 }
 
 /// What the event of its exit says about a container that is gone.
-fn removed(exit: &Event) -> Value {
-    let attribute = |name: &str| exit.attributes.get(name).map(String::as_str).unwrap_or_default();
+fn removed(id: &str, exit: &BTreeMap<String, String>) -> Value {
+    let attribute = |name: &str| exit.get(name).map(String::as_str).unwrap_or_default();
     json!({
-        "Id": exit.id,
+        "Id": id,
         "Name": format!("/{}", attribute("name")),
         "State": { "Status": "exited", "Running": false, "ExitCode": attribute("exitCode").parse().unwrap_or(0) },
         "Config": { "Image": attribute("image") },

@@ -25,7 +25,7 @@ use crate::body::{self, Query};
 use crate::filter::Filters;
 use crate::refusal::{Answer, Refusal};
 use crate::version::Version;
-use crate::{any_case, network, stream};
+use crate::{any_case, stream};
 
 /// `304 Not Modified`: it is in this state already.
 const UNCHANGED: StatusCode = StatusCode::NOT_MODIFIED;
@@ -109,7 +109,7 @@ pub(crate) async fn start(State(docker): State<Arc<Docker>>, Path(reference): Pa
         // The process may ask for the size before the client has sent it again.
         docker.resize(&view, (rows, columns)).await?;
     }
-    network::join_awaited(&docker, &view).await?;
+    docker.join_awaited_networks(&view).await?;
     let started = docker.control(&view, Operation::Start, &StopRequest::default()).await;
     started.map_err(|refusal| not_started(refusal, &view))?;
     Ok(DONE.into_response())
@@ -169,7 +169,7 @@ pub(crate) async fn stop(State(docker): State<Arc<Docker>>, Path(reference): Pat
 pub(crate) async fn restart(State(docker): State<Arc<Docker>>, Path(reference): Path<String>, query: Query) -> Answer {
     let request = stop_request(&query)?;
     let view = docker.container(&reference).await?;
-    network::join_awaited(&docker, &view).await?;
+    docker.join_awaited_networks(&view).await?;
     docker.kill_event(&view, request.signal.as_deref()).await;
     let before = now();
     // The restart goes on when its client has left, and so does its event.

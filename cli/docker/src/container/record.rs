@@ -11,7 +11,7 @@ use orch_spec::model::ServiceSpec;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::create::completed;
+use super::image_defaults::completed;
 use super::{describe, missing};
 use crate::Docker;
 use crate::refusal::Answer;
