@@ -1,10 +1,12 @@
 //! Containers.
 
+mod absolute_names;
 pub(crate) mod archive;
 pub(crate) mod changes;
 pub(crate) mod create;
 mod describe;
 pub(crate) mod endpoint;
+mod image_defaults;
 pub(crate) mod inspect;
 pub(crate) mod lifecycle;
 pub(crate) mod list;

@@ -23,6 +23,7 @@ use crate::Docker;
 use crate::body::Query;
 use crate::container::list::is_alive;
 use crate::filter::Filters;
+use crate::image_name::{familiar, new_name, tagged};
 use crate::refusal::{Answer, Refusal};
 
 /// The images that others were created from by `commit`, by id. Nothing but old clients asks for them, so they are in memory only.
@@ -51,11 +52,14 @@ impl Docker {
 
     /// Refuses an image of another platform than the parameter `platform`, which is JSON.
     async fn check_platform(&self, name: &str, query: &Query) -> Answer<()> {
+        if query.all("platform").count() > 1 {
+            return Err(Refusal::invalid("multiple platform parameters not supported"));
+        }
         let Some(text) = query.get("platform") else { return Ok(()) };
         let wanted: Value =
             serde_json::from_str(text).map_err(|e| Refusal::invalid(format!("invalid platform: {e}")))?;
         let parts = ["os", "architecture"].map(|field| wanted[field].as_str().unwrap_or_default());
-        crate::container::create::check_platform(name, &self.image(name).await?, Some(&parts.join("/")))
+        crate::platform::check(name, &self.image(name).await?, Some(&parts.join("/")))
     }
 
     /// Records that an image has got a name.
@@ -73,18 +77,6 @@ fn missing(error: ClientError, name: &str) -> Refusal {
     let refusal = Refusal::from(error);
     let is_missing = refusal.is_not_found() && !refusal.message.contains("No such image");
     if is_missing { Refusal::not_found(format!("No such image: {}", tagged(name))) } else { refusal }
-}
-
-/// The name with its tag: `latest` if it has none.
-pub(crate) fn tagged(name: &str) -> String {
-    let last = name.rsplit('/').next().unwrap_or(name);
-    let is_id = name.starts_with("sha256:") || name.contains('@');
-    if is_id || last.contains(':') { name.to_owned() } else { format!("{name}:latest") }
-}
-
-/// A name as people write it: without the parts that Docker Hub's names share.
-pub(crate) fn familiar(name: &str) -> &str {
-    name.strip_prefix("docker.io/library/").or_else(|| name.strip_prefix("docker.io/")).unwrap_or(name)
 }
 
 /// `GET /images/{name}/json|history|get`.
@@ -190,13 +182,7 @@ pub(crate) async fn write(
     match path.rsplit_once('/') {
         Some((name, "tag")) => {
             let repository = query.get("repo").ok_or_else(|| Refusal::invalid("invalid reference format"))?;
-            if repository == "sha256" {
-                return Err(Refusal::invalid("refusing to create an ambiguous tag using digest algorithm as name"));
-            }
-            let target = match query.get("tag") {
-                Some(tag) => format!("{repository}:{tag}"),
-                None => repository.to_owned(),
-            };
+            let target = new_name(repository, query.get("tag"))?;
             let wanted = TagQuery { name: name.to_owned(), target: target.clone() };
             docker.orch.call(&routes::TAG_IMAGE, [], &wanted).await.map_err(|e| missing(e, name))?;
             let id = docker.image(&target).await?["Id"].as_str().unwrap_or_default().to_owned();
@@ -304,13 +290,5 @@ mod tests {
         let names = ["docker.io/library/a@sha256:1", "gone@sha256:1"];
         assert_eq!(digests(names, &["a:2".to_owned()]), ["a@sha256:1"]);
         assert_eq!(digests(names, &[]), ["a@sha256:1", "gone@sha256:1"]);
-    }
-
-    #[test]
-    fn names_get_a_tag_and_ids_do_not() {
-        assert_eq!(tagged("redis"), "redis:latest");
-        assert_eq!(tagged("host:5000/redis"), "host:5000/redis:latest");
-        assert_eq!(tagged("redis:7"), "redis:7");
-        assert_eq!(tagged("sha256:ab"), "sha256:ab");
     }
 }
