@@ -9,6 +9,7 @@ pub(crate) mod endpoint;
 mod image_defaults;
 pub(crate) mod inspect;
 pub(crate) mod lifecycle;
+pub(crate) mod link;
 pub(crate) mod list;
 pub(crate) mod log;
 pub(crate) mod record;

@@ -97,6 +97,14 @@ impl DockerApi {
         }
     }
 
+    /// Gives the container of this name the host names and variables of its `--link` options.
+    ///
+    /// # Errors
+    /// The message, if a target does not exist.
+    pub async fn add_links(&self, name: &str, links: &[String], spec: &mut orch_spec::model::ServiceSpec) -> Result<(), String> {
+        container::link::add_all(&self.inner, name, links, spec).await.map_err(|refusal| refusal.message)
+    }
+
     /// The routes, without the version prefix that [`serve`] removes.
     pub(crate) fn router(&self) -> axum::Router {
         routes::routes(self.inner.clone())

@@ -82,7 +82,9 @@ impl Docker {
         let (own, record) = (own.ok()?, record.ok()?);
         // This node may have another volume of that name than the one that the record describes.
         let cluster = self.orch.call(&routes::CLUSTER, [], &()).await.ok()?;
-        let is_here = own.live().is_some() && (!cluster.open || record.node == cluster.node);
+        // One that nothing has used yet has neither data nor a node.
+        let is_unused = own.live().is_none() && record.node.is_empty() && !cluster.open;
+        let is_here = is_unused || own.live().is_some() && (!cluster.open || record.node == cluster.node);
         if !(own.used_by.is_empty() && is_here && !record.declared) {
             return None;
         }
@@ -186,9 +188,9 @@ fn is_anonymous(volume: &VolumeView) -> bool {
 }
 
 /// `POST /volumes/prune`: anonymous ones, with the filter `all` also named ones.
-pub(crate) async fn prune(State(docker): State<Arc<Docker>>, version: crate::version::Version, query: Query) -> Answer {
+pub(crate) async fn prune(State(docker): State<Arc<Docker>>,  query: Query) -> Answer {
     let filters = Filters::parse(query.get("filters"), &["all", "label", "label!"])?;
-    let all = filters.flag("all")?.unwrap_or(version < crate::version::Version(42));
+    let all = filters.flag("all")?.unwrap_or(false);
     let sizes = docker.sizes().await?;
     let (mut deleted, mut reclaimed) = (Vec::new(), 0);
     for volume in docker.volumes().await? {

@@ -215,3 +215,17 @@ fn installers_find_a_docker_that_is_new_enough() {
     docker(&["system", "prune", "-f", "--filter", "until=1h"]);
     assert_eq!(docker(&["ps", "-aq"]).lines().len(), 1);
 }
+
+#[test]
+fn link_called_docker_removes_its_volumes_and_links_containers() {
+    let host = host();
+    let docker = |line: &str| host.invoke(&line.split(' ').collect::<Vec<_>>()).called("docker").run();
+    for line in ["volume create one", "volume create two", "volume rm one", "volume prune -af"] {
+        docker(line).ok();
+    }
+    assert_eq!(docker("volume ls -q").ok().text(), "");
+    docker("run -d --init --name target -e KEY=value --expose 80 busybox sleep 1000").ok();
+    let linked = |command: &str| docker(&format!("run --rm --name own --link target:db busybox {command}")).ok();
+    linked("env").prints(&["DB_ENV_KEY=value", "DB_NAME=/own/db", "DB_PORT_80_TCP_PORT=80"]);
+    linked("grep -w db /etc/hosts");
+}

@@ -53,7 +53,7 @@ pub(crate) async fn create(
     }
     with_older_defaults(version, &request, &mut spec, &mut host_config)?;
     let (endpoints, awaited) = endpoints(&docker, &request, &mut spec).await.map_err(not_the_image)?;
-    links(&docker, &request, &mut spec).await?;
+    links(&docker, &name, &request, &mut spec).await?;
     for name in ["NetworkMode", "PidMode", "IpcMode"] {
         // Clients look the other container up by its id.
         if let Some(other) = host_config[name].as_str().and_then(|mode| mode.strip_prefix("container:")) {
@@ -256,38 +256,11 @@ fn link_local(text: &str) -> Answer<IpAddr> {
         .ok_or_else(|| Refusal::invalid(format!("invalid link-local IP address: {text}")))
 }
 
-/// Links name other containers by a second name. On networks of their own, the name server answers for it; on the default one it is a line of
-/// /etc/hosts, with variables. The address of a container changes only with the container.
-async fn links(docker: &Docker, request: &CreateRequest, spec: &mut ServiceSpec) -> Answer<()> {
+/// Links name other containers by a second name. On networks of their own, the name server answers for it.
+async fn links(docker: &Docker, name: &str, request: &CreateRequest, spec: &mut ServiceSpec) -> Answer<()> {
     for endpoint in request.networking_config.endpoints_config.values() {
         let links = endpoint::links(docker, &endpoint.links).await;
         spec.links.extend(links.into_iter().map(|(alias, target)| LinkSpec { target, alias }));
     }
-    for link in &request.host_config.links {
-        let (target, alias) = link.split_once(':').unwrap_or((link, link));
-        let target = match docker.container(target).await {
-            Err(refusal) if refusal.is_not_found() => {
-                return Err(Refusal::invalid(format!("could not get container for {target}: {}", refusal.message)));
-            }
-            found => found?,
-        };
-        let shared = target.networks.iter().find(|(name, _)| spec.networks.contains_key(*name));
-        let Some((_, addresses)) = shared.filter(|(_, addresses)| !addresses.ipv4.is_empty()) else { continue };
-        let alias = alias.rsplit('/').next().unwrap_or(alias);
-        for name in [alias, &target.name] {
-            spec.extra_hosts.insert(name.to_owned(), vec![addresses.ipv4.clone()]);
-        }
-        let prefix = alias.to_ascii_uppercase().replace('-', "_");
-        let mut set = |name: String, value: String| {
-            spec.environment.entry(name).or_insert(Some(value));
-        };
-        set(format!("{prefix}_NAME"), format!("/{}/{alias}", target.name));
-        for variable in &docker.details(&target.id).await?.engine.process.env {
-            if let Some((name, value)) = variable.split_once('=').filter(|(name, _)| !matches!(*name, "PATH" | "HOME"))
-            {
-                set(format!("{prefix}_ENV_{name}"), value.to_owned());
-            }
-        }
-    }
-    Ok(())
+    super::link::add_all(docker, name, &request.host_config.links, spec).await
 }

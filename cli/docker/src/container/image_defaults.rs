@@ -37,6 +37,13 @@ pub(super) fn completed(request: &Value, image: &Value) -> Value {
             fields.insert(name.to_owned(), image[name].clone());
         }
     }
+    if let (Some(Value::Object(own)), Some(Value::Object(inherited))) = (fields.get_mut("Healthcheck"), image.get("Healthcheck")) {
+        for (key, value) in inherited {
+            if is_empty(own.get(key)) || own.get(key) == Some(&json!(0)) {
+                own.insert(key.clone(), value.clone());
+            }
+        }
+    }
     for name in ["ExposedPorts", "Volumes"] {
         let own = fields.entry(name).or_insert_with(|| json!({}));
         if let (Some(own), Some(more)) = (own.as_object_mut(), image.get(name).and_then(Value::as_object)) {

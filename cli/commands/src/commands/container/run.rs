@@ -51,6 +51,10 @@ async fn make(settings: &Settings, args: ContainerRun, start: bool) -> Result<Ex
         printer::discard_output(!is_attached("stdout"), !is_attached("stderr"));
     }
     let client = connect(settings)?;
+    if !args.link.is_empty() && spec.network_mode == NetworkMode::Bridge && printer::is_called("docker") {
+        let (api, name) = (orch_docker::DockerApi::new(client.clone()), args.name.as_deref().unwrap_or_default());
+        api.add_links(name, &args.link, &mut spec).await.map_err(|why| Failure::new(Exit::Code(125), why))?;
+    }
     let images = Images::of([("", &spec)], args.pull.as_deref(), args.quiet_pull);
     let request = ContainerRequest {
         options: options(&args)?,
