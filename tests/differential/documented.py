@@ -9,6 +9,8 @@ from typing import Any
 from case import Command, Stack
 from comparison import ABSENT, CHANGE, Difference, Result, Things
 
+UNUSED = ("anonymous volumes", "without a container")
+
 
 @dataclass(frozen=True)
 class Scene:
@@ -96,9 +98,14 @@ def has_former_anonymous_volume(difference: Difference, scene: Scene) -> bool:
         pairs = ((source, right.get("mounts", {}).get(target, "")) for target, source in left.get("mounts", {}).items())
         return right.get(CHANGE) == "new" and any(a != b and a[:9] == b[:9] == "anonymous" for a, b in pairs)
 
-    if difference.sort == "anonymous volumes":
-        return any(map(is_back, scene.orch.things))
-    return difference.aspect in ("mounts", "data") and is_back((difference.sort, difference.name))
+    # After `-V` it comes back under another name, which only the number of unused ones shows.
+    unused = [len(side.get(UNUSED, {}).get("data", [])) for side in (scene.orch.things, scene.orch_before)]
+    takers = {key for key, thing in scene.orch.things.items()
+              if unused[0] < unused[1] and thing.get(CHANGE) == "new" and any("anonymous" in it for it in thing["mounts"].values())}
+    key = (difference.sort, difference.name)
+    if key == UNUSED:
+        return bool(takers) or any(map(is_back, scene.orch.things))
+    return difference.aspect in ("mounts", "data") and (key in takers or is_back(key))
 
 
 def keeps_named_volume(difference: Difference, scene: Scene) -> bool:
@@ -161,8 +168,13 @@ def compose(words: str, covers: Callable[[Difference, Scene], bool], is_passing:
 
 TABLE = (
     compose("also removes containers of `orch run`, and of services that are no longer in the file", down_removes_more),
-    compose("works, unless they may hide the name of the stack",
-            lambda _, scene: scene.command.verb == "down" and "invalid compose project" in scene.compose.error),
+    compose("work, unless they may hide the name of the stack",
+            lambda _, scene: scene.command.verb not in ("up", "create", "run", "scale") and scene.orch.exit_code is not None
+            and "invalid compose project" in scene.compose.error),
+    compose("`-v` and `--rmi` apply to these services only with `--remove-orphans`",
+            lambda difference, scene: scene.command.verb == "down" and {"-v", "--remove-orphans"} <= set(scene.command.options)
+            and difference.sort == "anonymous volumes"
+            and any(thing.get("service", "") not in ("", *scene.stack["services"]) for thing in scene.orch_before.values())),
     compose("accepts a service that has ended with 0",
             lambda difference, scene: exit_codes(1, 0)(difference, scene) and "--wait" in scene.command.options
             and scene.compose.error.endswith("exited (0)")),
@@ -182,6 +194,13 @@ TABLE = (
     compose("the lowest numbers stay", keeps_other_replicas),
     compose("the dependent is restarted also when the command does not name it", follows_dependency),
     compose("is recreated with all of its containers", has_changed_network),
+    compose("removes them; Compose at most kills them",
+            lambda difference, scene: scene.command.verb == "kill" and "--remove-orphans" in scene.command.options
+            and difference.sort != "command" and any(
+                "service" in thing and thing["service"] not in scene.stack["services"] for thing in scene.orch_before.values())),
+    compose("holds back only those that depend on it",
+            lambda difference, scene: bool(scene.compose.exit_code and scene.orch.exit_code) and difference.sort == "container"
+            and scene.command.verb == "restart" and bool(scene.stack["services"].get(service_of(difference, scene), {}).get("depends_on"))),
     compose("Compose stops halfway", compose_stops_halfway),
 )
 

@@ -44,8 +44,9 @@ use anyhow::Result;
 use orch_api::tls;
 use orch_launch::Daemon;
 
-use crate::args::{Cli, ClusterCommand, Command, Config, NodeCommand};
+use crate::args::{Cli, ClusterCommand, Command, Config, ContainerCommand, ImageCommand, NodeCommand};
 use crate::connect::connect;
+use crate::docker_target::Target;
 use crate::exit::{Exit, Failure};
 use crate::settings::Settings;
 use crate::{grammar, printer, unsupported};
@@ -83,7 +84,7 @@ fn run_arguments(arguments: Vec<OsString>, usage: Exit, daemon: Daemon) -> ExitC
     if let Some(exit) = answer_without_command(&arguments) {
         return exit.into();
     }
-    let cli = match grammar::parse(&arguments) {
+    let mut cli = match grammar::parse(&arguments) {
         Ok(cli) => cli,
         Err(e) => {
             let arguments: Vec<String> = arguments.iter().map(|a| a.to_string_lossy().into_owned()).collect();
@@ -103,6 +104,11 @@ fn run_arguments(arguments: Vec<OsString>, usage: Exit, daemon: Daemon) -> ExitC
     {
         return printer::failure(&failure.into(), false).into();
     }
+    if printer::is_called("docker-compose")
+        && let Err(failure) = follow_dockers_target(&mut cli)
+    {
+        return printer::failure(&failure.into(), false).into();
+    }
     // Run before the settings are resolved, because a broken context would make that fail.
     if let Command::Context(command) = cli.command {
         return context::run(&cli.global, command).unwrap_or_else(|e| printer::failure(&e, false)).into();
@@ -114,10 +120,33 @@ fn run_arguments(arguments: Vec<OsString>, usage: Exit, daemon: Daemon) -> ExitC
     let color = settings.color_stderr;
     // Compose has one code for all of its own failures; `exec` passes on that of the runtime.
     let has_one_code = printer::is_called_compose() && !matches!(cli.command, Command::Exec(_) | Command::Plan(_));
+    let is_docker = docker::is_called() && !printer::is_called_compose();
+    let is_build = matches!(cli.command, Command::Image(ImageCommand::Build(_)));
+    let is_exec = matches!(&cli.command, Command::Container(command) if matches!(**command, ContainerCommand::Exec(_)));
     match run(cli, settings, daemon).map_err(|e| printer::failure(&e, color)) {
+        Err(exit) if is_docker && (is_build || exit == Exit::Usage || is_exec && exit == Exit::Code(125)) => {
+            Exit::Failed.into()
+        }
         Err(Exit::Usage | Exit::Deadline | Exit::Code(125..=127)) if has_one_code => Exit::Failed.into(),
         Ok(exit) | Err(exit) => exit.into(),
     }
+}
+
+/// Takes the engine that is chosen for Docker's commands, unless one is chosen for orch or the command needs none.
+fn follow_dockers_target(cli: &mut Cli) -> Result<(), Failure> {
+    let is_set = |name: &&str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
+    let global = &mut cli.global;
+    let is_chosen =
+        global.host.is_some() || global.context.is_some() || ["ORCH_HOST", "ORCH_CONTEXT"].iter().any(is_set);
+    if is_chosen || matches!(cli.command, Command::Version { .. } | Command::Config(Config { command: None, .. })) {
+        return Ok(());
+    }
+    match Target::find(None, None)? {
+        Target::Default => {}
+        Target::Host(host) => global.host = Some(host),
+        Target::Context(name) => global.context = Some(name),
+    }
+    Ok(())
 }
 
 /// Rejects `--dry-run` for commands that would ignore it and make changes.
@@ -180,9 +209,13 @@ fn run(cli: Cli, settings: Settings, daemon: Daemon) -> Result<Exit> {
     let services = missing_stack::services(&command);
     let mut result = runtime.block_on(dispatch(command, &settings, daemon));
     if let (Err(error), Some(services)) = (&result, services)
-        && missing_stack::is_not_started(error, &settings, &services)
+        && let Some(stack) = missing_stack::not_started(error, &settings, &services)
     {
-        result = Ok(Exit::Done);
+        let checked = runtime.block_on(async { compose_project::refuse(&connect(&settings)?, &stack).await });
+        result = checked.map(|()| {
+            printer::message(&format!("stack {stack} has no containers: nothing to do"));
+            Exit::Done
+        });
     }
     if let Some(index) = orch_api::client::stale_index() {
         let text = "note: the leader of the cluster is unreachable; this is the last state known to the manager";

@@ -12,6 +12,7 @@ mod connect;
 mod contexts;
 mod credentials;
 mod diagnostics;
+mod docker_target;
 mod exit;
 mod flag_values;
 mod grammar;

@@ -359,9 +359,10 @@ pub(crate) fn verdict(
     // Other runs of jobs than that of the stack do not count.
     let run = |name: &str| observed.services.get(name)?.job.as_ref()?.run.as_ref();
     let is_other_run = |name: &str| services.is_none() && run(name).is_some_and(|run| run.job != name);
+    let is_orphan = |name: &str| observed.services.get(name).is_some_and(|service| service.orphan);
     // Failures of tasks during an update are handled by the update.
     let counts = |t: &&TaskView| {
-        services.map_or_else(|| !up || !is_other_run(&t.service), |s| s.contains(&t.service))
+        services.map_or_else(|| !up || !is_other_run(&t.service) && !is_orphan(&t.service), |s| s.contains(&t.service))
             && !updating.contains(t.service.as_str())
     };
     if !failures.is_empty() {

@@ -1,7 +1,6 @@
 //! `proxies` of Docker's `config.json`: variables for new containers and for the steps of builds.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 
 use serde_json::Value;
 
@@ -18,8 +17,7 @@ const VARIABLES: [(&str, &str); 5] = [
 pub(crate) fn add_to<V: From<String>>(known: &mut BTreeMap<String, V>) {
     static FOUND: std::sync::OnceLock<Vec<(String, String)>> = std::sync::OnceLock::new();
     let found = FOUND.get_or_init(|| {
-        let folder = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
-        let folder = folder("DOCKER_CONFIG").or_else(|| Some(folder("HOME")?.join(".docker")));
+        let folder = crate::docker_target::config_folder();
         let text = folder.and_then(|folder| std::fs::read(folder.join("config.json")).ok()).unwrap_or_default();
         variables(&serde_json::from_slice(&text).unwrap_or_default(), &std::env::var("DOCKER_HOST").unwrap_or_default())
     });

@@ -101,7 +101,12 @@ impl DockerApi {
     ///
     /// # Errors
     /// The message, if a target does not exist.
-    pub async fn add_links(&self, name: &str, links: &[String], spec: &mut orch_spec::model::ServiceSpec) -> Result<(), String> {
+    pub async fn add_links(
+        &self,
+        name: &str,
+        links: &[String],
+        spec: &mut orch_spec::model::ServiceSpec,
+    ) -> Result<(), String> {
         container::link::add_all(&self.inner, name, links, spec).await.map_err(|refusal| refusal.message)
     }
 

@@ -188,7 +188,7 @@ fn is_anonymous(volume: &VolumeView) -> bool {
 }
 
 /// `POST /volumes/prune`: anonymous ones, with the filter `all` also named ones.
-pub(crate) async fn prune(State(docker): State<Arc<Docker>>,  query: Query) -> Answer {
+pub(crate) async fn prune(State(docker): State<Arc<Docker>>, query: Query) -> Answer {
     let filters = Filters::parse(query.get("filters"), &["all", "label", "label!"])?;
     let all = filters.flag("all")?.unwrap_or(false);
     let sizes = docker.sizes().await?;

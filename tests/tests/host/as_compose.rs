@@ -196,7 +196,7 @@ fn all_resources_creates_what_no_service_uses() {
     host.up();
     assert!(!has("volume") && !has("network"));
     host.orch(&["--all-resources", "up", "-d"]).ok().says(&["volume s_spare  Created", "network s_spare  Created"]);
-    assert!(has("network"));
+    assert!(has("volume") && has("network"));
     host.orch(&["down", "-v"]).ok();
     assert!(!has("volume") && !has("network"));
 }
@@ -260,4 +260,16 @@ fn down_of_a_service_removes_orphans_on_request() {
     write(&host, &[("a", ""), ("b", "")], "");
     host.orch(&["down", "--remove-orphans", "b"]).ok();
     assert_eq!(running(&host), ["s-a-1"]);
+}
+
+#[test]
+fn service_behind_a_failed_dependency_neither_fails_other_commands_nor_starts_by_its_removal() {
+    let late = "profiles: [more], depends_on: {first: {condition: service_completed_successfully}}";
+    let host = host_with(&[("first", "command: 'false'"), ("late", late), ("other", "")], "");
+    host.orch(&["up", "-d", "late"]).fails();
+    host.orch(&["up", "-d"]).ok();
+    host.becomes("first", "exited", |container| container["state"] == "exited");
+    host.orch(&["rm", "-f", "first"]).ok();
+    host.orch(&["restart", "other"]).ok();
+    assert_eq!(running(&host), ["s-other-1"]);
 }

@@ -175,7 +175,7 @@ fn mount_of_dockers_socket_gets_that_of_orch() {
 #[test]
 fn up_takes_over_a_project_that_compose_has_made() {
     let host = host();
-    let labels = json!({ "com.docker.compose.project": "s", "com.docker.compose.service": "a" });
+    let labels = json!({ "com.docker.compose.project": "s", "com.docker.compose.service": "a", "com.docker.compose.config-hash": "1" });
     assert_eq!(call(&host, "POST", "/networks/create", &json!({ "Name": "s_default", "Labels": labels })).0, 201);
     assert_eq!(call(&host, "POST", "/volumes/create", &json!({ "Name": "s_data", "Labels": labels })).0, 201);
     let mut request = sleeping(json!({ "NetworkMode": "s_default", "Binds": ["s_data:/data"] }));
@@ -183,8 +183,16 @@ fn up_takes_over_a_project_that_compose_has_made() {
     run(&host, "s-a-1", &request);
     sh(&host, "s-a-1", "echo kept >/data/file");
     host.stack("name: s\nservices: {a: {image: busybox, init: true, command: sleep 1000, volumes: ['data:/data']}}\nvolumes: {data: {}}");
-    host.orch(&["down"]).ok().says(&["Docker Compose has made the project s"]);
+    for verb in ["down", "stop", "ps"] {
+        host.orch(&[verb]).code(1).says(&["Docker Compose has made containers of the project s"]);
+    }
     host.orch(&["up", "-d"]).code(1).says(&["anonymous volume"]);
+    run(&host, "guest", &sleeping(json!({ "NetworkMode": "s_default" })));
+    host.orch(&["up", "-d", "-V"]).code(1).says(&["container guest uses its network"]);
+    host.orch(&["container", "rm", "-f", "guest"]).ok();
+    host.write("more.yaml", "volumes: {data: {external: true, name: missing}}");
+    host.orch(&["-f", "stack.yaml", "-f", "more.yaml", "up", "-d", "-V"]).code(1).says(&["external volume missing"]);
+    host.orch(&["--dry-run", "up", "-d", "-V"]).ok().says(&["takes the project over"]);
     assert_eq!(inspect(&host, "s-a-1")["State"]["Status"], "running");
     host.orch(&["up", "-d", "-V"]).ok().says(&["taking over"]);
     assert_eq!(host.exec("a", "cat /data/file"), "kept");
@@ -228,4 +236,40 @@ fn link_called_docker_removes_its_volumes_and_links_containers() {
     let linked = |command: &str| docker(&format!("run --rm --name own --link target:db busybox {command}")).ok();
     linked("env").prints(&["DB_ENV_KEY=value", "DB_NAME=/own/db", "DB_PORT_80_TCP_PORT=80"]);
     linked("grep -w db /etc/hosts");
+}
+
+#[test]
+fn links_refuse_when_another_engine_is_chosen() {
+    let host = host();
+    host.stack("name: s\nservices: {a: {image: busybox, init: true, command: sleep 1000}}");
+    host.up();
+    host.write("used/config.json", r#"{"currentContext": "other"}"#);
+    host.write(
+        "used/contexts/meta/1/meta.json",
+        r#"{"Name": "other", "Endpoints": {"docker": {"Host": "unix:///dev/null"}}}"#,
+    );
+    for (name, value) in [("DOCKER_HOST", "unix:///dev/null"), ("DOCKER_CONTEXT", "other"), ("DOCKER_CONFIG", "used")] {
+        host.invoke(&["down"]).called("docker-compose").env(name, value).run().fails();
+        host.invoke(&["rm", "-f", "s-a-1"]).called("docker").env(name, value).run().fails();
+        host.invoke(&["config"]).called("docker-compose").env(name, value).run().ok();
+    }
+    assert_eq!(host.running().len(), 1);
+}
+
+#[test]
+fn start_of_a_stacks_container_that_cannot_run_is_an_error() {
+    let host = host();
+    host.write("source/file", "");
+    let bind = "{type: bind, source: ./source, target: /source, bind: {create_host_path: false}}";
+    host.stack(&format!(
+        "name: s\nservices: {{a: {{image: busybox, init: true, command: sleep 1000, volumes: [{bind}, /own]}}}}"
+    ));
+    host.up();
+    let shown = inspect(&host, "s-a-1");
+    let anonymous = shown["Mounts"].as_array().expect("mounts").iter().find_map(|mount| mount["Name"].as_str());
+    assert!(!shown["HostConfig"].to_string().contains(anonymous.expect("a volume")), "a copy would share it");
+    std::fs::remove_dir_all(host.folder().join("source")).expect("the folder");
+    for verb in ["restart", "start"] {
+        assert_eq!(call(&host, "POST", &format!("/containers/s-a-1/{verb}"), &Value::Null).0, 400, "{verb}");
+    }
 }

@@ -53,7 +53,10 @@ fn images_and_volumes_come_from_docker_and_no_data_is_replaced() {
     host.orch(&["stop"]).ok();
     import("s").code(1).says(&["volume s_data"]);
     host.up();
-    assert_eq!(host.exec("a", "cat /data/file"), "newer");
+    assert_eq!(host.exec("a", "cat /data/file; rm /data/file"), "newer");
+    host.orch(&["stop"]).ok();
+    import("s").code(1).says(&["orch has a volume s_data with other files"]);
+    host.orch(&["volume", "inspect", "s_data"]).ok().prints(&["com.docker.compose.project"]);
     assert_eq!(std::fs::read_to_string(folder.join("data/file")).expect("Docker's file"), "rows\n");
     assert_eq!(host.orch(&["-q", "volume", "ls"]).ok().lines(), ["s_data"]);
 }

@@ -246,6 +246,12 @@ pub(crate) struct ContainerRun {
     /// OOM score adjustment, -1000..1000
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     pub oom_score_adj: Option<i64>,
+    /// Do not kill it when it is out of memory; only with cgroup v1
+    #[arg(long)]
+    pub oom_kill_disable: bool,
+    /// How readily its memory is swapped, 0..100; only with cgroup v1
+    #[arg(long, value_name = "N", allow_negative_numbers = true)]
+    pub memory_swappiness: Option<i64>,
     /// Health check command, run by a shell
     #[arg(long, value_name = "COMMAND")]
     pub health_cmd: Option<String>,

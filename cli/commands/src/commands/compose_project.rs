@@ -2,11 +2,13 @@
 
 use anyhow::Result;
 use orch_api::client::{Client, ClientError};
-use orch_api::control::ApplyRequest;
+use orch_api::control::{ApplyRequest, ApplyResponse};
 use orch_api::error::ErrorCode;
 use orch_api::node::{ContainerView, StopRequest};
 use orch_api::query::{ContainerListQuery, ContainerRemovalQuery};
 use orch_api::routes;
+use orch_spec::assignment::TaskState;
+use orch_spec::model::StackSpec;
 
 use crate::exit::{Exit, Failure};
 use crate::printer;
@@ -19,38 +21,98 @@ const RELEASE_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_mil
 /// The containers of a project, the newest first, which is an order in which they can stop.
 async fn containers(client: &Client, project: &str) -> Result<Vec<ContainerView>, ClientError> {
     let mut views = client.call(&routes::CONTAINERS, [], &ContainerListQuery { all: true }).await?;
+    // Other containers get the project's label from an image that Compose has built, or from a tool that groups them.
+    views.retain(|view| view.labels.contains_key("com.docker.compose.config-hash"));
     views.retain(|view| view.stack.is_empty() && view.labels.get(PROJECT).is_some_and(|name| name == project));
     Ok(views)
 }
 
-/// Says so if Compose runs a project of this name.
-pub(super) async fn mention(client: &Client, project: &str) {
-    if containers(client, project).await.is_ok_and(|views| !views.is_empty()) {
-        printer::message(&format!(
-            "note: Docker Compose has made the project {project} on orch's socket; it takes it down, or `orch up` takes it over"
-        ));
+/// Refuses a command that would miss the containers of Compose's project.
+///
+/// # Errors
+/// When there are any.
+pub(super) async fn refuse(client: &Client, project: &str) -> Result<()> {
+    // A client without the right to list containers has nothing to do with them.
+    if containers(client, project).await.unwrap_or_default().is_empty() {
+        return Ok(());
     }
+    let text = format!("Docker Compose has made containers of the project {project} on orch's socket");
+    Err(Failure::new(Exit::Failed, text)
+        .hint("use that Compose for them, or for `down`; `orch up` takes over a project that Compose alone has made")
+        .into())
+}
+
+/// [`refuse`] for commands that must be quick: they list the containers only while the socket is on.
+///
+/// # Errors
+/// As [`refuse`].
+pub(super) async fn refuse_while_served(client: &Client, project: &str) -> Result<()> {
+    if client.call(&routes::DOCKER_SOCKET, [], &()).await.is_ok_and(|socket| socket.on) {
+        refuse(client, project).await?;
+    }
+    Ok(())
+}
+
+/// The networks of Compose's project whose names the stack needs.
+async fn networks(client: &Client, spec: &StackSpec) -> Vec<String> {
+    let all = client.call(&routes::NETWORKS, [], &()).await.unwrap_or_default().into_iter();
+    let of_project = all.filter(|network| network.stack.is_empty() && network.labels.get(PROJECT) == Some(&spec.name));
+    let is_needed = |name: &String| spec.networks.values().any(|own| own.name == *name && !own.external);
+    of_project.map(|network| network.name).filter(is_needed).collect()
+}
+
+/// Refuses `up` beside containers of Compose that it would not take over.
+///
+/// # Errors
+/// As [`refuse`].
+pub(super) async fn check_beside(client: &Client, spec: &StackSpec) -> Result<()> {
+    match refuse_while_served(client, &spec.name).await {
+        Err(error) if networks(client, spec).await.is_empty() => Err(error),
+        _ => Ok(()),
+    }
+}
+
+/// What `up` replaces.
+pub(super) struct Takeover {
+    containers: Vec<ContainerView>,
+    networks: Vec<String>,
+    /// The plan of the stack, without these networks.
+    pub planned: ApplyResponse,
+}
+
+/// Plans the takeover of Compose's project, if that is why `request` was refused.
+///
+/// # Errors
+/// When the stack would not replace all of the project, would not get all of its data, or would be refused for another reason.
+pub(super) async fn plan(client: &Client, request: &ApplyRequest, refusal: &anyhow::Error) -> Result<Option<Takeover>> {
+    if !matches!(refusal.downcast_ref(), Some(ClientError::Refused(detail)) if detail.code == ErrorCode::Conflict) {
+        return Ok(None);
+    }
+    let networks = networks(client, &request.spec).await;
+    if networks.is_empty() {
+        return Ok(None);
+    }
+    let containers = containers(client, &request.spec.name).await?;
+    check(client, request, &containers, &networks).await?;
+    // On the networks as they are, whose addresses Compose's containers still have.
+    let mut spec = (*request.spec).clone();
+    spec.networks.values_mut().for_each(|network| network.external |= networks.contains(&network.name));
+    for attachment in spec.services.values_mut().flat_map(|service| service.networks.values_mut()) {
+        (attachment.ipv4_address, attachment.ipv6_address) = (None, None);
+    }
+    let trial = ApplyRequest { spec: spec.into(), ..request.clone() };
+    let planned = client.call(&routes::PLAN_STACK, [&request.spec.name], &trial).await?;
+    Ok(Some(Takeover { containers, networks, planned }))
 }
 
 /// Removes the containers and networks of Compose's project if they are why `request` was refused; its volumes stay for the stack.
 /// Returns whether there were any.
 ///
 /// # Errors
-/// When the stack would not replace all of the project, or would not get all of its data.
+/// As [`plan`], and when a removal fails.
 pub(super) async fn take_over(client: &Client, request: &ApplyRequest, refusal: &anyhow::Error) -> Result<bool> {
+    let Some(Takeover { containers, networks, .. }) = plan(client, request, refusal).await? else { return Ok(false) };
     let project = &request.spec.name;
-    let Some(ClientError::Refused(refusal)) = refusal.downcast_ref() else { return Ok(false) };
-    if refusal.code != ErrorCode::Conflict {
-        return Ok(false);
-    }
-    let mut networks = client.call(&routes::NETWORKS, [], &()).await.unwrap_or_default();
-    networks.retain(|network| network.stack.is_empty() && network.labels.get(PROJECT) == Some(project));
-    let is_in_the_way = |name: &String| request.spec.networks.values().any(|own| own.name == *name && !own.external);
-    if !networks.iter().any(|network| is_in_the_way(&network.name)) {
-        return Ok(false);
-    }
-    let containers = containers(client, project).await?;
-    check(client, request, &containers).await?;
     printer::message(&format!(
         "taking over the project {project} from Docker Compose: its containers are recreated, its volumes stay"
     ));
@@ -64,16 +126,14 @@ pub(super) async fn take_over(client: &Client, request: &ApplyRequest, refusal: 
             .or_else(gone)?;
     }
     let deadline = tokio::time::Instant::now() + RELEASE_TIMEOUT;
-    for network in networks.iter().filter(|network| is_in_the_way(&network.name)) {
-        while let Err(error) = client.call(&routes::REMOVE_NETWORK, [&network.name], &()).await {
+    for network in &networks {
+        while let Err(error) = client.call(&routes::REMOVE_NETWORK, [network], &()).await {
             if tokio::time::Instant::now() > deadline {
                 return Err(error.into());
             }
             tokio::time::sleep(RELEASE_POLL_INTERVAL).await;
         }
-        while client.call(&routes::NETWORK, [&network.name], &()).await.is_ok()
-            && tokio::time::Instant::now() < deadline
-        {
+        while client.call(&routes::NETWORK, [network], &()).await.is_ok() && tokio::time::Instant::now() < deadline {
             tokio::time::sleep(RELEASE_POLL_INTERVAL).await;
         }
     }
@@ -90,7 +150,12 @@ fn gone(error: ClientError) -> Result<(), ClientError> {
 }
 
 /// Refuses before anything is removed.
-async fn check(client: &Client, request: &ApplyRequest, containers: &[ContainerView]) -> Result<()> {
+async fn check(
+    client: &Client,
+    request: &ApplyRequest,
+    containers: &[ContainerView],
+    networks: &[String],
+) -> Result<()> {
     let (spec, options) = (&request.spec, &request.options);
     let refused = |why: String, hint: &str| {
         Err(Failure::new(Exit::Failed, format!("Docker Compose has made the project {}, and {why}", spec.name))
@@ -109,6 +174,21 @@ async fn check(client: &Client, request: &ApplyRequest, containers: &[ContainerV
     if let Some(view) = containers.iter().find(|view| !is_replaced(view)).filter(|_| !options.remove_orphans) {
         let hint = "switch its profile on, or remove it with --remove-orphans";
         return refused(format!("the stack has no service for its container {}", view.name), hint);
+    }
+    let runs_once = |view: &&ContainerView| {
+        view.state != TaskState::Exited && view.labels.get("com.docker.compose.oneoff").is_some_and(|it| it == "True")
+    };
+    if let Some(view) = containers.iter().find(runs_once).filter(|_| !options.remove_orphans) {
+        let hint = "wait for its end, or remove it with --remove-orphans";
+        return refused(format!("its container {} of `run` has not ended", view.name), hint);
+    }
+    for view in client.call(&routes::CONTAINERS, [], &ContainerListQuery { all: true }).await? {
+        if let Some(network) = networks.iter().find(|network| view.networks.contains_key(*network))
+            && !containers.iter().any(|own| own.id == view.id)
+        {
+            let hint = "disconnect that container first, or make the network `external` in the file";
+            return refused(format!("the container {} uses its network {network}", view.name), hint);
+        }
     }
     let volumes = client.call(&routes::NODE_VOLUMES, [], &()).await?;
     let anonymous =

@@ -64,8 +64,8 @@ pub(super) fn main(run_orch: impl FnOnce(Vec<OsString>, Exit) -> ExitCode) -> Ex
         ));
         return Exit::Done.into();
     }
-    let target = match words::target(parsed.host.as_deref(), parsed.context.as_deref()) {
-        Ok(target) => target,
+    let target = match crate::docker_target::Target::find(parsed.host.as_deref(), parsed.context.as_deref()) {
+        Ok(target) => target.words(),
         Err(error) => return printer::failure(&error.into(), false).into(),
     };
     match parsed.command {

@@ -18,6 +18,7 @@ use crate::printer;
 use crate::units::size;
 
 const PROJECT: &str = "com.docker.compose.project";
+const ANONYMOUS: &str = "com.docker.volume.anonymous";
 /// A listing of thousands of containers takes a few MiB.
 const MAX_LISTING_BYTES: usize = 256 << 20;
 /// The volume by which the agent reads one of Docker's.
@@ -149,8 +150,7 @@ pub(super) async fn import(
         }
     }
     for volume in &volumes {
-        let is_anonymous =
-            volume.labels.as_ref().is_some_and(|labels| labels.contains_key("com.docker.volume.anonymous"));
+        let is_anonymous = volume.labels.as_ref().is_some_and(|labels| labels.contains_key(ANONYMOUS));
         if let Some((container, mount)) = mounted(&volume.name).filter(|_| is_anonymous) {
             printer::message(&format!(
                 "warning: {} of {} is an anonymous volume: a new container starts with an empty one, unless the stack file mounts {} there",
@@ -222,16 +222,28 @@ async fn copy(client: &Client, volume: &Volume, containers: &[Container]) -> Res
     // An interrupted import has left it; anything else of that name is not this command's to read or remove.
     let created = client.call(&routes::CREATE_NODE_VOLUME, [], &source).await?;
     anyhow::ensure!(created.options == source.options, "orch has another volume called {}", source.name);
-    let copied = transfer(client, &source.name, &volume.name).await;
+    let copied = transfer(client, &source.name, volume).await;
     client.call(&routes::REMOVE_NODE_VOLUME, [&source.name], &VolumeRemovalQuery::default()).await?;
     copied
 }
 
-async fn transfer(client: &Client, source: &str, name: &str) -> Result<String> {
+async fn transfer(client: &Client, source: &str, volume: &Volume) -> Result<String> {
+    let name = volume.name.as_str();
     let wanted = client.call(&routes::VOLUME_SUMMARY, [source], &()).await?;
     if client.call(&routes::VOLUME_SUMMARY, [name], &()).await.is_ok_and(|own| own == wanted) {
         return Ok("Exists".to_owned());
     }
+    // Also an empty one: its files may have been deleted on purpose.
+    if client.call(&routes::NODE_VOLUME, [name], &()).await.is_ok() {
+        let hint = format!("to replace it by Docker's, run `orch volume rm {name}` and import it again");
+        return Err(Failure::new(Exit::Failed, format!("orch has a volume {name} with other files")).hint(hint).into());
+    }
+    // With the label of an anonymous volume, a prune would take the copy before any container has it.
+    let labels = volume.labels.iter().flatten().filter(|(key, _)| *key != ANONYMOUS);
+    let labels = labels.map(|(key, value)| (key.clone(), value.clone())).collect();
+    client
+        .call(&routes::CREATE_NODE_VOLUME, [], &VolumeView { name: name.to_owned(), labels, ..VolumeView::default() })
+        .await?;
     let archive = client.call(&routes::EXPORT_VOLUME, [source], &()).await?;
     let pieces =
         stream::unfold(archive, |mut archive| async move { Some((archive.next().await.transpose()?, archive)) });

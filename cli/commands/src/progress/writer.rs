@@ -121,7 +121,9 @@ impl ProgressWriter {
             Progress::Plain => printer::message(&shown.text()),
             Progress::Json => printer::formatted_message(&shown.json().to_string()),
             Progress::Tty if !self.is_beside_logs => self.draw(&shown),
-            Progress::Tty if shown.settled => printer::formatted_message(&format!("{} {}", self.sign(&shown), shown.text())),
+            Progress::Tty if shown.settled => {
+                printer::formatted_message(&format!("{} {}", self.sign(&shown), shown.text()))
+            }
             Progress::Tty if shown.word.starts_with("Waiting for") || shown.word.starts_with("Restarting (") => {
                 printer::formatted_message(&format!("  {}", shown.text()));
             }

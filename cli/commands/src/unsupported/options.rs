@@ -56,8 +56,6 @@ const OPTIONS: &[(&str, &str, Verdict)] = &[
     ),
     ("", "--cpu-rt-period= --cpu-rt-runtime=", Refused(NOT_IN_CGROUP_V2, "use `--cpus` or `--cpu-shares`")),
     ("", "--kernel-memory=", Refused(NOT_IN_CGROUP_V2, "`--memory` includes kernel memory")),
-    ("", "--memory-swappiness=", Refused(NOT_IN_CGROUP_V2, "use `--memory-swap` to limit swap")),
-    ("", "--oom-kill-disable", Refused(NOT_IN_CGROUP_V2, "use `--oom-score-adj`")),
     ("exec start", "--detach-keys=", NoEffect("`attach` and `run` take other keys")),
     ("start", "--checkpoint= --checkpoint-dir=", Refused("orch has no checkpoints", OMIT)),
     ("logs", "--details", NoEffect("the lines of a log have no further attributes")),

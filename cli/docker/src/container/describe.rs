@@ -29,7 +29,12 @@ pub(super) fn on_host(spec: &ServiceSpec, engine: &RuntimeConfig) -> ServiceSpec
                 selinux: None,
             },
             (MountKind::Volume { name, nocopy, subpath }, _) => MountSource::Volume {
-                name: Some(name.clone()),
+                // A copy of the container must not share its anonymous volumes.
+                name: match written {
+                    Some(MountSource::Volume { name: None, .. }) => None,
+                    None if spec.volumes_from.is_empty() => None,
+                    _ => Some(name.clone()),
+                },
                 nocopy: *nocopy,
                 subpath: text(subpath),
                 labels: BTreeMap::new(),

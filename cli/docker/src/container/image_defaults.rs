@@ -37,7 +37,9 @@ pub(super) fn completed(request: &Value, image: &Value) -> Value {
             fields.insert(name.to_owned(), image[name].clone());
         }
     }
-    if let (Some(Value::Object(own)), Some(Value::Object(inherited))) = (fields.get_mut("Healthcheck"), image.get("Healthcheck")) {
+    if let (Some(Value::Object(own)), Some(Value::Object(inherited))) =
+        (fields.get_mut("Healthcheck"), image.get("Healthcheck"))
+    {
         for (key, value) in inherited {
             if is_empty(own.get(key)) || own.get(key) == Some(&json!(0)) {
                 own.insert(key.clone(), value.clone());

@@ -16,8 +16,11 @@ pub(crate) async fn add_all(docker: &Docker, name: &str, links: &[String], spec:
             found => found?,
         };
         let is_default = |network: &str| spec.network_mode == NetworkMode::Bridge && network == Docker::DEFAULT_NETWORK;
-        let shared = target.networks.iter().find(|(network, _)| spec.networks.contains_key(*network) || is_default(network));
-        let Some(address) = shared.map(|(_, addresses)| &addresses.ipv4).filter(|address| !address.is_empty()) else { continue };
+        let shared =
+            target.networks.iter().find(|(network, _)| spec.networks.contains_key(*network) || is_default(network));
+        let Some(address) = shared.map(|(_, addresses)| &addresses.ipv4).filter(|address| !address.is_empty()) else {
+            continue;
+        };
         let alias = alias.rsplit('/').next().unwrap_or(alias);
         for name in [alias, &target.name] {
             spec.extra_hosts.insert(name.to_owned(), vec![address.clone()]);
@@ -25,7 +28,9 @@ pub(crate) async fn add_all(docker: &Docker, name: &str, links: &[String], spec:
         let details = docker.details(&target.id).await?;
         let prefix = alias.to_ascii_uppercase().replace('-', "_");
         let own = ("NAME".to_owned(), format!("/{name}/{alias}"));
-        for (key, value) in variables(address, &details.exposed_ports(), &details.engine.process.env).into_iter().chain([own]) {
+        for (key, value) in
+            variables(address, &details.exposed_ports(), &details.engine.process.env).into_iter().chain([own])
+        {
             spec.environment.entry(format!("{prefix}_{key}")).or_insert(Some(value));
         }
     }
@@ -35,12 +40,18 @@ pub(crate) async fn add_all(docker: &Docker, name: &str, links: &[String], spec:
 /// The variables that describe a target with these ports (`80/tcp`) and this environment, without the alias before their names.
 fn variables(address: &str, ports: &[String], environment: &[String]) -> Vec<(String, String)> {
     let ports = ports.iter().filter_map(|port| port.split_once('/'));
-    let mut ports: Vec<(u16, &str)> = ports.filter_map(|(number, protocol)| Some((number.parse().ok()?, protocol))).collect();
+    let mut ports: Vec<(u16, &str)> =
+        ports.filter_map(|(number, protocol)| Some((number.parse().ok()?, protocol))).collect();
     ports.sort_unstable();
     let url = |(number, protocol): &(u16, &str)| format!("{protocol}://{address}:{number}");
     let mut all = Vec::from_iter(ports.first().map(|port| ("PORT".to_owned(), url(port))));
     for port @ (number, protocol) in &ports {
-        let values = [("", url(port)), ("_ADDR", address.to_owned()), ("_PORT", number.to_string()), ("_PROTO", (*protocol).to_owned())];
+        let values = [
+            ("", url(port)),
+            ("_ADDR", address.to_owned()),
+            ("_PORT", number.to_string()),
+            ("_PROTO", (*protocol).to_owned()),
+        ];
         all.extend(values.map(|(end, value)| (format!("PORT_{number}_{}{end}", protocol.to_uppercase()), value)));
     }
     let passed = environment.iter().filter_map(|variable| variable.split_once('='));

@@ -52,6 +52,12 @@ impl Docker {
                     Err(refusal) if refusal.is_not_found() => return Ok(true),
                     task => task?,
                 };
+                if !task.again
+                    && task.status.state == TaskState::Failed
+                    && matches!(action, Action::Start | Action::Restart)
+                {
+                    return Err(Refusal::invalid(task.status.error));
+                }
                 if !task.again && reached(&task) {
                     return Ok(true);
                 }

@@ -228,13 +228,19 @@ fn scalar_options(args: &ContainerRun, keys: &mut serde_json::Map<String, Value>
     let numbers = [
         ("pids_limit", args.pids_limit),
         ("oom_score_adj", args.oom_score_adj),
+        ("mem_swappiness", args.memory_swappiness.filter(|percent| *percent != -1)),
         ("cpu_quota", args.cpu_quota),
         ("cpu_period", args.cpu_period.and_then(|n| i64::try_from(n).ok())),
         ("cpu_shares", args.cpu_shares.and_then(|n| i64::try_from(n).ok())),
     ];
     let number = numbers.into_iter().filter_map(|(key, number)| Some((key, Value::from(number?))));
-    let switches =
-        [("read_only", args.read_only), ("privileged", args.privileged), ("init", args.init), ("tty", args.tty)];
+    let switches = [
+        ("read_only", args.read_only),
+        ("privileged", args.privileged),
+        ("init", args.init),
+        ("tty", args.tty),
+        ("oom_kill_disable", args.oom_kill_disable),
+    ];
     let on = switches.into_iter().filter(|(_, on)| *on).map(|(key, _)| (key, Value::from(true)));
     keys.extend(text.chain(number).chain(on).map(|(key, value)| (key.to_owned(), value)));
 }

@@ -30,7 +30,13 @@ pub(super) async fn run(engine: &Engine, command: DockerCommand) -> Result<Exit>
         }
         DockerCommand::Rmi { force, names } => {
             return each(&names, async |name| {
-                let removed = engine.json(Method::DELETE, &format!("/images/{name}?force={force}")).await?;
+                let removed = match engine.json(Method::DELETE, &format!("/images/{name}?force={force}")).await {
+                    Err(error) if force && is_missing(&error) => {
+                        report(&error);
+                        return Ok(());
+                    }
+                    removed => removed?,
+                };
                 for (what, name) in
                     removed.as_array().into_iter().flatten().filter_map(|line| line.as_object()).flatten()
                 {

@@ -1,7 +1,5 @@
 //! Docker's words → those of orch.
 
-use std::path::Path;
-
 use crate::exit::{Exit, Failure};
 
 /// Options before the command that have a value.
@@ -116,26 +114,6 @@ pub(super) fn of_orch(words: &[String]) -> Result<Vec<String>, Failure> {
 #[cfg(test)]
 pub(super) fn has_alternative(word: &str) -> bool {
     OTHERS.iter().any(|(other, _)| *other == word)
-}
-
-/// Options of orch that select the agent. Docker's socket is answered by the agent beside it.
-///
-/// # Errors
-/// When the socket belongs to another engine.
-pub(super) fn target(host: Option<&str>, context: Option<&str>) -> Result<Vec<String>, Failure> {
-    // Docker's name for "no context".
-    if let Some(context) = context.filter(|context| *context != "default") {
-        return Ok(vec![format!("--context={context}")]);
-    }
-    let variable = std::env::var("DOCKER_HOST").ok();
-    let Some(host) = host.or(variable.as_deref()).filter(|host| !host.is_empty()) else { return Ok(Vec::new()) };
-    let Some(socket) = host.strip_prefix("unix://") else { return Ok(vec![format!("--host={host}")]) };
-    let agent = std::fs::canonicalize(socket).ok().and_then(|path| Some(path.parent()?.join("orch.sock")));
-    match agent.filter(|agent| Path::exists(agent)) {
-        Some(agent) => Ok(vec![format!("--host=unix://{}", agent.display())]),
-        None => Err(Failure::new(Exit::Failed, format!("{socket} is no socket of orch"))
-            .hint("unset DOCKER_HOST to reach the agent of this host")),
-    }
 }
 
 #[cfg(test)]

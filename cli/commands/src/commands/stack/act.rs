@@ -219,8 +219,11 @@ pub(crate) async fn pause(settings: &Settings, mut args: Services, pause: bool) 
         let deadline = tokio::time::Instant::now() + Duration::from_secs(30);
         loop {
             let view = client.call(&routes::STACK, [&stack], &()).await?;
-            let tasks: Vec<_> =
-                view.tasks.iter().filter(|t| args.services.is_empty() || args.services.contains(&t.service)).collect();
+            let tasks: Vec<_> = view
+                .tasks
+                .iter()
+                .filter(|t| !t.one_off && (args.services.is_empty() || args.services.contains(&t.service)))
+                .collect();
             if !tasks.iter().any(|t| t.status.state == other) {
                 for task in tasks.iter().filter(|t| t.status.state == target) {
                     let word = if pause { "Paused" } else { "Unpaused" };

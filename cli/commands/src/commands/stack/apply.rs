@@ -6,7 +6,7 @@ use anyhow::Result;
 use orch_api::client::Client;
 use orch_api::control::{ApplyOptions, ApplyRequest, ApplyResponse, VolumeCreate};
 use orch_api::routes;
-use orch_spec::model::StackSpec;
+use orch_spec::model::{MountSource, StackSpec};
 
 use super::follow::{Follow, follow};
 use crate::args::{Building, UpCommon};
@@ -87,6 +87,7 @@ pub(crate) async fn apply(
     request: &ApplyRequest,
     images: &Images<'_>,
 ) -> Result<ApplyResponse> {
+    compose_project::check_beside(client, &request.spec).await?;
     record_external_volumes(client, &request.spec).await;
     let send = async || client.call(&routes::APPLY_STACK, [&request.spec.name], request).await;
     let response: ApplyResponse = match images.provide(settings, client, send).await {
@@ -94,7 +95,27 @@ pub(crate) async fn apply(
         response => response?,
     };
     warn(loaded, &response.warnings);
+    if request.options.all_resources && !client.call(&routes::CLUSTER, [], &()).await?.open {
+        create_unused_volumes(client, &request.spec).await?;
+    }
     Ok(response)
+}
+
+/// Creates the volumes on a single host that no service mounts: a node creates only those of its containers.
+async fn create_unused_volumes(client: &Client, spec: &StackSpec) -> Result<()> {
+    let mounts = spec.services.values().flat_map(|service| &service.volumes);
+    let used: Vec<&String> = mounts
+        .filter_map(|mount| match &mount.source {
+            MountSource::Volume { name, .. } => name.as_ref(),
+            _ => None,
+        })
+        .collect();
+    for (_, volume) in spec.volumes.iter().filter(|(key, volume)| !volume.external && !used.contains(key)) {
+        let (name, options) = (volume.name.clone(), volume.driver_opts.clone());
+        let wanted = orch_api::node::VolumeView { name, options, ..Default::default() };
+        client.call(&routes::CREATE_NODE_VOLUME, [], &wanted).await?;
+    }
+    Ok(())
 }
 
 /// Tells the control plane of external volumes that only the node knows: those that Docker's API has created and nothing has used yet.

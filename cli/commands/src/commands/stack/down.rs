@@ -58,6 +58,9 @@ pub(crate) async fn run(settings: &Settings, mut args: Down) -> Result<Exit> {
         Err(ClientError::Refused(e)) if e.code == ErrorCode::NotFound => StackView::default(),
         Err(e) => return Err(e.into()),
     };
+    if view.name.is_empty() {
+        crate::commands::compose_project::refuse(&client, &stack).await?;
+    }
     let mut volumes = Vec::new();
     if args.volumes && args.services.is_empty() {
         volumes = client.call(&routes::VOLUMES, [], &()).await?;
@@ -81,9 +84,11 @@ pub(crate) async fn run(settings: &Settings, mut args: Down) -> Result<Exit> {
     if !takes_volumes && !removal.volumes.is_empty() {
         remove_volumes(&client, &removal.volumes).await?;
     }
+    if takes_volumes {
+        remove_unused_volumes(&client, &removal.volumes).await?;
+    }
     if !is_removed {
         nothing();
-        crate::commands::compose_project::mention(&client, &stack).await;
     }
     remove_images(&client, &removal.images).await;
     Ok(Exit::Done)
@@ -195,6 +200,25 @@ async fn remove_volumes(client: &Client, names: &[String]) -> Result<()> {
         } else {
             client.call(&routes::REMOVE_VOLUME, [name], &()).await?;
             printer::message(&format!("volume {name}  Removed"));
+        }
+    }
+    Ok(())
+}
+
+/// Removes the volumes of `--all-resources` on a single host. No container has used them, so they did not go with their records.
+async fn remove_unused_volumes(client: &Client, names: &[String]) -> Result<()> {
+    for name in names {
+        if client
+            .call(&routes::NODE_VOLUME, [name], &())
+            .await
+            .is_ok_and(|it| it.stamp.is_none() && it.used_by.is_empty())
+            && client
+                .call(&routes::VOLUME, [name], &())
+                .await
+                .is_err_and(|error| matches!(error, ClientError::Refused(e) if e.code == ErrorCode::NotFound))
+            && !client.call(&routes::CLUSTER, [], &()).await?.open
+        {
+            client.call(&routes::REMOVE_NODE_VOLUME, [name], &orch_api::query::VolumeRemovalQuery::default()).await?;
         }
     }
     Ok(())

@@ -140,7 +140,10 @@ pub(crate) async fn ps(settings: &Settings, args: Ps) -> Result<Exit> {
     };
     let view = match client.call(&routes::STACK, [&stack], &()).await {
         Ok(view) => view,
-        Err(orch_api::client::ClientError::Refused(e)) if e.code == ErrorCode::NotFound => StackView::default(),
+        Err(orch_api::client::ClientError::Refused(e)) if e.code == ErrorCode::NotFound => {
+            crate::commands::compose_project::refuse(&client, &stack).await?;
+            StackView::default()
+        }
         Err(e) => return Err(e.into()),
     };
     super::act::check_services(&view, &args.services)?;

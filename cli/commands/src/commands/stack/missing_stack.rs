@@ -29,18 +29,14 @@ pub(crate) fn is_missing(error: &anyhow::Error) -> bool {
     matches!(error.downcast_ref(), Some(ClientError::Refused(detail)) if detail.code == ErrorCode::NotFound)
 }
 
-/// Whether a command failed only because the stack has not been started, while the stack file defines it with all of these services. Prints
-/// a message in that case. A stack that is named by `-p` must exist.
-pub(crate) fn is_not_started(error: &anyhow::Error, settings: &Settings, services: &[String]) -> bool {
+/// The name of the stack, if a command failed only because that has not been started, while the stack file defines it with all of these
+/// services. A stack that is named by `-p` must exist.
+pub(crate) fn not_started(error: &anyhow::Error, settings: &Settings, services: &[String]) -> Option<String> {
     let missing = (settings.project_name.is_none() || !settings.files.is_empty() || printer::is_called_compose())
         && is_missing(error);
     let known = || stack_file::known_services(settings);
     // Compose goes by the containers that it finds, and needs no file.
     let named = || Some((settings.project_name.clone().filter(|_| printer::is_called_compose())?, services.to_vec()));
-    let Some((stack, known)) = missing.then(|| known().or_else(named)).flatten() else { return false };
-    if !services.iter().all(|service| known.contains(service)) {
-        return false;
-    }
-    printer::message(&format!("stack {stack} has no containers: nothing to do"));
-    true
+    let (stack, known) = missing.then(|| known().or_else(named))??;
+    services.iter().all(|service| known.contains(service)).then_some(stack)
 }

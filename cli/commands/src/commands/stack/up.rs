@@ -38,7 +38,17 @@ async fn planned(
     request: &ApplyRequest,
     images: &Images<'_>,
 ) -> Result<ApplyResponse> {
-    let mut response = client.call(&routes::PLAN_STACK, [&request.spec.name], request).await?;
+    let mut response = match client.call(&routes::PLAN_STACK, [&request.spec.name], request).await {
+        Ok(response) => response,
+        Err(error) => {
+            let error = error.into();
+            let takeover = crate::commands::compose_project::plan(client, request, &error).await?.ok_or(error)?;
+            printer::message(
+                "note: `up` takes the project over from Docker Compose: it replaces its containers and networks",
+            );
+            takeover.planned
+        }
+    };
     images.check_plan(&response.plan).map_err(ClientError::Refused)?;
     images.name_builds(&mut response.plan);
     warn(loaded, &response.warnings);
@@ -112,7 +122,12 @@ pub(crate) async fn scale(settings: &Settings, args: Scale) -> Result<Exit> {
     let services: BTreeSet<String> = request.services.keys().cloned().collect();
     if needs_file(settings, &client, &stack, &services).await {
         let names: Vec<String> = services.into_iter().collect();
-        let common = UpCommon { no_deps: args.no_deps, no_recreate: true, scale: args.scale, ..UpCommon::default() };
+        let common = UpCommon {
+            no_deps: args.no_deps,
+            no_recreate: !printer::is_called_compose(),
+            scale: args.scale,
+            ..UpCommon::default()
+        };
         let loaded = stack_file::load(settings, &names)?;
         super::apply::start_with(settings, &client, &loaded, &names, &common).await?;
         if args.wait {
@@ -184,7 +199,18 @@ pub(crate) async fn up(settings: &Settings, args: Up) -> Result<Exit> {
     let timeout = args.wait_timeout.map(Duration::from_secs);
     let stack = loaded.spec.name.clone();
     let (plan, since) = (Some(&response.plan), Some(response.index));
-    let what = Follow { stack: &stack, services: services.clone(), desired, timeout, show_logs: true, plan, since };
+    // Containers of profiles that are off must not make the command fail.
+    let of_file =
+        || (!loaded.spec.inactive_services.is_empty()).then(|| loaded.spec.services.keys().cloned().collect());
+    let what = Follow {
+        stack: &stack,
+        services: services.clone().or_else(of_file),
+        desired,
+        timeout,
+        show_logs: true,
+        plan,
+        since,
+    };
     if !attached_only {
         let observed = follow(&client, settings, &what).await?;
         if !args.no_start && !args.common.no_deps {
@@ -301,7 +327,8 @@ async fn attached(
     let mut ended: BTreeSet<String> = BTreeSet::new();
     // Compose's lines for the ends of containers. They follow the last output.
     let mut exits: Vec<String> = Vec::new();
-    let mut progress = crate::progress::ProgressWriter::new(settings.progress, settings.color_stderr).beside_logs().of_plan(plan);
+    let mut progress =
+        crate::progress::ProgressWriter::new(settings.progress, settings.color_stderr).beside_logs().of_plan(plan);
     progress.show_begun(plan);
     let mut is_announced = !printer::is_called_compose();
     let mut watch = Watch::open(settings, client, stack).await?;
