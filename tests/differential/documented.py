@@ -201,6 +201,10 @@ TABLE = (
     compose("holds back only those that depend on it",
             lambda difference, scene: bool(scene.compose.exit_code and scene.orch.exit_code) and difference.sort == "container"
             and scene.command.verb == "restart" and bool(scene.stack["services"].get(service_of(difference, scene), {}).get("depends_on"))),
+    compose("waits for no dependency, and does not fail by one",
+            lambda difference, scene: exit_codes(1, 0)(difference, scene) and bool(re.search("dependency|didn't complete", scene.compose.error))
+            and any(keys.get("depends_on") and (keys.get("scale") == 0 or f"{name}=0" in str(scene.command))
+                    for name, keys in scene.stack["services"].items())),
     compose("Compose stops halfway", compose_stops_halfway),
 )
 

@@ -67,6 +67,7 @@ pub(crate) const OWN_NAMES: u32 = 26;
 /// - Exited containers of `run` are orphans, and a stop removes those of `run --rm`.
 /// - A restart does not wait for a stopped dependency, nor a changed network for containers that are not recreated.
 /// - A task does not start because its dependency is removed.
+/// - `--no-deps` keeps the order of the selected services, and starts tasks that wait for others.
 /// - Unused networks and volumes can be created. On a single host, services may join the namespaces of standalone containers.
 pub(crate) const AS_COMPOSE: u32 = 26;
 

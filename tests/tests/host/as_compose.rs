@@ -273,3 +273,13 @@ fn service_behind_a_failed_dependency_neither_fails_other_commands_nor_starts_by
     host.orch(&["restart", "other"]).ok();
     assert_eq!(running(&host), ["s-other-1"]);
 }
+
+#[test]
+fn no_deps_keeps_the_order_of_named_services_and_starts_one_that_waits() {
+    let late = "depends_on: {first: {condition: service_completed_successfully}}";
+    let host = host_with(&[("first", "command: 'false'"), ("late", late)], "");
+    host.orch(&["up", "-d", "--no-deps", "first", "late"]).fails();
+    assert_eq!(running(&host), [""; 0]);
+    host.orch(&["up", "-d", "--no-deps", "late"]).ok();
+    assert_eq!(running(&host), ["s-late-1"]);
+}

@@ -335,6 +335,14 @@ fn recreate(draft: &mut Draft<'_>, desired: &DesiredService<'_>, former: &TaskId
     Ok(())
 }
 
+/// Whether an earlier command has asked for a start or a restart of the task, which waits for dependencies.
+fn is_held(state: &crate::state::State, task: &Task) -> bool {
+    let waits = task.desired == DesiredTask::Running
+        && !task.ungated
+        && task.waiting.iter().any(crate::state::Wait::is_for_dependency);
+    waits && state.follows(crate::rules::AS_COMPOSE)
+}
+
 /// Keeps a container: updates its specification, and starts it if necessary.
 fn keep(
     draft: &mut Draft<'_>,
@@ -355,6 +363,10 @@ fn keep(
     {
         start(draft, id, desired.ungated);
         let operation = draft.task_operation(Verb::Start, id, cause);
+        order_task(draft, id, operation);
+    } else if desired.start && desired.ungated && is_held(draft.state, task) {
+        draft.task_mut(id).ungated = true;
+        let operation = draft.task_operation(Verb::Start, id, "without its dependencies");
         order_task(draft, id, operation);
     } else if let Some(cause) = follows
         && task.desired == DesiredTask::Running

@@ -221,7 +221,10 @@ pub(crate) fn bring_up(
             force: if is_chosen { options.force_recreate } else { options.always_recreate_deps },
             keep: options.no_recreate,
             start: !options.no_start,
-            ungated: options.no_deps,
+            // Dependencies that the command starts as well keep their order.
+            ungated: options.no_deps
+                && !(draft.state.follows(rules::AS_COMPOSE)
+                    && service.depends_on.keys().all(|it| selection.all.contains(it))),
             renew_anonymous_volumes: options.renew_anonymous_volumes,
             awaited: awaited.contains(name.as_str()),
             again: draft.state.follows(rules::START_EXITED),
