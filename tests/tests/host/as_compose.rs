@@ -283,3 +283,13 @@ fn no_deps_keeps_the_order_of_named_services_and_starts_one_that_waits() {
     host.orch(&["up", "-d", "--no-deps", "late"]).ok();
     assert_eq!(running(&host), ["s-late-1"]);
 }
+
+#[test]
+fn named_service_brings_its_dependencies_of_the_same_profile() {
+    let services = [("db", "profiles: [p]"), ("other", "profiles: [p]"), ("tool", "profiles: [p], depends_on: [db]")];
+    let host = host_with(&services, "");
+    host.orch(&["up", "-d", "tool"]).ok();
+    assert_eq!(running(&host), ["s-db-1", "s-tool-1"]);
+    write(&host, &[("db", "profiles: [q]"), services[2]], "");
+    host.orch(&["up", "-d", "tool"]).code(2).says(&["it is in profile q"]);
+}

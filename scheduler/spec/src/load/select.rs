@@ -18,7 +18,8 @@ impl Loader<'_> {
             // Without a list this is the profile with an empty name: `profiles: ["${DEBUG}"]` is on when nothing is chosen, as in Compose.
             active = project.environment.get("COMPOSE_PROFILES").unwrap_or("").split(',').map(str::trim).collect();
         }
-        let named = &self.request.services;
+        let named =
+            with_dependencies_in_their_profiles(stack, self.request.services.iter().chain(&self.request.enabled));
         let mut inactive = BTreeMap::new();
         if let Some(services) = stack.get_mut("services").and_then(Node::as_map_mut) {
             let all = services.clone();
@@ -34,7 +35,7 @@ impl Loader<'_> {
                 let on = profiles.is_empty()
                     || active.contains(&"*")
                     || profiles.iter().any(|profile| active.contains(&profile.as_str()))
-                    || named.iter().chain(&self.request.enabled).any(|service| **service == **name);
+                    || named.contains(&**name);
                 if !on {
                     inactive.insert(name.to_string(), Inactive { key: entry.key, profiles });
                 }
@@ -121,6 +122,27 @@ impl Loader<'_> {
             }
         }
     }
+}
+
+/// The named services, and their dependencies that share a profile with one of them: a name switches its profiles on for these.
+fn with_dependencies_in_their_profiles<'n>(stack: &Node, named: impl Iterator<Item = &'n String>) -> BTreeSet<String> {
+    let service = |name: &str| stack.get("services")?.get(name);
+    let profiles = |name: &str| {
+        let listed = service(name).and_then(|service| service.get("profiles")).map(Node::items).unwrap_or_default();
+        listed.iter().filter_map(|profile| Some(profile.as_text()?.to_owned())).collect::<BTreeSet<String>>()
+    };
+    let mut found: BTreeSet<String> = named.cloned().collect();
+    let shared: BTreeSet<String> = found.iter().flat_map(|name| profiles(name)).collect();
+    let (mut open, mut seen) = (Vec::from_iter(found.clone()), found.clone());
+    while let Some(name) = open.pop() {
+        for (dependency, _) in service(&name).and_then(|it| it.get("depends_on")).into_iter().flat_map(Node::entries) {
+            if seen.insert(dependency.to_string()) {
+                found.extend((!profiles(dependency).is_disjoint(&shared)).then(|| dependency.to_string()));
+                open.push(dependency.to_string());
+            }
+        }
+    }
+    found
 }
 
 /// The services whose images are contexts of this one's build.
