@@ -205,6 +205,16 @@ TABLE = (
             lambda difference, scene: exit_codes(1, 0)(difference, scene) and bool(re.search("dependency|didn't complete", scene.compose.error))
             and any(keys.get("depends_on") and (keys.get("scale") == 0 or f"{name}=0" in str(scene.command))
                     for name, keys in scene.stack["services"].items())),
+    compose("stay with it also under `scale`",
+            lambda difference, scene: scene.command.verb == "scale" and difference.aspect in ("mounts", "data") and any(
+                thing[CHANGE] == "recreated" and "anonymous" in str(thing["mounts"]) for thing in containers(scene.compose))),
+    compose("go with `down -v` and `rm -v`",
+            lambda difference, scene: scene.command.verb in ("down", "rm") and "-v" in scene.command.options
+            and (difference.sort, difference.name) == UNUSED and difference.orch == scene.orch_before[UNUSED]["data"]),
+    compose("leaves the containers of `run` of other services",
+            lambda difference, scene: scene.command.verb == "down" and bool(scene.command.services)
+            and "--remove-orphans" in scene.command.options and difference.sort in ("one-off", UNUSED[0])
+            and any(key[0] == "one-off" and key not in scene.compose.things for key in scene.orch.things)),
     compose("Compose stops halfway", compose_stops_halfway),
 )
 

@@ -123,7 +123,9 @@ fn run_arguments(arguments: Vec<OsString>, usage: Exit, daemon: Daemon) -> ExitC
     let is_docker = docker::is_called() && !printer::is_called_compose();
     let is_build = matches!(cli.command, Command::Image(ImageCommand::Build(_)));
     let is_exec = matches!(&cli.command, Command::Container(command) if matches!(**command, ContainerCommand::Exec(_)));
+    let is_compose_exec = printer::is_called_compose() && matches!(cli.command, Command::Exec(_));
     match run(cli, settings, daemon).map_err(|e| printer::failure(&e, color)) {
+        Err(Exit::Code(125)) if is_compose_exec => Exit::Failed.into(),
         Err(exit) if is_docker && (is_build || exit == Exit::Usage || is_exec && exit == Exit::Code(125)) => {
             Exit::Failed.into()
         }
