@@ -131,13 +131,18 @@ def keeps_other_replicas(difference: Difference, scene: Scene) -> bool:
     return difference.sort == "container" and has_others(service_of(difference, scene))
 
 
+def has_restart(service: str, scene: Scene) -> bool:
+    """Whether a dependency of the service has `restart: true`, or had it when it was deployed."""
+    dependencies = (stack["services"].get(service, {}).get("depends_on", {}).values() for stack in scene.stacks)
+    return any(keys.get("restart") for some in dependencies for keys in some)
+
+
 def follows_dependency(difference: Difference, scene: Scene) -> bool:
-    """Whether only orch has restarted a service that has `restart: true`, or had it when it was deployed."""
+    """Whether only orch has restarted a dependent."""
     if difference.sort != "container" or (difference.aspect, difference.compose, difference.orch) != (CHANGE, "untouched", "started"):
         return False
     service = service_of(difference, scene)
-    dependencies = (stack["services"].get(service, {}).get("depends_on", {}).values() for stack in scene.stacks)
-    return service not in scene.command.named() and any(keys.get("restart") for some in dependencies for keys in some)
+    return service not in scene.command.named() and has_restart(service, scene)
 
 
 def has_changed_network(_: Difference, scene: Scene) -> bool:
@@ -215,6 +220,12 @@ TABLE = (
             lambda difference, scene: scene.command.verb == "down" and bool(scene.command.services)
             and "--remove-orphans" in scene.command.options and difference.sort in ("one-off", UNUSED[0])
             and any(key[0] == "one-off" and key not in scene.compose.things for key in scene.orch.things)),
+    compose("fails when a dependency fails that it restarts too",
+            lambda _, scene: scene.command.verb == "restart" and "dependency failed to start" in scene.orch.error),
+    compose("leaves its dependents running",
+            lambda difference, scene: (scene.command.verb == "create" or "--no-start" in scene.command.options)
+            and (difference.aspect, difference.compose, difference.orch) == ("state", "exited", "running")
+            and has_restart(service_of(difference, scene), scene)),
     compose("Compose stops halfway", compose_stops_halfway),
 )
 

@@ -63,9 +63,23 @@ impl Target {
     }
 }
 
+/// `docker --config`.
+static TYPED_FOLDER: std::sync::OnceLock<String> = std::sync::OnceLock::new();
+
+/// Makes `docker --config` the value of `DOCKER_CONFIG` for [`variable`].
+pub(crate) fn set_config_folder(folder: String) {
+    // The command line is read once.
+    let _ = TYPED_FOLDER.set(folder);
+}
+
+/// A variable of the environment, or the option that replaces it.
+pub(crate) fn variable(name: &str) -> Option<std::ffi::OsString> {
+    TYPED_FOLDER.get().filter(|_| name == "DOCKER_CONFIG").map(Into::into).or_else(|| std::env::var_os(name))
+}
+
 /// The folder of Docker's client.
 pub(crate) fn config_folder() -> Option<PathBuf> {
-    let folder = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
+    let folder = |name: &str| variable(name).filter(|value| !value.is_empty()).map(PathBuf::from);
     folder("DOCKER_CONFIG").or_else(|| Some(folder("HOME")?.join(".docker")))
 }
 

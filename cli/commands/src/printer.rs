@@ -264,6 +264,18 @@ pub(crate) fn progress_line(resource: &str, word: &str) -> String {
     }
 }
 
+/// The end of a removal that was not confirmed: a failure, except under the names of Docker and Compose.
+///
+/// # Errors
+/// Under orch's own name.
+pub(crate) fn declined(hint: &str) -> Result<Exit> {
+    if is_called("docker") || is_called_compose() {
+        message(&format!("nothing removed: {hint}"));
+        return Ok(Exit::Done);
+    }
+    Err(Failure::new(Exit::Failed, "nothing removed").hint(hint).into())
+}
+
 /// Whether the program was called by this name.
 pub(crate) fn is_called(name: &str) -> bool {
     std::env::args_os().next().is_some_and(|path| std::path::Path::new(&path).ends_with(name))

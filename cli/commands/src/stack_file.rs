@@ -471,6 +471,16 @@ pub(crate) fn known_services(settings: &Settings) -> Option<(String, Vec<String>
     Some((spec.name, spec.services.into_keys().chain(spec.inactive_services).collect()))
 }
 
+/// The names of all volumes of the stack file, also external ones, if it can be read and is that of one of these stacks.
+pub(crate) fn volumes_of(settings: &Settings, stacks: &[String]) -> Vec<String> {
+    let Ok(request) = request(settings) else { return Vec::new() };
+    let (skip, profiles) = (Skip { consistency: true, env_files: true, ..Skip::default() }, vec!["*".to_owned()]);
+    let loaded =
+        load_spec(&LoadRequest { read_contents: false, all_resources: true, skip, profiles, ..request }, &Disk);
+    let spec = loaded.spec.filter(|spec| stacks.contains(&spec.name));
+    spec.into_iter().flat_map(|spec| spec.volumes.into_values()).map(|volume| volume.name).collect()
+}
+
 /// Name of the current stack; `None` in a folder without a stack file.
 ///
 /// # Errors

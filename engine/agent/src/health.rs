@@ -122,7 +122,16 @@ pub async fn watch(shared: Arc<Shared>, probes: Arc<Semaphore>, run: Run, probe:
             return;
         }
         let within = started.elapsed() < probe.start_period;
+        // A paused container cannot answer, and in a cluster it would be restarted for that.
+        let is_paused =
+            || shared.engine.inspect(container).is_ok_and(|it| it.state.phase == orch_engine::container::Phase::Paused);
+        if is_paused() {
+            continue;
+        }
         let result = run_probe(&shared, container, &probe).await;
+        if !result.success() && is_paused() {
+            continue;
+        }
         course = course.step(result.success(), within, probe.retries);
         if !report(&shared, &run, course, result).await {
             return;

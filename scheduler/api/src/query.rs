@@ -107,6 +107,8 @@ pub struct VolumeImportQuery {
     pub copy_of: Option<String>,
     /// `ID.GENERATION` of the live copy that a move has packed.
     pub source: Option<String>,
+    /// The labels of a new volume, as a JSON object.
+    pub labels: Option<String>,
 }
 
 /// The removal of a node's copy of a volume.

@@ -184,7 +184,8 @@ pub(super) async fn copy_files(
     let began = Instant::now();
     let files = from.within(ANSWER_TIMEOUT, from.ask(leader, archive.into_raw(), Body::empty())).await?.into_body();
     let (copy_of, source) = (Some(copy_of.to_owned()), source.map(Proof::to_string));
-    let import = routes::IMPORT_VOLUME.with([name], &VolumeImportQuery { replace: false, copy_of, source });
+    let import =
+        routes::IMPORT_VOLUME.with([name], &VolumeImportQuery { replace: false, copy_of, source, labels: None });
     let (sender, progress) = watch::channel(());
     tokio::select! {
         imported = to.ask(leader, import.into_raw(), watched(files, sender)) => imported?,

@@ -23,8 +23,11 @@ fn placeholders_are_filled_and_a_task_that_turns_unhealthy_is_restarted() {
     host.stack(&format!("name: s\nservices:\n  a:{}\n  b:{}\n", service("on-failure"), service("none")));
     host.up();
     assert_eq!(host.exec("a", "echo $(hostname) $SLOT $OTHER"), "s_a-1 1 {{.Name}}");
+    host.orch(&["pause", "a"]).ok();
     host.exec("b", "rm /well");
     host.becomes("b", "unhealthy", |container| container["health"] == "unhealthy");
+    assert_eq!(host.container("a")["health"], "healthy", "a paused container is not probed");
+    host.orch(&["unpause", "a"]).ok();
     host.exec("a", "rm /well");
     host.becomes("a", "healthy again", |container| container["restarts"] == 1 && container["health"] == "healthy");
     assert_eq!(host.container("b")["state"], "running", "no policy would start it again");

@@ -253,6 +253,7 @@ fn links_refuse_when_another_engine_is_chosen() {
         host.invoke(&["rm", "-f", "s-a-1"]).called("docker").env(name, value).run().fails();
         host.invoke(&["config"]).called("docker-compose").env(name, value).run().ok();
     }
+    host.invoke(&["--config", "used", "rm", "-f", "s-a-1"]).called("docker").run().fails();
     assert_eq!(host.running().len(), 1);
 }
 

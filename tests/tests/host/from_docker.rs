@@ -32,11 +32,12 @@ fn images_and_volumes_come_from_docker_and_no_data_is_replaced() {
         let labels = json!({ "com.docker.compose.project": "s" });
         json!({ "Name": format!("s_{name}"), "Driver": "local", "Mountpoint": folder.join(name), "Labels": labels })
     };
+    let restored = json!({ "Name": "s_restored", "Driver": "local", "Mountpoint": folder.join("busy") });
     let user =
         json!([{ "Names": ["/writer"], "State": "running", "Mounts": [{ "Name": "s_busy", "Destination": "/v" }] }]);
     let answers = [
         ("/containers/json", user.to_string().into_bytes()),
-        ("/volumes ", json!({ "Volumes": [volume("busy"), volume("data")] }).to_string().into_bytes()),
+        ("/volumes ", json!({ "Volumes": [volume("busy"), volume("data"), restored] }).to_string().into_bytes()),
         ("/images/json", json!([{ "Id": "sha256:1", "RepoTags": ["shop:1"] }]).to_string().into_bytes()),
         ("/images/get?names=shop", std::fs::read(host.folder().join("shop.tar")).expect("the archive")),
     ];
@@ -45,7 +46,10 @@ fn images_and_volumes_come_from_docker_and_no_data_is_replaced() {
     let import = |project: &str| host.orch(&["system", "import-docker", "--socket", "docker/api", project]);
 
     import("other").code(1).says(&["Docker has no project other"]);
-    import("s").code(1).prints(&["image shop:1  Copied", "volume s_data  Copied"]).says(&["container writer uses it"]);
+    import("s")
+        .code(1)
+        .prints(&["image shop:1  Copied", "volume s_data  Copied"])
+        .says(&["container writer uses volume s_busy"]);
     import("s").code(1).prints(&["image shop:1  Exists", "volume s_data  Exists"]);
     host.stack("name: s\nservices: {a: {image: 'shop:1', init: true, command: sleep 1000, volumes: ['data:/data']}}\nvolumes: {data: {}}");
     host.up();
@@ -58,5 +62,5 @@ fn images_and_volumes_come_from_docker_and_no_data_is_replaced() {
     import("s").code(1).says(&["orch has a volume s_data with other files"]);
     host.orch(&["volume", "inspect", "s_data"]).ok().prints(&["com.docker.compose.project"]);
     assert_eq!(std::fs::read_to_string(folder.join("data/file")).expect("Docker's file"), "rows\n");
-    assert_eq!(host.orch(&["-q", "volume", "ls"]).ok().lines(), ["s_data"]);
+    assert_eq!(host.orch(&["-q", "volume", "ls"]).ok().lines(), ["s_data", "s_restored"]);
 }

@@ -12,8 +12,8 @@ pub(crate) struct Docker {
     /// Context to use, from `orch context create`
     #[arg(short = 'c', long, value_name = "NAME")]
     pub context: Option<String>,
-    /// Accepted for scripts, no effect
-    #[arg(long, value_name = "DIR", hide = true)]
+    /// Folder with config.json and Docker's contexts; default: $DOCKER_CONFIG
+    #[arg(long, value_name = "DIR")]
     pub config: Option<String>,
     /// Accepted for scripts, no effect
     #[arg(short = 'l', long, value_name = "LEVEL", hide = true)]

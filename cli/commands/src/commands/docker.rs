@@ -64,6 +64,7 @@ pub(super) fn main(run_orch: impl FnOnce(Vec<OsString>, Exit) -> ExitCode) -> Ex
         ));
         return Exit::Done.into();
     }
+    parsed.config.into_iter().for_each(crate::docker_target::set_config_folder);
     let target = match crate::docker_target::Target::find(parsed.host.as_deref(), parsed.context.as_deref()) {
         Ok(target) => target.words(),
         Err(error) => return printer::failure(&error.into(), false).into(),

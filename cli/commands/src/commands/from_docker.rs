@@ -105,13 +105,14 @@ fn shareable<E: Into<Box<dyn std::error::Error + Send + Sync>>>(
     })
 }
 
-/// Copies what orch does not have yet. One failure does not stop the others.
+/// Copies what orch does not have yet. One failure does not stop the others. `of_file`: the volumes of a project's stack file.
 pub(super) async fn import(
     client: &Client,
     socket: &Path,
     with_images: bool,
     projects: &[String],
     named: &[String],
+    of_file: &[String],
 ) -> Result<Exit> {
     let containers: Vec<Container> = listing(socket, "/containers/json?all=1").await?;
     let mut volumes = listing::<Volumes>(socket, "/volumes").await?.volumes.unwrap_or_default();
@@ -124,7 +125,11 @@ pub(super) async fn import(
         own_containers.flat_map(|it| it.mounts.iter().flatten().map(move |mount| (it, mount))).collect();
     let mounted = |name: &String| mounts.iter().find(|(_, mount)| mount.name.as_ref() == Some(name));
     volumes.retain(|volume| {
-        named.contains(&volume.name) || is_chosen(volume.labels.as_ref()) || mounted(&volume.name).is_some()
+        // One that a restore has made before Compose has no labels, and after `down` no container.
+        let is_named_so = project(volume.labels.as_ref()).is_none()
+            && projects.iter().any(|it| volume.name.starts_with(&format!("{it}_")));
+        let is_used = of_file.contains(&volume.name) || mounted(&volume.name).is_some();
+        named.contains(&volume.name) || is_chosen(volume.labels.as_ref()) || is_named_so || is_used
     });
     let mut exit = Exit::Done;
     let mut report = |what: String, outcome: Result<String>| match outcome {
@@ -205,8 +210,9 @@ async fn copy(client: &Client, volume: &Volume, containers: &[Container]) -> Res
         containers.iter().filter(mounts).find(|it| matches!(it.state.as_str(), "running" | "paused" | "restarting"))
     {
         let text = format!(
-            "Docker's container {} uses it, so a copy might be inconsistent",
-            user.names.concat().trim_start_matches('/')
+            "Docker's container {} uses volume {}, so a copy might be inconsistent",
+            user.names.concat().trim_start_matches('/'),
+            volume.name
         );
         return Err(Failure::new(Exit::Failed, text)
             .hint("stop the project there first: `docker compose stop`")
@@ -240,15 +246,17 @@ async fn transfer(client: &Client, source: &str, volume: &Volume) -> Result<Stri
     }
     // With the label of an anonymous volume, a prune would take the copy before any container has it.
     let labels = volume.labels.iter().flatten().filter(|(key, _)| *key != ANONYMOUS);
-    let labels = labels.map(|(key, value)| (key.clone(), value.clone())).collect();
-    client
-        .call(&routes::CREATE_NODE_VOLUME, [], &VolumeView { name: name.to_owned(), labels, ..VolumeView::default() })
-        .await?;
+    let labels = Some(serde_json::to_string(&labels.collect::<BTreeMap<_, _>>())?);
     let archive = client.call(&routes::EXPORT_VOLUME, [source], &()).await?;
     let pieces =
         stream::unfold(archive, |mut archive| async move { Some((archive.next().await.transpose()?, archive)) });
-    // The import refuses a volume that has files.
-    client.upload(routes::IMPORT_VOLUME.with([name], &VolumeImportQuery::default()), shareable(pieces)).await?;
+    // The volume appears only when it is complete.
+    client
+        .upload(
+            routes::IMPORT_VOLUME.with([name], &VolumeImportQuery { labels, ..Default::default() }),
+            shareable(pieces),
+        )
+        .await?;
     let copied = client.call(&routes::VOLUME_SUMMARY, [name], &()).await?;
     anyhow::ensure!(
         copied == wanted,

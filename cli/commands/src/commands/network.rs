@@ -57,7 +57,12 @@ pub(super) async fn run(settings: &Settings, command: NetworkCommand) -> Result<
                 labels: labels(&label),
             };
             let made = client.call(&routes::CREATE_NETWORK, [], &request).await?;
-            printer::line(&made.name);
+            if printer::is_called("docker") {
+                let shown = super::docker::get(&client, &format!("/networks/{}", made.name)).await?;
+                printer::line(shown["Id"].as_str().unwrap_or_default());
+            } else {
+                printer::line(&made.name);
+            }
         }
         NetworkCommand::Inspect { format, networks } => {
             return each::inspect(settings, &format, &networks, async |name| {

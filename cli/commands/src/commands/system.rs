@@ -156,7 +156,7 @@ pub(super) async fn run(settings: &Settings, daemon: Daemon, command: SystemComm
                 }
             };
             if !force && !confirmed(&format!("Remove {what}{}?", if all_nodes { " on all nodes" } else { "" })) {
-                return Err(Failure::new(Exit::Failed, "nothing removed").hint("answer y, or use -f").into());
+                return printer::declined("answer y, or use -f");
             }
             let request = PruneRequest {
                 containers: true,
@@ -176,7 +176,8 @@ pub(super) async fn run(settings: &Settings, daemon: Daemon, command: SystemComm
         }
         SystemCommand::Doctor { format } => doctor(&(daemon.check_host)(), &format),
         SystemCommand::ImportDocker { socket, no_images, volume, projects } => {
-            super::from_docker::import(&connect(settings)?, &socket, !no_images, &projects, &volume).await
+            let of_file = crate::stack_file::volumes_of(settings, &projects);
+            super::from_docker::import(&connect(settings)?, &socket, !no_images, &projects, &volume, &of_file).await
         }
         SystemCommand::DialStdio => dial_stdio(settings).await,
         SystemCommand::DockerSocket { state, tcp, tls_ca, tls_cert, tls_key } => {

@@ -27,7 +27,7 @@ impl LoginSources {
     /// The sources of this process.
     pub(super) fn of_process() -> Self {
         let users = std::fs::read_to_string("/etc/passwd").unwrap_or_default();
-        Self::new(&|name| std::env::var_os(name), nix::unistd::geteuid().as_raw(), &users)
+        Self::new(&crate::docker_target::variable, nix::unistd::geteuid().as_raw(), &users)
     }
 
     /// The sources for these variables and this user; `users` is the content of `/etc/passwd`.

@@ -117,7 +117,9 @@ pub(super) async fn import(
     blocking(move || {
         copies::check_writable(&shared, &name)?;
         let source = proof(query.source.as_deref())?;
-        let options = Import { replace: query.replace, copy_of: query.copy_of, source, ..Import::default() };
+        let labels = serde_json::from_str(query.labels.as_deref().unwrap_or("{}"))
+            .map_err(|error| ErrorDetail::new(ErrorCode::Invalid, format!("invalid labels: {error}")))?;
+        let options = Import { replace: query.replace, copy_of: query.copy_of, source, labels };
         shared.engine.import_volume(&name, reader, &options)?;
         shared.lock().observed.volumes.insert(name.clone());
         copies::refresh(&shared, &name);

@@ -13,6 +13,7 @@ use orch_spec::assignment::TaskState;
 use super::follow::{Follow, follow};
 use super::{as_compose, scope};
 use crate::args::{Kill, Restart, Rm, Services, Start, Stop, Wait};
+use crate::commands::compose_project;
 use crate::connect::connect;
 use crate::exit::{Exit, Failure};
 use crate::progress::DesiredState;
@@ -43,6 +44,7 @@ async fn act(
     stack: &str,
     request: &ActRequest,
 ) -> Result<Option<orch_api::control::PlanView>> {
+    compose_project::refuse_while_served(client, stack).await?;
     if settings.dry_run {
         printer::message(&format!("would {:?} the services of stack {stack}", request.action).to_lowercase());
         return Ok(None);
@@ -262,7 +264,7 @@ pub(crate) async fn remove(settings: &Settings, mut args: Rm) -> Result<Exit> {
     }
     let names: Vec<&str> = chosen.iter().map(|t| t.container_name.as_str()).collect();
     if !args.force && !settings.dry_run && !confirmed(&format!("Remove {}?", names.join(", "))) {
-        return Err(Failure::new(Exit::Failed, "nothing removed").hint("answer y, or use `rm -f`").into());
+        return printer::declined("answer y, or use `rm -f`");
     }
     let request =
         ActRequest { stop: args.stop, remove_volumes: args.volumes, ..request(Action::Remove, &args.services) };

@@ -60,6 +60,8 @@ pub(crate) async fn run(settings: &Settings, mut args: Down) -> Result<Exit> {
     };
     if view.name.is_empty() {
         crate::commands::compose_project::refuse(&client, &stack).await?;
+    } else {
+        crate::commands::compose_project::refuse_while_served(&client, &stack).await?;
     }
     let mut volumes = Vec::new();
     if args.volumes && args.services.is_empty() {

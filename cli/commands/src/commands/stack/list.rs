@@ -139,7 +139,7 @@ pub(crate) async fn ps(settings: &Settings, args: Ps) -> Result<Exit> {
         return print_empty(&format, settings.quiet, &PS_TITLES);
     };
     let view = match client.call(&routes::STACK, [&stack], &()).await {
-        Ok(view) => view,
+        Ok(view) => crate::commands::compose_project::refuse_while_served(&client, &stack).await.map(|()| view)?,
         Err(orch_api::client::ClientError::Refused(e)) if e.code == ErrorCode::NotFound => {
             crate::commands::compose_project::refuse(&client, &stack).await?;
             StackView::default()
