@@ -379,7 +379,7 @@ pub(crate) struct LogStyle {
 
 #[derive(Debug, Args)]
 pub(crate) struct Down {
-    /// Also remove the volumes that the file names, except external ones, and anonymous volumes
+    /// Also remove the volumes that the services mount, except external ones, and anonymous volumes
     #[arg(short = 'v', long)]
     pub volumes: bool,
     /// Also remove images: `all`, or `local` for those without an `image` name

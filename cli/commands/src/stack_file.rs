@@ -374,6 +374,8 @@ pub(crate) struct Declared {
     pub images: BTreeMap<String, String>,
     /// The names of its volumes that are not external.
     pub volumes: BTreeSet<String>,
+    /// Those of them that no service mounts; none with `--all-resources`.
+    pub unused_volumes: BTreeSet<String>,
 }
 
 /// What the stack file names, as far as it can be read; `None` = the stack is given by its name alone.
@@ -399,7 +401,11 @@ pub(crate) fn declared(settings: &Settings) -> Option<Declared> {
             own.filter_map(|(_, volume)| Some(volume.node.get("name")?.as_text()?.to_owned())).collect()
         }
     };
+    let mounts = entries("services").filter_map(|(_, service)| service.node.get("volumes")?.as_list()).flatten();
+    let mounted: BTreeSet<&str> = mounts.filter_map(|mount| mount.get("source")?.as_text()).collect();
+    let unused = entries("volumes").filter(|(key, _)| !settings.all_resources && !mounted.contains(&***key));
     Some(Declared {
+        unused_volumes: unused.filter_map(|(_, volume)| Some(volume.node.get("name")?.as_text()?.to_owned())).collect(),
         services: entries("services").map(|(name, _)| name.to_string()).collect(),
         built: built.map(|(name, _)| name.to_string()).collect(),
         images: entries("services")

@@ -197,7 +197,9 @@ fn all_resources_creates_what_no_service_uses() {
     assert!(!has("volume") && !has("network"));
     host.orch(&["--all-resources", "up", "-d"]).ok().says(&["volume s_spare  Created", "network s_spare  Created"]);
     assert!(has("volume") && has("network"));
-    host.orch(&["down", "-v"]).ok();
+    host.orch(&["down", "-v"]).ok().says(&["volume s_spare is kept: no service mounts it"]);
+    assert!(has("volume"));
+    host.orch(&["--all-resources", "down", "-v"]).ok();
     assert!(!has("volume") && !has("network"));
 }
 

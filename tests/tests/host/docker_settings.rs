@@ -190,11 +190,16 @@ fn up_takes_over_a_project_that_compose_has_made() {
     run(&host, "guest", &sleeping(json!({ "NetworkMode": "s_default" })));
     host.orch(&["up", "-d", "-V"]).code(1).says(&["container guest uses its network"]);
     host.orch(&["container", "rm", "-f", "guest"]).ok();
+    run(&host, "guest", &sleeping(json!({ "NetworkMode": "container:s-a-1" })));
+    host.orch(&["up", "-d", "-V"]).code(1).says(&["container guest uses the network of s-a-1"]);
+    host.orch(&["container", "rm", "-f", "guest"]).ok();
+    host.write("more.yaml", "services: {a: {pre_stop: [{command: sync}]}}");
+    host.orch(&["-f", "stack.yaml", "-f", "more.yaml", "up", "-d", "-V"]).code(1).says(&["`pre_stop` of s-a-1"]);
     host.write("more.yaml", "volumes: {data: {external: true, name: missing}}");
     host.orch(&["-f", "stack.yaml", "-f", "more.yaml", "up", "-d", "-V"]).code(1).says(&["external volume missing"]);
     host.orch(&["--dry-run", "up", "-d", "-V"]).ok().says(&["takes the project over"]);
     assert_eq!(inspect(&host, "s-a-1")["State"]["Status"], "running");
-    host.orch(&["up", "-d", "-V"]).ok().says(&["taking over"]);
+    host.orch(&["up", "-d", "-V"]).ok().says(&["taking over", "volume s_data  Exists"]);
     assert_eq!(host.exec("a", "cat /data/file"), "kept");
 }
 

@@ -182,12 +182,31 @@ async fn check(
         let hint = "wait for its end, or remove it with --remove-orphans";
         return refused(format!("its container {} of `run` has not ended", view.name), hint);
     }
-    for view in client.call(&routes::CONTAINERS, [], &ContainerListQuery { all: true }).await? {
-        if let Some(network) = networks.iter().find(|network| view.networks.contains_key(*network))
-            && !containers.iter().any(|own| own.id == view.id)
-        {
+    let has_hook = |view: &&ContainerView| {
+        let service = view.labels.get("com.docker.compose.service").and_then(|name| spec.services.get(name));
+        view.state == TaskState::Running && service.is_some_and(|service| !service.pre_stop.is_empty())
+    };
+    if let Some(view) = containers.iter().find(has_hook) {
+        return refused(
+            format!("only Compose can run `pre_stop` of {}", view.name),
+            "stop the project with that Compose first",
+        );
+    }
+    let all = client.call(&routes::CONTAINERS, [], &ContainerListQuery { all: true }).await?;
+    for view in all.iter().filter(|view| !containers.iter().any(|own| own.id == view.id)) {
+        if let Some(network) = networks.iter().find(|network| view.networks.contains_key(*network)) {
             let hint = "disconnect that container first, or make the network `external` in the file";
             return refused(format!("the container {} uses its network {network}", view.name), hint);
+        }
+        let details = client.call(&routes::INSPECT_CONTAINER, [&view.id], &()).await;
+        let shared = details.ok().and_then(|details| details.network_of);
+        if let Some(own) =
+            containers.iter().find(|own| shared.as_ref().is_some_and(|it| *it == own.id || *it == own.name))
+        {
+            return refused(
+                format!("the container {} uses the network of {}", view.name, own.name),
+                "remove that container first",
+            );
         }
     }
     let volumes = client.call(&routes::NODE_VOLUMES, [], &()).await?;

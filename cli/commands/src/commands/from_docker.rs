@@ -258,9 +258,11 @@ async fn transfer(client: &Client, source: &str, volume: &Volume) -> Result<Stri
         )
         .await?;
     let copied = client.call(&routes::VOLUME_SUMMARY, [name], &()).await?;
-    anyhow::ensure!(
-        copied == wanted,
-        "its files have changed meanwhile: run `orch volume rm {name}`, and import it again"
-    );
+    if copied != wanted {
+        client.call(&routes::REMOVE_NODE_VOLUME, [name], &VolumeRemovalQuery::default()).await?;
+        anyhow::bail!(
+            "its files have changed meanwhile, so the copy is removed: stop what writes to it, and import it again"
+        );
+    }
     Ok(format!("Copied  {} files, {}", copied.files, size(copied.bytes)))
 }

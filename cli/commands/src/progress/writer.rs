@@ -94,6 +94,7 @@ impl ProgressWriter {
         for op in &plan.operations {
             let (word, settled) = match op.action.as_str() {
                 "create" if !op.resource.starts_with("container ") => ("Created", true),
+                "keep" => ("Exists", true),
                 "restart" => ("Restarting", false),
                 _ => continue,
             };

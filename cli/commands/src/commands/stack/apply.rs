@@ -90,10 +90,19 @@ pub(crate) async fn apply(
     compose_project::check_beside(client, &request.spec).await?;
     record_external_volumes(client, &request.spec).await;
     let send = async || client.call(&routes::APPLY_STACK, [&request.spec.name], request).await;
-    let response: ApplyResponse = match images.provide(settings, client, send).await {
+    let mut existing = Vec::new();
+    for name in request.spec.volumes.values().filter(|volume| !volume.external).map(|volume| &volume.name) {
+        existing.extend(client.call(&routes::NODE_VOLUME, [name], &()).await.ok().map(|_| format!("volume {name}")));
+    }
+    let mut response: ApplyResponse = match images.provide(settings, client, send).await {
         Err(error) if compose_project::take_over(client, request, &error).await? => send().await?,
         response => response?,
     };
+    // Of an imported volume, only the record is new.
+    for op in response.plan.operations.iter_mut().filter(|op| op.action == "create" && existing.contains(&op.resource))
+    {
+        op.action = "keep".to_owned();
+    }
     warn(loaded, &response.warnings);
     if request.options.all_resources && !client.call(&routes::CLUSTER, [], &()).await?.open {
         create_unused_volumes(client, &request.spec).await?;

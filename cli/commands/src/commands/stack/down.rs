@@ -86,9 +86,7 @@ pub(crate) async fn run(settings: &Settings, mut args: Down) -> Result<Exit> {
     if !takes_volumes && !removal.volumes.is_empty() {
         remove_volumes(&client, &removal.volumes).await?;
     }
-    if takes_volumes {
-        remove_unused_volumes(&client, &removal.volumes).await?;
-    }
+    remove_unused_volumes(&client, &removal.volumes).await?;
     if !is_removed {
         nothing();
     }
@@ -130,6 +128,8 @@ fn plan(args: &Down, stack: &str, view: &StackView, volumes: &[VolumeView], file
         } else if file.declared.as_ref().is_some_and(|declared| !declared.volumes.contains(name)) {
             let why = "the file does not name it, or as external";
             removal.kept.push(format!("volume {name} is kept: {why}; `orch volume rm {name}` removes it"));
+        } else if file.declared.as_ref().is_some_and(|declared| declared.unused_volumes.contains(name)) {
+            removal.kept.push(format!("volume {name} is kept: no service mounts it; `--all-resources` includes it"));
         } else {
             removal.volumes.push(name.clone());
         }
