@@ -335,12 +335,10 @@ fn recreate(draft: &mut Draft<'_>, desired: &DesiredService<'_>, former: &TaskId
     Ok(())
 }
 
-/// Whether an earlier command has asked for a start or a restart of the task, which waits for dependencies.
-fn is_held(state: &crate::state::State, task: &Task) -> bool {
-    let waits = task.desired == DesiredTask::Running
-        && !task.ungated
-        && task.waiting.iter().any(crate::state::Wait::is_for_dependency);
-    waits && state.follows(crate::rules::AS_COMPOSE)
+/// Whether a start or a restart of the task is asked for, which its dependencies can still hold back.
+fn is_gated(task: &Task) -> bool {
+    let is_asked = !task.released || task.desired_generation != task.assigned_generation;
+    task.desired == DesiredTask::Running && !task.ungated && is_asked
 }
 
 /// Keeps a container: updates its specification, and starts it if necessary.
@@ -358,13 +356,17 @@ fn keep(
     let Some(task) = draft.task(id) else { return };
     let spec = &draft.revision(task.revision).spec;
     let is_done = if desired.again { spec.deploy.mode.is_job() } else { desired.awaited || completes(spec) };
+    let ungates = desired.start
+        && desired.ungated
+        && !spec.depends_on.is_empty()
+        && draft.state.follows(crate::rules::AS_COMPOSE);
     if desired.start
         && let Some(cause) = start_cause(task, is_done)
     {
         start(draft, id, desired.ungated);
         let operation = draft.task_operation(Verb::Start, id, cause);
         order_task(draft, id, operation);
-    } else if desired.start && desired.ungated && is_held(draft.state, task) {
+    } else if ungates && is_gated(task) {
         draft.task_mut(id).ungated = true;
         let operation = draft.task_operation(Verb::Start, id, "without its dependencies");
         order_task(draft, id, operation);
@@ -373,6 +375,7 @@ fn keep(
         && task.released
         && !(job::is_job(draft.state, spec) && job::has_stopped(&task.status))
     {
+        draft.task_mut(id).ungated |= ungates;
         let operation = restart(draft, id, cause);
         order_task(draft, id, operation);
         cascade.restarted.insert(desired.service.to_owned());

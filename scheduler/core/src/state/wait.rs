@@ -24,11 +24,6 @@ impl Wait {
         Self::new("dependency", service, format!("service {service} to {verb} ({reason})"))
     }
 
-    /// Whether [`Self::dependency`] has made it.
-    pub(crate) fn is_for_dependency(&self) -> bool {
-        self.kind == "dependency"
-    }
-
     /// A dependent container, which must stop first.
     pub(crate) fn dependent(container: &str) -> Self {
         Self::new("dependent", container, format!("dependent container {container} to stop"))
