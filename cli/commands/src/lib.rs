@@ -19,6 +19,7 @@ mod grammar;
 mod notation;
 mod output_file;
 mod printer;
+mod program_name;
 mod progress;
 mod proxies;
 mod settings;

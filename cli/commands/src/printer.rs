@@ -8,6 +8,7 @@ use anyhow::Result;
 use serde::Serialize;
 
 use crate::exit::{Exit, Failure};
+pub(crate) use crate::program_name::is_called;
 use crate::template::{self, Form, Template};
 use orch_api::client::ClientError;
 use orch_api::error::{ErrorCode, chain};
@@ -274,11 +275,6 @@ pub(crate) fn declined(hint: &str) -> Result<Exit> {
         return Ok(Exit::Done);
     }
     Err(Failure::new(Exit::Failed, "nothing removed").hint(hint).into())
-}
-
-/// Whether the program was called by this name.
-pub(crate) fn is_called(name: &str) -> bool {
-    std::env::args_os().next().is_some_and(|path| std::path::Path::new(&path).ends_with(name))
 }
 
 /// As [`listing`], but prints one JSON array when orch is called as `docker-compose`, as Compose does.

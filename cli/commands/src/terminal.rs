@@ -140,10 +140,11 @@ impl DetachKeys {
     }
 }
 
-/// Asks for confirmation on the terminal; without one, the answer is no.
+/// Asks for confirmation on the terminal; without one, the answer is no. Docker and Compose also take it from a pipe.
 pub(crate) fn confirmed(question: &str) -> bool {
     use std::io::{BufRead, IsTerminal, Write};
-    if !std::io::stdin().is_terminal() {
+    if !std::io::stdin().is_terminal() && !["docker", "docker-compose"].into_iter().any(crate::program_name::is_called)
+    {
         return false;
     }
     let mut stderr = std::io::stderr().lock();

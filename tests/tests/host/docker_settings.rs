@@ -233,9 +233,10 @@ fn installers_find_a_docker_that_is_new_enough() {
 fn link_called_docker_removes_its_volumes_and_links_containers() {
     let host = host();
     let docker = |line: &str| host.invoke(&line.split(' ').collect::<Vec<_>>()).called("docker").run();
-    for line in ["volume create one", "volume create two", "volume rm one", "volume prune -af"] {
+    for line in ["volume create one", "volume create two", "volume rm one"] {
         docker(line).ok();
     }
+    host.invoke(&["volume", "prune", "-a"]).called("docker").stdin("y\n").run().ok();
     assert_eq!(docker("volume ls -q").ok().text(), "");
     docker("run -d --init --name target -e KEY=value --expose 80 busybox sleep 1000").ok();
     let linked = |command: &str| docker(&format!("run --rm --name own --link target:db busybox {command}")).ok();

@@ -33,13 +33,13 @@ async fn containers(client: &Client, project: &str) -> Result<Vec<ContainerView>
 /// When there are any.
 pub(super) async fn refuse(client: &Client, project: &str) -> Result<()> {
     // A client without the right to list containers has nothing to do with them.
-    if containers(client, project).await.unwrap_or_default().is_empty() {
-        return Ok(());
-    }
-    let text = format!("Docker Compose has made containers of the project {project} on orch's socket");
-    Err(Failure::new(Exit::Failed, text)
-        .hint("use that Compose for them, or for `down`; `orch up` takes over a project that Compose alone has made")
-        .into())
+    let Some(view) = containers(client, project).await.unwrap_or_default().pop() else { return Ok(()) };
+    let name = view.name;
+    let text = format!("Docker Compose has made containers of the project {project} on orch's socket, such as {name}");
+    let hint = format!(
+        "use that Compose for them, or let `orch up` take over a project that it alone has made; `orch container rm -f {name}` removes a copy that another tool has made"
+    );
+    Err(Failure::new(Exit::Failed, text).hint(hint).into())
 }
 
 /// [`refuse`] for commands that must be quick: they list the containers only while the socket is on.
@@ -184,7 +184,8 @@ async fn check(
     }
     let has_hook = |view: &&ContainerView| {
         let service = view.labels.get("com.docker.compose.service").and_then(|name| spec.services.get(name));
-        view.state == TaskState::Running && service.is_some_and(|service| !service.pre_stop.is_empty())
+        matches!(view.state, TaskState::Running | TaskState::Paused)
+            && service.is_some_and(|service| !service.pre_stop.is_empty())
     };
     if let Some(view) = containers.iter().find(has_hook) {
         return refused(
@@ -215,7 +216,7 @@ async fn check(
     if let Some((view, volume)) =
         containers.iter().find_map(|view| Some((view, anonymous(view)?))).filter(|_| !options.renew_anonymous_volumes)
     {
-        let hint = "`orch up -V` starts with empty ones and keeps the old; `orch volume export` and `import` copy one into a named volume";
+        let hint = "`orch up -V` starts with empty ones and keeps the old, except those of `run --rm`; `orch volume export` and `import` copy one into a named volume";
         return refused(format!("a new {} would not get its anonymous volume {}", view.name, volume.name), hint);
     }
     Ok(())

@@ -81,7 +81,8 @@ pub(super) async fn run(settings: &Settings, command: ImageCommand) -> Result<Ex
             let images = send(&client, routes::LOAD_IMAGES.with([], &()), input.as_ref()).await?;
             for image in images {
                 let name = image.references.first().cloned().unwrap_or_else(|| image.id.clone());
-                printer::line(&format!("loaded image: {name}"));
+                let word = if printer::is_called("docker") { "Loaded" } else { "loaded" };
+                printer::line(&format!("{word} image: {name}"));
             }
         }
         ImageCommand::Save { output, images } => save(&client, output, &images).await?,
