@@ -65,9 +65,14 @@ fn reap(argv: *const *const c_char, envp: *const *const c_char) -> ! {
     // The default filter fails clone3 with ENOSYS, as for every container without CAP_SYS_ADMIN. SAFETY: as above, by the older call.
     let cloned = if cloned == Err(Errno::ENOSYS) { unsafe { raw::fork() } } else { cloned };
     match cloned {
-        Ok(0) => execute(argv, envp, before),
+        Ok(0) => {
+            // The program must not find the socket among the descriptors of PID 1. Other signals reach PID 1 too, which forwards them.
+            while raw::wait_signal() != Ok(libc::SIGCONT) {}
+            execute(argv, envp, before)
+        }
         Ok(child) => {
             raw::close(SOCKET);
+            let _ = raw::kill(child, libc::SIGCONT);
             supervise(child)
         }
         Err(errno) => {
