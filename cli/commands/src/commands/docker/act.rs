@@ -84,17 +84,20 @@ pub(super) async fn prune_all(engine: &Engine, args: DockerPrune) -> Result<Exit
     {
         return Ok(Exit::Done);
     }
+    let mut total = 0;
     for kind in ["containers", "networks", "volumes", "images", "build"]
         .into_iter()
         .filter(|kind| args.volumes || *kind != "volumes")
     {
-        prune(
-            engine,
-            DockerPrune { kind: kind.to_owned(), force: true, all: args.all && kind != "volumes", ..args.clone() },
-        )
-        .await?;
+        let args = DockerPrune { kind: kind.to_owned(), all: args.all && kind != "volumes", ..args.clone() };
+        total += prune_kind(engine, args).await?.unwrap_or(0);
     }
+    print_total(total);
     Ok(Exit::Done)
+}
+
+fn print_total(bytes: u64) {
+    printer::line(&format!("Total reclaimed space: {}", size(bytes, 4)));
 }
 
 /// `docker container|image|network|volume|builder prune`.
@@ -104,6 +107,13 @@ pub(super) async fn prune(engine: &Engine, args: DockerPrune) -> Result<Exit> {
     if !args.force && !confirmed(&format!("Remove all {what} that nothing uses?")) {
         return Ok(Exit::Done);
     }
+    prune_kind(engine, args).await?.into_iter().for_each(print_total);
+    Ok(Exit::Done)
+}
+
+/// Prints what is removed. Returns its size, if the kind has one.
+async fn prune_kind(engine: &Engine, args: DockerPrune) -> Result<Option<u64>> {
+    let kind = &args.kind;
     let mut typed = args.filter;
     match kind.as_str() {
         "images" => typed.push(format!("dangling={}", !args.all)),
@@ -126,10 +136,7 @@ pub(super) async fn prune(engine: &Engine, args: DockerPrune) -> Result<Exit> {
         }
         printer::line("");
     }
-    if let Some(bytes) = answer["SpaceReclaimed"].as_u64() {
-        printer::line(&format!("Total reclaimed space: {}", size(bytes, 4)));
-    }
-    Ok(Exit::Done)
+    Ok(answer["SpaceReclaimed"].as_u64())
 }
 
 fn stop(action: &str, args: DockerStop) -> (Vec<String>, (Method, String)) {

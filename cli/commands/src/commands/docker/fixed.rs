@@ -7,7 +7,6 @@ use crate::printer;
 
 /// The version of buildx whose options `build` takes.
 pub(super) const BUILDX_VERSION: &str = "0.29.1";
-const ENDPOINT: &str = "unix:///run/orch/docker.sock";
 
 /// Prints the answer if this is one of those commands.
 pub(super) fn answer(words: &[String]) -> bool {
@@ -29,9 +28,11 @@ pub(super) fn answer(words: &[String]) -> bool {
         }
     };
     let row = |cells: [&str; 4]| [cells.map(str::to_owned).to_vec()];
+    let run_dir = std::env::var("ORCH_RUN_DIR").ok().filter(|folder| !folder.is_empty());
+    let endpoint = format!("unix://{}/docker.sock", run_dir.as_deref().unwrap_or(orch_launch::DEFAULT_RUN_DIR));
     let context = json!({
-        "Name": "default", "Current": true, "Description": "orch", "DockerEndpoint": ENDPOINT,
-        "Endpoints": { "docker": { "Host": ENDPOINT, "SkipTLSVerify": false } },
+        "Name": "default", "Current": true, "Description": "orch", "DockerEndpoint": endpoint,
+        "Endpoints": { "docker": { "Host": endpoint, "SkipTLSVerify": false } },
     });
     match words[..] {
         ["buildx" | "builder", "version", ..] => {
@@ -69,7 +70,7 @@ pub(super) fn answer(words: &[String]) -> bool {
             context,
             printer::table(
                 &["NAME", "DESCRIPTION", "DOCKER ENDPOINT", "ERROR"],
-                &row(["default *", "orch", ENDPOINT, ""]),
+                &row(["default *", "orch", &endpoint, ""]),
             ),
         ),
         ["context", "inspect", ref rest @ ..]
