@@ -167,6 +167,21 @@ def is_kept_for_profile(difference: Difference, scene: Scene) -> bool:
     return scene.command.verb == "down" and has_profile_off and difference.sort in ("network", "volume") and difference.compose == ABSENT
 
 
+def lies_between_named(difference: Difference, scene: Scene) -> bool:
+    """Whether Compose's `down` has removed a service that depends on a named one, and that another named one depends on."""
+    def needs(name: str) -> set[str]:
+        direct = set(scene.stack["services"].get(name, {}).get("depends_on", ()))
+        return direct.union(*map(needs, direct))
+
+    def is_between(name: str) -> bool:
+        return name not in named and bool(needs(name) & named) and any(name in needs(other) for other in named)
+
+    named = set(scene.command.services)
+    return scene.command.verb == "down" and any(
+        key not in scene.compose.things and is_between(str(thing.get("service"))) for key, thing in scene.orch.things.items()
+    ) and (difference.compose == ABSENT or difference.sort == UNUSED[0])
+
+
 def compose(words: str, covers: Callable[[Difference, Scene], bool], is_passing: bool = False) -> Documented:
     return Documented("docs/stack-file.md", "Differences from Compose", words, covers, is_passing)
 
@@ -190,6 +205,7 @@ TABLE = (
     compose("keeps networks and named volumes, which other services may need",
             lambda difference, scene: scene.command.verb == "down" and bool(scene.command.services)
             and difference.sort in ("network", "volume") and difference.compose == ABSENT),
+    compose("Compose also removes a service that B depends on", lies_between_named),
     compose("keeps the networks and volumes of its deployed services", is_kept_for_profile),
     compose("have no health check", lambda difference, _: difference.sort == "one-off" and difference.aspect == "health", True),
     compose("are created for the services that a command deploys", is_unused_object, True),
