@@ -116,6 +116,9 @@ pub(crate) struct Global {
     /// Accepted for Compose compatibility, no effect: container names are always joined by `-`
     #[arg(long, global = true, hide = true)]
     pub compatibility: bool,
+    /// Let `watch` name each batch of changed files
+    #[arg(long, help_heading = COMMON_OPTIONS)]
+    pub verbose: bool,
     /// Show the changes without applying them; only for commands that change a stack
     #[arg(long, visible_alias = "plan", global = true, help_heading = COMMON_OPTIONS)]
     pub dry_run: bool,

@@ -44,7 +44,7 @@ use anyhow::Result;
 use orch_api::tls;
 use orch_launch::Daemon;
 
-use crate::args::{Cli, ClusterCommand, Command, Config, ContainerCommand, ImageCommand, NodeCommand};
+use crate::args::{Cli, ClusterCommand, Command, Config, ContainerCommand, ImageCommand, NodeCommand, Up};
 use crate::connect::connect;
 use crate::docker_target::Target;
 use crate::exit::{Exit, Failure};
@@ -189,6 +189,9 @@ fn check_dry_run(command: &Command) -> Result<(), Failure> {
 
 fn run(cli: Cli, settings: Settings, daemon: Daemon) -> Result<Exit> {
     if cli.global.compatibility {
+    if cli.global.verbose && !matches!(&cli.command, Command::Watch(_) | Command::Up(Up { watch: true, .. })) {
+        printer::message("warning: --verbose has no effect: only `watch` has more to say");
+    }
         printer::message("note: --compatibility has no effect: container names are always joined by `-`");
     }
     if cli.global.parallel.is_some() {

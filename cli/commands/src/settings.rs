@@ -68,6 +68,8 @@ pub(crate) struct Settings {
     pub color_stderr: bool,
     /// Print only names and IDs.
     pub quiet: bool,
+    /// `watch` names each batch of changed files.
+    pub verbose: bool,
     /// Show changes without applying them.
     pub dry_run: bool,
     /// Include resources that no service uses.
@@ -146,6 +148,7 @@ impl Settings {
             color_stdout: color(std::io::stdout().is_terminal()),
             color_stderr: color(stderr),
             quiet: global.quiet,
+            verbose: global.verbose,
             dry_run: global.dry_run,
             all_resources: global.all_resources,
             remove_orphans: yes("COMPOSE_REMOVE_ORPHANS"),

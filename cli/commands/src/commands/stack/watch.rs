@@ -156,6 +156,10 @@ impl<'a> Watcher<'a> {
                         containers: later.keys().map(|service| (service.clone(), self.containers_of(service))).collect(),
                     };
                     let work = std::mem::take(&mut later);
+                    if self.settings.verbose {
+                        let services: Vec<&str> = work.keys().map(String::as_str).collect();
+                        printer::message(&format!("batch complete: files of {} have changed", services.join(", ")));
+                    }
                     let future: LocalBoxFuture<'a, ()> = Box::pin(async move { task.carry_out(work).await });
                     acting = Some(future).into();
                     is_acting = true;
