@@ -104,6 +104,8 @@ pub(crate) async fn read(State(docker): State<Arc<Docker>>, Path(path): Path<Str
                     image["Config"][name] = default;
                 }
             }
+            // Clients take it as the sign of containerd's image store.
+            image.as_object_mut().and_then(|fields| fields.remove("Descriptor"));
             image["DockerVersion"] = json!("");
             // Its data would be paths, which clients expect in a form of their own.
             image["GraphDriver"] = json!({ "Name": "overlay2", "Data": null });

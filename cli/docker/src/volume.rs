@@ -19,6 +19,7 @@ use crate::body::{self, Query};
 use crate::container::record::project_labels;
 use crate::filter::{Filters, name_matches};
 use crate::refusal::{Answer, Refusal};
+use crate::version::Version;
 
 /// How long a node may take to move a volume to its trash.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -187,10 +188,11 @@ fn is_anonymous(volume: &VolumeView) -> bool {
     volume.anonymous || volume.labels.contains_key(ANONYMOUS)
 }
 
-/// `POST /volumes/prune`: anonymous ones, with the filter `all` also named ones.
-pub(crate) async fn prune(State(docker): State<Arc<Docker>>, query: Query) -> Answer {
+/// `POST /volumes/prune`: anonymous ones, with the filter `all` also named ones. Older clients have no such filter, and ask their user
+/// whether to remove all.
+pub(crate) async fn prune(State(docker): State<Arc<Docker>>, version: Version, query: Query) -> Answer {
     let filters = Filters::parse(query.get("filters"), &["all", "label", "label!"])?;
-    let all = filters.flag("all")?.unwrap_or(false);
+    let all = filters.flag("all")?.unwrap_or(version < Version(42));
     let sizes = docker.sizes().await?;
     let (mut deleted, mut reclaimed) = (Vec::new(), 0);
     for volume in docker.volumes().await? {
