@@ -21,6 +21,7 @@ mod job;
 mod login;
 mod logs;
 mod lookup;
+mod missing_paths;
 mod network;
 mod node;
 mod object;
@@ -188,10 +189,10 @@ fn check_dry_run(command: &Command) -> Result<(), Failure> {
 }
 
 fn run(cli: Cli, settings: Settings, daemon: Daemon) -> Result<Exit> {
-    if cli.global.compatibility {
     if cli.global.verbose && !matches!(&cli.command, Command::Watch(_) | Command::Up(Up { watch: true, .. })) {
         printer::message("warning: --verbose has no effect: only `watch` has more to say");
     }
+    if cli.global.compatibility {
         printer::message("note: --compatibility has no effect: container names are always joined by `-`");
     }
     if cli.global.parallel.is_some() {

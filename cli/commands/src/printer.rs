@@ -247,6 +247,11 @@ pub(crate) fn speak_as_compose() {
     IS_DOCKER_COMPOSE.store(true, std::sync::atomic::Ordering::Relaxed);
 }
 
+/// Prints each text as a warning.
+pub(crate) fn warnings(texts: &[String]) {
+    texts.iter().for_each(|text| message(&format!("warning: {text}")));
+}
+
 /// Whether the program was called as `docker-compose` or `docker compose`.
 pub(crate) fn is_called_compose() -> bool {
     IS_DOCKER_COMPOSE.load(std::sync::atomic::Ordering::Relaxed) || is_called("docker-compose")

@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use crate::Shared;
 use crate::plan::{Operation, StartCause};
+pub(crate) use api_socket::has_source;
 use container::{create_container, remove_container, start_container, stop_container};
 use network::{create_network, remove_network};
 pub(crate) use network::{lower_network, repair_networks};

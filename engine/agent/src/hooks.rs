@@ -25,6 +25,9 @@ const PRE_STOP_TIMEOUT: Duration = Duration::from_secs(600);
 /// How often to check whether a running hook must be interrupted, because its task is killed or removed.
 const INTERRUPT_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
+/// Hooks of a container whose output is kept.
+const KEPT_OUTPUTS: usize = 16;
+
 /// Runs the `post_start` hooks.
 ///
 /// # Errors
@@ -89,6 +92,7 @@ fn run(
         }
     };
     let output = finish(session, output);
+    keep_output(shared, container, &output);
     match code {
         Some(0) => Ok(()),
         // The hook ended because its container exited.
@@ -96,6 +100,18 @@ fn run(
         Some(code) => Err(format!("{name} `{command}` exited with code {code}: {}", output.trim_end())),
         None => Err(format!("{name} `{command}` was interrupted")),
     }
+}
+
+/// Keeps the output of a hook for those who follow the container's log.
+fn keep_output(shared: &Shared, container: &ContainerId, output: &str) {
+    let mut state = shared.lock();
+    let id = state.task_of(container).cloned();
+    let Some(seen) = id.and_then(|id| state.observed.tasks.get_mut(&id)).filter(|_| !output.is_empty()) else { return };
+    if seen.hook_output.len() == KEPT_OUTPUTS {
+        seen.hook_output.pop_front();
+    }
+    let now = i64::try_from(jiff::Timestamp::now().as_nanosecond()).unwrap_or(i64::MAX);
+    seen.hook_output.push_back((now, output.to_owned()));
 }
 
 fn variable(key: &str, value: Option<&str>) -> String {

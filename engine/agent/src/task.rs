@@ -141,6 +141,8 @@ pub struct ObservedTask {
     pub health_log: VecDeque<ProbeResult>,
     /// Failed probes in a row.
     pub health_failures: u64,
+    /// The latest output of its hooks, oldest first, each with the time of the hook's end in ns since 1970.
+    pub hook_output: VecDeque<(i64, String)>,
     /// The control plane that had it created; empty for a standalone container.
     pub cluster: String,
     /// Its current record.

@@ -37,4 +37,5 @@ pub mod service;
 pub mod session;
 pub mod stream;
 pub mod tls;
+pub mod unenforced;
 mod word;

@@ -350,7 +350,13 @@ pub struct LogQuery {
     /// When a follower ends.
     #[serde(default)]
     pub until_end: FollowEnd,
+    /// Also the output of the container's latest hooks, as the stream `hook`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub hooks: bool,
 }
+
+/// [`LogLine::stream`] of the output of a hook.
+pub const HOOK_STREAM: &str = "hook";
 
 /// When a follower of a log ends.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -593,6 +599,9 @@ pub struct Info {
     /// The host's interfaces that networks may have as `parent`; `None` where that is not known.
     #[serde(default)]
     pub parents: Option<Vec<String>>,
+    /// Limits that have no effect on this host, by the names in [`crate::unenforced`], each with the reason.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub unenforced: BTreeMap<String, String>,
 }
 
 /// Disk use in bytes: (total, of which nothing refers to).

@@ -295,3 +295,40 @@ fn named_service_brings_its_dependencies_of_the_same_profile() {
     write(&host, &[("db", "profiles: [q]"), services[2]], "");
     host.orch(&["up", "-d", "tool"]).code(2).says(&["it is in profile q"]);
 }
+
+#[test]
+fn container_stays_when_its_successor_would_lack_a_path_of_the_host() {
+    let host = host_with(&[("a", "")], "");
+    host.up();
+    host.exec("a", "echo kept >/own");
+    let bind = "volumes: [{type: bind, source: ./absent, target: /x, bind: {create_host_path: false}}]";
+    let socket = "volumes: ['/absent/docker.sock:/var/run/docker.sock']";
+    for keys in ["devices: [/dev/absent]", socket, bind] {
+        write(&host, &[("a", keys)], "");
+        for command in [&["plan"][..], &["create"], &["up", "-d"]] {
+            host.orch(command).code(1).says(&["absent", "its containers stay"]);
+        }
+        assert_eq!(host.exec("a", "cat /own"), "kept");
+    }
+    host.write("absent/file", "there");
+    host.up();
+    assert_eq!(host.exec("a", "cat /x/file"), "there");
+}
+
+#[test]
+fn attached_up_shows_the_output_of_hooks() {
+    let hooks = "command: sleep 1000, post_start: [{command: echo begun}], pre_stop: [{command: echo ending}]";
+    let host = host_with(&[("a", hooks), ("b", "command: 'true', depends_on: [a]")], "");
+    let up = host.orch(&["up", "--abort-on-container-exit"]).ok();
+    assert_eq!(up.lines(), ["a-1 ->  | begun", "a-1 ->  | ending"]);
+    assert_eq!(host.orch(&["logs"]).ok().text(), "");
+}
+
+#[test]
+fn called_as_compose_it_names_recreated_containers_and_stopped_dependents() {
+    let dependent = ("b", "depends_on: {a: {condition: service_started, restart: true}}");
+    let host = host_with(&[("a", ""), dependent], "");
+    host.up();
+    write(&host, &[("a", "labels: [new]"), dependent], "");
+    host.invoke(&["compose", "up", "-d"]).called("docker").run().ok().says(&["s-a-1  Recreated", "s-b-1  Stopped"]);
+}

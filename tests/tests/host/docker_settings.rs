@@ -197,6 +197,16 @@ fn up_takes_over_a_project_that_compose_has_made() {
     host.orch(&["-f", "stack.yaml", "-f", "more.yaml", "up", "-d", "-V"]).code(1).says(&["`pre_stop` of s-a-1"]);
     host.write("more.yaml", "volumes: {data: {external: true, name: missing}}");
     host.orch(&["-f", "stack.yaml", "-f", "more.yaml", "up", "-d", "-V"]).code(1).says(&["external volume missing"]);
+    run(&host, "guest", &sleeping(json!({})));
+    host.orch(&["network", "create", "--subnet", "10.77.0.0/16", "other"]).ok();
+    for (more, why) in [
+        ("services: {a: {devices: [/dev/absent]}}", "/dev/absent does not exist"),
+        ("services: {a: {container_name: guest}}", "another container has the name guest"),
+        ("networks: {default: {ipam: {config: [{subnet: 10.77.1.0/24}]}}}", "overlaps with the network other"),
+    ] {
+        host.write("more.yaml", more);
+        host.orch(&["-f", "stack.yaml", "-f", "more.yaml", "up", "-d", "-V"]).code(1).says(&[why]);
+    }
     host.orch(&["--dry-run", "up", "-d", "-V"]).ok().says(&["takes the project over"]);
     assert_eq!(inspect(&host, "s-a-1")["State"]["Status"], "running");
     host.orch(&["up", "-d", "-V"]).ok().says(&["taking over", "volume s_data  Exists"]);
@@ -278,5 +288,35 @@ fn start_of_a_stacks_container_that_cannot_run_is_an_error() {
     std::fs::remove_dir_all(host.folder().join("source")).expect("the folder");
     for verb in ["restart", "start"] {
         assert_eq!(call(&host, "POST", &format!("/containers/s-a-1/{verb}"), &Value::Null).0, 400, "{verb}");
+    }
+}
+
+#[test]
+fn prune_of_an_old_client_takes_named_volumes_that_no_stack_declares() {
+    let host = host();
+    host.stack("name: s\nservices: {a: {image: busybox, scale: 0, volumes: ['data:/d']}}\nvolumes: {data: {}}");
+    host.orch(&["run", "--rm", "a", "true"]).ok();
+    host.up();
+    assert_eq!(call(&host, "POST", "/volumes/create", &json!({ "Name": "loose" })).0, 201);
+    assert_eq!(call(&host, "POST", "/v1.42/volumes/prune", &Value::Null).1["VolumesDeleted"], json!([]));
+    assert_eq!(call(&host, "POST", "/v1.41/volumes/prune", &Value::Null).1["VolumesDeleted"], json!(["loose"]));
+}
+
+#[test]
+fn io_weight_gets_a_warning_on_a_host_without_a_scheduler_for_it() {
+    let host = host();
+    let disks = std::fs::read_dir("/sys/block").expect("disks").flatten();
+    let mut schedulers = disks.filter_map(|disk| std::fs::read_to_string(disk.path().join("queue/scheduler")).ok());
+    let costs = std::fs::read_to_string("/sys/fs/cgroup/io.cost.qos").unwrap_or_default();
+    let is_due = !schedulers.any(|names| names.contains("[bfq]")) && !costs.contains("enable=1");
+    host.stack("services: {a: {image: busybox, blkio_config: {weight: 300}}}");
+    for said in [
+        run(&host, "aa", &sleeping(json!({ "BlkioWeight": 300 }))).to_string(),
+        call(&host, "POST", "/containers/aa/update", &json!({ "BlkioWeight": 200 })).1.to_string(),
+        host.orch(&["container", "update", "--blkio-weight", "100", "aa"]).ok().stderr,
+        host.orch(&["container", "create", "--blkio-weight", "100", "busybox"]).ok().stderr,
+        host.orch(&["create"]).ok().stderr,
+    ] {
+        assert_eq!(said.contains("an I/O weight has no effect"), is_due, "{said}");
     }
 }

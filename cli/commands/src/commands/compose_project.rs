@@ -1,8 +1,9 @@
 //! Projects that Docker Compose has made on orch's socket: standalone containers and networks with its labels. `up` takes them over.
 
 use anyhow::Result;
+use ipnet::IpNet;
 use orch_api::client::{Client, ClientError};
-use orch_api::control::{ApplyRequest, ApplyResponse};
+use orch_api::control::{ApplyRequest, ApplyResponse, NetworkView};
 use orch_api::error::ErrorCode;
 use orch_api::node::{ContainerView, StopRequest};
 use orch_api::query::{ContainerListQuery, ContainerRemovalQuery};
@@ -10,6 +11,7 @@ use orch_api::routes;
 use orch_spec::assignment::TaskState;
 use orch_spec::model::StackSpec;
 
+use super::missing_paths::MissingPaths;
 use crate::exit::{Exit, Failure};
 use crate::printer;
 
@@ -149,6 +151,19 @@ fn gone(error: ClientError) -> Result<(), ClientError> {
     }
 }
 
+/// Names a subnet of the file that overlaps with one of a network that stays.
+fn subnet_clash(spec: &StackSpec, all: &[NetworkView], replaced: &[String]) -> Option<String> {
+    let parse = |subnet: &Option<String>| subnet.as_ref()?.parse::<IpNet>().ok();
+    let own = spec.networks.values().filter(|network| replaced.contains(&network.name));
+    let wanted: Vec<IpNet> =
+        own.flat_map(|network| &network.ipam.config).filter_map(|pool| parse(&pool.subnet)).collect();
+    all.iter().filter(|other| !replaced.contains(&other.name)).find_map(|other| {
+        let mut used = [&other.subnet4, &other.subnet6].into_iter().filter_map(parse);
+        let subnet = used.find_map(|used| wanted.iter().find(|own| own.contains(&used) || used.contains(*own)))?;
+        Some(format!("its new subnet {subnet} overlaps with the network {}", other.name))
+    })
+}
+
 /// Refuses before anything is removed.
 async fn check(
     client: &Client,
@@ -193,8 +208,19 @@ async fn check(
             "stop the project with that Compose first",
         );
     }
+    let services = containers.iter().filter_map(|view| view.labels.get("com.docker.compose.service"));
+    MissingPaths::of(client, spec).await.check(services).map_err(ClientError::Refused)?;
+    if let Some(why) = subnet_clash(spec, &client.call(&routes::NETWORKS, [], &()).await?, networks) {
+        return refused(why, "choose another subnet in the file");
+    }
     let all = client.call(&routes::CONTAINERS, [], &ContainerListQuery { all: true }).await?;
     for view in all.iter().filter(|view| !containers.iter().any(|own| own.id == view.id)) {
+        if spec.services.values().any(|service| service.container_name.as_ref() == Some(&view.name)) {
+            return refused(
+                format!("another container has the name {}", view.name),
+                "remove or rename that container first",
+            );
+        }
         if let Some(network) = networks.iter().find(|network| view.networks.contains_key(*network)) {
             let hint = "disconnect that container first, or make the network `external` in the file";
             return refused(format!("the container {} uses its network {network}", view.name), hint);

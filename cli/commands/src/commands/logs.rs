@@ -32,7 +32,7 @@ fn query(select: &LogSelection) -> Result<LogQuery, Failure> {
     };
     let time = |flag, text: &Option<String>| text.as_deref().map(|text| parse_time(flag, text)).transpose();
     let (since, until) = (time("since", &select.since)?, time("until", &select.until)?);
-    Ok(LogQuery { follow: select.follow, tail, since, until, until_end: FollowEnd::Exit })
+    Ok(LogQuery { follow: select.follow, tail, since, until, until_end: FollowEnd::Exit, hooks: false })
 }
 
 /// Parses a time: RFC 3339, a local date with or without a time of day, seconds since the epoch, or a duration ago (`10m`, `1h30m`).

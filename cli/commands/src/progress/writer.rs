@@ -55,6 +55,8 @@ pub(crate) struct ProgressWriter {
     template: &'static str,
     /// Resources that the command changes, if that is known. Other containers are not started by it.
     changed: Option<BTreeSet<String>>,
+    /// The state that a container passes before its start, by the plan and in Compose's words. It may be over before it is seen.
+    passed: BTreeMap<String, &'static str>,
     /// Other output scrolls by, so no line is redrawn.
     is_beside_logs: bool,
 }
@@ -75,6 +77,7 @@ impl ProgressWriter {
             color,
             template,
             changed: None,
+            passed: BTreeMap::new(),
             is_beside_logs: false,
         }
     }
@@ -86,7 +89,14 @@ impl ProgressWriter {
 
     /// For the progress of this plan.
     pub(crate) fn of_plan(self, plan: &PlanView) -> Self {
-        Self { changed: Some(plan.operations.iter().map(|op| op.resource.clone()).collect()), ..self }
+        let recreates = printer::is_called_compose() && plan.operations.iter().any(|op| op.action == "recreate");
+        let passed = plan.operations.iter().filter(|_| recreates).filter_map(|op| match op.action.as_str() {
+            "recreate" => Some((op.resource.clone(), "Recreated")),
+            "restart" => Some((op.resource.clone(), "Stopped")),
+            _ => None,
+        });
+        let changed = Some(plan.operations.iter().map(|op| op.resource.clone()).collect());
+        Self { changed, passed: passed.collect(), ..self }
     }
 
     /// Prints the steps of a plan that may be over before the stack is watched: new networks and volumes, and restarts.
@@ -114,6 +124,15 @@ impl ProgressWriter {
     pub(crate) fn show(&mut self, step: &Step) {
         if self.last.get(&step.resource) == Some(&step.word) {
             return;
+        }
+        if (step.word.starts_with("Start") || step.word == "Created")
+            && let Some(word) = self.passed.remove(&step.resource)
+        {
+            self.show(&Step { word: word.to_owned(), settled: true, ..step.clone() });
+            if step.word == "Created" {
+                self.last.insert(step.resource.clone(), step.word.clone());
+                return;
+            }
         }
         let shown = Step { word: self.word(step).to_owned(), ..step.clone() };
         self.last.insert(step.resource.clone(), step.word.clone());

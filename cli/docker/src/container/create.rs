@@ -9,7 +9,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::IntoResponse;
 use orch_api::node::ContainerRequest;
-use orch_api::routes;
+use orch_api::{routes, unenforced};
 use orch_dockerfile::Reference;
 use orch_spec::model::{LinkSpec, MountSource, NetworkAttachment, NetworkMode, ServiceSpec};
 use serde_json::{Value, json};
@@ -92,8 +92,9 @@ pub(crate) async fn create(
             });
         }
     };
-    let warnings: Vec<String> =
+    let mut warnings: Vec<String> =
         warnings.into_iter().map(|it| it.text).chain(support::unknown(&unknown)).chain(absent).collect();
+    warnings.extend(unenforced::warnings(&docker.orch, unenforced::limits_of(&wanted.spec)).await);
     Ok((StatusCode::CREATED, Json(json!({ "Id": created.id, "Warnings": warnings }))).into_response())
 }
 

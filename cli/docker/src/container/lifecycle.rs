@@ -13,7 +13,7 @@ use orch_api::node::{AttachRequest, ContainerUpdate, ContainerView, StopRequest,
 use orch_api::operation::Operation;
 use orch_api::query::ContainerRemovalQuery;
 use orch_api::route::{Call, Lines};
-use orch_api::routes;
+use orch_api::{routes, unenforced};
 use serde_json::{Value, json};
 
 use super::create::{check_name, name_taken};
@@ -350,7 +350,7 @@ pub(crate) async fn update(
     let request: HostConfig = any_case::read(&mut raw).map_err(|e| Refusal::invalid(format!("invalid update: {e}")))?;
     let is_fixed = |(name, value): &(&String, &Value)| !UPDATED.contains(&name.as_str()) && any_case::is_set(value);
     let fixed = raw.as_object().into_iter().flatten().filter(is_fixed);
-    let warnings: Vec<String> =
+    let mut warnings: Vec<String> =
         fixed.map(|(name, _)| format!("{name} has no effect: an update cannot change it")).collect();
     let view = docker.container(&reference).await?;
     let policy = &request.restart_policy;
@@ -383,6 +383,7 @@ pub(crate) async fn update(
     };
     docker.act(&view, routes::UPDATE_CONTAINER.with([&view.id], &update)).await?;
     docker.records.forget(&view.id);
+    warnings.extend(unenforced::warnings(&docker.orch, update.blkio_weight.map(|_| unenforced::IO_WEIGHT)).await);
     Ok(Json(json!({ "Warnings": warnings })).into_response())
 }
 

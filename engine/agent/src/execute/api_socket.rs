@@ -24,6 +24,14 @@ fn is_socket(path: &Path) -> bool {
     path.metadata().is_ok_and(|metadata| metadata.file_type().is_socket())
 }
 
+/// Whether a bind of this path has something to mount: the path itself, or orch's socket in its place.
+pub(crate) fn has_source(path: &str, run_dir: &Path) -> bool {
+    match is_named(path) {
+        true => is_socket(Path::new(path)) || is_socket(&run_dir.join(FILE_NAME)),
+        false => Path::new(path).try_exists().unwrap_or(true),
+    }
+}
+
 /// Points the mounts of Docker's socket at orch's. While that is off, a socket that the host has at the path stays.
 ///
 /// # Errors

@@ -7,7 +7,7 @@ use axum::body::{Body, Bytes};
 use axum::extract::{Path, Query, State};
 use axum::http::Response;
 use orch_api::error::{ErrorCode, ErrorDetail};
-use orch_api::node::{FollowEnd, LogLine, LogQuery};
+use orch_api::node::{FollowEnd, HOOK_STREAM, LogLine, LogQuery};
 use orch_engine::config::ContainerId;
 use orch_engine::container::Phase;
 use orch_engine::logs::entry::{LogLine as StoredLine, format_time, parse_time};
@@ -53,6 +53,9 @@ async fn stored(shared: Arc<Shared>, id: &str, query: LogQuery) -> Result<Respon
             .transpose()
     };
     let until = query.until_end;
+    let now = i64::try_from(jiff::Timestamp::now().as_nanosecond()).unwrap_or(i64::MAX);
+    let after = if query.tail.is_some() { now } else { time(&query.since)?.unwrap_or(0) - 1 };
+    let hooks = query.hooks.then(|| HookOutput { shared: shared.clone(), container: container.clone(), after });
     let query = EngineQuery {
         tail: query.tail,
         since: time(&query.since)?,
@@ -67,7 +70,7 @@ async fn stored(shared: Arc<Shared>, id: &str, query: LogQuery) -> Result<Respon
     })
     .await?;
     let (sender, receiver) = tokio::sync::mpsc::channel::<std::io::Result<Bytes>>(4);
-    tokio::task::spawn_blocking(move || send(reader, &sender));
+    tokio::task::spawn_blocking(move || send(reader, hooks, &sender));
     let stream =
         futures_util::stream::unfold(receiver, |mut receiver| async move { Some((receiver.recv().await?, receiver)) });
     Ok(Response::new(Body::from_stream(stream)))
@@ -95,7 +98,34 @@ fn ended(shared: &Shared, container: &ContainerId, until: FollowEnd) -> bool {
     }
 }
 
-fn send(mut reader: LogReader, to: &tokio::sync::mpsc::Sender<std::io::Result<Bytes>>) {
+/// A follower's place in the output of a container's hooks.
+struct HookOutput {
+    shared: Arc<Shared>,
+    container: ContainerId,
+    /// The time of the last output that was sent.
+    after: i64,
+}
+
+impl HookOutput {
+    /// Appends the new lines of hooks that have ended before this time.
+    fn append(&mut self, before: i64, chunk: &mut Vec<u8>) {
+        let state = self.shared.lock();
+        let seen = state.task_of(&self.container).and_then(|id| state.observed.tasks.get(id));
+        for (time, output) in seen.iter().flat_map(|seen| &seen.hook_output) {
+            if self.after < *time && *time <= before {
+                self.after = *time;
+                for line in output.lines() {
+                    append_json(
+                        &LogLine { time: format_time(*time), stream: HOOK_STREAM.to_owned(), log: format!("{line}\n") },
+                        chunk,
+                    );
+                }
+            }
+        }
+    }
+}
+
+fn send(mut reader: LogReader, mut hooks: Option<HookOutput>, to: &tokio::sync::mpsc::Sender<std::io::Result<Bytes>>) {
     let mut chunk = Vec::new();
     loop {
         // Collected lines are sent as soon as no further line is available.
@@ -111,6 +141,9 @@ fn send(mut reader: LogReader, to: &tokio::sync::mpsc::Sender<std::io::Result<By
             }
         };
         let more = line.is_some();
+        if let Some(hooks) = &mut hooks {
+            hooks.append(line.as_ref().map_or(i64::MAX, |line| line.time), &mut chunk);
+        }
         if let Some(line) = line {
             append(line, &mut chunk);
         }
@@ -128,7 +161,11 @@ fn send(mut reader: LogReader, to: &tokio::sync::mpsc::Sender<std::io::Result<By
 
 fn append(line: StoredLine, chunk: &mut Vec<u8>) {
     let line = LogLine { time: format_time(line.time), stream: line.stream.name().to_owned(), log: line.text };
-    if serde_json::to_writer(&mut *chunk, &line).is_ok() {
+    append_json(&line, chunk);
+}
+
+fn append_json(line: &LogLine, chunk: &mut Vec<u8>) {
+    if serde_json::to_writer(&mut *chunk, line).is_ok() {
         chunk.push(b'\n');
     }
 }

@@ -9,7 +9,7 @@ use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::node::{DiskUse, Info, PruneRequest, Pruned};
-use orch_api::routes;
+use orch_api::{routes, unenforced};
 use orch_engine::engine::EngineError;
 use orch_engine::image::PruneFilter;
 use orch_spec::assignment::{DesiredTask, TaskId, TaskState};
@@ -49,7 +49,19 @@ pub(super) async fn info(State(shared): State<Arc<Shared>>) -> Answer<Info> {
             warnings: obstacles().into_iter().chain(devices.warnings()).collect(),
             cdi_devices: Some(devices.names()),
             parents: shared.netd.parents().ok(),
+            unenforced: unenforced(),
         }))
+    })
+    .await
+}
+
+pub(super) async fn missing_paths(
+    State(shared): State<Arc<Shared>>,
+    Json(mut paths): Json<Vec<String>>,
+) -> Answer<Vec<String>> {
+    blocking(move || {
+        paths.retain(|path| !crate::execute::has_source(path, &shared.config.run_dir));
+        Ok(Json(paths))
     })
     .await
 }
@@ -61,6 +73,16 @@ fn obstacles() -> Vec<String> {
         Vec::new()
     });
     found.into_iter().map(|obstacle| format!("{obstacle}; to allow it: {}", obstacle.remedy)).collect()
+}
+
+/// The limits that this host cannot enforce. Read for each request: the scheduler of a disk may change at any time.
+fn unenforced() -> BTreeMap<String, String> {
+    let has = |path: &std::path::Path, text: &str| std::fs::read_to_string(path).is_ok_and(|all| all.contains(text));
+    let mut disks = std::fs::read_dir("/sys/block").into_iter().flatten().flatten();
+    let has_weights = disks.any(|disk| has(&disk.path().join("queue/scheduler"), "[bfq]"))
+        || has("/sys/fs/cgroup/io.cost.qos".as_ref(), "enable=1");
+    let why = "no disk has the I/O scheduler BFQ, or a cost model";
+    (!has_weights).then(|| (unenforced::IO_WEIGHT.to_owned(), why.to_owned())).into_iter().collect()
 }
 
 fn cgroup_mode() -> String {

@@ -4,7 +4,7 @@ use std::str::FromStr;
 
 use anyhow::Result;
 use orch_api::node::{CommitRequest, ContainerUpdate, PathChange};
-use orch_api::routes;
+use orch_api::{routes, unenforced};
 use orch_spec::model::{ByteSize, NanoCpus};
 
 use crate::commands::each;
@@ -110,6 +110,7 @@ pub(super) async fn update(settings: &Settings, args: args::ContainerUpdate) -> 
         name: None,
     };
     let client = connect(settings)?;
+    printer::warnings(&unenforced::warnings(&client, request.blkio_weight.map(|_| unenforced::IO_WEIGHT)).await);
     each::each(settings, &args.containers, async |container| {
         client.call(&routes::UPDATE_CONTAINER, [container], &request).await?;
         printer::line(container);

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use orch_api::node::{ContainerRequest, Created};
-use orch_api::routes;
+use orch_api::{routes, unenforced};
 use orch_spec::model::{HealthTest, Healthcheck, LinkSpec, NamespaceMode, NetworkAttachment, NetworkMode, ServiceSpec};
 use serde_json::{Value, json};
 
@@ -68,6 +68,7 @@ async fn make(settings: &Settings, args: ContainerRun, start: bool) -> Result<Ex
         publish_all: args.publish_all,
     };
     let id_file = args.cidfile.as_deref().map(IdFile::new).transpose()?;
+    printer::warnings(&unenforced::warnings(&client, unenforced::limits_of(&request.spec)).await);
     if args.detach {
         let make = async || client.call(&routes::CREATE_CONTAINER, [], &request).await;
         let made: Created = images.provide(settings, &client, make).await.map_err(run_failure)?;

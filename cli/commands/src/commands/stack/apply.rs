@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::Result;
-use orch_api::client::Client;
+use orch_api::client::{Client, ClientError};
 use orch_api::control::{ApplyOptions, ApplyRequest, ApplyResponse, VolumeCreate};
 use orch_api::routes;
 use orch_spec::model::{MountSource, StackSpec};
@@ -12,6 +12,7 @@ use super::follow::{Follow, follow};
 use crate::args::{Building, UpCommon};
 use crate::commands::build::StackBuilds;
 use crate::commands::compose_project;
+use crate::commands::missing_paths::MissingPaths;
 use crate::commands::transfer::provision::Images;
 use crate::commands::transfer::pull::chosen;
 use crate::exit::Failure;
@@ -89,7 +90,14 @@ pub(crate) async fn apply(
 ) -> Result<ApplyResponse> {
     compose_project::check_beside(client, &request.spec).await?;
     record_external_volumes(client, &request.spec).await;
-    let send = async || client.call(&routes::APPLY_STACK, [&request.spec.name], request).await;
+    let missing = MissingPaths::of(client, &request.spec).await;
+    let send = async || {
+        if !missing.is_empty() {
+            let plan = client.call(&routes::PLAN_STACK, [&request.spec.name], request).await?.plan;
+            missing.check_plan(&plan).map_err(ClientError::Refused)?;
+        }
+        client.call(&routes::APPLY_STACK, [&request.spec.name], request).await
+    };
     let mut existing = Vec::new();
     for name in request.spec.volumes.values().filter(|volume| !volume.external).map(|volume| &volume.name) {
         existing.extend(client.call(&routes::NODE_VOLUME, [name], &()).await.ok().map(|_| format!("volume {name}")));

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use orch_api::client::{Client, ClientError};
 use orch_api::error::{ErrorCode, chain};
-use orch_api::node::{FollowEnd, LogLine, LogQuery};
+use orch_api::node::{FollowEnd, HOOK_STREAM, LogLine, LogQuery};
 use orch_api::routes;
 use tokio::sync::{mpsc, watch};
 
@@ -23,6 +23,8 @@ const SILENT_LOG_TIMEOUT: Duration = Duration::from_millis(50);
 /// Limit for joining the parts of one line; a longer line is printed in parts.
 const PARTIAL_LINE_MAX_BYTES: usize = 4 << 20;
 
+/// Follows the name of a container in the prefix of a hook's output.
+const HOOK_SIGN: &str = " ->";
 /// Colours of prefixes, readable on dark and light backgrounds.
 const PREFIX_COLORS: [&str; 10] = ["36", "33", "32", "35", "34", "36;1", "33;1", "32;1", "35;1", "34;1"];
 
@@ -88,7 +90,7 @@ impl Collector {
             return;
         }
         let name = if slot == 0 { format!("{service}-run") } else { format!("{service}-{slot}") };
-        self.width = self.width.max(name.chars().count());
+        self.width = self.width.max(name.chars().count() + if query.hooks { HOOK_SIGN.len() } else { 0 });
         let (sender, lines) = mpsc::channel(LOG_QUEUE_LINES);
         let log = Log {
             client: self.client.clone(),
@@ -188,7 +190,8 @@ impl Collector {
         }
         let mut text = String::new();
         if self.style.prefix {
-            let padded = format!("{name:width$}  | ", width = self.width);
+            let sign = if line.stream == HOOK_STREAM { HOOK_SIGN } else { "" };
+            let padded = format!("{:width$}  | ", name.to_owned() + sign, width = self.width);
             if self.style.color {
                 let sum: usize = name.bytes().map(usize::from).sum();
                 text.push_str(&format!("\x1b[{}m{padded}\x1b[0m", PREFIX_COLORS[sum % PREFIX_COLORS.len()]));

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use anyhow::Result;
 use orch_api::client::Client;
-use orch_api::routes;
+use orch_api::{routes, unenforced};
 use orch_spec::lan::lan;
 use orch_spec::problem::Problem;
 
@@ -36,6 +36,9 @@ pub(crate) async fn check(
             Some((key.as_str(), lan.parent))
         })
         .collect();
+    printer::warnings(
+        &unenforced::warnings(client, services().flat_map(|(_, spec)| unenforced::limits_of(spec))).await,
+    );
     if parents.is_empty() && !services().any(|(_, spec)| spec.wants_cdi_devices()) {
         return Ok(());
     }

@@ -177,6 +177,7 @@ pub(crate) fn print<'l>(container: &str, lines: impl ExactSizeIterator<Item = &'
 fn read(client: Client, task: &TaskView) -> Reader {
     let (kept, lines) = watch::channel(VecDeque::new());
     let query = LogQuery {
+        hooks: false,
         tail: Some(LAST_LINES_MAX as u64),
         follow: true,
         until_end: FollowEnd::Removal,

@@ -11,7 +11,7 @@ use orch_api::control::{
 use orch_api::error::ErrorCode;
 use orch_api::node::{FollowEnd, LogQuery};
 use orch_api::routes;
-use orch_spec::assignment::{Health, TaskState};
+use orch_spec::assignment::{DesiredTask, Health, TaskState};
 use orch_spec::model::DependencyCondition;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -22,6 +22,7 @@ use super::watch::Watcher;
 use super::{as_compose, host_check};
 use crate::args::{Create, Plan, Scale, Up, UpCommon};
 use crate::cells::timestamp;
+use crate::commands::missing_paths::MissingPaths;
 use crate::commands::transfer::provision::Images;
 use crate::commands::transfer::pull::chosen;
 use crate::connect::connect;
@@ -49,6 +50,7 @@ async fn planned(
             takeover.planned
         }
     };
+    MissingPaths::of(client, &request.spec).await.check_plan(&response.plan).map_err(ClientError::Refused)?;
     images.check_plan(&response.plan).map_err(ClientError::Refused)?;
     images.name_builds(&mut response.plan);
     warn(loaded, &response.warnings);
@@ -278,7 +280,7 @@ fn check(args: &Up) -> Result<(), Failure> {
 
 /// Follows the log of a container until it exits and is not restarted by its policy.
 const FOLLOW_UNTIL_EXIT: LogQuery =
-    LogQuery { follow: true, tail: None, since: None, until: None, until_end: FollowEnd::End };
+    LogQuery { follow: true, tail: None, since: None, until: None, until_end: FollowEnd::End, hooks: false };
 
 /// The attached `up`: prints logs until all containers have exited or the user interrupts.
 async fn attached(
@@ -323,6 +325,7 @@ async fn attached(
     let mut stopped = if printer::is_called_compose() { &named } else { &services };
     let mut interrupts = 0u32;
     let mut stopping: Option<Exit> = None;
+    let mut is_stop_due = false;
     let mut observed = ObservedStack::default();
     let mut ended: BTreeSet<String> = BTreeSet::new();
     // Compose's lines for the ends of containers. They follow the last output.
@@ -359,7 +362,8 @@ async fn attached(
                         Some((last, _)) if *last == Some(started) => continue,
                         Some(_) => LogQuery { since: Some(timestamp(Some(started))), ..FOLLOW_UNTIL_EXIT },
                     };
-                    collector.add_query(&task.service, task.slot, container, &query);
+                    let hooks = loaded.spec.services.get(&task.service).is_some_and(|spec| !spec.post_start.is_empty() || !spec.pre_stop.is_empty());
+                    collector.add_query(&task.service, task.slot, container, &LogQuery { hooks, ..query });
                 }
                 let tasks = observed.tasks.values().filter(|t| !t.one_off);
                 let tasks = tasks.filter(|t| services.as_ref().is_none_or(|s| s.contains(&t.service)));
@@ -374,9 +378,16 @@ async fn attached(
                     }
                     let is_awaited = observed.services.get(&task.service).is_some_and(|service| service.one_shot);
                     if stopping.is_none() && let Some(exit) = exit_of_all(args, task, is_awaited) {
-                        stopping = Some(exit);
-                        stop_all(client, stack, stopped, args.common.timeout).await?;
+                        (stopping, is_stop_due) = (Some(exit), true);
                     }
+                }
+                if is_stop_due {
+                    // As Compose starts them before it stops them, their output and their hooks are not lost.
+                    if printer::is_called_compose() && interrupts == 0 && tasks.iter().any(|task| is_about_to_start(task)) {
+                        continue;
+                    }
+                    is_stop_due = false;
+                    stop_all(client, stack, stopped, args.common.timeout).await?;
                 }
                 let awaited = if stopping.is_some() { stopped } else { &named };
                 let mut awaited = tasks.iter().filter(|t| awaited.as_ref().is_none_or(|names| names.contains(&t.service)));
@@ -420,6 +431,15 @@ async fn attached(
     exits.iter().for_each(|line| printer::line(line));
     progress.finish();
     Ok(stopping.unwrap_or(Exit::Done))
+}
+
+/// Whether a task waits for nothing but its own node.
+fn is_about_to_start(task: &TaskView) -> bool {
+    task.desired == DesiredTask::Running
+        && (TaskState::Assigned..TaskState::Starting).contains(&task.status.state)
+        && task.waiting_on.is_empty()
+        && task.blocked.is_empty()
+        && task.status.note.is_empty()
 }
 
 /// The name of a container without that of its stack.
