@@ -322,6 +322,8 @@ fn attached_up_shows_the_output_of_hooks() {
     let up = host.orch(&["up", "--abort-on-container-exit"]).ok();
     assert_eq!(up.lines(), ["a-1 ->  | begun", "a-1 ->  | ending"]);
     assert_eq!(host.orch(&["logs"]).ok().text(), "");
+    let up = host.invoke(&["compose", "up", "--abort-on-container-exit"]).called("docker").run();
+    up.ok().says(&["s-a-1  Stopped", "s-b-1  Stopped"]).prints(&["a-1 ->  | ending"]);
 }
 
 #[test]

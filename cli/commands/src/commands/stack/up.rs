@@ -28,7 +28,7 @@ use crate::commands::transfer::pull::chosen;
 use crate::connect::connect;
 use crate::exit::{Exit, Failure};
 use crate::printer;
-use crate::progress::{DesiredState, ObservedStack, has_finished};
+use crate::progress::{DesiredState, ObservedStack, Step, has_finished};
 use crate::settings::Settings;
 use crate::stack_file::{self, Loaded};
 
@@ -387,6 +387,11 @@ async fn attached(
                         continue;
                     }
                     is_stop_due = false;
+                    // Compose also names those that have exited by themselves.
+                    for task in tasks.iter().filter(|t| printer::is_called_compose() && t.status.state == TaskState::Exited) {
+                        let resource = format!("container {}", task.container_name);
+                        progress.show(&Step { resource, word: "Stopped".to_owned(), settled: true, failed: false });
+                    }
                     stop_all(client, stack, stopped, args.common.timeout).await?;
                 }
                 let awaited = if stopping.is_some() { stopped } else { &named };
