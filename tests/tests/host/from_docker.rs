@@ -64,3 +64,46 @@ fn images_and_volumes_come_from_docker_and_no_data_is_replaced() {
     assert_eq!(std::fs::read_to_string(folder.join("data/file")).expect("Docker's file"), "rows\n");
     assert_eq!(host.orch(&["-q", "volume", "ls"]).ok().lines(), ["s_data", "s_restored"]);
 }
+
+#[test]
+fn up_refuses_other_driver_options_than_an_imported_volume_has() {
+    let host = Host::with_busybox();
+    host.write("docker/plain/file", "plain");
+    host.write("outside/file", "outside");
+    let folder = host.folder().join("docker");
+    let options = json!({ "type": "none", "o": "bind", "device": host.folder().join("outside") });
+    let volume = |name: &str, options: &serde_json::Value| {
+        let labels = json!({ "com.docker.compose.project": "s" });
+        json!({ "Name": format!("s_{name}"), "Driver": "local", "Mountpoint": folder.join(name), "Labels": labels, "Options": options })
+    };
+    let volumes = json!({ "Volumes": [volume("plain", &json!({})), volume("bound", &options)] });
+    let answers = [
+        ("/containers/json", b"[]".to_vec()),
+        ("/volumes ", volumes.to_string().into_bytes()),
+        ("/images/json", b"[]".to_vec()),
+    ];
+    let listener = UnixListener::bind(folder.join("api")).expect("a socket");
+    std::thread::spawn(move || serve(&listener, &answers));
+    for _ in 0..2 {
+        host.orch(&["system", "import-docker", "--socket", "docker/api", "s"])
+            .ok()
+            .prints(&["volume s_bound  Defined"]);
+    }
+    let stack = |plain: &serde_json::Value, bound: &serde_json::Value| {
+        host.stack(&format!(
+            "name: s\nservices: {{a: {{image: busybox, init: true, command: sleep 1000, volumes: ['plain:/p', 'bound:/b']}}}}\n\
+             volumes: {{plain: {{driver_opts: {plain}}}, bound: {{driver_opts: {bound}}}}}"
+        ));
+    };
+    for (both, name) in [(&options, "s_plain"), (&json!({}), "s_bound")] {
+        stack(both, both);
+        for command in [&["plan"][..], &["up", "-d"], &["run", "--rm", "a", "true"]] {
+            host.orch(command).fails().says(&[&format!("volume {name} exists with the `driver_opts`")]);
+        }
+    }
+    stack(&json!({}), &options);
+    host.up();
+    assert_eq!(host.exec("a", "cat /p/file /b/file"), "plainoutside");
+    host.orch(&["down", "-v"]).ok();
+    assert_eq!(std::fs::read_to_string(host.folder().join("outside/file")).expect("the file"), "outside");
+}

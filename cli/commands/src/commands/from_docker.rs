@@ -200,8 +200,17 @@ async fn image(client: &Client, socket: &Path, tags: &[String]) -> Result<String
 
 /// Copies the files of a volume. The agent reads them, with owners, links and extended attributes, through a read-only bind.
 async fn copy(client: &Client, volume: &Volume, containers: &[Container]) -> Result<String> {
-    if volume.driver != "local" || volume.options.as_ref().is_some_and(|options| !options.is_empty()) {
-        return Ok("Skipped: its data is outside of Docker, where the stack file's `driver_opts` find it".to_owned());
+    if volume.driver != "local" {
+        return Ok(format!("Skipped: orch has no volume driver {}", volume.driver));
+    }
+    // Its data is outside of Docker. With its definition, `up` refuses a stack file that would not find the data.
+    if let Some(options) = volume.options.clone().filter(|options| !options.is_empty()) {
+        let labels = volume.labels.clone().unwrap_or_default();
+        let wanted = VolumeView { name: volume.name.clone(), labels, options, ..VolumeView::default() };
+        let created = client.call(&routes::CREATE_NODE_VOLUME, [], &wanted).await?;
+        let is_same = created.options.iter().eq(wanted.options.iter().filter(|(_, value)| !value.is_empty()));
+        anyhow::ensure!(is_same, "orch has a volume {} with other `driver_opts`", volume.name);
+        return Ok("Defined: its data stays where its `driver_opts` say".to_owned());
     }
     let mounts = |container: &&Container| {
         container.mounts.iter().flatten().any(|mount| mount.name.as_ref() == Some(&volume.name))

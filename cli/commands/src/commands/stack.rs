@@ -6,6 +6,7 @@ mod as_compose;
 pub(super) mod collector;
 pub(super) mod config;
 pub(super) mod down;
+pub(super) mod existing_volumes;
 pub(super) mod follow;
 pub(super) mod graph;
 mod host_check;

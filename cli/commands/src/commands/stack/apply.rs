@@ -98,17 +98,14 @@ pub(crate) async fn apply(
         }
         client.call(&routes::APPLY_STACK, [&request.spec.name], request).await
     };
-    let mut existing = Vec::new();
-    for name in request.spec.volumes.values().filter(|volume| !volume.external).map(|volume| &volume.name) {
-        existing.extend(client.call(&routes::NODE_VOLUME, [name], &()).await.ok().map(|_| format!("volume {name}")));
-    }
+    let existing = super::existing_volumes::check(client, &request.spec).await?;
+    let exists = |resource: &str| resource.strip_prefix("volume ").is_some_and(|name| existing.contains(&name));
     let mut response: ApplyResponse = match images.provide(settings, client, send).await {
         Err(error) if compose_project::take_over(client, request, &error).await? => send().await?,
         response => response?,
     };
     // Of an imported volume, only the record is new.
-    for op in response.plan.operations.iter_mut().filter(|op| op.action == "create" && existing.contains(&op.resource))
-    {
+    for op in response.plan.operations.iter_mut().filter(|op| op.action == "create" && exists(&op.resource)) {
         op.action = "keep".to_owned();
     }
     warn(loaded, &response.warnings);

@@ -39,6 +39,7 @@ async fn planned(
     request: &ApplyRequest,
     images: &Images<'_>,
 ) -> Result<ApplyResponse> {
+    super::existing_volumes::check(client, &request.spec).await?;
     let mut response = match client.call(&routes::PLAN_STACK, [&request.spec.name], request).await {
         Ok(response) => response,
         Err(error) => {
