@@ -484,6 +484,9 @@ pub struct EndpointView {
     pub ipv4: Option<Ipv4Addr>,
     /// Its address, where the network has IPv6.
     pub ipv6: Option<Ipv6Addr>,
+    /// For a container without a stack: the holder by which its address is released.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub holder: String,
 }
 
 /// Whether all nodes route traffic to a stack's tasks.

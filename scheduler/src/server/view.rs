@@ -263,7 +263,12 @@ pub(crate) fn task(state: &State, task: &Task) -> TaskView {
         .iter()
         .map(|endpoint| {
             let key = revision.networks.iter().find(|(_, name)| **name == endpoint.network).map(|(key, _)| key.clone());
-            let view = EndpointView { network: endpoint.network.0.clone(), ipv4: endpoint.ipv4, ipv6: endpoint.ipv6 };
+            let view = EndpointView {
+                network: endpoint.network.0.clone(),
+                ipv4: endpoint.ipv4,
+                ipv6: endpoint.ipv6,
+                holder: String::new(),
+            };
             (key.unwrap_or_else(|| endpoint.network.0.clone()), view)
         })
         .collect();
@@ -302,12 +307,22 @@ pub(crate) fn network(state: &State, network: &Network) -> NetworkView {
     let mut endpoints: BTreeMap<String, EndpointView> = BTreeMap::new();
     for task in network.users.iter().filter_map(|id| state.tasks.get(id)) {
         for endpoint in task.endpoints().iter().filter(|e| e.network == network.name) {
-            let view = EndpointView { network: network.name.0.clone(), ipv4: endpoint.ipv4, ipv6: endpoint.ipv6 };
+            let view = EndpointView {
+                network: network.name.0.clone(),
+                ipv4: endpoint.ipv4,
+                ipv6: endpoint.ipv6,
+                holder: String::new(),
+            };
             endpoints.insert(task.container_name.clone(), view);
         }
     }
-    for reservation in network.reservations.values() {
-        let view = EndpointView { network: network.name.0.clone(), ipv4: reservation.ipv4, ipv6: reservation.ipv6 };
+    for (holder, reservation) in &network.reservations {
+        let view = EndpointView {
+            network: network.name.0.clone(),
+            ipv4: reservation.ipv4,
+            ipv6: reservation.ipv6,
+            holder: holder.clone(),
+        };
         endpoints.insert(reservation.name.clone(), view);
     }
     let driver = &network.definition.driver;

@@ -7,6 +7,7 @@ use orch_api::client::{Client, ClientError, escape};
 use orch_api::control::{NetworkConnect, NetworkCreate, NetworkView};
 use orch_api::error::ErrorCode;
 use orch_api::node::ContainerView;
+use orch_api::query::HolderQuery;
 use orch_api::routes;
 
 use super::container::CONTAINER_POLL_INTERVAL;
@@ -155,7 +156,14 @@ async fn connect(client: &Client, container: &str, request: &NetworkConnect) -> 
 
 async fn disconnect(client: &Client, container: &str, network: &str, force: bool) -> Result<()> {
     let view = match container_view(client, container).await {
-        Err(ClientError::Refused(detail)) if force && detail.code == ErrorCode::NotFound => return Ok(()),
+        Err(ClientError::Refused(detail)) if force && detail.code == ErrorCode::NotFound => {
+            // A container that was lost with its host still holds its address.
+            let endpoint = client.call(&routes::NETWORK, [network], &()).await?.endpoints.remove(container);
+            if let Some(holder) = endpoint.map(|endpoint| endpoint.holder).filter(|holder| !holder.is_empty()) {
+                client.call(&routes::RELEASE_ADDRESS, [network], &HolderQuery { holder }).await?;
+            }
+            return Ok(());
+        }
         found => found?,
     };
     if force && !view.networks.contains_key(network) {

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use orch_api::backup::{BackupSchedule, BackupsView, RestoreQuery, Restored};
 use orch_api::client::Client;
 use orch_api::cluster::ClusterView;
+use orch_api::query::{ContainerListQuery, HolderQuery};
 use orch_api::routes;
 use orch_backup::Backup;
 use orch_backup::age::{self, Lock, PrivateKey, PublicKey, Unlock};
@@ -189,6 +190,21 @@ fn ask(prompt: &str) -> Result<String, Failure> {
     typed.ok_or_else(|| Failure::new(Exit::Code(130), "cancelled"))
 }
 
+/// A backup has the addresses of containers without a stack, but not the containers. Those that this host had may be gone.
+async fn release_addresses_of_lost_containers(client: &Client, backup: &Backup, restored: &Restored) -> Result<()> {
+    let containers = client.call(&routes::CONTAINERS, [], &ContainerListQuery { all: true }).await?;
+    for (name, network) in &backup.state.networks {
+        for (holder, reservation) in &network.reservations {
+            let was_here = !backup.state.security.is_open()
+                || reservation.node.as_ref().is_none_or(|node| node.0 == restored.node);
+            if was_here && !containers.iter().any(|container| container.id == *holder) {
+                client.call(&routes::RELEASE_ADDRESS, [name.as_str()], &HolderQuery { holder: holder.clone() }).await?;
+            }
+        }
+    }
+    Ok(())
+}
+
 /// Starts this host with the state of a backup.
 pub(super) async fn restore(settings: &Settings, args: &ClusterRestore) -> Result<()> {
     let (content, backup) = decrypt(args)?;
@@ -229,6 +245,9 @@ pub(super) async fn restore(settings: &Settings, args: &ClusterRestore) -> Resul
     if !wait_for_membership(&client, is_up).await {
         let message = format!("cluster {} is restored, but its agent has not restarted yet", restored.cluster);
         return Err(Failure::new(Exit::Failed, message).hint("check the agent's log").into());
+    }
+    if let Err(error) = release_addresses_of_lost_containers(&client, &backup, &restored).await {
+        printer::warnings(&[format!("containers that are gone may still hold addresses: {error}")]);
     }
     report(&restored);
     Ok(())
