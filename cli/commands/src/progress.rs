@@ -215,6 +215,9 @@ pub(crate) fn task_step(task: &TaskView) -> Step {
             ("Removing".to_owned(), false, false)
         }
         _ if !removing && is_on_lost_node(task) => (format!("Waiting for {}", wait_reasons(task)), false, false),
+        TaskState::Running | TaskState::Paused if task.desired == DesiredTask::Stopped => {
+            ("Stopping".to_owned(), false, false)
+        }
         TaskState::Pending => match task.waiting_on.first() {
             Some(wait) => (format!("Waiting for {}", wait.text), false, false),
             None => ("Waiting".to_owned(), false, false),

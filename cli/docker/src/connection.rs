@@ -24,18 +24,35 @@ pub(crate) fn is_closed(socket: &UnixStream) -> bool {
 #[derive(Debug)]
 pub(crate) struct ClientStream {
     socket: UnixStream,
+    /// Nothing has been read yet.
+    is_new: bool,
     /// Set once the input has ended.
     next_check: Option<Pin<Box<Sleep>>>,
 }
 
 impl ClientStream {
     pub(crate) fn new(socket: UnixStream) -> Self {
-        Self { socket, next_check: None }
+        Self { socket, is_new: true, next_check: None }
     }
 
     /// The socket, for a connection that is no longer HTTP.
     pub(crate) fn into_socket(self) -> UnixStream {
         self.socket
+    }
+}
+
+/// Escapes the quotes in a request line that begins at `start`. People type `?filters={"name":["a"]}` for curl: Docker takes that, and the
+/// HTTP library does not.
+fn escape_request_line(buffer: &mut ReadBuf<'_>, start: usize) {
+    let read = &buffer.filled()[start..];
+    let (line, rest) = read.split_at(read.iter().position(|byte| *byte == b'\n').unwrap_or(0));
+    if !line.contains(&b'"') {
+        return;
+    }
+    let escaped = [&line.split(|byte| *byte == b'"').collect::<Vec<_>>().join(&b"%22"[..])[..], rest].concat();
+    if start + escaped.len() <= buffer.capacity() {
+        buffer.set_filled(start);
+        buffer.put_slice(&escaped);
     }
 }
 
@@ -48,6 +65,9 @@ impl AsyncRead for ClientStream {
         if self.next_check.is_none() {
             let before = buffer.filled().len();
             ready!(Pin::new(&mut self.socket).poll_read(context, buffer))?;
+            if std::mem::take(&mut self.is_new) {
+                escape_request_line(buffer, before);
+            }
             if buffer.filled().len() > before || buffer.remaining() == 0 || is_closed(&self.socket) {
                 return Poll::Ready(Ok(()));
             }

@@ -84,7 +84,7 @@ impl Docker {
         // This node may have another volume of that name than the one that the record describes.
         let cluster = self.orch.call(&routes::CLUSTER, [], &()).await.ok()?;
         // One that nothing has used yet has neither data nor a node.
-        let is_unused = own.live().is_none() && record.node.is_empty() && !cluster.open;
+        let is_unused = own.live().is_none() && record.node.is_empty();
         let is_here = is_unused || own.live().is_some() && (!cluster.open || record.node == cluster.node);
         if !(own.used_by.is_empty() && is_here && !record.declared) {
             return None;

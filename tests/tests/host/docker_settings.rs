@@ -186,6 +186,7 @@ fn up_takes_over_a_project_that_compose_has_made() {
     for verb in ["down", "stop", "ps"] {
         host.orch(&[verb]).code(1).says(&["Docker Compose has made containers of the project s"]);
     }
+    host.orch(&["create"]).code(1).says(&["would replace its running ones"]);
     host.orch(&["up", "-d"]).code(1).says(&["anonymous volume"]);
     run(&host, "guest", &sleeping(json!({ "NetworkMode": "s_default" })));
     host.orch(&["up", "-d", "-V"]).code(1).says(&["container guest uses its network"]);
@@ -319,4 +320,51 @@ fn io_weight_gets_a_warning_on_a_host_without_a_scheduler_for_it() {
     ] {
         assert_eq!(said.contains("an I/O weight has no effect"), is_due, "{said}");
     }
+}
+
+#[test]
+fn restore_releases_the_addresses_of_removed_containers_and_keeps_the_others() {
+    let host = host();
+    host.orch(&["network", "create", "own"]).ok();
+    host.write("passphrase", "a long passphrase\n");
+    for name in ["gone", "kept"] {
+        run(&host, name, &sleeping(json!({ "NetworkMode": "own" })));
+    }
+    host.orch(&["cluster", "backup", "-o", "b.age", "--passphrase-file", "passphrase"]).ok();
+    host.orch(&["container", "rm", "-f", "gone"]).ok();
+    host.orch(&["cluster", "restore", "--force", "--passphrase-file", "passphrase", "b.age"]).ok();
+    let refusal = host.orch(&["network", "rm", "own"]).code(1).says(&["kept"]);
+    assert!(!refusal.stderr.contains("gone"), "{}", refusal.stderr);
+}
+
+#[test]
+fn query_may_have_quotes_as_people_type_them() {
+    let host = host();
+    for name in ["one", "two"] {
+        run(&host, name, &sleeping(json!({})));
+    }
+    let (status, listed) = call(&host, "GET", r#"/containers/json?filters={"name":["two"]}"#, &Value::Null);
+    assert_eq!((status, &listed[0]["Names"], &listed[1]), (200, &json!(["/two"]), &Value::Null));
+}
+
+#[test]
+fn mount_of_dockers_socket_needs_no_source_on_the_host() {
+    let host = host();
+    let mount = json!({ "Type": "bind", "Source": "/absent/docker.sock", "Target": "/s" });
+    run(&host, "own", &sleeping(json!({ "Mounts": [mount] })));
+    sh(&host, "own", "test -S /s");
+}
+
+#[test]
+fn link_called_docker_has_dockers_exit_codes_for_bad_input() {
+    let host = host();
+    let docker = |line: &str| host.invoke(&line.split(' ').collect::<Vec<_>>()).called("docker").run();
+    for options in ["--rm --restart=always", "-m 1x", "-p 99999:80", "--env-file absent"] {
+        docker(&format!("run {options} busybox true")).code(125);
+    }
+    docker("rm -f ").code(1).says(&["cannot be empty"]);
+    assert_eq!(docker("network rm -f absent").ok().stderr, "");
+    host.orch(&["cluster", "init"]).ok();
+    docker("volume create one").ok();
+    docker("volume rm one").ok();
 }

@@ -183,6 +183,9 @@ async fn check(
             "run `orch up` without names of services and --no-recreate",
         );
     }
+    if options.no_start && containers.iter().any(|view| matches!(view.state, TaskState::Running | TaskState::Paused)) {
+        return refused("new containers that do not start would replace its running ones".to_owned(), "run `orch up`");
+    }
     let is_replaced = |view: &&ContainerView| {
         view.labels.get("com.docker.compose.service").is_some_and(|name| spec.services.contains_key(name))
     };

@@ -33,14 +33,23 @@ pub(super) async fn run(settings: &Settings, args: ContainerRun) -> Result<Exit>
 }
 
 async fn make(settings: &Settings, args: ContainerRun, start: bool) -> Result<Exit> {
-    let mut spec = service(&args, &settings.typed_env_files)?;
+    // Docker's `run` keeps all other exit codes for the container.
+    let refused = |error: anyhow::Error| match error.downcast::<Failure>() {
+        Ok(failure) if start && printer::is_called("docker") => Failure { exit: Exit::Code(125), ..failure }.into(),
+        Err(other) if start && printer::is_called("docker") => {
+            Failure::new(Exit::Code(125), format!("{other:#}")).into()
+        }
+        Ok(failure) => failure.into(),
+        Err(other) => other,
+    };
+    let mut spec = service(&args, &settings.typed_env_files).map_err(refused)?;
     if args.tty && args.interactive && !args.detach && !std::io::stdin().is_terminal() {
         let message = "-t with -i needs a terminal, but standard input is not one";
         return Err(Failure::usage(message).hint("omit -t, or run the command in a terminal").into());
     }
     if args.rm && args.restart.as_deref().is_some_and(|policy| policy != "no") {
         let message = "--rm and --restart cannot be combined";
-        return Err(Failure::usage(message).hint("omit one of them").into());
+        return Err(refused(Failure::usage(message).hint("omit one of them").into()));
     }
     spec.stdin_open = args.interactive;
     crate::proxies::add_to(&mut spec.environment);

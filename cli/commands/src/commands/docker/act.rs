@@ -63,7 +63,7 @@ async fn remove(engine: &Engine, kind: &str, (force, more): (bool, &str), names:
     each(names, async |name| {
         match engine.call(Method::DELETE, &format!("/{kind}/{}?force={force}{more}", escape(name))).await {
             // Scripts remove by force what may not exist.
-            Err(error) if force && is_missing(&error) => drop(report(&error)),
+            Err(error) if force && is_missing(&error) => drop((kind != "networks").then(|| report(&error))),
             result => drop(result.map(|_| printer::line(name))?),
         }
         Ok(())
@@ -149,7 +149,9 @@ fn stop(action: &str, args: DockerStop) -> (Vec<String>, (Method, String)) {
 async fn each(names: &[String], act: impl AsyncFn(&str) -> Result<()>) -> Result<Exit> {
     let mut exit = Exit::Done;
     for name in names {
-        if let Err(error) = act(name).await {
+        if name.is_empty() {
+            exit = report(&anyhow::anyhow!("a name cannot be empty"));
+        } else if let Err(error) = act(name).await {
             exit = report(&error);
         }
     }

@@ -432,7 +432,9 @@ fn mounted(mount: &request::Mount) -> Answer<MountSpec> {
     let source = match mount.kind.as_str() {
         "bind" => {
             let options = &mount.bind_options;
-            if !options.create_mountpoint && !std::path::Path::new(&mount.source).exists() {
+            // The agent puts its own socket in the place of Docker's.
+            let is_socket = mount.source.ends_with("/docker.sock");
+            if !options.create_mountpoint && !is_socket && !std::path::Path::new(&mount.source).exists() {
                 return Err(Refusal::invalid(format!(
                     "invalid mount config for type \"bind\": bind source path does not exist: {}",
                     mount.source
