@@ -182,6 +182,18 @@ def lies_between_named(difference: Difference, scene: Scene) -> bool:
     ) and (difference.compose == ABSENT or difference.sort == UNUSED[0])
 
 
+def is_optional_dependency_of_other_profile(difference: Difference, scene: Scene) -> bool:
+    services, name = scene.stack["services"], service_of(difference, scene)
+    is_off = bool(set(services.get(name, {}).get("profiles", [])) - {scene.command.profile})
+    edges = [keys["depends_on"] for keys in services.values() if isinstance(keys.get("depends_on"), dict)]
+    return scene.command.verb == "start" and is_off and any(edge.get(name, {}).get("required") is False for edge in edges)
+
+
+def is_network_without_service(difference: Difference, scene: Scene) -> bool:
+    used = {name for keys in scene.stack["services"].values() for name in keys.get("networks", ["default"])}
+    return scene.command.verb == "down" and difference.sort == "network" and difference.orch == ABSENT and difference.name not in used
+
+
 def compose(words: str, covers: Callable[[Difference, Scene], bool], is_passing: bool = False) -> Documented:
     return Documented("docs/stack-file.md", "Differences from Compose", words, covers, is_passing)
 
@@ -206,6 +218,8 @@ TABLE = (
             lambda difference, scene: scene.command.verb == "down" and bool(scene.command.services)
             and difference.sort in ("network", "volume") and difference.compose == ABSENT),
     compose("Compose also removes a service that B depends on", lies_between_named),
+    compose("also starts a stopped optional dependency of that profile", is_optional_dependency_of_other_profile),
+    compose("removes it too; Compose leaves it behind", is_network_without_service),
     compose("keeps the networks and volumes of its deployed services", is_kept_for_profile),
     compose("have no health check", lambda difference, _: difference.sort == "one-off" and difference.aspect == "health", True),
     compose("are created for the services that a command deploys", is_unused_object, True),
