@@ -168,6 +168,7 @@ fn called_as_compose_it_prints_steps_of_builds_and_exposed_ports() {
     let printed = compose(&["run", "--rm", "b", "true"]).ok().prints(&["#1 building"]);
     assert_eq!(printed.text().matches("RUN echo building").count(), 1, "the dependency is built once");
     assert_eq!(compose(&["ps", "--format", "json"]).ok().json()["Ports"], "80/tcp");
+    compose(&["ps"]).ok().prints(&["COMMAND", "\"sleep "]);
     compose(&["top"]).ok().prints(&["STIME", "sleep 1000"]);
     compose(&["pause", "a"]).ok();
     compose(&["pause", "a"]).code(1).says(&["already paused"]);

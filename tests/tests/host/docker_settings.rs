@@ -362,6 +362,8 @@ fn link_called_docker_has_dockers_exit_codes_for_bad_input() {
     for options in ["--rm --restart=always", "-m 1x", "-p 99999:80", "--env-file absent"] {
         docker(&format!("run {options} busybox true")).code(125);
     }
+    docker("create --name own --restart always busybox").ok();
+    assert_eq!(docker("inspect -f {{.HostConfig.RestartPolicy}} own").ok().text(), "{always 0}");
     docker("rm -f ").code(1).says(&["cannot be empty"]);
     assert_eq!(docker("network rm -f absent").ok().stderr, "");
     host.orch(&["cluster", "init"]).ok();

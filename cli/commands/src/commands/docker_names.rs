@@ -36,7 +36,7 @@ pub(super) struct Container {
     name: String,
     names: String,
     image: String,
-    command: String,
+    pub(super) command: String,
     project: String,
     service: String,
     created_at: String,

@@ -18,7 +18,7 @@ pub(crate) struct MissingPaths(BTreeMap<String, String>);
 impl MissingPaths {
     /// Asks the agent of a single host. In a cluster the paths may be on other nodes, and a rolling update stops at its first failure.
     pub(crate) async fn of(client: &Client, spec: &StackSpec) -> Self {
-        let paths: BTreeSet<String> = spec.services.values().flat_map(|service| required(service)).collect();
+        let paths: BTreeSet<String> = spec.services.values().flat_map(required).collect();
         if paths.is_empty() || !client.call(&routes::CLUSTER, [], &()).await.is_ok_and(|cluster| !cluster.open) {
             return Self::default();
         }

@@ -86,7 +86,10 @@ pub(super) fn text(value: &Value, form: Form) -> String {
             format!("[{}]", list.iter().map(|entry| text(entry, form)).collect::<Vec<_>>().join(" "))
         }
         Value::Object(map) if has_fields(map) => {
-            format!("{{{}}}", map.values().map(|entry| text(entry, form)).collect::<Vec<_>>().join(" "))
+            // Docker's structures begin with these; the order of the other fields is not known.
+            let mut fields = Vec::from_iter(map);
+            fields.sort_by_key(|(name, _)| (*name != "Type", *name != "Name"));
+            format!("{{{}}}", fields.iter().map(|(_, entry)| text(entry, form)).collect::<Vec<_>>().join(" "))
         }
         Value::Object(map) => {
             let mut entries: Vec<String> =

@@ -131,12 +131,16 @@ fn row(view: &StackView, task: &TaskView, containers: &[ContainerView]) -> PsRow
 /// `STATE` is orch's state, `STATUS` Docker's text: `Up 3 minutes (healthy)`.
 const PS_TITLES: [&str; 7] = ["NAME", "IMAGE", "SERVICE", "CREATED", "STATE", "STATUS", "PORTS"];
 
+const COMPOSE_PS_TITLES: [&str; 7] = ["NAME", "IMAGE", "COMMAND", "SERVICE", "CREATED", "STATUS", "PORTS"];
+
 /// `ps`.
 pub(crate) async fn ps(settings: &Settings, args: Ps) -> Result<Exit> {
     let format = Format::parse(&args.list.format)?;
     let stack = stack_file::name(settings)?;
+    let is_compose = printer::is_called_compose();
+    let titles = if is_compose { COMPOSE_PS_TITLES } else { PS_TITLES };
     let Some(client) = connect::connect_existing(settings)? else {
-        return print_empty(&format, settings.quiet, &PS_TITLES);
+        return print_empty(&format, settings.quiet, &titles);
     };
     let view = match client.call(&routes::STACK, [&stack], &()).await {
         Ok(view) => crate::commands::compose_project::refuse_while_served(&client, &stack).await.map(|()| view)?,
@@ -158,9 +162,9 @@ pub(crate) async fn ps(settings: &Settings, args: Ps) -> Result<Exit> {
             }
         }
     }
-    // Commands and labels must be requested from the nodes; the table does not show them.
+    // Commands and labels must be requested from the nodes; only Compose's table shows a command.
     let containers: Vec<ContainerView> = match format {
-        Format::Table => Vec::new(),
+        Format::Table if !is_compose || settings.quiet => Vec::new(),
         _ => client.call(&routes::CONTAINERS, [], &ContainerListQuery::default()).await.unwrap_or_default(),
     };
     let orphans: Vec<&str> =
@@ -188,7 +192,7 @@ pub(crate) async fn ps(settings: &Settings, args: Ps) -> Result<Exit> {
         names.iter().for_each(|n| printer::line(n));
         return Ok(Exit::Done);
     }
-    if printer::is_called_compose() && !settings.quiet {
+    if is_compose && !settings.quiet {
         // Only the node of a container knows what its image exposes.
         let listed = crate::commands::docker::get(&client, "/containers/json").await.unwrap_or_default();
         let listed = listed.as_array().into_iter().flatten();
@@ -199,7 +203,11 @@ pub(crate) async fn ps(settings: &Settings, args: Ps) -> Result<Exit> {
     }
     let cells = |r: &PsRow| {
         let (status, ports) = (r.docker.status.clone(), r.docker.ports.clone());
-        vec![r.name.clone(), r.image.clone(), r.service.clone(), ago(r.created), state_name(r.state), status, ports]
+        let middle = match is_compose {
+            true => [printer::inert(&r.docker.command), r.service.clone(), ago(r.created)],
+            false => [r.service.clone(), ago(r.created), state_name(r.state)],
+        };
+        [r.name.clone(), r.image.clone()].into_iter().chain(middle).chain([status, ports]).collect()
     };
     if std::io::IsTerminal::is_terminal(&std::io::stdout()) {
         // People get what fits 80 columns, and see a container that keeps crashing.
@@ -218,7 +226,7 @@ pub(crate) async fn ps(settings: &Settings, args: Ps) -> Result<Exit> {
             |r| r.id.clone(),
         )?;
     } else {
-        printer::listing(&format, settings.quiet, &rows, &PS_TITLES, cells, |r| r.id.clone())?;
+        printer::listing(&format, settings.quiet, &rows, &titles, cells, |r| r.id.clone())?;
     }
     let waits =
         |row: &PsRow| matches!(row.state, TaskState::Pending | TaskState::Preparing) || !row.waiting_on.is_empty();
