@@ -182,11 +182,17 @@ def lies_between_named(difference: Difference, scene: Scene) -> bool:
     ) and (difference.compose == ABSENT or difference.sort == UNUSED[0])
 
 
+def is_of_other_profile(difference: Difference, scene: Scene) -> bool:
+    if difference.sort not in ("container", "one-off"):
+        return False
+    profiles = scene.stack["services"].get(service_of(difference, scene), {}).get("profiles", [])
+    return bool(profiles) and scene.command.profile not in profiles
+
+
 def is_optional_dependency_of_other_profile(difference: Difference, scene: Scene) -> bool:
-    services, name = scene.stack["services"], service_of(difference, scene)
-    is_off = bool(set(services.get(name, {}).get("profiles", [])) - {scene.command.profile})
-    edges = [keys["depends_on"] for keys in services.values() if isinstance(keys.get("depends_on"), dict)]
-    return scene.command.verb == "start" and is_off and any(edge.get(name, {}).get("required") is False for edge in edges)
+    edges = [keys.get("depends_on", {}) for keys in scene.stack["services"].values()]
+    return scene.command.verb == "start" and is_of_other_profile(difference, scene) and any(
+        edge.get(service_of(difference, scene), {}).get("required") is False for edge in edges)
 
 
 def is_network_without_service(difference: Difference, scene: Scene) -> bool:
@@ -233,6 +239,9 @@ TABLE = (
             lambda difference, scene: scene.command.verb == "kill" and "--remove-orphans" in scene.command.options
             and difference.sort != "command" and any(
                 "service" in thing and thing["service"] not in scene.stack["services"] for thing in scene.orch_before.values())),
+    compose("leaves services of profiles that are off alone",
+            lambda difference, scene: scene.command.verb == "kill" and "--remove-orphans" in scene.command.options
+            and is_of_other_profile(difference, scene) and scene.orch.things[difference.sort, difference.name][CHANGE] == "untouched"),
     compose("holds back only those that depend on it",
             lambda difference, scene: bool(scene.compose.exit_code and scene.orch.exit_code) and difference.sort == "container"
             and scene.command.verb == "restart" and bool(scene.stack["services"].get(service_of(difference, scene), {}).get("depends_on"))),
@@ -240,8 +249,8 @@ TABLE = (
             lambda difference, scene: exit_codes(1, 0)(difference, scene) and bool(re.search("dependency|didn't complete", scene.compose.error))
             and any(keys.get("depends_on") and (keys.get("scale") == 0 or f"{name}=0" in str(scene.command))
                     for name, keys in scene.stack["services"].items())),
-    compose("stay with it also under `scale`",
-            lambda difference, scene: scene.command.verb == "scale" and difference.aspect in ("mounts", "data") and any(
+    compose("stay with it also under `scale` and `run`",
+            lambda difference, scene: scene.command.verb in ("scale", "run") and difference.aspect in ("mounts", "data") and any(
                 thing[CHANGE] == "recreated" and "anonymous" in str(thing["mounts"]) for thing in containers(scene.compose))),
     compose("go with `down -v` and `rm -v`",
             lambda difference, scene: scene.command.verb in ("down", "rm") and "-v" in scene.command.options
