@@ -335,3 +335,13 @@ fn called_as_compose_it_names_recreated_containers_and_stopped_dependents() {
     write(&host, &[("a", "labels: [new]"), dependent], "");
     host.invoke(&["compose", "up", "-d"]).called("docker").run().ok().says(&["s-a-1  Recreated", "s-b-1  Stopped"]);
 }
+
+#[test]
+fn container_that_gets_its_stop_signal_from_kill_stays_stopped() {
+    let host = host_with(&[("a", "restart: unless-stopped")], "");
+    host.up();
+    host.orch(&["kill", "-s", "SIGTERM"]).ok();
+    host.becomes("a", "exited for good", |seen| seen["state"] == "exited" && seen["restarts"] == 0);
+    host.orch(&["start"]).ok();
+    assert_eq!(running(&host), ["s-a-1"]);
+}

@@ -300,8 +300,8 @@ pub(super) async fn kill(
         blocking(move || {
             // Before the signal, since the container may exit at once.
             let config = shared.engine.inspect(&container)?.config;
-            let task = TaskId::from(container.0.as_str());
-            if config.stop_signal == number && shared.lock().runs(&container) {
+            let task = shared.lock().task_of(&container).cloned();
+            if let Some(task) = task.filter(|_| config.stop_signal == number && shared.lock().runs(&container)) {
                 shared.lock().observed.tasks.entry(task.clone()).and_modify(|seen| seen.record.got_stop_signal = true);
                 shared.save_task(&task);
             }
