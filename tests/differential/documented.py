@@ -242,6 +242,9 @@ TABLE = (
     compose("leaves services of profiles that are off alone",
             lambda difference, scene: scene.command.verb == "kill" and "--remove-orphans" in scene.command.options
             and is_of_other_profile(difference, scene) and scene.orch.things[difference.sort, difference.name][CHANGE] == "untouched"),
+    compose('removes the orphans; Compose fails with "no service selected"',
+            lambda _, scene: scene.command.verb in ("up", "create") and "--remove-orphans" in scene.command.options
+            and "no service selected" in scene.compose.error and scene.orch.exit_code == 0),
     compose("holds back only those that depend on it",
             lambda difference, scene: bool(scene.compose.exit_code and scene.orch.exit_code) and difference.sort == "container"
             and scene.command.verb == "restart" and bool(scene.stack["services"].get(service_of(difference, scene), {}).get("depends_on"))),
