@@ -275,6 +275,10 @@ fn service_behind_a_failed_dependency_neither_fails_other_commands_nor_starts_by
     host.orch(&["rm", "-f", "first"]).ok();
     host.orch(&["restart", "other"]).ok();
     assert_eq!(running(&host), ["s-other-1"]);
+    host.orch(&["up", "-d", "late"]).fails();
+    host.orch(&["down", "first"]).ok();
+    host.orch(&["restart", "other"]).ok();
+    assert_eq!(running(&host), ["s-other-1"]);
 }
 
 #[test]

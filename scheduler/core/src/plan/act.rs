@@ -40,7 +40,7 @@ pub(crate) fn plan(state: &State, request: &Act, moment: Moment) -> Result<Plann
 }
 
 /// Keeps tasks from starting only because the dependency that they wait for is removed.
-fn hold_dependents(draft: &mut Draft<'_>) {
+pub(super) fn hold_dependents(draft: &mut Draft<'_>) {
     let is_removed = |service: &String| {
         let had_replicas = draft.state.service_tasks(&draft.stack.name, service).any(Task::is_replica);
         had_replicas && draft.replicas_of(service).is_empty()
