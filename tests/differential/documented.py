@@ -200,6 +200,35 @@ def is_network_without_service(difference: Difference, scene: Scene) -> bool:
     return scene.command.verb == "down" and difference.sort == "network" and difference.orch == ABSENT and difference.name not in used
 
 
+def follows_service_without_replicas(difference: Difference, scene: Scene) -> bool:
+    """Whether only orch has started a container, which depends on a service without replicas whose dependency has failed."""
+    if difference.sort != "container" or not re.search("dependency|didn't complete", scene.compose.error):
+        return False
+    services = scene.stack["services"]
+    needed = services.get(service_of(difference, scene), {}).get("depends_on", {})
+    return any(services[name].get("scale") == 0 and services[name].get("depends_on") for name in needed)
+
+
+def has_waited_for_dependency(difference: Difference, scene: Scene) -> bool:
+    """Whether only orch has started a container of an earlier command, whose service this command does not select."""
+    key = (difference.sort, difference.name)
+    if difference.sort != "container" or scene.orch_before.get(key, {}).get("state") != "created":
+        return False
+    service = service_of(difference, scene)
+    is_selected = service in scene.command.named() or not scene.command.named() and not is_of_other_profile(difference, scene)
+    return (not is_selected and scene.compose.things.get(key, {}).get("state") == "created"
+            and bool(scene.stack["services"].get(service, {}).get("depends_on")))
+
+
+def starts_service_without_containers(difference: Difference, scene: Scene) -> bool:
+    """Whether only Compose has started a dependency of a service that has no container."""
+    if scene.command.verb != "start" or difference.sort != "container":
+        return False
+    has_none = set(scene.command.services) - {thing["service"] for thing in containers(scene.orch)}
+    is_left = scene.orch.things.get((difference.sort, difference.name), {}).get(CHANGE) == "untouched"
+    return bool(has_none) and is_left and service_of(difference, scene) not in scene.command.services
+
+
 def compose(words: str, covers: Callable[[Difference, Scene], bool], is_passing: bool = False) -> Documented:
     return Documented("docs/stack-file.md", "Differences from Compose", words, covers, is_passing)
 
@@ -243,12 +272,15 @@ TABLE = (
             lambda difference, scene: scene.command.verb == "kill" and "--remove-orphans" in scene.command.options
             and is_of_other_profile(difference, scene) and scene.orch.things[difference.sort, difference.name][CHANGE] == "untouched"),
     compose('removes the orphans; Compose fails with "no service selected"',
-            lambda _, scene: scene.command.verb in ("up", "create") and "--remove-orphans" in scene.command.options
+            lambda _, scene: scene.command.verb in ("up", "create") and bool(scene.orch_before)
             and "no service selected" in scene.compose.error and scene.orch.exit_code == 0),
+    compose("holds no other service back", follows_service_without_replicas),
+    compose("starts when a later command mends the dependency", has_waited_for_dependency),
+    compose("start none of its dependencies", starts_service_without_containers),
     compose("holds back only those that depend on it",
             lambda difference, scene: bool(scene.compose.exit_code and scene.orch.exit_code) and difference.sort == "container"
             and scene.command.verb == "restart" and bool(scene.stack["services"].get(service_of(difference, scene), {}).get("depends_on"))),
-    compose("waits for no dependency, and does not fail by one",
+    compose("waits for no dependency, does not fail by one",
             lambda difference, scene: exit_codes(1, 0)(difference, scene) and bool(re.search("dependency|didn't complete", scene.compose.error))
             and any(keys.get("depends_on") and (keys.get("scale") == 0 or f"{name}=0" in str(scene.command))
                     for name, keys in scene.stack["services"].items())),
