@@ -173,7 +173,10 @@ fn docker_refuses_filters_and_options_that_it_cannot_carry_out() {
     docker(&["volume", "create", &name]).ok();
     docker(&["volume", "create"]).ok();
     docker(&["system", "prune", "-f", "--filter", "label=none"]).ok();
-    docker(&["volume", "prune", "-f"]).ok();
+    // From this version on, a prune takes only anonymous volumes.
+    let mut prune = self::docker(&host, &folder, &["volume", "prune", "-f"]);
+    prune.env("DOCKER_API_VERSION", "1.42");
+    run(prune).ok();
     assert_eq!(docker(&["volume", "ls", "-q"]).ok().text(), name);
     docker(&["volume", "rm", &name]).ok();
     end(host);
