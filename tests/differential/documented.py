@@ -275,7 +275,7 @@ TABLE = (
             lambda _, scene: scene.command.verb in ("up", "create") and bool(scene.orch_before)
             and "no service selected" in scene.compose.error and scene.orch.exit_code == 0),
     compose("holds no other service back", follows_service_without_replicas),
-    compose("starts when a later command mends the dependency", has_waited_for_dependency),
+    compose("starts when a later command repairs the dependency", has_waited_for_dependency),
     compose("start none of its dependencies", starts_service_without_containers),
     compose("holds back only those that depend on it",
             lambda difference, scene: bool(scene.compose.exit_code and scene.orch.exit_code) and difference.sort == "container"
