@@ -383,8 +383,8 @@ async fn attached(
                     }
                 }
                 if is_stop_due {
-                    // As Compose starts them before it stops them, their output and their hooks are not lost.
-                    if printer::is_called_compose() && interrupts == 0 && tasks.iter().any(|task| is_about_to_start(task)) {
+                    // Their nodes may be starting them already, so that they would still run when this command has ended.
+                    if interrupts == 0 && tasks.iter().any(|task| is_about_to_start(task)) {
                         continue;
                     }
                     is_stop_due = false;
@@ -394,6 +394,9 @@ async fn attached(
                         progress.show(&Step { resource, word: "Stopped".to_owned(), settled: true, failed: false });
                     }
                     stop_all(client, stack, stopped, args.common.timeout).await?;
+                    // The states from before the stop do not tell when it is complete.
+                    watch = Watch::open(settings, client, stack).await?;
+                    continue;
                 }
                 let awaited = if stopping.is_some() { stopped } else { &named };
                 let mut awaited = tasks.iter().filter(|t| awaited.as_ref().is_none_or(|names| names.contains(&t.service)));
