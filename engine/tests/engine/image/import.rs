@@ -363,8 +363,10 @@ fn lost_layer_is_unpacked_again_and_damaged_blobs_are_detected() {
 #[test]
 fn full_disk_is_reported_and_leaves_no_partial_image() {
     let disk = SmallDisk::new(8 << 20);
-    let store = ImageStore::open(disk.path().join("store")).unwrap();
-    let kept = store.import(&Tar::new().add(file("a", b"1")).build()[..], &named("kept")).unwrap();
+    let open = || ImageStore::open(disk.path().join("store")).unwrap();
+    // A store that closes waits until its layers are synced, which takes a block for a moment.
+    let kept = open().import(&Tar::new().add(file("a", b"1")).build()[..], &named("kept")).unwrap();
+    let store = open();
     let free = || nix::sys::statvfs::statvfs(disk.path()).map(|stat| stat.blocks_available()).unwrap();
     let before = free();
     let mut state = 1_u64;
