@@ -6,7 +6,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, Shared};
 use orch_core::{NodeState, State};
 use orch_spec::assignment::NodeId;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -21,12 +21,25 @@ const RETURN_TIME: Duration = Duration::from_secs(10);
 /// A stream that fails from the moment at which a future gives a reason, also while a read or a write waits.
 pub(super) struct Cutoff<S> {
     stream: S,
-    reason: Result<BoxFuture<'static, &'static str>, &'static str>,
+    /// One for each direction: two tasks may read and write, and a future wakes only the one that has polled it last.
+    reading: Reason,
+    writing: Reason,
+}
+
+type Reason = Shared<BoxFuture<'static, &'static str>>;
+
+/// Fails once there is a reason.
+fn check(reason: &mut Reason, context: &mut Context<'_>) -> io::Result<()> {
+    // A copy of a shared future must not be polled after its end.
+    let Poll::Ready(text) = reason.poll_unpin(context) else { return Ok(()) };
+    *reason = std::future::ready(text).boxed().shared();
+    Err(io::Error::new(io::ErrorKind::ConnectionAborted, text))
 }
 
 impl<S> Cutoff<S> {
     pub(super) fn new(stream: S, reason: impl Future<Output = &'static str> + Send + 'static) -> Self {
-        Self { stream, reason: Ok(reason.boxed()) }
+        let reason = reason.boxed().shared();
+        Self { stream, reading: reason.clone(), writing: reason }
     }
 
     /// A connection to a node.
@@ -40,19 +53,6 @@ impl<S> Cutoff<S> {
             until(&control, is_down).await;
             "the node is down"
         })
-    }
-
-    fn check(&mut self, context: &mut Context<'_>) -> io::Result<Pin<&mut S>>
-    where
-        S: Unpin,
-    {
-        if let Ok(Poll::Ready(reason)) = self.reason.as_mut().map(|reason| reason.poll_unpin(context)) {
-            self.reason = Err(reason);
-        }
-        match self.reason {
-            Ok(_) => Ok(Pin::new(&mut self.stream)),
-            Err(reason) => Err(io::Error::new(io::ErrorKind::ConnectionAborted, reason)),
-        }
     }
 }
 
@@ -73,20 +73,43 @@ pub(super) async fn until(control: &Control, is_met: impl Fn(&State) -> bool) {
 
 impl<S: AsyncRead + Unpin> AsyncRead for Cutoff<S> {
     fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        self.check(context)?.poll_read(context, into)
+        check(&mut self.reading, context)?;
+        Pin::new(&mut self.stream).poll_read(context, into)
     }
 }
 
 impl<S: AsyncWrite + Unpin> AsyncWrite for Cutoff<S> {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        self.check(context)?.poll_write(context, bytes)
+        check(&mut self.writing, context)?;
+        Pin::new(&mut self.stream).poll_write(context, bytes)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.check(context)?.poll_flush(context)
+        check(&mut self.writing, context)?;
+        Pin::new(&mut self.stream).poll_flush(context)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.check(context)?.poll_shutdown(context)
+        check(&mut self.writing, context)?;
+        Pin::new(&mut self.stream).poll_shutdown(context)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn waiting_reader_is_cut_off_although_another_task_has_written_since() {
+        use tokio::io::{AsyncReadExt, AsyncWriteExt};
+        let ((near, _far), (cut, reason)) = (tokio::io::duplex(16), tokio::sync::oneshot::channel());
+        let (mut input, mut output) = tokio::io::split(Cutoff::new(near, async { reason.await.unwrap() }));
+        let reader = tokio::spawn(async move { input.read_u8().await });
+        tokio::task::yield_now().await;
+        output.write_u8(1).await.unwrap();
+        cut.send("revoked").unwrap();
+        let read = tokio::time::timeout(Duration::from_secs(30), reader).await.expect("the reader is woken").unwrap();
+        assert_eq!(read.unwrap_err().to_string(), "revoked");
+        assert!(output.write_u8(2).await.is_err() && output.flush().await.is_err());
     }
 }
