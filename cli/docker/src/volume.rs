@@ -83,8 +83,10 @@ impl Docker {
         let (own, record) = (own.ok()?, record.ok()?);
         // This node may have another volume of that name than the one that the record describes.
         let cluster = self.orch.call(&routes::CLUSTER, [], &()).await.ok()?;
-        // One that nothing has used yet has neither data nor a node.
-        let is_unused = own.live().is_none() && record.node.is_empty();
+        // One that nothing has used yet has neither data nor a node. A node that is away may have data that it has not reported.
+        let nodes = self.orch.call(&routes::NODES, [], &()).await.ok()?;
+        let have_reported = !cluster.open || nodes.iter().all(|node| node.state.as_str() == "ready");
+        let is_unused = own.live().is_none() && record.node.is_empty() && have_reported;
         let is_here = is_unused || own.live().is_some() && (!cluster.open || record.node == cluster.node);
         if !(own.used_by.is_empty() && is_here && !record.declared) {
             return None;
