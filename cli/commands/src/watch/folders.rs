@@ -1,7 +1,7 @@
 //! Reads the events of watched folders with inotify(7), and turns them into changes.
 //!
 //! A thread of its own reads them, so that the kernel's queue does not overflow while files are copied. An overflow loses nothing: all
-//! folders are then compared with the [`Snapshot`].
+//! folders are then compared with the [`Snapshot`]. On file systems that others change without events, that comparison is repeated.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -28,6 +28,15 @@ const UNFINISHED_FILE_DELAY: Duration = Duration::from_millis(300);
 /// Another write within this time may leave the same time of modification: the kernel's clock for files ticks every 1 to 10 ms.
 const CLOCK_TICK: Duration = Duration::from_millis(20);
 
+/// Pause between two comparisons, where no events come.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The pause is at least this many times as long as the last comparison took.
+const POLL_PAUSE_FACTOR: u32 = 4;
+/// Magic numbers (statfs(2)) of file systems that send no events for changes by another host: FUSE with virtiofs and sshfs, 9p, NFS, CIFS,
+/// SMB2, Ceph, and the shared folders of VirtualBox.
+const SILENT_FILE_SYSTEMS: [u32; 7] =
+    [0x6573_5546, 0x0102_1997, 0x6969, 0xff53_4d42, 0xfe53_4d42, 0x00c3_6400, 0x786f_4256];
+
 /// Starts watching the files of these rules. Returns all present ones, and the changes as they come.
 ///
 /// # Errors
@@ -48,6 +57,9 @@ pub(crate) fn watch(rules: Arc<Vec<Rule>>) -> io::Result<(Vec<Changed>, mpsc::Un
         pending: BTreeMap::new(),
         error: None,
         has_warned: false,
+        next_poll: std::env::var("ORCH_WATCH_POLL")
+            .is_ok_and(|value| orch_spec::load::is_true(&value))
+            .then(Instant::now),
     };
     folders.scan();
     if let Some(error) = folders.error.take() {
@@ -72,6 +84,8 @@ struct Folders {
     error: Option<io::Error>,
     /// All others would have the same reason.
     has_warned: bool,
+    /// When all files are compared next; `None` while events suffice.
+    next_poll: Option<Instant>,
 }
 
 /// A path with events.
@@ -85,7 +99,7 @@ impl Folders {
     fn run(mut self, changes: &mpsc::UnboundedSender<Vec<Changed>>) {
         let mut first_event = None;
         while !changes.is_closed() {
-            let next = self.pending.values().map(|pending| pending.due).min();
+            let next = self.pending.values().map(|pending| pending.due).chain(self.next_poll).min();
             let timeout = next.map_or(PollTimeout::NONE, |next| {
                 // Rounded up: with 0 ms the thread would spin until the time has come.
                 let wait = next.saturating_duration_since(Instant::now()) + Duration::from_millis(1);
@@ -102,7 +116,12 @@ impl Folders {
                 continue;
             }
             first_event = None;
-            let found = self.look_at_pending();
+            let mut found = self.look_at_pending();
+            if self.next_poll.is_some_and(|due| due <= Instant::now()) {
+                let began = Instant::now();
+                found.append(&mut self.scan());
+                self.next_poll = Some(Instant::now() + POLL_INTERVAL.max(began.elapsed() * POLL_PAUSE_FACTOR));
+            }
             if !found.is_empty() && changes.send(found).is_err() {
                 return;
             }
@@ -184,10 +203,12 @@ impl Folders {
     }
 
     /// Looks at all files.
-    fn scan(&mut self) {
+    fn scan(&mut self) -> Vec<Changed> {
+        let mut found = Vec::new();
         for start in self.starts() {
-            self.look(&start, false, &mut Vec::new());
+            self.look(&start, false, &mut found);
         }
+        found
     }
 
     /// For each rule the closest existing folder above its path: the path itself may be replaced, or not exist yet.
@@ -220,6 +241,12 @@ impl Folders {
     }
 
     fn watch_folder(&mut self, path: &Path) {
+        // The numbers have 32 bits, whatever the width of the field.
+        let is_silent =
+            |found: nix::sys::statfs::Statfs| SILENT_FILE_SYSTEMS.contains(&(found.filesystem_type().0 as u32));
+        if self.next_poll.is_none() && nix::sys::statfs::statfs(path).is_ok_and(is_silent) {
+            self.next_poll = Some(Instant::now());
+        }
         let events = AddWatchFlags::IN_CLOSE_WRITE
             | AddWatchFlags::IN_MODIFY
             | AddWatchFlags::IN_ATTRIB
@@ -255,6 +282,6 @@ fn stamp(metadata: &std::fs::Metadata) -> Stamp {
         size: metadata.size(),
         modified,
         mode: metadata.mode(),
-        is_fresh: now - modified < i128::try_from(CLOCK_TICK.as_nanos()).unwrap_or(0),
+        is_fresh: (now - modified).abs() < i128::try_from(CLOCK_TICK.as_nanos()).unwrap_or(0),
     }
 }
