@@ -37,7 +37,8 @@ pub enum Support {
 #[must_use]
 pub fn support() -> Support {
     let is_on = std::fs::read_to_string(KERNEL_SWITCH).is_ok_and(|text| text.starts_with('Y'));
-    if !is_on || !Path::new(LOADED_PROFILES).exists() {
+    // Only the host's root may load a profile.
+    if !is_on || crate::privilege::Privilege::current().is_in_user_namespace || !Path::new(LOADED_PROFILES).exists() {
         return Support::Off;
     }
     if parser().is_some() { Support::On } else { Support::NoParser }
@@ -96,6 +97,9 @@ impl Profiles {
         let is_there = if name == DEFAULT_PROFILE { self.has_default() } else { is_loaded(name) };
         let reason = match (is_there, support()) {
             (true, _) => return Ok(Some(name.clone())),
+            (false, _) if crate::privilege::Privilege::current().is_in_user_namespace => {
+                "profiles need the host's root"
+            }
             (false, Support::Off) => "this host has no AppArmor",
             (false, _) => "the kernel knows no profile of this name; `apparmor_parser -r FILE` loads one",
         };

@@ -8,6 +8,7 @@ mod group;
 mod layout;
 mod measures;
 mod resources;
+mod ungrouped;
 
 pub use group::{Cgroup, Stats};
 pub use layout::{CgroupError, Hierarchy, Layout, unescape};

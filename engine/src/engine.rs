@@ -35,7 +35,7 @@ use std::sync::mpsc::SyncSender;
 use std::sync::{Arc, Condvar, Mutex, RwLock};
 
 pub use attach::{AttachError, AttachEvent, AttachInput, AttachOptions, AttachSession};
-pub use data_dir::DataDirError;
+pub use data_dir::{DataDirError, read_format};
 pub use event::{Event, EventKind, EventReceiver};
 pub use exec::{ExecOptions, ExecSession};
 pub use files::FilesError;
@@ -57,6 +57,7 @@ use crate::logs::reader::{LogError, LogQuery, LogReader};
 use crate::record::ExitRecord;
 use crate::runtime::PrepareError;
 use crate::shim::protocol;
+use crate::storage::{Storage, StorageKind};
 use crate::volume::{VolumeError, VolumeStore};
 use data_dir::DataDir;
 use link::ShimLink;
@@ -76,6 +77,8 @@ pub struct EngineConfig {
     pub resident_groups: Vec<String>,
     /// Folders of device files ([`crate::cdi`]); the later ones take precedence.
     pub cdi_folders: Vec<PathBuf>,
+    /// The storage that the data directory must have; `None` accepts any, and chooses one for a new directory.
+    pub storage: Option<StorageKind>,
 }
 
 /// An operation of the engine failed.
@@ -213,6 +216,7 @@ pub(crate) struct Inner {
     pub(crate) config: EngineConfig,
     pub(crate) data: DataDir,
     layout: Layout,
+    storage: Storage,
     boot_id: String,
     pub(crate) images: DebugLess<ImageStore>,
     volumes: VolumeStore,
@@ -359,9 +363,19 @@ impl Engine {
         &self.inner.config
     }
 
-    /// Whether this host's control groups can limit the number of processes.
-    pub fn limits_processes(&self) -> bool {
-        self.inner.layout.v1_of("pids").is_some() || self.inner.layout.v2_has("pids")
+    /// The control groups that containers get.
+    pub fn layout(&self) -> &Layout {
+        &self.inner.layout
+    }
+
+    /// Its storage.
+    pub fn storage(&self) -> &Storage {
+        &self.inner.storage
+    }
+
+    /// Why overlayfs does not work in the data directory, if it was tried. With overlay storage no container can then be created.
+    pub fn overlay_obstacle(&self) -> Option<&str> {
+        self.inner.data.overlay_obstacle.as_deref()
     }
 
     /// The devices that the host's device files currently describe.

@@ -199,6 +199,13 @@ impl ImageStore {
         Self::open_on(root.into(), limits, Disk::default())
     }
 
+    /// Like [`ImageStore::open`], for this kind of storage.
+    pub(crate) fn open_for(root: PathBuf, storage: crate::storage_kind::StorageKind) -> Result<Self, ImageError> {
+        let mut disk = Disk::default();
+        disk.storage = storage;
+        Self::open_on(root, UnpackLimits::default(), disk)
+    }
+
     fn open_on(root: PathBuf, limits: UnpackLimits, disk: Disk) -> Result<Self, ImageError> {
         let failed = |source| store(format!("open the image store {}", root.display()), source);
         std::fs::create_dir_all(&root).map_err(failed)?;
@@ -358,7 +365,7 @@ impl ImageStore {
                 "mediaType": documents.manifest.media_type,
                 "digest": image.manifest,
             },
-            "GraphDriver": { "Name": "overlay", "Data": { "LowerDirs": lower } },
+            "GraphDriver": { "Name": self.disk.storage.name(), "Data": { "LowerDirs": lower } },
         }))
     }
 

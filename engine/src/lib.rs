@@ -34,16 +34,23 @@ pub mod open_files;
 pub mod xattr {
     pub use crate::sys::xattr::{get, list, set};
 }
+pub mod owner;
+pub mod privilege;
+pub mod probe;
 mod record;
+mod rename;
 pub mod rights;
 pub mod root;
 pub mod runtime;
 pub mod seccomp;
 pub mod shim;
+pub mod storage;
+mod storage_kind;
 mod sys;
 mod sys_descriptor;
 mod tar_reader;
 pub mod volume;
+mod whiteout;
 
 pub use io_error::IoError;
 pub use sys::clock::ClockDiscipline;

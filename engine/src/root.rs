@@ -16,6 +16,7 @@ use crate::identity::Identity;
 use crate::ids::IdRange;
 use crate::lock::lock;
 use crate::sys::{beneath, overlay_of_single_layers, own, raw};
+use crate::whiteout::{overlay_option, overlay_option_suffix};
 
 /// mount(2) takes at most a page of options, including the NUL.
 const MAX_MOUNT_OPTIONS_BYTES: usize = 4095;
@@ -58,6 +59,14 @@ impl Root {
         tree.map_err(|_| io::Error::other("cloning the root panicked"))?.map(Self::from)
     }
 
+    /// A directory of the host.
+    ///
+    /// # Errors
+    /// Those of opening it.
+    pub fn of_directory(path: &Path) -> io::Result<Self> {
+        open_directory(path).map(Self::from)
+    }
+
     /// The merged layers, lowest first; writable with `upper` and `work`. Not attached anywhere; unmounted when the descriptor is closed.
     ///
     /// # Errors
@@ -73,7 +82,7 @@ impl Root {
         }
         match detached_overlay(lower, upper, false) {
             // Before Linux 6.8 the layers are passed as one string of 256 bytes, too short for paths.
-            Err(e) if e.raw_os_error() == Some(libc::EINVAL) => mounted_overlay(lower, upper, scratch),
+            Err(e) if e.raw_os_error() == Some(libc::EINVAL) => mounted_overlay(lower, upper, scratch, false),
             other => other,
         }
         .map(Self::from)
@@ -84,27 +93,33 @@ impl Root {
     ///
     /// # Errors
     /// Those of mounting.
-    pub fn of_new_layer(lower: &[PathBuf], upper: &Path, work: &Path, scratch: &Path) -> io::Result<Self> {
+    pub(crate) fn of_new_layer(lower: &[PathBuf], upper: &Path, work: &Path, scratch: &Path) -> io::Result<Self> {
         if lower.is_empty() {
             return open_directory(upper).map(Self::from);
         }
         match detached_overlay(lower, Some((upper, work)), true) {
-            Err(e) if e.raw_os_error() == Some(libc::EINVAL) => mounted_overlay(lower, Some((upper, work)), scratch),
+            Err(e) if e.raw_os_error() == Some(libc::EINVAL) => {
+                mounted_overlay(lower, Some((upper, work)), scratch, true)
+            }
             other => other,
         }
         .map(Self::from)
     }
 
     /// Like [`Self::of_layers`], but attached to `scratch` in the mount namespace of the calling thread, which must be private: more can
-    /// then be mounted below.
+    /// then be mounted below. Without lower layers `upper` is the whole root.
     pub(crate) fn attached(
         lower: &[PathBuf],
         upper: (&Path, &Path),
         scratch: &Path,
         namespace: File,
     ) -> io::Result<Self> {
-        let directory = match detached_overlay(lower, Some(upper), false) {
-            Err(e) if e.raw_os_error() == Some(libc::EINVAL) => mount_overlay(lower, Some(upper), scratch)?,
+        let tree = match lower {
+            [] => clone_directory(upper.0),
+            _ => detached_overlay(lower, Some(upper), false),
+        };
+        let directory = match tree {
+            Err(e) if e.raw_os_error() == Some(libc::EINVAL) => mount_overlay(lower, Some(upper), scratch, false)?,
             other => {
                 let tree = other?;
                 raw::move_mount(tree.as_raw_fd(), open_directory(scratch)?.as_raw_fd())?;
@@ -164,6 +179,11 @@ fn open_directory(path: &Path) -> io::Result<OwnedFd> {
     File::options().read(true).custom_flags_directory().open(path).map(OwnedFd::from)
 }
 
+fn clone_directory(path: &Path) -> io::Result<OwnedFd> {
+    let flags = raw::OPEN_TREE_CLONE | raw::OPEN_TREE_CLOEXEC;
+    Ok(own(raw::open_tree(libc::AT_FDCWD, &text(path.as_os_str().as_bytes())?, flags)?))
+}
+
 trait DirectoryOnly {
     fn custom_flags_directory(&mut self) -> &mut Self;
 }
@@ -196,20 +216,28 @@ fn detached_overlay(lower: &[PathBuf], upper: Option<(&Path, &Path)>, is_new: bo
         if is_new {
             // Unmounting would otherwise sync the whole file system.
             raw::fsconfig_flag(context.as_raw_fd(), c"volatile")?;
-            // What another layer is mounted on must be complete.
+        }
+        // What another layer is mounted on must be complete. `userxattr` implies both.
+        if is_new && overlay_option().is_none() {
             raw::fsconfig_string(context.as_raw_fd(), c"redirect_dir", c"off")?;
             raw::fsconfig_string(context.as_raw_fd(), c"metacopy", c"off")?;
         }
     }
+    overlay_option().map_or(Ok(()), |option| raw::fsconfig_flag(context.as_raw_fd(), option))?;
     raw::fsconfig_create(context.as_raw_fd())?;
     Ok(own(raw::fsmount(context.as_raw_fd(), 0)?))
 }
 
 /// Mounted briefly on an empty directory of the engine, then detached: the descriptor keeps it alive.
-fn mounted_overlay(lower: &[PathBuf], upper: Option<(&Path, &Path)>, scratch: &Path) -> io::Result<OwnedFd> {
+fn mounted_overlay(
+    lower: &[PathBuf],
+    upper: Option<(&Path, &Path)>,
+    scratch: &Path,
+    is_new: bool,
+) -> io::Result<OwnedFd> {
     static ONE_AT_A_TIME: std::sync::Mutex<()> = std::sync::Mutex::new(());
     let _one_at_a_time = lock(&ONE_AT_A_TIME);
-    let root = mount_overlay(lower, upper, scratch);
+    let root = mount_overlay(lower, upper, scratch, is_new);
     let unmounted = umount2(scratch, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW);
     let root = root?;
     unmounted?;
@@ -217,7 +245,12 @@ fn mounted_overlay(lower: &[PathBuf], upper: Option<(&Path, &Path)>, scratch: &P
 }
 
 /// Mounts the layers with mount(2) and opens the result.
-fn mount_overlay(lower: &[PathBuf], upper: Option<(&Path, &Path)>, scratch: &Path) -> io::Result<OwnedFd> {
+fn mount_overlay(
+    lower: &[PathBuf],
+    upper: Option<(&Path, &Path)>,
+    scratch: &Path,
+    is_new: bool,
+) -> io::Result<OwnedFd> {
     let opened = |path: &Path| open_directory(path);
     let layers: Vec<OwnedFd> = lower.iter().rev().map(|path| opened(path)).collect::<io::Result<_>>()?;
     let by_number = |fd: &OwnedFd| format!("/proc/self/fd/{}", fd.as_raw_fd());
@@ -229,8 +262,9 @@ fn mount_overlay(lower: &[PathBuf], upper: Option<(&Path, &Path)>, scratch: &Pat
             options = format!("{options},{key}={}", by_number(&fd));
             kept.push(fd);
         }
-        options.push_str(",index=off");
+        options.push_str(if is_new { ",index=off,volatile" } else { ",index=off" });
     }
+    options.push_str(overlay_option_suffix());
     if options.len() > MAX_MOUNT_OPTIONS_BYTES {
         return Err(io::Error::new(
             io::ErrorKind::ArgumentListTooLong,

@@ -16,6 +16,7 @@ mod edits;
 mod environment;
 mod error;
 mod host;
+mod host_limits;
 mod init_layer;
 mod launch;
 mod limits;
@@ -47,5 +48,6 @@ pub use plan::{
 pub use prepare::{ExecConfig, RunningContainer, cgroup_path, prepare, prepare_exec};
 pub(crate) use prepare::{cgroup_below, cgroup_root, check_user_namespace, mounts_of_stopped, with_edits};
 pub use stdio::{PipeEnds, Stdio};
+pub use sysctls::default_network_sysctls;
 pub(crate) use user::ids_of;
 pub(crate) use user_namespace::missing as user_namespaces_missing;

@@ -95,3 +95,9 @@ pub(crate) fn hard_limit(resource: u32) -> io::Result<u64> {
         Ok(limit.rlim_max)
     }
 }
+
+/// The size of a memory page: 4, 16 or 64 KiB on arm64.
+pub(crate) fn page_bytes() -> u64 {
+    // SAFETY: an integer only; this name is always known.
+    u64::try_from(unsafe { libc::sysconf(libc::_SC_PAGESIZE) }).unwrap_or(4096)
+}

@@ -310,7 +310,7 @@ impl VolumeStore {
         file_system.mount(&data).map_err(|source| VolumeError::Mount {
             name: name.to_owned(),
             device: file_system.device.clone(),
-            source,
+            source: file_system.explain(source),
         })?;
         lock(&self.mounted).insert(name.to_owned());
         Ok(())
@@ -353,12 +353,10 @@ impl VolumeStore {
 
     /// Renames a volume; one that has the new name gets the former.
     pub(crate) fn exchange(&self, one: &str, other: &str) -> Result<(), VolumeError> {
-        use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
         check(other)?;
         let _changing = lock(&self.changing);
         let (from, to) = (self.root.join(one), self.root.join(other));
-        let flags = if to.exists() { RenameFlags::RENAME_EXCHANGE } else { RenameFlags::RENAME_NOREPLACE };
-        let renamed = renameat2(AT_FDCWD, &from, AT_FDCWD, &to, flags).map_err(io::Error::from);
+        let renamed = if to.exists() { crate::rename::exchange(&from, &to) } else { std::fs::rename(&from, &to) };
         Ok(renamed.map_err(IoError::on("rename", &from))?)
     }
 

@@ -292,6 +292,14 @@ pub struct PublishedPort {
     pub protocol: Protocol,
 }
 
+impl PublishedPort {
+    /// The request for exactly this port.
+    pub(crate) fn request(&self) -> PortRequest {
+        let Self { host_ip, host_port, target, protocol } = *self;
+        PortRequest { host_ip, host_ports: (host_port, host_port), target, protocol }
+    }
+}
+
 /// A sandbox.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Sandbox {

@@ -15,10 +15,12 @@ pub(crate) struct HeldPort {
     _idle: Vec<HeldSocket>,
     /// Sockets that the relay serves.
     served: Vec<Served>,
+    /// Keeps the port open in another process.
+    _claim: Option<Box<dyn std::fmt::Debug + Send + Sync>>,
 }
 
 /// The addresses to which a published port is forwarded.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(crate) struct TargetAddresses {
     pub(crate) ipv4: Option<Ipv4Addr>,
     pub(crate) ipv6: Option<Ipv6Addr>,
@@ -50,7 +52,7 @@ impl HeldPort {
         targets: &TargetAddresses,
     ) -> Result<HeldPort, NetdError> {
         let port = reservation.port;
-        let mut held = HeldPort { port, _idle: Vec::new(), served: Vec::new() };
+        let mut held = HeldPort { port, _idle: Vec::new(), served: Vec::new(), _claim: None };
         for socket in reservation.sockets {
             let local = match &socket {
                 HeldSocket::Tcp(listener) => listener.local_addr(),
@@ -66,6 +68,11 @@ impl HeldPort {
             held.served.push(served.map_err(NetdError::system(format!("serve port {}", port.host_port)))?);
         }
         Ok(held)
+    }
+
+    /// A port that another process serves until `claim` is dropped.
+    pub(crate) fn elsewhere(port: PublishedPort, claim: impl std::fmt::Debug + Send + Sync + 'static) -> HeldPort {
+        HeldPort { port, _idle: Vec::new(), served: Vec::new(), _claim: Some(Box::new(claim)) }
     }
 
     /// Releases ports. All sockets begin to close before the first is waited for.

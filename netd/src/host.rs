@@ -20,7 +20,8 @@ use crate::name::Names;
 use crate::namespace::Namespace;
 use crate::nft::table::Table;
 use crate::record::RunDir;
-use crate::relay::Relay;
+use crate::relay::{Dialer, Relay};
+use crate::rootless::client::RelayClient;
 use crate::watch::{NotificationGroup, Notifications};
 use forwarding::Forwarding;
 
@@ -32,6 +33,13 @@ const MIN_MTU: u32 = 1280;
 /// "orch" in ASCII.
 const DELETION_GROUP: u32 = 0x6f72_6368;
 
+/// The real host of an ordinary user, whose [`Host`] is a private namespace.
+#[derive(Debug)]
+pub(crate) struct Outside {
+    pub(crate) namespace: Namespace,
+    pub(crate) relay: Arc<RelayClient>,
+}
+
 /// The host. Its locks are taken last: no method calls back into the code above.
 #[derive(Debug)]
 pub(crate) struct Host {
@@ -39,6 +47,7 @@ pub(crate) struct Host {
     pub(crate) run_dir: RunDir,
     /// The network namespace that netd manages.
     pub(crate) namespace: Arc<Namespace>,
+    pub(crate) outside: Option<Outside>,
     links: Mutex<LinkSocket>,
     table: Mutex<Table>,
     pub(crate) flows: FlowCleaner,
@@ -54,7 +63,11 @@ pub(crate) struct Host {
 impl Host {
     /// Opens the calling thread's network namespace as the host. Changes of nf_tables are recorded from now on. `own`: other programs may
     /// not change the table, where the kernel supports that.
-    pub(crate) fn open(config: &NetdConfig, own: bool) -> Result<(Host, Notifications), NetdError> {
+    pub(crate) fn open(
+        config: &NetdConfig,
+        own: bool,
+        outside: Option<Outside>,
+    ) -> Result<(Host, Notifications), NetdError> {
         let namespace = Arc::new(Namespace::current().map_err(NetdError::system("open the host's network namespace"))?);
         let names = Names::new(&config.instance);
         let watching = NetdError::system("watch nf_tables for changes by other programs");
@@ -67,11 +80,13 @@ impl Host {
             foreign: Mutex::new(Foreign::new(&config.instance)),
             forwarding: Mutex::default(),
             notifications: Arc::new(group),
-            relay: Relay::new(Arc::clone(&namespace)),
+            relay: Relay::new(Arc::clone(&namespace), Dialer::Direct),
             layout: Mutex::default(),
             names,
+            outside,
             namespace,
         };
+        host.table().is_relayed = host.outside.is_some();
         if !own {
             host.table().disown();
         }

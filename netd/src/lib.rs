@@ -19,7 +19,8 @@
 //! them.
 //!
 //! By design, no external program is needed (such as `ip`, `nft` or `iptables`), no packet to a published port is copied through user space
-//! except for `[::1]` and for a family that the sandbox lacks, and `bridge-nf-call-*` is never written.
+//! except for `[::1]`, for a family that the sandbox lacks and for an ordinary user ([`rootless`]), and the host's `bridge-nf-call-*` is
+//! never written.
 
 #![forbid(unsafe_code)]
 
@@ -52,6 +53,7 @@ pub mod probe;
 mod publish;
 mod record;
 mod relay;
+pub mod rootless;
 mod sandbox;
 mod sandbox_flows;
 mod sandboxes;
@@ -78,6 +80,7 @@ pub use name::{BRIDGE_PREFIX, VETH_PREFIX, is_orch_link};
 pub use namespace::Namespace;
 pub use netd::Netd;
 pub use netlink::NetlinkError;
+pub use nft::features::{ROOTLESS_OPTION, may_administer, missing_options};
 pub use nft::table::TableError;
 pub use probe::UnderlayVerdict;
 pub use sync::{NetOp, SyncReport};

@@ -36,6 +36,13 @@ impl Namespace {
         Ok(Namespace { file, identity: (metadata.dev(), metadata.ino()) })
     }
 
+    /// Binds the calling thread's namespace to a file.
+    pub(crate) fn bind_current(path: &Path) -> io::Result<Namespace> {
+        File::options().create(true).append(true).open(path)?;
+        nix::mount::mount(Some(THREAD_NAMESPACE), path, None::<&str>, nix::mount::MsFlags::MS_BIND, None::<&str>)?;
+        Namespace::current()
+    }
+
     /// Whether the calling thread is in it.
     pub fn is_current(&self) -> bool {
         std::fs::metadata(THREAD_NAMESPACE).is_ok_and(|m| (m.dev(), m.ino()) == self.identity)
@@ -48,6 +55,10 @@ impl Namespace {
 
     /// Moves the calling thread into it, permanently. Only for threads created for this.
     pub fn enter(&self) -> io::Result<()> {
+        // Root of a user namespace may not enter the host's, even from there.
+        if self.is_current() {
+            return Ok(());
+        }
         setns(&self.file, CloneFlags::CLONE_NEWNET).map_err(io::Error::from)
     }
 

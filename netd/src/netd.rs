@@ -11,10 +11,12 @@ use crate::config::{
     Sandbox, SandboxConfig, SandboxId,
 };
 use crate::error::{NetdError, NetdErrors};
-use crate::host::Host;
+use crate::host::{Host, Outside};
 use crate::namespace::Namespace;
 use crate::port::{self, UsedPort};
 use crate::probe::UnderlayVerdict;
+use crate::rootless::client::RelayClient;
+use crate::rootless::{self, RelayConfig};
 use crate::sandboxes::Sandboxes;
 use crate::sync::SyncReport;
 use crate::watch::{Changes, Watch};
@@ -33,6 +35,14 @@ pub struct Netd {
     sandboxes: Arc<Sandboxes>,
 }
 
+impl Drop for Netd {
+    fn drop(&mut self) {
+        if let Some(outside) = &self.sandboxes.host.outside {
+            outside.relay.leave();
+        }
+    }
+}
+
 impl Netd {
     /// Opens the instance in the calling thread's network namespace, which becomes its host, and takes over the networks, sandboxes and
     /// ports of an earlier netd without interrupting traffic.
@@ -41,19 +51,44 @@ impl Netd {
     /// Without `CAP_NET_ADMIN` and `CAP_SYS_ADMIN`; when the run directory is not writable; when a running process owns the instance's
     /// nftables table.
     pub fn open(config: NetdConfig) -> Result<Netd, NetdError> {
-        Netd::open_with(&config, true)
+        Netd::open_with(&config, true, None)
     }
 
     /// Like [`Netd::open`], but other programs can change the nftables table, as on kernels before 6.9. It is rewritten when they do.
     pub fn open_unowned(config: NetdConfig) -> Result<Netd, NetdError> {
-        Netd::open_with(&config, false)
+        Netd::open_with(&config, false, None)
     }
 
-    fn open_with(config: &NetdConfig, own: bool) -> Result<Netd, NetdError> {
+    /// Like [`Netd::open`] for root of a user namespace that does not own the host's network: see [`crate::rootless`].
+    pub fn open_rootless(config: NetdConfig, relay: RelayConfig) -> Result<Netd, NetdError> {
+        if !rootless::network_exists(&relay.folder) {
+            // The records describe a namespace that has ended. There are none at the first start.
+            let _ = std::fs::remove_dir_all(&config.run_dir);
+        }
+        let private = rootless::open_network(&relay.folder)?;
+        let outside = Outside {
+            namespace: Namespace::current().map_err(NetdError::system("open the host's network namespace"))?,
+            relay: RelayClient::open(relay).map_err(NetdError::system("start the relay"))?,
+        };
+        Netd::open_with(&config, true, Some((private, outside)))
+    }
+
+    fn open_with(config: &NetdConfig, own: bool, rootless: Option<(Namespace, Outside)>) -> Result<Netd, NetdError> {
         crate::check::instance(&config.instance)?;
-        let (host, notifications) = Host::open(config, own)?;
-        let sandboxes = Arc::new(Sandboxes::new(host)?);
+        let open = |outside| {
+            let (host, notifications) = Host::open(config, own, outside)?;
+            Ok::<_, NetdError>((Arc::new(Sandboxes::new(host)?), notifications))
+        };
+        let (sandboxes, notifications) = match rootless {
+            None => open(None)?,
+            Some((private, outside)) => private
+                .run(|| open(Some(outside)))
+                .map_err(NetdError::system("enter the private network namespace"))??,
+        };
         sandboxes.adopt()?;
+        if let Some(outside) = &sandboxes.host.outside {
+            outside.relay.withdraw_unknown().map_err(NetdError::system("reach the relay of published ports"))?;
+        }
         let host = &sandboxes.host;
         let (own_port, table) = (host.table().socket().port(), host.names.table());
         let watched = Arc::clone(&sandboxes);
@@ -74,6 +109,9 @@ impl Netd {
     /// # Errors
     /// When the gateway is not in the subnet, the subnet overlaps another network's, or the network is in use with other settings.
     pub fn ensure_network(&self, config: &NetworkConfig) -> Result<(), NetdError> {
+        if config.lan.is_some() && self.sandboxes.host.outside.is_some() {
+            return Err(NetdError::invalid(format_args!("network {}", config.id), "macvlan and ipvlan need root"));
+        }
         self.sandboxes.ensure_network(config)
     }
 
@@ -220,7 +258,9 @@ impl Netd {
 
     /// Ports on which the host receives, our own reservations included.
     pub fn used_ports(&self) -> Result<Vec<UsedPort>, NetdError> {
-        self.sandboxes.host.run(port::used)
+        let host = &self.sandboxes.host;
+        let namespace = host.outside.as_ref().map_or(&*host.namespace, |outside| &outside.namespace);
+        namespace.run(port::used).map_err(NetdError::system("enter the host's network namespace"))
     }
 
     /// Whether the kernel keeps other programs from changing our nftables table (6.9 and later).

@@ -5,6 +5,8 @@
 
 pub(crate) mod diversions;
 pub(crate) mod expression;
+pub(crate) mod features;
+pub(crate) mod relayed;
 pub(crate) mod ruleset;
 pub(crate) mod table;
 

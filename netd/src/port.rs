@@ -83,6 +83,16 @@ pub enum PortError {
         /// The address.
         address: IpAddr,
     },
+    /// Only root may listen on it.
+    #[error(
+        "port {port}/{protocol} needs root: publish a higher port, or let root run `sysctl net.ipv4.ip_unprivileged_port_start={port}`"
+    )]
+    Privileged {
+        /// The port of the host.
+        port: u16,
+        /// Its protocol.
+        protocol: Protocol,
+    },
     /// The kernel refused the socket.
     #[error("cannot reserve port {port}/{protocol}: {source}")]
     Socket {
@@ -119,30 +129,21 @@ pub(crate) struct Reservation {
 /// Reserves a port in the calling thread's namespace. `forwards4`: the nftables table redirects all IPv4 packets, so that nothing needs to
 /// serve the IPv4 socket.
 pub(crate) fn reserve(request: &PortRequest, forwards4: bool) -> Result<Reservation, PortError> {
-    let (first, last) = request.host_ports;
-    if (first, last) == (0, 0) {
-        return reserve_any(request, forwards4);
-    }
-    for port in first..=last.max(first) {
-        match bind_all(request, port, forwards4) {
-            Ok((port, held)) => return Ok(reservation(request, port, held)),
-            Err(Errno::EADDRINUSE) if last > first => {}
-            Err(errno) => return Err(explain(request, port, errno)),
-        }
-    }
-    let owner = owner(request.host_ip, first, request.protocol);
-    Err(PortError::AllTaken { first, last, protocol: request.protocol, address: request.host_ip, owner })
+    try_reserve(request, forwards4).map_err(|(port, errno)| explain(request, port, errno))
 }
 
-fn reserve_any(request: &PortRequest, forwards4: bool) -> Result<Reservation, PortError> {
-    let mut outcome = Errno::EADDRINUSE;
-    for _ in 0..ANY_PORT_ATTEMPTS {
-        match bind_all(request, 0, forwards4) {
+/// Like [`reserve`]; fails with the port and the kernel's answer.
+pub(crate) fn try_reserve(request: &PortRequest, forwards4: bool) -> Result<Reservation, (u16, Errno)> {
+    let (first, last) = request.host_ports;
+    let attempts = if (first, last) == (0, 0) { ANY_PORT_ATTEMPTS } else { 1 };
+    for port in (0..attempts).flat_map(|_| first..=last.max(first)) {
+        match bind_all(request, port, forwards4) {
             Ok((port, held)) => return Ok(reservation(request, port, held)),
-            Err(errno) => outcome = errno,
+            Err(Errno::EADDRINUSE) => {}
+            Err(errno) => return Err((port, errno)),
         }
     }
-    Err(explain(request, 0, outcome))
+    Err((first, Errno::EADDRINUSE))
 }
 
 fn reservation(request: &PortRequest, host_port: u16, sockets: Vec<HeldSocket>) -> Reservation {
@@ -150,9 +151,14 @@ fn reservation(request: &PortRequest, host_port: u16, sockets: Vec<HeldSocket>) 
     Reservation { port: PublishedPort { host_ip, host_port, target, protocol }, sockets }
 }
 
-fn explain(request: &PortRequest, port: u16, errno: Errno) -> PortError {
-    let protocol = request.protocol;
+/// The error of a failed [`try_reserve`].
+pub(crate) fn explain(request: &PortRequest, port: u16, errno: Errno) -> PortError {
+    let (protocol, (first, last)) = (request.protocol, request.host_ports);
     match (errno, request.host_ip) {
+        (Errno::EADDRINUSE, address) if last > first => {
+            PortError::AllTaken { first, last, protocol, address, owner: owner(address, first, protocol) }
+        }
+        (Errno::EACCES, _) => PortError::Privileged { port, protocol },
         (Errno::EADDRINUSE, address) => {
             PortError::Taken { port, protocol, address, owner: owner(address, port, protocol) }
         }

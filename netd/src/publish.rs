@@ -68,12 +68,14 @@ pub(crate) fn all_elements(state: &State) -> Vec<(Set, Element)> {
 }
 
 impl Sandboxes {
-    /// Reserves all requested ports, or none. A sandbox without a network that can publish gets none.
+    /// Reserves all requested ports, or none. A sandbox without a network that can publish gets none. `is_known`: they are its own
+    /// from before a restart.
     pub(crate) fn reserve_ports(
         &self,
         id: &SandboxId,
         requests: &[PortRequest],
         targets: &TargetAddresses,
+        is_known: bool,
     ) -> Result<Vec<HeldPort>, NetdError> {
         if requests.is_empty() {
             return Ok(Vec::new());
@@ -81,6 +83,14 @@ impl Sandboxes {
         if targets.is_empty() {
             tracing::warn!(sandbox = %id, "ports not published: the sandbox is on internal networks and LANs only");
             return Ok(Vec::new());
+        }
+        if let Some(outside) = &self.host.outside {
+            let publish = |request: &PortRequest| match outside.relay.publish(*request, *targets, is_known) {
+                Ok(relayed) => Ok(HeldPort::elsewhere(relayed.port, relayed)),
+                Err(NetdError::Port(error)) => Err(self.name_owner(error).into()),
+                Err(error) => Err(error),
+            };
+            return requests.iter().map(publish).collect();
         }
         let forwards4 = targets.ipv4.is_some();
         let reserved: Result<Vec<Reservation>, PortError> =
@@ -97,7 +107,7 @@ impl Sandboxes {
             _ => return error,
         };
         let is_own = matches!(owner, PortOwner::Process { pid, .. } if *pid == std::process::id());
-        if is_own {
+        if is_own || self.host.outside.is_some() {
             let state = self.state();
             let has = |ports: &[PublishedPort]| ports.iter().any(|p| p.host_port == port && p.protocol == protocol);
             if let Some((id, _)) = state.sandboxes.iter().find(|(_, sandbox)| has(&sandbox.record.ports)) {
@@ -111,13 +121,7 @@ impl Sandboxes {
     pub(crate) fn reserve_recorded_ports(&self, record: &SandboxRecord, targets: &TargetAddresses) -> Vec<HeldPort> {
         let mut held = Vec::new();
         for port in &record.ports {
-            let request = PortRequest {
-                host_ip: port.host_ip,
-                host_ports: (port.host_port, port.host_port),
-                target: port.target,
-                protocol: port.protocol,
-            };
-            match self.reserve_ports(&record.config.id, &[request], targets) {
+            match self.reserve_ports(&record.config.id, &[port.request()], targets, true) {
                 Ok(mut ports) => held.append(&mut ports),
                 Err(error) => {
                     tracing::warn!(sandbox = %record.config.id, %error, "failed to reserve a published port again: it stays published");
@@ -140,7 +144,7 @@ impl Sandboxes {
         let _busy = self.claim(id, false)?;
         let (mut record, networks) = self.sandbox_and_networks(id)?;
         let targets = targets(&record.config, &networks);
-        let held = self.reserve_ports(id, ports, &targets)?;
+        let held = self.reserve_ports(id, ports, &targets, false)?;
         let published: Vec<PublishedPort> = held.iter().map(|held| held.port).collect();
         let add = published.iter().flat_map(|port| elements(port, &targets)).collect();
         record.ports.extend(&published);

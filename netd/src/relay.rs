@@ -2,7 +2,10 @@
 //! IP families, for a sandbox that has only one. It serves on the sockets that reserve the ports.
 //!
 //! One thread serves all ports; it starts with the first one. Relayed connections lose the client's address, unlike those that the kernel
-//! forwards.
+//! forwards. The relay process of an ordinary user serves all ports this way, and its [`Dialer`] keeps the address.
+
+mod dialer;
+mod splice;
 
 use std::collections::HashMap;
 use std::io;
@@ -15,16 +18,20 @@ use tokio::runtime::{Builder, Handle};
 use tokio::sync::Semaphore;
 use tokio::task::{AbortHandle, JoinSet};
 
+pub(crate) use dialer::{Dialer, plain, transparent_socket};
+pub(crate) use splice::join;
+
 use crate::lock::lock;
 use crate::namespace::Namespace;
 use crate::port::HeldSocket;
 
-/// Concurrent connections for one listener; further ones wait in its backlog. Each takes two descriptors.
-const MAX_RELAYED_CONNECTIONS: usize = 512;
+/// Concurrent connections for one listener; further ones wait in its backlog. Each takes two descriptors, of the half
+/// million that systemd allows.
+const MAX_RELAYED_CONNECTIONS: usize = 16_384;
 /// Concurrent clients of one UDP port; datagrams of further ones are dropped.
-const MAX_DATAGRAM_CLIENTS: usize = 512;
+pub(crate) const MAX_DATAGRAM_CLIENTS: usize = 16_384;
 /// How long a UDP client may be silent before it is forgotten: half the kernel's time for a flow with replies (120 s).
-const DATAGRAM_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const DATAGRAM_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for connections to a sandbox, which is on this machine.
 const SANDBOX_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause after a failed accept (no descriptors left), which would fail again at once.
@@ -36,6 +43,7 @@ const LISTENER_CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub(crate) struct Relay {
     host: Arc<Namespace>,
+    dialer: Dialer,
     runtime: Mutex<Option<Running>>,
 }
 
@@ -69,8 +77,8 @@ impl Drop for Served {
 }
 
 impl Relay {
-    pub(crate) fn new(host: Arc<Namespace>) -> Relay {
-        Relay { host, runtime: Mutex::new(None) }
+    pub(crate) fn new(host: Arc<Namespace>, dialer: Dialer) -> Relay {
+        Relay { host, dialer, runtime: Mutex::new(None) }
     }
 
     /// Serves a socket: connections and datagrams go to `target`, an address of a sandbox.
@@ -81,18 +89,19 @@ impl Relay {
         let task = match held {
             HeldSocket::Tcp(listener) => {
                 let listener = TcpListener::from_std(listener)?;
-                handle.spawn(serve_stream(listener, target, alive)).abort_handle()
+                handle.spawn(serve_stream(listener, target, self.dialer.clone(), alive)).abort_handle()
             }
             HeldSocket::Udp(socket) => {
                 let socket = UdpSocket::from_std(socket)?;
-                handle.spawn(serve_datagrams(socket, target, alive)).abort_handle()
+                handle.spawn(serve_datagrams(socket, target, self.dialer.clone(), alive)).abort_handle()
             }
             HeldSocket::Idle(_) => return Err(io::ErrorKind::InvalidInput.into()),
         };
         Ok(Served { task, closed })
     }
 
-    fn handle(&self) -> io::Result<Handle> {
+    /// The runtime of its thread.
+    pub(crate) fn handle(&self) -> io::Result<Handle> {
         let mut runtime = lock(&self.runtime);
         if let Some(running) = &*runtime {
             return Ok(running.handle.clone());
@@ -115,9 +124,16 @@ impl Relay {
 }
 
 /// Dropping `alive` signals that the port is closed. It is declared before everything that holds a socket, so that it is dropped last.
-async fn serve_stream(listener: TcpListener, target: SocketAddr, alive: mpsc::Sender<()>) {
+async fn serve_stream(listener: TcpListener, target: SocketAddr, dialer: Dialer, alive: mpsc::Sender<()>) {
     let _alive = alive;
-    let listener = listener;
+    accept_all(listener, |client| relay_stream(client, target, dialer.clone())).await;
+}
+
+/// Runs `serve` for each connection, a limited number at once.
+pub(crate) async fn accept_all<F: Future<Output = ()> + Send + 'static>(
+    listener: TcpListener,
+    serve: impl Fn(TcpStream) -> F,
+) {
     let room = Arc::new(Semaphore::new(MAX_RELAYED_CONNECTIONS));
     // Dropping it ends all connections.
     let mut connections = JoinSet::new();
@@ -126,31 +142,27 @@ async fn serve_stream(listener: TcpListener, target: SocketAddr, alive: mpsc::Se
         let client = match listener.accept().await {
             Ok((client, _)) => client,
             Err(error) => {
-                tracing::warn!(%error, %target, "failed to accept a connection to relay");
+                tracing::warn!(%error, "failed to accept a connection to relay");
                 tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             }
         };
         while connections.try_join_next().is_some() {}
+        let serving = serve(client);
         connections.spawn(async move {
             let _permit = permit;
-            relay_stream(client, target).await;
+            serving.await;
         });
     }
 }
 
-async fn relay_stream(mut client: TcpStream, target: SocketAddr) {
-    let Ok(Ok(mut server)) = tokio::time::timeout(SANDBOX_CONNECT_TIMEOUT, TcpStream::connect(target)).await else {
-        // With zero linger the client gets a reset, as from a closed port.
-        let _ = client.set_zero_linger();
-        return;
-    };
-    let _ = client.set_nodelay(true);
-    let _ = server.set_nodelay(true);
-    let _ = tokio::io::copy_bidirectional(&mut client, &mut server).await;
+async fn relay_stream(client: TcpStream, target: SocketAddr, dialer: Dialer) {
+    let source = client.peer_addr().ok().map(|client| SocketAddr::new(client.ip(), 0));
+    let server = tokio::time::timeout(SANDBOX_CONNECT_TIMEOUT, dialer.stream(source, target)).await;
+    join(client, server.unwrap_or_else(|elapsed| Err(elapsed.into()))).await;
 }
 
-async fn serve_datagrams(socket: UdpSocket, target: SocketAddr, alive: mpsc::Sender<()>) {
+async fn serve_datagrams(socket: UdpSocket, target: SocketAddr, dialer: Dialer, alive: mpsc::Sender<()>) {
     let _alive = alive;
     let socket = Arc::new(socket);
     let mut clients: HashMap<SocketAddr, Arc<UdpSocket>> = HashMap::new();
@@ -166,7 +178,7 @@ async fn serve_datagrams(socket: UdpSocket, target: SocketAddr, alive: mpsc::Sen
             if clients.len() >= MAX_DATAGRAM_CLIENTS {
                 continue;
             }
-            let Ok(server) = connect_datagrams(target).await else { continue };
+            let Ok(server) = dialer.datagrams(Some(SocketAddr::new(client.ip(), 0)), target).await else { continue };
             let server = Arc::new(server);
             clients.insert(client, Arc::clone(&server));
             replies.spawn(relay_replies(Arc::clone(&socket), server, client));
@@ -176,18 +188,11 @@ async fn serve_datagrams(socket: UdpSocket, target: SocketAddr, alive: mpsc::Sen
 }
 
 /// The next datagram. Its buffer is allocated when it has arrived: a range of ports has thousands of sockets that wait.
-async fn receive(socket: &UdpSocket) -> io::Result<(Vec<u8>, SocketAddr)> {
+pub(crate) async fn receive(socket: &UdpSocket) -> io::Result<(Vec<u8>, SocketAddr)> {
     socket.peek_sender().await?;
     let mut datagram = Vec::with_capacity(usize::from(u16::MAX));
     let (_, sender) = socket.recv_buf_from(&mut datagram).await?;
     Ok((datagram, sender))
-}
-
-async fn connect_datagrams(target: SocketAddr) -> io::Result<UdpSocket> {
-    let any: SocketAddr = if target.is_ipv4() { ([0, 0, 0, 0], 0).into() } else { ([0u16; 8], 0).into() };
-    let server = UdpSocket::bind(any).await?;
-    server.connect(target).await?;
-    Ok(server)
 }
 
 /// Returns replies to a client until none arrive for a while, then returns the client's address.

@@ -6,13 +6,11 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{File, OpenOptions};
 use std::io;
 use std::net::IpAddr;
-use std::path::Path;
 
 use nix::errno::Errno;
-use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use nix::mount::{MntFlags, umount2};
 use nix::sched::{CloneFlags, unshare};
 
 use crate::address::Mac;
@@ -151,7 +149,7 @@ impl Sandboxes {
         let id = &config.id;
         // Ports come first: they are the most likely to fail, and releasing them is cheap.
         let targets = publish::targets(config, networks);
-        let held = self.reserve_ports(id, &config.ports, &targets)?;
+        let held = self.reserve_ports(id, &config.ports, &targets, false)?;
         let ports = held.iter().map(|held| held.port).collect();
         let mut record =
             SandboxRecord { config: config.clone(), endpoints: endpoints.to_vec(), ports, complete: false };
@@ -194,7 +192,7 @@ impl Sandboxes {
                 unshare(CloneFlags::CLONE_NEWNET)
                     .map_err(io::Error::from)
                     .map_err(NetdError::system("create a network namespace"))?;
-                let namespace = bind_current_namespace(&path)
+                let namespace = Namespace::bind_current(&path)
                     .map_err(NetdError::system(format!("bind a network namespace to {}", path.display())))?;
                 set_interface_defaults(record.config.endpoints.iter().any(|endpoint| endpoint.ipv6.is_some()))?;
                 let mut inside = LinkSocket::open().map_err(NetdError::system("open an rtnetlink socket"))?;
@@ -507,13 +505,6 @@ fn refresh_carriers(outside: &mut LinkSocket, endpoints: &[Endpoint], networks: 
             let _ = outside.link(name);
         }
     }
-}
-
-/// Binds the calling thread's namespace to a file.
-fn bind_current_namespace(path: &Path) -> io::Result<Namespace> {
-    let _: File = OpenOptions::new().create(true).append(true).open(path)?;
-    mount(Some("/proc/thread-self/ns/net"), path, None::<&str>, MsFlags::MS_BIND, None::<&str>)?;
-    Namespace::current()
 }
 
 /// Defaults for interfaces that are created in this namespace.

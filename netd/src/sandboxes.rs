@@ -9,8 +9,9 @@ use crate::address::Prefix;
 use crate::cluster::{ClusterReport, DesiredCluster};
 use crate::config::{Sandbox, SandboxId};
 use crate::error::{NetdError, NetdErrors};
-use crate::host::Host;
+use crate::host::{Host, Outside};
 use crate::ingress::Ingress;
+use crate::link::LinkSocket;
 use crate::lock::lock;
 use crate::name::{BRIDGE_PREFIX, TUNNEL_PREFIX};
 use crate::record::{self, SandboxRecord};
@@ -206,7 +207,10 @@ impl Sandboxes {
         let bridges: BTreeSet<String> =
             self.state().networks.values().map(|network| network.record.bridge.clone()).collect();
         let is_own = |name: &str| self.host.names.is_own_link(name) || bridges.contains(name);
-        let mut links = self.host.links();
+        let opened = |outside: &Outside| outside.namespace.run(LinkSocket::open)?.map(Mutex::new);
+        let outside = self.host.outside.as_ref().map(opened).transpose();
+        let outside = outside.map_err(NetdError::system("open an rtnetlink socket"))?;
+        let mut links = outside.as_ref().map_or_else(|| self.host.links(), lock);
         let own: BTreeSet<u32> = links
             .links()
             .map_err(NetdError::link("list links"))?

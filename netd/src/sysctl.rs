@@ -1,7 +1,11 @@
 //! Settings below `/proc/sys/net`, in the calling thread's namespace.
 
+use std::os::fd::AsRawFd;
 use std::path::PathBuf;
+use std::sync::OnceLock;
 use std::{fs, io};
+
+use nix::mount::{MsFlags, mount};
 
 /// A setting could not be written.
 #[derive(Debug, thiserror::Error)]
@@ -40,7 +44,29 @@ pub(crate) fn read(name: &str) -> Option<String> {
 
 /// Writes a setting.
 pub(crate) fn write(name: &str, value: &str) -> Result<(), SysctlError> {
-    fs::write(path(name), value).map_err(|source| SysctlError { name: name.into(), value: value.into(), source })
+    let written = match fs::write(path(name), value) {
+        Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => match private_procfs() {
+            Some(procfs) => {
+                let below = path(name).strip_prefix("/proc").map(PathBuf::from).unwrap_or_default();
+                fs::write(PathBuf::from(format!("/proc/self/fd/{}", procfs.as_raw_fd())).join(below), value)
+            }
+            None => Err(error),
+        },
+        written => written,
+    };
+    written.map_err(|source| SysctlError { name: name.into(), value: value.into(), source })
+}
+
+/// A procfs that is mounted in a temporary thread's mount namespace: containers without privileges have `/proc/sys` read-only.
+fn private_procfs() -> Option<&'static fs::File> {
+    static PROCFS: OnceLock<Option<fs::File>> = OnceLock::new();
+    let open = || {
+        nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).ok()?;
+        mount(None::<&str>, "/", None::<&str>, MsFlags::MS_SLAVE | MsFlags::MS_REC, None::<&str>).ok()?;
+        mount(Some("proc"), "/proc", Some("proc"), MsFlags::empty(), None::<&str>).ok()?;
+        fs::File::open("/proc").ok()
+    };
+    PROCFS.get_or_init(|| std::thread::spawn(open).join().ok().flatten()).as_ref()
 }
 
 /// Writes a setting, if this kernel has it (IPv6 may be disabled).

@@ -15,6 +15,7 @@ use nix::unistd::Pid;
 use serde_json::Value;
 
 use crate::binary::binary;
+use crate::host_kind::{HostKind, USER};
 use crate::http;
 use crate::image;
 use crate::machine::{Machine, Place};
@@ -38,6 +39,7 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub struct Host {
     machine: Machine,
+    kind: HostKind,
     instance: String,
     temporary: tempfile::TempDir,
     before: Traces,
@@ -64,6 +66,16 @@ impl Host {
     #[must_use]
     #[track_caller]
     pub fn new() -> Self {
+        Self::of_kind(HostKind::from_environment())
+    }
+
+    /// An empty machine of this kind.
+    ///
+    /// # Panics
+    /// When it cannot be created.
+    #[must_use]
+    #[track_caller]
+    pub fn of_kind(kind: HostKind) -> Self {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         let machine = Machine::new().unwrap_or_else(|e| panic!("no machine for this scenario: {e:#}"));
         // No instance's name is part of another's.
@@ -74,11 +86,21 @@ impl Host {
             std::fs::create_dir(temporary.path().join(folder)).expect("a folder can be created");
         }
         std::fs::write(temporary.path().join(REGISTRIES_FILE), BLOCK_ALL_REGISTRIES).expect("a file can be written");
+        kind.set_up(&machine, temporary.path(), RUN).unwrap_or_else(|e| panic!("no user for this scenario: {e:#}"));
         let before =
             Traces::of(&machine, &instance).unwrap_or_else(|e| panic!("the machine cannot be inspected: {e:#}"));
         let cleanup_timeout = Duration::from_secs(5);
         let program = Mutex::default();
-        Self { machine, instance, temporary, before, program, clock_offset_seconds: AtomicI64::new(0), cleanup_timeout }
+        Self {
+            machine,
+            kind,
+            instance,
+            temporary,
+            before,
+            program,
+            clock_offset_seconds: AtomicI64::new(0),
+            cleanup_timeout,
+        }
     }
 
     /// A machine whose orch has the image `busybox`; the first command starts the agent.
@@ -142,7 +164,10 @@ impl Host {
         if let Some(folder) = path.parent() {
             std::fs::create_dir_all(folder).expect("a folder can be created");
         }
-        std::fs::write(path, text).expect("a file can be written");
+        std::fs::write(&path, text).expect("a file can be written");
+        for own in path.ancestors().take_while(|own| self.kind.is_rootless() && own.starts_with(self.folder())) {
+            std::os::unix::fs::chown(own, Some(USER), Some(USER)).expect("a file can be given to the user");
+        }
     }
 
     /// Replaces the agent's registry configuration; the default blocks all registries.
@@ -165,6 +190,7 @@ impl Host {
         command.env("HOME", self.folder()).env("PWD", self.folder()).env("LANG", "C.UTF-8");
         command.env("ORCH_DATA_DIR", self.data()).env("ORCH_RUN_DIR", RUN).env("ORCH_INSTANCE", &self.instance);
         command.env("ORCH_REGISTRIES", self.temporary.path().join(REGISTRIES_FILE));
+        self.kind.prepare(command);
         match self.clock_offset_seconds.load(Ordering::Relaxed) {
             0 => {}
             off => drop(command.env("ORCH_CLOCK_OFFSET", off.to_string())),
@@ -329,6 +355,7 @@ impl Host {
             "process" => {
                 agent.as_ref().is_some_and(|a| thing.starts_with(a.as_str()))
                     || thing.contains("/engine/shim/containers@")
+                    || thing.contains("orch relay ")
             }
             // The parent groups of standalone containers stay with their shim.
             "control group" => thing.ends_with("/containers") || thing.ends_with(&self.instance),
@@ -342,7 +369,9 @@ impl Host {
         self.state_is_empty();
         self.stop_agent();
         // The agent's log and lock, the host's lease, which shims read without an agent, and the empty folders of its run directory.
-        let kept = ["", "agent.log", "agent.lock", "engine/", "engine/containers/", "engine/root/", "engine/shim/"];
+        // An ordinary user also keeps the empty file that the private network was bound to.
+        let kept =
+            ["", "network", "agent.log", "agent.lock", "engine/", "engine/containers/", "engine/root/", "engine/shim/"];
         self.compare("without an agent", |kind, thing| {
             let is_kept = |rest: &str| kept.contains(&rest) || rest.starts_with("engine/lease-");
             kind == "file in /run" && thing.strip_prefix("orch/").is_some_and(is_kept)
@@ -369,6 +398,7 @@ impl Host {
             "engine/lock",
             "engine/trash/",
             "engine/volumes/",
+            "id-map",
             "node-id",
         ];
         let of_images = [

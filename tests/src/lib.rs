@@ -15,6 +15,7 @@ pub mod client;
 pub mod cluster;
 pub mod history;
 pub mod host;
+pub mod host_kind;
 pub mod http;
 pub mod image;
 pub mod machine;

@@ -201,6 +201,9 @@ fn run(cli: Cli, settings: Settings, daemon: Daemon) -> Result<Exit> {
     // Commands that need neither an agent nor the async runtime.
     let command = match cli.command {
         Command::Agent(args) => return (daemon.run_agent)(&args).map(|()| Exit::Done),
+        Command::System(crate::args::SystemCommand::Doctor { format }) => {
+            return system::doctor(&(daemon.check_host)(&settings.data_dir), &format);
+        }
         Command::Version { short, format } => return system::version(short, format.as_deref()),
         Command::Explain { code } => return system::explain(&code),
         Command::Completion { shell } => return system::completion(shell),
@@ -213,7 +216,7 @@ fn run(cli: Cli, settings: Settings, daemon: Daemon) -> Result<Exit> {
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let services = missing_stack::services(&command);
-    let mut result = runtime.block_on(dispatch(command, &settings, daemon));
+    let mut result = runtime.block_on(dispatch(command, &settings));
     if let (Err(error), Some(services)) = (&result, services)
         && let Some(stack) = missing_stack::not_started(error, &settings, &services)
     {
@@ -242,7 +245,7 @@ fn run(cli: Cli, settings: Settings, daemon: Daemon) -> Result<Exit> {
     result
 }
 
-async fn dispatch(command: Command, settings: &Settings, daemon: Daemon) -> Result<Exit> {
+async fn dispatch(command: Command, settings: &Settings) -> Result<Exit> {
     match command {
         Command::Up(args) => up::up(settings, args).await,
         Command::Create(args) => up::create(settings, args).await,
@@ -296,7 +299,7 @@ async fn dispatch(command: Command, settings: &Settings, daemon: Daemon) -> Resu
         Command::Service(command) => service::run(settings, command).await,
         Command::Job(command) => job::run(settings, command).await,
         Command::Task(command) => service::task(settings, command).await,
-        Command::System(command) => system::run(settings, daemon, command).await,
+        Command::System(command) => system::run(settings, command).await,
         Command::Agent(_)
         | Command::Context(_)
         | Command::Explain { .. }

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use orch_api::client::Client;
-use orch_launch::{READY_LINE, data_lock};
+use orch_launch::{READY_LINE, data_lock, folders};
 
 use crate::exit::{Exit, Failure};
 use crate::settings::Settings;
@@ -25,7 +25,7 @@ const STARTUP_RACE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Variables that an auto-started agent inherits. All others belong to the user and may hold secrets of stack files, which anyone who can
 /// read the environment of the agent's process would see as long as it runs.
-const INHERITED_VARIABLES: [&str; 20] = [
+const INHERITED_VARIABLES: [&str; 21] = [
     "PATH",
     "LANG",
     "LC_ALL",
@@ -37,6 +37,7 @@ const INHERITED_VARIABLES: [&str; 20] = [
     "ORCH_BUILD_CONTEXT_LIMIT",
     "ORCH_CDI_SPEC_DIRS",
     "ORCH_METRICS_ADDR",
+    "ORCH_STORAGE",
     // The agent pulls images, so it needs the proxy settings.
     "ORCH_REGISTRIES",
     "HTTP_PROXY",
@@ -48,6 +49,9 @@ const INHERITED_VARIABLES: [&str; 20] = [
     "all_proxy",
     "no_proxy",
 ];
+
+/// The agent of an ordinary user also inherits these, to find that user's configuration, subordinate ids and systemd.
+const USER_VARIABLES: [&str; 4] = ["HOME", "XDG_CONFIG_HOME", "USER", "XDG_RUNTIME_DIR"];
 
 /// Connects to the agent, starting it if none is running.
 ///
@@ -109,14 +113,13 @@ fn probe(socket: &Path) -> std::io::Result<()> {
 }
 
 fn start(settings: &Settings) -> Result<()> {
-    if !nix::unistd::geteuid().is_root() {
+    if folders::is_closed_default(&settings.run_dir) {
         let message = "no agent is running, and only root can start one";
         return Err(Failure::new(Exit::Failed, message)
             .hint("run the command as root, or start `orch agent` as root")
             .into());
     }
-    std::fs::create_dir_all(&settings.run_dir)
-        .with_context(|| format!("create the run directory {}", settings.run_dir.display()))?;
+    folders::create_run_dir(&settings.run_dir)?;
     let log_path = settings.run_dir.join("agent.log");
     let log = std::fs::OpenOptions::new()
         .create(true)
@@ -124,6 +127,7 @@ fn start(settings: &Settings) -> Result<()> {
         .open(&log_path)
         .with_context(|| format!("open the agent's log {}", log_path.display()))?;
     let log_start = log.metadata().map(|m| m.len()).unwrap_or(0);
+    let of_user = USER_VARIABLES.iter().filter(|_| !nix::unistd::geteuid().is_root());
     let mut child = Command::new("/proc/self/exe")
         .arg0("orch")
         .arg("agent")
@@ -134,7 +138,7 @@ fn start(settings: &Settings) -> Result<()> {
         .arg(&settings.run_dir)
         .args(["--instance", &settings.instance])
         .env_clear()
-        .envs(INHERITED_VARIABLES.iter().filter_map(|name| Some((*name, std::env::var_os(name)?))))
+        .envs(INHERITED_VARIABLES.iter().chain(of_user).filter_map(|name| Some((*name, std::env::var_os(name)?))))
         .env("ORCH_READY_STDOUT", "1")
         // Its own process group, so that Ctrl-C does not reach the agent. The agent also creates its own session.
         .process_group(0)
@@ -146,13 +150,11 @@ fn start(settings: &Settings) -> Result<()> {
         .context("start an agent")?;
     let mut output = String::new();
     if let Some(mut stdout) = child.stdout.take() {
-        let mut bytes = [0u8; READY_LINE.len()];
-        // The stream ends without this line if the agent exits before it is ready.
-        if stdout.read_exact(&mut bytes).is_ok() {
-            output = String::from_utf8_lossy(&bytes).into_owned();
-        }
+        // The stream ends without the line of readiness if the agent exits before.
+        let _ = stdout.read_to_string(&mut output);
     }
-    if output == READY_LINE {
+    if let Some(warnings) = output.strip_prefix(READY_LINE) {
+        crate::printer::warnings(&warnings.lines().map(str::to_owned).collect::<Vec<_>>());
         return Ok(());
     }
     // An agent that was asked to exit is being replaced by the service, which is ready soon.
@@ -169,8 +171,11 @@ fn start(settings: &Settings) -> Result<()> {
         }
     }
     let tail = log_tail(&log_path, log_start);
-    let details = tail.lines().map(str::to_owned).collect();
-    Err(Failure::new(Exit::Failed, "the agent could not be started")
+    // The agent's own error is the reason; the lines before it are its log.
+    let (errors, details): (Vec<String>, _) =
+        tail.lines().map(str::to_owned).partition(|line| line.starts_with("error: "));
+    let reason = errors.last().and_then(|line| line.strip_prefix("error")).unwrap_or_default();
+    Err(Failure::new(Exit::Failed, format!("the agent could not be started{reason}"))
         .details(details)
         .hint(format!("`orch system doctor` checks this host; the agent's log is {}", log_path.display()))
         .into())

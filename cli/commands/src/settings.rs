@@ -7,7 +7,7 @@ use clap::ValueEnum;
 use orch_api::client::Endpoint;
 use orch_api::cluster::PORT;
 use orch_api::tls::{Credentials, MANAGER_NAME, Trust, client_config};
-use orch_launch::{DEFAULT_DATA_DIR, DEFAULT_RUN_DIR};
+use orch_launch::folders;
 
 use crate::args::{ColorMode, Global, ProgressMode};
 use crate::contexts::{Context, Contexts, DEFAULT_CONTEXT};
@@ -85,8 +85,8 @@ impl Settings {
     /// When `--host` or the context is invalid.
     pub(crate) fn new(global: &Global) -> Result<Self, Failure> {
         let variable = |name: &str| std::env::var_os(name).filter(|v| !v.is_empty());
-        let run_dir = variable("ORCH_RUN_DIR").map_or_else(|| PathBuf::from(DEFAULT_RUN_DIR), PathBuf::from);
-        let data_dir = variable("ORCH_DATA_DIR").map_or_else(|| PathBuf::from(DEFAULT_DATA_DIR), PathBuf::from);
+        let run_dir = folders::run_dir().map_err(|error| Failure::new(crate::exit::Exit::Failed, error.to_string()))?;
+        let data_dir = folders::data_dir();
         let target = target(global)?;
         let (socket, remote) = match &target {
             None => (run_dir.join("orch.sock"), None),

@@ -1,8 +1,9 @@
 //! `orch agent`: control plane and node in one process, with their API on a unix socket and, for other hosts, on a TCP port.
 //!
-//! Start: directories and node identity, then the [`composition`] (the control plane's log, and the agent, which adopts running
+//! Start: directories, the namespaces of an ordinary user and node identity, then the [`composition`] (the control plane's log, and the agent, which adopts running
 //! containers), then the socket. The agent exits on SIGTERM or SIGINT, or when idle if it was auto-started; its containers keep running.
 
+mod admission;
 mod boot;
 mod clients;
 mod composition;
@@ -17,7 +18,6 @@ mod socket;
 mod supervisor;
 
 use std::io::Write;
-use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -29,7 +29,7 @@ use orch_scheduler::Control;
 use orch_scheduler::peer::{entry, restore};
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::unix_socket;
+use crate::{rootless, unix_socket};
 use clients::Activity;
 use composition::Composition;
 use node_id::OtherNode;
@@ -62,6 +62,15 @@ pub fn run(args: &AgentOptions) -> Result<()> {
     let _ = nix::sys::prctl::set_name(c"orch");
     // A session of its own, independent of the terminal. Fails for a session leader, which is fine.
     let _ = nix::unistd::setsid();
+    let mut args = admission::with_own_folders(args)?;
+    let is_rootless = rootless::is_rootless(&args.run_dir);
+    admission::create_folders(&args, is_rootless)?;
+    node_id::check_data_dir(&args.data_dir)?;
+    let lock = data_lock::acquire(&args.data_dir, args.idle_exit == 0)?;
+    args.instance = instance::name(&args.data_dir, &args.instance)?;
+    // Only a process with one thread can change its user namespace.
+    let warnings = rootless::enter(&args.data_dir, &args.run_dir, &args.instance)?;
+    admission::check_host(is_rootless)?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         // Threads for blocking calls: the limit is well above the number of concurrent operations and streams, and idle threads exit.
@@ -70,11 +79,11 @@ pub fn run(args: &AgentOptions) -> Result<()> {
         .thread_stack_size(2 << 20)
         .enable_all()
         .build()?;
-    let result = runtime.block_on(serve(args));
+    let result = runtime.block_on(serve(&args, lock, warnings));
     runtime.shutdown_timeout(Duration::from_secs(2));
     match result? {
         End::Exit => Ok(()),
-        End::Restart => Err(restart()),
+        End::Restart => Err(restart(&args)),
     }
 }
 
@@ -86,27 +95,23 @@ enum End {
     Restart,
 }
 
-async fn serve(args: &AgentOptions) -> Result<End> {
-    for (dir, mode) in [(&args.data_dir, 0o700), (&args.run_dir, 0o755)] {
-        std::fs::create_dir_all(dir).with_context(|| format!("create {}", dir.display()))?;
-        std::fs::set_permissions(dir, std::fs::Permissions::from_mode(mode))
-            .with_context(|| format!("set the permissions of {}", dir.display()))?;
-    }
-    node_id::check_data_dir(&args.data_dir)?;
-    let lock = data_lock::acquire(&args.data_dir, args.idle_exit == 0)?;
+async fn serve(args: &AgentOptions, lock: nix::fcntl::Flock<std::fs::File>, mut warnings: Vec<String>) -> Result<End> {
     if entry::has_left(&args.data_dir) {
         entry::finish_leaving(&args.data_dir).context("remove the state of the previous cluster")?;
     }
     restore::finish(&args.data_dir).context("put the restored state in place")?;
-    let args = &AgentOptions { instance: instance::name(&args.data_dir, &args.instance)?, ..args.clone() };
+    let is_new = !args.data_dir.join("engine/format").exists();
     let _instance = instance::reserve(&args.instance)?;
     let composition = compose(args).await?;
     let docker = docker_socket::Switch::open(args)?;
     let router = composition.router.clone().merge(docker.routes());
+    let router = if rootless::is_rootless(&args.run_dir) { admission::without_clusters(router) } else { router };
+    warnings.extend(admission::warnings(composition.agent.engine(), &args.data_dir, is_new));
+    warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     let socket = args.run_dir.join("orch.sock");
     let listener = unix_socket::listen(&socket)?;
     tracing::info!(socket = %socket.display(), pid = std::process::id(), "ready");
-    ready();
+    ready(&warnings);
     let supervisor = Supervisor::from_environment();
     supervisor.ready();
     let activity = Arc::new(Activity::default());
@@ -164,19 +169,24 @@ async fn compose(args: &AgentOptions) -> Result<Composition> {
 }
 
 /// Replaces this process with a new one, so that its PID does not change for the supervisor.
-fn restart() -> anyhow::Error {
+fn restart(args: &AgentOptions) -> anyhow::Error {
     let mut command = std::process::Command::new("/proc/self/exe");
     command.arg0("orch").args(std::env::args_os().skip(1));
+    // An ordinary user is root by now, and would get root's defaults.
+    command
+        .env("ORCH_DATA_DIR", &args.data_dir)
+        .env("ORCH_RUN_DIR", &args.run_dir)
+        .env("ORCH_REGISTRIES", &args.registries);
     // The command that started the agent is notified only once.
     command.env_remove("ORCH_READY_STDOUT");
     anyhow::Error::new(command.exec()).context("restart the agent")
 }
 
 /// Notifies the command that started the agent.
-fn ready() {
+fn ready(warnings: &[String]) {
     if std::env::var_os("ORCH_READY_STDOUT").is_some() {
         let mut stdout = std::io::stdout();
-        let _ = stdout.write_all(READY_LINE.as_bytes());
+        let _ = write!(stdout, "{READY_LINE}{}", warnings.join("\n"));
         let _ = stdout.flush();
         // The command closes the pipe, so nothing else may be written to it.
         if let Ok(null) = std::fs::OpenOptions::new().write(true).open("/dev/null") {

@@ -1,54 +1,117 @@
-//! The checks of `system doctor`: whether this host can run the agent.
+//! The checks of `system doctor`: whether this host can run the agent. They are the attempts that the agent makes, as the same user.
 
 use std::path::Path;
 
+use orch_api::error::chain;
+use orch_api::unenforced::CONTROLLERS;
 use orch_engine::apparmor;
+use orch_engine::cgroup::Layout;
+use orch_engine::engine::read_format;
+use orch_engine::privilege::Privilege;
+use orch_engine::probe::Probe;
+use orch_engine::storage::{StorageKind, overlay_obstacle};
 use orch_launch::Finding;
 
-/// Runs all checks.
-pub fn findings() -> Vec<Finding> {
-    let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
-    let mut list = Vec::new();
-    let mut check = |check, ok, found: String, remedy: &str| {
-        list.push(Finding { check, ok, found, remedy: remedy.to_owned() });
+use crate::rootless::{self, WAYS_TO_MORE_IDS};
+
+/// The limits of a single id.
+pub(crate) const ONE_ID: &str = "this user has no subordinate ids: all files belong to one user, and programs that change owners or users fail, \
+                                 as the entry points of postgres and nginx do";
+/// Root who may not change the network.
+pub(crate) const FOREIGN_NETWORK: &str = "orch may not change this network: a container must be privileged, and a user namespace needs a network \
+                                          of its own; an ordinary user needs neither";
+
+fn passed(check: &'static str, found: impl Into<String>) -> Finding {
+    Finding { check, ok: true, found: found.into(), remedy: String::new() }
+}
+
+fn failed(check: &'static str, found: impl Into<String>, remedy: impl Into<String>) -> Finding {
+    Finding { check, ok: false, found: found.into(), remedy: remedy.into() }
+}
+
+/// Runs all checks. The process must have one thread: that of an ordinary user enters a user namespace.
+pub fn findings(data_dir: &Path) -> Vec<Finding> {
+    let is_rootless = !nix::unistd::geteuid().is_root();
+    let user = match is_rootless.then(rootless::enter_for_checks).transpose() {
+        Ok(warning) => user(is_rootless, warning.flatten()),
+        Err(error) => return vec![failed("user", "not root", format!("{error:#}"))],
     };
-    let root = nix::unistd::geteuid().is_root();
-    check("user", root, if root { "root".into() } else { "not root".into() }, "the agent needs root: use sudo");
-    let release = nix::sys::utsname::uname().map(|u| u.release().to_string_lossy().into_owned()).unwrap_or_default();
-    let mut numbers = release.split(['.', '-']).map(|n| n.parse::<u32>().unwrap_or(0));
-    let version = (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0));
-    check(
-        "kernel",
-        version >= (5, 12),
-        release,
-        "orch needs Linux 5.12 or later (mount_setattr); 6.1 and later are tested",
-    );
-    let mounts = read("/proc/self/mounts");
-    let has = |kind: &str| mounts.lines().any(|line| line.split(' ').nth(2) == Some(kind));
-    let (v1, v2) = (has("cgroup"), has("cgroup2"));
-    let cgroup = match (v1, v2) {
-        (false, true) => "v2",
-        (true, true) => "hybrid",
-        (true, false) => "v1",
-        (false, false) => "none",
-    };
-    check("control groups", v1 || v2, cgroup.into(), "mount cgroup2 at /sys/fs/cgroup");
-    let filesystems = read("/proc/filesystems");
-    let overlay = filesystems.lines().any(|l| l.trim_start_matches("nodev").trim() == "overlay");
-    let loadable = |module: &str| read("/proc/modules").lines().any(|l| l.starts_with(module));
-    check("overlayfs", overlay || loadable("overlay"), presence(overlay), "run `modprobe overlay`");
-    for (name, path) in [
-        ("network namespaces", "/proc/self/ns/net"),
-        ("pid namespaces", "/proc/self/ns/pid"),
-        ("ipc namespaces", "/proc/self/ns/ipc"),
-        ("uts namespaces", "/proc/self/ns/uts"),
-        ("cgroup namespaces", "/proc/self/ns/cgroup"),
-    ] {
-        let there = Path::new(path).exists();
-        check(name, there, presence(there), "the kernel was built without them");
+    let release = nix::sys::utsname::uname().map(|name| name.release().to_string_lossy().into_owned());
+    let mut list = vec![passed("user", user), passed("kernel", release.unwrap_or_default())];
+    let probe = Probe::current();
+    list.extend(probe.essentials.iter().map(|(name, obstacle)| match obstacle {
+        Some(obstacle) => failed(name, &obstacle.found, &obstacle.remedy),
+        None => passed(name, "available"),
+    }));
+    if probe.obstacle().is_some() {
+        return list;
     }
-    let seccomp = read("/proc/self/status").contains("Seccomp:");
-    check("seccomp", seccomp, presence(seccomp), "the kernel was built without CONFIG_SECCOMP_FILTER");
+    let nodes =
+        if probe.creates_devices { "can be created" } else { "cannot be created; containers get binds of the host's" };
+    list.extend([control_groups(), storage(data_dir), passed("device nodes", nodes), apparmor()]);
+    if let Ok(enforces) = std::fs::read_to_string("/sys/fs/selinux/enforce") {
+        let mode = if enforces.trim() == "1" { "enforcing" } else { "permissive" };
+        list.push(passed("SELinux", format!("{mode}; orch sets no labels, so containers are not confined by it")));
+    }
+    list.extend(nftables(is_rootless));
+    if !is_rootless {
+        list.extend(host_network());
+    }
+    list
+}
+
+fn user(is_rootless: bool, warning: Option<String>) -> String {
+    let privilege = Privilege::current();
+    let who = if is_rootless { "an ordinary user" } else { "root of a user namespace" };
+    match (privilege.is_in_user_namespace, privilege.has_one_id()) {
+        (false, _) => "root".to_owned(),
+        (true, false) => format!("{who}, with {} ids", privilege.user_count()),
+        (true, true) => format!("{who}; {ONE_ID}; {}", warning.as_deref().unwrap_or(WAYS_TO_MORE_IDS)),
+    }
+}
+
+fn control_groups() -> Finding {
+    let name = "control groups";
+    let layout = match Layout::detect() {
+        Ok(layout) => layout,
+        Err(error) => return failed(name, chain(&error), "mount procfs at /proc"),
+    };
+    if layout.is_empty() {
+        return passed(name, format!("none; limits have no effect: {}", layout.why_missing("")));
+    }
+    let missing = CONTROLLERS.into_iter().filter(|(controller, _)| !layout.has(controller));
+    let notes =
+        missing.map(|(controller, limit)| format!("; {limit} has no effect: {}", layout.why_missing(controller)));
+    passed(name, layout.kind().to_owned() + &notes.collect::<String>())
+}
+
+fn storage(data_dir: &Path) -> Finding {
+    let (name, engine, other) =
+        ("overlayfs", data_dir.join("engine"), "set ORCH_DATA_DIR to an empty folder that you can write to");
+    let recorded = match engine.exists().then(|| read_format(&engine)).transpose() {
+        Ok(recorded) => recorded.flatten(),
+        Err(error) => return failed(name, chain(&error), other),
+    };
+    let place = if recorded.is_some() {
+        &engine
+    } else {
+        data_dir.ancestors().find(|folder| folder.is_dir()).unwrap_or(Path::new("."))
+    };
+    let folder = data_dir.display();
+    match (recorded, overlay_obstacle(&place.join(format!(".orch-probe-{}", std::process::id())))) {
+        (Some(StorageKind::Copy), _) => passed(name, format!("not used; {folder} was created with copy storage")),
+        (_, Ok(None)) => passed(name, "available"),
+        (None, Ok(Some(why))) => passed(name, format!("not used; {folder} gets copy storage, because {why}")),
+        (Some(_), Ok(Some(why))) => failed(
+            name,
+            format!("{folder} has overlay storage, and {why}"),
+            format!("move it to a file system such as ext4, or {other}"),
+        ),
+        (_, Err(error)) => failed(name, format!("cannot write to {}: {error}", place.display()), other),
+    }
+}
+
+fn apparmor() -> Finding {
     let (name, parser) = (apparmor::DEFAULT_PROFILE, "apparmor_parser");
     let profile = match apparmor::support() {
         apparmor::Support::On => format!("on; containers get the profile {name}"),
@@ -58,23 +121,44 @@ pub fn findings() -> Vec<Finding> {
         }
         apparmor::Support::Off => "off or not in this kernel; containers run without a profile".to_owned(),
     };
-    check("AppArmor", true, profile, "");
-    let forward = read("/proc/sys/net/ipv4/ip_forward");
-    let note = if forward.trim() == "1" { "on" } else { "off; the agent enables it with the first network" };
-    check("forwarding", true, note.to_owned(), "");
-    let conntrack = Path::new("/proc/sys/net/netfilter").exists() || loadable("nf_conntrack");
-    check("connection tracking", true, presence(conntrack), "");
-    match orch_netd::foreign::obstacles() {
-        Ok(obstacles) if obstacles.is_empty() => check("other firewalls", true, "none interferes".to_owned(), ""),
-        Ok(obstacles) => obstacles.iter().for_each(|it| check("other firewalls", false, it.to_string(), &it.remedy)),
-        Err(error) => check("other firewalls", true, format!("unknown: {error}"), ""),
-    }
-    if let Some(neighbours) = orch_netd::neighbours::observe() {
-        check("neighbour table", !neighbours.is_full(), neighbours.to_string(), &neighbours.remedy());
-    }
-    list
+    passed("AppArmor", profile)
 }
 
-fn presence(there: bool) -> String {
-    if there { "available" } else { "missing" }.to_owned()
+fn nftables(is_rootless: bool) -> [Finding; 2] {
+    let name = "nftables";
+    let missing = orch_netd::missing_options().iter().flatten().copied();
+    let missing: Vec<&str> = missing.filter(|option| is_rootless || *option != orch_netd::ROOTLESS_OPTION).collect();
+    let tracking =
+        passed("connection tracking", if missing.contains(&"CONFIG_NFT_CT") { "missing" } else { "available" });
+    let rules = match missing.is_empty() {
+        _ if !is_rootless && !orch_netd::may_administer() => failed(name, "not permitted", FOREIGN_NETWORK),
+        true => passed(name, "available"),
+        false => failed(
+            name,
+            format!("missing: {}", missing.join(", ")),
+            "load the modules, or use a kernel with these options",
+        ),
+    };
+    [rules, tracking]
+}
+
+fn host_network() -> Vec<Finding> {
+    let forwards = std::fs::read_to_string("/proc/sys/net/ipv4/ip_forward").is_ok_and(|text| text.trim() == "1");
+    let mut list =
+        vec![passed("forwarding", if forwards { "on" } else { "off; the agent enables it with the first network" })];
+    let name = "other firewalls";
+    match orch_netd::foreign::obstacles() {
+        Ok(obstacles) if obstacles.is_empty() => list.push(passed(name, "none interferes")),
+        Ok(obstacles) => list.extend(obstacles.iter().map(|it| failed(name, it.to_string(), &it.remedy))),
+        Err(error) => list.push(passed(name, format!("unknown: {error}"))),
+    }
+    if let Some(table) = orch_netd::neighbours::observe() {
+        list.push(Finding {
+            check: "neighbour table",
+            ok: !table.is_full(),
+            found: table.to_string(),
+            remedy: table.remedy(),
+        });
+    }
+    list
 }

@@ -1,4 +1,5 @@
-//! The long-running processes of orch: the [`agent`], and the one that serves Docker's clients ([`docker_process`]).
+//! The long-running processes of orch: the [`agent`], the one that serves Docker's clients ([`docker_process`]), and the relay of an
+//! ordinary user's networks ([`relay_process`]).
 //!
 //! Deliberately absent: the command line, and all output for users.
 #![forbid(unsafe_code)]
@@ -6,4 +7,6 @@
 pub mod agent;
 pub mod docker_process;
 pub mod host_check;
+pub mod relay_process;
+mod rootless;
 mod unix_socket;

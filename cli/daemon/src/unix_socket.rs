@@ -12,16 +12,12 @@ pub(crate) fn listen(socket: &Path) -> Result<UnixListener> {
     let _ = std::fs::remove_file(socket);
     let listener = UnixListener::bind(socket).with_context(|| format!("listen at {}", socket.display()))?;
     std::fs::set_permissions(socket, std::fs::Permissions::from_mode(0o660))?;
-    if let Some(group) = group_id("orch") {
+    // An ordinary user's run directory is closed to all others.
+    if let Some(group) =
+        orch_launch::folders::orch_group().filter(|_| !socket.parent().is_some_and(crate::rootless::is_rootless))
+    {
         nix::unistd::chown(socket, None, Some(group))
             .with_context(|| format!("change the group of {} to orch", socket.display()))?;
     }
     Ok(listener)
-}
-
-/// ID of a group from /etc/group: a static binary cannot use the name services of the C library.
-fn group_id(name: &str) -> Option<nix::unistd::Gid> {
-    let text = std::fs::read_to_string("/etc/group").ok()?;
-    let line = text.lines().find(|line| line.split(':').next() == Some(name))?;
-    line.split(':').nth(2)?.parse().ok().map(nix::unistd::Gid::from_raw)
 }

@@ -108,7 +108,23 @@ pub(crate) async fn info(State(docker): State<Arc<Docker>>, asked: Version) -> A
     };
     let version = if info.cgroup == "v2" { "2" } else { "1" };
     let mut document: Value = serde_json::from_str(INFO).unwrap_or_default();
+    let enforces = |controller: &str| {
+        let limit = orch_api::unenforced::CONTROLLERS.iter().find(|(name, _)| *name == controller);
+        limit.is_some_and(|(_, limit)| !info.unenforced.contains_key(*limit))
+    };
+    let security: Vec<&str> =
+        ["name=seccomp,profile=builtin"].into_iter().chain(info.rootless.then_some("name=rootless")).collect();
     let live = json!({
+        "Driver": if info.storage == "copy" { "vfs" } else { "overlay2" },
+        "CgroupDriver": if info.cgroup == "none" { "none" } else { "cgroupfs" },
+        "MemoryLimit": enforces("memory"),
+        "SwapLimit": enforces("memory"),
+        "CpuCfsPeriod": enforces("cpu"),
+        "CpuCfsQuota": enforces("cpu"),
+        "CPUShares": enforces("cpu"),
+        "CPUSet": enforces("cpuset"),
+        "PidsLimit": enforces("pids"),
+        "SecurityOptions": security,
         "ID": info.node,
         "Name": info.hostname,
         "Containers": views.len(),
@@ -139,20 +155,19 @@ pub(crate) async fn info(State(docker): State<Arc<Docker>>, asked: Version) -> A
 
 /// What is the same everywhere.
 const INFO: &str = r#"{
-  "Driver": "overlay2", "DriverStatus": [],
+  "DriverStatus": [],
   "Plugins": {
     "Volume": ["local"], "Network": ["bridge", "host", "ipvlan", "macvlan", "null", "overlay"], "Authorization": null,
     "Log": ["json-file", "local", "none"]
   },
-  "MemoryLimit": true, "SwapLimit": true, "CpuCfsPeriod": true, "CpuCfsQuota": true, "CPUShares": true, "CPUSet": true,
-  "PidsLimit": true, "OomKillDisable": false, "IPv4Forwarding": true, "Debug": false, "NFd": 0, "NGoroutines": 0,
-  "NEventsListener": 0, "LoggingDriver": "json-file", "CgroupDriver": "cgroupfs", "OperatingSystem": "orch",
+  "OomKillDisable": false, "IPv4Forwarding": true, "Debug": false, "NFd": 0, "NGoroutines": 0,
+  "NEventsListener": 0, "LoggingDriver": "json-file", "OperatingSystem": "orch",
   "OSType": "linux", "IndexServerAddress": "https://index.docker.io/v1/",
   "RegistryConfig": { "InsecureRegistryCIDRs": ["127.0.0.0/8"], "IndexConfigs": {}, "Mirrors": [] },
   "GenericResources": null, "HttpProxy": "", "HttpsProxy": "", "NoProxy": "", "Labels": [], "ExperimentalBuild": false,
   "Runtimes": { "runc": { "path": "orch" } }, "DefaultRuntime": "runc", "LiveRestoreEnabled": true, "Isolation": "",
   "ContainerdCommit": { "ID": "" }, "RuncCommit": { "ID": "" }, "InitCommit": { "ID": "" },
-  "InitBinary": "orch", "SecurityOptions": ["name=seccomp,profile=builtin"], "CDISpecDirs": []
+  "InitBinary": "orch", "CDISpecDirs": []
 }"#;
 
 /// What a client can ask the usage of, with its field.

@@ -3,17 +3,18 @@
 #![forbid(unsafe_code)]
 
 pub mod data_lock;
+pub mod folders;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use orch_spec::model::ByteSize;
 
-/// Default of `ORCH_DATA_DIR`.
-pub const DEFAULT_DATA_DIR: &str = "/var/lib/orch";
-/// Default of `ORCH_RUN_DIR`.
-pub const DEFAULT_RUN_DIR: &str = "/run/orch";
-/// Line that the agent prints when its socket is ready.
+pub use folders::{DEFAULT_DATA_DIR, DEFAULT_RUN_DIR};
+
+/// Default of `ORCH_REGISTRIES`.
+pub const DEFAULT_REGISTRIES: &str = "/etc/orch/registries.toml";
+/// Line that the agent prints when its socket is ready. Each further line is a warning for the user.
 pub const READY_LINE: &str = "ready\n";
 /// The folders of the CDI specification. The second one takes precedence: drivers write there while the host runs.
 const CDI_FOLDERS: [&str; 2] = ["/etc/cdi", "/var/run/cdi"];
@@ -23,8 +24,8 @@ const CDI_FOLDERS: [&str; 2] = ["/etc/cdi", "/var/run/cdi"];
 pub struct Daemon {
     /// Runs the agent in this process until it exits.
     pub run_agent: fn(&AgentOptions) -> anyhow::Result<()>,
-    /// Checks whether this host can run the agent.
-    pub check_host: fn() -> Vec<Finding>,
+    /// Checks whether this host can run an agent with this data directory. The process must have one thread.
+    pub check_host: fn(&std::path::Path) -> Vec<Finding>,
 }
 
 /// Result of one check of `system doctor`.
@@ -43,17 +44,20 @@ pub struct Finding {
 #[allow(missing_docs, reason = "clap would show the comment as the description of the command")]
 #[derive(Debug, Clone, clap::Args)]
 pub struct AgentOptions {
-    /// Folder of persistent state
+    /// Folder of persistent state; without root ~/.local/share/orch
     #[arg(long, value_name = "DIR", env = "ORCH_DATA_DIR", default_value = DEFAULT_DATA_DIR)]
     pub data_dir: PathBuf,
-    /// Folder of sockets and namespaces
+    /// Folder of sockets and namespaces; without root $XDG_RUNTIME_DIR/orch
     #[arg(long, value_name = "DIR", env = "ORCH_RUN_DIR", default_value = DEFAULT_RUN_DIR)]
     pub run_dir: PathBuf,
+    /// How a new data directory stores containers [default: overlay where it works, else copy]
+    #[arg(long, value_name = "KIND", env = "ORCH_STORAGE", value_parser = ["overlay", "copy"])]
+    pub storage: Option<String>,
     /// Instance name, if several agents run on one kernel
     #[arg(long, value_name = "NAME", env = "ORCH_INSTANCE", default_value = "")]
     pub instance: String,
     /// Registry configuration: mirrors, certificates and other options
-    #[arg(long, value_name = "FILE", env = "ORCH_REGISTRIES", default_value = "/etc/orch/registries.toml")]
+    #[arg(long, value_name = "FILE", env = "ORCH_REGISTRIES", default_value = DEFAULT_REGISTRIES)]
     pub registries: PathBuf,
     /// Process limit of containers that set none; 0 = unlimited [default: an eighth of the host's limit]
     #[arg(long, value_name = "N", env = "ORCH_DEFAULT_PIDS_LIMIT", allow_negative_numbers = true)]

@@ -58,12 +58,16 @@ impl Agent {
             shim_command: config.shim_command.clone(),
             resident_groups: vec![LOCAL_GROUP.to_owned()],
             cdi_folders: config.cdi_folders.clone(),
+            storage: config.storage,
         })
         .map_err(|e| AgentError::Engine(Box::new(e)))?;
         let instance = if config.instance.is_empty() { "orch".to_owned() } else { config.instance.clone() };
-        let netd = Netd::open(NetdConfig { instance, run_dir: config.run_dir.join("netd") })
-            .map_err(|e| AgentError::Netd(Box::new(e)))?;
-        let netd = Arc::new(netd);
+        let networks = NetdConfig { instance, run_dir: config.run_dir.join("netd") };
+        let netd = match config.relay.clone() {
+            Some(relay) => Netd::open_rootless(networks, relay),
+            None => Netd::open(networks),
+        };
+        let netd = Arc::new(netd.map_err(|e| AgentError::Netd(Box::new(e)))?);
         let dns = Arc::new(Dns::start(DnsConfig::default()).map_err(AgentError::Dns)?);
         let records = Records::open(&config.data_dir.join("agent"))?;
         let network = Networking::new(netd.cluster().underlay);
@@ -118,7 +122,12 @@ impl Agent {
 
     /// The facts that this node reports about itself.
     pub fn facts(&self) -> NodeFacts {
-        facts(&self.shared.config, &self.shared.netd)
+        facts(&self.shared)
+    }
+
+    /// Its engine.
+    pub fn engine(&self) -> &Engine {
+        &self.shared.engine
     }
 
     /// Writes the metrics of this node and its containers. Blocks.

@@ -166,11 +166,13 @@ fn build(
         let line = problem.lines.first;
         wrong(format!("{}:{line}: {}", request.ignore_name, problem.message))
     })?;
+    // An agent without root serves only its own user, so a path gives access to nothing more than a descriptor.
+    let paths = if shared.config.relay.is_some() { std::mem::take(&mut request.folder_paths) } else { Vec::new() };
     let open = |context: &BuildContext, ignore: &Ignore| -> Result<Option<Tree>, BuildError> {
         match context {
             BuildContext::None | BuildContext::Image(_) => Ok(None),
             BuildContext::Descriptor(number) => {
-                let root = descriptor(caller, *number)
+                let root = descriptor(caller, *number, &paths)
                     .map_err(|why| wrong(format!("cannot open the build context: {why}")))?;
                 Ok(Some(Tree {
                     root,
@@ -239,7 +241,7 @@ fn build(
             ulimits: request.ulimits,
             shm_size: request.shm_size,
             max_processes: process_limit::default_limit(shared.config.pids_limit)
-                .filter(|_| shared.engine.limits_processes()),
+                .filter(|_| shared.engine.layout().has("pids")),
             secrets,
             ssh: request.ssh,
             cache_from: caches(&request.cache_from, CacheLocation::parse, |place| place, caller, &host)?,
@@ -341,10 +343,11 @@ fn read_files(request: &mut BuildRequest, context: &FetchedContext) -> Result<()
     Ok(())
 }
 
-/// An open folder of the calling process.
-fn descriptor(caller: Option<LocalProcess>, number: i32) -> Result<OwnedFd, String> {
+/// An open folder of the calling process, by its path if that is among `paths`.
+fn descriptor(caller: Option<LocalProcess>, number: i32, paths: &[(i32, String)]) -> Result<OwnedFd, String> {
     let Some(LocalProcess(pid)) = caller else { return Err("the request comes from another host".into()) };
-    let path = format!("/proc/{pid}/fd/{number}");
+    let path = paths.iter().find(|(its, _)| *its == number).map(|(_, path)| path.clone());
+    let path = path.unwrap_or_else(|| format!("/proc/{pid}/fd/{number}"));
     let opened = File::options().read(true).custom_flags(nix::libc::O_DIRECTORY).open(&path);
     opened.map(OwnedFd::from).map_err(|error| format!("{path}: {error}"))
 }

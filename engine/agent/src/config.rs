@@ -42,4 +42,8 @@ pub struct AgentConfig {
     pub build_context_limit: Option<u64>,
     /// Directories of CDI device files; later ones take precedence.
     pub cdi_folders: Vec<PathBuf>,
+    /// The storage that the data directory must have; `None` accepts any, and chooses one for a new directory.
+    pub storage: Option<orch_engine::storage::StorageKind>,
+    /// The relay, if the agent belongs to an ordinary user.
+    pub relay: Option<orch_netd::rootless::RelayConfig>,
 }

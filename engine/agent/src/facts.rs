@@ -2,15 +2,35 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use orch_api::unenforced::CONTROLLERS;
 use orch_engine::cdi::Registry;
-use orch_netd::Netd;
 use orch_spec::assignment::{NodeFacts, device_labels};
 
-use crate::AgentConfig;
+use crate::Shared;
 use crate::network::cluster;
 
+/// The names under which emulators register with binfmt_misc, each with its architecture.
+const EMULATORS: [(&str, &str); 8] = [
+    ("qemu-i386", "386"),
+    ("qemu-x86_64", "amd64"),
+    ("rosetta", "amd64"),
+    ("qemu-arm", "arm"),
+    ("qemu-aarch64", "arm64"),
+    ("qemu-ppc64le", "ppc64le"),
+    ("qemu-riscv64", "riscv64"),
+    ("qemu-s390x", "s390x"),
+];
+
 /// The facts that a node reports about itself.
-pub fn facts(config: &AgentConfig, netd: &Netd) -> NodeFacts {
+pub(crate) fn facts(shared: &Shared) -> NodeFacts {
+    let Shared { config, netd, engine, .. } = shared;
+    let mut labels = device_labels(&Registry::read(&config.cdi_folders).names());
+    let missing = CONTROLLERS.into_iter().map(|(name, _)| name).filter(|name| !engine.layout().has(name)).collect();
+    for (label, list) in [(NodeFacts::EMULATED, emulated()), (NodeFacts::MISSING_CONTROLLERS, missing)] {
+        if !list.is_empty() {
+            labels.insert(label.to_owned(), list.join(","));
+        }
+    }
     let memory = std::fs::read_to_string("/proc/meminfo").ok().and_then(|text| {
         let line = text.lines().find(|l| l.starts_with("MemTotal:"))?;
         line.split_whitespace().nth(1)?.parse::<u64>().ok()
@@ -28,7 +48,7 @@ pub fn facts(config: &AgentConfig, netd: &Netd) -> NodeFacts {
         platform: platform(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         address: config.address,
-        labels: device_labels(&Registry::read(&config.cdi_folders).names()),
+        labels,
         mtu: own.and_then(|address| netd.underlay_mtu(address).ok()).unwrap_or(0),
         ..NodeFacts::default()
     }
@@ -43,4 +63,17 @@ pub(crate) fn hostname() -> String {
 fn platform() -> String {
     let host = orch_engine::image::Platform::host();
     format!("{}/{}", host.os, host.architecture)
+}
+
+/// The architectures whose programs an emulator runs in containers. That needs the flag `F`: no image has the emulator's file.
+fn emulated() -> Vec<&'static str> {
+    let works = |name: &str| {
+        let entry = std::fs::read_to_string(format!("/proc/sys/fs/binfmt_misc/{name}")).unwrap_or_default();
+        entry.starts_with("enabled")
+            && entry.lines().any(|line| line.strip_prefix("flags:").is_some_and(|flags| flags.contains('F')))
+    };
+    let mut found: Vec<_> =
+        EMULATORS.into_iter().filter(|(name, _)| works(name)).map(|(_, architecture)| architecture).collect();
+    found.dedup();
+    found
 }

@@ -52,7 +52,7 @@ mod view;
 pub use agent::{Agent, AgentError};
 pub use build::LocalProcess;
 pub use config::{AgentConfig, HOST_SHUTDOWN_TIMEOUT, LOCAL_GROUP};
-pub use facts::facts;
+pub(crate) use facts::facts;
 pub use shared::Shared;
 
 use config::DEFAULT_NETWORK;

@@ -18,7 +18,7 @@ const DEVICE_POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// Reports every change since the last report.
 pub(crate) async fn report_changes(shared: Arc<Shared>, reports: mpsc::Sender<NodeReport>) {
     let mut version = shared.version.subscribe();
-    let facts = crate::facts(&shared.config, &shared.netd);
+    let facts = crate::facts(&shared);
     if reports.send(NodeReport::Facts(facts)).await.is_err() {
         return;
     }
@@ -69,7 +69,7 @@ pub(crate) async fn report_devices(shared: Arc<Shared>, reports: mpsc::Sender<No
         let now = shared.engine.cdi_devices().names();
         if now != known {
             tracing::info!(devices = now.join(", "), "devices of this node changed");
-            if reports.send(NodeReport::Facts(crate::facts(&shared.config, &shared.netd))).await.is_err() {
+            if reports.send(NodeReport::Facts(crate::facts(&shared))).await.is_err() {
                 return;
             }
             known = now;

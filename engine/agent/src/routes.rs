@@ -52,6 +52,7 @@ pub fn routes(shared: Arc<Shared>) -> Router {
     Router::new()
         .serve(&routes::OPENAPI, system::description)
         .serve(&routes::INFO, system::info)
+        .serve(&routes::UNENFORCED, system::unenforced_limits)
         .serve(&routes::MISSING_PATHS, system::missing_paths)
         .serve(&routes::DISK_USE, system::disk_use)
         .serve(&routes::PRUNE, system::prune)

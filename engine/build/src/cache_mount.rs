@@ -123,7 +123,7 @@ impl CacheMounts {
         std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&new)?;
         fill(&new)?;
         std::fs::set_permissions(&new, std::fs::Permissions::from_mode(permissions.mode))?;
-        std::os::unix::fs::chown(&new, Some(permissions.uid), Some(permissions.gid))?;
+        orch_engine::owner::set(std::fs::File::open(&new)?, permissions.uid.into(), permissions.gid.into())?;
         std::fs::rename(&new, used.path())?;
         Ok(())
     }

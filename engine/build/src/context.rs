@@ -169,7 +169,7 @@ impl Builder {
         let mut bytes = archive.metadata()?.len();
         let is_archive = tar::Archive::new(open()?).entries()?.next().is_some_and(|entry| entry.is_ok());
         if is_archive {
-            let root = Root::of_layers(std::slice::from_ref(&folder), None, &self.engine.scratch())?;
+            let root = Root::of_directory(&folder)?;
             let mut content = Limited::new(open()?, most);
             // Docker's command ends some archives right after the last file.
             let end = io::repeat(0).take(ARCHIVE_END_BYTES);

@@ -65,7 +65,7 @@ impl Work<'_> {
         let lower = images.directories(&files.layers)?;
         let empty = [self.builder.folder.join("empty")];
         let below = if lower.is_empty() { &empty[..] } else { &lower[..] };
-        let root = Root::of_layers(below, None, &self.builder.engine.scratch())?;
+        let root = self.builder.engine.storage().merged(below)?;
         let resolver = Target { root: &root, owner: None, mode: None, cancel: &self.stop };
         let real = resolver.resolve(copy.destination.as_bytes())?;
         let folders = parent_folders(&root, &real)?;
@@ -106,7 +106,7 @@ impl Work<'_> {
                 let owner = (Uid::from_raw(folder.stat.st_uid), Gid::from_raw(folder.stat.st_gid));
                 set_attributes(&folder.found, &File::open(&path)?.into(), owner, folder.stat.st_mode, &folder.stat)?;
             }
-            let root = Root::of_new_layer(&[], &new.directory(), &new.work(), &self.builder.engine.scratch())?;
+            let root = Root::of_directory(&new.directory())?;
             copy::run(&root, &copy, pieces, exclude, self.plan.created, &self.stop)
         })?;
         made.keys.extend(&own);

@@ -41,7 +41,6 @@ pub(crate) struct Sources<'s> {
     pub(crate) folders: &'s CacheMounts,
     /// For temporary files.
     pub(crate) temporary: &'s Path,
-    pub(crate) scratch: &'s Path,
     pub(crate) cancel: &'s Cancel,
     /// The files of a source, and its layers if it has some.
     pub(crate) tree: &'s dyn Fn(&Source) -> Result<SharedTree, StepFailure>,
@@ -137,7 +136,7 @@ impl Sources<'_> {
 
     /// Copies a file or folder into an empty folder, and returns the path of the copy.
     fn copy(&self, tree: &Tree, path: &str, folder: &Path) -> Result<PathBuf, StepFailure> {
-        let root = Root::of_layers(&[folder.to_owned()], None, self.scratch)?;
+        let root = Root::of_directory(folder)?;
         let target = Target { root: &root, owner: None, mode: None, cancel: self.cancel };
         let found = tree.find(path.as_bytes(), true)?;
         let found = found.ok_or_else(|| StepFailure::new(format!("\"/{path}\": not found")))?;
@@ -150,7 +149,7 @@ impl Sources<'_> {
     }
 
     fn copy_content(&self, tree: &Tree, path: &str, folder: &Path) -> Result<(), StepFailure> {
-        let root = Root::of_layers(&[folder.to_owned()], None, self.scratch)?;
+        let root = Root::of_directory(folder)?;
         let target = Target { root: &root, owner: None, mode: None, cancel: self.cancel };
         let found = tree.find(path.as_bytes(), true)?;
         let found = found.ok_or_else(|| StepFailure::new(format!("\"/{path}\": not found")))?;

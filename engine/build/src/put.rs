@@ -17,11 +17,11 @@ use nix::sys::stat::{
     mknodat, utimensat,
 };
 use nix::sys::time::TimeSpec;
-use nix::unistd::{Gid, Uid, UnlinkatFlags, fchown, fchownat, linkat, symlinkat, unlinkat};
+use nix::unistd::{Gid, Uid, UnlinkatFlags, linkat, symlinkat, unlinkat};
 use orch_dockerfile::ignore::Ignore;
 use orch_dockerfile::plan::Mode;
 use orch_engine::root::Root;
-use orch_engine::xattr;
+use orch_engine::{owner, xattr};
 
 use crate::cancel::Cancel;
 use crate::mode;
@@ -47,6 +47,9 @@ pub(crate) struct Target<'t> {
 
 /// Whether an attribute belongs to an image; others depend on the host or control overlayfs.
 pub(crate) fn is_copied(name: &CStr) -> bool {
+    if name == owner::ATTRIBUTE {
+        return false;
+    }
     let name = name.to_bytes();
     matches!(name, b"security.capability" | b"system.posix_acl_access" | b"system.posix_acl_default")
         || (name.starts_with(b"user.") && !name.starts_with(b"user.overlay."))
@@ -101,7 +104,7 @@ impl Target<'_> {
         let mut file = create(&folder, name)?;
         io::copy(from, &mut file)?;
         let (uid, gid) = self.owner.unwrap_or((0, 0));
-        fchown(&file, Some(Uid::from_raw(uid)), Some(Gid::from_raw(gid)))?;
+        owner::set(&file, Uid::from_raw(uid), Gid::from_raw(gid))?;
         fchmod(&file, Bits::from_bits_truncate(mode::apply(self.mode, bits, false)))?;
         Ok(file)
     }
@@ -193,7 +196,7 @@ impl Target<'_> {
             folder = openat(&folder, name, FOLDER, Bits::empty())?;
             if made {
                 let (uid, gid) = self.owner.unwrap_or((0, 0));
-                fchown(&folder, Some(Uid::from_raw(uid)), Some(Gid::from_raw(gid)))?;
+                owner::set(&folder, Uid::from_raw(uid), Gid::from_raw(gid))?;
                 fchmod(&folder, Bits::from_bits_truncate(mode::parent_folder_mode(self.mode)))?;
             }
         }
@@ -299,7 +302,7 @@ impl Copier<'_> {
             SFlag::S_IFLNK => {
                 let target = self.tree.read_link(from.folder, from.name)?;
                 symlinkat(target.as_os_str(), to, name)?;
-                fchownat(to, name, Some(uid), Some(gid), AtFlags::AT_SYMLINK_NOFOLLOW)?;
+                owner::set_at(to, name, uid, gid)?;
                 Ok(utimensat(to, name, &times.0, &times.1, UtimensatFlags::NoFollowSymlink)?)
             }
             // A socket is useless without its process.
@@ -307,7 +310,7 @@ impl Copier<'_> {
             node => {
                 let bits = Bits::from_bits_truncate(mode::apply(self.target.mode, from.stat.st_mode, false));
                 mknodat(to, name, node, bits, from.stat.st_rdev)?;
-                fchownat(to, name, Some(uid), Some(gid), AtFlags::AT_SYMLINK_NOFOLLOW)?;
+                owner::set_at(to, name, uid, gid)?;
                 let made = openat(to, name, OFlag::O_PATH | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC, Bits::empty())?;
                 let made = format!("/proc/self/fd/{}", made.as_raw_fd());
                 fchmodat(AT_FDCWD, made.as_str(), bits, FchmodatFlags::FollowSymlink)?;
@@ -347,7 +350,8 @@ impl Copier<'_> {
     }
 
     fn finish(&self, from: &OwnedFd, to: &OwnedFd, stat: &FileStat) -> io::Result<()> {
-        set_attributes(from, to, self.owner(stat), mode::apply(self.target.mode, stat.st_mode, is_folder(stat)), stat)
+        let owner = self.owner(&owner::stat(from)?);
+        set_attributes(from, to, owner, mode::apply(self.target.mode, stat.st_mode, is_folder(stat)), stat)
     }
 }
 
@@ -359,7 +363,7 @@ pub(crate) fn set_attributes(
     bits: u32,
     stat: &FileStat,
 ) -> io::Result<()> {
-    fchown(to, Some(uid), Some(gid))?;
+    owner::set(to, uid, gid)?;
     for name in xattr::list(from)?.iter().filter(|name| is_copied(name)) {
         if let Some(value) = xattr::get(from, name)? {
             match xattr::set(to, name, &value) {

@@ -107,15 +107,15 @@ impl Work<'_> {
     /// Copies the mounts of a failed command into its layer, because the shell has no mounts. Secrets and SSH agents are never copied.
     pub(crate) fn copy_mounts(&self, run: &Run, lower: &[PathBuf], new: &NewLayer) {
         // One mount serves all copies: the directories of a volatile overlay cannot be mounted again.
-        let root = Root::of_new_layer(lower, &new.directory(), &new.work(), &self.builder.engine.scratch());
-        let root = match root {
-            Ok(root) => root,
-            Err(error) => return tracing::warn!(%error, "a shell lacks the mounts of its step"),
-        };
-        for mount in &run.mounts {
-            if let Err(failure) = self.copy_mount(mount, &root) {
-                tracing::warn!(target = mount.target, error = failure.message, "a shell lacks a mount of its step");
+        let written = self.builder.engine.storage().write_layer(lower, (&new.directory(), &new.work()), |root| {
+            for mount in &run.mounts {
+                if let Err(failure) = self.copy_mount(mount, root) {
+                    tracing::warn!(target = mount.target, error = failure.message, "a shell lacks a mount of its step");
+                }
             }
+        });
+        if let Err(error) = written {
+            tracing::warn!(%error, "a shell lacks the mounts of its step");
         }
     }
 

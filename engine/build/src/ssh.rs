@@ -25,7 +25,8 @@ impl AgentSocket {
         })?;
         let listener = UnixListener::bind(path)?;
         std::fs::set_permissions(path, Bits::from_mode(permissions.mode))?;
-        std::os::unix::fs::chown(path, Some(permissions.uid), Some(permissions.gid))?;
+        let ids = orch_engine::privilege::Privilege::current();
+        std::os::unix::fs::chown(path, Some(ids.owner(permissions.uid)), Some(ids.owner(permissions.gid)))?;
         let is_closed = Arc::new(AtomicBool::new(false));
         let (agent, rights, closed) = (agent.to_owned(), rights.clone(), Arc::clone(&is_closed));
         std::thread::Builder::new().name("ssh-agent".into()).spawn(move || {

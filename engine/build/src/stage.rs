@@ -275,8 +275,7 @@ impl Work<'_> {
         act: impl FnOnce(&Root) -> Result<(), StepFailure>,
     ) -> Result<(CacheEntry, bool), StepFailure> {
         self.cached_or(keys, step, files, is_repeated, |lower, new| {
-            let root = Root::of_new_layer(lower, &new.directory(), &new.work(), &self.builder.engine.scratch())?;
-            act(&root)
+            self.builder.engine.storage().write_layer(lower, (&new.directory(), &new.work()), act)?
         })
     }
 

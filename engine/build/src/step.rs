@@ -5,7 +5,6 @@ use std::sync::Arc;
 use orch_dockerfile::ignore::Ignore;
 use orch_dockerfile::plan::{Action, Copy, CopySource, Mount, MountKind, Run, Source, Stage, Step, Unpack};
 use orch_engine::image::{CacheEntry, Digest};
-use orch_engine::root::Root;
 
 use crate::copy::{self, Downloads};
 use crate::error::StepFailure;
@@ -255,19 +254,17 @@ impl Work<'_> {
             self.tree(source)?;
         }
         self.cached_or(&keys, step, files, self.is_repeated(stage), |lower, new| {
-            let scratch = self.builder.engine.scratch();
             let tree = |source: &Source| self.tree(source);
             let sources = Sources {
                 settings: &self.request.settings,
                 folders: &self.builder.folders,
                 temporary: &self.builder.folder.join("tmp"),
-                scratch: &scratch,
                 cancel: &self.stop,
                 tree: &tree,
             };
             let mounts = sources.prepare(run)?;
             let empty = [self.builder.folder.join("empty")];
-            let merged = Root::of_layers(if lower.is_empty() { &empty } else { lower }, None, &scratch)?;
+            let merged = self.builder.engine.storage().merged(if lower.is_empty() { &empty } else { lower })?;
             let missing = missing_points(&merged, &mounts)?;
             let command = Command {
                 engine: &self.builder.engine,

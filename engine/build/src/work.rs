@@ -6,7 +6,6 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 
 use orch_dockerfile::plan::{ImageRequest, Lines, Plan, Source};
 use orch_engine::image::{BuiltLayer, Hold};
-use orch_engine::root::Root;
 
 use crate::CANCEL_CHECK_INTERVAL;
 use crate::builder::Builder;
@@ -126,9 +125,10 @@ impl<'w> Work<'w> {
             }
         };
         let lower = self.builder.engine.images().directories(&layers)?;
+
+        let lower = self.builder.engine.storage().mountable(&lower)?;
         let empty = [self.builder.folder.join("empty")];
-        let merged = if lower.is_empty() { &empty[..] } else { &lower[..] };
-        let root = Root::of_layers(merged, None, &self.builder.engine.scratch())?;
+        let root = self.builder.engine.storage().merged(if lower.is_empty() { &empty } else { &lower })?;
         let tree = (Arc::new(Tree::from_layers(root.into(), Some(identity(&layers)))), Some(lower));
         lock(&self.trees).insert(source.clone(), tree.clone());
         Ok(tree)

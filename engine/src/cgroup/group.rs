@@ -11,7 +11,8 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use super::layout::{CgroupError, ENGINE_LEAF_GROUP, Hierarchy, Layout};
-use super::{CgroupPlan, DeviceRule, Setting};
+use super::{CgroupPlan, DeviceRule, Setting, ungrouped};
+use crate::identity::Identity;
 use crate::sys::bpf;
 
 /// Timeout of freezing, and of dying after SIGKILL. Only a process stuck in the kernel takes longer than milliseconds.
@@ -27,6 +28,8 @@ const MAX_PARENT_RETRIES: u32 = 100;
 pub struct Cgroup {
     layout: Layout,
     path: String,
+    /// The container's first process, if the layout is empty.
+    first: Option<Identity>,
 }
 
 /// Resource usage of a group.
@@ -81,7 +84,18 @@ impl Cgroup {
         if !path.split('/').all(plain) {
             return Err(CgroupError::Path { path: path.to_owned() });
         }
-        Ok(Self { layout: layout.clone(), path: path.to_owned() })
+        Ok(Self { layout: layout.clone(), path: path.to_owned(), first: None })
+    }
+
+    /// Where there are no control groups, this process stands for the group.
+    #[must_use]
+    pub(crate) fn with_first_process(self, first: Option<Identity>) -> Self {
+        Self { first: first.filter(|_| self.layout.is_empty()), ..self }
+    }
+
+    /// The processes of a container without control groups.
+    pub(super) fn ungrouped(&self) -> BTreeSet<i32> {
+        self.first.map(ungrouped::processes).unwrap_or_default()
     }
 
     /// The path below each hierarchy's base.
@@ -253,7 +267,7 @@ impl Cgroup {
     /// # Errors
     /// When a file cannot be read; a group that does not exist has no processes.
     pub fn procs(&self) -> Result<BTreeSet<i32>, CgroupError> {
-        let mut found = BTreeSet::new();
+        let mut found = self.ungrouped();
         for directory in self.directories() {
             collect_procs(&directory, &mut found)?;
         }
@@ -313,6 +327,10 @@ impl Cgroup {
     /// # Errors
     /// When a process could not be killed; the group is thawed all the same.
     pub fn kill(&self) -> Result<(), CgroupError> {
+        if let Some(first) = self.first {
+            ungrouped::kill(first);
+            return Ok(());
+        }
         let one_shot =
             self.directory_of("").map(|directory| directory.join("cgroup.kill")).filter(|file| file.exists());
         let killed = match one_shot {
@@ -436,10 +454,21 @@ fn enable_controllers(directory: &Path, controllers: &BTreeSet<String>) -> Resul
     // In a group other than the root, which alone has no type, processes and controllers exclude each other. Relying on the kernel's
     // refusal is not enough: it accepts `cpu` and `cpuset`, which support threads, turns the group into a threaded root, and then refuses
     // all others.
-    if directory.join("cgroup.type").exists() && !read(&directory.join("cgroup.procs"))?.trim().is_empty() {
-        move_to_leaf(directory)?;
+    let mut attempts = 0;
+    loop {
+        if directory.join("cgroup.type").exists() && !read(&directory.join("cgroup.procs"))?.trim().is_empty() {
+            move_to_leaf(directory)?;
+        }
+        match missing().try_for_each(|controller| write(&file, &format!("+{controller}"))) {
+            // A process was forked meanwhile, or an outer runtime has added one.
+            Err(CgroupError::Write { source, .. })
+                if source.raw_os_error() == Some(libc::EBUSY) && attempts < MAX_PARENT_RETRIES =>
+            {
+                attempts += 1
+            }
+            outcome => return outcome,
+        }
     }
-    missing().try_for_each(|controller| write(&file, &format!("+{controller}")))
 }
 
 /// Moves every process of a group into the child group [`ENGINE_LEAF_GROUP`].

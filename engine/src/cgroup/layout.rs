@@ -6,6 +6,8 @@ use std::{fs, io};
 
 use serde::{Deserialize, Serialize};
 
+use crate::privilege::Privilege;
+
 /// The group of the engine's own processes below a base that is not the root: a group with controllers cannot have processes of its own.
 /// A systemd unit uses the same name in `DelegateSubgroup=`.
 pub(super) const ENGINE_LEAF_GROUP: &str = "engine";
@@ -41,7 +43,7 @@ pub enum CgroupError {
     #[error("no control group file system is mounted; mount cgroup2 at /sys/fs/cgroup")]
     NotMounted,
     /// The host lacks a controller.
-    #[error("{what} needs the {controller} controller, which this host does not have")]
+    #[error("{what} needs the {controller} controller, which orch does not have on this host")]
     NoController { what: String, controller: &'static str },
     /// The device filter was refused.
     #[error("cannot {action} the device filter")]
@@ -111,45 +113,130 @@ pub struct Layout {
 }
 
 impl Layout {
-    /// Detects the mounted hierarchies.
+    /// Detects the hierarchies in which this process can create groups. Without any, containers run without control groups.
     ///
     /// # Errors
-    /// When procfs cannot be read or no control group file system is mounted.
+    /// When procfs cannot be read.
     pub fn detect() -> Result<Self, CgroupError> {
         let read = |path: &str| {
             fs::read_to_string(path).map_err(|source| CgroupError::Read { path: PathBuf::from(path), source })
         };
-        let mut layout = Self::parse(&read("/proc/self/mountinfo")?, &read("/proc/self/cgroup")?);
-        if layout.v2.is_none() && layout.v1.is_empty() {
-            return Err(CgroupError::NotMounted);
-        }
+        let own = read("/proc/self/cgroup")?;
+        let mut layout = Self::parse(&read("/proc/self/mountinfo")?, &own);
+        let is_contained = layout.is_contained(&own, &read("/proc/1/cgroup").unwrap_or_default());
+        layout.v1.retain_mut(|hierarchy| {
+            if !is_contained {
+                hierarchy.base.clear();
+            }
+            // The mount may be covered by another one.
+            is_writable(&hierarchy.directory("tasks")) && is_writable(&hierarchy.directory(""))
+        });
+        layout.v2 = layout.v2.take().and_then(|mut v2| {
+            let is_usable =
+                |group: &str| ["", "cgroup.procs"].iter().all(|file| is_writable(&v2.mount.join(group).join(file)));
+            // Without systemd, giving a group to a user delegates it. systemd gives users also the groups of their applications.
+            let is_given = !is_usable("") && !Path::new("/run/systemd/system").exists();
+            let base = match is_contained || is_given {
+                true => without_leaf(&v2.base).to_owned(),
+                false => delegated_base(&v2.base, |group| is_delegated(&v2.mount.join(group))),
+            };
+            is_usable(&base).then(|| {
+                v2.base = base;
+                v2
+            })
+        });
         if let Some(v2) = &mut layout.v2 {
-            v2.base = delegated_base(&v2.base, |group| is_delegated(&v2.mount.join(group)));
             v2.controllers = read_words(&v2.directory("cgroup.controllers"))?;
         }
         Ok(layout)
     }
 
-    /// Sets the v2 base to the one that holds a running container of this engine; `root` is the group of all containers.
+    /// Whether this process runs in the groups of an outer container, whose limits must also hold for our containers: process 1 has the
+    /// same groups, and no process outside of this PID namespace has them. The bases must be this process's groups.
+    fn is_contained(&self, own: &str, of_process_1: &str) -> bool {
+        let groups = |text: &'_ str| {
+            text.lines().map(|line| without_leaf(line).trim_end_matches('/').to_owned()).collect::<Vec<_>>()
+        };
+        let is_alone = match (&self.v2, self.v1_of("pids")) {
+            (_, Some(pids)) => !pids.base.is_empty(),
+            // The kernel lists a process of another PID namespace as 0.
+            (Some(v2), None) => {
+                fs::read_to_string(v2.directory("cgroup.procs")).is_ok_and(|pids| pids.lines().all(|pid| pid != "0"))
+            }
+            (None, None) => true,
+        };
+        is_alone && groups(own) == groups(of_process_1)
+    }
+
+    /// Whether there is no hierarchy.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.v2.is_none() && self.v1.is_empty()
+    }
+
+    /// `v1`, `v2`, `hybrid` or `none`.
+    #[must_use]
+    pub fn kind(&self) -> &'static str {
+        match (self.v1.is_empty(), self.v2.is_some()) {
+            (true, true) => "v2",
+            (false, true) => "hybrid",
+            (false, false) => "v1",
+            (true, false) => "none",
+        }
+    }
+
+    /// Whether a controller is available, by its name in v2.
+    #[must_use]
+    pub fn has(&self, controller: &str) -> bool {
+        self.v2_has(controller) || self.v1_of(if controller == "io" { "blkio" } else { controller }).is_some()
+    }
+
+    /// Why a controller is not available, and what to change.
+    #[must_use]
+    pub fn why_missing(&self, controller: &str) -> String {
+        match (self.is_empty(), Privilege::current().is_in_user_namespace) {
+            (true, true) => {
+                "no control group is delegated to orch; that takes cgroup v2 and a session of systemd".to_owned()
+            }
+            (true, false) => "the control groups are read-only or not mounted".to_owned(),
+            (false, true) => format!("the {controller} controller is not delegated to orch"),
+            (false, false) if controller == "memory" => {
+                "the memory controller is off; the kernel parameter `cgroup_enable=memory` turns it on".to_owned()
+            }
+            (false, false) => format!("the {controller} controller is not available"),
+        }
+    }
+
+    /// Whether a group can keep its processes from opening devices. Only the host's root may set a filter.
+    pub(crate) fn filters_devices(&self) -> bool {
+        !Privilege::current().is_in_user_namespace && (self.v2.is_some() || self.v1_of("devices").is_some())
+    }
+
+    /// Sets each base to the one that holds a running container of this engine; `root` is the group of all containers.
     ///
     /// # Errors
     /// When the base cannot be read.
     pub(crate) fn adopt_base_of(&mut self, container: i32, root: &str) -> Result<(), CgroupError> {
-        let Some(v2) = &mut self.v2 else { return Ok(()) };
         // The process has just exited.
         let groups = fs::read_to_string(format!("/proc/{container}/cgroup")).unwrap_or_default();
-        let Some(base) = groups.lines().find_map(|line| base_above(line.strip_prefix("0::")?, root)) else {
-            return Ok(());
+        let adopt = |hierarchy: &mut Hierarchy, controllers: &BTreeSet<String>| {
+            let base = group_in(&groups, controllers).and_then(|group| base_above(group, root));
+            // The mount may show only a part of the hierarchy, with other paths.
+            if let Some(base) = base.filter(|base| hierarchy.mount.join(base).join(root).is_dir()) {
+                hierarchy.base = base;
+            }
         };
-        // The mount may show only a part of the hierarchy, with other paths.
-        if base != v2.base && v2.mount.join(&base).join(root).is_dir() {
-            v2.base = base;
+        for hierarchy in &mut self.v1 {
+            adopt(hierarchy, &hierarchy.controllers.clone());
+        }
+        if let Some(v2) = &mut self.v2 {
+            adopt(v2, &BTreeSet::new());
             v2.controllers = read_words(&v2.directory("cgroup.controllers"))?;
         }
         Ok(())
     }
 
-    /// The pure part of [`Self::detect`]: hierarchies from mountinfo; the v2 base is the agent's own group.
+    /// The pure part of [`Self::detect`]: hierarchies from mountinfo; each base is the agent's own group.
     fn parse(mountinfo: &str, cgroups: &str) -> Self {
         let mut layout = Self::default();
         for line in mountinfo.lines() {
@@ -159,10 +246,18 @@ impl Layout {
             let mut fields = left.split(' ').skip(3);
             let (Some(root), Some(mount)) = (fields.next(), fields.next()) else { continue };
             let mount = PathBuf::from(unescape(mount));
+            let base = |controllers: &BTreeSet<String>| {
+                let own = group_in(cgroups, controllers).unwrap_or("/");
+                own.strip_prefix(root).unwrap_or("").trim_matches('/').to_owned()
+            };
+            // A later mount of control groups covers an earlier one at its place.
+            if matches!(kind, "cgroup" | "cgroup2") {
+                layout.v1.retain(|known| !known.mount.starts_with(&mount));
+                layout.v2.take_if(|known| known.mount.starts_with(&mount));
+            }
             match kind {
                 "cgroup2" if layout.v2.is_none() => {
-                    let own = cgroups.lines().find_map(|line| line.strip_prefix("0::")).unwrap_or("/");
-                    let base = own.strip_prefix(root).unwrap_or("").trim_matches('/').to_owned();
+                    let base = base(&BTreeSet::new());
                     layout.v2 = Some(Hierarchy { mount, base, controllers: BTreeSet::new() });
                 }
                 "cgroup" => {
@@ -177,7 +272,7 @@ impl Layout {
                         .collect();
                     // Mounted twice: one is enough.
                     if !layout.v1.iter().any(|known| known.controllers == controllers) {
-                        layout.v1.push(Hierarchy { mount, base: String::new(), controllers });
+                        layout.v1.push(Hierarchy { mount, base: base(&controllers), controllers });
                     }
                 }
                 _ => {}
@@ -204,6 +299,27 @@ impl Layout {
 fn delegated_base(own: &str, delegated: impl Fn(&str) -> bool) -> String {
     let above = own.rsplit_once('/').filter(|(_, name)| *name == ENGINE_LEAF_GROUP).map(|(above, _)| above);
     [Some(own), above].into_iter().flatten().find(|group| delegated(group)).unwrap_or("").to_owned()
+}
+
+/// A group, or its parent if the group is the engine's leaf.
+fn without_leaf(group: &str) -> &str {
+    match group.rsplit_once('/').unwrap_or(("", group)) {
+        (above, ENGINE_LEAF_GROUP) => above,
+        _ => group,
+    }
+}
+
+/// The group in the hierarchy with these controllers, none for v2, from a process's `cgroup` file.
+fn group_in<'a>(cgroups: &'a str, controllers: &BTreeSet<String>) -> Option<&'a str> {
+    cgroups.lines().find_map(|line| {
+        let (names, group) = line.split_once(':')?.1.split_once(':')?;
+        let first = names.split(',').next().unwrap_or("");
+        (controllers.contains(first) || controllers.is_empty() && names.is_empty()).then_some(group)
+    })
+}
+
+fn is_writable(path: &Path) -> bool {
+    nix::unistd::eaccess(path, nix::unistd::AccessFlags::W_OK).is_ok()
 }
 
 /// The parent of `root` in the path of a container's group.

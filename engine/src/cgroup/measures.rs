@@ -111,6 +111,17 @@ impl Cgroup {
         if let Some(directory) = self.directories().next() {
             let _ = collect_procs(&directory, &mut measures.pids);
         }
+        for pid in self.ungrouped() {
+            let [user, system, waited_user, waited_system, threads, pages] =
+                super::ungrouped::status(pid, [14, 15, 16, 17, 20, 24]);
+            measures.cpu_user_ns += (user + waited_user) * NS_PER_TICK;
+            measures.cpu_system_ns += (system + waited_system) * NS_PER_TICK;
+            measures.cpu_ns = measures.cpu_user_ns + measures.cpu_system_ns;
+            measures.memory += pages * crate::sys::page_bytes();
+            measures.memory_working_set = measures.memory;
+            measures.threads += threads;
+            measures.pids.insert(pid);
+        }
         measures.processes = measures.pids.len() as u64;
         measures.threads = measures.threads.max(measures.processes);
         // Hybrid hosts have them too: they need no controller.

@@ -13,19 +13,21 @@ const DEFAULT_CPU_PERIOD_US: u64 = 100_000;
 /// Docker's minimum: with less, not even a shell starts.
 const MIN_MEMORY_BYTES: u64 = 6 << 20;
 
-/// The files to write for these limits, in order.
+/// The files to write for these limits, in order. A limit without its controller is left out: clients warn of it.
 ///
 /// # Errors
-/// [`CgroupError::NoController`] for a limit that this host cannot enforce, [`CgroupError::Limit`] for one that makes no sense,
+/// [`CgroupError::Limit`] for a limit that makes no sense,
 /// [`CgroupError::Read`] for a block device that is none.
 pub fn settings(resources: &Resources, layout: &Layout) -> Result<Vec<Setting>, CgroupError> {
     let mut lowering = Lowering { layout, settings: Vec::new() };
-    lowering.memory(resources)?;
-    lowering.cpu(resources)?;
-    lowering.cpuset(resources)?;
-    lowering.memory_nodes(resources)?;
-    lowering.pids(resources)?;
-    lowering.io(resources)?;
+    let steps =
+        [Lowering::memory, Lowering::cpu, Lowering::cpuset, Lowering::memory_nodes, Lowering::pids, Lowering::io];
+    for step in steps {
+        match step(&mut lowering, resources) {
+            Ok(()) | Err(CgroupError::NoController { .. }) => {}
+            Err(error) => return Err(error),
+        }
+    }
     Ok(lowering.settings)
 }
 
@@ -192,13 +194,9 @@ impl Lowering<'_> {
 
     fn pids(&mut self, resources: &Resources) -> Result<(), CgroupError> {
         let Some(limit) = resources.pids else { return Ok(()) };
-        let version = self.version("a process limit", "pids", "pids");
         // As with Docker: zero and negative mean unlimited. That is written too, since an update may lift a limit.
-        if limit <= 0 && version.is_err() {
-            return Ok(());
-        }
         let limit = if limit > 0 { limit.to_string() } else { "max".to_owned() };
-        match version? {
+        match self.version("a process limit", "pids", "pids")? {
             Version::One => self.push("pids", "pids.max", limit, false),
             Version::Two => self.push("", "pids.max", limit, false),
         }

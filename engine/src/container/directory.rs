@@ -1,5 +1,6 @@
 //! A container's directory, `containers/<id>/`: `config.json` and its copy, `upper/` and `work/` of its overlay, `run.json` and
-//! `exit.json` of the shim, `log.json*`. It is created complete with one rename, and removed by one rename into the trash.
+//! `exit.json` of the shim, `log.json*`. In copy storage `upper/` is its whole root, and `upper.files` lists it.
+//! It is created complete with one rename, and removed by one rename into the trash.
 
 use std::fmt;
 use std::fs::{DirBuilder, File};
@@ -20,7 +21,12 @@ const EPHEMERAL_FILE: &str = "ephemeral";
 
 /// Creates a container's directory. It exists, complete and synced, only once this returns. A container that is removed on exit need not
 /// survive a power cut and is not synced: three waits for the disk are most of the time of a short run.
-pub(crate) fn create(containers: &Path, config: &ContainerConfig) -> io::Result<PathBuf> {
+/// `fill` gets the directory of its own files.
+pub(crate) fn create(
+    containers: &Path,
+    config: &ContainerConfig,
+    fill: impl FnOnce(&Path) -> io::Result<()>,
+) -> io::Result<PathBuf> {
     let new = containers.join(format!("{INCOMPLETE_CONTAINER_PREFIX}{}", config.id));
     let directory = containers.join(&config.id.0);
     remove_tree(&new)?;
@@ -29,6 +35,7 @@ pub(crate) fn create(containers: &Path, config: &ContainerConfig) -> io::Result<
         // 0755 as with Docker: processes of any user must be able to traverse the root directory.
         make(&new.join("upper"), 0o755)?;
         make(&new.join("work"), 0o700)?;
+        fill(&new.join("upper"))?;
         let durable = config.is_durable();
         let (path, text) = (new.join(CONFIG_FILE), serde_json::to_vec_pretty(config)?);
         write_new(&path, &text, durable)?;
@@ -38,13 +45,7 @@ pub(crate) fn create(containers: &Path, config: &ContainerConfig) -> io::Result<
         } else {
             write_new(&new.join(EPHEMERAL_FILE), b"", false)?;
         }
-        nix::fcntl::renameat2(
-            nix::fcntl::AT_FDCWD,
-            &new,
-            nix::fcntl::AT_FDCWD,
-            &directory,
-            nix::fcntl::RenameFlags::RENAME_NOREPLACE,
-        )?;
+        crate::rename::to_new_name((nix::fcntl::AT_FDCWD, &new), (nix::fcntl::AT_FDCWD, &directory))?;
         if durable { File::open(containers)?.sync_all() } else { Ok(()) }
     })();
     match result {

@@ -14,7 +14,7 @@ use nix::sys::stat::{
     FchmodatFlags, Mode, SFlag, UtimensatFlags, fchmod, fchmodat, fstat, futimens, makedev, mkdirat, mknodat, utimensat,
 };
 use nix::sys::time::TimeSpec;
-use nix::unistd::{Gid, Uid, UnlinkatFlags, fchown, fchownat, linkat, symlinkat, unlinkat};
+use nix::unistd::{Gid, Uid, UnlinkatFlags, linkat, symlinkat, unlinkat};
 
 use super::tree::{self, kind, open_unfollowed};
 use super::{CopyError, PATH_ITSELF, inside, pax};
@@ -281,7 +281,7 @@ impl Place<'_> {
         match kind {
             Kind::Symlink => {
                 symlinkat(OsStr::from_bytes(&entry.link), self.parent, self.name.as_c_str())?;
-                fchownat(self.parent, self.name.as_c_str(), Some(uid), Some(gid), AtFlags::AT_SYMLINK_NOFOLLOW)?;
+                crate::owner::set_at(self.parent, self.name.as_c_str(), uid, gid)?;
                 utimensat(self.parent, self.name.as_c_str(), &modified, &modified, UtimensatFlags::NoFollowSymlink)?;
                 Ok(())
             }
@@ -302,7 +302,7 @@ impl Place<'_> {
                 };
                 let device = makedev(entry.device.0, entry.device.1);
                 mknodat(self.parent, self.name.as_c_str(), node, mode, device)?;
-                fchownat(self.parent, self.name.as_c_str(), Some(uid), Some(gid), AtFlags::AT_SYMLINK_NOFOLLOW)?;
+                crate::owner::set_at(self.parent, self.name.as_c_str(), uid, gid)?;
                 // Through a descriptor: a process of the container may have put a link there meanwhile. The umask has limited the mode.
                 let (made, _) = open_unfollowed(self.parent, self.name)?;
                 let path = format!("/proc/self/fd/{}", made.as_raw_fd());
@@ -427,7 +427,7 @@ fn owner(root: &Root, options: &CopyIn, entry: &Entry) -> io::Result<(Uid, Gid)>
 
 /// Sets the owner and the attributes; the time and the default ACL of a directory are set after its content.
 fn finish(file: &OwnedFd, uid: Uid, gid: Gid, entry: &Entry) -> Result<(), Failure> {
-    fchown(file, Some(uid), Some(gid))?;
+    crate::owner::set(file, uid, gid)?;
     for (name, value) in entry.xattrs.iter().filter(|(name, _)| name != DEFAULT_ACL.to_bytes()) {
         if let Ok(name) = CString::new(pax::attribute_name(name)) {
             set_attribute(file, &name, value)?;

@@ -1,7 +1,4 @@
 //! A container's own layer: its changes, and the same as the layer of an image.
-//!
-//! Overlayfs marks a removed file by a character device 0/0 of its name, and a directory that hides those below by an extended attribute.
-//! Images have files named `.wh.NAME` and `.wh..wh..opq` instead.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -13,10 +10,11 @@ use std::path::{Path, PathBuf};
 use nix::sys::stat::SFlag;
 
 use super::pack::{self, Form};
-use super::tree::{is_whiteout, kind, names, open_unfollowed, reopen};
+use super::tree::{kind, names, open_unfollowed, reopen};
 use super::{CopyError, PATH_ITSELF, inside};
 use crate::ids::IdRange;
 use crate::root::Root;
+use crate::whiteout::is_whiteout;
 
 /// Deeper trees are refused: each level holds a descriptor open.
 const MAX_LAYER_DEPTH: usize = 256;

@@ -13,11 +13,12 @@ use nix::sys::stat::{FileStat, SFlag, fstat};
 use nix::sys::statfs::{CGROUP_SUPER_MAGIC, CGROUP2_SUPER_MAGIC, PROC_SUPER_MAGIC, SYSFS_MAGIC, fstatfs};
 use tar::{Builder, EntryType, Header};
 
-use super::tree::{is_whiteout, kind, names, open_unfollowed, reopen, set_device};
+use super::tree::{kind, names, open_unfollowed, reopen, set_device};
 use super::{CopyError, PATH_ITSELF, inside, pax};
 use crate::ids::IdRange;
 use crate::root::Root;
 use crate::sys::xattr;
+use crate::whiteout::{is_opaque, is_overlay_attribute, is_whiteout};
 
 /// Deeper trees are refused: each level holds a descriptor open.
 const MAX_ARCHIVE_DEPTH: usize = 256;
@@ -30,8 +31,6 @@ const UNMAPPED_ID: u32 = 65534;
 
 /// The name of the whiteout for a whole directory, after `.wh.`.
 const OPAQUE: &str = ".wh..opq";
-/// Overlayfs's own extended attributes.
-const OVERLAY_ATTRIBUTES: &[u8] = b"trusted.overlay.";
 
 /// The attributes of a path.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -92,7 +91,7 @@ pub(crate) fn pack_volume(top: OwnedFd, to: impl Write) -> Result<(), CopyError>
 
 fn pack_named(top: OwnedFd, name: &Path, ids: Option<IdRange>, form: Form, to: impl Write) -> Result<(), CopyError> {
     let mut packer = Packer { builder: Builder::new(to), links: BTreeMap::new(), ids, form };
-    let metadata = fstat(&top).map_err(io::Error::from).map_err(inside("read the attributes of", name))?;
+    let metadata = crate::owner::stat(&top).map_err(inside("read the attributes of", name))?;
     let packed = packer.entry(&top, &metadata, name, 0);
     packer.finish(packed, name)
 }
@@ -270,19 +269,15 @@ impl<W: Write> Packer<W> {
         }
         if let Some(file) = file {
             for name in xattr::list(file)? {
-                let is_overlays = self.form == Form::Layer && name.to_bytes().starts_with(OVERLAY_ATTRIBUTES);
-                if let Some(value) = xattr::get(file, &name)?.filter(|_| !is_overlays) {
+                let is_internal = self.form == Form::Layer && is_overlay_attribute(name.to_bytes())
+                    || name.as_c_str() == crate::owner::ATTRIBUTE;
+                if let Some(value) = xattr::get(file, &name)?.filter(|_| !is_internal) {
                     records.add_attribute(name.to_bytes(), &value);
                 }
             }
         }
         records.append_to(&mut self.builder)
     }
-}
-
-/// Whether overlayfs hides the directories below this one.
-fn is_opaque(directory: &OwnedFd) -> io::Result<bool> {
-    Ok(xattr::get(directory, c"trusted.overlay.opaque")?.is_some_and(|value| value == b"y"))
 }
 
 fn header(stat: &FileStat, ids: Option<IdRange>) -> Header {

@@ -26,7 +26,7 @@ use crate::sys::raw::{self, MOUNT_ATTR_NODEV, MOUNT_ATTR_NOEXEC, MOUNT_ATTR_NOSU
 /// The mounts of a stopped container.
 #[derive(Debug)]
 pub(crate) struct Stopped {
-    /// The image's layers and the one above them, lowest first.
+    /// The image's layers and the one above them, lowest first; none if `upper` is a copy of them.
     pub(crate) lower: Vec<PathBuf>,
     /// The container's own layer.
     pub(crate) upper: PathBuf,

@@ -6,32 +6,101 @@ use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::path::Path;
+use std::rc::Rc;
 
 use nix::dir::Dir;
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, OFlag, openat, readlinkat};
 use nix::sys::stat::{
-    FileStat, Mode, SFlag, UtimensatFlags, fchmod, fstat, futimens, major, minor, mkdirat, mknodat, utimensat,
+    FileStat, Mode, SFlag, UtimensatFlags, fchmod, futimens, major, minor, mkdirat, mknodat, utimensat,
 };
 use nix::sys::time::TimeSpec;
-use nix::unistd::{Gid, Uid, UnlinkatFlags, fchown, fchownat, linkat, symlinkat, unlinkat};
+use nix::unistd::{Gid, Uid, UnlinkatFlags, linkat, symlinkat, unlinkat};
 
 use super::PATH_ITSELF;
+use crate::owner;
 use crate::sys::xattr;
+use crate::whiteout::is_overlay_attribute;
 
 /// Deeper trees are refused: each level holds two descriptors open. PATH_MAX limits a container to 2048 levels.
-const MAX_COPY_DEPTH: usize = 256;
+pub(crate) const MAX_COPY_DEPTH: usize = 256;
 
-/// Copied files with several hard links: (device, inode) → the directory and name of the first.
-type Links = BTreeMap<(u64, u64), (OwnedFd, std::ffi::CString)>;
+/// How a file gets its content.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Content {
+    /// By copy_file_range(2), which shares the blocks where the file system has reflinks.
+    Copied,
+    /// By a hard link to the source, where that is possible.
+    Linked,
+}
+
+/// Copies the files of one tree.
+pub(crate) struct Copier {
+    content: Content,
+    /// Copied files with several hard links: (device, inode) → the directory and name of the first.
+    links: BTreeMap<(u64, u64), (Rc<OwnedFd>, std::ffi::CString)>,
+}
+
+impl Copier {
+    pub(crate) fn new(content: Content) -> Self {
+        Self { content, links: BTreeMap::new() }
+    }
+
+    /// Copies anything but a directory. `found` and `stat` are what [`open_unfollowed`] has returned for `name` in `from`.
+    pub(crate) fn file(
+        &mut self,
+        (from, found, stat): (&OwnedFd, &OwnedFd, &FileStat),
+        to: &Rc<OwnedFd>,
+        name: &CStr,
+    ) -> io::Result<()> {
+        if self.content == Content::Linked && linkat(from, name, &**to, name, AtFlags::empty()).is_ok() {
+            return Ok(());
+        }
+        let inode = (stat.st_dev, stat.st_ino);
+        if let Some((directory, first)) = self.links.get(&inode) {
+            return Ok(linkat(&**directory, first.as_c_str(), &**to, name, AtFlags::empty())?);
+        }
+        match kind(stat) {
+            SFlag::S_IFREG => {
+                let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
+                let mut target = File::from(openat(&**to, name, flags, Mode::S_IRUSR | Mode::S_IWUSR)?);
+                let mut source = File::from(reopen(found)?);
+                io::copy(&mut source, &mut target)?;
+                copy_attributes(&source.into(), &target.into())?;
+            }
+            SFlag::S_IFLNK => {
+                let text: OsString = readlinkat(found, c"")?;
+                symlinkat(text.as_os_str(), &**to, name)?;
+                set_without_opening(to, name, stat, false)?;
+            }
+            // A socket is useless without its process.
+            SFlag::S_IFSOCK => return Ok(()),
+            node => {
+                mknodat(&**to, name, node, Mode::S_IRUSR, stat.st_rdev)?;
+                set_without_opening(to, name, stat, true)?;
+            }
+        }
+        if stat.st_nlink > 1 {
+            self.links.insert(inode, (Rc::clone(to), name.to_owned()));
+        }
+        Ok(())
+    }
+}
 
 /// Copies the content of `from` into the empty, private directory `to`.
 pub(crate) fn copy(from: &OwnedFd, to: &OwnedFd) -> io::Result<()> {
-    copy_level(from, to, &mut Links::new(), 0)
+    copy_level(from, &Rc::new(to.try_clone()?), &mut Copier::new(Content::Copied), 0)
+}
+
+/// Creates and opens a directory that only root can enter.
+pub(crate) fn make_directory(parent: &OwnedFd, name: &CStr) -> io::Result<OwnedFd> {
+    mkdirat(parent, name, Mode::S_IRWXU)?;
+    let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
+    Ok(openat(parent, name, flags, Mode::empty())?)
 }
 
 /// The names in a directory, sorted, without `.` and `..`.
-pub(super) fn names(directory: &OwnedFd) -> io::Result<Vec<std::ffi::CString>> {
+pub(crate) fn names(directory: &OwnedFd) -> io::Result<Vec<std::ffi::CString>> {
     let opened = openat(directory, ".", OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC, Mode::empty())?;
     let mut names = Vec::new();
     for entry in Dir::from_fd(opened)?.iter() {
@@ -45,14 +114,14 @@ pub(super) fn names(directory: &OwnedFd) -> io::Result<Vec<std::ffi::CString>> {
 }
 
 /// Opens an entry with O_PATH and returns its attributes: it cannot be swapped afterwards.
-pub(super) fn open_unfollowed(directory: &OwnedFd, name: &CStr) -> io::Result<(OwnedFd, FileStat)> {
+pub(crate) fn open_unfollowed(directory: &OwnedFd, name: &CStr) -> io::Result<(OwnedFd, FileStat)> {
     let found = openat(directory, name, PATH_ITSELF | OFlag::O_CLOEXEC, Mode::empty())?;
-    let stat = fstat(&found)?;
+    let stat = owner::stat(&found)?;
     Ok((found, stat))
 }
 
 /// Opens such an entry for reading: through its descriptor, never by its name again.
-pub(super) fn reopen(found: &OwnedFd) -> io::Result<OwnedFd> {
+pub(crate) fn reopen(found: &OwnedFd) -> io::Result<OwnedFd> {
     File::open(format!("/proc/self/fd/{}", found.as_raw_fd())).map(OwnedFd::from)
 }
 
@@ -79,65 +148,26 @@ pub(crate) fn remove(parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
     }
 }
 
-pub(super) fn kind(stat: &FileStat) -> SFlag {
+pub(crate) fn kind(stat: &FileStat) -> SFlag {
     SFlag::from_bits_truncate(stat.st_mode & SFlag::S_IFMT.bits())
 }
 
-/// Whether overlayfs marks a removed file by this entry.
-pub(super) fn is_whiteout(stat: &FileStat) -> bool {
-    kind(stat) == SFlag::S_IFCHR && stat.st_rdev == 0
-}
-
-fn copy_level(from: &OwnedFd, to: &OwnedFd, links: &mut Links, depth: usize) -> io::Result<()> {
+fn copy_level(from: &OwnedFd, to: &Rc<OwnedFd>, copier: &mut Copier, depth: usize) -> io::Result<()> {
     if depth > MAX_COPY_DEPTH {
         return Err(Errno::ENAMETOOLONG.into());
     }
     for name in names(from)? {
-        let name = name.as_c_str();
-        let (found, stat) = match open_unfollowed(from, name) {
+        let (found, stat) = match open_unfollowed(from, &name) {
             Ok(found) => found,
             Err(e) if e.kind() == io::ErrorKind::NotFound => continue,
             Err(e) => return Err(e),
         };
-        let kind = kind(&stat);
-        if kind != SFlag::S_IFDIR && stat.st_nlink > 1 {
-            if let Some((directory, first)) = links.get(&(stat.st_dev, stat.st_ino)) {
-                linkat(directory, first.as_c_str(), to, name, AtFlags::empty())?;
-                continue;
-            }
-            links.insert((stat.st_dev, stat.st_ino), (to.try_clone()?, name.to_owned()));
-        }
-        match kind {
-            SFlag::S_IFDIR => {
-                mkdirat(to, name, Mode::S_IRWXU)?;
-                let target = openat(
-                    to,
-                    name,
-                    OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC,
-                    Mode::empty(),
-                )?;
-                let source = reopen(&found)?;
-                copy_level(&source, &target, links, depth + 1)?;
-                copy_attributes(&source, &target)?;
-            }
-            SFlag::S_IFREG => {
-                let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
-                let target = openat(to, name, flags, Mode::S_IRUSR | Mode::S_IWUSR)?;
-                let source = reopen(&found)?;
-                io::copy(&mut File::from(source.try_clone()?), &mut File::from(target.try_clone()?))?;
-                copy_attributes(&source, &target)?;
-            }
-            SFlag::S_IFLNK => {
-                let text: OsString = readlinkat(&found, c"")?;
-                symlinkat(text.as_os_str(), to, name)?;
-                set_without_opening(to, name, &stat, false)?;
-            }
-            // A socket is useless without its process.
-            SFlag::S_IFSOCK => {}
-            node => {
-                mknodat(to, name, node, Mode::S_IRUSR, stat.st_rdev)?;
-                set_without_opening(to, name, &stat, true)?;
-            }
+        if kind(&stat) == SFlag::S_IFDIR {
+            let (source, target) = (reopen(&found)?, Rc::new(make_directory(to, &name)?));
+            copy_level(&source, &target, copier, depth + 1)?;
+            copy_attributes(&source, &target)?;
+        } else {
+            copier.file((from, &found, &stat), to, &name)?;
         }
     }
     Ok(())
@@ -145,11 +175,11 @@ fn copy_level(from: &OwnedFd, to: &OwnedFd, links: &mut Links, depth: usize) -> 
 
 /// Copies owner, extended attributes, mode and times, in this order: changing the owner clears set-id bits and file capabilities.
 pub(crate) fn copy_attributes(from: &OwnedFd, to: &OwnedFd) -> io::Result<()> {
-    let stat = fstat(from)?;
-    fchown(to, Some(Uid::from_raw(stat.st_uid)), Some(Gid::from_raw(stat.st_gid)))?;
+    let stat = owner::stat(from)?;
+    owner::set(to, Uid::from_raw(stat.st_uid), Gid::from_raw(stat.st_gid))?;
     for name in xattr::list(from)? {
         // The merged view hides overlayfs's own attributes; a single layer shows them.
-        if name.to_bytes().starts_with(b"trusted.overlay.") {
+        if is_overlay_attribute(name.to_bytes()) {
             continue;
         }
         if let Some(value) = xattr::get(from, &name)? {
@@ -168,7 +198,7 @@ pub(crate) fn copy_attributes(from: &OwnedFd, to: &OwnedFd) -> io::Result<()> {
 
 fn set_without_opening(directory: &OwnedFd, name: &CStr, stat: &FileStat, mode: bool) -> io::Result<()> {
     let (uid, gid) = (Uid::from_raw(stat.st_uid), Gid::from_raw(stat.st_gid));
-    fchownat(directory, name, Some(uid), Some(gid), AtFlags::AT_SYMLINK_NOFOLLOW)?;
+    owner::set_at(directory, name, uid, gid)?;
     if mode {
         // The directory is private, so this is the node that was just created.
         let permissions = Mode::from_bits_truncate(stat.st_mode);

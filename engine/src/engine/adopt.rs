@@ -19,6 +19,7 @@ use crate::lock::lock;
 use crate::record::{EXIT_FILE, ExitRecord, Loss, RUN_FILE, RunRecord, boot_id, read_json, write_exit};
 use crate::runtime::{Identity, cgroup_root};
 use crate::shim::protocol::{Notice, Request, Running, Target};
+use crate::storage::Storage;
 use crate::volume::VolumeStore;
 
 /// Directories waiting to be deleted; beyond this, removals block.
@@ -27,13 +28,14 @@ const MAX_QUEUED_TRASH: usize = 1024;
 const LOST_RUN_KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) fn open(config: EngineConfig) -> Result<Arc<Inner>, EngineError> {
-    let data = DataDir::open(&config.data_dir)?;
+    let data = DataDir::open(&config.data_dir, config.storage)?;
     std::fs::create_dir_all(&config.run_dir).map_err(IoError::on("create", &config.run_dir))?;
     for child in ["", "shim", "containers", "root"] {
         let path = config.run_dir.join(child);
         directory::make(&path, 0o710).map_err(IoError::on("create", &path))?;
     }
-    let images = ImageStore::open(config.data_dir.join("images"))?;
+    let images = ImageStore::open_for(config.data_dir.join("images"), data.storage)?;
+    let storage = Storage { kind: data.storage, scratch: config.run_dir.join("root") };
     let volumes = VolumeStore::open(&data.volumes, &data.trash)?;
     let boot_id = boot_id().map_err(IoError::on("read", Path::new("/proc/sys/kernel/random/boot_id")))?;
     let (trash, to_delete) = sync_channel(MAX_QUEUED_TRASH);
@@ -69,6 +71,7 @@ pub(super) fn open(config: EngineConfig) -> Result<Arc<Inner>, EngineError> {
         config,
         data,
         layout,
+        storage,
         boot_id,
         images: DebugLess(images),
         volumes,
@@ -339,7 +342,10 @@ impl Inner {
 
     pub(super) fn cgroup(&self, container: &Container) -> Result<Cgroup, EngineError> {
         let path = crate::runtime::cgroup_path(&self.config.instance, &container.config());
-        Ok(Cgroup::open(&self.layout, &path)?)
+        let group = Cgroup::open(&self.layout, &path)?;
+        let run =
+            self.layout.is_empty().then(|| records(container).0).flatten().filter(|run| run.boot_id == self.boot_id);
+        Ok(group.with_first_process(run.map(|run| Identity { pid: run.pid, start_time: run.start_time })))
     }
 
     /// Kills everything in a container's cgroup and waits until it is empty.

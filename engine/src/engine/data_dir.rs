@@ -8,10 +8,19 @@ use nix::fcntl::{Flock, FlockArg};
 
 use crate::container::directory::{make, remove_tree};
 use crate::io_error::IoError;
+use crate::privilege::Privilege;
 use crate::runtime::{create_init_layer, has_init_layer};
+use crate::storage::{StorageKind, overlay_obstacle};
 
-/// The format of the data directory. An engine refuses to open a directory of a later format.
-const FORMAT: u32 = 1;
+/// The contents of the format file, each with its storage and with whether overlayfs runs in a user namespace, where it marks opaque
+/// directories by another attribute. An engine refuses any other content.
+const FORMATS: [(&str, StorageKind, bool); 3] = [
+    ("orch 1", StorageKind::Overlay, false),
+    ("orch 2", StorageKind::Copy, false),
+    ("orch 3", StorageKind::Overlay, true),
+];
+/// The folder in which overlayfs is tried.
+const PROBE_FOLDER: &str = "probe";
 const FORMAT_FILE: &str = "format";
 const LOCK_FILE: &str = "lock";
 
@@ -29,6 +38,9 @@ pub enum DataDirError {
     /// Not a data directory of orch, or one of a later version.
     #[error("{path} is not a data directory that this version of orch can use: {why}")]
     Foreign { path: PathBuf, why: String },
+    /// It has, or can only have, another storage than was asked for.
+    #[error("{path} cannot be used with {wanted} storage: {why}")]
+    Storage { path: PathBuf, wanted: &'static str, why: String },
     /// A file operation.
     #[error(transparent)]
     Io(#[from] IoError),
@@ -42,15 +54,22 @@ pub(crate) struct DataDir {
     pub(crate) trash: PathBuf,
     /// The layer between each image and the containers' own layers.
     pub(crate) init_layer: PathBuf,
+    pub(crate) storage: StorageKind,
+    /// Why overlayfs does not work here; `None` if it does, or was not tried.
+    pub(crate) overlay_obstacle: Option<String>,
     /// Held until the engine is dropped.
     _lock: Flock<File>,
 }
 
 impl DataDir {
-    pub(crate) fn open(path: &Path) -> Result<Self, DataDirError> {
+    /// `wanted`: the storage that the directory must have; `None` accepts any, and chooses one for a new directory.
+    pub(crate) fn open(path: &Path, wanted: Option<StorageKind>) -> Result<Self, DataDirError> {
         std::fs::create_dir_all(path).map_err(IoError::on("create", path))?;
         let lock = take_lock(path)?;
-        check_format(path)?;
+        let (storage, overlay_obstacle) = match read_format(path)? {
+            Some(storage) => (storage, check_storage(path, storage, wanted)?),
+            None => initialize(path, wanted)?,
+        };
         // 0710 and not 0711: only root may access the files below (CVE-2021-41091).
         make(path, 0o710).map_err(IoError::on("protect", path))?;
         let child = |name: &str| path.join(name);
@@ -59,6 +78,8 @@ impl DataDir {
             volumes: child("volumes"),
             trash: child("trash"),
             init_layer: child("init-layer"),
+            storage,
+            overlay_obstacle,
             _lock: lock,
         };
         // No running container uses a broken one: only a power cut breaks it, and that ended them all.
@@ -94,34 +115,84 @@ fn take_lock(path: &Path) -> Result<Flock<File>, DataDirError> {
     Ok(lock)
 }
 
-/// Initializes an empty directory; one that has files but no format file belongs to another program.
-fn check_format(path: &Path) -> Result<(), DataDirError> {
+/// The storage of a data directory; `None` for a new one. One that has files but no format file belongs to another program.
+///
+/// # Errors
+/// When this process cannot use it.
+pub fn read_format(path: &Path) -> Result<Option<StorageKind>, DataDirError> {
     let foreign = |why: String| DataDirError::Foreign { path: path.to_owned(), why };
     let format = path.join(FORMAT_FILE);
     let io = |doing| IoError::on(doing, &format);
-    match std::fs::read_to_string(&format) {
-        Ok(text) => match text.strip_prefix("orch ").and_then(|number| number.trim().parse::<u32>().ok()) {
-            Some(FORMAT) => Ok(()),
-            Some(other) => Err(foreign(format!("its format is {other}, this version supports {FORMAT}"))),
-            None => {
-                Err(foreign(format!("its {FORMAT_FILE} file says {:?}", text.chars().take(40).collect::<String>())))
-            }
-        },
+    let text = match std::fs::read_to_string(&format) {
+        Ok(text) => text,
         Err(e) if e.kind() == io::ErrorKind::NotFound => {
             for entry in std::fs::read_dir(path).map_err(io("read"))? {
                 let name = entry.map_err(io("read"))?.file_name();
                 // An empty ext4 file system has `lost+found`.
-                if !["lost+found", LOCK_FILE, "format.new"].iter().any(|known| name == *known) {
+                if !["lost+found", LOCK_FILE, PROBE_FOLDER, "format.new"].iter().any(|known| name == *known) {
                     return Err(foreign(format!("it has {name:?} and no {FORMAT_FILE} file")));
                 }
             }
-            let new = path.join("format.new");
-            let mut file = File::create(&new).map_err(io("write"))?;
-            writeln!(file, "orch {FORMAT}").and_then(|()| file.sync_all()).map_err(io("write"))?;
-            std::fs::rename(&new, &format).map_err(io("write"))?;
-            File::open(path).and_then(|directory| directory.sync_all()).map_err(io("write"))?;
-            Ok(())
+            return Ok(None);
         }
-        Err(e) => Err(io("read")(e).into()),
+        Err(e) => return Err(io("read")(e).into()),
+    };
+    let Some((_, storage, is_unprivileged)) = FORMATS.into_iter().find(|(known, ..)| *known == text.trim_end()) else {
+        return Err(foreign(match text.strip_prefix("orch ").and_then(|number| number.trim().parse::<u32>().ok()) {
+            Some(other) => format!("its format is {other}, this version supports 1 to {}", FORMATS.len()),
+            None => format!("its {FORMAT_FILE} file says {:?}", text.chars().take(40).collect::<String>()),
+        }));
+    };
+    if storage == StorageKind::Overlay && is_unprivileged != Privilege::current().is_in_user_namespace {
+        let creator = if is_unprivileged { "in a user namespace" } else { "for the host's root" };
+        return Err(foreign(format!(
+            "it was created {creator}; run orch that way, or set ORCH_DATA_DIR to another folder"
+        )));
     }
+    Ok(Some(storage))
+}
+
+/// Returns why the overlay storage of an existing directory no longer works. It opens all the same, so that volumes can be exported.
+fn check_storage(
+    path: &Path,
+    storage: StorageKind,
+    wanted: Option<StorageKind>,
+) -> Result<Option<String>, DataDirError> {
+    if let Some(wanted) = wanted.filter(|wanted| *wanted != storage) {
+        let why = format!(
+            "it was created with {} storage; unset ORCH_STORAGE, or set ORCH_DATA_DIR to another folder",
+            storage.name()
+        );
+        return Err(DataDirError::Storage { path: path.to_owned(), wanted: wanted.name(), why });
+    }
+    // On a full disk nothing can be tried, and the engine must open so that space can be freed.
+    Ok((storage == StorageKind::Overlay).then(|| overlay_obstacle(&path.join(PROBE_FOLDER)).ok()?).flatten())
+}
+
+/// Chooses the storage of a new directory and records it.
+fn initialize(path: &Path, wanted: Option<StorageKind>) -> Result<(StorageKind, Option<String>), DataDirError> {
+    let obstacle = match wanted {
+        Some(StorageKind::Copy) => None,
+        _ => overlay_obstacle(&path.join(PROBE_FOLDER)).map_err(IoError::on("try overlayfs in", path))?,
+    };
+    let storage = match (wanted, &obstacle) {
+        (Some(wanted), Some(why)) => {
+            return Err(DataDirError::Storage { path: path.to_owned(), wanted: wanted.name(), why: why.clone() });
+        }
+        (None, Some(_)) => StorageKind::Copy,
+        (_, None) => wanted.unwrap_or_default(),
+    };
+    let is_unprivileged = storage == StorageKind::Overlay && Privilege::current().is_in_user_namespace;
+    let row = FORMATS.into_iter().find(|(_, kind, unprivileged)| (*kind, *unprivileged) == (storage, is_unprivileged));
+    let (text, ..) = row.expect("each storage has a format");
+    let (new, format) = (path.join("format.new"), path.join(FORMAT_FILE));
+    let write = || {
+        let mut file = File::create(&new)?;
+        writeln!(file, "{text}")?;
+        file.sync_all()?;
+        std::fs::rename(&new, &format)?;
+        File::open(path)?.sync_all()
+    };
+    write().map_err(IoError::on("write", &format))?;
+    Ok((storage, obstacle))
 }

@@ -179,7 +179,10 @@ pub(super) fn chown_to_user(config: &ContainerConfig, files: &Path, (uid, gid): 
 
 /// The host's id of an owner in the container. An id outside the container's range becomes root in the container.
 fn outside(config: &ContainerConfig, id: u32) -> u32 {
-    config.user_namespace.ids().map_or(id, |ids| ids.outside(id).unwrap_or(ids.first))
+    config
+        .user_namespace
+        .ids()
+        .map_or(crate::privilege::Privilege::current().owner(id), |ids| ids.outside(id).unwrap_or(ids.first))
 }
 
 fn write_plain(directory: &Path, name: &str, text: &str, owner: u32) -> Result<PathBuf, FilesError> {

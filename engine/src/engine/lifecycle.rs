@@ -18,6 +18,7 @@ use crate::name::is_valid_name;
 use crate::record::{ExitRecord, Loss, write_exit};
 use crate::runtime;
 use crate::shim::protocol::{Reply, Request, Start, Target};
+use crate::storage::{StorageKind, copy_layers};
 use crate::volume::is_generated_name;
 
 /// How long to wait for a process after SIGKILL. It dies in milliseconds, or hangs in the kernel. Docker waits ten seconds; callers need
@@ -214,6 +215,12 @@ impl Inner {
         check_config(&config)?;
         // Repairs missing layers now, so that the start is fast and errors show at creation.
         self.layers(&config)?;
+        if let (StorageKind::Overlay, Some(why)) = (self.storage.kind, &self.data.overlay_obstacle) {
+            return Err(EngineError::Invalid(format!(
+                "{} was created with overlay storage, and {why}; move it to a file system such as ext4, or set ORCH_DATA_DIR to an empty folder",
+                self.config.data_dir.display()
+            )));
+        }
         let (id, name) = (config.id.clone(), config.name.clone());
         {
             let mut containers = lock(&self.containers);
@@ -261,7 +268,16 @@ impl Inner {
             self.write_injected(&config, &config.files).inspect_err(|_| self.remove_generated(&config.id))?;
         }
         let containers = &self.data.containers;
-        let path = directory::create(containers, &config).map_err(|source| {
+        let layers = match self.storage.kind {
+            StorageKind::Overlay => None,
+            StorageKind::Copy => Some([self.layers(&config)?, vec![self.data.init_layer.clone()]].concat()),
+        };
+        let fill = |root: &Path| {
+            let Some(layers) = &layers else { return Ok(()) };
+            copy_layers(layers, root)?;
+            if config.is_durable() { Ok(nix::unistd::syncfs(std::fs::File::open(root)?)?) } else { Ok(()) }
+        };
+        let path = directory::create(containers, &config, fill).map_err(|source| {
             self.remove_generated(&config.id);
             EngineError::Io(IoError { doing: "create the container's directory in", path: containers.clone(), source })
         })?;

@@ -87,7 +87,7 @@ fn process_info(pid: i32) -> Option<ProcessInfo> {
         state: fields.first()?.chars().next()?,
         cpu_ms: milliseconds(number(14) + number(15)),
         started_ms: milliseconds(number(22)),
-        memory: number(24) * 4096,
+        memory: number(24) * crate::sys::page_bytes(),
         virtual_memory: number(23),
         terminal: (number(7) != 0).then(|| nix::sys::stat::minor(number(7))),
         name: name.to_owned(),

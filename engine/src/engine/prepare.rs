@@ -78,6 +78,9 @@ impl Inner {
         config: &ContainerConfig,
     ) -> Result<PrepareContext, EngineError> {
         let layers = self.layers(config)?;
+        let mountable = |layers: &[PathBuf]| {
+            self.storage.mountable(layers).map_err(IoError::on("merge an image's layers in", &self.config.data_dir))
+        };
         let (mut volumes, mut images) = (BTreeMap::new(), BTreeMap::new());
         for mount in &config.mounts {
             match &mount.kind {
@@ -86,21 +89,23 @@ impl Inner {
                     self.volumes.mount(name)?;
                     if !nocopy {
                         let is_shared = || self.volume_users(name).iter().any(|user| user.config.id != config.id);
-                        self.volumes.copy_up((name, subpath), &layers, &mount.target, is_shared)?;
+                        self.volumes.copy_up((name, subpath), &mountable(&layers)?, &mount.target, is_shared)?;
                     }
                     volumes.insert(name.clone(), data);
                 }
                 MountKind::Image { image_id, .. } => {
-                    images.insert(image_id.clone(), self.images.0.resolve(image_id)?.layers);
+                    images.insert(image_id.clone(), mountable(&self.images.0.resolve(image_id)?.layers)?);
                 }
                 MountKind::Bind { .. } | MountKind::Layers { .. } | MountKind::Tmpfs { .. } => {}
             }
         }
         let generated = self.generate(config)?;
+        // A copy has all layers in it.
+        let is_overlay = self.storage.kind == crate::storage::StorageKind::Overlay;
         Ok(PrepareContext {
             instance: self.config.instance.clone(),
-            lower: layers,
-            init_layer: Some(self.data.init_layer.clone()),
+            lower: if is_overlay { layers } else { Vec::new() },
+            init_layer: is_overlay.then(|| self.data.init_layer.clone()),
             upper: container.directory.join("upper"),
             work: container.directory.join("work"),
             mountpoint: self.config.run_dir.join("root"),

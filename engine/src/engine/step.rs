@@ -10,7 +10,7 @@ use crate::copy::CopyError;
 use crate::copy::pack::pack_volume;
 use crate::image::NewLayer;
 use crate::io_error::IoError;
-use crate::root::Root;
+use crate::storage::{StorageKind, write_changes};
 
 impl Engine {
     /// Makes the own layer of a container that has exited the content of a new layer of an image. The container can only be removed
@@ -25,7 +25,11 @@ impl Engine {
             return Err(EngineError::Phase { name: container.name(), phase, wanted: "take its files" });
         }
         let upper = container.directory.join("upper");
-        into.move_upper(&upper)
+        let taken = match self.storage().kind {
+            StorageKind::Overlay => into.move_upper(&upper),
+            StorageKind::Copy => write_changes(&upper, &into.directory()),
+        };
+        taken
             .and_then(|()| self.images().restore_engine_directories(into, lower))
             .map_err(IoError::on("take the files of", &upper))?;
         Ok(())
@@ -51,12 +55,7 @@ impl Engine {
     pub fn write_files(&self, image: &str, to: impl Write) -> Result<(), EngineError> {
         let layers = self.images().resolve(image)?.layers;
         let host = |source| CopyError::Host(source);
-        let root = Root::of_layers(&layers, None, &self.scratch()).map_err(host)?;
+        let root = self.storage().merged(&layers).map_err(host)?;
         Ok(pack_volume(root.into(), to)?)
-    }
-
-    /// An empty directory on which old kernels mount layers briefly.
-    pub fn scratch(&self) -> PathBuf {
-        self.inner.config.run_dir.join("root")
     }
 }

@@ -11,7 +11,6 @@ use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-use nix::sys::stat::fstat;
 use orch_oci::{Compression, Descriptor, Digest, History, ImageConfig, ImageDocument, Platform, RootFs};
 use serde::{Deserialize, Serialize};
 
@@ -25,6 +24,7 @@ use super::layers::LayerDraft;
 use super::unpack::{copy_directory, hides_all_below};
 use super::{Image, ImageStore, Reference};
 use crate::lock::lock;
+use crate::owner;
 
 /// Tar entries are small, zstd wants large pieces.
 const LAYER_WRITE_BYTES: usize = 256 << 10;
@@ -187,7 +187,7 @@ impl ImageStore {
     pub(crate) fn restore_engine_directories(&self, new: &NewLayer, lower: &[PathBuf]) -> io::Result<()> {
         for name in ENGINE_DIRECTORIES {
             let Ok(found) = open_directory(&new.directory().join(name)) else { continue };
-            let stat = fstat(&found)?;
+            let stat = owner::stat(&found)?;
             let is_unchanged = stat.st_mode & 0o7777 == 0o755 && (stat.st_uid, stat.st_gid) == (0, 0);
             let below = lower.iter().rev().find_map(|layer| open_directory(&layer.join(name)).ok());
             if let Some(below) = below.filter(|_| is_unchanged) {
@@ -325,7 +325,7 @@ impl ImageStore {
 /// Whether a layer changes the attributes of the root below it.
 fn root_differs(root: &Path, below: Option<&Path>) -> io::Result<bool> {
     let attributes = |path: &Path| -> io::Result<(u32, u32, u32)> {
-        let stat = fstat(File::open(path)?)?;
+        let stat = owner::stat(File::open(path)?)?;
         Ok((stat.st_mode & 0o7777, stat.st_uid, stat.st_gid))
     };
     Ok(attributes(root)? != below.map_or(Ok((0o755, 0, 0)), attributes)?)

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::record::boot_id;
+use crate::storage_kind::StorageKind;
 
 /// An operation that a [`Watch`] observes.
 #[derive(Debug, Clone, Copy)]
@@ -47,12 +48,14 @@ pub(crate) trait Watch: Send + Sync {
 pub(crate) struct Disk {
     watch: Option<Arc<dyn Watch>>,
     boot: Arc<str>,
+    /// Decides how layers mark removed files.
+    pub(crate) storage: StorageKind,
 }
 
 impl Default for Disk {
     fn default() -> Self {
         // Without /proc no container could run anyway.
-        Self { watch: None, boot: boot_id().unwrap_or_default().into() }
+        Self { watch: None, boot: boot_id().unwrap_or_default().into(), storage: StorageKind::Overlay }
     }
 }
 
@@ -60,7 +63,7 @@ impl Disk {
     /// For power cut tests: reports another boot id than the store that is opened afterwards.
     #[cfg(test)]
     pub(crate) fn watched(watch: Arc<dyn Watch>) -> Self {
-        Self { watch: Some(watch), boot: "the boot before the power cut".into() }
+        Self { watch: Some(watch), boot: "the boot before the power cut".into(), storage: StorageKind::Overlay }
     }
 
     /// The kernel's id of this boot. Files written during the same boot are readable, even if they are not synced.

@@ -14,19 +14,21 @@ use std::path::{Path, PathBuf};
 use nix::dir::Dir;
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, OFlag, openat, readlinkat};
-use nix::sys::stat::{FileStat, Mode, SFlag, UtimensatFlags, fstat, fstatat, utimensat};
+use nix::sys::stat::{FileStat, Mode, SFlag, UtimensatFlags, fstatat, utimensat};
 use nix::sys::time::TimeSpec;
 use tar::{Builder, EntryType, Header};
 
-use super::unpack::{Unpacked, is_kept, is_whiteout};
+use super::unpack::{Unpacked, is_kept};
 use crate::copy::tree::set_device;
+use crate::owner;
+use crate::privilege::Privilege;
 use crate::sys::xattr;
+use crate::whiteout::{OPAQUE_ENTRY, is_opaque, is_whiteout};
 
 /// As for received layers: removing a deeper tree would need too many descriptors.
 const MAX_LAYER_DEPTH: usize = 256;
 
 const FILE_CAPABILITIES: &CStr = c"security.capability";
-const OVERLAY_OPAQUE: &CStr = c"trusted.overlay.opaque";
 /// Set when a directory of a lower layer was renamed or only the attributes of a file were copied: such a layer is not complete.
 const INCOMPLETE_MARKS: [&CStr; 2] = [c"trusted.overlay.redirect", c"trusted.overlay.metacopy"];
 
@@ -46,7 +48,7 @@ pub(super) fn write_layer(root: &Path, writing: Writing, to: impl Write) -> io::
     let root = OwnedFd::from(File::open(root)?);
     let mut writer = Writer { builder: Builder::new(to), links: BTreeMap::new(), totals: Unpacked::default(), writing };
     if writing.with_root {
-        let stat = fstat(&root)?;
+        let stat = owner::stat(&root)?;
         writer.directory_entry(&root, &stat, Path::new("./"))?;
     }
     writer.children(&root, Path::new(""), 0)?;
@@ -80,6 +82,10 @@ impl<W: Write> Writer<W> {
         let mut stat = fstatat(directory, name, AtFlags::AT_SYMLINK_NOFOLLOW)?;
         if is_whiteout(&stat) {
             return self.whiteout(directory, name, path);
+        }
+        if Privilege::current().has_one_id() {
+            let flags = OFlag::O_PATH | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
+            stat = owner::stat(openat(directory, name, flags, Mode::empty())?)?;
         }
         self.limit_time(directory, name, &mut stat)?;
         self.totals.entries += 1;
@@ -132,6 +138,10 @@ impl<W: Write> Writer<W> {
         if !self.writing.has_lowers {
             return Ok(nix::unistd::unlinkat(directory, name, nix::unistd::UnlinkatFlags::NoRemoveDir)?);
         }
+        // Its directory has written it.
+        if name.as_bytes() == OPAQUE_ENTRY.to_bytes() {
+            return Ok(());
+        }
         let mut hidden = OsString::from(".wh.");
         hidden.push(name);
         self.empty_file(&path.with_file_name(hidden))
@@ -152,7 +162,7 @@ impl<W: Write> Writer<W> {
         header.set_entry_type(EntryType::Directory);
         self.attributes(found)?;
         self.builder.append_data(&mut header, path, io::empty())?;
-        if self.writing.has_lowers && xattr::get(found, OVERLAY_OPAQUE)?.is_some_and(|value| value == b"y") {
+        if self.writing.has_lowers && is_opaque(found)? {
             self.empty_file(&path.join(".wh..wh..opq"))?;
         }
         Ok(())

@@ -16,7 +16,7 @@ mod metadata;
 mod settle;
 mod tree;
 
-use std::ffi::{CStr, OsStr};
+use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::fd::OwnedFd;
@@ -30,18 +30,18 @@ use nix::sys::stat::{
     utimensat,
 };
 use nix::sys::time::TimeSpec;
-use nix::unistd::{fchownat, linkat, symlinkat};
+use nix::unistd::{linkat, symlinkat};
 
 use super::disk::Disk;
 use crate::copy::tree::remove;
-use crate::sys::xattr;
 use crate::tar_reader::{Archive, Entry, Kind};
+use crate::{owner, whiteout};
 pub use error::UnpackError;
 use error::{failed, kernel, refused, shown};
 use metadata::{DEFAULT_ACL, gid, set_metadata, set_owner_and_time, set_xattr, time, uid};
 pub(crate) use metadata::{copy_directory, is_kept};
 pub(crate) use settle::settle;
-pub(crate) use tree::{Assumed, is_whiteout};
+pub(crate) use tree::Assumed;
 use tree::{Below, Names, Tree};
 
 /// Limits of one layer. Exceeding them is an error that names the limit, instead of a full disk.
@@ -112,7 +112,7 @@ fn run(
     limits: &UnpackLimits,
     disk: &Disk,
 ) -> Result<(Unpacked, Assumed), UnpackError> {
-    let tree = Tree::new(open(root)?, below);
+    let tree = Tree::new(open(root)?, below, disk.storage);
     let mut unpacker =
         Unpacker { tree, limits, totals: Unpacked::default(), buffer: vec![0; 256 << 10], has_aufs_links: false };
     unpacker.adopt_root()?;
@@ -134,12 +134,9 @@ const OPAQUE: &[u8] = b".wh..wh..opq";
 /// is unpacked, and removed at the end.
 const AUFS_LINKS: &[u8] = b".wh..wh.plnk";
 
-const OVERLAY_OPAQUE: &CStr = c"trusted.overlay.opaque";
-
 /// Whether an unpacked layer hides all layers below it: its root is opaque. Overlayfs ignores that mark on the root.
 pub(crate) fn hides_all_below(root: &Path) -> bool {
-    let mark = OVERLAY_OPAQUE.to_str().ok().and_then(|name| crate::sys::extended_attribute(root, name));
-    mark.is_some_and(|value| value == b"y")
+    File::open(root).and_then(whiteout::is_opaque).unwrap_or(false)
 }
 
 struct Unpacker<'a> {
@@ -363,12 +360,16 @@ impl Unpacker<'_> {
             // Overlayfs would treat it as a whiteout: an image could hide files that way.
             return Err(refused(entry, "is the device 0:0, which marks deleted files in overlayfs"));
         }
+        if entry.kind != Kind::Fifo && !crate::probe::Probe::current().creates_devices {
+            // No container could open it either.
+            return Ok(());
+        }
         let device = makedev(entry.device.0, entry.device.1);
         self.replacing(parent, name, entry, || {
             mknodat(&parent.fd, name, kind, Mode::from_bits_truncate(0o600), device)
         })?;
-        fchownat(&parent.fd, name, Some(uid(entry)?), Some(gid(entry)?), AtFlags::AT_SYMLINK_NOFOLLOW)
-            .map_err(|errno| failed("set the owner of", entry, errno))?;
+        owner::set_at(&parent.fd, name, uid(entry)?, gid(entry)?)
+            .map_err(|source| kernel("set the owner of", &shown(&entry.path), source))?;
         // A device must not be opened to change its mode, and fchmodat follows links: so an O_PATH descriptor is used, after checking
         // that it is the node just created.
         let node = openat(&parent.fd, name, OFlag::O_PATH | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC, Mode::empty())
@@ -425,12 +426,7 @@ impl Unpacker<'_> {
     fn whiteout(&mut self, parent: &Parent, name: &OsStr, hidden: &[u8], entry: &Entry) -> Result<(), UnpackError> {
         let doing = |source| kernel("carry out the deletion", &shown(&entry.path), source);
         match (name.as_bytes(), hidden) {
-            (OPAQUE, _) => {
-                if self.tree.has_lowers() {
-                    xattr::set(&parent.fd, OVERLAY_OPAQUE, b"y").map_err(doing)?;
-                }
-                Ok(())
-            }
+            (OPAQUE, _) => self.tree.set_opaque(&parent.fd).map_err(doing),
             // AUFS's internal files (.wh..wh.plnk, .wh..wh.aufs) are not part of the image.
             (name, _) if name.starts_with(WHITEOUT_META) => Ok(()),
             (_, b"" | b"." | b"..") => Err(refused(entry, "deletes no name")),

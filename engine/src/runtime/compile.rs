@@ -18,10 +18,20 @@ use crate::cgroup::Cgroup;
 use crate::config::NetworkNs;
 use crate::identity::Identity;
 use crate::ids::IdRange;
+use crate::privilege::Privilege;
 use crate::sys::child::{Program, UserNamespace};
 use crate::sys::reaper;
 
 pub(crate) use root::{bind_tree, image_tree};
+
+/// The namespaces that a container may share with the host, beside that of processes.
+const OPTIONAL_NAMESPACES: [(&str, libc::c_int); 5] = [
+    ("net", libc::CLONE_NEWNET),
+    ("ipc", libc::CLONE_NEWIPC),
+    ("uts", libc::CLONE_NEWUTS),
+    ("cgroup", libc::CLONE_NEWCGROUP),
+    ("time", libc::CLONE_NEWTIME),
+];
 
 /// The inputs of one clone; owns everything that the program refers to by number or pointer.
 #[derive(Debug)]
@@ -31,6 +41,8 @@ pub(super) struct Compiled {
     pub(super) flags: u64,
     /// A pidfd whose process namespace the child is created in.
     pub(super) process_namespace: Option<OwnedFd>,
+    /// A helper process enters that namespace, because the launcher could not return from it.
+    pub(super) needs_helper: bool,
     pub(super) new_time_namespace: bool,
     pub(super) keep: Vec<OwnedFd>,
     /// The targets of the pointers in `program.argv` and `program.envp`.
@@ -136,12 +148,15 @@ impl<'a> Compiler<'a> {
     pub(super) fn exec(mut self, plan: &ExecPlan, cgroup: &Cgroup, stdio: Stdio) -> Result<Compiled, LaunchError> {
         let mut compiled = self.process(&plan.id, &plan.process, stdio, false)?;
         let init = pidfd(plan.container)?;
-        // All of init's namespaces; joining those that it shares with us has no effect. Its user namespace comes last.
-        let mut kinds =
-            libc::CLONE_NEWNS | libc::CLONE_NEWNET | libc::CLONE_NEWIPC | libc::CLONE_NEWUTS | libc::CLONE_NEWCGROUP;
-        if Path::new("/proc/self/ns/time").exists() {
-            kinds |= libc::CLONE_NEWTIME;
-        }
+        // Only those that differ from ours: root of a user namespace may not join the host's. Init's user namespace comes last.
+        let differs = |name: &str| {
+            let link = |process: &str| std::fs::read_link(format!("/proc/{process}/ns/{name}")).ok();
+            link("thread-self") != link(&plan.container.pid.to_string())
+        };
+        let kinds = OPTIONAL_NAMESPACES
+            .iter()
+            .filter(|(name, _)| differs(name))
+            .fold(libc::CLONE_NEWNS, |all, (_, kind)| all | kind);
         let fd = self.keep(init);
         compiled.program.joins.push((fd, kinds));
         compiled.program.user_namespace = plan.ids.map(|ids| UserNamespace { descriptor: fd, first: ids.first });
@@ -171,7 +186,11 @@ impl<'a> Compiler<'a> {
             }
         };
         let short = id.get(..12).unwrap_or(id);
+        let privilege = Privilege::current();
+        let map = |id: u32| text("an id map", &format!("{id} 0 1"));
+        let needs_alias = privilege.has_one_id() && (plan.uid, plan.gid) != (0, 0);
         let program = Program {
+            alias: if needs_alias { Some((map(plan.uid)?, map(plan.gid)?)) } else { None },
             status: -1,
             groups_to_enter: Vec::new(),
             joins: Vec::new(),
@@ -197,7 +216,7 @@ impl<'a> Compiler<'a> {
             directory: text("the working directory", &plan.cwd)?,
             uid: plan.uid,
             gid: plan.gid,
-            groups: plan.groups.clone(),
+            groups: (privilege.sets_groups && !privilege.has_one_id()).then(|| plan.groups.clone()),
             capabilities: plan.capabilities,
             last_capability: self.host.last_capability,
             no_new_privileges: plan.no_new_privileges,
@@ -211,6 +230,7 @@ impl<'a> Compiler<'a> {
             program,
             flags: 0,
             process_namespace: None,
+            needs_helper: false,
             new_time_namespace: false,
             keep: Vec::new(),
             strings: argv.into_iter().chain(env).collect(),

@@ -126,6 +126,7 @@ fn edited(edit: &EditedNode, (uid, gid): (u32, u32)) -> Result<(PlannedDevice, c
         _ => libc::S_IFCHR,
     };
     let node = PlannedDevice {
+        source: edit.host_path.clone().into(),
         target: edit.path.clone(),
         mode: format | (edit.mode.unwrap_or(0o666) & 0o7777),
         device,
@@ -148,6 +149,7 @@ fn collect(source: &Path, target: &Path, nodes: &mut Vec<PlannedDevice>) -> std:
         }
     } else if metadata.file_type().is_char_device() || metadata.file_type().is_block_device() {
         nodes.push(PlannedDevice {
+            source: source.to_owned(),
             target: target.to_string_lossy().into_owned(),
             mode: metadata.mode(),
             device: metadata.rdev(),

@@ -16,6 +16,7 @@ use super::plan::{ExecPlan, LaunchPlan};
 use super::stdio::Stdio;
 use crate::cgroup::Cgroup;
 use crate::identity::{Identity, start_time};
+use crate::privilege::Privilege;
 use crate::sys::child::{self, Failure, Record, Step};
 use crate::sys::seal;
 
@@ -83,7 +84,8 @@ impl Launched {
 #[derive(Debug)]
 pub struct Launcher {
     host: Host,
-    own_processes: OwnedFd,
+    /// Its PID namespace; `None` if it may not enter it again.
+    own_processes: Option<OwnedFd>,
     time: Time,
 }
 
@@ -114,9 +116,10 @@ impl Launcher {
     /// # Errors
     /// When /proc or /dev/null cannot be opened.
     pub fn unsealed() -> Result<Self, LaunchError> {
+        let may_enter = |namespace: &OwnedFd| crate::sys::raw::setns(namespace.as_raw_fd(), libc::CLONE_NEWPID).is_ok();
         Ok(Self {
             host: Host::open()?,
-            own_processes: host::open("/proc/thread-self/ns/pid")?,
+            own_processes: Some(host::open("/proc/thread-self/ns/pid")?).filter(may_enter),
             time: if std::path::Path::new("/proc/self/ns/time").exists() { Time::Clone } else { Time::None },
         })
     }
@@ -149,6 +152,8 @@ impl Launcher {
         let made = begin.elapsed();
         match self.start(&cgroup, |host| Compiler::new(host).container(plan, &cgroup, stdio)) {
             Ok(mut launching) => {
+                let first = Identity { pid: launching.pid, start_time: launching.start_time };
+                launching.cgroup = cgroup.with_first_process(Some(first));
                 launching.owns_cgroup = true;
                 launching.times.cgroup = made;
                 Ok(launching)
@@ -173,7 +178,7 @@ impl Launcher {
     /// # Errors
     /// As [`Self::launch_exec`].
     pub fn begin_exec(&mut self, plan: &ExecPlan, stdio: Stdio) -> Result<Launching, LaunchError> {
-        let cgroup = Cgroup::open(&plan.cgroup.layout, &plan.cgroup.path)?;
+        let cgroup = Cgroup::open(&plan.cgroup.layout, &plan.cgroup.path)?.with_first_process(Some(plan.container));
         self.start(&cgroup, |host| Compiler::new(host).exec(plan, &cgroup, stdio))
     }
 
@@ -215,14 +220,16 @@ impl Launcher {
     /// One clone3; namespaces that apply to children only are entered before and left after it.
     fn clone(&mut self, cgroup: &Cgroup, compiled: &mut Compiled) -> Result<(i32, OwnedFd), Errno> {
         use crate::sys::raw;
-        if let Some(target) = &compiled.process_namespace {
-            raw::setns(target.as_raw_fd(), libc::CLONE_NEWPID)?;
-        }
+        let (Some(target), Some(own)) =
+            (&compiled.process_namespace, self.own_processes.as_ref().map(AsRawFd::as_raw_fd))
+        else {
+            compiled.needs_helper = compiled.process_namespace.is_some();
+            return self.clone_with_time(cgroup, compiled);
+        };
+        raw::setns(target.as_raw_fd(), libc::CLONE_NEWPID)?;
         let result = self.clone_with_time(cgroup, compiled);
-        if compiled.process_namespace.is_some() {
-            // Cannot fail: returning to one's own namespace is always allowed. If it did, the next launch would fail.
-            raw::setns(self.own_processes.as_raw_fd(), libc::CLONE_NEWPID)?;
-        }
+        // It has succeeded before. If it failed now, the next launch would fail too.
+        raw::setns(own, libc::CLONE_NEWPID)?;
         result
     }
 
@@ -233,7 +240,8 @@ impl Launcher {
         }
         if matches!(self.time, Time::Clone) {
             match clone_into(cgroup, compiled, libc::CLONE_NEWTIME as u64) {
-                // Kernels before 6.4 interpret the bit as part of the exit signal.
+                // Kernels before 6.4 interpret the bit as part of the exit signal. From a user namespace there is no way back to the host's.
+                Err(Errno::EINVAL) if Privilege::current().is_in_user_namespace => self.time = Time::None,
                 Err(Errno::EINVAL) => {
                     self.time =
                         File::open("/proc/thread-self/ns/time").map_or(Time::None, |own| Time::Unshare(own.into()))
@@ -256,8 +264,13 @@ impl Launcher {
 /// Creates the child directly in its cgroup where v2 allows it; otherwise the child writes itself there.
 fn clone_into(cgroup: &Cgroup, compiled: &mut Compiled, flags: u64) -> Result<(i32, OwnedFd), Errno> {
     let flags = compiled.flags | flags;
+    let spawn = |compiled: &Compiled, group| match compiled.process_namespace.as_ref().filter(|_| compiled.needs_helper)
+    {
+        Some(namespace) => child::spawn_through_helper(&compiled.program, flags, group, namespace.as_raw_fd()),
+        None => child::spawn(&compiled.program, flags, group),
+    };
     if let Some(directory) = cgroup.v2_directory() {
-        match child::spawn(&compiled.program, flags, Some(directory.as_raw_fd())) {
+        match spawn(compiled, Some(directory.as_raw_fd())) {
             // The group is frozen or threaded, or the flag is not permitted.
             Err(Errno::EBUSY | Errno::EOPNOTSUPP | Errno::EACCES | Errno::EPERM) => {
                 if let Ok(procs) = cgroup.v2_procs() {
@@ -268,7 +281,7 @@ fn clone_into(cgroup: &Cgroup, compiled: &mut Compiled, flags: u64) -> Result<(i
             other => return other,
         }
     }
-    child::spawn(&compiled.program, flags, None)
+    spawn(compiled, None)
 }
 
 impl Launching {
@@ -369,7 +382,11 @@ impl Compiled {
             Step::Host => "cannot set the host name".to_owned(),
             Step::Loopback => "cannot bring up the loopback device".to_owned(),
             Step::Propagation => "cannot separate the mounts from the host's".to_owned(),
+            Step::Root if self.program.user_namespace.is_some() => {
+                "cannot attach the root file system; `userns_mode: auto` needs overlayfs with idmapped layers (Linux 5.19)".to_owned()
+            }
             Step::Root => "cannot attach the root file system".to_owned(),
+            Step::Proc => "cannot mount a procfs; if orch runs in a container that hides parts of /proc, make that container privileged".to_owned(),
             Step::Mount => match failure.errno {
                 Errno::ELOOP | Errno::ENOTDIR => {
                     format!(
@@ -377,7 +394,8 @@ impl Compiled {
                         named(&self.op_names)
                     )
                 }
-                Errno::EPERM => format!(
+                Errno::EPERM if Privilege::current().is_in_user_namespace => format!("cannot mount {} in a user namespace", named(&self.op_names)),
+Errno::EPERM => format!(
                     "cannot mount {}: not allowed there (nothing may be mounted inside /proc)",
                     named(&self.op_names)
                 ),
@@ -413,7 +431,7 @@ impl Compiled {
                     format!("cannot execute {argv0:?}: no such file in the container, or its interpreter is missing")
                 }
                 Errno::ENOEXEC => format!(
-                    "cannot execute {argv0:?}: exec format error (built for another processor, or a script without #!)"
+                    "cannot execute {argv0:?}: exec format error (a script without #!, or built for another processor: the package `qemu-user-static` emulates those)"
                 ),
                 _ => format!("cannot execute {argv0:?}"),
             },

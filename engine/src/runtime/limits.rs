@@ -44,7 +44,9 @@ pub(super) fn name(number: u32) -> &'static str {
 /// The limits of a process by number: the defaults, overridden by the configuration.
 pub(super) fn plan(asked: &BTreeMap<String, (i64, i64)>) -> Result<Vec<(u32, u64, u64)>, PrepareError> {
     let mut limits = BTreeMap::new();
-    let may_raise = capabilities::has_capability("SYS_RESOURCE");
+    // In a user namespace the capability shows, and has no effect.
+    let may_raise =
+        capabilities::has_capability("SYS_RESOURCE") && !crate::privilege::Privilege::current().is_in_user_namespace;
     for (name, soft, hard) in DEFAULT_LIMITS {
         let Some(number) = number(name) else { continue };
         let (mut soft, mut hard) = (value(soft), value(hard));
@@ -67,6 +69,10 @@ pub(super) fn plan(asked: &BTreeMap<String, (i64, i64)>) -> Result<Vec<(u32, u64
         }
         if value(*soft) > value(*hard) {
             return Err(invalid(format!("the soft limit {soft} is above the hard limit {hard}")));
+        }
+        let own = own_hard_limit(number);
+        if !may_raise && value(*hard) > own {
+            return Err(invalid(format!("the agent's own hard limit is {own}, and only the host's root can raise it")));
         }
         limits.insert(number, (value(*soft), value(*hard)));
     }

@@ -31,6 +31,8 @@ pub struct LaunchPlan {
     pub mounts: Vec<PlannedMount>,
     /// Device nodes beside the default ones, by their path in the container.
     pub devices: Vec<PlannedDevice>,
+    /// All devices are binds of the host's nodes.
+    pub binds_devices: bool,
     /// Paths masked by empty mounts. Missing ones are skipped.
     pub masked: Vec<String>,
     /// Paths made read-only. Missing ones are skipped.
@@ -54,7 +56,7 @@ pub struct LaunchPlan {
 /// The root file system.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct RootPlan {
-    /// Read-only layers, lowest first.
+    /// Read-only layers, lowest first. Without any, `upper` is the whole root.
     pub lower: Vec<PathBuf>,
     /// The container's own layer.
     pub upper: PathBuf,
@@ -68,6 +70,8 @@ pub struct RootPlan {
     /// system is written (`volatile`, Linux 5.10).
     #[serde(default)]
     pub volatile: bool,
+    /// Device nodes in it cannot be opened.
+    pub no_devices: bool,
 }
 
 /// The source of a namespace.
@@ -176,6 +180,8 @@ pub enum Propagation {
 /// A device node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlannedDevice {
+    /// The node of the host.
+    pub source: PathBuf,
     /// Absolute path inside.
     pub target: String,
     /// Type and permission bits, as st_mode.

@@ -5,7 +5,7 @@ use super::context::PrepareContext;
 use super::edits::DeviceEdits;
 use super::error::PrepareError;
 use super::plan::{ExecPlan, LaunchPlan, NamespacePlan, PlannedMount, ProcessPlan, RootPlan, Space};
-use super::{capabilities, devices, environment, limits, mounts, oci, sysctls, user};
+use super::{capabilities, devices, environment, host_limits, limits, mounts, oci, sysctls, user};
 use crate::cgroup::{self, CgroupPlan, Layout};
 use crate::config::{ContainerConfig, NetworkNs, ProcessConfig, Seccomp, Share, UserNamespace};
 use crate::identity::Identity;
@@ -73,7 +73,7 @@ pub fn prepare(config: &ContainerConfig, context: &PrepareContext) -> Result<Lau
     let user = user::resolve(&view, &asked.user, &asked.group_add)?;
     let env = environment::merge(&asked, hostname, &user.home)?;
     let planned_devices = devices::plan(config, &edits.nodes, (user.uid, user.gid))?;
-    Ok(LaunchPlan {
+    let mut plan = LaunchPlan {
         id: config.id.to_string(),
         root: RootPlan {
             lower: context.lower.iter().chain(&context.init_layer).cloned().collect(),
@@ -82,11 +82,13 @@ pub fn prepare(config: &ContainerConfig, context: &PrepareContext) -> Result<Lau
             mountpoint: context.mountpoint.clone(),
             read_only: config.read_only,
             volatile: !config.is_durable(),
+            no_devices: false,
         },
         hostname: private_uts.then(|| hostname.to_owned()),
         domainname: (private_uts && !config.domainname.is_empty()).then(|| config.domainname.clone()),
         mounts: mounts::plan(config, context, &namespaces)?,
         devices: planned_devices.nodes,
+        binds_devices: false,
         masked: mounts::masked_paths(config),
         read_only_paths: mounts::read_only_paths(config),
         sysctls: sysctls::plan(config, &namespaces)?,
@@ -107,7 +109,9 @@ pub fn prepare(config: &ContainerConfig, context: &PrepareContext) -> Result<Lau
         },
         hooks: edits.hooks.clone(),
         lease: config.lease.map(|lease| LeasePlan { file: context.lease.clone(), lease }),
-    })
+    };
+    host_limits::adapt(&mut plan, config)?;
+    Ok(plan)
 }
 
 /// A process with the variables and groups of its container's devices.
@@ -182,7 +186,7 @@ pub fn prepare_exec(exec: &ExecConfig, container: &RunningContainer) -> Result<E
     let view = user::View::of_process(container.init)?;
     let user = user::resolve(&view, &asked.user, &asked.group_add)?;
     let env = environment::merge(&asked, hostname, &user.home)?;
-    Ok(ExecPlan {
+    let mut plan = ExecPlan {
         id: config.id.to_string(),
         container: container.init,
         ids: config.user_namespace.ids(),
@@ -199,7 +203,9 @@ pub fn prepare_exec(exec: &ExecConfig, container: &RunningContainer) -> Result<E
             env,
             container.profile.clone(),
         )?,
-    })
+    };
+    host_limits::adapt_process(&mut plan.process, &container.layout, exec.privileged || config.privileged)?;
+    Ok(plan)
 }
 
 fn process(
@@ -305,8 +311,17 @@ fn namespaces(config: &ContainerConfig, context: &PrepareContext) -> Result<Name
     {
         return Err(PrepareError::invalid("network", format!("{} is not an absolute path", path.display())));
     }
+    // Root of a user namespace may not enter the host's network namespace, even if it is there already.
+    let is_hosts = |path: &std::path::Path| {
+        !crate::probe::Probe::current().mounts_sysfs
+            && std::fs::read_link(path)
+                .is_ok_and(|its| std::fs::read_link("/proc/self/ns/net").is_ok_and(|own| own == its))
+    };
     Ok(NamespacePlan {
-        network: asked.network.clone(),
+        network: match &asked.network {
+            NetworkNs::Path(path) if is_hosts(path) => NetworkNs::Host,
+            other => other.clone(),
+        },
         pid: space(&asked.pid, "pid")?,
         ipc: space(&asked.ipc, "ipc")?,
         uts: space(&asked.uts, "uts")?,

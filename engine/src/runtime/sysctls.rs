@@ -17,8 +17,14 @@ const IPC_SYSCTLS: [&str; 8] = [
 ];
 
 /// Docker's defaults in a container's own network namespace: any user may bind low ports and send echo requests.
-const DEFAULT_NETWORK_SYSCTLS: [(&str, &str); 2] =
-    [("net.ipv4.ip_unprivileged_port_start", "0"), ("net.ipv4.ping_group_range", "0 2147483647")];
+#[must_use]
+pub fn default_network_sysctls() -> Vec<(String, String)> {
+    let groups = format!("0 {}", crate::privilege::Privilege::current().last_gid());
+    vec![
+        ("net.ipv4.ip_unprivileged_port_start".to_owned(), "0".to_owned()),
+        ("net.ipv4.ping_group_range".to_owned(), groups),
+    ]
+}
 
 /// Name, value, and whether it may be missing in the kernel. Only parameters of the container's own namespaces are allowed.
 pub(super) fn plan(
@@ -28,8 +34,8 @@ pub(super) fn plan(
     let own_network = namespaces.network != NetworkNs::Host;
     let mut planned = Vec::new();
     if own_network {
-        let unset = DEFAULT_NETWORK_SYSCTLS.iter().filter(|(name, _)| !config.sysctls.contains_key(*name));
-        planned.extend(unset.map(|(name, value)| ((*name).to_owned(), (*value).to_owned(), true)));
+        let unset = default_network_sysctls().into_iter().filter(|(name, _)| !config.sysctls.contains_key(name));
+        planned.extend(unset.map(|(name, value)| (name, value, true)));
     }
     for (name, value) in &config.sysctls {
         let refuse = |problem: &str| Err(PrepareError::invalid(format!("sysctls.{name}"), problem));

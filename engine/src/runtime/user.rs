@@ -112,11 +112,12 @@ fn merged(layers: &[OwnedFd]) -> io::Result<Option<OwnedFd>> {
             other => other?,
         }
     }
-    raw::fsconfig_create(context.as_raw_fd())?;
     fsmount(&context).map(Some)
 }
 
 fn fsmount(context: &OwnedFd) -> io::Result<OwnedFd> {
+    crate::whiteout::overlay_option().map_or(Ok(()), |option| raw::fsconfig_flag(context.as_raw_fd(), option))?;
+    raw::fsconfig_create(context.as_raw_fd())?;
     Ok(own(raw::fsmount(context.as_raw_fd(), raw::MOUNT_ATTR_RDONLY | raw::MOUNT_ATTR_NODEV | raw::MOUNT_ATTR_NOEXEC)?))
 }
 
@@ -129,7 +130,6 @@ fn merged_by_options(layers: &[OwnedFd]) -> io::Result<Option<OwnedFd>> {
     let names: Vec<_> = layers.iter().rev().map(|fd| format!("/proc/self/fd/{}", fd.as_raw_fd())).collect();
     let value = std::ffi::CString::new(names.join(":"))?;
     raw::fsconfig_string(context.as_raw_fd(), c"lowerdir", &value)?;
-    raw::fsconfig_create(context.as_raw_fd())?;
     fsmount(&context).map(Some)
 }
 

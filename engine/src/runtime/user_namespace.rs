@@ -36,36 +36,11 @@ fn fill(pid: i32, ids: IdRange) -> io::Result<OwnedFd> {
     Ok(File::open(format!("/proc/{pid}/ns/user"))?.into())
 }
 
-/// Why this kernel does not support user namespaces for containers; `None` when it does.
+/// Why containers cannot have user namespaces of their own here; `None` when they can.
 pub(crate) fn missing() -> Option<String> {
     if !Path::new("/proc/self/ns/user").exists() {
         return Some("this kernel has no user namespaces (CONFIG_USER_NS)".to_owned());
     }
-    let release = nix::sys::utsname::uname().map(|name| name.release().to_string_lossy().into_owned());
-    let release = release.unwrap_or_default();
-    too_old(&release).then(|| format!("idmapped image layers need Linux 5.19, and this is {release}"))
-}
-
-/// Overlayfs supports idmapped layers since 5.19. An unknown version format counts as new.
-fn too_old(release: &str) -> bool {
-    let mut numbers = release.split(['.', '-', '+']).map(str::parse::<u32>);
-    match (numbers.next(), numbers.next()) {
-        (Some(Ok(major)), Some(Ok(minor))) => (major, minor) < (5, 19),
-        _ => false,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::too_old;
-
-    #[test]
-    fn kernels_before_5_19_are_too_old() {
-        for release in ["5.10.0-28-amd64", "5.18.19", "4.19.0"] {
-            assert!(too_old(release), "{release}");
-        }
-        for release in ["5.19.0", "6.1.0-18-cloud-amd64", "6.18.44-fc", "10.0"] {
-            assert!(!too_old(release), "{release}");
-        }
-    }
+    let is_nested = crate::privilege::Privilege::current().is_in_user_namespace;
+    is_nested.then(|| "orch runs in a user namespace itself, which has no ids to spare".to_owned())
 }

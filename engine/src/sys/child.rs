@@ -11,11 +11,12 @@
 //! through a magic link; proc files are written through a private, unattached procfs; devices and terminals are checked by descriptor.
 
 mod hooks;
+mod spawn;
 mod user_namespace;
 
 use std::convert::Infallible;
-use std::ffi::{CStr, CString, c_int};
-use std::os::fd::{OwnedFd, RawFd};
+use std::ffi::{CStr, CString};
+use std::os::fd::RawFd;
 
 use nix::errno::Errno;
 
@@ -27,6 +28,7 @@ pub(crate) use super::program::{
     Base, Entry, HookProgram, Hooks, IdmappedLayers, Op, OverlayOptions, Place, Program, Root, UserNamespace,
 };
 pub(crate) use super::report::{Failure, RECORD, Record, Step};
+pub(crate) use spawn::{spawn, spawn_through_helper};
 pub(crate) use user_namespace::hold_user_namespace;
 
 /// The socket's number from [`Child::descriptors`] on: the first after the standard streams.
@@ -93,6 +95,7 @@ impl Child<'_> {
         self.working_directory()?;
         self.set_profile()?;
         self.run_hooks(HookMoment::StartContainer)?;
+        self.take_alias()?;
         let user_namespace = self.descriptors()?;
         self.limits()?;
         self.verify_directory()?;
@@ -144,7 +147,7 @@ impl Child<'_> {
     /// An unattached procfs of the container's process namespace, so that nothing can be mounted over the files written here.
     fn open_proc(&mut self) -> Result<(), Failure> {
         let attrs = raw::MOUNT_ATTR_NOSUID | raw::MOUNT_ATTR_NODEV | raw::MOUNT_ATTR_NOEXEC;
-        self.proc = fresh(c"proc", &[], None, attrs).at(Step::Root)?;
+        self.proc = fresh(c"proc", &[], None, attrs).at(Step::Proc)?;
         Ok(())
     }
 
@@ -485,6 +488,10 @@ impl Child<'_> {
             let attr = MountAttr { set: raw::MOUNT_ATTR_RDONLY, ..MountAttr::default() };
             raw::mount_setattr(self.root, false, &attr).at(Step::Pivot)?;
         }
+        if self.program.root.as_ref().is_some_and(|root| root.no_devices) {
+            let attr = MountAttr { set: raw::MOUNT_ATTR_NODEV, ..MountAttr::default() };
+            raw::mount_setattr(self.root, false, &attr).at(Step::Pivot)?;
+        }
         raw::fchdir(self.root).at(Step::Pivot)?;
         // pivot_root(2): with the same directory for both, the old root is stacked on the new one and removed by detaching it.
         raw::pivot_root(c".", c".").at(Step::Pivot)?;
@@ -555,7 +562,7 @@ impl Child<'_> {
         }
         // Capabilities survive the change of user until they are set explicitly below.
         raw::prctl(libc::PR_SET_KEEPCAPS, 1, 0).at(Step::Capabilities)?;
-        raw::setgroups(&program.groups).at(Step::User)?;
+        program.groups.as_deref().map_or(Ok(()), raw::setgroups).at(Step::User)?;
         raw::setresgid(program.gid).at(Step::User)?;
         raw::setresuid(program.uid).at(Step::User)?;
         raw::prctl(libc::PR_SET_KEEPCAPS, 0, 0).at(Step::Capabilities)?;
@@ -721,29 +728,4 @@ fn make_entry(directory: RawFd, entry: &Entry) -> Sys<()> {
             if (*uid, *gid) == (0, 0) { Ok(()) } else { raw::fchownat(directory, name, *uid, *gid) }
         }
     }
-}
-
-/// Clones a child that executes the program, with all signals blocked until it has reset them. Returns its pid and pidfd.
-///
-/// `flags` are the new namespaces; `cgroup` is the directory of the v2 group in which it is created.
-pub(crate) fn spawn(program: &Program, flags: u64, cgroup: Option<RawFd>) -> Sys<(i32, OwnedFd)> {
-    const INTO_CGROUP: u64 = 0x2_0000_0000;
-    let mut pidfd: c_int = -1;
-    let args = raw::CloneArgs {
-        flags: flags | libc::CLONE_PIDFD as u64 | if cgroup.is_some() { INTO_CGROUP } else { 0 },
-        pidfd: (&raw mut pidfd) as u64,
-        exit_signal: libc::SIGCHLD as u64,
-        cgroup: cgroup.map_or(0, |fd| fd as u64),
-        ..raw::CloneArgs::default()
-    };
-    // A handler of the shim must not run in the child.
-    let signals = raw::set_signal_mask(u64::MAX)?;
-    // SAFETY: no CLONE_VM in `flags` (callers pass CLONE_NEW* only); the child goes straight into `run`, which neither allocates
-    // nor returns; `pidfd` is a live int.
-    let cloned = unsafe { raw::clone3(&args) };
-    if cloned == Ok(0) {
-        run(program);
-    }
-    raw::set_signal_mask(signals)?;
-    cloned.map(|pid| (pid, super::own(pidfd)))
 }

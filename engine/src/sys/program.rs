@@ -67,6 +67,7 @@ pub(crate) struct Root {
     /// A directory of the host to attach the masks' file system to while building; hidden in this namespace only.
     pub(crate) scratch: CString,
     pub(crate) read_only: bool,
+    pub(crate) no_devices: bool,
     pub(crate) ops: Vec<Op>,
 }
 
@@ -166,7 +167,10 @@ pub(crate) struct Program {
     pub(crate) directory: CString,
     pub(crate) uid: u32,
     pub(crate) gid: u32,
-    pub(crate) groups: Vec<u32>,
+    /// `None` where they cannot be set.
+    pub(crate) groups: Option<Vec<u32>>,
+    /// The user and group map of a nested user namespace, in which the only id that exists appears as `uid` and `gid`.
+    pub(crate) alias: Option<(CString, CString)>,
     pub(crate) capabilities: u64,
     pub(crate) last_capability: u32,
     pub(crate) no_new_privileges: bool,

@@ -30,10 +30,11 @@ pub(crate) enum Step {
     Exec,
     Profile,
     Hook,
+    Proc,
 }
 
 impl Step {
-    const ALL: [Self; 24] = [
+    const ALL: [Self; 25] = [
         Self::Prepare,
         Self::Cgroup,
         Self::Join,
@@ -58,6 +59,7 @@ impl Step {
         Self::Exec,
         Self::Profile,
         Self::Hook,
+        Self::Proc,
     ];
 
     pub(crate) fn from_number(number: u8) -> Option<Self> {

@@ -20,6 +20,8 @@ use super::{beneath, own, raw};
 /// Super block magic of overlayfs (include/uapi/linux/magic.h).
 const OVERLAY_MAGIC: i64 = 0x794c_7630;
 
+/// Every host has /dev, and it is a tmpfs, which overlayfs accepts in every version. A user namespace may not use it: it has mounts below.
+const SECOND_LAYERS: [&str; 3] = ["/dev", "/dev/shm", "/usr/share"];
 /// How often to retry sealing a copy whose pages the kernel still uses.
 const SEAL_ATTEMPTS: u32 = 20;
 
@@ -49,20 +51,20 @@ pub fn sealed_executable() -> io::Result<OwnedFd> {
         return File::open("/proc/self/exe").map(OwnedFd::from);
     }
     let path = std::fs::read_link("/proc/self/exe")?;
-    overlay_view(&path).or_else(|_| memory_copy())
+    SECOND_LAYERS.iter().find_map(|second| overlay_view(&path, second).ok()).map_or_else(memory_copy, Ok)
 }
 
-/// An overlay without an upper layer on the executable's directory. It needs two lower layers. The second is /dev, which the kernel never
-/// searches for a name that the first layer has. Every host has it, and it is a tmpfs, which overlayfs accepts in every version.
+/// An overlay without an upper layer on the executable's directory. It needs two lower layers. The kernel never searches the second
+/// for a name that the first has.
 /// Alternatives fail on some kernels: sysfs and procfs (refused as a layer by newer kernels: "maximum fs stacking depth exceeded"), and a
 /// private empty tmpfs (before 6.15 overlayfs refuses layers on an unattached mount).
-fn overlay_view(path: &Path) -> io::Result<OwnedFd> {
+fn overlay_view(path: &Path, second: &str) -> io::Result<OwnedFd> {
     let (Some(directory), Some(name)) = (path.parent(), path.file_name()) else {
         return Err(io::Error::from(io::ErrorKind::InvalidInput));
     };
     let text = |bytes: &[u8]| std::ffi::CString::new(bytes).map_err(io::Error::from);
     let opened = File::open(directory)?;
-    let lower = text(format!("/proc/self/fd/{}:/dev", opened.as_raw_fd()).as_bytes())?;
+    let lower = text(format!("/proc/self/fd/{}:{second}", opened.as_raw_fd()).as_bytes())?;
     let context = own(raw::fsopen(c"overlay")?);
     raw::fsconfig_string(context.as_raw_fd(), c"lowerdir", &lower)?;
     raw::fsconfig_create(context.as_raw_fd())?;

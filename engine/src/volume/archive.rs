@@ -9,7 +9,6 @@ use std::io::{self, Read, Write};
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 
-use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use orch_stamp::{Phase, Proof};
 use sha2::{Digest as _, Sha256};
 
@@ -91,13 +90,13 @@ impl VolumeStore {
             let _changing = lock(&self.changing);
             match self.check_replaceable(name, options, &is_used)? {
                 Some(former) => {
-                    let exchange = || self.rename(&new, name, RenameFlags::RENAME_EXCHANGE).map(|()| new.clone());
+                    let exchange = || self.rename(&new, name, crate::rename::exchange).map(|()| new.clone());
                     self.delete(&former, &options.removal(), exchange).map(Some)
                 }
                 None => {
                     // What is left of a volume whose `data` is gone.
                     let _ = std::fs::remove_file(self.root.join(name).join(VOLUME_FILE));
-                    self.rename(&new, name, RenameFlags::empty()).map(|()| None)
+                    self.rename(&new, name, |from, to| std::fs::rename(from, to)).map(|()| None)
                 }
             }
         });
@@ -164,9 +163,9 @@ impl VolumeStore {
         Ok(finish().map_err(IoError::on("write", new))?)
     }
 
-    fn rename(&self, new: &Path, name: &str, how: RenameFlags) -> Result<(), VolumeError> {
+    fn rename(&self, new: &Path, name: &str, how: fn(&Path, &Path) -> io::Result<()>) -> Result<(), VolumeError> {
         let place = self.root.join(name);
-        let renamed = renameat2(AT_FDCWD, new, AT_FDCWD, &place, how).map_err(io::Error::from);
+        let renamed = how(new, &place);
         Ok(renamed.and_then(|()| File::open(&self.root)?.sync_all()).map_err(IoError::on("replace", &place))?)
     }
 }

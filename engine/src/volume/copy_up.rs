@@ -6,11 +6,9 @@
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use nix::fcntl::{OFlag, RenameFlags, renameat2};
-use nix::sys::stat::Mode;
+use nix::fcntl::OFlag;
 
 use super::VolumeError;
 use crate::container::directory::{make, remove_tree};
@@ -82,12 +80,7 @@ pub(super) fn copy_up(layers: &[PathBuf], target: &str, data: &Path, how: Fill) 
         let from = root.open(target, OFlag::O_RDONLY | OFlag::O_DIRECTORY)?;
         let to: OwnedFd = File::open(&new)?.into();
         tree::copy(&from, &to)?;
-        let give_attributes = |directory: &OwnedFd| -> io::Result<()> {
-            tree::copy_attributes(&from, directory)?;
-            nix::unistd::fchown(directory, Some(meta.uid().into()), Some(meta.gid().into()))?;
-            Ok(nix::sys::stat::fchmod(directory, Mode::from_bits_truncate(meta.mode() & 0o7777))?)
-        };
-        give_attributes(&to)?;
+        tree::copy_attributes(&from, &to)?;
         // Before any rename, so that no file of the volume is incomplete after a power cut.
         nix::unistd::syncfs(&to)?;
         if how == Fill::AtOnce {
@@ -99,12 +92,12 @@ pub(super) fn copy_up(layers: &[PathBuf], target: &str, data: &Path, how: Fill) 
         for entry in std::fs::read_dir(&new)?.collect::<io::Result<Vec<_>>>()? {
             let name = entry.file_name();
             // What the other container has written meanwhile stays.
-            match renameat2(&to, name.as_os_str(), &directory, name.as_os_str(), RenameFlags::RENAME_NOREPLACE) {
+            match crate::rename::to_new_name((&to, name.as_os_str()), (&directory, name.as_os_str())) {
                 Ok(()) | Err(nix::errno::Errno::EEXIST) => {}
                 Err(error) => return Err(error.into()),
             }
         }
-        give_attributes(&directory.try_clone()?.into())?;
+        tree::copy_attributes(&from, &directory.try_clone()?.into())?;
         directory.sync_all()?;
         remove_tree(&new)
     };

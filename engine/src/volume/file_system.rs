@@ -79,6 +79,19 @@ impl FileSystem {
         Ok(())
     }
 
+    /// Adds the reason to a refusal in a user namespace.
+    pub(super) fn explain(&self, error: io::Error) -> io::Error {
+        if error.kind() != io::ErrorKind::PermissionDenied
+            || !crate::privilege::Privilege::current().is_in_user_namespace
+        {
+            return error;
+        }
+        let kind = &self.kind;
+        io::Error::other(format!(
+            "only the host's root can mount `type: {kind}`; mount it on the host and bind the folder"
+        ))
+    }
+
     /// The host name in the device, for file systems that need its address as an option: the kernel does not resolve names.
     fn server(&self) -> Option<&str> {
         let host = match self.kind.as_str() {

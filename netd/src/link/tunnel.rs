@@ -177,6 +177,34 @@ impl LinkBatch {
         self.batch.push(NEW_ROUTE_RULE, CREATE | EXCL, |b| rule_body(b, rule));
     }
 
+    /// Delivers packets with this mark to local sockets, whatever their destination.
+    pub(crate) fn deliver_marked(&mut self, is_ipv6: bool, mark: u32, table: u32, loopback: u32) {
+        let family = if is_ipv6 { libc::AF_INET6 } else { libc::AF_INET } as u8;
+        self.batch.push(NEW_ROUTE, CREATE | REPLACE, |bytes| {
+            bytes.extend_from_slice(&[
+                family,
+                0,
+                0,
+                0,
+                0,
+                libc::RTPROT_STATIC,
+                libc::RT_SCOPE_HOST,
+                libc::RTN_LOCAL,
+                0,
+                0,
+                0,
+                0,
+            ]);
+            attribute(bytes, 4, &loopback.to_ne_bytes());
+            attribute(bytes, 15, &table.to_ne_bytes());
+        });
+        self.batch.push(NEW_ROUTE_RULE, CREATE | EXCL, |bytes| {
+            bytes.extend_from_slice(&[family, 0, 0, 0, 0, 0, 0, TO_TABLE, 0, 0, 0, 0]);
+            attribute(bytes, 10, &mark.to_ne_bytes());
+            attribute(bytes, 15, &table.to_ne_bytes());
+        });
+    }
+
     pub(crate) fn delete_rule(&mut self, rule: &RouteRule) {
         self.batch.push(DELETE_ROUTE_RULE, 0, |b| rule_body(b, rule));
     }

@@ -203,6 +203,24 @@ impl Rule {
         self.ct(Conntrack::Direction, 0).equal(0, &[1])
     }
 
+    /// Matches packets of the side that opened the connection.
+    pub(crate) fn when_original(self) -> Rule {
+        self.ct(Conntrack::Direction, 0).equal(0, &[0])
+    }
+
+    /// Hands TCP and UDP of this address's family to the transparent socket there, with the destination unchanged; matches if it exists.
+    pub(crate) fn tproxy(self, address: std::net::IpAddr, port: u16) -> Rule {
+        let family = if address.is_ipv4() { super::Family::Ipv4 } else { super::Family::Ipv6 };
+        self.family(family).load(0, &crate::address::octets(address)).load(4, &port.to_be_bytes()).expression(
+            "tproxy",
+            |b| {
+                number(b, 1, family as u32);
+                number(b, 2, FIRST_REGISTER);
+                number(b, 3, 4 + FIRST_REGISTER);
+            },
+        )
+    }
+
     /// Loads these bits of the connection's mark; matches if any is set.
     pub(crate) fn flow_mark(self, bits: u32) -> Rule {
         self.ct(Conntrack::Mark, 0).mask(0, &bits.to_ne_bytes()).unequal(0, &[0; 4])

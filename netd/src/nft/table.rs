@@ -28,6 +28,12 @@ pub enum TableError {
         /// Its name.
         table: String,
     },
+    /// The kernel lacks a part of nf_tables.
+    #[error("container networks need a kernel with {}; load the module, or use another kernel", options.join(", "))]
+    Unsupported {
+        /// The kernel's options.
+        options: Vec<&'static str>,
+    },
     /// The kernel refused a change.
     #[error("cannot {action} the nftables table `inet {table}`: {source}")]
     Refused {
@@ -59,6 +65,8 @@ pub(crate) struct Table {
     flags: u32,
     /// Whether this kernel supports conntrack zones; detected when the table is written.
     zoned: bool,
+    /// It has the chain for the relay of an ordinary user.
+    pub(crate) is_relayed: bool,
 }
 
 impl Table {
@@ -72,6 +80,7 @@ impl Table {
             exists: false,
             flags: OWNER_FLAGS,
             zoned: true,
+            is_relayed: false,
         })
     }
 
@@ -169,8 +178,16 @@ impl Table {
         }
         outcome.map_err(|source| match source.errno {
             Errno::EPERM if nix::unistd::geteuid().is_root() => TableError::Owned { table: self.name.clone() },
+            Errno::ENOENT if !self.missing_options().is_empty() => {
+                TableError::Unsupported { options: self.missing_options() }
+            }
             _ => TableError::Refused { action: "write", table: self.name.clone(), source },
         })
+    }
+
+    fn missing_options(&self) -> Vec<&'static str> {
+        let missing = super::features::missing_options().iter().flatten().copied();
+        missing.filter(|option| self.is_relayed || *option != super::features::ROOTLESS_OPTION).collect()
     }
 
     fn write(&mut self, present: u32, wanted: u32, zoned: bool) -> Result<(), NetlinkError> {
@@ -180,6 +197,9 @@ impl Table {
         transaction.delete_table(Family::Inet, &self.name);
         transaction.table(Family::Inet, &self.name, wanted);
         ruleset::write(&mut transaction, &self.name, zoned);
+        if self.is_relayed {
+            super::relayed::write(&mut transaction, &self.name);
+        }
         for (set, elements) in &self.content {
             transaction.add_elements(Family::Inet, &self.name, &set.layout(), elements);
         }

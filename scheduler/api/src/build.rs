@@ -17,6 +17,9 @@ use crate::registry::RegistryLogin;
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct BuildRequest {
+    /// The paths of the folders that are given as descriptors, for an agent without root, which may not open another process's.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub folder_paths: Vec<(i32, String)>,
     /// The Dockerfile's text.
     pub dockerfile: String,
     /// Its name in messages.

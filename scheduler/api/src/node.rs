@@ -576,8 +576,17 @@ pub struct Info {
     pub kernel: String,
     /// `linux/amd64`.
     pub platform: String,
-    /// `v2`, `v1`, `hybrid`.
+    /// `v2`, `v1`, `hybrid`, or `none` if the agent cannot create control groups.
     pub cgroup: String,
+    /// `overlay` or `copy`.
+    #[serde(default)]
+    pub storage: String,
+    /// The agent belongs to an ordinary user.
+    #[serde(default)]
+    pub rootless: bool,
+    /// How many users exist in the agent's user namespace; `None` for the host's root.
+    #[serde(default)]
+    pub user_ids: Option<u64>,
     /// Usable processors.
     pub cpus: u32,
     /// Bytes.

@@ -185,10 +185,14 @@ impl<'s> NodeCheck<'s> {
         if self.revision.needs_devices && self.revision.spec.cdi_devices(&node.facts.cdi_devices()).is_err() {
             return Some(Obstacle::Devices);
         }
-        if let Some(wanted) = self.revision.spec.platform.as_deref().filter(|wanted| !obstacle::runs_on(wanted, node)) {
+        if let Some(controller) = obstacle::missing_controller(self.state, &self.revision.spec, node) {
+            return Some(Obstacle::Controller(controller));
+        }
+        let runs = |platform: &str| obstacle::runs_for(self.state, &self.revision.spec, platform, node);
+        if let Some(wanted) = self.revision.spec.platform.as_deref().filter(|wanted| !runs(wanted)) {
             return Some(Obstacle::Platform(wanted.to_owned()));
         }
-        if let Some(image_platform) = self.image_platform.filter(|platform| !obstacle::runs_on(platform, node)) {
+        if let Some(image_platform) = self.image_platform.filter(|platform| !runs(platform)) {
             return Some(Obstacle::Image(image_platform.clone()));
         }
         if let Some(port) = self.ports.first().filter(|_| self.reserved.contains_key(id)) {
@@ -313,23 +317,23 @@ pub(crate) fn replaced<'s>(state: &'s State, task: &Task) -> Option<&'s Task> {
 type GroupKey<'s> = (u64, &'s str, &'s str, u64, Option<&'s NodeId>);
 
 /// Whether a node meets the constraints and the platform of a specification.
-pub(crate) fn meets(spec: &ServiceSpec, id: &NodeId, node: &Node) -> bool {
+pub(crate) fn meets(state: &State, spec: &ServiceSpec, id: &NodeId, node: &Node) -> bool {
     let platform = spec.platform.as_deref();
     spec.deploy.placement.constraints.iter().all(|constraint| obstacle::holds(constraint, id, node))
-        && platform.is_none_or(|wanted| obstacle::runs_on(wanted, node))
+        && platform.is_none_or(|wanted| obstacle::runs_for(state, spec, wanted, node))
 }
 
 /// The first constraint, or the platform, that a node does not meet.
-pub(crate) fn unmet(spec: &ServiceSpec, id: &NodeId, node: &Node) -> Option<Obstacle> {
+pub(crate) fn unmet(state: &State, spec: &ServiceSpec, id: &NodeId, node: &Node) -> Option<Obstacle> {
     let constraint = spec.deploy.placement.constraints.iter().find(|constraint| !obstacle::holds(constraint, id, node));
-    let platform = || spec.platform.as_deref().filter(|wanted| !obstacle::runs_on(wanted, node));
+    let platform = || spec.platform.as_deref().filter(|wanted| !obstacle::runs_for(state, spec, wanted, node));
     let constraint = constraint.map(|constraint| Obstacle::Constraint(constraint.to_string()));
     constraint.or_else(|| platform().map(|wanted| Obstacle::Platform(wanted.to_owned())))
 }
 
 /// The nodes that run a task of a global service.
 pub(crate) fn global_nodes<'s>(state: &'s State, spec: &ServiceSpec) -> Vec<&'s NodeId> {
-    let fits = |(id, node): &(&NodeId, &Node)| node.takes_tasks() && meets(spec, id, node);
+    let fits = |(id, node): &(&NodeId, &Node)| node.takes_tasks() && meets(state, spec, id, node);
     state.nodes.iter().filter(fits).map(|(id, _)| id).collect()
 }
 
@@ -452,8 +456,12 @@ fn decide(state: &State, tasks: &[TaskId], nonce: u64) -> BTreeMap<TaskId, NodeI
         tie: hash_bits(nonce ^ u64::from(node.number)),
         domains: spread::domains(spread, id, node),
     });
-    // Nodes on which the service keeps failing are the last choice.
-    let (avoided, others) = candidates.partition(|candidate| state.is_faulty_for(candidate.id, first));
+    // Nodes on which the service keeps failing are the last choice, and so are those that only emulate its platform.
+    let platform = check.revision.spec.platform.as_deref();
+    let emulates =
+        |id: &NodeId| platform.zip(state.nodes.get(id)).is_some_and(|(wanted, node)| !obstacle::runs_on(wanted, node));
+    let (avoided, others) =
+        candidates.partition(|candidate| state.is_faulty_for(candidate.id, first) || emulates(candidate.id));
     let (mut preferred, mut least_preferred) = (spread::Distribution::new(others), spread::Distribution::new(avoided));
     // The first task decides where the data of a new volume is, and the others must follow.
     let together = local_volumes(state, check.revision).next().is_some() && check.volume_nodes.is_empty();

@@ -101,7 +101,7 @@ fn relocation(state: &State, task: &Task) -> Option<Relocation> {
             (false, beside, Some(state.time.saturating_add(REPLACEMENT_LIMIT_MS)))
         }
         Some(node)
-            if !place::meets(spec, id, node)
+            if !place::meets(state, spec, id, node)
                 && fits_elsewhere(state, task, |check, id, node| check.obstacle(id, node, None)) =>
         {
             (false, !fixed, None)
@@ -216,7 +216,7 @@ fn check_global_services(state: &State, stack: &str) -> (BTreeMap<String, Vec<No
             let stays = state
                 .nodes
                 .get(home)
-                .is_some_and(|node| node.availability != Availability::Drain && place::meets(spec, home, node));
+                .is_some_and(|node| node.availability != Availability::Drain && place::meets(state, spec, home, node));
             // The job does not run again when its node returns.
             if (stays || job::has_ended(state, task)) && covered.insert(home) {
                 continue;

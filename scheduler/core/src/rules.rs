@@ -71,6 +71,9 @@ pub(crate) const OWN_NAMES: u32 = 26;
 /// - Unused networks and volumes can be created. On a single host, services may join the namespaces of standalone containers.
 pub(crate) const AS_COMPOSE: u32 = 26;
 
+/// An explicit `platform` also fits nodes that emulate it, and a task needs a node that can enforce its limits.
+pub(crate) const NODE_ABILITIES: u32 = 26;
+
 /// The newest rule of this version. The first release has none.
 pub const NEWEST: u32 = VOLUME_STAMPS;
 

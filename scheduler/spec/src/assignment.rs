@@ -429,6 +429,16 @@ pub fn device_labels(names: &[String]) -> BTreeMap<String, String> {
 }
 
 impl NodeFacts {
+    /// The label that lists the architectures which the node emulates, separated by commas.
+    pub const EMULATED: &str = "orch.emulated";
+    /// The label that lists the cgroup controllers which the node lacks.
+    pub const MISSING_CONTROLLERS: &str = "orch.missing-controllers";
+
+    /// Whether the list in this label has the item.
+    pub fn lists(&self, label: &str, item: &str) -> bool {
+        self.labels.get(label).is_some_and(|list| list.split(',').any(|listed| listed == item))
+    }
+
     /// CDI names of the devices that the node has: the reverse of [`device_labels`]. No other label has a slash.
     pub fn cdi_devices(&self) -> Vec<String> {
         let classes = self.labels.iter().filter(|(class, _)| class.contains('/'));

@@ -19,6 +19,7 @@ mod examples;
 mod exec_attach_cp;
 mod from_docker;
 mod harness;
+mod hosts;
 mod image_builds;
 mod jobs;
 mod lan;

@@ -87,6 +87,7 @@ pub(crate) fn request(
         entitlements.push(INSECURE.to_owned());
     }
     BuildRequest {
+        folder_paths: Vec::new(),
         dockerfile: sources.dockerfile,
         dockerfile_name: sources.dockerfile_name,
         ignore: sources.ignore,

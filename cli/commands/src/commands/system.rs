@@ -7,7 +7,7 @@ use orch_api::cluster::ClusterView;
 use orch_api::docker::{DockerSocket, DockerTcp};
 use orch_api::node::{Info, PruneRequest};
 use orch_api::routes;
-use orch_launch::{Daemon, Finding};
+use orch_launch::Finding;
 
 use super::volume::prune;
 use crate::args::SystemCommand;
@@ -91,8 +91,18 @@ fn devices(info: &Info) -> String {
     if devices.is_empty() { String::new() } else { format!("\ndevices: {}", devices.join(", ")) }
 }
 
+/// Storage, user namespace and limits without effect, for `system info`.
+fn abilities(info: &Info) -> String {
+    let who = if info.rootless { "an ordinary user" } else { "root of a user namespace" };
+    let storage = (!info.storage.is_empty()).then(|| format!("\nstorage: {}", info.storage));
+    let user =
+        info.user_ids.map(|count| format!("\nruns as {who}, with {count} id{}", if count == 1 { "" } else { "s" }));
+    let limits = info.unenforced.iter().map(|(limit, why)| format!("\n{limit} has no effect: {why}"));
+    storage.into_iter().chain(user).chain(limits).collect()
+}
+
 /// Runs a `system` command.
-pub(super) async fn run(settings: &Settings, daemon: Daemon, command: SystemCommand) -> Result<Exit> {
+pub(super) async fn run(settings: &Settings, command: SystemCommand) -> Result<Exit> {
     match command {
         SystemCommand::Info { format } => {
             let client = connect(settings)?;
@@ -102,7 +112,7 @@ pub(super) async fn run(settings: &Settings, daemon: Daemon, command: SystemComm
             } else {
                 let states: Vec<String> = info.containers.iter().map(|(state, n)| format!("{n} {state}")).collect();
                 printer::line(&format!(
-                    "orch {}\nnode {} ({})\nkernel {} {}\ncgroup {}\n{} processors, {} of memory\nagent pid {}, data in {}\n{}containers: {}\nimages: {}{}",
+                    "orch {}\nnode {} ({})\nkernel {} {}\ncgroup {}\n{} processors, {} of memory\nagent pid {}, data in {}\n{}containers: {}\nimages: {}{}{}",
                     info.version,
                     info.hostname,
                     info.node,
@@ -116,7 +126,8 @@ pub(super) async fn run(settings: &Settings, daemon: Daemon, command: SystemComm
                     membership(&client.call(&routes::CLUSTER, [], &()).await?),
                     if states.is_empty() { "none".to_owned() } else { states.join(", ") },
                     info.images,
-                    devices(&info)
+                    devices(&info),
+                    abilities(&info)
                 ));
             }
             Ok(Exit::Done)
@@ -174,7 +185,7 @@ pub(super) async fn run(settings: &Settings, daemon: Daemon, command: SystemComm
             prune::here(&client, &request).await?;
             Ok(Exit::Done)
         }
-        SystemCommand::Doctor { format } => doctor(&(daemon.check_host)(), &format),
+        SystemCommand::Doctor { .. } => unreachable!("it runs before the async runtime starts"),
         SystemCommand::ImportDocker { socket, no_images, volume, projects } => {
             let of_file = crate::stack_file::volumes_of(settings, &projects);
             super::from_docker::import(&connect(settings)?, &socket, !no_images, &projects, &volume, &of_file).await
@@ -243,7 +254,7 @@ async fn dial_stdio(settings: &Settings) -> Result<Exit> {
 }
 
 /// Checks the host without an agent, because it must also work when none starts.
-fn doctor(findings: &[Finding], format: &str) -> Result<Exit> {
+pub(super) fn doctor(findings: &[Finding], format: &str) -> Result<Exit> {
     let bad = findings.iter().filter(|f| !f.ok).count();
     if format == "json" {
         findings.iter().try_for_each(printer::json)?;

@@ -12,8 +12,10 @@ use orch_agent::{Agent, AgentConfig};
 use orch_api::control::NodeLink;
 use orch_api::plane::ControlPlane;
 use orch_api::session::AuthorityPhase;
+use orch_engine::storage::StorageKind;
 use orch_identity::{Identity, Membership};
 use orch_launch::AgentOptions;
+use orch_netd::rootless::RelayConfig;
 use orch_scheduler::peer::address::{change as address_change, discovery};
 use orch_scheduler::peer::entry::{self, Host};
 use orch_scheduler::peer::forward::{Leader, to_leader};
@@ -37,6 +39,7 @@ use super::control_plane::{ControlPlaneClient, NodeImages};
 use super::metrics::{self, Plane, Source};
 use super::port::bind;
 use super::{boot, node_id};
+use crate::{relay_process, rootless};
 
 /// Time for the containers of a cluster to exit when the node leaves it.
 const EVICTION_TIMEOUT: Duration = Duration::from_secs(30);
@@ -215,6 +218,7 @@ async fn start_agent(
     link: NodeLink,
     plane: Arc<dyn ControlPlane>,
 ) -> Result<Agent> {
+    let is_rootless = rootless::is_rootless(&args.run_dir);
     let config = AgentConfig {
         data_dir: args.data_dir.clone(),
         run_dir: args.run_dir.clone(),
@@ -227,6 +231,11 @@ async fn start_agent(
         pids_limit: args.default_pids_limit,
         build_context_limit: args.build_context_limit.map(|size| size.limit().unwrap_or(u64::MAX)),
         cdi_folders: args.cdi_spec_dirs.clone(),
+        storage: [StorageKind::Overlay, StorageKind::Copy]
+            .into_iter()
+            .find(|kind| Some(kind.name()) == args.storage.as_deref()),
+        relay: is_rootless
+            .then(|| RelayConfig { folder: args.run_dir.clone(), arguments: vec![relay_process::COMMAND.into()] }),
     };
     let handle = tokio::runtime::Handle::current();
     let started = tokio::task::spawn_blocking(move || {

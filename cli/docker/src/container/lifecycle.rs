@@ -383,7 +383,7 @@ pub(crate) async fn update(
     };
     docker.act(&view, routes::UPDATE_CONTAINER.with([&view.id], &update)).await?;
     docker.records.forget(&view.id);
-    warnings.extend(unenforced::warnings(&docker.orch, update.blkio_weight.map(|_| unenforced::IO_WEIGHT)).await);
+    warnings.extend(unenforced::warnings(&docker.orch, unenforced::limits_of_update(&update)).await);
     Ok(Json(json!({ "Warnings": warnings })).into_response())
 }
 

@@ -73,7 +73,7 @@ pub(super) fn configuration(
         ephemeral,
         cdi_devices: &cdi_devices,
         pids_limit: crate::process_limit::default_limit(shared.config.pids_limit)
-            .filter(|_| shared.engine.limits_processes()),
+            .filter(|_| shared.engine.layout().has("pids")),
     };
     lower(task, &context).map_err(|e| TaskFailure::new(&e))
 }

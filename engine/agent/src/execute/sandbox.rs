@@ -35,11 +35,7 @@ pub(super) fn sandbox(
             id: id.clone(),
             endpoints: endpoints.iter().map(lower_endpoint).collect::<Result<_, _>>()?,
             ports: ports.iter().map(|port| lower_port(port, default_address)).collect::<Result<_, _>>()?,
-            // Docker's defaults for a private namespace: low ports and ping need no capability.
-            sysctls: vec![
-                ("net.ipv4.ip_unprivileged_port_start".to_owned(), "0".to_owned()),
-                ("net.ipv4.ping_group_range".to_owned(), "0 2147483647".to_owned()),
-            ],
+            sysctls: orch_engine::runtime::default_network_sysctls(),
         })?,
     };
     let published = sandbox

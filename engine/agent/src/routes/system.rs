@@ -12,6 +12,7 @@ use orch_api::node::{DiskUse, Info, PruneRequest, Pruned};
 use orch_api::{routes, unenforced};
 use orch_engine::engine::EngineError;
 use orch_engine::image::PruneFilter;
+use orch_engine::privilege::Privilege;
 use orch_spec::assignment::{DesiredTask, TaskId, TaskState};
 
 use super::{Answer, blocking};
@@ -25,7 +26,7 @@ pub(super) async fn description() -> Response {
 
 pub(super) async fn info(State(shared): State<Arc<Shared>>) -> Answer<Info> {
     blocking(move || {
-        let facts = facts(&shared.config, &shared.netd);
+        let facts = facts(&shared);
         let mut containers = BTreeMap::new();
         for view in view::all(&shared) {
             let word = serde_json::to_value(view.state).ok().and_then(|v| v.as_str().map(str::to_owned));
@@ -39,17 +40,20 @@ pub(super) async fn info(State(shared): State<Arc<Shared>>) -> Answer<Info> {
             hostname: facts.hostname,
             kernel: kernel.unwrap_or_default(),
             platform: facts.platform,
-            cgroup: cgroup_mode(),
+            cgroup: shared.engine.layout().kind().to_owned(),
+            storage: shared.engine.storage().kind.name().to_owned(),
+            rootless: shared.config.relay.is_some(),
+            user_ids: Some(Privilege::current()).filter(|ids| ids.is_in_user_namespace).map(Privilege::user_count),
             cpus: facts.cpus,
             memory: facts.memory,
             agent_pid: std::process::id(),
             data_dir: shared.config.data_dir.display().to_string(),
             containers,
             images: u32::try_from(shared.engine.images().list()?.len()).unwrap_or(u32::MAX),
-            warnings: obstacles().into_iter().chain(devices.warnings()).collect(),
+            warnings: obstacles(&shared).into_iter().chain(devices.warnings()).collect(),
             cdi_devices: Some(devices.names()),
             parents: shared.netd.parents().ok(),
-            unenforced: unenforced(),
+            unenforced: unenforced(&shared),
         }))
     })
     .await
@@ -67,7 +71,11 @@ pub(super) async fn missing_paths(
 }
 
 /// Warnings about other firewalls that block container traffic.
-fn obstacles() -> Vec<String> {
+fn obstacles(shared: &Shared) -> Vec<String> {
+    // The host's firewall sees only the relay's sockets.
+    if shared.config.relay.is_some() {
+        return Vec::new();
+    }
     let found = orch_netd::foreign::obstacles().unwrap_or_else(|e| {
         tracing::warn!(error = crate::chain(&e), "failed to check for other firewalls");
         Vec::new()
@@ -75,26 +83,28 @@ fn obstacles() -> Vec<String> {
     found.into_iter().map(|obstacle| format!("{obstacle}; to allow it: {}", obstacle.remedy)).collect()
 }
 
+pub(super) async fn unenforced_limits(State(shared): State<Arc<Shared>>) -> Answer<BTreeMap<String, String>> {
+    blocking(move || Ok(Json(unenforced(&shared)))).await
+}
+
 /// The limits that this host cannot enforce. Read for each request: the scheduler of a disk may change at any time.
-fn unenforced() -> BTreeMap<String, String> {
+fn unenforced(shared: &Shared) -> BTreeMap<String, String> {
     let has = |path: &std::path::Path, text: &str| std::fs::read_to_string(path).is_ok_and(|all| all.contains(text));
     let mut disks = std::fs::read_dir("/sys/block").into_iter().flatten().flatten();
     let has_weights = disks.any(|disk| has(&disk.path().join("queue/scheduler"), "[bfq]"))
         || has("/sys/fs/cgroup/io.cost.qos".as_ref(), "enable=1");
-    let why = "no disk has the I/O scheduler BFQ, or a cost model";
-    (!has_weights).then(|| (unenforced::IO_WEIGHT.to_owned(), why.to_owned())).into_iter().collect()
-}
-
-fn cgroup_mode() -> String {
-    let mounts = std::fs::read_to_string("/proc/self/mounts").unwrap_or_default();
-    let has = |kind: &str| mounts.lines().any(|line| line.split(' ').nth(2) == Some(kind));
-    match (has("cgroup"), has("cgroup2")) {
-        (false, true) => "v2",
-        (true, true) => "hybrid",
-        (true, false) => "v1",
-        (false, false) => "none",
+    let layout = shared.engine.layout();
+    let missing = unenforced::CONTROLLERS.into_iter().filter(|(controller, _)| !layout.has(controller));
+    let mut limits: BTreeMap<_, _> =
+        missing.map(|(controller, limit)| (limit.to_owned(), layout.why_missing(controller))).collect();
+    if !has_weights && layout.has("io") {
+        limits
+            .insert(unenforced::IO_WEIGHT.to_owned(), "no disk has the I/O scheduler BFQ, or a cost model".to_owned());
     }
-    .to_owned()
+    if Privilege::current().is_in_user_namespace {
+        limits.insert(unenforced::OOM_PROTECTION.to_owned(), "it needs the host's root".to_owned());
+    }
+    limits
 }
 
 pub(super) async fn disk_use(State(shared): State<Arc<Shared>>) -> Answer<DiskUse> {

@@ -206,6 +206,7 @@ fn open(folder: &Path) -> (Engine, Builder) {
         instance: folder.file_name().unwrap().to_string_lossy().replace('.', ""),
         shim_command: vec!["/bin/false".into()],
         resident_groups: Vec::new(),
+        storage: None,
         cdi_folders: Vec::new(),
     };
     let engine = Engine::open(config).unwrap();

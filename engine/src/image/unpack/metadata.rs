@@ -4,13 +4,13 @@ use std::ffi::{CStr, CString, OsStr};
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 
-use nix::fcntl::AtFlags;
-use nix::sys::stat::{Mode, UtimensatFlags, fchmod, fstat, futimens, utimensat};
+use nix::sys::stat::{Mode, UtimensatFlags, fchmod, futimens, utimensat};
 use nix::sys::time::TimeSpec;
-use nix::unistd::{Gid, Uid, fchown, fchownat};
+use nix::unistd::{Gid, Uid};
 
 use super::error::{failed, kernel, refused, shown};
 use super::{Parent, UnpackError};
+use crate::owner;
 use crate::sys::xattr;
 use crate::tar_reader::Entry;
 
@@ -18,7 +18,8 @@ pub(super) const DEFAULT_ACL: &CStr = c"system.posix_acl_default";
 
 /// Sets owner, attributes, mode and time of an open file or directory, in that order.
 pub(super) fn set_metadata(fd: &impl AsFd, entry: &Entry) -> Result<(), UnpackError> {
-    fchown(fd, Some(uid(entry)?), Some(gid(entry)?)).map_err(|errno| failed("set the owner of", entry, errno))?;
+    owner::set(fd, uid(entry)?, gid(entry)?)
+        .map_err(|source| kernel("set the owner of", &shown(&entry.path), source))?;
     for (name, value) in &entry.xattrs {
         if name != DEFAULT_ACL.to_bytes() && is_kept(name) {
             set_xattr(fd, name, value)
@@ -31,8 +32,8 @@ pub(super) fn set_metadata(fd: &impl AsFd, entry: &Entry) -> Result<(), UnpackEr
 
 /// For a symbolic link, which has no mode and no attributes to keep.
 pub(super) fn set_owner_and_time(parent: &Parent, name: &OsStr, entry: &Entry) -> Result<(), UnpackError> {
-    fchownat(&parent.fd, name, Some(uid(entry)?), Some(gid(entry)?), AtFlags::AT_SYMLINK_NOFOLLOW)
-        .map_err(|errno| failed("set the owner of", entry, errno))?;
+    owner::set_at(&parent.fd, name, uid(entry)?, gid(entry)?)
+        .map_err(|source| kernel("set the owner of", &shown(&entry.path), source))?;
     utimensat(&parent.fd, name, &TimeSpec::UTIME_OMIT, &time(entry), UtimensatFlags::NoFollowSymlink)
         .map_err(|errno| failed("set the time of", entry, errno))
 }
@@ -41,7 +42,7 @@ pub(super) fn set_owner_and_time(parent: &Parent, name: &OsStr, entry: &Entry) -
 /// or control overlayfs (`trusted.overlay.*`, `user.overlay.*`), so that an image could redirect names.
 pub(crate) fn is_kept(name: &[u8]) -> bool {
     matches!(name, b"security.capability" | b"system.posix_acl_access" | b"system.posix_acl_default")
-        || (name.starts_with(b"user.") && !name.starts_with(b"user.overlay."))
+        || (name.starts_with(b"user.") && !name.starts_with(b"user.overlay.") && name != owner::ATTRIBUTE.to_bytes())
 }
 
 /// Sets an attribute; if the file system does not support it, the file is kept without it.
@@ -52,14 +53,20 @@ pub(super) fn set_xattr(fd: &impl AsFd, name: &[u8], value: &[u8]) -> io::Result
             tracing::warn!(attribute = ?name, "skipped an extended attribute that the file system of the images does not support");
             Ok(())
         }
+        // An ACL names ids that do not exist here.
+        Err(error)
+            if error.raw_os_error() == Some(libc::EINVAL) && crate::privilege::Privilege::current().has_one_id() =>
+        {
+            Ok(())
+        }
         result => result,
     }
 }
 
 /// Copies owner, kept attributes, mode and time from one directory to another; returns the default ACL, which must be set last.
 pub(crate) fn copy_directory(from: &OwnedFd, to: &OwnedFd) -> io::Result<Option<Vec<u8>>> {
-    let stat = fstat(from)?;
-    fchown(to, Some(Uid::from_raw(stat.st_uid)), Some(Gid::from_raw(stat.st_gid)))?;
+    let stat = owner::stat(from)?;
+    owner::set(to, Uid::from_raw(stat.st_uid), Gid::from_raw(stat.st_gid))?;
     copy_xattrs(from, to)?;
     fchmod(to, Mode::from_bits_truncate(stat.st_mode))?;
     futimens(to, &TimeSpec::UTIME_OMIT, &TimeSpec::new(stat.st_mtime, stat.st_mtime_nsec))?;

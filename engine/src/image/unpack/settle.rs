@@ -13,13 +13,15 @@ use super::error::{UnpackError, kernel, shown};
 use super::metadata::{DEFAULT_ACL, copy_directory, is_kept, set_xattr};
 use super::open;
 use super::tree::{Assumed, Below, Tree};
+use crate::storage_kind::StorageKind;
 use crate::sys::xattr;
 
 /// Corrects the layer at `root` to what unpacking it over `lowers`, nearest first, would have created. False when it must be unpacked
 /// again.
 pub(crate) fn settle(root: &Path, lowers: &[PathBuf], assumed: &Assumed) -> Result<bool, UnpackError> {
     let lowers = lowers.iter().map(|path| open(path)).collect::<Result<Vec<_>, _>>()?;
-    let tree = Tree::new(open(root)?, Below::Known(lowers));
+    // It writes no whiteouts, so the kind of storage does not matter.
+    let tree = Tree::new(open(root)?, Below::Known(lowers), StorageKind::default());
     let settling = |names: &[Vec<u8>]| {
         let path = shown(&names.join(&b'/'));
         move |source| kernel("settle", &path, source)

@@ -18,14 +18,16 @@ use std::path::PathBuf;
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, OFlag, openat, readlinkat};
 use nix::sys::stat::{
-    FileStat, Mode, SFlag, UtimensatFlags, fchmod, fstat, fstatat, futimens, makedev, mkdirat, mknodat, utimensat,
+    FileStat, Mode, SFlag, UtimensatFlags, fchmod, fstat, fstatat, futimens, mkdirat, mknodat, utimensat,
 };
 use nix::sys::time::TimeSpec;
-use nix::unistd::{Gid, Uid, UnlinkatFlags, fchown, fchownat, symlinkat, unlinkat};
+use nix::unistd::{Gid, Uid, UnlinkatFlags, symlinkat, unlinkat};
 
-use super::OVERLAY_OPAQUE;
 use super::metadata::{copy_directory, copy_xattrs};
-use crate::sys::{beneath, own, raw, xattr};
+use crate::owner;
+use crate::storage_kind::StorageKind;
+use crate::sys::{beneath, own, raw};
+use crate::whiteout::{self, is_opaque, is_whiteout};
 
 /// A path as names below the root of the image, none of them empty, `.` or `..`.
 pub(super) type Names = Vec<Vec<u8>>;
@@ -72,6 +74,7 @@ fn depends() -> io::Error {
 pub(super) struct Tree {
     top: OwnedFd,
     below: Below,
+    storage: StorageKind,
     /// Default ACLs of directories are set at the end: children created later would inherit them.
     default_acls: Vec<(Names, Vec<u8>)>,
     default_acl_bytes: usize,
@@ -85,8 +88,8 @@ struct Found {
 }
 
 impl Tree {
-    pub(super) fn new(top: OwnedFd, below: Below) -> Self {
-        Self { top, below, default_acls: Vec::new(), default_acl_bytes: 0 }
+    pub(super) fn new(top: OwnedFd, below: Below, storage: StorageKind) -> Self {
+        Self { top, below, storage, default_acls: Vec::new(), default_acl_bytes: 0 }
     }
 
     pub(super) fn default_acls(&self) -> &[(Names, Vec<u8>)] {
@@ -105,7 +108,7 @@ impl Tree {
         Ok(())
     }
 
-    pub(super) fn has_lowers(&self) -> bool {
+    fn has_lowers(&self) -> bool {
         match &self.below {
             Below::Known(lowers) => !lowers.is_empty(),
             Below::Unknown(_) => true,
@@ -242,13 +245,16 @@ impl Tree {
                 unlinkat(parent, name, UnlinkatFlags::NoRemoveDir)?;
                 mkdirat(parent, name, mode)?;
                 let made = open_directory(parent, name)?;
-                if self.has_lowers() {
-                    xattr::set(&made, OVERLAY_OPAQUE, b"y")?;
-                }
+                self.set_opaque(&made)?;
                 Ok(made)
             }
             Err(errno) => Err(errno.into()),
         }
+    }
+
+    /// Hides all that the layers below have in a directory.
+    pub(super) fn set_opaque(&self, directory: &OwnedFd) -> io::Result<()> {
+        if self.has_lowers() { whiteout::set_opaque(self.storage, directory) } else { Ok(()) }
     }
 
     /// Hides a name of the layers below. An entry of this layer with that name stays, but a directory is no longer merged with the one
@@ -257,10 +263,10 @@ impl Tree {
         if !self.has_lowers() {
             return Ok(());
         }
-        match mknodat(parent, name, SFlag::S_IFCHR, Mode::empty(), makedev(0, 0)) {
+        match whiteout::create(self.storage, parent, name) {
             Ok(()) => Ok(()),
             Err(Errno::EEXIST) => match stat_of(parent, name)? {
-                Some(stat) if is_directory(&stat) => xattr::set(open_directory(parent, name)?, OVERLAY_OPAQUE, b"y"),
+                Some(stat) if is_directory(&stat) => self.set_opaque(&open_directory(parent, name)?),
                 _ => Ok(()),
             },
             Err(errno) => Err(errno.into()),
@@ -382,7 +388,7 @@ fn look(root: &OwnedFd, names: &[Vec<u8>]) -> io::Result<Lookup> {
 /// Copies a file of a lower layer into the layer being unpacked, without its other hard links.
 fn copy_up(found: &Found, parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
     let stat = &found.stat;
-    let (uid, gid) = (Some(Uid::from_raw(stat.st_uid)), Some(Gid::from_raw(stat.st_gid)));
+
     let mtime = TimeSpec::new(stat.st_mtime, stat.st_mtime_nsec);
     let kind = file_type(stat);
     if kind == SFlag::S_IFREG {
@@ -391,7 +397,8 @@ fn copy_up(found: &Found, parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
         let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
         let mut to = File::from(openat(parent, name, flags, Mode::from_bits_truncate(0o600))?);
         io::copy(&mut from, &mut to)?;
-        fchown(&to, uid, gid)?;
+        let stat = owner::stat(&from)?;
+        owner::set(&to, Uid::from_raw(stat.st_uid), Gid::from_raw(stat.st_gid))?;
         copy_xattrs(&from, &to)?;
         fchmod(&to, Mode::from_bits_truncate(stat.st_mode))?;
         return Ok(futimens(&to, &TimeSpec::UTIME_OMIT, &mtime)?);
@@ -406,7 +413,7 @@ fn copy_up(found: &Found, parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
             std::os::unix::fs::PermissionsExt::from_mode(stat.st_mode & 0o7777),
         )?;
     }
-    fchownat(parent, name, uid, gid, AtFlags::AT_SYMLINK_NOFOLLOW)?;
+    owner::set_at(parent, name, Uid::from_raw(stat.st_uid), Gid::from_raw(stat.st_gid))?;
     Ok(utimensat(parent, name, &TimeSpec::UTIME_OMIT, &mtime, UtimensatFlags::NoFollowSymlink)?)
 }
 
@@ -434,13 +441,4 @@ fn file_type(stat: &FileStat) -> SFlag {
 
 pub(super) fn is_directory(stat: &FileStat) -> bool {
     file_type(stat) == SFlag::S_IFDIR
-}
-
-/// Whether overlayfs hides this name in the layers below.
-pub(crate) fn is_whiteout(stat: &FileStat) -> bool {
-    file_type(stat) == SFlag::S_IFCHR && stat.st_rdev == makedev(0, 0)
-}
-
-fn is_opaque(directory: &OwnedFd) -> io::Result<bool> {
-    Ok(xattr::get(directory, OVERLAY_OPAQUE)?.is_some_and(|value| value == b"y"))
 }

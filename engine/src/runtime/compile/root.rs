@@ -18,12 +18,16 @@ use crate::cgroup::Cgroup;
 use crate::sys::child::{Base, Entry, Op, OverlayOptions, Place, Root};
 use crate::sys::raw::{self, MountAttr};
 use crate::sys::{beneath, overlay_of_single_layers, own};
+use crate::whiteout::{overlay_option, overlay_option_suffix};
 
 /// fsconfig(2) copies at most this many bytes of a string, including the NUL.
 const MAX_FSCONFIG_BYTES: usize = 256;
 
 /// mount(2) copies at most one page of options.
 const PAGE_BYTES: usize = 4096;
+/// The devices of every container, with their major and minor numbers.
+const DEFAULT_DEVICES: [(&CStr, u32, u32); 6] =
+    [(c"null", 1, 3), (c"zero", 1, 5), (c"full", 1, 7), (c"random", 1, 8), (c"urandom", 1, 9), (c"tty", 5, 0)];
 
 impl Compiler<'_> {
     /// The root, and the name of each of its operations for errors.
@@ -32,6 +36,8 @@ impl Compiler<'_> {
             forget_volatile(&plan.root.work)?;
         }
         let base = match self.own_ids {
+            Some(_) if plan.root.lower.is_empty() => Base::Tree(self.idmapped(&plan.root.upper)?),
+            None if plan.root.lower.is_empty() => Base::Tree(self.keep(directory_root(&plan.root.upper)?)),
             Some(_) => Base::Idmapped(self.idmapped_layers(&plan.root)?),
             None => self.overlay(&plan.root)?,
         };
@@ -44,13 +50,17 @@ impl Compiler<'_> {
             }
         }
         for device in &plan.devices {
+            names.push(device.target.clone());
+            if plan.binds_devices && device.mode & libc::S_IFMT != libc::S_IFIFO {
+                ops.push(self.bind_device(&device.source, &device.target)?);
+                continue;
+            }
             let (directory, name) = device.target.rsplit_once('/').unwrap_or(("", &device.target));
             let directory = if directory.is_empty() { "/" } else { directory };
             let name = text("a device", name)?;
             let (uid, gid) = (self.owner(device.uid), self.owner(device.gid));
             let node = Entry::Node { name, mode: device.mode, device: device.device, uid, gid };
             ops.push(Op::Populate { directory: text("a device", directory)?, entries: vec![node] });
-            names.push(device.target.clone());
         }
         // Masks come last, since other mounts could cover them.
         for (paths, read_only) in [(&plan.read_only_paths, true), (&plan.masked, false)] {
@@ -65,6 +75,7 @@ impl Compiler<'_> {
             mountpoint: path_text(&plan.root.mountpoint)?,
             scratch: path_text(&plan.root.upper)?,
             read_only: plan.root.read_only,
+            no_devices: plan.root.no_devices,
             ops,
         };
         Ok((root, names))
@@ -101,9 +112,17 @@ impl Compiler<'_> {
         if root.volatile {
             raw::fsconfig_flag(context.as_raw_fd(), c"volatile").map_err(refused("volatile"))?;
         }
+        if let Some(option) = overlay_option() {
+            raw::fsconfig_flag(context.as_raw_fd(), option).map_err(refused("userxattr"))?;
+        }
         raw::fsconfig_create(context.as_raw_fd()).map_err(refused("create"))?;
         let tree = raw::fsmount(context.as_raw_fd(), 0).map_err(refused("fsmount"))?;
         Ok(Base::Tree(self.keep(own(tree))))
+    }
+
+    fn bind_device(&mut self, source: &Path, target: &str) -> Result<Op, LaunchError> {
+        let tree = bind_tree((source, ""), false, false, 0)?;
+        Ok(Op::Tree { tree: self.keep(tree), target: text("a device", target)?, place: Place::File })
     }
 
     fn directory(&mut self, path: &Path) -> Result<RawFd, LaunchError> {
@@ -149,10 +168,15 @@ impl Compiler<'_> {
                 )?]
             }
             MountSource::Dev => {
-                vec![
+                let mut ops = vec![
                     fresh(c"tmpfs", &[("mode", "755"), ("size", "65536k")], Place::Ordinary)?,
-                    default_devices(&target, self.owner(0)),
-                ]
+                    default_devices(&target, (!plan.binds_devices).then(|| self.owner(0))),
+                ];
+                for (name, ..) in DEFAULT_DEVICES.iter().filter(|_| plan.binds_devices) {
+                    let path = format!("/dev/{}", name.to_string_lossy());
+                    ops.push(self.bind_device(path.as_ref(), &path)?);
+                }
+                ops
             }
             MountSource::Cgroup => self.cgroup(mount, plan, cgroup)?,
             MountSource::Tmpfs { options, inherit_mode } => {
@@ -280,6 +304,7 @@ fn overlay_options(root: &RootPlan) -> Result<OverlayOptions, LaunchError> {
     if root.volatile {
         options.push_str(",volatile");
     }
+    options.push_str(overlay_option_suffix());
     if options.len() >= PAGE_BYTES {
         return Err(LaunchError::Overlay {
             what: format!("{} layers are too many for this kernel; Linux 6.8 and later support them", root.lower.len()),
@@ -366,24 +391,26 @@ fn propagation_flag(propagation: Propagation) -> u64 {
     }
 }
 
-/// The six devices that every container has, the usual links, and the directories that other mounts need.
-fn default_devices(dev: &CStr, owner: u32) -> Op {
-    let node = |name: &CStr, major, minor| Entry::Node {
-        name: name.to_owned(),
-        mode: libc::S_IFCHR | 0o666,
-        device: libc::makedev(major, minor),
-        uid: owner,
-        gid: owner,
+/// A plain directory as a root. Like an overlay, it does not inherit the restrictions of the data directory's mount.
+fn directory_root(directory: &Path) -> Result<OwnedFd, LaunchError> {
+    let tree = bind_tree((directory, ""), false, false, 0)?;
+    for clear in [raw::MOUNT_ATTR_NOSUID, raw::MOUNT_ATTR_NODEV, raw::MOUNT_ATTR_NOEXEC] {
+        // In a user namespace the host's restrictions are locked.
+        let _ = raw::mount_setattr(tree.as_raw_fd(), false, &MountAttr { clear, ..MountAttr::default() });
+    }
+    Ok(tree)
+}
+
+/// The usual links, the directories that other mounts need, and with an `owner` the nodes of the default devices.
+fn default_devices(dev: &CStr, owner: Option<u32>) -> Op {
+    let node = |(name, major, minor): (&CStr, u32, u32)| {
+        let (name, device) = (name.to_owned(), libc::makedev(major, minor));
+        owner.map(|owner| Entry::Node { name, mode: libc::S_IFCHR | 0o666, device, uid: owner, gid: owner })
     };
     let link = |name: &CStr, target: &CStr| Entry::Link { name: name.to_owned(), target: target.to_owned() };
     let directory = |name: &CStr| Entry::Directory { name: name.to_owned(), mode: 0o755 };
-    let mut entries = vec![
-        node(c"null", 1, 3),
-        node(c"zero", 1, 5),
-        node(c"full", 1, 7),
-        node(c"random", 1, 8),
-        node(c"urandom", 1, 9),
-        node(c"tty", 5, 0),
+    let mut entries: Vec<Entry> = DEFAULT_DEVICES.into_iter().filter_map(node).collect();
+    entries.extend([
         link(c"ptmx", c"pts/ptmx"),
         link(c"fd", c"/proc/self/fd"),
         link(c"stdin", c"/proc/self/fd/0"),
@@ -392,7 +419,7 @@ fn default_devices(dev: &CStr, owner: u32) -> Op {
         directory(c"pts"),
         directory(c"shm"),
         directory(c"mqueue"),
-    ];
+    ]);
     if Path::new("/proc/kcore").exists() {
         entries.push(link(c"core", c"/proc/kcore"));
     }

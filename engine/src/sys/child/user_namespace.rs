@@ -36,6 +36,16 @@ impl Child<'_> {
         self.stay_hidden()
     }
 
+    /// Where only one id exists, enters a nested user namespace in which that id is the requested user and group.
+    pub(super) fn take_alias(&self) -> Result<(), Failure> {
+        let Some((users, groups)) = &self.program.alias else { return Ok(()) };
+        raw::unshare(libc::CLONE_NEWUSER).at(Step::UserNamespace)?;
+        for (file, value) in [(c"self/setgroups", c"deny"), (c"self/uid_map", users), (c"self/gid_map", groups)] {
+            self.write_proc(file, value).at(Step::UserNamespace)?;
+        }
+        self.stay_hidden()
+    }
+
     /// A change of credentials resets both.
     fn stay_hidden(&self) -> Result<(), Failure> {
         raw::prctl(libc::PR_SET_DUMPABLE, 0, 0).at(Step::UserNamespace)?;
@@ -53,6 +63,9 @@ impl Child<'_> {
 
     /// The host's id of an id in the container.
     pub(super) fn outside(&self, id: u32) -> u32 {
+        if self.program.alias.is_some() {
+            return 0;
+        }
         // Preparing has refused ids outside the range.
         self.program.user_namespace.as_ref().map_or(id, |namespace| namespace.first.wrapping_add(id))
     }

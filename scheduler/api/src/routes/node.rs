@@ -14,6 +14,8 @@ routes! {
     METRICS: GET "/metrics", () => Text, Read, Closed, CalledNode;
     /// The node.
     INFO: GET "/v1/info", () => Info, Read, Closed, CalledNode;
+    /// The limits that have no effect on the node, each with the reason.
+    UNENFORCED: GET "/v1/unenforced", () => std::collections::BTreeMap<String, String>, Read, Closed, CalledNode;
     /// Those of the given paths that do not exist on the node.
     MISSING_PATHS: POST "/v1/missing-paths", Json<Vec<String>> => Vec<String>, Admin, Closed, CalledNode;
     /// The disk usage of the node.

@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use orch_spec::assignment::{NodeId, TaskId};
+use orch_spec::assignment::{NodeFacts, NodeId, TaskId};
 use orch_spec::model::{Constraint, ConstraintOperator, ServiceSpec};
 
 use super::{NodeCheck, replaced};
 use crate::error::{Refusal, SpecFault};
+use crate::rules;
 use crate::state::{Availability, Node, NodeState, State};
 use crate::suggest::{LABELS, PROPERTIES};
 
@@ -26,6 +27,8 @@ pub enum Obstacle {
     Devices,
     /// It has another platform.
     Platform(String),
+    /// It lacks this cgroup controller, which a limit needs.
+    Controller(&'static str),
     /// The image is for another platform.
     Image(String),
     /// Another task publishes the port there.
@@ -62,7 +65,7 @@ impl Obstacle {
         match self {
             Self::State(_) => "state",
             Self::Availability(_) => "availability",
-            Self::Resource(_) => "resources",
+            Self::Resource(_) | Self::Controller(_) => "resources",
             Self::Constraint(_) => "constraint",
             Self::Devices => "devices",
             Self::Platform(_) | Self::Image(_) => "platform",
@@ -86,6 +89,7 @@ impl Obstacle {
             Self::Availability(_) => format!("{does} not take new tasks (pause)"),
             Self::Resource(kind) => format!("{does} not have enough free {kind}"),
             Self::Constraint(constraint) => format!("{does} not meet `{constraint}`"),
+            Self::Controller(name) => format!("{has} no {name} controller to enforce its limits"),
             Self::Devices => format!("{does} not have the requested devices"),
             Self::Platform(platform) => format!("{does} not run {platform}"),
             Self::Image(platform) => format!("{does} not run {platform}, the platform of the image"),
@@ -213,6 +217,23 @@ pub(super) fn runs_on(wanted: &str, node: &Node) -> bool {
     let os = wanted.next() == has.next();
     let arch = |name: Option<&str>| name.map(|name| architecture(name).to_owned());
     os && wanted.next().is_none_or(|wanted| arch(Some(wanted)) == arch(has.next()))
+}
+
+/// Whether a node runs images of a platform for this service: by its processor, or by an emulator if the service names a platform.
+pub(super) fn runs_for(state: &State, spec: &ServiceSpec, wanted: &str, node: &Node) -> bool {
+    let is_emulated = || {
+        let wanted = wanted.strip_prefix("linux/").and_then(|rest| rest.split('/').next());
+        wanted.is_some_and(|wanted| node.facts.lists(NodeFacts::EMULATED, architecture(wanted)))
+    };
+    runs_on(wanted, node) || spec.platform.is_some() && state.follows(rules::NODE_ABILITIES) && is_emulated()
+}
+
+/// A controller that the limits of a service need and a node lacks. A single host runs the service without those limits.
+pub(super) fn missing_controller(state: &State, spec: &ServiceSpec, node: &Node) -> Option<&'static str> {
+    let applies = node.facts.labels.contains_key(NodeFacts::MISSING_CONTROLLERS)
+        && state.is_cluster()
+        && state.follows(rules::NODE_ABILITIES);
+    applies.then(|| spec.controllers().find(|name| node.facts.lists(NodeFacts::MISSING_CONTROLLERS, name))).flatten()
 }
 
 /// Maximum number of images with a recorded platform; beyond it, those without a task are dropped.

@@ -33,7 +33,7 @@ pub(super) fn remove_surplus(
         let home = task.and_then(home).and_then(|home| draft.state.nodes.get_key_value(home));
         let has_ended = task.is_some_and(|task| job::has_ended(draft.state, task));
         let meant = home.filter(|(home, node)| {
-            let stays = node.availability != Availability::Drain && place::meets(spec, home, node);
+            let stays = node.availability != Availability::Drain && place::meets(draft.state, spec, home, node);
             (stays || has_ended) && !covered.contains(*home)
         });
         match meant {

@@ -24,7 +24,7 @@ pub(super) fn report_relocations(draft: &mut Draft<'_>, desired: &DesiredService
             let Some((home, node)) = task.node.as_ref().and_then(|home| draft.state.nodes.get_key_value(home)) else {
                 continue;
             };
-            let Some(missed) = place::unmet(&revision.spec, home, node) else { continue };
+            let Some(missed) = place::unmet(draft.state, &revision.spec, home, node) else { continue };
             let check = check.get_or_insert_with(|| NodeCheck::with(draft.state, task, revision));
             let fits =
                 draft.state.nodes.iter().any(|(id, node)| id != home && check.obstacle(id, node, None).is_none());

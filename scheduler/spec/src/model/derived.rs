@@ -122,6 +122,24 @@ impl ServiceSpec {
         }
     }
 
+    /// The cgroup controllers that its limits need, by their names in v2.
+    pub fn controllers(&self) -> impl Iterator<Item = &'static str> + use<> {
+        let limits = self.resources();
+        let needs = [
+            (
+                "cpu",
+                limits.cpus.is_some()
+                    || limits.cpu_shares.is_some_and(|shares| shares > 0)
+                    || limits.cpu_quota.is_some_and(|quota| quota > 0),
+            ),
+            ("cpuset", limits.cpuset.is_some_and(|set| !set.is_empty())),
+            ("io", limits.blkio.is_some()),
+            ("memory", limits.memory.or(limits.reserved_memory).is_some_and(|size| size.0 > 0)),
+            ("pids", limits.pids.is_some_and(|limit| limit > 0)),
+        ];
+        needs.into_iter().filter_map(|(controller, is_needed)| is_needed.then_some(controller))
+    }
+
     /// The restart policy that holds: `deploy.restart_policy` before `restart`. `None` when the file says neither, so that
     /// the scheduler applies its own default for the mode. The tasks of a job end with exit code 0, so `any` means `on-failure`, as in
     /// Swarm.

@@ -86,7 +86,8 @@ async fn build(
     request: &BuildRequest,
     progress: &RefCell<BuildProgress>,
 ) -> Result<String> {
-    let mut events = client.send(routes::BUILD.with([], request).on_node(node)).await?;
+    let mut events =
+        client.send(routes::BUILD.with([], &super::sources::with_folder_paths(request)).on_node(node)).await?;
     let mut result = None;
     loop {
         let event = match tokio::time::timeout(STEP_REPORT_DELAY, events.next()).await {

@@ -132,6 +132,19 @@ fn context(loaded: &Loaded, service: &str, text: &str, folders: &mut Folders) ->
     Ok(BuildContext::Descriptor(descriptor))
 }
 
+/// A request with the paths of its open folders.
+pub(super) fn with_folder_paths(request: &orch_api::build::BuildRequest) -> orch_api::build::BuildRequest {
+    let path = |context: &BuildContext| {
+        let BuildContext::Descriptor(number) = context else { return None };
+        Some((
+            *number,
+            std::fs::read_link(format!("/proc/self/fd/{number}")).ok()?.into_os_string().into_string().ok()?,
+        ))
+    };
+    let folder_paths = request.contexts.values().chain([&request.context]).filter_map(path).collect();
+    orch_api::build::BuildRequest { folder_paths, ..request.clone() }
+}
+
 /// The sockets of `--ssh ID[=PATH]`.
 pub(in super::super) fn ssh_sockets(options: &[String]) -> Result<BTreeMap<String, String>, Failure> {
     let socket = |text: &String| {

@@ -45,7 +45,9 @@ impl StackBuilds<'_> {
         let Some(request) = builds.requests.remove(service) else { return false };
         // An agent that cannot compare only checks the Dockerfile.
         let request = BuildRequest { check: true, pull: false, compare: spec.image.clone(), ..request };
-        let Ok(mut events) = client.call(&routes::BUILD, [], &request).await else { return false };
+        let Ok(mut events) = client.call(&routes::BUILD, [], &super::sources::with_folder_paths(&request)).await else {
+            return false;
+        };
         let mut is_stale = false;
         while let Ok(Some(event)) = events.next().await {
             is_stale |= event == BuildEvent::Changed;

@@ -110,7 +110,7 @@ pub(super) async fn update(settings: &Settings, args: args::ContainerUpdate) -> 
         name: None,
     };
     let client = connect(settings)?;
-    printer::warnings(&unenforced::warnings(&client, request.blkio_weight.map(|_| unenforced::IO_WEIGHT)).await);
+    printer::warnings(&unenforced::warnings(&client, unenforced::limits_of_update(&request)).await);
     each::each(settings, &args.containers, async |container| {
         client.call(&routes::UPDATE_CONTAINER, [container], &request).await?;
         printer::line(container);

@@ -28,8 +28,7 @@ pub(super) fn answer(words: &[String]) -> bool {
         }
     };
     let row = |cells: [&str; 4]| [cells.map(str::to_owned).to_vec()];
-    let run_dir = std::env::var("ORCH_RUN_DIR").ok().filter(|folder| !folder.is_empty());
-    let endpoint = format!("unix://{}/docker.sock", run_dir.as_deref().unwrap_or(orch_launch::DEFAULT_RUN_DIR));
+    let endpoint = format!("unix://{}/docker.sock", orch_launch::folders::run_dir().unwrap_or_default().display());
     let context = json!({
         "Name": "default", "Current": true, "Description": "orch", "DockerEndpoint": endpoint,
         "Endpoints": { "docker": { "Host": endpoint, "SkipTLSVerify": false } },

@@ -36,9 +36,14 @@ pub(crate) async fn check(
             Some((key.as_str(), lan.parent))
         })
         .collect();
-    printer::warnings(
-        &unenforced::warnings(client, services().flat_map(|(_, spec)| unenforced::limits_of(spec))).await,
-    );
+    let mut limits: Vec<&str> = services().flat_map(|(_, spec)| unenforced::limits_of(spec)).collect();
+    let mut warnings = unenforced::warnings(client, limits.clone()).await;
+    if !warnings.is_empty() && client.call(&routes::CLUSTER, [], &()).await?.open {
+        // A cluster places tasks on nodes that have the controllers.
+        limits.retain(|limit| unenforced::CONTROLLERS.iter().all(|(_, name)| name != limit));
+        warnings = unenforced::warnings(client, limits).await;
+    }
+    printer::warnings(&warnings);
     if parents.is_empty() && !services().any(|(_, spec)| spec.wants_cdi_devices()) {
         return Ok(());
     }

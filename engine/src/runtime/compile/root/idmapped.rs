@@ -10,18 +10,23 @@ use super::super::super::plan::{Propagation, RootPlan};
 use super::super::{Compiler, LaunchError, open_error, text};
 use super::{open_bind, propagation_flag, set_attributes};
 use crate::ids::IdRange;
+use crate::privilege::Privilege;
 use crate::sys::child::IdmappedLayers;
 use crate::sys::raw::{self, MOUNT_ATTR_IDMAP, MOUNT_ATTR_RDONLY, MountAttr};
 
 impl Compiler<'_> {
     /// The host's id of an owner in the container. An id outside its range, as of a host device, becomes the container's root.
     pub(super) fn owner(&self, inside: u32) -> u32 {
-        self.own_ids.map_or(inside, |(ids, _)| ids.outside(inside).unwrap_or(ids.first))
+        self.own_ids.map_or(Privilege::current().owner(inside), |(ids, _)| ids.outside(inside).unwrap_or(ids.first))
     }
 
     /// The options of a tmpfs, with owners converted to ids of the host.
     pub(super) fn with_own_ids(&self, options: &[(String, String)]) -> Result<Vec<(String, String)>, LaunchError> {
-        let Some((ids, _)) = self.own_ids else { return Ok(options.to_vec()) };
+        let Some((ids, _)) = self.own_ids else {
+            let is_usable =
+                |(key, _): &&(String, String)| !Privilege::current().has_one_id() || key != "uid" && key != "gid";
+            return Ok(options.iter().filter(is_usable).cloned().collect());
+        };
         let shifted = |(key, value): &(String, String)| {
             if key != "uid" && key != "gid" {
                 return Ok((key.clone(), value.clone()));
@@ -58,7 +63,7 @@ impl Compiler<'_> {
         Ok(IdmappedLayers { trees, options: text("the layers", &options)? })
     }
 
-    fn idmapped(&mut self, directory: &Path) -> Result<std::os::fd::RawFd, LaunchError> {
+    pub(super) fn idmapped(&mut self, directory: &Path) -> Result<std::os::fd::RawFd, LaunchError> {
         let tree = open_bind(directory, "", false)?;
         self.map(&tree, (false, Propagation::Private), 0).map_err(|errno| unmapped(directory, errno))?;
         Ok(self.keep(tree))

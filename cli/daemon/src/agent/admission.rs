@@ -1,0 +1,94 @@
+//! What must hold before an agent starts, and what it tells the user about a host that limits it.
+
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+use anyhow::{Context, Result, bail};
+use axum::extract::Request;
+use axum::http::StatusCode;
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use axum::{Json, Router};
+use orch_api::error::{ErrorBody, ErrorCode, ErrorDetail};
+use orch_api::routes;
+use orch_engine::engine::Engine;
+use orch_engine::privilege::Privilege;
+use orch_engine::probe::Probe;
+use orch_engine::storage::StorageKind;
+use orch_launch::{AgentOptions, DEFAULT_REGISTRIES, folders};
+
+use crate::host_check::{FOREIGN_NETWORK, ONE_ID};
+use crate::rootless::WAYS_TO_MORE_IDS;
+
+/// The options with an ordinary user's own folders in place of root's.
+pub(super) fn with_own_folders(args: &AgentOptions) -> Result<AgentOptions> {
+    let mut args = args.clone();
+    if nix::unistd::geteuid().is_root() {
+        return Ok(args);
+    }
+    if folders::is_closed_default(&args.data_dir) {
+        args.data_dir = folders::own_data_dir();
+    }
+    if folders::is_closed_default(&args.run_dir) {
+        args.run_dir = folders::own_run_dir()?;
+    }
+    if let Some(own) = folders::own_registries().filter(|_| args.registries == Path::new(DEFAULT_REGISTRIES)) {
+        args.registries = own;
+    }
+    Ok(args)
+}
+
+pub(super) fn create_folders(args: &AgentOptions, is_rootless: bool) -> Result<()> {
+    for (dir, mode) in [(&args.data_dir, 0o700), (&args.run_dir, if is_rootless { 0o700 } else { 0o755 })] {
+        std::fs::create_dir_all(dir).with_context(|| format!("create {}", dir.display()))?;
+        std::fs::set_permissions(dir, std::fs::Permissions::from_mode(mode))
+            .with_context(|| format!("set the permissions of {}", dir.display()))?;
+    }
+    Ok(())
+}
+
+/// Refuses a host on which no container can run.
+pub(super) fn check_host(is_rootless: bool) -> Result<()> {
+    if let Some(obstacle) = Probe::current().obstacle() {
+        bail!("{obstacle}");
+    }
+    if !is_rootless && !orch_netd::may_administer() {
+        bail!("{FOREIGN_NETWORK}");
+    }
+    Ok(())
+}
+
+/// The warnings about this host. Those about what stays as it is come only with a new data directory.
+pub(super) fn warnings(engine: &Engine, data_dir: &Path, is_new: bool) -> Vec<String> {
+    let (folder, layout) = (data_dir.display(), engine.layout());
+    let mut warnings = Vec::new();
+    match (engine.storage().kind, engine.overlay_obstacle()) {
+        (StorageKind::Copy, Some(why)) => warnings.push(format!(
+            "each container gets a copy of its image, which takes time and space, because of the file system of {folder}: {why}; a volume \
+             or a disk for that folder avoids it"
+        )),
+        (StorageKind::Overlay, Some(why)) => warnings.push(format!("no container can be created: {folder} has overlay storage, and {why}")),
+        (_, None) => {}
+    }
+    if is_new && Privilege::current().has_one_id() {
+        warnings.push(format!("{ONE_ID}; {WAYS_TO_MORE_IDS}"));
+    }
+    if is_new && layout.is_empty() {
+        warnings.push(format!("limits have no effect, and containers cannot be paused: {}", layout.why_missing("")));
+    }
+    warnings
+}
+
+/// Refuses the requests that would make an ordinary user's agent a node of a cluster.
+pub(super) fn without_clusters(router: Router) -> Router {
+    async fn refuse(request: Request, next: Next) -> Response {
+        if ![routes::INIT_CLUSTER.rule.path, routes::JOIN_CLUSTER.rule.path].contains(&request.uri().path()) {
+            return next.run(request).await;
+        }
+        let error =
+            ErrorDetail::new(ErrorCode::Conflict, "clusters need root: their tunnels are part of the host's network")
+                .with_hint("run the command with sudo");
+        (StatusCode::CONFLICT, Json(ErrorBody { error })).into_response()
+    }
+    router.layer(axum::middleware::from_fn(refuse))
+}

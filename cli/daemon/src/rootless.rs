@@ -1,0 +1,134 @@
+//! Makes an ordinary user root of a user namespace, with a mount namespace that it owns.
+//!
+//! Agent, shims, relay and the Docker socket share these namespaces, which live as long as any of them: a new agent joins those of a
+//! process that is left. All stay in the host's network and PID namespaces.
+
+mod id_map;
+mod scope;
+
+use std::fs::File;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, anyhow};
+use nix::errno::Errno;
+use nix::sched::{CloneFlags, setns, unshare};
+use orch_engine::probe::NEEDS_PRIVILEGES;
+use orch_netd::rootless::network_exists;
+
+use id_map::IdMaps;
+pub(crate) use id_map::{RECORD_FILE, WAYS_TO_MORE_IDS};
+
+/// Ubuntu's switch: with it, a user namespace has no capabilities unless a profile allows them.
+const APPARMOR_RESTRICTION: &str = "/proc/sys/kernel/apparmor_restrict_unprivileged_userns";
+
+/// Whether this process belongs to an ordinary user. The first call must precede [`enter`], after which that user is root.
+pub(crate) fn is_rootless(run_dir: &Path) -> bool {
+    static IS_ROOTLESS: std::sync::OnceLock<bool> = std::sync::OnceLock::new();
+    // A process that the agent starts, and the agent after a restart, are in the namespaces already.
+    *IS_ROOTLESS.get_or_init(|| !nix::unistd::geteuid().is_root() || network_exists(run_dir))
+}
+
+/// Enters the namespaces of this agent. The process must have one thread and hold the lock of the data directory. Returns warnings.
+pub(crate) fn enter(data_dir: &Path, run_dir: &Path, instance: &str) -> Result<Vec<String>> {
+    if nix::unistd::geteuid().is_root() {
+        return Ok(Vec::new());
+    }
+    scope::enter(instance);
+    if member(run_dir).is_some_and(|process| join(&process).is_ok()) {
+        return Ok(Vec::new());
+    }
+    anyhow::ensure!(
+        !nix::unistd::geteuid().is_root(),
+        "the namespaces of the former agent ended while they were joined; try again"
+    );
+    let record = data_dir.join(RECORD_FILE);
+    let (allowed, recorded) = (IdMaps::allowed(), IdMaps::read(&record)?);
+    let Some(recorded) = recorded else {
+        let (maps, warning) = create(allowed, true)?;
+        maps.write(&record)?;
+        return Ok(warning.into_iter().collect());
+    };
+    let folder = data_dir.display();
+    anyhow::ensure!(
+        recorded.is_within(&allowed),
+        "the files in {folder} belong to ids that this user can no longer use ({recorded}); restore them in /etc/subuid and /etc/subgid, \
+         with newuidmap installed, or set ORCH_DATA_DIR to an empty folder"
+    );
+    let unused = (recorded.has_one_id() && !allowed.has_one_id()).then(|| {
+        format!(
+            "{folder} was created without subordinate ids and keeps its single id; an empty data directory gets them"
+        )
+    });
+    create(recorded, false)?;
+    Ok(unused.into_iter().collect())
+}
+
+/// Enters new namespaces as an agent would, for `doctor`. Returns a warning.
+pub(crate) fn enter_for_checks() -> Result<Option<String>> {
+    scope::enter(&format!("doctor-{}", std::process::id()));
+    create(IdMaps::allowed(), true).map(|(_, warning)| warning)
+}
+
+/// Creates the namespaces. Returns their maps, and why they have a single id although more were allowed.
+fn create(maps: IdMaps, may_fall_back: bool) -> Result<(IdMaps, Option<String>)> {
+    let single = IdMaps::single();
+    let helpers = maps.start_helpers()?;
+    unshare(CloneFlags::CLONE_NEWUSER | CloneFlags::CLONE_NEWNS).map_err(refusal)?;
+    let warning = match helpers.map(id_map::Helpers::finish) {
+        Some(Ok(())) => return check_capabilities().map(|()| (maps, None)),
+        Some(Err(error)) if may_fall_back => Some(format!("subordinate ids are not used: {error}")),
+        Some(Err(error)) => return Err(error),
+        None => None,
+    };
+    single.write_own().map_err(|error| refusal(Errno::from_raw(error.raw_os_error().unwrap_or(0))))?;
+    check_capabilities().map(|()| (single, warning))
+}
+
+/// With Ubuntu's restriction, newuidmap succeeds and the namespace is useless.
+fn check_capabilities() -> Result<()> {
+    unshare(CloneFlags::CLONE_NEWNS).map_err(refusal)
+}
+
+fn refusal(errno: Errno) -> anyhow::Error {
+    let is = |path: &str, value: &str| std::fs::read_to_string(path).is_ok_and(|text| text.trim() == value);
+    let remedy = if is(APPARMOR_RESTRICTION, "1") {
+        let program = std::env::current_exe().unwrap_or_default();
+        format!(
+            "AppArmor restricts them. Install orch's package, or let root put `abi <abi/4.0>, profile orch \"{}\" flags=(unconfined) {{ userns, }}` \
+             into /etc/apparmor.d/orch and run `apparmor_parser -r /etc/apparmor.d/orch`",
+            program.display()
+        )
+    } else if is("/proc/sys/kernel/unprivileged_userns_clone", "0") {
+        "let root run `sysctl kernel.unprivileged_userns_clone=1`".to_owned()
+    } else if errno == Errno::ENOSPC {
+        "let root run `sysctl user.max_user_namespaces=65536`".to_owned()
+    } else {
+        format!("run orch as root; {NEEDS_PRIVILEGES}")
+    };
+    anyhow!("without root orch needs user namespaces, and this host refuses them ({}): {remedy}", errno.desc())
+}
+
+/// The folder in /proc of a process in the namespaces of this run directory: only there is the private network bound.
+fn member(run_dir: &Path) -> Option<PathBuf> {
+    let namespace = |process: &Path| std::fs::read_link(process.join("ns/pid")).ok();
+    let (own, uid) = (namespace(Path::new("/proc/self")), nix::unistd::geteuid().as_raw());
+    let below_root = run_dir.canonicalize().ok()?.strip_prefix("/").ok()?.to_owned();
+    let is_member = |process: &PathBuf| {
+        process.metadata().is_ok_and(|found| found.uid() == uid)
+            && std::fs::read_to_string(process.join("comm")).is_ok_and(|name| name.starts_with("orch"))
+            && namespace(process) == own
+            && network_exists(&process.join("root").join(&below_root))
+    };
+    std::fs::read_dir("/proc").ok()?.flatten().map(|entry| entry.path()).find(is_member)
+}
+
+fn join(process: &Path) -> Result<()> {
+    let (user, mounts) = (File::open(process.join("ns/user"))?, File::open(process.join("ns/mnt"))?);
+    let folder = std::env::current_dir();
+    setns(user, CloneFlags::CLONE_NEWUSER).context("enter the user namespace")?;
+    setns(mounts, CloneFlags::CLONE_NEWNS).context("enter the mount namespace")?;
+    // Entering has changed it to the root. If it is gone, no relative path worked before either.
+    let _ = folder.and_then(std::env::set_current_dir);
+    Ok(())
+}

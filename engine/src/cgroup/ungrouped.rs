@@ -1,0 +1,31 @@
+//! A container on a host without control groups: its processes are those of its PID namespace, and end with its first one.
+
+use std::collections::BTreeSet;
+use std::os::fd::AsFd;
+
+use crate::identity::Identity;
+
+/// The processes in the PID namespace of `first`.
+pub(super) fn processes(first: Identity) -> BTreeSet<i32> {
+    let namespace = |pid: i32| std::fs::read_link(format!("/proc/{pid}/ns/pid")).ok();
+    // Checked after reading: the pid may have been reused.
+    let Some(own) = namespace(first.pid).filter(|_| first.exists()) else { return BTreeSet::new() };
+    let all = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+    let pids = all.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+    pids.filter(|pid| namespace(*pid).as_ref() == Some(&own)).collect()
+}
+
+/// Kills all of them.
+pub(super) fn kill(first: Identity) {
+    if let Some(process) = first.open() {
+        // It has just exited.
+        let _ = crate::sys_descriptor::pidfd_signal(process.as_fd(), libc::SIGKILL);
+    }
+}
+
+/// A field of a process's status line, numbered as in proc(5), for each of `fields`; zeros if the process has exited.
+pub(super) fn status<const N: usize>(pid: i32, fields: [usize; N]) -> [u64; N] {
+    let text = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+    let words: Vec<&str> = text.rsplit_once(')').map_or("", |(_, rest)| rest).split_whitespace().collect();
+    fields.map(|field| words.get(field - 3).and_then(|word| word.parse().ok()).unwrap_or(0))
+}

@@ -1,0 +1,113 @@
+//! What the kernel lets this process do, found by trying it once. Version numbers prove nothing: vendors add features to old kernels, and
+//! containers and security modules take them away.
+
+use std::ffi::CStr;
+use std::fmt;
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::sync::OnceLock;
+
+use nix::errno::Errno;
+
+use crate::sys::own;
+use crate::sys::raw::{self, MountAttr};
+
+/// The remedy where the kernel has a feature and refuses it.
+pub const NEEDS_PRIVILEGES: &str = "in a container, orch needs that container to be privileged (`--privileged`, `privileged: true`); \
+                                    or set ORCH_HOST to an agent that runs beside it";
+
+/// The flag, the name, and the kernel's option.
+const NAMESPACES: [(libc::c_int, &str, &str); 6] = [
+    (libc::CLONE_NEWNS, "mount namespaces", "CONFIG_NAMESPACES"),
+    (libc::CLONE_NEWUTS, "uts namespaces", "CONFIG_UTS_NS"),
+    (libc::CLONE_NEWIPC, "ipc namespaces", "CONFIG_IPC_NS"),
+    (libc::CLONE_NEWCGROUP, "cgroup namespaces", "CONFIG_CGROUPS"),
+    (libc::CLONE_NEWNET, "network namespaces", "CONFIG_NET_NS"),
+    (libc::CLONE_NEWPID, "pid namespaces", "CONFIG_PID_NS"),
+];
+
+/// Why no container can run here.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Obstacle {
+    /// What was refused.
+    pub found: String,
+    /// What to change.
+    pub remedy: String,
+}
+
+impl fmt::Display for Obstacle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}; {}", self.found, self.remedy)
+    }
+}
+
+impl std::error::Error for Obstacle {}
+
+/// The result of the attempts.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Probe {
+    /// What every container needs, by name, each with its refusal.
+    pub essentials: Vec<(&'static str, Option<Obstacle>)>,
+    /// Device nodes can be created; otherwise containers get binds of the host's.
+    pub creates_devices: bool,
+    /// A procfs of this PID namespace can be mounted, which `pid: host` needs.
+    pub mounts_procfs: bool,
+    /// A sysfs of this network namespace can be mounted; otherwise containers on the host's network get a bind.
+    pub mounts_sysfs: bool,
+}
+
+impl Probe {
+    /// The first call makes the attempts, in a thread whose namespaces end with it.
+    pub fn current() -> &'static Self {
+        static CURRENT: OnceLock<Probe> = OnceLock::new();
+        CURRENT.get_or_init(|| std::thread::spawn(Self::run).join().expect("the attempts do not panic"))
+    }
+
+    /// Why no container can run here.
+    #[must_use]
+    pub fn obstacle(&self) -> Option<&Obstacle> {
+        self.essentials.iter().find_map(|(_, obstacle)| obstacle.as_ref())
+    }
+
+    fn run() -> Self {
+        let (mounts_procfs, mounts_sysfs) = (mount(c"proc").is_ok(), mount(c"sysfs").is_ok());
+        let null = |tree: OwnedFd| raw::mknodat(tree.as_raw_fd(), c"null", libc::S_IFCHR, libc::makedev(1, 3));
+        let creates_devices = mount(c"tmpfs").and_then(null).is_ok();
+        Self { essentials: essentials(), creates_devices, mounts_procfs, mounts_sysfs }
+    }
+}
+
+fn mount(kind: &CStr) -> Result<OwnedFd, Errno> {
+    let context = own(raw::fsopen(kind)?);
+    raw::fsconfig_create(context.as_raw_fd())?;
+    raw::fsmount(context.as_raw_fd(), 0).map(own)
+}
+
+fn essentials() -> Vec<(&'static str, Option<Obstacle>)> {
+    let mut attempts = NAMESPACES.map(|(flag, name, option)| (name, option, raw::unshare(flag))).to_vec();
+    // Only in a new namespace: the host's interfaces stay as they are.
+    if attempts.iter().all(|(.., outcome)| outcome.is_ok()) {
+        attempts.push(("network interfaces", "CONFIG_INET", raw::loopback_up()));
+    }
+    let read_only = MountAttr { set: raw::MOUNT_ATTR_RDONLY, ..MountAttr::default() };
+    let mounted = mount(c"tmpfs").and_then(|tree| raw::mount_setattr(tree.as_raw_fd(), false, &read_only));
+    attempts.push(("mounts", "mount_setattr(2) of Linux 5.12", mounted));
+    // A kernel with filters tries to read the one at address 0.
+    let filtered = match raw::prctl(libc::PR_SET_SECCOMP, libc::SECCOMP_MODE_FILTER.into(), 0) {
+        Ok(_) | Err(Errno::EFAULT) => Ok(()),
+        Err(errno) => Err(errno),
+    };
+    attempts.push(("seccomp", "CONFIG_SECCOMP_FILTER", filtered));
+    attempts
+        .into_iter()
+        .map(|(name, needs, outcome)| (name, outcome.err().map(|errno| refused(name, needs, errno))))
+        .collect()
+}
+
+fn refused(name: &str, feature: &str, errno: Errno) -> Obstacle {
+    let remedy = match errno {
+        Errno::EPERM | Errno::EACCES => NEEDS_PRIVILEGES.to_owned(),
+        Errno::ENOSPC => "raise the limits in /proc/sys/user".to_owned(),
+        _ => format!("orch needs a kernel with {feature}"),
+    };
+    Obstacle { found: format!("cannot use {name}: {}", errno.desc()), remedy }
+}

@@ -1,0 +1,88 @@
+//! Adapts a plan to a host that denies the runtime something: control groups, device nodes, ids, or a higher priority.
+
+use super::error::PrepareError;
+use super::plan::{LaunchPlan, MountSource, NamespacePlan, ProcessPlan, Propagation, Space};
+use crate::capability::capability_bit;
+use crate::cgroup::Layout;
+use crate::config::{ContainerConfig, MountKind, NetworkNs};
+use crate::privilege::Privilege;
+use crate::probe::Probe;
+use crate::sys::raw::MOUNT_ATTR_NODEV;
+
+/// Adapts the plan of a container.
+///
+/// # Errors
+/// Names the setting that cannot work here.
+pub(super) fn adapt(plan: &mut LaunchPlan, config: &ContainerConfig) -> Result<(), PrepareError> {
+    let (layout, probe) = (&plan.cgroup.layout, Probe::current());
+    check_processes(&plan.namespaces, layout, probe)?;
+    adapt_process(&mut plan.process, layout, config.privileged)?;
+    plan.binds_devices = !probe.creates_devices;
+    if !layout.filters_devices() {
+        plan.cgroup.devices = None;
+    }
+    if needs_device_guard(layout, config.privileged) {
+        // An image may bring any node, also into a volume.
+        plan.root.no_devices = true;
+        let volumes = config.mounts.iter().filter(|mount| matches!(mount.kind, MountKind::Volume { .. }));
+        let sources: Vec<_> = volumes.map(|mount| std::path::Path::new(&mount.target)).collect();
+        for mount in plan.mounts.iter_mut().filter(|mount| sources.contains(&std::path::Path::new(&mount.target))) {
+            mount.attrs |= MOUNT_ATTR_NODEV;
+        }
+    }
+    if layout.is_empty() {
+        plan.mounts.retain(|mount| mount.source != MountSource::Cgroup);
+    }
+    if plan.namespaces.network == NetworkNs::Host && !probe.mounts_sysfs {
+        for mount in plan.mounts.iter_mut().filter(|mount| mount.source == MountSource::Sys) {
+            mount.source = MountSource::Bind {
+                source: "/sys".into(),
+                subpath: String::new(),
+                create: false,
+                recursive: true,
+                replace: false,
+                mapped: true,
+                propagation: Propagation::Private,
+            };
+        }
+    }
+    Ok(())
+}
+
+/// Adapts a container's first process, or an exec.
+///
+/// # Errors
+/// When its user or a group does not exist here.
+pub(super) fn adapt_process(process: &mut ProcessPlan, layout: &Layout, privileged: bool) -> Result<(), PrepareError> {
+    let privilege = Privilege::current();
+    if needs_device_guard(layout, privileged) {
+        process.capabilities &= !capability_bit("MKNOD").unwrap_or(0);
+    }
+    if privilege.is_in_user_namespace {
+        // Only the host's root may lower it.
+        let own = std::fs::read_to_string("/proc/self/oom_score_adj").ok().and_then(|text| text.trim().parse().ok());
+        process.oom_score_adj = process.oom_score_adj.max(own.unwrap_or(0));
+    }
+    match privilege.missing_id(process.uid, &process.groups).filter(|_| !privilege.has_one_id()) {
+        Some(problem) => Err(PrepareError::invalid("user", problem)),
+        None => Ok(()),
+    }
+}
+
+/// Whether nothing else keeps the container from the host's devices. In a user namespace the kernel does.
+fn needs_device_guard(layout: &Layout, privileged: bool) -> bool {
+    !privileged && !layout.filters_devices() && !Privilege::current().is_in_user_namespace
+}
+
+fn check_processes(namespaces: &NamespacePlan, layout: &Layout, probe: &Probe) -> Result<(), PrepareError> {
+    let problem = match namespaces.pid {
+        Space::Host if !probe.mounts_procfs => {
+            "`host` is not possible in a user namespace: it needs the host's root".to_owned()
+        }
+        Space::Host | Space::Of(_) if layout.is_empty() => {
+            format!("shared processes can only be stopped through a control group, and {}", layout.why_missing(""))
+        }
+        _ => return Ok(()),
+    };
+    Err(PrepareError::invalid("pid", problem))
+}
