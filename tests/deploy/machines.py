@@ -7,7 +7,10 @@ BEGAN = time.monotonic()
 checks = 0
 HERE = Path(__file__).resolve().parent
 REPO = HERE.parents[1]
-PACKAGES = "systemd-sysv,dbus,udev,iproute2,iputils-ping,procps,openssh-server,python3,cloud-init,curl,linux-image-cloud-amd64"
+# The machines have this host's architecture.
+PROCESSOR = os.uname().machine
+ARCHITECTURE, BOARD, CPU, CONSOLE = {"x86_64": ("amd64", "q35", "max", "ttyS0"), "aarch64": ("arm64", "virt", "cortex-a72", "ttyAMA0")}[PROCESSOR]
+PACKAGES = f"systemd-sysv,dbus,udev,iproute2,iputils-ping,procps,openssh-server,python3,cloud-init,curl,linux-image-cloud-{ARCHITECTURE}"
 # Seconds to boot: slow under emulation on a busy host.
 BOOT = int(os.environ.get("VM_TIMEOUT", "300"))
 ACCEL = os.environ.get("VM_ACCEL", "tcg,thread=multi")
@@ -117,10 +120,10 @@ class Machine:
         self.fleet, self.number, self.name, self.address = fleet, number, f"host{number}", f"192.0.2.{number}"
         self.port = free_port()
         self.console = fleet.work / f"{self.name}.console"
-        kernel = f"root=/dev/vda rw console=ttyS0 quiet net.ifnames=0 host={number} mitigations=off random.trust_cpu=on"
+        kernel = f"root=/dev/vda rw console={CONSOLE} quiet net.ifnames=0 host={number} mitigations=off random.trust_cpu=on"
         kernel += "" if seed else f" cloud-init=disabled systemd.hostname={self.name}"
         command = [
-            "qemu-system-x86_64", "-machine", "q35", "-accel", ACCEL, "-cpu", "max", "-smp", "2", "-m", os.environ.get("VM_MEMORY", "768"),
+            f"qemu-system-{PROCESSOR}", "-machine", BOARD, "-accel", ACCEL, "-cpu", CPU, "-smp", "2", "-m", os.environ.get("VM_MEMORY", "768"),
             "-kernel", fleet.cache / "vmlinuz", "-initrd", fleet.cache / "initrd", "-append", kernel,
             "-drive", f"file={fleet.cache}/disk,format=raw,if=virtio,cache=unsafe,snapshot=on", "-device", "virtio-rng-pci",
             "-netdev", f"user,id=outer,restrict=on,hostfwd=tcp:127.0.0.1:{self.port}-:22{fleet.forward}", "-device", "virtio-net-pci,netdev=outer",

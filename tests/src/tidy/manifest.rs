@@ -138,7 +138,7 @@ pub fn packages(root: &Path) -> Result<Vec<Package>> {
 /// # Errors
 /// When cargo cannot resolve it from Cargo.lock.
 pub fn graph(root: &Path) -> Result<Graph> {
-    let metadata = metadata(root, &["--locked", "--offline", "--filter-platform", "x86_64-unknown-linux-gnu"])?;
+    let metadata = metadata(root, &["--locked", "--offline", "--filter-platform", "host-tuple"])?;
     let packages = array(&metadata["packages"]);
     let key = |package: &Value| match packages.iter().filter(|other| other["name"] == package["name"]).count() {
         1 => text(&package["name"]),
