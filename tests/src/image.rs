@@ -6,6 +6,9 @@ use std::sync::OnceLock;
 
 use crate::tidy::repository;
 
+/// The architecture of this machine and its images, as OCI names it.
+pub const ARCHITECTURE: &str = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
+
 /// The folder with NAME.tar for every image of the examples: `$ORCH_IMAGES`, or the output of `tests/images/build`.
 ///
 /// # Panics

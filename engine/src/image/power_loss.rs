@@ -134,7 +134,7 @@ fn archive() -> Vec<u8> {
     let layers = [layer("below").build(), Tar::new().add(file("etc/above", b"above")).build()];
     let diff_ids = layers.each_ref().map(|layer| Digest::of(layer));
     let config =
-        serde_json::json!({"architecture": "amd64", "os": "linux", "rootfs": {"type": "layers", "diff_ids": diff_ids}})
+        serde_json::json!({"architecture": orch_oci::Platform::host().architecture, "os": "linux", "rootfs": {"type": "layers", "diff_ids": diff_ids}})
             .to_string();
     let manifest =
         serde_json::json!([{"Config": "c.json", "RepoTags": ["loaded:1"], "Layers": ["0.tar", "1.tar"]}]).to_string();

@@ -15,7 +15,8 @@ impl Remote {
     pub(super) fn new(name: &str, layers: &[Vec<u8>]) -> Self {
         let diff_ids: Vec<Digest> = layers.iter().map(|layer| Digest::of(layer)).collect();
         let rootfs = serde_json::json!({"type": "layers", "diff_ids": diff_ids});
-        let config = serde_json::json!({"architecture": "amd64", "os": "linux", "rootfs": rootfs}).to_string();
+        let architecture = orch_oci::Platform::host().architecture;
+        let config = serde_json::json!({"architecture": architecture, "os": "linux", "rootfs": rootfs}).to_string();
         let id = Digest::of(config.as_bytes());
         let described =
             layers.iter().map(|layer| serde_json::json!({"digest": Digest::of(layer), "size": layer.len()}));

@@ -269,6 +269,10 @@ mod tests {
     use super::super::table::{Permission, SYSCALLS};
     use super::*;
 
+    /// The ABI of `libc`'s numbers, and that of the same processor's 32-bit programs.
+    const NATIVE: Abi = if cfg!(target_arch = "aarch64") { Abi::Aarch64 } else { Abi::X86_64 };
+    const COMPATIBLE: Abi = if cfg!(target_arch = "aarch64") { Abi::Arm } else { Abi::I386 };
+
     /// Simulates the kernel: interprets the instructions used here.
     fn answer(program: &[u8], arch: u32, number: u32, arguments: [u64; 6]) -> u32 {
         let mut data = Vec::new();
@@ -378,15 +382,11 @@ mod tests {
             (libc::SYS_mount, [0; 6], verdict::errno(libc::EPERM)),
             (1000, [0; 6], verdict::errno(libc::ENOSYS)),
         ] {
-            assert_eq!(
-                answer(&program, Abi::X86_64.audit(), number as u32, arguments),
-                expected,
-                "{number} {arguments:x?}"
-            );
+            assert_eq!(answer(&program, NATIVE.audit(), number as u32, arguments), expected, "{number} {arguments:x?}");
         }
         let admin = super::super::default_filter(1 << 21).unwrap();
         for number in [libc::SYS_mount, libc::SYS_clone3, libc::SYS_bpf] {
-            assert_eq!(answer(&admin, Abi::X86_64.audit(), number as u32, [0; 6]), verdict::ALLOW, "{number}");
+            assert_eq!(answer(&admin, NATIVE.audit(), number as u32, [0; 6]), verdict::ALLOW, "{number}");
         }
     }
 
@@ -435,7 +435,7 @@ mod tests {
             (libc::SYS_kill, [2, 9], verdict::ALLOW),
         ] {
             let arguments = [arguments[0], arguments[1], 0, 0, 0, 0];
-            assert_eq!(answer(&program, Abi::X86_64.audit(), number as u32, arguments), expected, "{arguments:?}");
+            assert_eq!(answer(&program, NATIVE.audit(), number as u32, arguments), expected, "{arguments:?}");
         }
     }
 
@@ -451,7 +451,7 @@ mod tests {
         }"#;
         let program = super::super::custom_filter(profile, 0).unwrap();
         let personality =
-            |value| answer(&program, Abi::X86_64.audit(), libc::SYS_personality as u32, [value, 0, 0, 0, 0, 0]);
+            |value| answer(&program, NATIVE.audit(), libc::SYS_personality as u32, [value, 0, 0, 0, 0, 0]);
         assert_eq!((personality(8), personality(0)), (verdict::errno(libc::EPERM), verdict::ALLOW));
     }
 
@@ -468,22 +468,23 @@ mod tests {
     fn custom_profile_is_enforced() {
         let profile = r#"{
             "defaultAction": "SCMP_ACT_ALLOW",
-            "architectures": ["SCMP_ARCH_X86_64", "SCMP_ARCH_X86"],
+            "architectures": ["SCMP_ARCH_X86_64", "SCMP_ARCH_X86", "SCMP_ARCH_AARCH64", "SCMP_ARCH_ARM"],
             "syscalls": [
-                {"names": ["mkdir", "no_such_call"], "action": "SCMP_ACT_ERRNO", "errnoRet": 5},
+                {"names": ["chdir", "no_such_call"], "action": "SCMP_ACT_ERRNO", "errnoRet": 5},
                 {"name": "kill", "action": "SCMP_ACT_ERRNO", "args": [{"index": 1, "value": 9, "op": "SCMP_CMP_EQ"}]},
                 {"names": ["reboot"], "action": "SCMP_ACT_KILL_PROCESS", "excludes": {"caps": ["CAP_SYS_BOOT"]}}
             ]
         }"#;
         let program = super::super::custom_filter(profile, 0).unwrap();
-        let on_native = |number, arguments| answer(&program, Abi::X86_64.audit(), number as u32, arguments);
-        assert_eq!(on_native(libc::SYS_mkdir, [0; 6]), verdict::errno(5));
+        let on_native = |number, arguments| answer(&program, NATIVE.audit(), number as u32, arguments);
+        assert_eq!(on_native(libc::SYS_chdir, [0; 6]), verdict::errno(5));
         assert_eq!(on_native(libc::SYS_kill, [1, 9, 0, 0, 0, 0]), verdict::errno(libc::EPERM));
         assert_eq!(on_native(libc::SYS_kill, [1, 15, 0, 0, 0, 0]), verdict::ALLOW);
         assert_eq!(on_native(libc::SYS_reboot, [0; 6]), verdict::KILL_PROCESS);
         assert_eq!(on_native(1000, [0; 6]), verdict::ALLOW, "unknown calls keep an allowing default");
-        assert_eq!(answer(&program, Abi::I386.audit(), 39, [0; 6]), verdict::errno(5));
+        // chdir has this number in both 32-bit ABIs.
+        assert_eq!(answer(&program, COMPATIBLE.audit(), 12, [0; 6]), verdict::errno(5));
         let with_boot = super::super::custom_filter(profile, 1 << 22).unwrap();
-        assert_eq!(answer(&with_boot, Abi::X86_64.audit(), libc::SYS_reboot as u32, [0; 6]), verdict::ALLOW);
+        assert_eq!(answer(&with_boot, NATIVE.audit(), libc::SYS_reboot as u32, [0; 6]), verdict::ALLOW);
     }
 }

@@ -567,7 +567,8 @@ mod tests {
 
     #[test]
     fn syscall_numbers_match_libc() {
-        assert_eq!(find("openat2").and_then(|call| call.number(Abi::X86_64)), Some(libc::SYS_openat2 as u32));
-        assert_eq!(find("keyctl").and_then(|call| call.number(Abi::X86_64)), Some(libc::SYS_keyctl as u32));
+        let native = if cfg!(target_arch = "aarch64") { Abi::Aarch64 } else { Abi::X86_64 };
+        assert_eq!(find("openat2").and_then(|call| call.number(native)), Some(libc::SYS_openat2 as u32));
+        assert_eq!(find("keyctl").and_then(|call| call.number(native)), Some(libc::SYS_keyctl as u32));
     }
 }

@@ -49,7 +49,7 @@ pub(crate) fn layers(input: &[u8]) -> bool {
     let layers: Vec<_> = parts(input).into_iter().map(with_checksums).collect();
     let names: Vec<_> = (0..layers.len()).map(|number| number.to_string()).collect();
     let diff_ids: Vec<_> = layers.iter().map(|layer| Digest::of(layer)).collect();
-    let config = json!({"os": "linux", "architecture": "amd64", "rootfs": {"type": "layers", "diff_ids": diff_ids}});
+    let config = json!({"os": "linux", "architecture": orch_oci::Platform::host().architecture, "rootfs": {"type": "layers", "diff_ids": diff_ids}});
     let mut members: Vec<_> = names.iter().zip(&layers).map(|(name, layer)| entry(b'0', name, layer)).collect();
     members.push(entry(b'0', "config", config.to_string()));
     members.push(entry(b'0', "manifest.json", json!([{"Config": "config", "Layers": names}]).to_string()));

@@ -591,7 +591,8 @@ fn docker_clients_describe_images_of_registries_and_pull_all_tags() {
     }
     let manifest = registry.skopeo(&["inspect", "--raw", &format!("docker://{one}")]).ok();
     let descriptor = json!({ "mediaType": manifest.json()["mediaType"], "digest": registry.digest("app:1"), "size": manifest.stdout.len() });
-    let expected = json!({ "Descriptor": descriptor, "Platforms": [{ "os": "linux", "architecture": "amd64" }] });
+    let platform = json!({ "os": "linux", "architecture": orch_tests::image::ARCHITECTURE });
+    let expected = json!({ "Descriptor": descriptor, "Platforms": [platform] });
     assert_eq!(get(&host, &format!("/distribution/{one}/json")), expected);
     assert_eq!(call(&host, "GET", &format!("/distribution/{repository}:3/json"), &Value::Null).status, 404);
 

@@ -168,14 +168,16 @@ fn image_for_several_platforms_has_one_name() {
     host.orch(&["image", "load", "-i", "app.tar"]).ok();
     let found: serde_json::Value =
         serde_json::from_str(&host.orch(&["image", "inspect", &name]).ok().stdout).expect("valid JSON");
-    assert_eq!(found[0]["Architecture"], "amd64");
+    assert_eq!(found[0]["Architecture"], orch_tests::image::ARCHITECTURE);
     // Commands for another processor need an emulator.
+    let (platform, machine) = if cfg!(target_arch = "aarch64") { ("linux/amd64", 0x3e) } else { ("linux/arm64", 0xb7) };
     let mut program = vec![0; 120];
-    program[..20].copy_from_slice(b"\x7fELF\x02\x01\x01\0\0\0\0\0\0\0\0\0\x02\0\xb7\0");
+    program[..18].copy_from_slice(b"\x7fELF\x02\x01\x01\0\0\0\0\0\0\0\0\0\x02\0");
+    program[18] = machine;
     std::fs::write(host.folder().join("context/sh"), program).expect("a file can be written");
     let foreign = "FROM scratch\nCOPY --chmod=755 sh /bin/sh\nRUN true\n";
-    let failed = build(&host, foreign, &["--platform", "linux/arm64"]);
-    failed.fails().says(&["cannot run programs for linux/arm64", "binfmt_misc"]);
+    let failed = build(&host, foreign, &["--platform", platform]);
+    failed.fails().says(&[&format!("cannot run programs for {platform}"), "binfmt_misc"]);
     drop(registry);
     host.leaves_no_trace();
 }

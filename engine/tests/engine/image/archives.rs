@@ -11,10 +11,13 @@ use super::import::{bzip2, xz};
 use super::tar::{Tar, dir, file, hardlink, symlink};
 use super::tree::listing;
 
+/// The architecture of this machine, as OCI names it.
+pub(super) const ARCHITECTURE: &str = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
+
 fn config(layers: &[Vec<u8>]) -> Vec<u8> {
     let diff_ids: Vec<Digest> = layers.iter().map(|layer| Digest::of(layer)).collect();
     serde_json::to_vec(&json!({
-        "architecture": if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" },
+        "architecture": ARCHITECTURE,
         "os": "linux",
         "created": "2024-01-02T03:04:05Z",
         "config": {"Cmd": ["/bin/x"], "Env": null, "Volumes": null, "Labels": {"a": "b"}, "Unknown": 1},
@@ -151,7 +154,7 @@ fn oci_layout_keeps_its_manifest_digest() {
 fn multi_platform_archive_loads_this_hosts_image_only() {
     let layer = layer();
     let ours = config(std::slice::from_ref(&layer));
-    let theirs = String::from_utf8(ours.clone()).unwrap().replace("amd64", "s390x").into_bytes();
+    let theirs = String::from_utf8(ours.clone()).unwrap().replace(ARCHITECTURE, "s390x").into_bytes();
     let (ours_manifest, theirs_manifest) = (
         manifest(&ours, std::slice::from_ref(&layer), "layer.v1.tar"),
         manifest(&theirs, std::slice::from_ref(&layer), "layer.v1.tar"),
@@ -159,7 +162,7 @@ fn multi_platform_archive_loads_this_hosts_image_only() {
     let mut attestation = descriptor("manifest.v1+json", b"not in the archive");
     attestation["annotations"] = json!({"vnd.docker.reference.type": "attestation-manifest"});
     let mut absent = descriptor("manifest.v1+json", b"nor this");
-    absent["platform"] = json!({"os": "windows", "architecture": "amd64"});
+    absent["platform"] = json!({"os": "windows", "architecture": ARCHITECTURE});
     let inner = index(&[
         absent,
         descriptor("manifest.v1+json", &theirs_manifest),
@@ -398,7 +401,7 @@ fn skopeo_reads_saved_images_and_its_images_load() {
 fn platform_error_lists_the_available_platforms() {
     let layer = layer();
     let text = String::from_utf8(config(std::slice::from_ref(&layer))).unwrap();
-    let configs = ["s390x", "riscv64"].map(|arch| text.replace("amd64", arch).into_bytes());
+    let configs = ["s390x", "riscv64"].map(|arch| text.replace(ARCHITECTURE, arch).into_bytes());
     let manifests = configs.clone().map(|config| manifest(&config, std::slice::from_ref(&layer), "layer.v1.tar"));
     let archive = std::iter::once(&layer)
         .chain(&configs)

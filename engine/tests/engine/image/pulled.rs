@@ -4,6 +4,7 @@ use std::io::Write;
 
 use orch_engine::image::{Digest, Image, ImageStore, Naming, Offer, TransferError};
 
+use super::archives::ARCHITECTURE;
 use super::tar::Tar;
 
 /// An image in a registry.
@@ -26,7 +27,7 @@ impl Remote {
         let blobs: Vec<(Digest, Vec<u8>)> =
             tars.iter().map(|tar| gzip(tar)).map(|blob| (Digest::of(&blob), blob)).collect();
         let config = serde_json::json!({
-            "architecture": "amd64", "os": "linux", "rootfs": {"type": "layers", "diff_ids": diff_ids},
+            "architecture": ARCHITECTURE, "os": "linux", "rootfs": {"type": "layers", "diff_ids": diff_ids},
         })
         .to_string();
         let id = Digest::of(config.as_bytes());

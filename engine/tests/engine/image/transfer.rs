@@ -4,7 +4,7 @@ use std::io::Read;
 
 use orch_engine::image::{Digest, ImageStore, MissingContent, Naming, Offer, TransferError};
 
-use super::archives::docker_archive;
+use super::archives::{ARCHITECTURE, docker_archive};
 use super::tar::{Tar, file};
 
 struct Store {
@@ -135,13 +135,13 @@ fn inconsistent_offer_is_refused_before_any_transfer() {
     refused(Offer { config: other.config.clone(), ..offer.clone() }, "received with the digest");
     refused(Offer { manifest: other.manifest.clone(), ..offer.clone() }, "manifest of another image");
     refused(Offer { manifest: "{".to_owned(), ..offer.clone() }, "is malformed");
-    let config = offer.config.replace("\"amd64\"", "\"riscv64\"");
+    let config = offer.config.replace(&format!("\"{ARCHITECTURE}\""), "\"riscv64\"");
     assert_ne!(config, offer.config, "{config}");
     let id = Digest::of(config.as_bytes());
     let manifest = offer.manifest.replace(&offer.id.to_string(), &id.to_string());
     refused(
         Offer { id, manifest, config, names: Vec::new(), any_platform: false },
-        "is for linux/riscv64, but this machine is linux/amd64",
+        &format!("is for linux/riscv64, but this machine is linux/{ARCHITECTURE}"),
     );
     // Blobs that were not offered are refused, and so are requests for blobs of other images.
     let foreign = Digest::of(b"foreign");
