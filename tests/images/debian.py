@@ -25,8 +25,8 @@ def _run(args: list[str], cwd: Path | None = None) -> bytes:
 
 
 def architecture() -> str:
-    """Debian's name of this machine's architecture, for example `amd64`."""
-    return _run(["dpkg", "--print-architecture"]).decode().strip()
+    """Debian's name of the architecture of apt's packages: this machine's, or the one that tests/apt selects."""
+    return _run(["apt-config", "dump", "--format", "%v", "APT::Architecture"]).decode().strip()
 
 
 def update() -> None:
@@ -74,6 +74,13 @@ def fetch(archives: dict[str, str], store: Path) -> dict[str, Path]:
     if absent:
         raise PackageError(f"apt fetched another version than it planned of: {' '.join(absent)}; run `apt-get update` and try again")
     return paths
+
+
+def fetch_native(name: str, folder: Path) -> Path:
+    """Fetches a package of this machine's own architecture into the new `folder`, also under tests/apt."""
+    folder.mkdir()
+    _run(["env", "-u", "APT_CONFIG", "apt-get", "download", "-q", "-o", "APT::Sandbox::User=root", name], cwd=folder)
+    return next(folder.glob(f"{name}_*.deb"))
 
 
 def members(archive: Path) -> list[tuple[tarfile.TarInfo, bytes | None]]:

@@ -57,7 +57,7 @@ def finish_php(tree: Tree) -> None:
         tree.file(f"etc/php/{PHP}/{program}/conf.d/extensions.ini", "".join(found[path] for path in order))
     tree.link("usr/bin/php", f"php{PHP}")
     # Apache's drivers for databases that no site here uses.
-    tree.remove(("etc/apache2", WWW.lstrip("/"), "usr/lib/x86_64-linux-gnu/apr-util-1"))
+    tree.remove(("etc/apache2", WWW.lstrip("/"), *(path for path in tree.entries if path.endswith("-linux-gnu/apr-util-1"))))
     tree.file("etc/apache2/apache2.conf", own("apache2.conf"))
     tree.folder(WWW.lstrip("/"), 0o755, 33, 33)
 
