@@ -1,0 +1,127 @@
+#!/bin/sh
+# Installs orch from a release. It checks the archive against the release's SHA256SUMS before it changes anything.
+set -eu
+
+usage() {
+	cat <<-END
+		usage: install.sh [--prefix FOLDER] [--architecture amd64|arm64] RELEASE
+
+		RELEASE          the folder or the address (http, https) with SHA256SUMS and the archives
+		--prefix         default: /usr/local for root, else ~/.local
+		--architecture   default: that of this machine
+	END
+}
+say() { echo "install.sh: $*" >&2; }
+fail() { say "$*"; exit 1; }
+
+read_arguments() {
+	prefix='' architecture='' release=''
+	while [ $# -gt 0 ]; do
+		case $#:$1 in
+			*:-h | *:--help) usage; exit ;;
+			1:-*) usage >&2; exit 2 ;;
+			*:--prefix) prefix=$2; shift ;;
+			*:--architecture) architecture=$2; shift ;;
+			*:--prefix=*) prefix=${1#*=} ;;
+			*:--architecture=*) architecture=${1#*=} ;;
+			*:-*) usage >&2; exit 2 ;;
+			*) [ -z "$release" ] || { usage >&2; exit 2; }; release=$1 ;;
+		esac
+		shift
+	done
+	[ -n "$release" ] || { usage >&2; exit 2; }
+
+	[ "$(uname -s)" = Linux ] || fail "orch needs Linux; on a Mac, use its template for Lima"
+	case ${architecture:=$(uname -m)} in
+		x86_64 | amd64) architecture=amd64 ;;
+		aarch64 | arm64) architecture=arm64 ;;
+		*) fail "orch has no build for $architecture, only for amd64 and arm64" ;;
+	esac
+	if [ -z "$prefix" ]; then
+		if [ "$(id -u)" = 0 ]; then prefix=/usr/local; else prefix=$HOME/.local; fi
+	fi
+	case $prefix in /*) ;; *) prefix=$PWD/$prefix ;; esac
+	prefix=${prefix%/}
+	# The path is written into systemd's units, a script and an AppArmor profile.
+	case $prefix in
+		*[[:space:]\"\'\\\|\&\;\$\`%]*) fail "the prefix $prefix has a blank or one of \"'\\|&;\$\`%: choose another with --prefix" ;;
+	esac
+}
+
+# Copies the release's file $1 to the work folder, so that it cannot change after the check.
+fetch() {
+	case $release in
+		http://* | https://*)
+			if command -v curl >/dev/null; then
+				curl --fail --silent --show-error --location --output "$work/$1" "${release%/}/$1"
+			elif command -v wget >/dev/null; then
+				wget -q -O "$work/$1" "${release%/}/$1"
+			else
+				fail 'an address needs curl or wget'
+			fi
+			;;
+		*) cp -- "$release/$1" "$work/$1" ;;
+	esac || fail "cannot get $1 from $release; nothing was installed"
+}
+
+# Leaves the checked archive's files in $tree.
+unpack() {
+	fetch SHA256SUMS
+	line=$(tr -d '\r' <"$work/SHA256SUMS" | grep -E "^[0-9a-f]{64} [ *]orch-[0-9A-Za-z.+~]+-linux-$architecture\.tar\.gz\$") ||
+		fail "SHA256SUMS of $release has no checksum of an archive for $architecture; nothing was installed"
+	[ "$(echo "$line" | wc -l)" -eq 1 ] || fail "SHA256SUMS of $release names several archives for $architecture; nothing was installed"
+	archive=orch-${line#*orch-}
+	fetch "$archive"
+	found=$(sha256sum <"$work/$archive")
+	[ "${found%% *}" = "${line%% *}" ] || fail "$archive has the checksum ${found%% *}, not ${line%% *}; nothing was installed"
+	tar -xzf "$work/$archive" -C "$work"
+	tree=$work/${archive%.tar.gz}
+	[ -f "$tree/bin/orch" ] || fail "$archive has no bin/orch; nothing was installed"
+}
+
+# put MODE FROM TO: makes a new file, which gets the SELinux label of its folder; a moved one would keep that of /tmp.
+put() {
+	if command -v install >/dev/null; then
+		install -m "$1" "$2" "$3"
+	else
+		# Debian's busybox has no `install`.
+		rm -f "$3" && cp "$2" "$3" && chmod "$1" "$3"
+	fi
+}
+
+install_files() {
+	cd "$tree"
+	# Only root has a use for the system's units.
+	[ "$(id -u)" = 0 ] || rm -r lib
+	find . -type d | while read -r folder; do
+		mkdir -p "$prefix/$folder" && [ -w "$prefix/$folder" ] || exit 1
+	done || fail "cannot write below $prefix: run this as root, or choose another folder with --prefix"
+	find . -type f ! -path ./bin/orch | while read -r file; do
+		case $file in
+			*/systemd/* | */apparmor/*)
+				sed -e "s|^ExecStart=orch |ExecStart=$prefix/bin/orch |" -e "s| /usr/bin/orch | $prefix/bin/orch |" \
+					-e "s| /usr/share/orch/| $prefix/share/orch/|" "$file" >"$work/adapted"
+				cat "$work/adapted" >"$file"
+				;;
+		esac
+		case $file in */system-generators/*) mode=755 ;; *) mode=644 ;; esac
+		put "$mode" "$file" "$prefix/$file"
+	done
+	# A command that starts meanwhile finds the old program or the new one.
+	put 755 bin/orch "$prefix/bin/.orch.new"
+	mv -f "$prefix/bin/.orch.new" "$prefix/bin/orch"
+}
+
+# A download of this script that broke off runs nothing.
+main() {
+	read_arguments "$@"
+	umask 022
+	work=$(mktemp -d)
+	trap 'rm -rf "$work"' EXIT
+	trap 'exit 1' HUP INT TERM
+	unpack
+	install_files
+	say "installed ${archive%.tar.gz} as $prefix/bin/orch"
+	case :$PATH: in *:"$prefix/bin":*) ;; *) say "add $prefix/bin to PATH" ;; esac
+}
+main "$@"
