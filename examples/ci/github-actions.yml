@@ -1,0 +1,27 @@
+# Runs the stack of this folder on GitHub Actions. Copy it to .github/workflows/, and set the repository's variable RELEASE_ADDRESS to the
+# address of a release of orch.
+name: tests
+on: [push, pull_request]
+
+permissions:
+  contents: read
+
+jobs:
+  tests:
+    strategy:
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    steps:
+      - uses: actions/checkout@v4
+      - name: Install orch
+        env:
+          RELEASE_ADDRESS: ${{ vars.RELEASE_ADDRESS }}
+        run: |
+          curl --fail --silent --show-error --location --output "$RUNNER_TEMP/install.sh" "$RELEASE_ADDRESS/install.sh"
+          sudo sh "$RUNNER_TEMP/install.sh" "$RELEASE_ADDRESS"
+      - name: Run the tests
+        run: sudo orch -f examples/ci/stack.yaml up --exit-code-from tests
+      - name: Remove the stack
+        if: always()
+        run: sudo orch -f examples/ci/stack.yaml down -v

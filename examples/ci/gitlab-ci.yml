@@ -1,0 +1,8 @@
+# Runs the stack of this folder on GitLab. Copy it to .gitlab-ci.yml. The runner needs `privileged = true`.
+tests:
+  # Built from deploy/Dockerfile and pushed to the project's registry. orch runs in the job's own container, without a service beside it.
+  image: $CI_REGISTRY_IMAGE/orch:latest
+  script:
+    - orch -f examples/ci/stack.yaml up --exit-code-from tests
+  after_script:
+    - orch -f examples/ci/stack.yaml down -v
