@@ -11,6 +11,9 @@ pub const SETUP: &str = "tests/setup";
 /// What stands before the name of a program that a test starts.
 const CALLS: &[&str] = &["Command::new(\"", "run(\"", "Place::Host, \"", "Place::Neighbour, \""];
 
+/// Programs that orch calls only where a service of their package runs.
+const OPTIONAL: &[&str] = &["busctl"];
+
 /// Programs that Rust files start by name, each with one of the files that do.
 #[must_use]
 pub fn called(files: &[File]) -> BTreeMap<String, String> {
@@ -20,7 +23,7 @@ pub fn called(files: &[File]) -> BTreeMap<String, String> {
             for (at, _) in file.text.match_indices(call) {
                 let name = file.text[at + call.len()..].split('"').next().unwrap_or_default();
                 let is_name = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
-                if !name.is_empty() && name.chars().all(is_name) {
+                if !name.is_empty() && name.chars().all(is_name) && !OPTIONAL.contains(&name) {
                     programs.insert(name.to_owned(), file.path.clone());
                 }
             }
