@@ -392,9 +392,8 @@ mod tests {
     }
 
     #[test]
-    fn unenforceable_limit_is_refused() {
+    fn limit_without_its_controller_is_left_out() {
         let bare = Layout { v2: v1().v2, v1: Vec::new() };
-        let error = settings(&Resources { memory: Some(64 << 20), ..Resources::default() }, &bare).unwrap_err();
-        assert_eq!(error.to_string(), "a memory limit needs the memory controller, which this host does not have");
+        assert!(lines(&Resources { memory: Some(64 << 20), ..Resources::default() }, &bare).is_empty());
     }
 }
