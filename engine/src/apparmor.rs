@@ -174,10 +174,12 @@ profile {name} flags=(attach_disconnected,mediate_deleted) {{
   umount,
   deny mount,
 
-  # The host's processes may stop and watch the container's, which see only each other.
+  # The host's processes may stop and watch the container's, which see only each other. The package's profile names the agent `orch`.
   signal (receive) peer=unconfined,
+  signal (receive) peer=orch,
   signal (send, receive) peer={name},
   ptrace (readby, tracedby) peer=unconfined,
+  ptrace (readby, tracedby) peer=orch,
   ptrace (read, trace, readby, tracedby) peer={name},
   unix,
 

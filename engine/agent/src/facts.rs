@@ -25,7 +25,8 @@ const EMULATORS: [(&str, &str); 8] = [
 pub(crate) fn facts(shared: &Shared) -> NodeFacts {
     let Shared { config, netd, engine, .. } = shared;
     let mut labels = device_labels(&Registry::read(&config.cdi_folders).names());
-    let missing = CONTROLLERS.into_iter().map(|(name, _)| name).filter(|name| !engine.layout().has(name)).collect();
+    let missing = CONTROLLERS.into_iter().map(|(name, _)| name).filter(|name| !engine.layout().has(name));
+    let missing = missing.chain((!engine.layout().freezes()).then_some("freezer")).collect();
     for (label, list) in [(NodeFacts::EMULATED, emulated()), (NodeFacts::MISSING_CONTROLLERS, missing)] {
         if !list.is_empty() {
             labels.insert(label.to_owned(), list.join(","));

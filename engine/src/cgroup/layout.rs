@@ -191,6 +191,12 @@ impl Layout {
         self.v2_has(controller) || self.v1_of(if controller == "io" { "blkio" } else { controller }).is_some()
     }
 
+    /// Whether groups can be frozen. v2 needs no controller for that.
+    #[must_use]
+    pub fn freezes(&self) -> bool {
+        self.v2.is_some() || self.v1_of("freezer").is_some()
+    }
+
     /// Why a controller is not available, and what to change.
     #[must_use]
     pub fn why_missing(&self, controller: &str) -> String {
@@ -405,7 +411,7 @@ mod tests {
             [
                 r#"v2 /sys/fs/cgroup/uni fied base="" "#,
                 r#"v1 /sys/fs/cgroup/cpu,cpuacct base="" cpu,cpuacct"#,
-                r#"v1 /sys/fs/cgroup/memory base="" memory"#,
+                r#"v1 /sys/fs/cgroup/memory base="x" memory"#,
                 r#"v1 /sys/fs/cgroup/systemd base="" name=systemd"#,
             ]
         );

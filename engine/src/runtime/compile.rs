@@ -175,6 +175,11 @@ impl<'a> Compiler<'a> {
     fn process(&mut self, id: &str, plan: &ProcessPlan, stdio: Stdio, init: bool) -> Result<Compiled, LaunchError> {
         let mut argv = texts("an argument", &plan.argv)?;
         if init {
+            // The reaper is this program, and an image does not have its libraries.
+            if !cfg!(target_feature = "crt-static") {
+                let source = io::Error::other("this build of orch is not static; docs/install.md has the flags");
+                return Err(LaunchError::Host { what: "the program for `init`", source });
+            }
             argv.splice(0..0, reaper::ARGUMENTS.map(CString::from));
         }
         let env = texts("the environment", &plan.env)?;

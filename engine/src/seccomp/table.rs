@@ -40,6 +40,7 @@ pub(super) enum Abi {
     /// 64-bit x86.
     X86_64,
     /// 32-bit x86, also on a 64-bit kernel.
+    #[cfg_attr(target_arch = "aarch64", allow(dead_code, reason = "only x86 kernels have it"))]
     I386,
     /// 64-bit ARM.
     Aarch64,

@@ -118,7 +118,7 @@ mod tests {
     fn sealed_executables_cannot_be_opened_for_writing() {
         orch_test_needs::root();
         let path = std::fs::read_link("/proc/self/exe").unwrap();
-        assert!(refuses_writing(&overlay_view(&path).unwrap()));
+        assert!(refuses_writing(&overlay_view(&path, "/dev").unwrap()));
         let copy = memory_copy().unwrap();
         // Opening a sealed file for writing succeeds; every write fails.
         let seals = SealFlag::from_bits_truncate(fcntl(&copy, FcntlArg::F_GET_SEALS).unwrap());

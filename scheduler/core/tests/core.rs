@@ -1,5 +1,7 @@
 //! Tests of the state machine from outside: scripts with their expected output, and random commands with invariants.
 
+#[path = "core/abilities.rs"]
+mod abilities;
 #[path = "core/authority.rs"]
 mod authority;
 #[path = "core/availability.rs"]

@@ -147,7 +147,8 @@ fn without_control_groups_containers_run_and_are_kept_from_devices() {
     let up = host.orch(&["up", "-d", "--wait"]).ok();
     assert_eq!(up.stderr.matches("a memory limit has no effect on this host").count(), 1, "{up:?}");
     assert!(host.orch(&["top"]).ok().stdout.contains("sleep 600"));
-    assert_ne!(host.orch(&["pause"]).code, 0);
+    let pause = host.orch(&["pause"]);
+    assert!(pause.code != 0 && pause.stderr.contains("pausing needs control groups"), "{pause:?}");
     assert_ne!(run(&host, &["--cap-add", "MKNOD"], "busybox", "mknod /dev/disk b 8 0").code, 0);
     assert!(
         run(&host, &["--pid", "host"], "busybox", "true").stderr.contains("only be stopped through a control group")

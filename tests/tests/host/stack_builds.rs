@@ -301,6 +301,33 @@ fn watched_folders_and_files_may_be_replaced() {
 }
 
 #[test]
+fn watch_polls_a_shared_folder_that_sends_no_events() {
+    orch_test_needs::program("bindfs");
+    let host = Host::with_busybox();
+    let develop = "{watch: [{path: ./src, action: sync, target: /app, initial_sync: true}]}";
+    host.stack(&format!("services: {{web: {{image: busybox, command: sleep 600, init: true, develop: {develop}}}}}"));
+    host.write("elsewhere/first", "1");
+    let folder = host.folder();
+    host.sh(Place::Host, &format!("cd {}; mkdir src; bindfs elsewhere src", folder.display()));
+    let watch = host.start(&["watch"]);
+    watch.says("watching the files of web");
+    let becomes = |path: &str, wanted: &str| {
+        until(WAIT_TIMEOUT, &format!("{path} is {wanted}"), || everywhere(&host, path) == [wanted]);
+    };
+    becomes("/app/first", "1");
+    host.write("elsewhere/first", "22");
+    becomes("/app/first", "22");
+    host.write("elsewhere/new/deep", "deep");
+    std::fs::remove_file(folder.join("elsewhere/first")).unwrap();
+    becomes("/app/new/deep", "deep");
+    becomes("/app/first", "missing");
+    watch.signal(Signal::SIGINT);
+    watch.exits_within(WAIT_TIMEOUT).code(0);
+    host.down();
+    host.sh(Place::Host, &format!("umount -l {}/src", folder.display()));
+}
+
+#[test]
 fn watch_names_the_limit_of_inotify_that_is_reached() {
     let host = Host::with_busybox();
     watched(&host);

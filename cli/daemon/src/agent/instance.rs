@@ -75,5 +75,6 @@ pub(super) fn reserve(name: &str) -> Result<Option<UnixListener>> {
 /// Whether a process can be an agent: it runs as root outside of containers. Any process can take the name.
 fn may_be_agent(holder: &UnixCredentials) -> bool {
     let namespace = |process: &str| std::fs::read_link(format!("/proc/{process}/ns/pid")).ok();
-    holder.uid() == 0 && namespace(&holder.pid().to_string()) == namespace("self")
+    // The agent of an ordinary user cannot read the namespace of that user's other agent.
+    holder.uid() == 0 && namespace(&holder.pid().to_string()).is_none_or(|other| Some(other) == namespace("self"))
 }

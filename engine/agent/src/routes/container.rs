@@ -326,6 +326,11 @@ pub(super) async fn pause(State(shared): State<Arc<Shared>>, Path(id): Path<Stri
     if !shared.lock().runs(&container) {
         return Err(ErrorDetail::new(ErrorCode::Conflict, format!("container {id} is not running")).into());
     }
+    let layout = shared.engine.layout();
+    if !layout.freezes() {
+        let why = format!("cannot pause container {id}: {}", layout.why_missing("freezer"));
+        return Err(ErrorDetail::new(ErrorCode::Conflict, why).into());
+    }
     change(shared, id, |task| task.desired = DesiredTask::Paused, |s| s == TaskState::Paused || is_stopped(s)).await
 }
 

@@ -52,7 +52,7 @@ pub(super) async fn info(State(shared): State<Arc<Shared>>) -> Answer<Info> {
             images: u32::try_from(shared.engine.images().list()?.len()).unwrap_or(u32::MAX),
             warnings: obstacles(&shared).into_iter().chain(devices.warnings()).collect(),
             cdi_devices: Some(devices.names()),
-            parents: shared.netd.parents().ok(),
+            parents: shared.netd.parents().ok().filter(|_| shared.config.relay.is_none()),
             unenforced: unenforced(&shared),
         }))
     })

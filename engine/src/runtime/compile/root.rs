@@ -15,6 +15,7 @@ use nix::errno::Errno;
 use super::super::plan::{LaunchPlan, MountSource, PlannedMount, Propagation, RootPlan};
 use super::{Compiler, LaunchError, open_error, text};
 use crate::cgroup::Cgroup;
+use crate::privilege::Privilege;
 use crate::sys::child::{Base, Entry, Op, OverlayOptions, Place, Root};
 use crate::sys::raw::{self, MountAttr};
 use crate::sys::{beneath, overlay_of_single_layers, own};
@@ -366,7 +367,14 @@ fn open_bind(source: &Path, subpath: &str, recursive: bool) -> Result<OwnedFd, L
     }
     let flags = raw::OPEN_TREE_CLONE | raw::OPEN_TREE_CLOEXEC | libc::AT_EMPTY_PATH as u32;
     let flags = flags | if recursive { libc::AT_RECURSIVE as u32 } else { 0 };
-    let tree = raw::open_tree(opened.as_raw_fd(), c"", flags).map_err(|errno| open_error("bind", source, errno))?;
+    let cause = |errno| match errno {
+        Errno::EINVAL if !recursive && Privilege::current().is_in_user_namespace => {
+            io::Error::other("only the host's root can leave out the mounts below it; make the bind recursive")
+        }
+        errno => errno.into(),
+    };
+    let tree =
+        raw::open_tree(opened.as_raw_fd(), c"", flags).map_err(|errno| open_error("bind", source, cause(errno)))?;
     Ok(own(tree))
 }
 

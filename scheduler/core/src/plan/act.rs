@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use orch_spec::assignment::{DesiredTask, TaskId, TaskState};
+use orch_spec::assignment::{DesiredTask, NodeFacts, TaskId, TaskState};
 
 use super::draft::Draft;
 use super::order::{order_stops, order_task};
@@ -25,6 +25,9 @@ pub(crate) fn plan(state: &State, request: &Act, moment: Moment) -> Result<Plann
     let mut draft = Draft::new(state, &request.stack, moment);
     draft.timeout = request.timeout;
     let tasks = selected(&draft, request)?;
+    if request.action == Action::Pause && state.follows(rules::NODE_ABILITIES) {
+        check_freezers(&draft, request, &tasks)?;
+    }
     match request.action {
         Action::Start => start(&mut draft, request, tasks)?,
         Action::Restart => restart(&mut draft, request, tasks)?,
@@ -37,6 +40,21 @@ pub(crate) fn plan(state: &State, request: &Act, moment: Moment) -> Result<Plann
     }
     task::check_ports(&mut draft)?;
     Ok(draft.finish())
+}
+
+/// Refuses to pause a task on a node that cannot do it.
+fn check_freezers(draft: &Draft<'_>, request: &Act, tasks: &[TaskId]) -> Result<(), Refusal> {
+    let paused = tasks.iter().filter_map(|id| draft.task(id)).filter(|task| operation_for(task, request).is_some());
+    for task in paused {
+        let node = task.node.as_ref().and_then(|node| draft.state.nodes.get(node));
+        if let Some(node) = node.filter(|node| node.facts.lists(NodeFacts::MISSING_CONTROLLERS, "freezer")) {
+            let (service, host) = (&task.service, &node.facts.hostname);
+            let why =
+                format!("cannot pause service {service}: pausing needs control groups, and orch has none on {host}");
+            return Err(SpecFault::Options(why).into());
+        }
+    }
+    Ok(())
 }
 
 /// Keeps tasks from starting only because the dependency that they wait for is removed.
