@@ -109,8 +109,12 @@ impl Netd {
     /// # Errors
     /// When the gateway is not in the subnet, the subnet overlaps another network's, or the network is in use with other settings.
     pub fn ensure_network(&self, config: &NetworkConfig) -> Result<(), NetdError> {
-        if config.lan.is_some() && self.sandboxes.host.outside.is_some() {
-            return Err(NetdError::invalid(format_args!("network {}", config.id), "macvlan and ipvlan need root"));
+        let needs_root = match config.lan {
+            Some(_) => Some("macvlan and ipvlan need root"),
+            None => (!config.masquerade && !config.internal).then_some("a network without masquerading needs root"),
+        };
+        if let Some(why) = needs_root.filter(|_| self.sandboxes.host.outside.is_some()) {
+            return Err(NetdError::invalid(format_args!("network {}", config.id), why));
         }
         self.sandboxes.ensure_network(config)
     }

@@ -4,10 +4,11 @@
 //! One thread serves all ports; it starts with the first one. Relayed connections lose the client's address, unlike those that the kernel
 //! forwards. The relay process of an ordinary user serves all ports this way, and its [`Dialer`] keeps the address.
 
+mod datagram;
 mod dialer;
+mod flows;
 mod splice;
 
-use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, mpsc};
@@ -18,7 +19,9 @@ use tokio::runtime::{Builder, Handle};
 use tokio::sync::Semaphore;
 use tokio::task::{AbortHandle, JoinSet};
 
+pub(crate) use datagram::receive;
 pub(crate) use dialer::{Dialer, plain, transparent_socket};
+pub(crate) use flows::{Flow, Flows};
 pub(crate) use splice::join;
 
 use crate::lock::lock;
@@ -28,10 +31,6 @@ use crate::port::HeldSocket;
 /// Concurrent connections for one listener; further ones wait in its backlog. Each takes two descriptors, of the half
 /// million that systemd allows.
 const MAX_RELAYED_CONNECTIONS: usize = 16_384;
-/// Concurrent clients of one UDP port; datagrams of further ones are dropped.
-pub(crate) const MAX_DATAGRAM_CLIENTS: usize = 16_384;
-/// How long a UDP client may be silent before it is forgotten: half the kernel's time for a flow with replies (120 s).
-pub(crate) const DATAGRAM_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for connections to a sandbox, which is on this machine.
 const SANDBOX_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause after a failed accept (no descriptors left), which would fail again at once.
@@ -164,43 +163,5 @@ async fn relay_stream(client: TcpStream, target: SocketAddr, dialer: Dialer) {
 
 async fn serve_datagrams(socket: UdpSocket, target: SocketAddr, dialer: Dialer, alive: mpsc::Sender<()>) {
     let _alive = alive;
-    let socket = Arc::new(socket);
-    let mut clients: HashMap<SocketAddr, Arc<UdpSocket>> = HashMap::new();
-    let mut replies = JoinSet::new();
-    loop {
-        let Ok((datagram, client)) = receive(&socket).await else { continue };
-        while let Some(ended) = replies.try_join_next() {
-            if let Ok(ended) = ended {
-                clients.remove(&ended);
-            }
-        }
-        if !clients.contains_key(&client) {
-            if clients.len() >= MAX_DATAGRAM_CLIENTS {
-                continue;
-            }
-            let Ok(server) = dialer.datagrams(Some(SocketAddr::new(client.ip(), 0)), target).await else { continue };
-            let server = Arc::new(server);
-            clients.insert(client, Arc::clone(&server));
-            replies.spawn(relay_replies(Arc::clone(&socket), server, client));
-        }
-        let _ = clients[&client].send(&datagram).await;
-    }
-}
-
-/// The next datagram. Its buffer is allocated when it has arrived: a range of ports has thousands of sockets that wait.
-pub(crate) async fn receive(socket: &UdpSocket) -> io::Result<(Vec<u8>, SocketAddr)> {
-    socket.peek_sender().await?;
-    let mut datagram = Vec::with_capacity(usize::from(u16::MAX));
-    let (_, sender) = socket.recv_buf_from(&mut datagram).await?;
-    Ok((datagram, sender))
-}
-
-/// Returns replies to a client until none arrive for a while, then returns the client's address.
-async fn relay_replies(socket: Arc<UdpSocket>, server: Arc<UdpSocket>, client: SocketAddr) -> SocketAddr {
-    while let Ok(Ok((datagram, _))) = tokio::time::timeout(DATAGRAM_IDLE_TIMEOUT, receive(&server)).await {
-        if socket.send_to(&datagram, client).await.is_err() {
-            break;
-        }
-    }
-    client
+    datagram::serve(socket, target, dialer).await;
 }

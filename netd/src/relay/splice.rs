@@ -28,6 +28,8 @@ pub(crate) async fn join(client: TcpStream, server: io::Result<TcpStream>) {
     // These fail only for a connection that has ended, which the copy reports.
     for side in [&client, &server] {
         let _ = side.set_nodelay(true);
+        // Also a relay that is killed resets its connections.
+        let _ = side.set_zero_linger();
         // A peer that has vanished would keep its connection indefinitely.
         let _ = setsockopt(side, sockopt::KeepAlive, &true);
     }
@@ -57,6 +59,8 @@ async fn copy(from: &TcpStream, to: &TcpStream) -> io::Result<()> {
         }
         return_pipe(pipe);
         if has_ended {
+            // The stream is complete, so closing must deliver the rest.
+            let _ = setsockopt(to, sockopt::Linger, &libc::linger { l_onoff: 0, l_linger: 0 });
             // The other direction reports a connection that has ended, after it has delivered the rest.
             let _ = shutdown(to.as_raw_fd(), Shutdown::Write);
             return Ok(());

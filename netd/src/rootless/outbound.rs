@@ -3,7 +3,6 @@
 //!
 //! A network's gateway stands for the host, as it does for root. The host's loopback is never a destination.
 
-use std::collections::HashMap;
 use std::io::{self, IoSliceMut};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -16,11 +15,10 @@ use nix::sys::socket::{
 use tokio::io::Interest;
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::runtime::Handle;
-use tokio::task::JoinSet;
 
 use crate::namespace::Namespace;
 use crate::nft::relayed::{GATEWAY_PORT, OUTSIDE_PORT};
-use crate::relay::{self, DATAGRAM_IDLE_TIMEOUT, Dialer, MAX_DATAGRAM_CLIENTS, transparent_socket};
+use crate::relay::{self, Dialer, Flow, Flows, transparent_socket};
 
 /// Starts the listeners.
 pub(super) fn start(runtime: &Handle, private: &Namespace, dialer: &Dialer) -> io::Result<()> {
@@ -82,33 +80,21 @@ async fn carry_stream(container: TcpStream, is_gateway: bool) {
 
 /// Receives the first datagrams of each flow. Later ones arrive at the flow's own socket.
 async fn carry_datagrams(listener: UdpSocket, is_gateway: bool, dialer: Dialer) {
-    let mut flows: HashMap<(SocketAddr, SocketAddr), Arc<UdpSocket>> = HashMap::new();
-    let mut running = JoinSet::new();
+    let mut flows = Flows::new();
     let mut buffer = vec![0; usize::from(u16::MAX)];
     loop {
-        let Ok((length, flow)) = listener.async_io(Interest::READABLE, || receive(&listener, &mut buffer)).await else {
-            continue;
-        };
-        while let Some(Ok(ended)) = running.try_join_next() {
-            flows.remove(&ended);
-        }
-        if !flows.contains_key(&flow) && flows.len() < MAX_DATAGRAM_CLIENTS {
-            let (container, destination) = flow;
+        let received = listener.async_io(Interest::READABLE, || receive(&listener, &mut buffer));
+        let Ok((length, ends)) = flows.during(received).await else { continue };
+        if !flows.contains(&ends) {
+            let (container, destination) = ends;
             let opened = async {
                 let server = Dialer::Direct.datagrams(None, outside(destination, is_gateway)?).await?;
-                Ok::<_, io::Error>((dialer.datagrams(Some(destination), container).await?, Arc::new(server)))
+                Ok::<_, io::Error>((dialer.datagrams(Some(destination), container).await?, server))
             };
             let Ok((inside, server)) = opened.await else { continue };
-            flows.insert(flow, Arc::clone(&server));
-            running.spawn(async move {
-                carry_flow(&inside, &server).await;
-                flow
-            });
+            flows.add(ends, server, |flow| carry_flow(inside, flow));
         }
-        if let Some(server) = flows.get(&flow) {
-            // A datagram may be lost.
-            let _ = server.send(&buffer[..length]).await;
-        }
+        flows.send(&ends, &buffer[..length]).await;
     }
 }
 
@@ -125,16 +111,16 @@ fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<(usize, (SocketA
     Ok((message.bytes, flow.ok_or(io::ErrorKind::InvalidData)?))
 }
 
-/// Copies datagrams in both directions until both are silent.
-async fn carry_flow(one: &UdpSocket, other: &UdpSocket) {
+/// Copies datagrams in both directions.
+async fn carry_flow(container: UdpSocket, flow: Arc<Flow>) {
     loop {
         let (received, to) = tokio::select! {
-            received = relay::receive(one) => (received, other),
-            received = relay::receive(other) => (received, one),
-            () = tokio::time::sleep(DATAGRAM_IDLE_TIMEOUT) => return,
+            received = relay::receive(&container) => (received, &flow.server),
+            received = relay::receive(&flow.server) => (received, &container),
         };
         // An error reports an earlier datagram that a closed port has refused.
-        if let Ok((datagram, _)) = received {
+        if let Ok(datagram) = received {
+            flow.mark_used();
             let _ = to.send(&datagram).await;
         }
     }
