@@ -308,7 +308,8 @@ fn watch_polls_a_shared_folder_that_sends_no_events() {
     host.stack(&format!("services: {{web: {{image: busybox, command: sleep 600, init: true, develop: {develop}}}}}"));
     host.write("elsewhere/first", "1");
     let folder = host.folder();
-    host.sh(Place::Host, &format!("cd {}; mkdir src; bindfs elsewhere src", folder.display()));
+    let sh = |script: &str| host.sh(Place::Host, &format!("cd {}; {script}", folder.display()));
+    sh("mkdir src; bindfs elsewhere src");
     let watch = host.start(&["watch"]);
     watch.says("watching the files of web");
     let becomes = |path: &str, wanted: &str| {
@@ -321,10 +322,17 @@ fn watch_polls_a_shared_folder_that_sends_no_events() {
     std::fs::remove_file(folder.join("elsewhere/first")).unwrap();
     becomes("/app/new/deep", "deep");
     becomes("/app/first", "missing");
+
+    host.exec("web", "echo -n own >/app/new/own");
+    sh("umount -l src");
+    watch.says("some folders are not watched");
+    sh("echo -n back >elsewhere/last; bindfs elsewhere src");
+    becomes("/app/last", "back");
+    assert_eq!(everywhere(&host, "/app/new/own"), ["own"], "a share that is away removes nothing");
     watch.signal(Signal::SIGINT);
     watch.exits_within(WAIT_TIMEOUT).code(0);
     host.down();
-    host.sh(Place::Host, &format!("umount -l {}/src", folder.display()));
+    sh("umount -l src");
 }
 
 #[test]

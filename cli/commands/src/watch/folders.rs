@@ -57,6 +57,7 @@ pub(crate) fn watch(rules: Arc<Vec<Rule>>) -> io::Result<(Vec<Changed>, mpsc::Un
         pending: BTreeMap::new(),
         error: None,
         has_warned: false,
+        shares: BTreeSet::new(),
         next_poll: std::env::var("ORCH_WATCH_POLL")
             .is_ok_and(|value| orch_spec::load::is_true(&value))
             .then(Instant::now),
@@ -84,6 +85,8 @@ struct Folders {
     error: Option<io::Error>,
     /// All others would have the same reason.
     has_warned: bool,
+    /// The paths of rules that have been on a shared folder.
+    shares: BTreeSet<PathBuf>,
     /// When all files are compared next; `None` while events suffice.
     next_poll: Option<Instant>,
 }
@@ -205,6 +208,7 @@ impl Folders {
     /// Looks at all files.
     fn scan(&mut self) -> Vec<Changed> {
         let mut found = Vec::new();
+        self.shares.extend(self.rules.iter().map(|rule| rule.root().to_owned()).filter(|root| is_shared(root)));
         for start in self.starts() {
             self.look(&start, false, &mut found);
         }
@@ -219,7 +223,11 @@ impl Folders {
 
     /// Compares a path, and all below it, with what is known.
     fn look(&mut self, path: &Path, is_written: bool, found: &mut Vec<Changed>) {
-        let stamp = path.symlink_metadata().ok().map(|metadata| stamp(&metadata));
+        let stamp = match path.symlink_metadata() {
+            Ok(metadata) => Some(stamp(&metadata)),
+            Err(error) if is_missing(&error) && !self.has_lost_share(path) => None,
+            Err(error) => return self.keep_unread(path, &error),
+        };
         let is_folder = stamp.is_some_and(|stamp| stamp.is_folder);
         if is_folder && self.rules.iter().all(|rule| rule.skips(path)) {
             return;
@@ -232,19 +240,34 @@ impl Folders {
         }
         // Watched before it is read, so that no name is missed.
         self.watch_folder(path);
-        let names: BTreeSet<PathBuf> =
-            path.read_dir().into_iter().flatten().filter_map(|entry| Some(entry.ok()?.path())).collect();
+        let names: BTreeSet<PathBuf> = match path.read_dir().and_then(|all| all.map(|it| Ok(it?.path())).collect()) {
+            Ok(names) => names,
+            Err(error) if is_missing(&error) => BTreeSet::new(),
+            Err(error) => return self.keep_unread(path, &error),
+        };
+        if self.has_lost_share(path) {
+            return self.keep_unread(path, &io::Error::other("the shared folder is not mounted"));
+        }
         found.append(&mut self.snapshot.record_names(path, &names));
         for name in names {
             self.look(&name, false, found);
         }
     }
 
+    /// Whether a shared folder above or below the path was unmounted. Its files are not removed, only out of reach.
+    fn has_lost_share(&self, path: &Path) -> bool {
+        self.shares.iter().any(|root| (root.starts_with(path) || path.starts_with(root)) && !is_shared(root))
+    }
+
+    /// What cannot be read stays as it is known, so that containers keep their files.
+    fn keep_unread(&mut self, path: &Path, error: &io::Error) {
+        if !self.rules.iter().all(|rule| rule.skips(path)) {
+            self.error.get_or_insert_with(|| io::Error::new(error.kind(), format!("{}: {error}", path.display())));
+        }
+    }
+
     fn watch_folder(&mut self, path: &Path) {
-        // The numbers have 32 bits, whatever the width of the field.
-        let is_silent =
-            |found: nix::sys::statfs::Statfs| SILENT_FILE_SYSTEMS.contains(&(found.filesystem_type().0 as u32));
-        if self.next_poll.is_none() && nix::sys::statfs::statfs(path).is_ok_and(is_silent) {
+        if self.next_poll.is_none() && is_shared(path) {
             self.next_poll = Some(Instant::now());
         }
         let events = AddWatchFlags::IN_CLOSE_WRITE
@@ -263,6 +286,20 @@ impl Folders {
             Err(errno) => drop(self.error.get_or_insert_with(|| unwatched(path, errno))),
         }
     }
+}
+
+fn is_missing(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
+}
+
+/// Whether the path, or the closest existing folder above it, is on a file system that sends no events.
+fn is_shared(path: &Path) -> bool {
+    let found = path
+        .ancestors()
+        .map(nix::sys::statfs::statfs)
+        .find(|found| !matches!(found, Err(Errno::ENOENT | Errno::ENOTDIR)));
+    // The numbers have 32 bits, whatever the width of the field.
+    matches!(found, Some(Ok(found)) if SILENT_FILE_SYSTEMS.contains(&(found.filesystem_type().0 as u32)))
 }
 
 fn unwatched(path: &Path, errno: Errno) -> io::Error {
