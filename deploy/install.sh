@@ -104,7 +104,7 @@ install_files() {
 				cat "$work/adapted" >"$file"
 				;;
 		esac
-		case $file in */system-generators/*) mode=755 ;; *) mode=644 ;; esac
+		case $file in *-generators/*) mode=755 ;; *) mode=644 ;; esac
 		put "$mode" "$file" "$prefix/$file"
 	done
 	# A command that starts meanwhile finds the old program or the new one.

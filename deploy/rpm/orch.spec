@@ -54,6 +54,7 @@ fi
 /usr/lib/systemd/system/*
 /usr/lib/systemd/system-generators/orch
 /usr/lib/systemd/user/orch.service
+/usr/lib/systemd/user-generators/orch
 /usr/share/bash-completion/completions/orch
 /usr/share/fish/vendor_completions.d/orch.fish
 /usr/share/zsh/site-functions/_orch

@@ -10,7 +10,7 @@ REPO = HERE.parents[1]
 # The machines have this host's architecture.
 PROCESSOR = os.uname().machine
 ARCHITECTURE, BOARD, CPU, CONSOLE = {"x86_64": ("amd64", "q35", "max", "ttyS0"), "aarch64": ("arm64", "virt", "cortex-a72", "ttyAMA0")}[PROCESSOR]
-PACKAGES = f"systemd-sysv,dbus,udev,iproute2,iputils-ping,procps,openssh-server,python3,cloud-init,curl,linux-image-cloud-{ARCHITECTURE}"
+PACKAGES = f"systemd-sysv,dbus,dbus-user-session,uidmap,udev,iproute2,iputils-ping,procps,openssh-server,python3,cloud-init,curl,linux-image-cloud-{ARCHITECTURE}"
 # Seconds to boot: slow under emulation on a busy host.
 BOOT = int(os.environ.get("VM_TIMEOUT", "300"))
 ACCEL = os.environ.get("VM_ACCEL", "tcg,thread=multi")

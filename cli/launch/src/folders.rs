@@ -69,19 +69,23 @@ pub fn own_data_dir() -> PathBuf {
     xdg_folder("XDG_DATA_HOME", ".local/share").map_or(DEFAULT_DATA_DIR.into(), |folder| folder.join("orch"))
 }
 
+/// The runtime directory of this user's sessions. Under `su`, `sudo` and cron the variable is missing, or that of another user.
+#[must_use]
+pub fn session_dir() -> Option<PathBuf> {
+    let uid = geteuid().as_raw();
+    let is_own = |folder: &PathBuf| folder.is_absolute() && folder.metadata().is_ok_and(|found| found.uid() == uid);
+    [variable("XDG_RUNTIME_DIR"), Some(format!("/run/user/{uid}").into())].into_iter().flatten().find(is_own)
+}
+
 /// The run directory of this user's own agent. Without a session it is in /tmp.
 ///
 /// # Errors
 /// When another user has taken that name: commands would send their secrets to that user's socket.
 pub fn own_run_dir() -> Result<PathBuf> {
-    let uid = geteuid().as_raw();
-    // `su` keeps the variable of the former user.
-    let is_own = |folder: &PathBuf| folder.is_absolute() && folder.metadata().is_ok_and(|found| found.uid() == uid);
-    let session =
-        [variable("XDG_RUNTIME_DIR"), Some(format!("/run/user/{uid}").into())].into_iter().flatten().find(is_own);
-    if let Some(session) = session {
+    if let Some(session) = session_dir() {
         return Ok(session.join("orch"));
     }
+    let uid = geteuid().as_raw();
     let folder = PathBuf::from(format!("/tmp/orch-{uid}"));
     // Whether it exists is checked next.
     let _ = std::fs::DirBuilder::new().mode(0o700).create(&folder);

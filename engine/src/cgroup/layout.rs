@@ -138,7 +138,7 @@ impl Layout {
             let is_given = !is_usable("") && !Path::new("/run/systemd/system").exists();
             let base = match is_contained || is_given {
                 true => without_leaf(&v2.base).to_owned(),
-                false => delegated_base(&v2.base, |group| is_delegated(&v2.mount.join(group))),
+                false => delegated_base(&v2.base, |group| is_users_scope(group) || is_delegated(&v2.mount.join(group))),
             };
             is_usable(&base).then(|| {
                 v2.base = base;
@@ -333,6 +333,12 @@ fn base_above(path: &str, root: &str) -> Option<String> {
     let parts: Vec<&str> = path.split('/').filter(|part| !part.is_empty()).collect();
     let at = parts.iter().position(|part| *part == root)?;
     Some(parts[..at].join("/"))
+}
+
+/// The scope that an ordinary user's agent has asked for. Debian 12's systemd does not mark what it delegates.
+fn is_users_scope(group: &str) -> bool {
+    let is_ours = |name: &str| name.starts_with("orch-") && name.ends_with(".scope");
+    group.contains("/user@") && group.rsplit('/').next().is_some_and(is_ours)
 }
 
 /// systemd marks a delegated group (`Delegate=yes`) with an extended attribute: `trusted.delegate` since 240, `user.delegate` since 251.

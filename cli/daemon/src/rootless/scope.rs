@@ -5,24 +5,23 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use orch_engine::cgroup::Layout;
+use orch_launch::folders;
 
 /// systemd moves the process a moment after its answer.
 const MOVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Moves this process into the scope of its instance, unless it has a group already. Best effort.
 pub(super) fn enter(instance: &str) {
-    let has_bus = std::env::var_os("XDG_RUNTIME_DIR").is_some_and(|folder| Path::new(&folder).join("bus").exists());
     let has_group = || Layout::detect().is_ok_and(|layout| !layout.is_empty());
-    if !has_bus || has_group() {
-        return;
-    }
+    let bus = folders::session_dir().map(|folder| folder.join("bus")).filter(|bus| bus.exists() && !has_group());
+    let Some(bus) = bus else { return };
     let (unit, pid) = (format!("orch-{instance}.scope"), std::process::id().to_string());
     let properties = format!("fail 3 PIDs au 1 {pid} Delegate b true CollectMode s inactive-or-failed 0");
     let start: Vec<&str> =
         ["StartTransientUnit", "ssa(sv)a(sa(sv))", &unit].into_iter().chain(properties.split(' ')).collect();
     // Containers of a former agent keep the scope. Once it has controllers, processes must be in its leaf.
-    let attach = |group: &str| call(&["AttachProcessesToUnit", "ssau", &unit, group, "1", &pid]);
-    if call(&start) || attach("/engine") || attach("") {
+    let attach = |group: &str| call(&bus, &["AttachProcessesToUnit", "ssau", &unit, group, "1", &pid]);
+    if call(&bus, &start) || attach("/engine") || attach("") {
         let began = Instant::now();
         while !has_group() && began.elapsed() < MOVE_TIMEOUT {
             std::thread::sleep(Duration::from_millis(1));
@@ -30,8 +29,9 @@ pub(super) fn enter(instance: &str) {
     }
 }
 
-fn call(arguments: &[&str]) -> bool {
+fn call(bus: &Path, arguments: &[&str]) -> bool {
     let mut command = Command::new("busctl");
+    command.env("DBUS_SESSION_BUS_ADDRESS", format!("unix:path={}", bus.display()));
     command.args([
         "--user",
         "--timeout=5",
