@@ -18,7 +18,7 @@ use std::path::PathBuf;
 use nix::fcntl::OFlag;
 
 pub use extract::{CopyIn, extract};
-pub use layer::{Change, ChangeKind};
+pub use layer::{Change, ChangeKind, record_creator};
 pub use pack::PathStat;
 
 /// A copy failed.

@@ -91,6 +91,9 @@ fn essentials() -> Vec<(&'static str, Option<Obstacle>)> {
     let read_only = MountAttr { set: raw::MOUNT_ATTR_RDONLY, ..MountAttr::default() };
     let mounted = mount(c"tmpfs").and_then(|tree| raw::mount_setattr(tree.as_raw_fd(), false, &read_only));
     attempts.push(("mounts", "mount_setattr(2) of Linux 5.12", mounted));
+    // Docker's filter refuses it even with CAP_SYS_ADMIN. The kernel checks rights before it misses the path.
+    let pivoted = raw::pivot_root(c"", c"").or_else(|errno| if errno == Errno::ENOENT { Ok(()) } else { Err(errno) });
+    attempts.push(("pivot_root", "pivot_root(2)", pivoted));
     // A kernel with filters tries to read the one at address 0.
     let filtered = match raw::prctl(libc::PR_SET_SECCOMP, libc::SECCOMP_MODE_FILTER.into(), 0) {
         Ok(_) | Err(Errno::EFAULT) => Ok(()),

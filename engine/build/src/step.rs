@@ -287,6 +287,7 @@ impl Work<'_> {
                 self.copy_mounts(run, lower, new);
             }
             ended?;
+            orch_engine::copy::record_creator(&new.directory(), &merged, &run.user)?;
             Ok(run::add_runtime_directories(&merged, &new.directory())?)
         })
     }

@@ -3,7 +3,7 @@
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, Write};
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
@@ -13,6 +13,8 @@ use super::pack::{self, Form};
 use super::tree::{kind, names, open_unfollowed, reopen};
 use super::{CopyError, PATH_ITSELF, inside};
 use crate::ids::IdRange;
+use crate::owner;
+use crate::privilege::Privilege;
 use crate::root::Root;
 use crate::whiteout::is_whiteout;
 
@@ -77,6 +79,28 @@ fn collect(
         if kind(&stat) == SFlag::S_IFDIR {
             let directory = reopen(&entry).map_err(inside("open", child.clone()))?;
             collect(&directory, &child, below, depth + 1, found)?;
+        }
+    }
+    Ok(())
+}
+
+/// Where the process has a single id: records `user` as the owner of the files that this user has created or replaced in a layer.
+///
+/// # Errors
+/// When the layer cannot be read or changed.
+pub fn record_creator(layer: &Path, below: &Root, user: &str) -> io::Result<()> {
+    if user.is_empty() || !Privilege::current().has_one_id() {
+        return Ok(());
+    }
+    let ids = crate::runtime::ids_of(below.as_fd().try_clone_to_owned()?, user).map_err(io::Error::other)?;
+    let new = Root::of_directory(layer)?;
+    for Change { path, kind: change } in changes(layer, below).map_err(io::Error::other)? {
+        let file = new.open(&path, PATH_ITSELF)?;
+        let stat = owner::stat(&file)?;
+        let was_users = || below.open(&path, PATH_ITSELF).and_then(owner::stat).is_ok_and(|was| was.st_uid == ids.0);
+        let has_attributes = [SFlag::S_IFREG, SFlag::S_IFDIR].contains(&kind(&stat));
+        if has_attributes && (stat.st_uid, stat.st_gid) == (0, 0) && (change == ChangeKind::Added || was_users()) {
+            owner::set(reopen(&file)?, ids.0.into(), ids.1.into())?;
         }
     }
     Ok(())

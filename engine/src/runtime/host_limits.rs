@@ -4,7 +4,7 @@ use super::error::PrepareError;
 use super::plan::{LaunchPlan, MountSource, NamespacePlan, ProcessPlan, Propagation, Space};
 use crate::capability::capability_bit;
 use crate::cgroup::Layout;
-use crate::config::{ContainerConfig, MountKind, NetworkNs};
+use crate::config::{ContainerConfig, Device, MountKind, NetworkNs};
 use crate::privilege::Privilege;
 use crate::probe::Probe;
 use crate::sys::raw::MOUNT_ATTR_NODEV;
@@ -20,6 +20,17 @@ pub(super) fn adapt(plan: &mut LaunchPlan, config: &ContainerConfig) -> Result<(
     plan.binds_devices = !probe.creates_devices;
     if !layout.filters_devices() {
         plan.cgroup.devices = None;
+        let is_restricted = |device: &&Device| ['r', 'w'].iter().any(|right| !device.permissions.contains(*right));
+        if let Some(Device { source, permissions, .. }) = config.devices.iter().find(is_restricted) {
+            let problem = format!(
+                "access to {source} cannot be limited to `{permissions}` here: that takes root and control groups"
+            );
+            return Err(PrepareError::invalid("devices", problem));
+        }
+    }
+    // In a user namespace its file belongs to the host's root.
+    if let Some((_, name, _)) = plan.sysctls.extract_if(.., |(key, ..)| key == "kernel.domainname").last() {
+        plan.domainname = Some(name);
     }
     if needs_device_guard(layout, config.privileged) {
         // An image may bring any node, also into a volume.

@@ -74,6 +74,10 @@ impl FileSystem {
         if let Some(host) = self.server() {
             add_address(&mut data, host)?;
         }
+        if self.kind == "tmpfs" && crate::privilege::Privilege::current().has_one_id() {
+            // The one id is every user.
+            data.retain(|option| !option.starts_with("uid=") && !option.starts_with("gid="));
+        }
         let data = data.join(",");
         mount(Some(self.device.as_str()), at, Some(self.kind.as_str()), flags, Some(data.as_str()))?;
         Ok(())

@@ -37,6 +37,9 @@ FROM busybox
 RUN mkdir -p /www/cgi-bin /www/kept /old/sub && touch /old/sub/file /gone && echo hello >/www/kept/page
 COPY --chown=999:999 --chmod=755 who /www/cgi-bin/who
 RUN rm -r /old /gone && mkdir /old && touch /old/new
+USER 999:998
+RUN mkdir /tmp/made && touch /tmp/made/file
+USER root
 "#;
 
 fn of_kind(kind: HostKind) -> Host {
@@ -97,6 +100,10 @@ fn everything_works(host: &Host) {
     let archive = host.folder().join("files.tar");
     let listed = host.sh(Place::Host, &format!("tar --numeric-owner -tvf {} www/cgi-bin/who", archive.display()));
     assert!(listed.contains(" 999/999 "), "{listed}");
+    let listed = host.sh(Place::Host, &format!("tar --numeric-owner -tvf {} tmp/made", archive.display()));
+    assert_eq!(listed.matches(" 999/998 ").count(), 2, "{listed}");
+    let named = run(host, &["--sysctl", "kernel.domainname=here"], "busybox", "cat /proc/sys/kernel/domainname");
+    assert_eq!(named.ok().text(), "here");
     host.orch(&["down", "-t", "0", "-v"]).ok();
 }
 
@@ -149,6 +156,9 @@ fn without_control_groups_containers_run_and_are_kept_from_devices() {
     assert!(host.orch(&["top"]).ok().stdout.contains("sleep 600"));
     let pause = host.orch(&["pause"]);
     assert!(pause.code != 0 && pause.stderr.contains("pausing needs control groups"), "{pause:?}");
+    assert!(
+        run(&host, &["--device", "/dev/zero:/dev/z:r"], "busybox", "true").stderr.contains("cannot be limited to `r`")
+    );
     assert_ne!(run(&host, &["--cap-add", "MKNOD"], "busybox", "mknod /dev/disk b 8 0").code, 0);
     assert!(
         run(&host, &["--pid", "host"], "busybox", "true").stderr.contains("only be stopped through a control group")
@@ -201,6 +211,8 @@ fn container_with_two_capabilities_is_enough_and_one_without_is_refused_with_the
         "apparmor=unconfined",
     ];
     assert_eq!(nested(&host, &capable, script).ok().text(), "inner");
+    let filtered = nested(&host, &capable[..4], "/orch system doctor");
+    assert!(filtered.code == 1 && filtered.stdout.contains("cannot use pivot_root"), "{filtered:?}");
     for script in [script, "/orch system doctor >&2"] {
         let refused = nested(&host, &[], script);
         assert!(refused.code == 1 && refused.stderr.contains("to be privileged"), "{refused:?}");
@@ -291,10 +303,37 @@ fn ordinary_users_containers_reach_the_host_by_the_gateway_but_not_its_loopback_
 }
 
 #[test]
+fn ordinary_users_udp_port_answers_from_the_asked_address_and_outlasts_many_clients() {
+    let host = of_kind(HostKind::Rootless);
+    host.stack("services: {app: {image: busybox, command: sleep 600, init: true, ports: ['7000:7000/udp']}}");
+    host.up();
+    let pid = host.container("app")["pid"].clone();
+    let echo = "import socket\ns = socket.socket(2, 2); s.bind(('', 7000))\nwhile True: s.sendto(*s.recvfrom(99))";
+    host.write("echo.py", echo);
+    let script = host.folder().join("echo.py");
+    host.sh(Place::Host, &format!("nsenter -t {pid} -n python3 {} >/dev/null 2>&1 &", script.display()));
+    let ask = |wait: u64| {
+        let client = UdpSocket::bind("127.0.0.1:0")?;
+        client.set_read_timeout(Some(Duration::from_secs(wait)))?;
+        // It takes replies only from this address.
+        client.connect("127.0.0.5:7000")?;
+        client.send(b"echo")?;
+        client.recv(&mut [0; 9]).map(drop)
+    };
+    eventually(WAIT_TIMEOUT, "the server answers", || host.inside(Place::Host, || ask(1)));
+    // More ports than the relay keeps flows.
+    host.inside(Place::Host, || (0..15_000).try_for_each(|_| ask(30))).unwrap();
+    let descriptors = host.sh(Place::Host, "ls /proc/$(pgrep -x orch-relay)/fd | wc -l");
+    assert!(descriptors.trim().parse::<u32>().unwrap() < 8300, "{descriptors}");
+}
+
+#[test]
 fn what_needs_root_is_refused_by_name() {
     let host = of_kind(HostKind::Rootless);
     host.orch(&["volume", "create", "-o", "type=ext4", "-o", "device=/dev/null", "disk"]).ok();
-    let refusals: [(&[&str], &str); 6] = [
+    host.orch(&["network", "create", "-o", "com.docker.network.bridge.enable_ip_masquerade=false", "routed"]).ok();
+    let refusals: [(&[&str], &str); 7] = [
+        (&["--network", "routed"], "without masquerading needs root"),
         (&["-p", "80:80"], "port 80/tcp needs root"),
         (&["--pid", "host"], "`host` is not possible in a user namespace"),
         (&["--userns", "auto"], "`userns_mode: auto` is not possible here"),
