@@ -2,6 +2,7 @@
 //! and unpacks with the `tar` library.
 
 use std::os::unix::fs::FileTypeExt;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Component, Path, PathBuf};
 
 use anyhow::{Context, Result};
@@ -173,6 +174,7 @@ fn unpack(reader: impl std::io::Read, destination: &Path, names: &Names) -> Resu
     archive.set_overwrite(true);
     // An archive of `FOLDER/.` begins with `.` or with the name of the folder.
     let mut begins_with_dot = None;
+    let mut closed = Vec::new();
     for entry in archive.entries()? {
         let mut entry = entry?;
         let path = entry.path()?.into_owned();
@@ -225,16 +227,27 @@ fn unpack(reader: impl std::io::Read, destination: &Path, names: &Names) -> Resu
                 .with_context(|| format!("link {}", target.display()))?;
             continue;
         }
+        let full = base.join(&target);
         if !renamed {
-            entry.unpack_in(base).with_context(|| format!("unpack {}", path.display()))?;
+            if !entry.unpack_in(base).with_context(|| format!("unpack {}", path.display()))? {
+                continue;
+            }
         } else {
-            let full = base.join(&target);
             if let Some(parent) = full.parent() {
                 std::fs::create_dir_all(parent).with_context(|| format!("create {}", parent.display()))?;
             }
             check_for_links(base, &target)?;
             entry.unpack(&full).with_context(|| format!("unpack {}", full.display()))?;
         }
+        // Only root can fill a read-only folder.
+        let found = kind.is_dir().then(|| full.symlink_metadata().ok()).flatten().filter(std::fs::Metadata::is_dir);
+        if let Some(rights) = found.map(|found| found.permissions()).filter(|rights| rights.mode() & 0o700 != 0o700) {
+            std::fs::set_permissions(&full, std::fs::Permissions::from_mode(rights.mode() | 0o700))?;
+            closed.push((full, rights));
+        }
+    }
+    for (folder, rights) in closed.into_iter().rev() {
+        std::fs::set_permissions(&folder, rights).with_context(|| format!("set the mode of {}", folder.display()))?;
     }
     Ok(())
 }
