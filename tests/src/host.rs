@@ -399,6 +399,7 @@ impl Host {
             "engine/trash/",
             "engine/volumes/",
             "id-map",
+            "namespace/",
             "node-id",
         ];
         let of_images = [

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow};
 use nix::errno::Errno;
+use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, setns, unshare};
 use orch_engine::probe::NEEDS_PRIVILEGES;
 use orch_netd::rootless::network_exists;
@@ -21,6 +22,9 @@ pub(crate) use id_map::{RECORD_FILE, WAYS_TO_MORE_IDS};
 
 /// Ubuntu's switch: with it, a user namespace has no capabilities unless a profile allows them.
 const APPARMOR_RESTRICTION: &str = "/proc/sys/kernel/apparmor_restrict_unprivileged_userns";
+
+/// A tmpfs in the data directory marks the mount namespace. This link in it leads to the run directory of the last agent.
+const MARK: &str = "namespace/run";
 
 /// Whether this process belongs to an ordinary user. The first call must precede [`enter`], after which that user is root.
 pub(crate) fn is_rootless(run_dir: &Path) -> bool {
@@ -35,13 +39,40 @@ pub(crate) fn enter(data_dir: &Path, run_dir: &Path, instance: &str) -> Result<V
         return Ok(Vec::new());
     }
     scope::enter(instance);
-    if member(run_dir).is_some_and(|process| join(&process).is_ok()) {
-        return Ok(Vec::new());
+    let (data_dir, run_dir) = (data_dir.canonicalize()?, run_dir.canonicalize()?);
+    let mark = data_dir.join(MARK);
+    let mut warnings = Vec::new();
+    if !join_former(&mark, &run_dir)? {
+        warnings = create_for(&data_dir)?;
+        let folder = mark.parent().unwrap_or(&data_dir);
+        std::fs::create_dir_all(folder).with_context(|| format!("create {}", folder.display()))?;
+        mount(Some("orch"), folder, Some("tmpfs"), MsFlags::empty(), Some("mode=700")).context("mark the namespace")?;
     }
+    let new = mark.with_extension(std::process::id().to_string());
+    std::os::unix::fs::symlink(&run_dir, &new)
+        .and_then(|()| std::fs::rename(&new, &mark))
+        .context("mark the namespace")?;
+    Ok(warnings)
+}
+
+/// Joins the namespaces of the former agent, if a process is left in them. From others, its containers could not be stopped.
+fn join_former(mark: &Path, run_dir: &Path) -> Result<bool> {
+    let Some((process, former)) = member(mark) else { return Ok(false) };
     anyhow::ensure!(
-        !nix::unistd::geteuid().is_root(),
+        former == run_dir || !network_exists(&seen_by(&process, &former)),
+        "the containers of this data directory use the run directory {}; set ORCH_RUN_DIR to it",
+        former.display()
+    );
+    let has_joined = join(&process).is_ok();
+    anyhow::ensure!(
+        has_joined || !nix::unistd::geteuid().is_root(),
         "the namespaces of the former agent ended while they were joined; try again"
     );
+    Ok(has_joined)
+}
+
+/// Creates the namespaces with the ids of the data directory. Returns warnings.
+fn create_for(data_dir: &Path) -> Result<Vec<String>> {
     let record = data_dir.join(RECORD_FILE);
     let (allowed, recorded) = (IdMaps::allowed(), IdMaps::read(&record)?);
     let Some(recorded) = recorded else {
@@ -109,18 +140,22 @@ fn refusal(errno: Errno) -> anyhow::Error {
     anyhow!("without root orch needs user namespaces, and this host refuses them ({}): {remedy}", errno.desc())
 }
 
-/// The folder in /proc of a process in the namespaces of this run directory: only there is the private network bound.
-fn member(run_dir: &Path) -> Option<PathBuf> {
+/// The folder in /proc of a process that sees the mark, and the run directory that it names.
+fn member(mark: &Path) -> Option<(PathBuf, PathBuf)> {
     let namespace = |process: &Path| std::fs::read_link(process.join("ns/pid")).ok();
     let (own, uid) = (namespace(Path::new("/proc/self")), nix::unistd::geteuid().as_raw());
-    let below_root = run_dir.canonicalize().ok()?.strip_prefix("/").ok()?.to_owned();
-    let is_member = |process: &PathBuf| {
+    let is_ours = |process: &PathBuf| {
         process.metadata().is_ok_and(|found| found.uid() == uid)
             && std::fs::read_to_string(process.join("comm")).is_ok_and(|name| name.starts_with("orch"))
             && namespace(process) == own
-            && network_exists(&process.join("root").join(&below_root))
     };
-    std::fs::read_dir("/proc").ok()?.flatten().map(|entry| entry.path()).find(is_member)
+    let mut processes = std::fs::read_dir("/proc").ok()?.flatten().map(|entry| entry.path()).filter(is_ours);
+    processes.find_map(|process| std::fs::read_link(seen_by(&process, mark)).ok().map(|run_dir| (process, run_dir)))
+}
+
+/// An absolute path in the mount namespace of a process.
+fn seen_by(process: &Path, path: &Path) -> PathBuf {
+    process.join("root").join(path.strip_prefix("/").unwrap_or(path))
 }
 
 fn join(process: &Path) -> Result<()> {

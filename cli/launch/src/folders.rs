@@ -1,6 +1,7 @@
 //! The default folders of an agent: the host's for root, and an ordinary user's own.
 
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
@@ -82,11 +83,16 @@ pub fn session_dir() -> Option<PathBuf> {
 /// # Errors
 /// When another user has taken that name: commands would send their secrets to that user's socket.
 pub fn own_run_dir() -> Result<PathBuf> {
-    if let Some(session) = session_dir() {
-        return Ok(session.join("orch"));
-    }
     let uid = geteuid().as_raw();
     let folder = PathBuf::from(format!("/tmp/orch-{uid}"));
+    // Containers that cron has started before the login stay where they are.
+    let is_in_use = || {
+        folder.symlink_metadata().is_ok_and(|found| found.uid() == uid)
+            && UnixStream::connect(folder.join("relay.sock")).is_ok()
+    };
+    if let Some(session) = session_dir().filter(|_| !is_in_use()) {
+        return Ok(session.join("orch"));
+    }
     // Whether it exists is checked next.
     let _ = std::fs::DirBuilder::new().mode(0o700).create(&folder);
     let Ok(found) = folder.symlink_metadata() else { return Ok(folder) };

@@ -7,12 +7,17 @@ use crate::identity::Identity;
 
 /// The processes in the PID namespace of `first`.
 pub(super) fn processes(first: Identity) -> BTreeSet<i32> {
-    let namespace = |pid: i32| std::fs::read_link(format!("/proc/{pid}/ns/pid")).ok();
+    let namespace = |pid: i32| std::fs::read_link(format!("/proc/{pid}/ns/pid"));
     // Checked after reading: the pid may have been reused.
-    let Some(own) = namespace(first.pid).filter(|_| first.exists()) else { return BTreeSet::new() };
+    let own = match (namespace(first.pid), first.exists()) {
+        (Ok(own), true) => own,
+        // It runs in the user namespace of a former agent.
+        (Err(error), true) if error.kind() == std::io::ErrorKind::PermissionDenied => return [first.pid].into(),
+        _ => return BTreeSet::new(),
+    };
     let all = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     let pids = all.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-    pids.filter(|pid| namespace(*pid).as_ref() == Some(&own)).collect()
+    pids.filter(|pid| namespace(*pid).is_ok_and(|other| other == own)).collect()
 }
 
 /// Kills all of them.

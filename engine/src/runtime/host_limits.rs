@@ -28,6 +28,9 @@ pub(super) fn adapt(plan: &mut LaunchPlan, config: &ContainerConfig) -> Result<(
             return Err(PrepareError::invalid("devices", problem));
         }
     }
+    if Privilege::current().has_one_id() && !config.process.group_add.is_empty() {
+        return Err(PrepareError::invalid("group_add", "further groups need subordinate ids"));
+    }
     // In a user namespace its file belongs to the host's root.
     if let Some((_, name, _)) = plan.sysctls.extract_if(.., |(key, ..)| key == "kernel.domainname").last() {
         plan.domainname = Some(name);

@@ -85,7 +85,7 @@ impl FileSystem {
 
     /// Adds the reason to a refusal in a user namespace.
     pub(super) fn explain(&self, error: io::Error) -> io::Error {
-        if error.kind() != io::ErrorKind::PermissionDenied
+        if !matches!(error.raw_os_error(), Some(libc::EPERM | libc::EACCES | libc::ENODEV))
             || !crate::privilege::Privilege::current().is_in_user_namespace
         {
             return error;

@@ -12,6 +12,8 @@ use crate::routes;
 pub const IO_WEIGHT: &str = "an I/O weight";
 /// Another one.
 pub const OOM_PROTECTION: &str = "a negative `oom_score_adj`";
+/// Another one.
+pub const PARENT_GROUP: &str = "`cgroup_parent`";
 /// The cgroup controllers, each with the name of the limits that need it.
 pub const CONTROLLERS: [(&str, &str); 5] = [
     ("cpu", "a CPU limit"),
@@ -33,6 +35,7 @@ pub fn limits_of(spec: &ServiceSpec) -> impl Iterator<Item = &'static str> + use
     spec.controllers()
         .filter_map(limit_of)
         .chain(has_weight.then_some(IO_WEIGHT))
+        .chain(spec.cgroup_parent.as_ref().map(|_| PARENT_GROUP))
         .chain(is_protected.then_some(OOM_PROTECTION))
 }
 

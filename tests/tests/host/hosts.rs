@@ -223,6 +223,12 @@ fn container_with_two_capabilities_is_enough_and_one_without_is_refused_with_the
 fn ordinary_user_builds_runs_and_commits_with_subordinate_ids() {
     let host = of_kind(HostKind::Rootless);
     everything_works(&host);
+    let script = "mkdir -p /f/closed; echo kept >/f/closed/file; chmod 555 /f/closed";
+    host.orch(&["container", "run", "--name", "source", "busybox", "sh", "-c", script]).ok();
+    host.orch(&["container", "cp", "source:/f", "copied"]).ok();
+    assert_eq!(std::fs::read_to_string(host.folder().join("copied/closed/file")).unwrap(), "kept\n");
+    assert_eq!(host.folder().join("copied/closed").metadata().unwrap().mode() & 0o777, 0o555);
+    host.orch(&["container", "rm", "source"]).ok();
     let folder = format!("{}:/work", host.folder().display());
     run(&host, &["-v", &folder], "busybox", "touch /work/of-root /work/of-app; chown 999 /work/of-app").ok();
     let owner = |name: &str| host.folder().join(name).metadata().unwrap().uid();
@@ -300,6 +306,22 @@ fn ordinary_users_containers_reach_the_host_by_the_gateway_but_not_its_loopback_
     query[2..4].copy_from_slice(&[0x81, 0x83]);
     server.send_to(&query[..length], client).unwrap();
     asking.prints("NXDOMAIN");
+}
+
+#[test]
+fn container_does_not_run_twice_after_a_logout_has_removed_the_run_directory() {
+    let host = of_kind(HostKind::Rootless);
+    host.stack("services: {app: {image: busybox, command: sleep 600, user: '999', restart: always}}");
+    host.up();
+    let first = host.process(&host.container("app"));
+    host.stop_agent();
+    let elsewhere = host.folder().join("elsewhere");
+    let refused = host.invoke(&["ps"]).env("ORCH_RUN_DIR", elsewhere.to_str().unwrap()).run();
+    assert!(refused.stderr.contains("use the run directory /run/orch"), "{refused:?}");
+
+    host.sh(Place::Host, "find /run/orch -mindepth 1 -delete");
+    host.becomes("app", "restarted", |now| now["state"] == "running" && host.process(now) != first);
+    assert!(host.processes().has_ended(first));
 }
 
 #[test]

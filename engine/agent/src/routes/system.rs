@@ -97,6 +97,9 @@ fn unenforced(shared: &Shared) -> BTreeMap<String, String> {
     let missing = unenforced::CONTROLLERS.into_iter().filter(|(controller, _)| !layout.has(controller));
     let mut limits: BTreeMap<_, _> =
         missing.map(|(controller, limit)| (limit.to_owned(), layout.why_missing(controller))).collect();
+    if layout.is_empty() {
+        limits.insert(unenforced::PARENT_GROUP.to_owned(), layout.why_missing(""));
+    }
     if !has_weights && layout.has("io") {
         limits
             .insert(unenforced::IO_WEIGHT.to_owned(), "no disk has the I/O scheduler BFQ, or a cost model".to_owned());
