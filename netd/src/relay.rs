@@ -12,7 +12,7 @@ mod splice;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, mpsc};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::runtime::{Builder, Handle};
@@ -33,6 +33,9 @@ use crate::port::HeldSocket;
 const MAX_RELAYED_CONNECTIONS: usize = 16_384;
 /// Timeout for connections to a sandbox, which is on this machine.
 const SANDBOX_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Where the relay serves all clients, it has accepted them before the server can refuse. For this long after a port is published, it
+/// waits for the server instead of resetting clients that would have retried a refusal.
+const SERVER_START_TIME: Duration = Duration::from_secs(5);
 /// Pause after a failed accept (no descriptors left), which would fail again at once.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// The longest wait until a listener is closed; it takes microseconds unless the machine hangs.
@@ -125,7 +128,8 @@ impl Relay {
 /// Dropping `alive` signals that the port is closed. It is declared before everything that holds a socket, so that it is dropped last.
 async fn serve_stream(listener: TcpListener, target: SocketAddr, dialer: Dialer, alive: mpsc::Sender<()>) {
     let _alive = alive;
-    accept_all(listener, |client| relay_stream(client, target, dialer.clone())).await;
+    let started = Instant::now() + if matches!(dialer, Dialer::Direct) { Duration::ZERO } else { SERVER_START_TIME };
+    accept_all(listener, |client| relay_stream(client, target, dialer.clone(), started)).await;
 }
 
 /// Runs `serve` for each connection, a limited number at once.
@@ -155,10 +159,17 @@ pub(crate) async fn accept_all<F: Future<Output = ()> + Send + 'static>(
     }
 }
 
-async fn relay_stream(client: TcpStream, target: SocketAddr, dialer: Dialer) {
+async fn relay_stream(client: TcpStream, target: SocketAddr, dialer: Dialer, started: Instant) {
     let source = client.peer_addr().ok().map(|client| SocketAddr::new(client.ip(), 0));
-    let server = tokio::time::timeout(SANDBOX_CONNECT_TIMEOUT, dialer.stream(source, target)).await;
-    join(client, server.unwrap_or_else(|elapsed| Err(elapsed.into()))).await;
+    let server = loop {
+        match tokio::time::timeout(SANDBOX_CONNECT_TIMEOUT, dialer.stream(source, target)).await {
+            Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused && Instant::now() < started => {
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
+            }
+            server => break server.unwrap_or_else(|elapsed| Err(elapsed.into())),
+        }
+    };
+    join(client, server).await;
 }
 
 async fn serve_datagrams(socket: UdpSocket, target: SocketAddr, dialer: Dialer, alive: mpsc::Sender<()>) {
