@@ -64,6 +64,7 @@ pub fn run(args: &AgentOptions) -> Result<()> {
     let _ = nix::unistd::setsid();
     let mut args = admission::with_own_folders(args)?;
     let is_rootless = rootless::is_rootless(&args.run_dir);
+    admission::check_owner(&args.data_dir, is_rootless)?;
     admission::create_folders(&args, is_rootless)?;
     node_id::check_data_dir(&args.data_dir)?;
     let lock = data_lock::acquire(&args.data_dir, args.idle_exit == 0)?;
@@ -118,6 +119,7 @@ async fn serve(args: &AgentOptions, lock: nix::fcntl::Flock<std::fs::File>, mut 
     let end = tokio::select! {
         () = socket::serve(&socket, listener, &router, &activity) => End::Exit,
         () = docker.keep_running() => End::Exit,
+        () = rootless::network_is_lost(&args.run_dir) => End::Exit,
         never = supervisor.watch(&composition.router, &composition.agent) => match never {},
         reason = exit_reason(args.idle_exit, &composition, &activity) => {
             tracing::info!(reason, "exiting");

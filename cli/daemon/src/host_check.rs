@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use nix::sys::statvfs::{FsFlags, statvfs};
 use orch_api::error::chain;
 use orch_api::unenforced::CONTROLLERS;
 use orch_engine::apparmor;
@@ -21,6 +22,15 @@ pub(crate) const ONE_ID: &str = "this user has no subordinate ids: all files bel
 pub(crate) const FOREIGN_NETWORK: &str = "orch may not change this network: a container must be privileged, and a user namespace needs a network \
                                           of its own; an ordinary user needs neither";
 
+/// See [`has_locked_noexec`].
+pub(crate) const NOEXEC: &str = "has copy storage on a file system that is mounted `noexec`";
+
+/// Whether no program in this folder can run. Only the host's root can lift that for a container's copy.
+pub(crate) fn has_locked_noexec(folder: &Path) -> bool {
+    Privilege::current().is_in_user_namespace
+        && statvfs(folder).is_ok_and(|found| found.flags().contains(FsFlags::ST_NOEXEC))
+}
+
 fn passed(check: &'static str, found: impl Into<String>) -> Finding {
     Finding { check, ok: true, found: found.into(), remedy: String::new() }
 }
@@ -32,7 +42,7 @@ fn failed(check: &'static str, found: impl Into<String>, remedy: impl Into<Strin
 /// Runs all checks. The process must have one thread: that of an ordinary user enters a user namespace.
 pub fn findings(data_dir: &Path) -> Vec<Finding> {
     let is_rootless = !nix::unistd::geteuid().is_root();
-    let user = match is_rootless.then(rootless::enter_for_checks).transpose() {
+    let user = match is_rootless.then(|| rootless::enter_for_checks(data_dir)).transpose() {
         Ok(warning) => user(is_rootless, warning.flatten()),
         Err(error) => return vec![failed("user", "not root", format!("{error:#}"))],
     };
@@ -99,6 +109,9 @@ fn storage(data_dir: &Path) -> Finding {
     };
     let folder = data_dir.display();
     match (recorded, overlay_obstacle(&place.join(format!(".orch-probe-{}", std::process::id())))) {
+        (Some(StorageKind::Copy), _) | (None, Ok(Some(_))) if has_locked_noexec(place) => {
+            failed(name, format!("{folder} {NOEXEC}"), "set ORCH_DATA_DIR to a folder on another file system")
+        }
         (Some(StorageKind::Copy), _) => passed(name, format!("not used; {folder} was created with copy storage")),
         (_, Ok(None)) => passed(name, "available"),
         (None, Ok(Some(why))) => passed(name, format!("not used; {folder} gets copy storage, because {why}")),

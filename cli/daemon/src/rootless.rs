@@ -9,6 +9,7 @@ mod scope;
 use std::fs::File;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
 use nix::errno::Errno;
@@ -23,6 +24,8 @@ pub(crate) use id_map::{RECORD_FILE, WAYS_TO_MORE_IDS};
 /// Ubuntu's switch: with it, a user namespace has no capabilities unless a profile allows them.
 const APPARMOR_RESTRICTION: &str = "/proc/sys/kernel/apparmor_restrict_unprivileged_userns";
 
+/// Shorter than the time after which the agent recreates its socket.
+const NETWORK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A tmpfs in the data directory marks the mount namespace. This link in it leads to the run directory of the last agent.
 const MARK: &str = "namespace/run";
 
@@ -73,13 +76,18 @@ fn join_former(mark: &Path, run_dir: &Path) -> Result<bool> {
 
 /// Creates the namespaces with the ids of the data directory. Returns warnings.
 fn create_for(data_dir: &Path) -> Result<Vec<String>> {
+    let (maps, warning) = create_as_recorded(data_dir)?;
     let record = data_dir.join(RECORD_FILE);
-    let (allowed, recorded) = (IdMaps::allowed(), IdMaps::read(&record)?);
-    let Some(recorded) = recorded else {
-        let (maps, warning) = create(allowed, true)?;
+    if !record.exists() {
         maps.write(&record)?;
-        return Ok(warning.into_iter().collect());
-    };
+    }
+    Ok(warning.into_iter().collect())
+}
+
+/// Returns the maps, and why they have a single id although more were allowed.
+fn create_as_recorded(data_dir: &Path) -> Result<(IdMaps, Option<String>)> {
+    let allowed = IdMaps::allowed();
+    let Some(recorded) = IdMaps::read(&data_dir.join(RECORD_FILE))? else { return create(allowed, true) };
     let folder = data_dir.display();
     anyhow::ensure!(
         recorded.is_within(&allowed),
@@ -91,14 +99,24 @@ fn create_for(data_dir: &Path) -> Result<Vec<String>> {
             "{folder} was created without subordinate ids and keeps its single id; an empty data directory gets them"
         )
     });
-    create(recorded, false)?;
-    Ok(unused.into_iter().collect())
+    create(recorded, false).map(|(maps, _)| (maps, unused))
+}
+
+/// Ends when a logout has removed an ordinary user's run directory, and the private network with it. Only a new agent can recover.
+pub(crate) async fn network_is_lost(run_dir: &Path) {
+    if !is_rootless(run_dir) {
+        return std::future::pending().await;
+    }
+    while network_exists(run_dir) {
+        tokio::time::sleep(NETWORK_CHECK_INTERVAL).await;
+    }
+    tracing::warn!("the run directory was removed: exiting");
 }
 
 /// Enters new namespaces as an agent would, for `doctor`. Returns a warning.
-pub(crate) fn enter_for_checks() -> Result<Option<String>> {
+pub(crate) fn enter_for_checks(data_dir: &Path) -> Result<Option<String>> {
     scope::enter(&format!("doctor-{}", std::process::id()));
-    create(IdMaps::allowed(), true).map(|(_, warning)| warning)
+    create_as_recorded(data_dir).map(|(_, warning)| warning)
 }
 
 /// Creates the namespaces. Returns their maps, and why they have a single id although more were allowed.

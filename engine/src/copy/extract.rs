@@ -18,6 +18,7 @@ use nix::unistd::{Gid, Uid, UnlinkatFlags, linkat, symlinkat, unlinkat};
 
 use super::tree::{self, kind, open_unfollowed};
 use super::{CopyError, PATH_ITSELF, inside, pax};
+use crate::privilege::Privilege;
 use crate::root::Root;
 use crate::sys::xattr;
 use crate::tar_reader::{Archive, Entry, Extent, Kind};
@@ -301,7 +302,12 @@ impl Place<'_> {
                     _ => SFlag::S_IFCHR,
                 };
                 let device = makedev(entry.device.0, entry.device.1);
-                mknodat(self.parent, self.name.as_c_str(), node, mode, device)?;
+                mknodat(self.parent, self.name.as_c_str(), node, mode, device).map_err(|errno| match errno {
+                    Errno::EPERM if Privilege::current().is_in_user_namespace => {
+                        io::Error::other("only the host's root can create a device node")
+                    }
+                    errno => errno.into(),
+                })?;
                 crate::owner::set_at(self.parent, self.name.as_c_str(), uid, gid)?;
                 // Through a descriptor: a process of the container may have put a link there meanwhile. The umask has limited the mode.
                 let (made, _) = open_unfollowed(self.parent, self.name)?;
@@ -444,6 +450,9 @@ fn set_attribute(file: &OwnedFd, name: &CStr, value: &[u8]) -> io::Result<()> {
     match xattr::set(file, name, value) {
         // Overlayfs refuses its own names, and the file system may refuse others: ignored, as with Docker.
         Err(e) if matches!(e.raw_os_error(), Some(libc::ENOTSUP | libc::EPERM)) => Ok(()),
+        Err(e) if e.raw_os_error() == Some(libc::EINVAL) && Privilege::current().has_one_id() => {
+            Err(io::Error::other(format!("its attribute {} needs subordinate ids", name.to_string_lossy())))
+        }
         other => other,
     }
 }

@@ -66,8 +66,8 @@ fn client_seen_from_the_lan(host: &Host) -> Result<String, String> {
 
 /// Answers one TCP connection with the text.
 fn answer_once(host: &Host, place: Place, address: &str, text: &'static str) {
-    let listener = host.inside(place, || TcpListener::bind(address).unwrap());
-    std::thread::spawn(move || listener.accept().unwrap().0.write_all(text.as_bytes()));
+    let listener = host.inside(place, || TcpListener::bind(address).expect("the port is free"));
+    std::thread::spawn(move || listener.accept().expect("a client connects").0.write_all(text.as_bytes()));
 }
 
 /// Builds, runs, changes and commits; ends with the stack removed.
@@ -75,7 +75,7 @@ fn everything_works(host: &Host) {
     write_stack(host);
     host.up();
     assert_eq!(host.exec("job", "wget -qO- http://web/kept/page"), "hello");
-    assert_eq!(client_seen_from_the_lan(host).unwrap(), NEIGHBOUR.to_string());
+    assert_eq!(client_seen_from_the_lan(host).expect("the page answers"), NEIGHBOUR.to_string());
     answer_once(host, Place::Neighbour, "0.0.0.0:7000", "outside");
     assert_eq!(host.exec("job", &format!("nc {NEIGHBOUR} 7000")), "outside");
     assert_eq!(host.exec("job", "ls /old; test ! -e /gone; head -c 4 /dev/urandom | wc -c"), "new\n4");
@@ -84,8 +84,8 @@ fn everything_works(host: &Host) {
     host.orch(&["cp", "who", "job:/copied"]).ok();
     host.orch(&["stop", "-t", "0", "job"]).ok();
     host.orch(&["cp", "job:/added", "fetched"]).ok();
-    assert_eq!(std::fs::read_to_string(host.folder().join("fetched")).unwrap(), "changed\n");
-    let job = host.container("job")["name"].as_str().unwrap().to_owned();
+    assert_eq!(std::fs::read_to_string(host.folder().join("fetched")).expect("cp wrote it"), "changed\n");
+    let job = host.container("job")["name"].as_str().expect("it has a name").to_owned();
     let changes = host.orch(&["container", "diff", &job]).ok().stdout.clone();
     assert_eq!(changes, "A /added\nA /copied\nC /old\nD /old/new\nC /www\nD /www/kept\n");
     host.orch(&["container", "commit", &job, "committed"]).ok();
@@ -240,6 +240,7 @@ fn ordinary_user_builds_runs_and_commits_with_subordinate_ids() {
     host.sh(Place::Host, "echo ann:300000:65536 >/etc/subuid");
     let changed = host.orch(&["image", "ls"]);
     assert!(changed.code == 1 && changed.stderr.contains("ids that this user can no longer use"), "{changed:?}");
+    assert_eq!(host.orch(&["system", "doctor"]).code, 1);
 }
 
 #[test]
@@ -322,6 +323,13 @@ fn container_does_not_run_twice_after_a_logout_has_removed_the_run_directory() {
     host.sh(Place::Host, "find /run/orch -mindepth 1 -delete");
     host.becomes("app", "restarted", |now| now["state"] == "running" && host.process(now) != first);
     assert!(host.processes().has_ended(first));
+
+    // The same while the agent runs.
+    let second = host.process(&host.container("app"));
+    host.sh(Place::Host, "find /run/orch -mindepth 1 -delete");
+    let lock = host.data().join("agent.lock");
+    host.sh(Place::Host, &format!("flock -w 60 {} true", lock.display()));
+    host.becomes("app", "restarted", |now| now["state"] == "running" && host.process(now) != second);
 }
 
 #[test]

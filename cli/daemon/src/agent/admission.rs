@@ -17,8 +17,8 @@ use orch_engine::probe::Probe;
 use orch_engine::storage::StorageKind;
 use orch_launch::{AgentOptions, DEFAULT_REGISTRIES, folders};
 
-use crate::host_check::{FOREIGN_NETWORK, ONE_ID};
-use crate::rootless::WAYS_TO_MORE_IDS;
+use crate::host_check::{FOREIGN_NETWORK, NOEXEC, ONE_ID, has_locked_noexec};
+use crate::rootless::{RECORD_FILE, WAYS_TO_MORE_IDS};
 
 /// The options with an ordinary user's own folders in place of root's.
 pub(super) fn with_own_folders(args: &AgentOptions) -> Result<AgentOptions> {
@@ -36,6 +36,14 @@ pub(super) fn with_own_folders(args: &AgentOptions) -> Result<AgentOptions> {
         args.registries = own;
     }
     Ok(args)
+}
+
+/// Keeps root from leaving files in a user's data directory that the user cannot change.
+pub(super) fn check_owner(data_dir: &Path, is_rootless: bool) -> Result<()> {
+    if !is_rootless && data_dir.join(RECORD_FILE).exists() {
+        bail!("{} belongs to an ordinary user's agent; run the command as that user", data_dir.display());
+    }
+    Ok(())
 }
 
 pub(super) fn create_folders(args: &AgentOptions, is_rootless: bool) -> Result<()> {
@@ -69,6 +77,9 @@ pub(super) fn warnings(engine: &Engine, data_dir: &Path, is_new: bool) -> Vec<St
         )),
         (StorageKind::Overlay, Some(why)) => warnings.push(format!("no container can be created: {folder} has overlay storage, and {why}")),
         (_, None) => {}
+    }
+    if engine.storage().kind == StorageKind::Copy && has_locked_noexec(data_dir) {
+        warnings.push(format!("no container can run: {folder} {NOEXEC}"));
     }
     if is_new && Privilege::current().has_one_id() {
         warnings.push(format!("{ONE_ID}; {WAYS_TO_MORE_IDS}"));
