@@ -428,7 +428,13 @@ fn owner(root: &Root, options: &CopyIn, entry: &Entry) -> io::Result<(Uid, Gid)>
         let number = u32::try_from(number).ok().filter(|n| *n < u32::MAX);
         number.and_then(|n| root.ids().map_or(Some(n), |ids| ids.outside(n))).ok_or(io::ErrorKind::InvalidData)
     };
-    Ok((Uid::from_raw(number(entry.uid)?), Gid::from_raw(number(entry.gid)?)))
+    let (uid, gid) = (number(entry.uid)?, number(entry.gid)?);
+    // Before the entry replaces a file.
+    let privilege = Privilege::current();
+    if let Some(problem) = privilege.missing_id(uid, &[gid]).filter(|_| !privilege.has_one_id()) {
+        return Err(io::Error::other(problem).into());
+    }
+    Ok((Uid::from_raw(uid), Gid::from_raw(gid)))
 }
 
 /// Sets the owner and the attributes; the time and the default ACL of a directory are set after its content.

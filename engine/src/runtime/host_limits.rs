@@ -1,5 +1,7 @@
 //! Adapts a plan to a host that denies the runtime something: control groups, device nodes, ids, or a higher priority.
 
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
+
 use super::error::PrepareError;
 use super::plan::{LaunchPlan, MountSource, NamespacePlan, ProcessPlan, Propagation, Space};
 use crate::capability::capability_bit;
@@ -36,10 +38,13 @@ pub(super) fn adapt(plan: &mut LaunchPlan, config: &ContainerConfig) -> Result<(
         plan.domainname = Some(name);
     }
     if needs_device_guard(layout, config.privileged) {
-        // An image may bring any node, also into a volume.
+        // An image may bring any node, also into a volume, and a bind may have the host's.
         plan.root.no_devices = true;
-        let volumes = config.mounts.iter().filter(|mount| matches!(mount.kind, MountKind::Volume { .. }));
-        let sources: Vec<_> = volumes.map(|mount| std::path::Path::new(&mount.target)).collect();
+        let guarded = config.mounts.iter().filter(|mount| match &mount.kind {
+            MountKind::Bind { source, .. } => !is_harmless_device(source.as_ref()),
+            kind => matches!(kind, MountKind::Volume { .. }),
+        });
+        let sources: Vec<_> = guarded.map(|mount| std::path::Path::new(&mount.target)).collect();
         for mount in plan.mounts.iter_mut().filter(|mount| sources.contains(&std::path::Path::new(&mount.target))) {
             mount.attrs |= MOUNT_ATTR_NODEV;
         }
@@ -99,4 +104,10 @@ fn check_processes(namespaces: &NamespacePlan, layout: &Layout, probe: &Probe) -
         _ => return Ok(()),
     };
     Err(PrepareError::invalid("pid", problem))
+}
+
+/// null, zero, full, random and urandom, which every container may open. Stack files bind /dev/null to hide a file.
+fn is_harmless_device(path: &std::path::Path) -> bool {
+    let is_harmless = |number| [3, 5, 7, 8, 9].iter().any(|minor| number == libc::makedev(1, *minor));
+    path.metadata().is_ok_and(|found| found.file_type().is_char_device() && is_harmless(found.rdev()))
 }

@@ -159,6 +159,10 @@ fn without_control_groups_containers_run_and_are_kept_from_devices() {
     assert!(
         run(&host, &["--device", "/dev/zero:/dev/z:r"], "busybox", "true").stderr.contains("cannot be limited to `r`")
     );
+    for bind in ["/dev:/n:ro", "/dev/kmsg:/n/kmsg:ro"] {
+        assert!(run(&host, &["-v", bind], "busybox", ": >/n/kmsg").stderr.contains("Permission denied"), "{bind}");
+    }
+    run(&host, &["-v", "/dev/null:/hidden"], "busybox", "cat /hidden").ok();
     assert_ne!(run(&host, &["--cap-add", "MKNOD"], "busybox", "mknod /dev/disk b 8 0").code, 0);
     assert!(
         run(&host, &["--pid", "host"], "busybox", "true").stderr.contains("only be stopped through a control group")
@@ -228,6 +232,13 @@ fn ordinary_user_builds_runs_and_commits_with_subordinate_ids() {
     host.orch(&["container", "cp", "source:/f", "copied"]).ok();
     assert_eq!(std::fs::read_to_string(host.folder().join("copied/closed/file")).unwrap(), "kept\n");
     assert_eq!(host.folder().join("copied/closed").metadata().unwrap().mode() & 0o777, 0o555);
+    let archive = host.folder().join("foreign.tar");
+    let pack = format!("cd {}; echo new >file; tar --owner=100000 -cf foreign.tar file", host.folder().display());
+    host.sh(Place::Host, &pack);
+    let copy = host.invoke(&["container", "cp", "-a", "-", "source:/f/closed"]).stdin(std::fs::read(archive).unwrap());
+    assert!(copy.run().stderr.contains("user 100000 is not among"));
+    host.orch(&["container", "cp", "source:/f/closed/file", "again"]).ok();
+    assert_eq!(std::fs::read_to_string(host.folder().join("again")).unwrap(), "kept\n");
     host.orch(&["container", "rm", "source"]).ok();
     let folder = format!("{}:/work", host.folder().display());
     run(&host, &["-v", &folder], "busybox", "touch /work/of-root /work/of-app; chown 999 /work/of-app").ok();
