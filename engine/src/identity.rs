@@ -24,16 +24,28 @@ pub(crate) struct Stat {
 impl Stat {
     /// `None` when there is no such process.
     pub(crate) fn of(pid: i32) -> Option<Self> {
-        let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-        // The command may contain blanks and parentheses; the last parenthesis ends it.
-        let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_ascii_whitespace().collect();
-        // Numbered as in proc(5); the first two fields are before the parenthesis.
-        let field = |number: usize| fields.get(number - 3).copied();
-        Some(Self {
-            parent: field(4)?.parse().ok()?,
-            session: field(6)?.parse().ok()?,
-            start_time: field(22)?.parse().ok()?,
-        })
+        let line = StatLine::of(pid)?;
+        Some(Self { parent: line.field(4)?, session: line.field(6)?, start_time: line.field(22)? })
+    }
+}
+
+/// The text of /proc/PID/stat.
+pub(crate) struct StatLine(String);
+
+impl StatLine {
+    /// `None` when there is no such process.
+    pub(crate) fn of(pid: i32) -> Option<Self> {
+        std::fs::read_to_string(format!("/proc/{pid}/stat")).ok().map(Self)
+    }
+
+    /// The command's name. It may contain blanks and parentheses; the last parenthesis ends it.
+    pub(crate) fn name(&self) -> Option<&str> {
+        Some(self.0.rsplit_once(')')?.0.split_once('(')?.1)
+    }
+
+    /// A field after the name, numbered as in proc(5): from 3 on.
+    pub(crate) fn field<T: std::str::FromStr>(&self, number: usize) -> Option<T> {
+        self.0.rsplit_once(')')?.1.split_ascii_whitespace().nth(number - 3)?.parse().ok()
     }
 }
 

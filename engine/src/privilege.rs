@@ -70,8 +70,11 @@ impl Privilege {
         self.gids.iter().map(|range| range.end.saturating_sub(1)).max().unwrap_or(0).min(i32::MAX as u64)
     }
 
-    /// Why this user or one of these groups cannot be used; `None` if all exist here.
+    /// Why this user or one of these groups cannot be used; `None` if all exist here, or a single id stands for them.
     pub(crate) fn missing_id(&self, uid: u32, gids: &[u32]) -> Option<String> {
+        if self.has_one_id() {
+            return None;
+        }
         let lacks = |ranges: &[Range<u64>], id: u32| !ranges.iter().any(|range| range.contains(&u64::from(id)));
         let (kind, id, file) = match gids.iter().find(|gid| lacks(&self.gids, **gid)) {
             _ if lacks(&self.uids, uid) => ("user", uid, "/etc/subuid"),

@@ -128,8 +128,9 @@ impl Relay {
 /// Dropping `alive` signals that the port is closed. It is declared before everything that holds a socket, so that it is dropped last.
 async fn serve_stream(listener: TcpListener, target: SocketAddr, dialer: Dialer, alive: mpsc::Sender<()>) {
     let _alive = alive;
-    let started = Instant::now() + if matches!(dialer, Dialer::Direct) { Duration::ZERO } else { SERVER_START_TIME };
-    accept_all(listener, |client| relay_stream(client, target, dialer.clone(), started)).await;
+    let retry_until =
+        Instant::now() + if matches!(dialer, Dialer::Direct) { Duration::ZERO } else { SERVER_START_TIME };
+    accept_all(listener, |client| relay_stream(client, target, dialer.clone(), retry_until)).await;
 }
 
 /// Runs `serve` for each connection, a limited number at once.
@@ -159,11 +160,11 @@ pub(crate) async fn accept_all<F: Future<Output = ()> + Send + 'static>(
     }
 }
 
-async fn relay_stream(client: TcpStream, target: SocketAddr, dialer: Dialer, started: Instant) {
+async fn relay_stream(client: TcpStream, target: SocketAddr, dialer: Dialer, retry_until: Instant) {
     let source = client.peer_addr().ok().map(|client| SocketAddr::new(client.ip(), 0));
     let server = loop {
         match tokio::time::timeout(SANDBOX_CONNECT_TIMEOUT, dialer.stream(source, target)).await {
-            Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused && Instant::now() < started => {
+            Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused && Instant::now() < retry_until => {
                 tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             }
             server => break server.unwrap_or_else(|elapsed| Err(elapsed.into())),

@@ -139,8 +139,7 @@ fn apparmor() -> Finding {
 
 fn nftables(is_rootless: bool) -> [Finding; 2] {
     let name = "nftables";
-    let missing = orch_netd::missing_options().iter().flatten().copied();
-    let missing: Vec<&str> = missing.filter(|option| is_rootless || *option != orch_netd::ROOTLESS_OPTION).collect();
+    let missing = orch_netd::missing_options(is_rootless);
     let tracking =
         passed("connection tracking", if missing.contains(&"CONFIG_NFT_CT") { "missing" } else { "available" });
     let rules = match missing.is_empty() {

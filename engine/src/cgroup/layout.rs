@@ -303,8 +303,7 @@ impl Layout {
 /// The group below which containers are created: the agent's own group if it was delegated; its parent if the agent is in the leaf of a
 /// delegated one; else the root.
 fn delegated_base(own: &str, delegated: impl Fn(&str) -> bool) -> String {
-    let above = own.rsplit_once('/').filter(|(_, name)| *name == ENGINE_LEAF_GROUP).map(|(above, _)| above);
-    [Some(own), above].into_iter().flatten().find(|group| delegated(group)).unwrap_or("").to_owned()
+    [own, without_leaf(own)].into_iter().find(|group| delegated(group)).unwrap_or("").to_owned()
 }
 
 /// A group, or its parent if the group is the engine's leaf.

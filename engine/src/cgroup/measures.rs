@@ -112,8 +112,9 @@ impl Cgroup {
             let _ = collect_procs(&directory, &mut measures.pids);
         }
         for pid in self.ungrouped() {
-            let [user, system, waited_user, waited_system, threads, pages] =
-                super::ungrouped::status(pid, [14, 15, 16, 17, 20, 24]);
+            let stat = crate::identity::StatLine::of(pid);
+            let [user, system, waited_user, waited_system, threads, pages] = [14, 15, 16, 17, 20, 24]
+                .map(|field| stat.as_ref().and_then(|stat| stat.field::<u64>(field)).unwrap_or(0));
             measures.cpu_user_ns += (user + waited_user) * NS_PER_TICK;
             measures.cpu_system_ns += (system + waited_system) * NS_PER_TICK;
             measures.cpu_ns = measures.cpu_user_ns + measures.cpu_system_ns;

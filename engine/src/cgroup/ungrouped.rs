@@ -27,10 +27,3 @@ pub(super) fn kill(first: Identity) {
         let _ = crate::sys_descriptor::pidfd_signal(process.as_fd(), libc::SIGKILL);
     }
 }
-
-/// A field of a process's status line, numbered as in proc(5), for each of `fields`; zeros if the process has exited.
-pub(super) fn status<const N: usize>(pid: i32, fields: [usize; N]) -> [u64; N] {
-    let text = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    let words: Vec<&str> = text.rsplit_once(')').map_or("", |(_, rest)| rest).split_whitespace().collect();
-    fields.map(|field| words.get(field - 3).and_then(|word| word.parse().ok()).unwrap_or(0))
-}

@@ -430,8 +430,7 @@ fn owner(root: &Root, options: &CopyIn, entry: &Entry) -> io::Result<(Uid, Gid)>
     };
     let (uid, gid) = (number(entry.uid)?, number(entry.gid)?);
     // Before the entry replaces a file.
-    let privilege = Privilege::current();
-    if let Some(problem) = privilege.missing_id(uid, &[gid]).filter(|_| !privilege.has_one_id()) {
+    if let Some(problem) = Privilege::current().missing_id(uid, &[gid]) {
         return Err(io::Error::other(problem).into());
     }
     Ok((Uid::from_raw(uid), Gid::from_raw(gid)))

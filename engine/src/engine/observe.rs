@@ -67,13 +67,10 @@ impl Engine {
 }
 
 fn process_info(pid: i32) -> Option<ProcessInfo> {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    let stat = crate::identity::StatLine::of(pid)?;
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    let (head, fields) = stat.rsplit_once(')')?;
-    let name = head.split_once('(').map_or("", |(_, name)| name);
-    let fields: Vec<&str> = fields.split_ascii_whitespace().collect();
-    // Numbered as in proc(5); the first two fields are before the parenthesis.
-    let number = |field: usize| fields.get(field - 3).and_then(|text| text.parse::<u64>().ok()).unwrap_or(0);
+    let name = stat.name()?;
+    let number = |field: usize| stat.field::<u64>(field).unwrap_or(0);
     // The unit is fixed: USER_HZ is 100 on every architecture that orch runs on.
     let milliseconds = |ticks: u64| ticks * 10;
     let uid =
@@ -84,7 +81,7 @@ fn process_info(pid: i32) -> Option<ProcessInfo> {
         pid,
         parent: i32::try_from(number(4)).unwrap_or(0),
         uid,
-        state: fields.first()?.chars().next()?,
+        state: stat.field(3)?,
         cpu_ms: milliseconds(number(14) + number(15)),
         started_ms: milliseconds(number(22)),
         memory: number(24) * crate::sys::page_bytes(),

@@ -3,7 +3,8 @@
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 
 use super::error::PrepareError;
-use super::plan::{LaunchPlan, MountSource, NamespacePlan, ProcessPlan, Propagation, Space};
+use super::mounts::bind_source;
+use super::plan::{LaunchPlan, MountSource, NamespacePlan, ProcessPlan, Space};
 use crate::capability::capability_bit;
 use crate::cgroup::Layout;
 use crate::config::{ContainerConfig, Device, MountKind, NetworkNs};
@@ -54,15 +55,7 @@ pub(super) fn adapt(plan: &mut LaunchPlan, config: &ContainerConfig) -> Result<(
     }
     if plan.namespaces.network == NetworkNs::Host && !probe.mounts_sysfs {
         for mount in plan.mounts.iter_mut().filter(|mount| mount.source == MountSource::Sys) {
-            mount.source = MountSource::Bind {
-                source: "/sys".into(),
-                subpath: String::new(),
-                create: false,
-                recursive: true,
-                replace: false,
-                mapped: true,
-                propagation: Propagation::Private,
-            };
+            mount.source = bind_source("/sys".into());
         }
     }
     Ok(())
@@ -82,7 +75,7 @@ pub(super) fn adapt_process(process: &mut ProcessPlan, layout: &Layout, privileg
         let own = std::fs::read_to_string("/proc/self/oom_score_adj").ok().and_then(|text| text.trim().parse().ok());
         process.oom_score_adj = process.oom_score_adj.max(own.unwrap_or(0));
     }
-    match privilege.missing_id(process.uid, &process.groups).filter(|_| !privilege.has_one_id()) {
+    match privilege.missing_id(process.uid, &process.groups) {
         Some(problem) => Err(PrepareError::invalid("user", problem)),
         None => Ok(()),
     }

@@ -197,7 +197,12 @@ fn defaults(config: &ContainerConfig, namespaces: &NamespacePlan) -> Vec<Planned
 }
 
 fn bind(target: String, source: std::path::PathBuf, attrs: u64) -> PlannedMount {
-    let source = MountSource::Bind {
+    PlannedMount { target, source: bind_source(source), attrs }
+}
+
+/// A recursive, private bind of a path of the host.
+pub(super) fn bind_source(source: std::path::PathBuf) -> MountSource {
+    MountSource::Bind {
         source,
         subpath: String::new(),
         create: false,
@@ -205,8 +210,7 @@ fn bind(target: String, source: std::path::PathBuf, attrs: u64) -> PlannedMount 
         replace: false,
         mapped: true,
         propagation: Propagation::Private,
-    };
-    PlannedMount { target, source, attrs }
+    }
 }
 
 /// A file that the engine generated for this container already has its ids; its tmpfs does not support idmapping before Linux 6.3.

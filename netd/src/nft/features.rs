@@ -10,7 +10,7 @@ use super::{Family, Hook, Rule, Transaction, generation, hook};
 use crate::netlink::NetlinkSocket;
 
 /// The option that only the networks of ordinary users need.
-pub const ROOTLESS_OPTION: &str = "CONFIG_NFT_TPROXY";
+const ROOTLESS_OPTION: &str = "CONFIG_NFT_TPROXY";
 
 /// Whether this process may change the calling thread's network namespace.
 #[must_use]
@@ -19,13 +19,13 @@ pub fn may_administer() -> bool {
     !generation(&mut socket).is_err_and(|error| error.errno == nix::errno::Errno::EPERM)
 }
 
-/// The options that this kernel lacks. The attempts run in a network namespace that ends with them.
-///
-/// # Errors
-/// When that namespace cannot be created.
-pub fn missing_options() -> &'static io::Result<Vec<&'static str>> {
+/// The options that this kernel lacks for the networks of root, or of an ordinary user. The attempts run in a network namespace that ends
+/// with them; if none can be created, nothing counts as missing.
+#[must_use]
+pub fn missing_options(is_rootless: bool) -> Vec<&'static str> {
     static MISSING: OnceLock<io::Result<Vec<&'static str>>> = OnceLock::new();
-    MISSING.get_or_init(|| std::thread::spawn(attempt_all).join().expect("the attempts do not panic"))
+    let missing = MISSING.get_or_init(|| std::thread::spawn(attempt_all).join().expect("the attempts do not panic"));
+    missing.iter().flatten().copied().filter(|option| is_rootless || *option != ROOTLESS_OPTION).collect()
 }
 
 fn attempt_all() -> io::Result<Vec<&'static str>> {

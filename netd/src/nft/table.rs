@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use nix::errno::Errno;
 
+use super::features::missing_options;
 use super::ruleset::{self, Set};
 use super::{Element, Family, TABLE_OWNER, TABLE_PERSIST, Transaction};
 use crate::netlink::{NetlinkError, NetlinkSocket};
@@ -178,16 +179,11 @@ impl Table {
         }
         outcome.map_err(|source| match source.errno {
             Errno::EPERM if nix::unistd::geteuid().is_root() => TableError::Owned { table: self.name.clone() },
-            Errno::ENOENT if !self.missing_options().is_empty() => {
-                TableError::Unsupported { options: self.missing_options() }
+            Errno::ENOENT if !missing_options(self.is_relayed).is_empty() => {
+                TableError::Unsupported { options: missing_options(self.is_relayed) }
             }
             _ => TableError::Refused { action: "write", table: self.name.clone(), source },
         })
-    }
-
-    fn missing_options(&self) -> Vec<&'static str> {
-        let missing = super::features::missing_options().iter().flatten().copied();
-        missing.filter(|option| self.is_relayed || *option != super::features::ROOTLESS_OPTION).collect()
     }
 
     fn write(&mut self, present: u32, wanted: u32, zoned: bool) -> Result<(), NetlinkError> {

@@ -10,9 +10,9 @@ use crate::routes;
 
 /// A limit that not every host enforces, by its name in [`crate::node::Info::unenforced`].
 pub const IO_WEIGHT: &str = "an I/O weight";
-/// Another one.
+/// The name of the protection from the OOM killer.
 pub const OOM_PROTECTION: &str = "a negative `oom_score_adj`";
-/// Another one.
+/// The name of a parent control group.
 pub const PARENT_GROUP: &str = "`cgroup_parent`";
 /// The cgroup controllers, each with the name of the limits that need it.
 pub const CONTROLLERS: [(&str, &str); 5] = [
