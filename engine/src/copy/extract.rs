@@ -431,7 +431,7 @@ fn owner(root: &Root, options: &CopyIn, entry: &Entry) -> io::Result<(Uid, Gid)>
     let (uid, gid) = (number(entry.uid)?, number(entry.gid)?);
     // Before the entry replaces a file.
     if let Some(problem) = Privilege::current().missing_id(uid, &[gid]) {
-        return Err(io::Error::other(problem).into());
+        return Err(io::Error::other(problem));
     }
     Ok((Uid::from_raw(uid), Gid::from_raw(gid)))
 }
