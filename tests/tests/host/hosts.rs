@@ -325,22 +325,29 @@ fn container_does_not_run_twice_after_a_logout_has_removed_the_run_directory() {
     let host = of_kind(HostKind::Rootless);
     host.stack("services: {app: {image: busybox, command: sleep 600, user: '999', restart: always}}");
     host.up();
-    let first = host.process(&host.container("app"));
+    let before = host.container("app");
+    let first = host.process(&before);
+    // Until a new agent has reported, `ps` shows the former process, which may have ended.
+    let wait_for_restart = |before: &serde_json::Value| {
+        host.becomes("app", "restarted", |now| now["state"] == "running" && now["pid"] != before["pid"]);
+    };
     host.stop_agent();
     let elsewhere = host.folder().join("elsewhere");
     let refused = host.invoke(&["ps"]).env("ORCH_RUN_DIR", elsewhere.to_str().unwrap()).run();
     assert!(refused.stderr.contains("use the run directory /run/orch"), "{refused:?}");
 
     host.sh(Place::Host, "find /run/orch -mindepth 1 -delete");
-    host.becomes("app", "restarted", |now| now["state"] == "running" && host.process(now) != first);
+    wait_for_restart(&before);
     assert!(host.processes().has_ended(first));
 
     // The same while the agent runs.
-    let second = host.process(&host.container("app"));
+    let before = host.container("app");
+    let second = host.process(&before);
     host.sh(Place::Host, "find /run/orch -mindepth 1 -delete");
     let lock = host.data().join("agent.lock");
     host.sh(Place::Host, &format!("flock -w 60 {} true", lock.display()));
-    host.becomes("app", "restarted", |now| now["state"] == "running" && host.process(now) != second);
+    wait_for_restart(&before);
+    assert!(host.processes().has_ended(second));
 }
 
 #[test]
