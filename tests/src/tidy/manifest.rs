@@ -22,6 +22,7 @@ pub const ARROWS: &[(&str, &[&str])] = &[
     ("orch-engine", &["orch-oci", "orch-stamp"]),
     ("orch-build", &["orch-dockerfile", "orch-engine", "orch-oci"]),
     ("orch-registry", &["orch-oci"]),
+    ("orch-repository", &[]),
     ("orch-netd", &[]),
     (
         "orch-agent",
