@@ -60,8 +60,8 @@ pub(crate) fn extended(subject: Subject<'_>) -> io::Result<Vec<ExtendedAttribute
         Subject::Open(file) => fs::flistxattr(file, buffer),
         Subject::Entry(folder, name) => fs::llistxattr(path(folder, name), buffer),
     };
-    // Most files have none, and need no buffer.
-    if matches!(list(&mut []), Ok(0) | Err(Errno::NOTSUP)) {
+    // Most files have none, and need no large buffer. rustix reports a length of 0 for an empty one.
+    if matches!(list(&mut [0]), Ok(0) | Err(Errno::NOTSUP)) {
         return Ok(Vec::new());
     }
     let mut buffer = vec![0; MAX_ATTRIBUTE_BYTES];

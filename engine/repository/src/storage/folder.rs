@@ -21,6 +21,9 @@ const TEMPORARY: &str = "tmp";
 /// Locks and keys are written without a lock, so an unfinished one counts as left over only at this age.
 const LEFTOVER_AGE_SECONDS: i64 = 3600;
 
+/// How often a folder is listed while entries vanish. Only a long removal outlasts that.
+const MAX_LISTINGS: usize = 5;
+
 pub(super) struct Folder {
     path: PathBuf,
     /// Kept open, so that nothing is written beneath the mount point of a disk that is detached meanwhile.
@@ -82,10 +85,18 @@ impl Folder {
             other => other?.0,
         };
         let mut entries = Vec::new();
-        for name in names(&folder)? {
-            match fs::statat(&folder, &name, AtFlags::SYMLINK_NOFOLLOW) {
-                Err(Errno::NOENT) => {}
-                stat => entries.push((format!("{path}/{}", name.display()), stat?)),
+        // A lock or snapshot that vanishes may have been replaced by one that the list lacks.
+        for _ in 0..MAX_LISTINGS {
+            let names = names(&folder)?;
+            entries.clear();
+            for name in &names {
+                match fs::statat(&folder, name, AtFlags::SYMLINK_NOFOLLOW) {
+                    Err(Errno::NOENT) => {}
+                    stat => entries.push((format!("{path}/{}", name.display()), stat?)),
+                }
+            }
+            if entries.len() == names.len() {
+                break;
             }
         }
         Ok(entries)

@@ -8,7 +8,7 @@ use std::io::{self, ErrorKind};
 use std::ops::ControlFlow;
 use std::time::Duration;
 
-use reqwest::{Method, StatusCode, Url};
+use reqwest::{Method, Url};
 use rusty_s3::{Bucket, S3Action, UrlStyle};
 
 use self::connection::{Connection, Request, text_of};
@@ -81,7 +81,7 @@ impl S3 {
                 Err(error) if error.kind() == ErrorKind::NotFound && folder.is_empty() && token.is_none() => {
                     return Ok(());
                 }
-                other => other?.1,
+                other => other?,
             };
             let invalid = || io::Error::other("the server's answer is not a list of S3");
             let page = str::from_utf8(&page).ok().and_then(|text| roxmltree::Document::parse(text).ok());
@@ -153,7 +153,7 @@ impl Backend for S3 {
     fn read(&self, name: Name, limit: usize) -> io::Result<Vec<u8>> {
         let key = self.key(name);
         let sign = || self.bucket.get_object(self.keys.as_ref(), &key).sign(SIGNATURE_LIFETIME);
-        Ok(self.connection.send(&Request::new(Method::GET, &sign, limit))?.1)
+        self.connection.send(&Request::new(Method::GET, &sign, limit))
     }
 
     fn read_range(&self, name: Name, offset: u64, length: usize) -> io::Result<Vec<u8>> {
@@ -161,11 +161,11 @@ impl Backend for S3 {
         let sign = || self.bucket.get_object(self.keys.as_ref(), &key).sign(SIGNATURE_LIFETIME);
         let mut request = Request::new(Method::GET, &sign, length);
         request.header = Some(("range", format!("bytes={offset}-{}", (offset + length as u64).saturating_sub(1))));
+        // The length tells whether the server knows ranges: rclone sends one with the status of a whole object.
         let no_ranges = || io::Error::other("the server does not support requests for a range");
         match self.connection.send(&request) {
-            Ok((status, _)) if status != StatusCode::PARTIAL_CONTENT && offset > 0 => Err(no_ranges()),
-            Ok((_, content)) if content.len() < length => Err(ErrorKind::UnexpectedEof.into()),
-            Ok((_, content)) => Ok(content),
+            Ok(content) if content.len() < length => Err(ErrorKind::UnexpectedEof.into()),
+            Ok(content) => Ok(content),
             Err(error) if error.kind() == ErrorKind::FileTooLarge => Err(no_ranges()),
             Err(error) => Err(error),
         }

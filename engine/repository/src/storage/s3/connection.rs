@@ -91,8 +91,8 @@ impl Connection {
         Ok(Self { client, runtime, silence, failed_at: Mutex::default() })
     }
 
-    /// The status and body of a successful answer. All requests of a repository can be repeated.
-    pub(super) fn send(&self, request: &Request<'_>) -> io::Result<(StatusCode, Vec<u8>)> {
+    /// The body of a successful answer. All requests of a repository can be repeated.
+    pub(super) fn send(&self, request: &Request<'_>) -> io::Result<Vec<u8>> {
         let failed_at = || self.failed_at.lock().unwrap_or_else(PoisonError::into_inner);
         let (mut attempts, mut silences) = (0, 0);
         loop {
@@ -121,7 +121,7 @@ impl Connection {
         }
     }
 
-    async fn attempt(&self, request: &Request<'_>, silence: Duration) -> Result<(StatusCode, Vec<u8>), Failure> {
+    async fn attempt(&self, request: &Request<'_>, silence: Duration) -> Result<Vec<u8>, Failure> {
         let mut builder = self.client.request(request.method.clone(), (request.sign)());
         if let Some((name, value)) = &request.header {
             builder = builder.header(*name, value);
@@ -160,7 +160,7 @@ impl Connection {
             }
         }
         if status.is_success() {
-            return Ok((status, body));
+            return Ok(body);
         }
         let region = response.headers().get("x-amz-bucket-region").and_then(|region| region.to_str().ok());
         Err(refusal(status, &body, region))
