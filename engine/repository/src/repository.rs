@@ -27,8 +27,8 @@ use crate::{prune, restore};
 /// How long a commit waits to free the space of replaced backups. The next removal frees it as well.
 const COMMIT_LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A removal moves blobs in two steps, and a reader without a lock can meet each while it reads the index or a pack.
-const DOCUMENT_ATTEMPTS: usize = 6;
+/// A reader without a lock starts again when the index changes, which a removal does once for each index file.
+const MAX_DOCUMENT_ATTEMPTS: usize = 100;
 
 /// An open repository. All methods block, and must not run on a thread of an async runtime.
 pub struct Repository {
@@ -115,18 +115,24 @@ impl Repository {
     /// [`Error::Unknown`] when the backup was removed.
     pub fn document(&self, backup: &Backup) -> Result<Vec<u8>, Error> {
         let mut cached = locked(&self.unlocked_index);
-        let mut attempts = 0;
+        let snapshot = self.snapshot(backup)?;
+        let read = |index: &Index| snapshot.document(&mut BlobReader::new(&self.vault, index));
+        if let Some(Ok(document)) = cached.as_ref().map(read) {
+            return Ok(document);
+        }
+        let (mut files, mut attempts) = (self.vault.storage.list(Kind::Index)?, 1);
         loop {
-            let snapshot = self.snapshot(backup)?;
-            let result = cached.take().map_or_else(|| Index::load(&self.vault), Ok).and_then(|index| {
-                let document = snapshot.document(&mut BlobReader::new(&self.vault, &index))?;
-                *cached = Some(index);
-                Ok(document)
-            });
-            attempts += 1;
-            if attempts == DOCUMENT_ATTEMPTS || !matches!(result, Err(Error::Damaged { .. })) {
+            let result = Index::load(&self.vault).and_then(|index| read(cached.insert(index)));
+            if !matches!(result, Err(Error::Damaged { .. })) {
                 return result;
             }
+            // It is damage only if no removal has taken the backup, or moved its blobs.
+            self.snapshot(backup)?;
+            let before = std::mem::replace(&mut files, self.vault.storage.list(Kind::Index)?);
+            if before == files || attempts == MAX_DOCUMENT_ATTEMPTS {
+                return result;
+            }
+            attempts += 1;
         }
     }
 
@@ -269,3 +275,6 @@ impl Repository {
         Snapshot::of(&self.vault, backup)?.ok_or_else(|| Error::Unknown { what: format!("backup {}", backup.name) })
     }
 }
+
+#[cfg(test)]
+mod forgery;
