@@ -227,3 +227,44 @@ fn check_others(vault: &Vault, own: &LockFile, own_id: Option<Id>) -> Result<(),
     }
     Err(Error::Locked { holder: "other processes".to_owned(), file: vanished })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cipher::Cipher;
+    use crate::location::{Access, Location, Timeouts};
+    use crate::storage::Storage;
+
+    #[test]
+    fn refresh_renews_a_lock_but_does_not_revive_one() {
+        let top = tempfile::tempdir().unwrap();
+        let access =
+            Access { location: Location::Folder(top.path().into()), passphrase: "a".into(), credentials: None };
+        let storage = Storage::new(&access, Timeouts::default()).unwrap();
+        let vault = Arc::new(Vault { storage, cipher: Cipher::new(&random()), compresses: true });
+        let lock = Lock::take(&vault, Sharing::Shared, Duration::ZERO).unwrap();
+        let age = |minutes| locked(&lock.held.file).1.time.0 -= SignedDuration::from_mins(minutes);
+        for _ in 0..2 {
+            age(15);
+            lock.held.refresh().unwrap();
+            assert_eq!(vault.storage.list(Kind::Lock).unwrap(), [locked(&lock.held.file).0]);
+        }
+        age(25);
+        assert!(lock.held.refresh().is_err() && lock.check().is_err());
+    }
+
+    #[test]
+    fn pid_counts_only_with_its_start_namespace_and_boot() {
+        let own = LockFile::own(Sharing::Shared);
+        let is_stale = |change: fn(&mut i32, &mut Process)| {
+            let mut other = own.clone();
+            change(&mut other.pid, other.process.as_mut().unwrap());
+            other.is_stale(&own)
+        };
+        assert!(!is_stale(|_, _| {}));
+        assert!(is_stale(|pid, _| *pid = i32::MAX));
+        assert!(is_stale(|_, process| process.start += 1));
+        assert!(!is_stale(|pid, process| (*pid, process.namespace) = (i32::MAX, String::new())));
+        assert!(!is_stale(|pid, process| (*pid, process.boot) = (i32::MAX, String::new())));
+    }
+}
