@@ -16,6 +16,10 @@ use crate::vault::{COMPRESSION_LEVEL, Vault};
 /// The size at which a pack is closed. Up to six are in memory at once.
 const PACK_BYTES: usize = 8 << 20;
 
+/// Untouched pages cost nothing. glibc returns a buffer of this size to the kernel; it would keep smaller ones in the
+/// arena of each worker, which doubles the peak.
+const PACK_BUFFER_BYTES: usize = 33 << 20;
+
 /// An index file is written after this many packs at the latest, so a killed push sends at most 0.5 GB again.
 const INDEX_FILE_PACKS: usize = 64;
 
@@ -49,8 +53,7 @@ impl<'a> Packer<'a> {
     pub(crate) fn add(&self, kind: BlobKind, id: Id, sealed: &[u8], plain_length: Option<u32>) -> Result<(), Error> {
         let mut draft = locked(&self.drafts[kind as usize]);
         if draft.content.is_empty() {
-            // Room for the last block and the header. Untouched pages cost nothing, and growing would copy.
-            draft.content.reserve(PACK_BYTES + (2 << 20));
+            draft.content.reserve(PACK_BUFFER_BYTES);
         }
         // A pack is closed at 8 MiB, and a blob has at most 512 MiB.
         let (offset, length) = (draft.content.len() as u32, sealed.len() as u32);
