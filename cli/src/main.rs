@@ -6,7 +6,7 @@
 
 use std::process::ExitCode;
 
-use orch_daemon::{agent, docker_process, host_check, relay_process};
+use orch_daemon::{agent, docker_process, host_check, relay_process, repository_process};
 use orch_launch::Daemon;
 
 fn main() -> ExitCode {
@@ -15,6 +15,7 @@ fn main() -> ExitCode {
         Some(first) if first == "shim" => orch_engine::shim::main(&arguments.collect::<Vec<_>>()),
         Some(first) if first == docker_process::COMMAND => docker_process::main(&arguments.collect::<Vec<_>>()),
         Some(first) if first == relay_process::COMMAND => relay_process::main(&arguments.collect::<Vec<_>>()),
+        Some(first) if first == repository_process::COMMAND => repository_process::main(),
         _ => orch_commands::main(Daemon { run_agent: agent::run, check_host: host_check::findings }),
     }
 }

@@ -23,6 +23,7 @@ mod link;
 mod observe;
 mod prepare;
 mod release;
+mod snapshots;
 mod step;
 mod update;
 mod usage;
@@ -31,6 +32,7 @@ mod volumes;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::PathBuf;
+use std::sync::atomic::AtomicU64;
 use std::sync::mpsc::SyncSender;
 use std::sync::{Arc, Condvar, Mutex, RwLock};
 
@@ -57,6 +59,8 @@ use crate::logs::reader::{LogError, LogQuery, LogReader};
 use crate::record::ExitRecord;
 use crate::runtime::PrepareError;
 use crate::shim::protocol;
+use crate::snapshot::SnapshotStore;
+use crate::snapshot::pause::HeldVolumes;
 use crate::storage::{Storage, StorageKind};
 use crate::volume::{VolumeError, VolumeStore};
 use data_dir::DataDir;
@@ -220,6 +224,8 @@ pub(crate) struct Inner {
     boot_id: String,
     pub(crate) images: DebugLess<ImageStore>,
     volumes: VolumeStore,
+    snapshots: SnapshotStore,
+    pub(crate) held_volumes: HeldVolumes,
     profiles: Profiles,
     containers: Mutex<Containers>,
     /// Containers whose configuration cannot be read. They are left untouched.
@@ -262,7 +268,11 @@ pub(crate) struct Container {
     changed: Condvar,
     /// Read-locked while an exec is started, write-locked while the container is frozen: a process that is frozen before its execve would
     /// block the shim.
-    freezing: RwLock<()>,
+    pub(crate) freezing: RwLock<()>,
+    /// Read-locked while files are copied into it, write-locked by the pause of a snapshot.
+    pub(crate) copying: RwLock<()>,
+    /// See [`Engine::pauses`].
+    pub(crate) pauses: AtomicU64,
     /// Serializes starts and removals. Taken before every other lock.
     pub(crate) operation: Mutex<()>,
 }
@@ -313,6 +323,8 @@ impl Container {
             state: Mutex::default(),
             changed: Condvar::new(),
             freezing: RwLock::new(()),
+            copying: RwLock::new(()),
+            pauses: AtomicU64::new(0),
             operation: Mutex::new(()),
         }
     }
@@ -462,7 +474,7 @@ impl Inner {
         })
     }
 
-    fn all(&self) -> Vec<Arc<Container>> {
+    pub(crate) fn all(&self) -> Vec<Arc<Container>> {
         lock(&self.containers).by_id.values().cloned().collect()
     }
 }

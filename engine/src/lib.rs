@@ -44,6 +44,7 @@ pub mod root;
 pub mod runtime;
 pub mod seccomp;
 pub mod shim;
+pub mod snapshot;
 pub mod storage;
 mod storage_kind;
 mod sys;

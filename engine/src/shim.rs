@@ -35,6 +35,11 @@ use crate::runtime::{self, Launcher};
 /// agents in a row never start two shims for one name. The only argument is the socket's path: it identifies the shim in process lists
 /// and is removed when the shim exits.
 pub fn main(arguments: &[OsString]) -> ExitCode {
+    if let Some((_, rest)) =
+        arguments.split_first().filter(|(first, _)| *first == crate::snapshot::pause::GUARD_ARGUMENT)
+    {
+        return crate::snapshot::pause::guard(rest);
+    }
     // Otherwise each short-lived thread would leave an arena behind.
     crate::sys_descriptor::limit_arenas(1);
     let result = seal().and_then(|launcher| server::Server::new(detach()?, launcher)).and_then(|mut server| {

@@ -10,6 +10,7 @@ pub(crate) mod beneath;
 pub(crate) mod bpf;
 pub(crate) mod child;
 pub(crate) mod clock;
+pub(crate) mod file;
 pub(crate) mod program;
 pub(crate) mod raw;
 pub(crate) mod reaper;

@@ -4,6 +4,7 @@
 pub(crate) mod archive;
 mod copy_up;
 mod file_system;
+mod restore;
 mod stamp;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,6 +19,7 @@ use serde::{Deserialize, Serialize};
 
 pub use archive::{Content, Import};
 pub use file_system::FileSystem;
+pub use restore::Restore;
 pub use stamp::Removal;
 
 use crate::clock::now;
@@ -103,6 +105,9 @@ struct Stored {
     copy_of: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     stamp: Option<Stamp>,
+    /// The restore that has put this folder in place.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    restored: Option<String>,
 }
 
 /// A volume.

@@ -21,7 +21,12 @@ jobs:
           curl --fail --silent --show-error --location --output "$RUNNER_TEMP/install.sh" "$RELEASE_ADDRESS/install.sh"
           sudo sh "$RUNNER_TEMP/install.sh" "$RELEASE_ADDRESS"
       - name: Run the tests
-        run: sudo orch -f examples/ci/stack.yaml up --exit-code-from tests
-      - name: Remove the stack
-        if: always()
-        run: sudo orch -f examples/ci/stack.yaml down -v
+        env:
+          CI_DB_PASSWORD: only-for-this-job
+        run: sudo --preserve-env orch -f examples/ci/stack.yaml ci --report report db -- orch run --rm tests
+      - name: Keep the logs
+        if: failure()
+        uses: actions/upload-artifact@v4
+        with:
+          name: report-${{ matrix.runner }}
+          path: report

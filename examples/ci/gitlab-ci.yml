@@ -2,7 +2,10 @@
 tests:
   # Built from deploy/Dockerfile and pushed to the project's registry. orch runs in the job's own container, without a service beside it.
   image: $CI_REGISTRY_IMAGE/orch:latest
+  variables:
+    CI_DB_PASSWORD: only-for-this-job
   script:
-    - orch -f examples/ci/stack.yaml up --exit-code-from tests
-  after_script:
-    - orch -f examples/ci/stack.yaml down -v
+    - orch -f examples/ci/stack.yaml ci --report report db -- orch run --rm tests
+  artifacts:
+    when: on_failure
+    paths: [report]

@@ -1,11 +1,10 @@
 # A database and the tests that need it, as a CI job would run them: the tests' exit code is the command's.
 #
-#   orch -f examples/ci/stack.yaml up --exit-code-from tests; code=$?
-#   orch -f examples/ci/stack.yaml down -v
-#   CI_BREAK=1 orch -f examples/ci/stack.yaml up --exit-code-from tests        fails, to see that
+#   orch -f examples/ci/stack.yaml ci db -- orch run --rm tests
+#   CI_BREAK=1 orch -f examples/ci/stack.yaml ci --report report db -- orch run --rm tests        fails, to see that
 #
 # Shows: a one-shot job that waits for a healthy database, a data folder in memory, a secret from the environment,
-# no published port, so that any number of such jobs run side by side (`-p NAME` each).
+# no published port, so that any number of such jobs run side by side (`--copy auto`).
 name: ci
 
 services:

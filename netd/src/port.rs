@@ -9,8 +9,8 @@ use std::{fs, io};
 
 use nix::errno::Errno;
 use nix::sys::socket::{
-    AddressFamily, Backlog, SockFlag, SockType, SockaddrIn, SockaddrIn6, SockaddrStorage, bind, getsockname, listen,
-    setsockopt, socket, sockopt,
+    AddressFamily, Backlog, SockFlag, SockType, SockaddrIn, SockaddrIn6, SockaddrStorage, UnixAddr, bind, getsockname,
+    listen, setsockopt, socket, sockopt,
 };
 
 use crate::config::{PortRequest, Protocol, PublishedPort};
@@ -105,6 +105,20 @@ pub enum PortError {
     },
 }
 
+/// The process that holds a port.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Holder {
+    /// The agent. `forwards4`: the kernel forwards IPv4, so its socket only reserves the port.
+    Agent { forwards4: bool },
+    /// The relay of an ordinary user. `has_neighbour`: it has the same port for a copy or its original.
+    Relay { has_neighbour: bool },
+}
+
+/// Whether an address is that of a copy of a stack. Ports that are published on all addresses are not published on these.
+pub(crate) fn is_copy_address(address: IpAddr) -> bool {
+    matches!(address, IpAddr::V4(four) if four.octets()[0] == 127 && four.octets()[1] >= 128)
+}
+
 fn on_address(address: &Option<IpAddr>) -> String {
     address.map(|a| format!(" on {a}")).unwrap_or_default()
 }
@@ -129,15 +143,15 @@ pub(crate) struct Reservation {
 /// Reserves a port in the calling thread's namespace. `forwards4`: the nftables table redirects all IPv4 packets, so that nothing needs to
 /// serve the IPv4 socket.
 pub(crate) fn reserve(request: &PortRequest, forwards4: bool) -> Result<Reservation, PortError> {
-    try_reserve(request, forwards4).map_err(|(port, errno)| explain(request, port, errno))
+    try_reserve(request, Holder::Agent { forwards4 }).map_err(|(port, errno)| explain(request, port, errno))
 }
 
 /// Like [`reserve`]; fails with the port and the kernel's answer.
-pub(crate) fn try_reserve(request: &PortRequest, forwards4: bool) -> Result<Reservation, (u16, Errno)> {
+pub(crate) fn try_reserve(request: &PortRequest, holder: Holder) -> Result<Reservation, (u16, Errno)> {
     let (first, last) = request.host_ports;
     let attempts = if (first, last) == (0, 0) { ANY_PORT_ATTEMPTS } else { 1 };
     for port in (0..attempts).flat_map(|_| first..=last.max(first)) {
-        match bind_all(request, port, forwards4) {
+        match bind_all(request, port, holder) {
             Ok((port, held)) => return Ok(reservation(request, port, held)),
             Err(Errno::EADDRINUSE) => {}
             Err(errno) => return Err((port, errno)),
@@ -168,10 +182,17 @@ pub(crate) fn explain(request: &PortRequest, port: u16, errno: Errno) -> PortErr
 }
 
 /// Binds one port on all requested addresses; with 0 the kernel chooses it.
-fn bind_all(request: &PortRequest, mut port: u16, forwards4: bool) -> Result<(u16, Vec<HeldSocket>), Errno> {
+fn bind_all(request: &PortRequest, mut port: u16, holder: Holder) -> Result<(u16, Vec<HeldSocket>), Errno> {
     if request.protocol == Protocol::Sctp {
         // The kernel can forward SCTP without supporting its sockets.
         return if port == 0 { Err(Errno::EPROTONOSUPPORT) } else { Ok((port, Vec::new())) };
+    }
+    let is_fixed = port != 0 && request.host_ports.0 >= request.host_ports.1;
+    if let Some(address) = request.host_ip.filter(|address| is_copy_address(*address))
+        && is_fixed
+        && holder == (Holder::Agent { forwards4: true })
+    {
+        return Ok((port, vec![HeldSocket::Idle(claim(address, port, request.protocol)?)]));
     }
     let addresses = match request.host_ip {
         Some(address) => vec![address],
@@ -179,7 +200,7 @@ fn bind_all(request: &PortRequest, mut port: u16, forwards4: bool) -> Result<(u1
     };
     let mut held = Vec::with_capacity(addresses.len());
     for address in &addresses {
-        match bind_one(*address, port, request.protocol, forwards4 && address.is_ipv4()) {
+        match bind_one(*address, port, request.protocol, holder) {
             Ok((socket, chosen)) => {
                 port = chosen;
                 held.push(socket);
@@ -192,35 +213,58 @@ fn bind_all(request: &PortRequest, mut port: u16, forwards4: bool) -> Result<(u1
     Ok((port, held))
 }
 
-fn bind_one(address: IpAddr, port: u16, protocol: Protocol, idle: bool) -> Result<(HeldSocket, u16), Errno> {
+fn bind_one(address: IpAddr, port: u16, protocol: Protocol, holder: Holder) -> Result<(HeldSocket, u16), Errno> {
+    let idle = holder == (Holder::Agent { forwards4: true }) && address.is_ipv4();
     if protocol == Protocol::Udp {
-        let fd = bound_socket(address, port, SockType::Datagram, false)?;
+        let fd = bound_socket(address, port, SockType::Datagram, holder)?;
+        admit_neighbours(&fd, address, holder)?;
         let port = local_port(&fd)?;
         return Ok((if idle { HeldSocket::Idle(fd) } else { HeldSocket::Udp(UdpSocket::from(fd)) }, port));
     }
     // Without SO_REUSEADDR, connections of an earlier owner in TIME_WAIT would block the port. With it, other programs could bind the port
     // too unless the socket listens. Listening sockets are also shown by `ss -l`.
-    let fd = bound_socket(address, port, SockType::Stream, true)?;
+    let fd = bound_socket(address, port, SockType::Stream, holder)?;
     listen(&fd, Backlog::MAXALLOWABLE)?;
+    admit_neighbours(&fd, address, holder)?;
     let port = local_port(&fd)?;
     Ok((if idle { HeldSocket::Idle(fd) } else { HeldSocket::Tcp(TcpListener::from(fd)) }, port))
 }
 
 /// A bound socket. `reuse` (SO_REUSEADDR) is for TCP only: with UDP, others could then share the port.
-fn bound_socket(address: IpAddr, port: u16, kind: SockType, reuse: bool) -> Result<OwnedFd, Errno> {
+fn bound_socket(address: IpAddr, port: u16, kind: SockType, holder: Holder) -> Result<OwnedFd, Errno> {
     let family = if address.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
     let fd: OwnedFd = socket(family, kind, SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK, None)?;
     if family == AddressFamily::Inet6 {
         // IPv4 addresses have their own socket.
         setsockopt(&fd, sockopt::Ipv6V6Only, &true)?;
     }
-    if reuse {
+    if holder == (Holder::Relay { has_neighbour: true }) && address.is_ipv4() {
+        setsockopt(&fd, sockopt::ReusePort, &true)?;
+    }
+    if kind == SockType::Stream {
         setsockopt(&fd, sockopt::ReuseAddr, &true)?;
     }
     match SocketAddr::new(address, port) {
         SocketAddr::V4(v4) => bind(fd.as_raw_fd(), &SockaddrIn::from(v4))?,
         SocketAddr::V6(v6) => bind(fd.as_raw_fd(), &SockaddrIn6::from(v6))?,
     }
+    Ok(fd)
+}
+
+/// Lets the relay bind the port of a copy beside that of its original, in either order. Set after the bind, so that this bind has failed
+/// beside any other program.
+fn admit_neighbours(fd: &OwnedFd, address: IpAddr, holder: Holder) -> Result<(), Errno> {
+    let may_have_neighbours = address == Ipv4Addr::UNSPECIFIED || is_copy_address(address);
+    if may_have_neighbours && matches!(holder, Holder::Relay { .. }) {
+        setsockopt(fd, sockopt::ReusePort, &true)?;
+    }
+    Ok(())
+}
+
+/// Reserves the port of a copy by an abstract name. The port itself cannot be bound beside the original's, and the rule needs no socket.
+fn claim(address: IpAddr, port: u16, protocol: Protocol) -> Result<OwnedFd, Errno> {
+    let fd = socket(AddressFamily::Unix, SockType::Stream, SockFlag::SOCK_CLOEXEC, None)?;
+    bind(fd.as_raw_fd(), &UnixAddr::new_abstract(format!("orch/port/{address}:{port}/{protocol}").as_bytes())?)?;
     Ok(fd)
 }
 

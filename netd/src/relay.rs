@@ -130,7 +130,24 @@ async fn serve_stream(listener: TcpListener, target: SocketAddr, dialer: Dialer,
     let _alive = alive;
     let retry_until =
         Instant::now() + if matches!(dialer, Dialer::Direct) { Duration::ZERO } else { SERVER_START_TIME };
-    accept_all(listener, |client| relay_stream(client, target, dialer.clone(), retry_until)).await;
+    let bound = listener.local_addr().ok();
+    accept_all(listener, |client| {
+        let is_refused = is_for_a_copy(bound, client.local_addr().ok().map(|asked| asked.ip()));
+        let dialer = dialer.clone();
+        async move {
+            if is_refused {
+                let _ = client.set_zero_linger();
+            } else {
+                relay_stream(client, target, dialer, retry_until).await;
+            }
+        }
+    })
+    .await;
+}
+
+/// Whether a socket on all addresses has received what was meant for a copy of a stack that does not run.
+fn is_for_a_copy(bound: Option<SocketAddr>, asked: Option<std::net::IpAddr>) -> bool {
+    bound.is_some_and(|bound| bound.ip().is_unspecified()) && asked.is_some_and(crate::port::is_copy_address)
 }
 
 /// Runs `serve` for each connection, a limited number at once.

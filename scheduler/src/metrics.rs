@@ -145,6 +145,11 @@ fn cluster(state: &State, out: &mut Exposition) {
     for ((role, state), count) in counts {
         nodes.sample(&Labels::new(&[("role", role), ("state", state)]), f64::from(count));
     }
+    let mut failed =
+        out.metric("orch_snapshot_failed", Kind::Gauge, "Whether the last scheduled snapshot of a stack has failed.");
+    for stack in state.stacks.values().filter(|stack| stack.data.scheduled().is_some()) {
+        failed.sample(&Labels::new(&[("stack", &stack.name)]), flag(stack.data.snapshot_error.is_some()));
+    }
     let services =
         state.stacks.iter().flat_map(|(stack, record)| record.services.keys().map(move |name| (stack, name)));
     let rows: Vec<(Labels, ServiceView)> = services

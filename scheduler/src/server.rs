@@ -8,6 +8,8 @@ mod node;
 mod object;
 mod placement;
 mod service;
+pub mod snapshot;
+mod stack_data;
 mod stream;
 pub mod tail;
 mod unpublished;
@@ -147,9 +149,8 @@ fn affected_services<'a>(
 /// same stack must be finished, even when its client has disconnected.
 async fn wait_until_plannable(control: &Control, stack: &str) {
     control.wait_until(FIRST_NODE_TIMEOUT, |state| !state.nodes.is_empty()).await;
-    control
-        .wait_until(DOWN_TIMEOUT, |state| state.stacks.get(stack).is_none_or(|stack| stack.removing.is_none()))
-        .await;
+    let is_removed = |state: &State| state.stacks.get(stack).is_some_and(|stack| stack.removing.is_some());
+    control.wait_until(DOWN_TIMEOUT, |state| !is_removed(state) && state.check_not_restoring(stack).is_ok()).await;
 }
 
 /// The command of an `up`, and the images that no node has.
@@ -164,6 +165,7 @@ async fn up_command(
     }
     wait_until_plannable(&server.control, name).await;
     let options = request.options;
+    stack_data::check(&server.control, &request.spec, options.ttl_ms.is_some(), options.share_binds).await?;
     let mut services = affected_services(server, &request.spec, &options.services, options.no_deps)?;
     services.retain(|(service, _)| options.scale.get(*service) != Some(&0));
     let Resolved { images, missing } = image::resolve(server, services.into_iter()).await;
@@ -182,6 +184,8 @@ async fn up_command(
             no_start: options.no_start,
             scale: options.scale,
             timeout: options.timeout,
+            ttl_ms: options.ttl_ms,
+            share_binds: options.share_binds,
         },
         images,
     };
@@ -210,6 +214,7 @@ async fn apply(Inject(server): Injected, Path(name): Path<String>, body: Body<Ap
 
 async fn down(Inject(server): Injected, Path(name): Path<String>, body: Body<DownRequest>) -> Reply<ApplyResponse> {
     let Json(request) = body?;
+    server.control.wait_until(DOWN_TIMEOUT, |state| state.check_not_restoring(&name).is_ok()).await;
     let command = Down {
         stack: name,
         volumes: request.volumes,
@@ -262,6 +267,7 @@ async fn run(Inject(server): Injected, Path(name): Path<String>, body: Body<RunR
     wait_until_plannable(&server.control, &name).await;
     let mut services = vec![(request.service.as_str(), &*request.spec)];
     if let Some(spec) = &request.stack {
+        stack_data::check(&server.control, spec, false, false).await?;
         let others = affected_services(&server, spec, std::slice::from_ref(&request.service), request.no_deps)?;
         services.extend(others.into_iter().filter(|(service, _)| *service != request.service));
     }

@@ -14,6 +14,7 @@ mod registry;
 mod run;
 mod service;
 mod session;
+mod snapshot;
 
 use std::path::PathBuf;
 
@@ -41,6 +42,7 @@ pub(crate) use service::{
     AvailabilityArg, NodeCommand, NodeUpdateArgs, RoleArg, ServiceCommand, ServiceUpdateArgs, TaskCommand,
 };
 pub(crate) use session::{Attach, Exec, Run};
+pub(crate) use snapshot::{Ci, RepositoryOptions, SnapshotCommand, Undo, UpData};
 
 /// Run stacks of containers on one host or a cluster
 #[derive(Debug, Parser)]
@@ -74,6 +76,10 @@ pub(crate) struct Global {
     /// Stack name; default: `name` in the stack file, else the name of its folder
     #[arg(short = 'p', long, value_name = "NAME", help_heading = STACK_OPTIONS)]
     pub project_name: Option<String>,
+    /// Act on this copy of the stack, which has containers, volumes and an address of its own; `auto` = one for this folder; default:
+    /// $ORCH_COPY
+    #[arg(long = "copy", id = "stack-copy", global = true, value_name = "NAME", help_heading = STACK_OPTIONS)]
+    pub copy: Option<String>,
     /// Base folder of relative paths; default: the folder of the first stack file
     #[arg(long, global = true, value_name = "DIR", help_heading = STACK_OPTIONS)]
     pub project_directory: Option<PathBuf>,
@@ -216,6 +222,23 @@ pub(crate) enum Command {
     Outdated(Outdated),
     /// Print the stack's dependency graph
     Graph(Graph),
+    /// Manage snapshots and backups of the stack's data
+    Snapshot {
+        #[command(subcommand)]
+        command: SnapshotCommand,
+    },
+    /// Return to the state before the last `up --snapshot` or restore, with its data
+    Undo(Undo),
+    /// Start the stack, run a command on this machine, and remove the stack with its volumes
+    Ci(Ci),
+    /// Print the addresses and ports of the services as NAME=value lines
+    Env,
+    /// Write the states, events and logs of the stack to a folder
+    Report {
+        /// The folder
+        #[arg(value_name = "DIR")]
+        dir: PathBuf,
+    },
     /// Log in to a registry
     Login(Login),
     /// Log out from a registry
@@ -317,6 +340,9 @@ pub(crate) struct UpCommon {
     /// Pull without showing progress
     #[arg(long)]
     pub quiet_pull: bool,
+    /// Let a copy write to the same bind mounts as its original
+    #[arg(long)]
+    pub share_binds: bool,
     #[command(flatten)]
     pub building: Building,
 }
@@ -325,6 +351,8 @@ pub(crate) struct UpCommon {
 pub(crate) struct Up {
     #[command(flatten)]
     pub common: UpCommon,
+    #[command(flatten)]
+    pub data: UpData,
     /// Run in the background
     #[arg(short = 'd', long)]
     pub detach: bool,

@@ -46,3 +46,8 @@ mod tests {
         assert!(times.is_sorted(), "{times:?}");
     }
 }
+
+/// A time in RFC 3339 as milliseconds since the epoch.
+pub(crate) fn milliseconds(time: &str) -> Option<u64> {
+    u64::try_from(time.parse::<jiff::Timestamp>().ok()?.as_millisecond()).ok()
+}

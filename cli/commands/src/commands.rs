@@ -30,6 +30,8 @@ mod port_text;
 mod prune;
 mod service;
 mod session;
+mod snapshot;
+mod snapshot_work;
 mod stack;
 mod stack_build;
 mod statistics;
@@ -52,7 +54,7 @@ use crate::exit::{Exit, Failure};
 use crate::settings::Settings;
 use crate::{grammar, printer, unsupported};
 use cluster::authority;
-use stack::{act, config, down, graph, list, missing_stack, up, watch};
+use stack::{act, ci, config, data, down, environment, graph, list, missing_stack, report, up, watch};
 use transfer::{outdated, pull, push};
 
 /// Parses the command line and runs the command.
@@ -165,6 +167,9 @@ fn check_dry_run(command: &Command) -> Result<(), Failure> {
         | Command::Pause(_)
         | Command::Unpause(_)
         | Command::Rm(_)
+        | Command::Snapshot { .. }
+        | Command::Undo(_)
+        | Command::Env
         | Command::Plan(_)
         | Command::Config(Config { command: None, .. })
         | Command::Ps(_)
@@ -182,7 +187,7 @@ fn check_dry_run(command: &Command) -> Result<(), Failure> {
         | Command::Cluster(ClusterCommand::Rebalance { .. } | ClusterCommand::Restore(_))
         | Command::Version { .. } => Ok(()),
         _ => Err(Failure::usage("this command does not support --dry-run; nothing was changed").hint(
-            "use it with up, create, down, start, stop, restart, kill, pause, unpause, rm, node drain, cluster rebalance or cluster restore; \
+            "use it with up, create, down, start, stop, restart, kill, pause, unpause, rm, snapshot, undo, node drain, cluster rebalance or cluster restore; \
              `orch plan` shows what `up` would change, also with `--scale`",
         )),
     }
@@ -245,8 +250,38 @@ fn run(cli: Cli, settings: Settings, daemon: Daemon) -> Result<Exit> {
     result
 }
 
+/// Whether a command changes a stack that it knows only by name.
+fn changes_existing_stack(command: &Command) -> bool {
+    use Command::{Cp, Down, Exec, Kill, Pause, Restart, Rm, Scale, Snapshot, Start, Stop, Undo, Unpause, Wait};
+    matches!(
+        command,
+        Down(_)
+            | Start(_)
+            | Stop(_)
+            | Restart(_)
+            | Kill(_)
+            | Pause(_)
+            | Unpause(_)
+            | Rm(_)
+            | Scale(_)
+            | Wait(_)
+            | Exec(_)
+            | Cp(_)
+            | Undo(_)
+            | Snapshot { .. }
+    )
+}
+
 async fn dispatch(command: Command, settings: &Settings) -> Result<Exit> {
+    if changes_existing_stack(&command) {
+        data::check_copy(settings).await?;
+    }
     match command {
+        Command::Snapshot { command } => snapshot::run(settings, command).await,
+        Command::Undo(args) => snapshot::restore(settings, None, false, &args).await,
+        Command::Ci(args) => ci::run(settings, args).await,
+        Command::Env => environment::run(settings).await,
+        Command::Report { dir } => report::run(settings, &dir).await,
         Command::Up(args) => up::up(settings, args).await,
         Command::Create(args) => up::create(settings, args).await,
         Command::Plan(args) => up::plan(settings, args).await,

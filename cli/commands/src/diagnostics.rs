@@ -21,6 +21,7 @@ pub(crate) fn print(problems: &[&Problem], files: &Files, color: bool) {
         printer::formatted_message(&render(problem, files, &renderer));
         printer::message("");
     }
+    crate::github::annotate_problems(&errors, files);
     let left = (errors.len() + warnings.len()).saturating_sub(PROBLEMS_SHOWN_MAX);
     if left > 0 {
         printer::message(&format!("and {left} more"));

@@ -52,12 +52,14 @@ pub(crate) struct Failure {
     pub hint: String,
     /// More lines.
     pub details: Vec<String>,
+    /// The services that have failed, each with the reason.
+    pub services: Box<[(String, String)]>,
 }
 
 impl Failure {
     /// A failure with this code and message.
     pub(crate) fn new(exit: Exit, message: impl Into<String>) -> Self {
-        Self { exit, message: message.into(), hint: String::new(), details: Vec::new() }
+        Self { exit, message: message.into(), hint: String::new(), details: Vec::new(), services: Box::default() }
     }
 
     /// A usage error.

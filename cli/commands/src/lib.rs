@@ -15,6 +15,7 @@ mod diagnostics;
 mod docker_target;
 mod exit;
 mod flag_values;
+mod github;
 mod grammar;
 mod notation;
 mod output_file;

@@ -63,6 +63,13 @@ pub(crate) fn message(text: &str) {
 
 /// Prints a message to stderr as it is: JSON, or one with colours whose foreign parts are inert already.
 pub(crate) fn formatted_message(text: &str) {
+    // GitHub's runner takes such a line for a command, and a container may have written it.
+    let is_command = |line: &str| line.trim_start().starts_with("::");
+    if text.contains("::") && is_on_github() && text.lines().any(is_command) {
+        let lines: Vec<String> =
+            text.lines().map(|line| format!("{}{line}", if is_command(line) { "| " } else { "" })).collect();
+        return formatted_message(&lines.join("\n"));
+    }
     if MESSAGES_TO_STDOUT.load(Ordering::Relaxed) {
         return data_line(text);
     }
@@ -250,6 +257,11 @@ pub(crate) fn speak_as_compose() {
 /// Prints each text as a warning.
 pub(crate) fn warnings(texts: &[String]) {
     texts.iter().for_each(|text| message(&format!("warning: {text}")));
+}
+
+/// Whether this process runs in a job of GitHub Actions.
+pub(crate) fn is_on_github() -> bool {
+    std::env::var_os("GITHUB_ACTIONS").is_some_and(|value| value == "true")
 }
 
 /// Whether the program was called as `docker-compose` or `docker compose`.

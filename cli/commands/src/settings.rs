@@ -34,6 +34,12 @@ pub(crate) struct Settings {
     pub files: Vec<String>,
     /// Stack name as given.
     pub project_name: Option<String>,
+    /// `--copy`.
+    pub copy: Option<String>,
+    /// The address of the agent, if it is not the default one.
+    pub host: Option<String>,
+    /// `--host` or `--context` as a variable, for a command that orch runs.
+    pub target_variable: Option<(&'static str, String)>,
     /// Base folder of relative paths.
     pub project_directory: Option<PathBuf>,
     /// Enabled profiles.
@@ -131,6 +137,13 @@ impl Settings {
         Ok(Self {
             files: global.files.clone(),
             project_name: global.project_name.clone(),
+            copy: global.copy.clone(),
+            host: target.map(|target| target.host),
+            target_variable: global
+                .host
+                .clone()
+                .map(|host| ("ORCH_HOST", host))
+                .or(global.context.clone().map(|name| ("ORCH_CONTEXT", name))),
             project_directory: global.project_directory.clone(),
             profiles: or(&global.profiles, list("COMPOSE_PROFILES", ',')),
             typed_env_files: global.env_files.clone(),

@@ -7,6 +7,7 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
 use anyhow::Result;
+use orch_spec::copy::CopyOf;
 use orch_spec::load::{LoadRequest, ReadError, Skip, Source, is_true, load as load_spec};
 use orch_spec::model::{DevicePlace, MountSource, MountSpec, NoDevice, PortSpec, ServiceSpec, StackSpec};
 use orch_spec::node::{Node, Value};
@@ -100,12 +101,26 @@ impl Loaded {
         }
     }
 
+    /// The place of a service's key in its file: path, line and column.
+    pub(crate) fn place_of(&self, service: &str) -> Option<(&str, orch_spec::span::Position)> {
+        let key = self.inner.tree.as_ref()?.get("services")?.as_map()?.get(service)?.key;
+        Some((&self.inner.files.get(key.file).path, self.inner.files.position(key)))
+    }
+
     /// The content of a secret that only builds use; the others are in the spec.
     ///
     /// # Errors
     /// When it cannot be read.
     pub(crate) fn build_secret(&self, name: &str) -> Result<Vec<u8>, Failure> {
-        let failed = |why: String| Failure::new(Exit::Failed, format!("build secret {name}: {why}"));
+        self.read_secret("build secret", name)
+    }
+
+    /// The content of a secret that this command uses itself. `what` names it in errors.
+    ///
+    /// # Errors
+    /// When it cannot be read.
+    pub(crate) fn read_secret(&self, what: &str, name: &str) -> Result<Vec<u8>, Failure> {
+        let failed = |why: String| Failure::new(Exit::Failed, format!("{what} {name}: {why}"));
         let secret = self.inner.tree.as_ref().and_then(|tree| tree.get("secrets")?.get(name));
         let text = |key: &str| secret.and_then(|secret| secret.get(key)?.as_text().map(str::to_owned));
         if let Some(file) = text("file") {
@@ -113,7 +128,7 @@ impl Loaded {
         }
         let Some(variable) = text("environment") else {
             return Err(failed("it has neither `file` nor `environment`".to_owned())
-                .hint("a build reads secrets of this host only"));
+                .hint("this command reads secrets of this machine only"));
         };
         let value = self.environment().get(&variable);
         value
@@ -227,6 +242,8 @@ fn request(settings: &Settings) -> Result<LoadRequest> {
         working_dir,
         project_directory: settings.project_directory.as_ref().map(|d| d.to_string_lossy().into_owned()),
         project_name: settings.project_name.clone(),
+        copy: settings.copy.clone(),
+        hostname: nix::unistd::gethostname().unwrap_or_default().to_string_lossy().into_owned(),
         profiles: settings.profiles.clone(),
         env_files: settings.env_files.clone(),
         all_resources: settings.all_resources,
@@ -263,6 +280,18 @@ pub(crate) fn load_images(settings: &Settings, services: &[String]) -> Result<Lo
 pub(crate) fn load_with(settings: &Settings, services: &[String], skip: Skip, read_contents: bool) -> Result<Loaded> {
     let request = LoadRequest { services: services.to_vec(), skip, read_contents, ..request(settings)? };
     load_request(settings, request, News::All)
+}
+
+/// The stack file, if there is one that has `x-snapshots`.
+///
+/// # Errors
+/// As [`load`].
+pub(crate) fn with_snapshots(settings: &Settings) -> Result<Option<Loaded>> {
+    let Ok(request) = request(settings) else { return Ok(None) };
+    let skip = Skip { consistency: true, env_files: true, ..Skip::default() };
+    let request = LoadRequest { read_contents: false, skip, ..request };
+    let has_key = load_spec(&request, &Disk).tree.is_some_and(|tree| tree.get(orch_spec::snapshot::KEY).is_some());
+    has_key.then(|| load_request(settings, request, News::Only)).transpose()
 }
 
 /// Which warnings about keys without an effect are printed.
@@ -334,7 +363,7 @@ fn print_problems(loaded: &orch_spec::load::Loaded, settings: &Settings, news: N
 /// # Errors
 /// [`Exit::Usage`] when there is no name.
 pub(crate) fn name(settings: &Settings) -> Result<String> {
-    find_name(settings, false)
+    find_name(settings, false).map(|(name, _)| name)
 }
 
 /// As [`name`], for commands that change a stack. Errors in the file do not matter unless they may hide its name.
@@ -342,13 +371,34 @@ pub(crate) fn name(settings: &Settings) -> Result<String> {
 /// # Errors
 /// [`Exit::Usage`] when there is no name, or it may be that of another stack.
 pub(crate) fn name_to_change(settings: &Settings) -> Result<String> {
+    find_name(settings, true).map(|(name, _)| name)
+}
+
+/// As [`name_to_change`], and what the stack is a copy of.
+///
+/// # Errors
+/// See there.
+pub(crate) fn name_and_copy(settings: &Settings) -> Result<(String, Option<CopyOf>)> {
     find_name(settings, true)
 }
 
-fn find_name(settings: &Settings, must_be_certain: bool) -> Result<String> {
+/// The copy that the command line, the environment or `.env` selects of the stack with this name.
+///
+/// # Errors
+/// When its name is not valid.
+pub(crate) fn copy_of(settings: &Settings, original: &str) -> Result<Option<CopyOf>, Failure> {
+    // A stack that is given by its name needs no current folder.
+    let variable = || std::env::var(orch_spec::copy::VARIABLE).ok();
+    let request = request(settings)
+        .unwrap_or_else(|_| LoadRequest { copy: settings.copy.clone().or_else(variable), ..LoadRequest::default() });
+    orch_spec::load::selected_copy(&request, &Disk, original).map_err(Failure::usage)
+}
+
+fn find_name(settings: &Settings, must_be_certain: bool) -> Result<(String, Option<CopyOf>)> {
     let from_environment = std::env::var("COMPOSE_PROJECT_NAME").ok().filter(|n| !n.is_empty());
     if let Some(name) = settings.project_name.clone().or(from_environment.filter(|_| settings.files.is_empty())) {
-        return Ok(name);
+        let copy = copy_of(settings, &name)?;
+        return Ok((copy.as_ref().map_or(name, CopyOf::stack), copy));
     }
     let loaded = load_spec(&LoadRequest { read_contents: false, ..request(settings)? }, &Disk);
     if loaded.name.is_empty() {
@@ -360,7 +410,7 @@ fn find_name(settings: &Settings, must_be_certain: bool) -> Result<String> {
         let hint = "`orch -p NAME …` needs no file; `orch ls` lists the stacks";
         return Err(Failure::usage("cannot tell which stack is meant").hint(hint).into());
     }
-    Ok(loaded.name)
+    Ok((loaded.name, loaded.copy))
 }
 
 /// What a stack file names, with all profiles.

@@ -210,9 +210,9 @@ async fn exit_reason(idle_exit: u64, composition: &Composition, activity: &Activ
             _ = terminate.recv() => return "SIGTERM",
             _ = interrupt.recv() => return "SIGINT",
             () = tokio::time::sleep(interval), if idle_exit > 0 => {
-                // A member of a cluster never exits when idle, nor does an agent with scheduled backups.
+                // A member of a cluster never exits when idle, nor does an agent with scheduled backups or other work on data.
                 let is_alone = composition.peers.membership().borrow().is_none();
-                let has_backups = |control: &Control| control.read(|state| state.backups.is_some());
+                let has_backups = |control: &Control| control.read(|state| state.backups.is_some() || state.has_data_work());
                 let makes_backups = composition.control.as_ref().is_some_and(has_backups);
                 if !is_alone || makes_backups || !composition.agent.is_idle() || activity.connections.load(Ordering::Relaxed) > 0 {
                     idle_since = Instant::now();

@@ -1,5 +1,5 @@
 //! The long-running processes of orch: the [`agent`], the one that serves Docker's clients ([`docker_process`]), and the relay of an
-//! ordinary user's networks ([`relay_process`]).
+//! ordinary user's networks ([`relay_process`]); and the agent's child for backups ([`repository_process`]).
 //!
 //! Deliberately absent: the command line, and all output for users.
 #![forbid(unsafe_code)]
@@ -8,5 +8,6 @@ pub mod agent;
 pub mod docker_process;
 pub mod host_check;
 pub mod relay_process;
+pub mod repository_process;
 mod rootless;
 mod unix_socket;

@@ -1,5 +1,6 @@
 //! The settings of an agent, and the names that are fixed.
 
+use std::ffi::OsString;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -36,6 +37,8 @@ pub struct AgentConfig {
     pub translated: Arc<AtomicBool>,
     /// The command that the engine starts as its shim.
     pub shim_command: Vec<std::ffi::OsString>,
+    /// The command of the process that works on repositories of backups.
+    pub repository_command: Vec<OsString>,
     /// Default process limit of a container: 0 or less = no limit, `None` = a share of the host's limit.
     pub pids_limit: Option<i64>,
     /// Bytes of a build context that a client sends, and of all that are kept; `None` = a share of the disk.

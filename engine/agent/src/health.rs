@@ -128,8 +128,9 @@ pub async fn watch(shared: Arc<Shared>, probes: Arc<Semaphore>, run: Run, probe:
         if is_paused() {
             continue;
         }
+        let pauses = shared.engine.pauses(container);
         let result = run_probe(&shared, container, &probe).await;
-        if !result.success() && is_paused() {
+        if !result.success() && (is_paused() || shared.engine.pauses(container) != pauses) {
             continue;
         }
         course = course.step(result.success(), within, probe.retries);

@@ -41,6 +41,7 @@ pub mod record;
 mod refusal;
 mod removed_logs;
 mod report;
+mod repository;
 mod retry_delay;
 pub mod routes;
 mod shared;

@@ -15,7 +15,6 @@ use orch_spec::assignment::{TaskAssignment, TaskId, TaskNetwork};
 use orch_spec::model::{HealthTest, MountSource, NamespaceMode, NoDevice, SeccompProfile, ServiceSpec};
 use orch_spec::ready::Ready;
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
 
 /// Labels by which the agent identifies its containers. Image labels with this prefix are dropped, so that an image cannot claim to belong
 /// to a task.
@@ -455,17 +454,11 @@ fn bind(source: PathBuf) -> MountKind {
     MountKind::Bind { source, create_host_path: false, propagation: String::new(), recursive: true }
 }
 
-/// The name of an anonymous volume: 64 hex digits, derived from the slot and the path, so that the next container of the slot keeps the
-/// data (Compose's rule). One-offs, standalone containers and `-V` start with an empty volume.
+/// The name of an anonymous volume. One-offs, standalone containers and `-V` start with an empty volume.
 pub fn anonymous_volume(task: &TaskAssignment, target: &str) -> String {
     let fresh = task.one_off || task.stack.is_empty() || task.renew_anonymous_volumes;
-    let owner = if fresh { Some(&task.id) } else { task.anonymous_volumes_of.as_ref() }.map_or("", |id| id.as_str());
-    let mut hasher = Sha256::new();
-    for part in [owner, &task.stack, &task.service, &task.slot.to_string(), target.trim_end_matches('/')] {
-        hasher.update(part.as_bytes());
-        hasher.update([0]);
-    }
-    hasher.finalize().iter().map(|byte| format!("{byte:02x}")).collect()
+    let owner = if fresh { Some(&task.id) } else { task.anonymous_volumes_of.as_ref() };
+    orch_spec::assignment::anonymous_volume(owner, &task.stack, &task.service, task.slot, target)
 }
 
 /// Whether [`anonymous_volume`] may have made this name.

@@ -55,6 +55,22 @@ pub(crate) fn detail(error: &EngineError) -> ErrorDetail {
     }
 }
 
+/// The answer to a failed step of a snapshot.
+pub(crate) fn snapshot_detail(error: &orch_engine::snapshot::SnapshotError) -> ErrorDetail {
+    use orch_engine::snapshot::SnapshotError;
+    let (code, hint) = match error {
+        SnapshotError::Volume(error) => return volume_detail(error),
+        SnapshotError::Missing { .. } => (ErrorCode::NotFound, ""),
+        SnapshotError::Space { .. } => (ErrorCode::Failed, "`orch snapshot rm` and `orch system prune` free space"),
+        SnapshotError::Overdue { .. } => {
+            (ErrorCode::Failed, "the containers go on; allow more with --max-pause or `max_pause`")
+        }
+        SnapshotError::Pause { .. } => (ErrorCode::Conflict, "a stack that is stopped needs no pause"),
+        _ => (ErrorCode::Failed, ""),
+    };
+    ErrorDetail::new(code, chain(error)).with_hint(hint)
+}
+
 /// Converts a volume error to the API's type.
 pub(crate) fn volume_detail(error: &VolumeError) -> ErrorDetail {
     let text = chain(error);

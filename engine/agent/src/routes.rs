@@ -9,6 +9,7 @@ mod log;
 mod network;
 mod registry;
 mod session;
+mod snapshot;
 mod standard;
 mod system;
 mod transfer;
@@ -97,6 +98,7 @@ pub fn routes(shared: Arc<Shared>) -> Router {
         .serve(&routes::SEND_BLOB, transfer::import_blob)
         .merge(registry::routes())
         .merge(build::routes())
+        .merge(snapshot::routes(shared.clone()))
         .serve(&routes::IMPORT_IMAGE, image::import)
         .serve(&routes::LOAD_IMAGES, image::load)
         .serve(&routes::SAVE_IMAGES, image::save)

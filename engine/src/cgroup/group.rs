@@ -292,6 +292,12 @@ impl Cgroup {
         self.set_frozen(false)
     }
 
+    /// The file by which the group is frozen and thawed.
+    pub(crate) fn freezer_file(&self) -> Option<PathBuf> {
+        let of_v2 = self.directory_of("").map(|directory| directory.join("cgroup.freeze")).filter(|file| file.exists());
+        of_v2.or_else(|| Some(self.directory_of("freezer")?.join("freezer.state")))
+    }
+
     fn set_frozen(&self, frozen: bool) -> Result<(), CgroupError> {
         // The v2 freezer needs no controller, so it also serves hybrid hosts; it lets SIGKILL through, v1's does not.
         if let Some(directory) = self.directory_of("").filter(|directory| directory.join("cgroup.freeze").exists()) {

@@ -39,6 +39,8 @@ pub(super) fn open(config: EngineConfig) -> Result<Arc<Inner>, EngineError> {
     let volumes = VolumeStore::open(&data.volumes, &data.trash)?;
     let boot_id = boot_id().map_err(IoError::on("read", Path::new("/proc/sys/kernel/random/boot_id")))?;
     let (trash, to_delete) = sync_channel(MAX_QUEUED_TRASH);
+    let snapshots =
+        crate::snapshot::SnapshotStore::new(config.data_dir.join("snapshots"), data.trash.clone(), trash.clone());
     let Found { whole, unreadable } =
         directory::scan(&data.containers).map_err(IoError::on("read", &data.containers))?;
     let mut containers = Containers::default();
@@ -75,6 +77,8 @@ pub(super) fn open(config: EngineConfig) -> Result<Arc<Inner>, EngineError> {
         boot_id,
         images: DebugLess(images),
         volumes,
+        snapshots,
+        held_volumes: crate::snapshot::pause::HeldVolumes::default(),
         profiles: Profiles::default(),
         containers: Mutex::new(containers),
         unreadable,
@@ -340,7 +344,7 @@ impl Inner {
         self.finish_exit(container);
     }
 
-    pub(super) fn cgroup(&self, container: &Container) -> Result<Cgroup, EngineError> {
+    pub(crate) fn cgroup(&self, container: &Container) -> Result<Cgroup, EngineError> {
         let path = crate::runtime::cgroup_path(&self.config.instance, &container.config());
         let group = Cgroup::open(&self.layout, &path)?;
         let run =

@@ -65,6 +65,8 @@ impl Engine {
         options: &CopyIn,
     ) -> Result<(), EngineError> {
         let container = self.inner.container(id)?;
+        self.inner.wait_for_snapshots(&container);
+        let _copying = container.copying.read().unwrap_or_else(std::sync::PoisonError::into_inner);
         let copied = self.inner.with_root(&container, |root| {
             let host = |source| CopyError::Host(source);
             let _as_root = root.ids().map(owner::CreatesAsRoot::of).transpose().map_err(host)?;

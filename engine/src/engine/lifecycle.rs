@@ -292,6 +292,7 @@ impl Inner {
         epoch: u64,
     ) -> Result<ContainerState, EngineError> {
         let container = self.container(id)?;
+        self.wait_for_snapshots(&container);
         let _operation = lock(&container.operation);
         let phase = container.state().phase;
         if !matches!(phase, Phase::Created | Phase::Exited) {

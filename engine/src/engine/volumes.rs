@@ -55,6 +55,7 @@ impl Engine {
     /// # Errors
     /// When a running container uses the volume, it has files and `options` do not allow to replace them, or the archive cannot be unpacked.
     pub fn import_volume(&self, name: &str, archive: impl Read, options: &Import) -> Result<(), EngineError> {
+        self.inner.held_volumes.wait_for(|held| held == name);
         let user = || self.inner.active_user(name);
         if let Some(former) = self.inner.volumes.import(name, archive, options, user)? {
             // Deleted at the next start if the thread has ended.

@@ -34,7 +34,8 @@ impl VolumeInfo {
         !self.anonymous && self.file_system.is_none()
     }
 
-    fn is_empty(&self) -> bool {
+    /// Whether it has no files.
+    pub fn is_empty(&self) -> bool {
         self.file_system.is_none() && std::fs::read_dir(&self.data).is_ok_and(|mut files| files.next().is_none())
     }
 

@@ -351,6 +351,10 @@ impl DnsTable {
                     known.get_or_insert(record);
                 }
             }
+            // A link to a service that does not run hides another one of the same name: that may be the original of a copy.
+            if let Some(record) = known.filter(|_| Some(name) == link) {
+                return Lookup::Known(record);
+            }
         }
         for (dot, _) in name.rmatch_indices('.') {
             let (head, tail) = (&name[..dot], &name[dot + 1..]);

@@ -301,6 +301,11 @@ impl Rule {
         self.mask(register, &[0xff, 0, 0, 0]).equal(register, &[byte, 0, 0, 0])
     }
 
+    /// Matches if the IPv4 destination is the address of a copy of a stack: one of 127.128.0.0/9.
+    pub(crate) fn to_copy(self) -> Rule {
+        self.family(super::Family::Ipv4).destination4(0).mask(0, &[0xff, 0x80, 0, 0]).equal(0, &[127, 128, 0, 0])
+    }
+
     /// Matches if the connection has one of these [`state`] bits.
     pub(crate) fn state(self, bits: u32) -> Rule {
         self.ct(Conntrack::State, 0).mask(0, &bits.to_ne_bytes()).unequal(0, &[0; 4])

@@ -18,6 +18,7 @@
 //! chain do-dnat  {
 //!   ip6 daddr ::1 return                          # the kernel cannot route ::1 to a container: the relay serves it
 //!   dnat ip to ip daddr . meta l4proto . th dport map @pub4
+//!   ip daddr 127.128.0.0/9 return                 # the address of a copy never reaches the original
 //!   dnat ip to meta l4proto . th dport map @pub4any
 //!   dnat ip to meta l4proto . th dport . numgen random mod 1 map @mesh1 }    # cluster-wide ports; also 12, 60, 840; preceded
 //!                                                                                # by the same with ip daddr: @meshat
@@ -448,6 +449,7 @@ fn marks() -> Vec<Rule> {
 /// netd's own sockets listen on all published ports only to reserve them. Packets that reach them had no backend.
 fn refusals() -> Vec<Rule> {
     let unbalanced = [
+        Rule::new().to_copy().meta(Meta::Transport, 0).destination_port(1).map("pub4any", 0, 0),
         Rule::new().family(Family::Ipv4).meta(Meta::Transport, 0).destination_port(1).lookup("meshports", 0, false),
         Rule::new().family(Family::Ipv4).destination4(0).meta(Meta::Transport, 1).destination_port(2).lookup(
             "meshportsat",
@@ -484,13 +486,15 @@ fn destinations() -> Vec<Rule> {
     let mut rules = vec![
         Rule::new().family(Family::Ipv6).destination6(0).equal(0, &loopback).verdict(Verdict::Return),
         one(Family::Ipv4, "pub4"),
-        any(Family::Ipv4, "pub4any"),
         one(Family::Ipv6, "pub6"),
-        any(Family::Ipv6, "pub6any"),
     ];
-    for at in [true, false] {
-        rules.extend(slots::COUNTS.map(|slots| mesh_destination(slots, at)));
-    }
+    rules.extend(slots::COUNTS.map(|slots| mesh_destination(slots, true)));
+    rules.extend([
+        Rule::new().to_copy().verdict(Verdict::Return),
+        any(Family::Ipv4, "pub4any"),
+        any(Family::Ipv6, "pub6any"),
+    ]);
+    rules.extend(slots::COUNTS.map(|slots| mesh_destination(slots, false)));
     rules
 }
 

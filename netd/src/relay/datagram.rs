@@ -27,6 +27,9 @@ pub(super) async fn serve(socket: UdpSocket, target: SocketAddr, dialer: Dialer)
         let request = socket.async_io(Interest::READABLE, || receive_request(&socket));
         let Ok((datagram, route)) = flows.during(request).await else { continue };
         if !flows.contains(&route) {
+            if super::is_for_a_copy(socket.local_addr().ok(), route.1) {
+                continue;
+            }
             let Ok(server) = dialer.datagrams(Some(SocketAddr::new(route.0.ip(), 0)), target).await else { continue };
             flows.add(route, server, |flow| relay_replies(Arc::clone(&socket), flow, route));
         }

@@ -113,7 +113,14 @@ impl Server {
             Some(_) => drop(ports.remove(&same)),
             None => {}
         }
-        let reservation = port::try_reserve(request, false)?;
+        let is_copy = |address: Option<std::net::IpAddr>| address.is_some_and(port::is_copy_address);
+        let is_any = |address: Option<std::net::IpAddr>| address.is_none_or(|address| address.is_unspecified());
+        let is_neighbour = |other| is_copy(host_ip) && is_any(other) || is_copy(other) && host_ip != other;
+        let others = ports.keys().filter(|other| (other.host_port, other.protocol) == (host_port, protocol));
+        let others: Vec<_> = others.map(|other| other.host_ip).collect();
+        let has_neighbour =
+            !others.is_empty() && others.into_iter().all(is_neighbour) && request.host_ports.1 <= host_port;
+        let reservation = port::try_reserve(request, port::Holder::Relay { has_neighbour })?;
         let port = reservation.port;
         let held = HeldPort::serve(&self.relay, reservation, &targets).map_err(|_| (port.host_port, Errno::ENOMEM))?;
         ports.insert(port, (targets, held));

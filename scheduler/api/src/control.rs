@@ -84,6 +84,10 @@ pub struct ApplyOptions {
     pub scale: BTreeMap<String, u32>,
     /// Stop timeout in seconds; negative = no limit; `None` = the service's.
     pub timeout: Option<i64>,
+    /// The stack is removed with its volumes after this many milliseconds.
+    pub ttl_ms: Option<u64>,
+    /// A copy may write to the bind mounts of its original.
+    pub share_binds: bool,
 }
 
 /// The plan of a change, applied or not.
@@ -312,6 +316,14 @@ pub struct StackSummary {
     pub files: Vec<String>,
     /// It is being removed.
     pub removing: bool,
+    /// Its name as a copy; its own name is that of the original, `-`, and this.
+    pub copy: Option<String>,
+    /// The address of a copy's ports.
+    pub address: Option<Ipv4Addr>,
+    /// When it is removed with its volumes; RFC 3339.
+    pub expires_at: Option<String>,
+    /// Why its last scheduled snapshot has failed.
+    pub snapshot_error: Option<String>,
 }
 
 /// A stack with all that belongs to it.

@@ -35,6 +35,7 @@ pub mod routes;
 mod schema;
 pub mod service;
 pub mod session;
+pub mod snapshot;
 pub mod stream;
 pub mod tls;
 pub mod unenforced;

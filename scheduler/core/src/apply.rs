@@ -104,6 +104,7 @@ impl State {
                 self.change_backups(moment, command);
                 return Ok(Answer::default());
             }
+            Command::Data(command) => return self.change_data(moment, command, bound.as_ref(), changes),
             Command::ObserveNode { node, state } => {
                 self.observe_node(moment, node, *state, changes)?;
                 return Ok(Answer::default());
@@ -427,6 +428,7 @@ impl State {
 
     fn remove_volume(&mut self, moment: Moment, name: &str, changes: &mut Changes) -> Result<(), Refusal> {
         let Some(volume) = self.volumes.get(name) else { return Err(Missing::Volume(name.to_owned()).into()) };
+        self.check_not_exchanged(name)?;
         let users: Vec<String> =
             volume.users.iter().filter_map(|id| self.tasks.get(id)).map(|task| task.container_name.clone()).collect();
         if !users.is_empty() {

@@ -182,7 +182,7 @@ fn task_assignment(state: &State, task: &Task, assigned: DesiredTask) -> TaskAss
         stop_timeout: task.stop_timeout,
         stop_signal: task.stop_signal.clone(),
         remove_volumes: task.remove_volumes,
-        network: task.network.clone().unwrap_or(TaskNetwork::None),
+        network: task_network(state, task),
         pid_of: task.pid_of.clone(),
         ipc_of: task.ipc_of.clone(),
         volumes: revision.volumes.clone(),
@@ -204,6 +204,31 @@ fn task_assignment(state: &State, task: &Task, assigned: DesiredTask) -> TaskAss
         pre_start: pre_start::steps(state, task),
         ..TaskAssignment::default()
     }
+}
+
+/// Whether a task belongs to a copy, and this network does not.
+fn is_shared_with_original(state: &State, task: &Task, network: &NetworkName) -> bool {
+    state.stacks.get(&task.stack).is_some_and(|stack| stack.data.copy.is_some())
+        && state.networks.get(network).is_some_and(|network| network.stack != task.stack)
+}
+
+/// On a network that a copy shares with its original, the names of services mean the copy's own.
+fn task_network(state: &State, task: &Task) -> TaskNetwork {
+    let mut network = task.network.clone().unwrap_or(TaskNetwork::None);
+    let TaskNetwork::Endpoints { endpoints, .. } = &mut network else { return network };
+    let Some(endpoint) = endpoints.iter_mut().rfind(|it| is_shared_with_original(state, task, &it.network)) else {
+        return network;
+    };
+    let mut own = BTreeMap::new();
+    for (name, service) in state.stacks.get(&task.stack).into_iter().flat_map(|stack| &stack.services) {
+        let aliases =
+            state.revision(service.revision).spec.networks.values().flat_map(|attachment| &attachment.aliases);
+        own.extend(aliases.chain([name]).map(|alias| (alias.clone(), format!("{name}.{}", task.stack))));
+    }
+    let links = endpoint.links.iter().filter_map(|(alias, target)| Some((alias.clone(), own.get(target)?.clone())));
+    let links: Vec<_> = links.collect();
+    endpoints.iter_mut().for_each(|endpoint| endpoint.links.extend(own.clone().into_iter().chain(links.clone())));
+    network
 }
 
 fn network(network: &Network) -> NetworkAssignment {
@@ -312,13 +337,16 @@ fn names(state: &State, stack: &str) -> Names {
             let attached = task.attached.get(&endpoint.network);
             common.extend(attached.into_iter().flatten().cloned());
             let of_service = key.is_some() || attached.is_none();
-            if of_service && (!task.one_off || task.use_aliases) {
+            if is_shared_with_original(state, task, &endpoint.network) {
+                // The other names are the original's.
+                common.extend((of_service && !task.one_off).then(|| format!("{}.{stack}", task.service)));
+            } else if of_service && (!task.one_off || task.use_aliases) {
                 common.push(task.service.clone());
                 common.push(format!("{}.{stack}", task.service));
                 let attachment = key.and_then(|key| spec.networks.get(key));
                 common.extend(attachment.into_iter().flat_map(|attachment| attachment.aliases.iter().cloned()));
             }
-            if of_service && !task.one_off {
+            if of_service && !task.one_off && !is_shared_with_original(state, task, &endpoint.network) {
                 own.push(format!("{}.{}", task.slot, task.service));
                 if state.is_cluster() {
                     own.push(format!("{stack}-{}-{}", task.service, task.slot));

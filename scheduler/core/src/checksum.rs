@@ -100,6 +100,8 @@ impl State {
             time,
             timers,
             backups,
+            snapshots,
+            restores,
             requests,
             events,
         } = self;
@@ -119,6 +121,8 @@ impl State {
         }
         sum.add_items(networks);
         sum.add_items(volumes);
+        sum.add_items(snapshots);
+        sum.add_items(restores);
         sum.add_items(secrets);
         sum.add_items(configs);
         sum.add_items(nodes);

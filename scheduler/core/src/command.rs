@@ -1,5 +1,7 @@
 //! The entries of the log: commands, and the outcome of applying one.
 
+mod data;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
@@ -8,6 +10,7 @@ use orch_spec::assignment::{DesiredTask, NetworkName, NodeId, NodeReport, TaskId
 use orch_spec::model::{ContentBytes, ServiceSpec, StackSpec};
 use serde::{Deserialize, Serialize};
 
+pub use self::data::{DataCommand, Naming, RestoreStack, RestoreTarget};
 use crate::error::Refusal;
 use crate::operation::{Answer, Changes};
 use crate::state::{
@@ -150,6 +153,8 @@ pub enum Command {
     },
     /// Change the scheduled backups.
     Backups(BackupCommand),
+    /// Change the snapshots, the replicas or the time to live of a stack.
+    Data(DataCommand),
     /// Time has passed: handle the timers that [`State::next_timer`](crate::State::next_timer) reports as due.
     Tick,
 }
@@ -325,6 +330,12 @@ pub struct UpOptions {
     pub scale: BTreeMap<String, u32>,
     /// Grace period for containers that are stopped, seconds.
     pub timeout: Option<i64>,
+    /// The stack is removed with its volumes after this time, milliseconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ttl_ms: Option<u64>,
+    /// A copy may write to the bind mounts of its original.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub share_binds: bool,
 }
 
 /// See [`Command::RemoveStack`].

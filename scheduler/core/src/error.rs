@@ -1,5 +1,8 @@
 //! Why a command is refused. A refused command changes nothing.
 
+mod data;
+
+pub use self::data::DataFault;
 use std::net::IpAddr;
 
 use orch_spec::assignment::NetworkName;
@@ -36,6 +39,9 @@ pub enum Refusal {
     /// The volume cannot be moved.
     #[error(transparent)]
     Volume(#[from] VolumeFault),
+    /// A snapshot, a copy or a time to live is not possible.
+    #[error(transparent)]
+    Data(#[from] DataFault),
     /// The client is bound to stacks.
     #[error(transparent)]
     Forbidden(#[from] Forbidden),
@@ -489,6 +495,7 @@ impl Hint for Refusal {
             Self::Missing(_) => "not_found",
             Self::Clash(_) | Self::Volume(_) => "conflict",
             Self::Security(fault) => fault.code(),
+            Self::Data(fault) => fault.code(),
             Self::Forbidden(_) => "forbidden",
             Self::Busy { .. } => "unavailable",
             Self::Superseded { .. } => "superseded",
@@ -504,6 +511,7 @@ impl Hint for Refusal {
             Self::Missing(missing) => missing.hint(),
             Self::Clash(clash) => clash.hint(),
             Self::Volume(fault) => fault.hint(),
+            Self::Data(fault) => fault.hint(),
             Self::Security(fault) => fault.hint(),
             Self::Forbidden(_) => Some("the client is bound to stacks; ask an administrator of the cluster".to_owned()),
             Self::Busy { stack } => Some(format!("try again when `orch ls` no longer lists {stack}")),

@@ -399,7 +399,7 @@ fn check_turn(state: &State, task: &Task, cache: &mut Cache) -> Option<Wait> {
 
 /// What must hold before the container is created.
 fn check_creation(state: &State, task: &Task) -> Vec<Wait> {
-    let mut waits = Vec::new();
+    let mut waits = Vec::from_iter(state.awaits_restore(task).then(Wait::restore));
     // A task that hands over is removed after its replacement is ready, not before.
     for former in task.after.iter().filter_map(|id| state.tasks.get(id)).filter(|former| former.hand_over.is_none()) {
         waits.push(Wait::former(&former.container_name));

@@ -31,7 +31,7 @@ impl State {
     }
 
     /// When the lease of a task ends without a renewal; `None`: it needs none.
-    fn lease_end_ms(&self, task: &Task) -> Option<u64> {
+    pub(crate) fn lease_end_ms(&self, task: &Task) -> Option<u64> {
         self.revisions.get(&task.revision)?.lease_ms.filter(|_| !task.one_off).map(end_ms)
     }
 
@@ -98,6 +98,7 @@ impl State {
         }
         (node.silent_ms, node.changed) = (silent_ms, index);
         changes.objects = true;
+        self.record_losses(moment, id);
         self.settle_node(moment, id, changes);
         Ok(())
     }

@@ -48,6 +48,7 @@ mod rollout;
 pub mod rules;
 mod settle;
 pub mod snapshot;
+pub mod stack_data;
 mod start_run;
 mod state;
 mod suggest;
@@ -63,7 +64,8 @@ pub use command::{
     NewObject, NewVolume, Outcome, PlaceVolume, ReserveAddress, RunOneOff, Scale, SetTaskDesired, StartRun, UpOptions,
     UpdateNode, UpdateService, VolumeStep,
 };
-pub use error::{Clash, Forbidden, Hint, Missing, Refusal, SpecFault, VolumeFault};
+pub use command::{DataCommand, Naming, RestoreStack, RestoreTarget};
+pub use error::{Clash, DataFault, Forbidden, Hint, Missing, Refusal, SpecFault, VolumeFault};
 pub use operation::{Answer, Changes, Plan};
 pub use place::{Explanation, Obstacle};
 pub use state::security;
@@ -74,4 +76,8 @@ pub use state::{
     NodeRole, NodeState, ObjectKind, Predecessor, Removing, ReportOrder, Requests, Reservation, Revision, RevisionId,
     Rollout, RolloutRules, RolloutState, Security, SecurityCommand, SecurityFault, Service, Serving, SlotReplacement,
     Stack, State, Task, TaskIndex, Tasks, Timer, Usage, Vip, Volume, VolumeMove, VolumeMoveEnd, Wait, state_word,
+};
+pub use state::{
+    Exchange, Failover, Replica, RestoreKind, Restoring, SkipReason, SnapshotContent, SnapshotPart, SnapshotPhase,
+    StackData, StackSnapshot,
 };

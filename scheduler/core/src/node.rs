@@ -250,7 +250,8 @@ impl State {
             return Err(Refusal::MayRun { node, container: task.container_name.clone() });
         }
         // The refusal without `force` has named these volumes. Between other copies and an empty one, a person has to choose.
-        let has_others = |name: &String| self.stamps(name).any(|(other, _)| other != id);
+        let has_replica = |name: &String| self.volumes.get(name).is_some_and(|volume| volume.replica.is_some());
+        let has_others = |name: &String| has_replica(name) || self.stamps(name).any(|(other, _)| other != id);
         let given_up: Vec<String> =
             self.only_copies(id).into_iter().filter(|name| force && !has_others(name)).collect();
         for name in &given_up {
@@ -278,6 +279,7 @@ impl State {
         for volume in self.volumes.values_mut() {
             volume.nodes.remove(id);
             volume.retired.remove(id);
+            volume.replica = volume.replica.take().filter(|replica| replica.node != *id);
             if volume.pinned.as_ref() == Some(id) {
                 (volume.pinned, volume.moving) = (None, None);
             }

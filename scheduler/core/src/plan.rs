@@ -23,6 +23,7 @@ mod replicas;
 mod revision;
 mod run;
 mod scale;
+mod stack_data;
 mod task;
 mod up;
 
@@ -111,4 +112,4 @@ pub(crate) use objects::{is_name, plan_network, plan_reservation, plan_volume};
 pub(crate) use run::plan as plan_run;
 pub(crate) use scale::plan as plan_scale;
 pub(crate) use up::plan as plan_up;
-pub(crate) use up::{plan_files, plan_service};
+pub(crate) use up::{Restored, plan_files, plan_service, plan_up_or_restore};

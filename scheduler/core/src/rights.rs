@@ -14,7 +14,7 @@ use orch_spec::model::{ServiceSpec, StackSpec};
 use orch_spec::network_option::BRIDGE_NAME;
 use orch_spec::role::Role;
 
-use crate::command::{ApplyStack, Command, Entry};
+use crate::command::{ApplyStack, Command, DataCommand, Entry};
 use crate::error::{Forbidden, Refusal};
 use crate::operation::{Answer, Moment};
 use crate::plan::{self, Planned, Records};
@@ -29,7 +29,7 @@ pub(crate) struct Bound {
 }
 
 impl Bound {
-    fn require_stack(&self, stack: &str) -> Result<(), Forbidden> {
+    pub(crate) fn require_stack(&self, stack: &str) -> Result<(), Forbidden> {
         if self.stacks.contains(stack) {
             return Ok(());
         }
@@ -53,6 +53,11 @@ impl Bound {
 
     fn check_spec(&self, state: &State, spec: &StackSpec) -> Result<(), Forbidden> {
         self.require_stack(&spec.name)?;
+        if state.keeps_stack_data() {
+            // A copy shares the snapshots of its original.
+            spec.copy.iter().try_for_each(|copy| self.require_stack(&copy.original))?;
+            self.check_policy(state, spec)?;
+        }
         spec.services.iter().try_for_each(|(name, service)| self.check_service(name, service))?;
         for (key, volume) in &spec.volumes {
             let full = if volume.name.is_empty() { format!("{}_{key}", spec.name) } else { volume.name.clone() };
@@ -95,9 +100,53 @@ impl Bound {
         Ok(())
     }
 
-    fn check_apply(&self, state: &State, request: &ApplyStack) -> Result<(), Forbidden> {
+    pub(crate) fn check_apply(&self, state: &State, request: &ApplyStack) -> Result<(), Forbidden> {
         self.check_spec(state, &request.spec)?;
         self.check_present(state, &request.spec.name)
+    }
+
+    /// A folder as repository is a file of the host, and an external secret is not the stack's.
+    fn check_policy(&self, state: &State, spec: &StackSpec) -> Result<(), Forbidden> {
+        let (policy, of) = (spec.snapshot_policy(), || format!("stack {}", spec.name));
+        if policy.repo.as_deref().is_some_and(orch_spec::snapshot::is_folder) {
+            return Err(self.setting(of(), "a folder as x-snapshots.repo"));
+        }
+        let present = state.stacks.get(&spec.name).map(|stack| &stack.data);
+        let is_unchanged = |key: &str| {
+            let is_same = |data: &crate::StackData| {
+                data.secrets.get(key).map(|it| &it.name) == spec.secrets.get(key).map(|it| &it.name)
+            };
+            present.is_some_and(|data| {
+                is_same(data) && data.policy.as_ref() == spec.extensions.get(orch_spec::snapshot::KEY)
+            })
+        };
+        let mut external = policy.secrets().filter(|key| !is_unchanged(key)).filter_map(|key| spec.secrets.get(key));
+        external.find(|secret| secret.external).map_or(Ok(()), |secret| Err(self.object("secret", &secret.name)))
+    }
+
+    fn check_data(&self, state: &State, command: &DataCommand) -> Result<(), Forbidden> {
+        let of_snapshot = |id: &String| self.require_stack(state.snapshots.get(id).map_or("", |it| &it.stack));
+        match command {
+            DataCommand::Begin { stack, .. } => {
+                self.require_stack(state.original_of(stack))?;
+                self.check_present(state, stack)
+            }
+            DataCommand::Reserve { stack, .. } => self.require_stack(stack),
+            DataCommand::Renew { stack, .. } => self.check_present(state, stack),
+            DataCommand::Complete { id, .. } => of_snapshot(id),
+            DataCommand::Import(snapshot) => of_snapshot(&snapshot.id).and(self.require_stack(&snapshot.stack)),
+            DataCommand::Remove { ids } => ids.iter().try_for_each(of_snapshot),
+            // Its plan is checked as that of an `up`.
+            DataCommand::Restore(request) => of_snapshot(&request.id),
+            DataCommand::Abandon { .. }
+            | DataCommand::Forget { .. }
+            | DataCommand::Exchanged { .. }
+            | DataCommand::Collected { .. }
+            | DataCommand::Replicated { .. }
+            | DataCommand::FailOver { .. }
+            | DataCommand::Scheduled { .. }
+            | DataCommand::Expire { .. } => self.require_stack(""),
+        }
     }
 
     fn check_command(&self, state: &State, command: &Command) -> Result<(), Forbidden> {
@@ -121,6 +170,7 @@ impl Bound {
                 self.check_present(state, &request.stack)
             }
             Command::RemoveStack(request) => self.check_present(state, &request.stack),
+            Command::Data(command) => self.check_data(state, command),
             Command::StartRun(request) => self.check_present(state, &request.stack),
             Command::Scale(request) => self.check_present(state, &request.stack),
             Command::RollbackService { stack, service } => {
@@ -322,5 +372,22 @@ impl State {
             Some(bound) => Ok(bound.check_present(self, stack)?),
             None => Ok(()),
         }
+    }
+
+    /// Checks that the one who asks may read the data of a stack and its copies.
+    ///
+    /// # Errors
+    /// For a client that is bound to other stacks; for any bound client if `reaches_host`.
+    pub fn check_data_access(
+        &self,
+        initiator: Option<&Initiator>,
+        stack: &str,
+        reaches_host: bool,
+    ) -> Result<(), Refusal> {
+        let Some(bound) = self.bound(initiator)? else { return Ok(()) };
+        if reaches_host {
+            return Err(bound.setting(format!("stack {stack}"), "a folder as repository").into());
+        }
+        Ok(bound.check_present(self, stack)?)
     }
 }

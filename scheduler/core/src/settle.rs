@@ -552,6 +552,9 @@ impl<'s> Settling<'s> {
             self.volumes.insert(volume);
         }
         if !left {
+            if removing.volumes {
+                self.state.remove_undo_snapshots(self.moment, name);
+            }
             self.finish_stack(name);
         }
     }

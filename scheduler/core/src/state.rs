@@ -15,6 +15,7 @@ mod revision;
 mod rollout;
 pub mod security;
 mod stack;
+mod stack_data;
 mod task;
 mod task_index;
 mod tasks;
@@ -45,6 +46,10 @@ pub(crate) use rollout::MAX_FORMER_REVISIONS;
 pub use rollout::{Former, Rollout, RolloutRules, RolloutState, SlotReplacement};
 pub use security::{Security, SecurityCommand, SecurityFault};
 pub use stack::{MeshPort, Removing, Service, Stack};
+pub use stack_data::{
+    Exchange, Failover, Replica, RestoreKind, Restoring, SkipReason, SnapshotContent, SnapshotPart, SnapshotPhase,
+    StackData, StackSnapshot,
+};
 pub use task::{Draining, HandOver, Serving, Task, state_word};
 pub(crate) use task::{holder_of, reservation_holder, vip_holder};
 pub use task_index::TaskIndex;
@@ -122,6 +127,12 @@ pub struct State {
     /// Scheduled backups of this state; `None` = there are none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backups: Option<Backups>,
+    /// Snapshots of stacks and replicas of volumes, by id.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub snapshots: BTreeMap<String, StackSnapshot>,
+    /// The restores in progress, by the id of the snapshot whose folders they use.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub restores: BTreeMap<String, Restoring>,
     /// Recent requests, for deduplication.
     #[serde(default)]
     pub requests: Requests,
@@ -145,7 +156,7 @@ impl Default for ClusterSettings {
 }
 
 impl State {
-    /// Ids and names of the images of all services, with those of their steps and mounts, and of what a rollback returns to.
+    /// Ids and names of the images of all services, with those of their steps and mounts, and of what a rollback or a restore returns to.
     pub fn needed_images(&self) -> BTreeSet<String> {
         let services = self.stacks.values().flat_map(|stack| stack.services.values());
         let versions = services.flat_map(|service| {
@@ -153,7 +164,12 @@ impl State {
             [(service.revision, &service.image_id)].into_iter().chain(former)
         });
         let images = versions.flat_map(|(id, image)| self.revision(id).spec.further_images().chain([image]));
-        images.cloned().collect()
+        let kept = self.snapshots.values().filter(|snapshot| snapshot.phase != SnapshotPhase::Removing);
+        let of_snapshots = kept.flat_map(|snapshot| {
+            let further = snapshot.content.spec.services.values().flat_map(|service| service.further_images());
+            further.chain(snapshot.content.images.values())
+        });
+        images.chain(of_snapshots).cloned().collect()
     }
 
     /// When it has last changed, by the leader's clock. [`State::time`] falls behind that with each restore.

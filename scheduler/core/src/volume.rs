@@ -83,6 +83,12 @@ impl State {
         request: &PlaceVolume,
         changes: &mut Changes,
     ) -> Result<(), Refusal> {
+        self.check_not_exchanged(&request.volume)?;
+        if let VolumeStep::Pin { node } = &request.step
+            && self.pin_to_replica(moment, &request.volume, node, changes)?
+        {
+            return Ok(());
+        }
         let Some(volume) = self.volumes.get(&request.volume) else {
             return Err(Missing::Volume(request.volume.clone()).into());
         };
@@ -207,7 +213,7 @@ impl State {
         Ok(())
     }
 
-    fn hold_volumes(&mut self, volumes: &BTreeSet<String>, to: &NodeId, managed: bool) {
+    pub(crate) fn hold_volumes(&mut self, volumes: &BTreeSet<String>, to: &NodeId, managed: bool) {
         let index = self.index;
         for volume in self.volumes.values_mut().filter(|volume| volumes.contains(&volume.name)) {
             let begun = volume.moving.take().filter(|moving| moving.to == *to);
@@ -234,7 +240,7 @@ impl State {
     /// Refuses a move when the node cannot run the services of these volumes, or when containers of `orch run` use them: they would not be
     /// started again.
     fn check_volume_users(&self, volumes: &BTreeSet<String>, to: &NodeId) -> Result<(), Refusal> {
-        let Some(node) = self.nodes.get(to) else { return Err(Missing::Node(to.0.clone()).into()) };
+        self.check_services_fit(volumes, to)?;
         for volume in volumes.iter().filter_map(|name| self.volumes.get(name)) {
             let users: Vec<&Task> = volume.users.iter().filter_map(|id| self.tasks.get(id)).collect();
             // One that waits for a node gets the new one, and one on a node that is down must not block the way out.
@@ -245,7 +251,16 @@ impl State {
             if !one_offs.is_empty() {
                 return Err(Refusal::InUse { kind: "volume", name: volume.name.clone(), users: one_offs });
             }
-            for task in users.into_iter().filter(|task| task.is_replica() && !task.cleared) {
+        }
+        Ok(())
+    }
+
+    /// Refuses a node that cannot run the services of these volumes.
+    pub(crate) fn check_services_fit(&self, volumes: &BTreeSet<String>, to: &NodeId) -> Result<(), Refusal> {
+        let Some(node) = self.nodes.get(to) else { return Err(Missing::Node(to.0.clone()).into()) };
+        for volume in volumes.iter().filter_map(|name| self.volumes.get(name)) {
+            let users = volume.users.iter().filter_map(|id| self.tasks.get(id));
+            for task in users.filter(|task| task.is_replica() && !task.cleared) {
                 let obstacle = NodeCheck::new(self, task).without_volumes().obstacle(to, node, None);
                 if let Some(obstacle) = obstacle.filter(|obstacle| !matches!(obstacle, Obstacle::MaxReplicas(_))) {
                     let (name, service) = (volume.name.clone(), task.service.clone());

@@ -223,7 +223,7 @@ impl State {
         let host = |node: &NodeId| self.hostname(node).to_owned();
         let has_unplaced = || volume.users.iter().any(|id| self.unplaced.contains(id));
         let (what, place) = match (&volume.pinned, &volume.data) {
-            _ if volume.removing => return None,
+            _ if volume.removing || self.is_restoring(name) => return None,
             (None, Some(_)) => ("its node was removed".to_owned(), "NODE".to_owned()),
             (None, None) if self.home(volume) == Home::Undecided && has_unplaced() => {
                 ("none of its copies is known to be the newest".to_owned(), "NODE".to_owned())
@@ -254,7 +254,8 @@ impl State {
             }
         };
         let uses = |(node, _): (&NodeId, _)| format!("`orch volume pin {name} {0}` uses the copy on {0}", host(node));
-        let mut ways: Vec<String> = self.stamps(name).map(uses).collect();
+        let mut ways: Vec<String> =
+            self.replica_way_out(volume).into_iter().chain(self.stamps(name).map(uses)).collect();
         ways.push(format!("`orch volume import {name} FILE` fills it from an archive"));
         let is_taken = volume.pinned.as_ref().is_some_and(|own| self.stamps(name).any(|(node, _)| node == own));
         let place = if is_taken { "NODE" } else { &place };
@@ -266,9 +267,10 @@ impl State {
     pub fn volume_absence(&self, volume: &Volume) -> Option<String> {
         let node = volume.pinned.as_ref().filter(|node| self.node_state(node) == NodeState::Down)?;
         let (name, node) = (&volume.name, self.hostname(node));
+        let replica = self.replica_way_out(volume).map(|way| format!("or {way}, ")).unwrap_or_default();
         (!volume.users.is_empty() && !volume.removing).then(|| {
             format!(
-                "volume {name} is on {node}, which is down: bring it back, or `orch volume import --node NODE {name} FILE` \
+                "volume {name} is on {node}, which is down: bring it back, {replica}or `orch volume import --node NODE {name} FILE` \
                  and `orch volume pin {name} NODE` use an archive, or `orch volume pin --empty {name} NODE` starts with an empty one"
             )
         })
@@ -307,6 +309,7 @@ impl State {
     /// Prepares a state that may be older than the disks, after a restore or a recovery. Everything that would create, take or remove a
     /// copy ends, and the nodes report again.
     pub fn end_volume_work(&mut self) {
+        self.forget_unfinished_snapshots();
         for node in self.nodes.values_mut() {
             node.owes_volumes |= node.volumes.take().is_some();
         }

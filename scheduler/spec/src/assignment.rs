@@ -5,6 +5,7 @@
 //! harm, and a status is absolute, so a repeated one changes nothing. The types live in this crate because `core` makes them and the
 //! agent consumes them, and neither may depend on the other.
 
+mod anonymous;
 mod cluster;
 mod options;
 
@@ -15,6 +16,7 @@ use std::sync::Arc;
 use orch_stamp::{Expected, LocalCopy, Phase};
 use serde::{Deserialize, Serialize};
 
+pub use anonymous::anonymous_volume;
 pub use cluster::{
     Backend, MeshAssignment, MeshPeer, MeshPortAssignment, OverlayAssignment, OverlayPeer, RemoteEndpoint,
     ServiceAssignment,

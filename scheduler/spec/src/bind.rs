@@ -48,8 +48,10 @@ impl Binder<'_> {
         }
         let selected: Vec<&ServiceSpec> =
             spec.services.iter().filter(|(name, _)| is_selected(name)).map(|(_, it)| it).collect();
-        let secrets: BTreeSet<&str> =
-            selected.iter().flat_map(|it| &it.secrets).map(|grant| grant.source.as_str()).collect();
+        let policy = spec.snapshot_policy();
+        let granted = selected.iter().flat_map(|it| &it.secrets).map(|grant| grant.source.as_str());
+        // Without a schedule, only `snapshot push` and `pull` read them.
+        let secrets: BTreeSet<&str> = granted.chain(policy.secrets().filter(|_| policy.schedule.is_some())).collect();
         let configs: BTreeSet<&str> =
             selected.iter().flat_map(|it| &it.configs).map(|grant| grant.source.as_str()).collect();
         for (key, entry) in section(tree, "secrets") {
@@ -114,7 +116,7 @@ pub(super) fn parsed<T: std::str::FromStr>(node: &Node, key: &str) -> Option<T> 
     node.some(key)?.scalar_text()?.parse().ok()
 }
 
-pub(super) fn flag(node: &Node, key: &str) -> Option<bool> {
+pub(crate) fn flag(node: &Node, key: &str) -> Option<bool> {
     match node.get(key)?.value {
         Value::Bool(value) => Some(value),
         _ => None,

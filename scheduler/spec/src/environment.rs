@@ -39,6 +39,10 @@ impl Environment {
         self.values.insert(name.into(), (value.into(), origin));
     }
 
+    pub(crate) fn remove(&mut self, name: &str) {
+        self.values.remove(name);
+    }
+
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&str, &str, VariableOrigin)> {
         self.values.iter().map(|(name, (value, origin))| (&**name, &**value, *origin))
     }

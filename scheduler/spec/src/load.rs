@@ -20,6 +20,7 @@ use read::shown_path;
 
 use crate::check::Check;
 use crate::code;
+use crate::copy::{self, CopyOf};
 use crate::environment::Environment;
 use crate::interpolate::{Interpolation, keep_variables};
 use crate::merge::{apply_marks, merge, strip_marks};
@@ -29,7 +30,7 @@ use crate::paths::Base;
 use crate::problem::{Problem, Report};
 use crate::schema::{Merge, STACK};
 use crate::span::{FileId, Files, Span};
-use crate::{bind, consistency, effect, impossible, lan, normalize};
+use crate::{bind, consistency, effect, impossible, lan, normalize, replicate, snapshot};
 use std::collections::BTreeMap;
 
 /// A stack file larger than this is a mistake: the largest known ones are below 100 KiB.
@@ -56,6 +57,10 @@ pub struct LoadRequest {
     pub project_directory: Option<String>,
     /// `-p`.
     pub project_name: Option<String>,
+    /// `--copy`; empty = the original. Without it, `ORCH_COPY` counts.
+    pub copy: Option<String>,
+    /// The name of the machine, for `--copy auto`.
+    pub hostname: String,
     /// `--profile`; those of `COMPOSE_PROFILES` are used when this is empty.
     pub profiles: Vec<String>,
     /// `--env-file`, in order.
@@ -102,6 +107,8 @@ impl Default for LoadRequest {
             working_dir: "/".into(),
             project_directory: None,
             project_name: None,
+            copy: None,
+            hostname: String::new(),
             profiles: Vec::new(),
             env_files: Vec::new(),
             enabled: Vec::new(),
@@ -130,6 +137,8 @@ pub struct Loaded {
     pub files: Files,
     /// The project's name.
     pub name: String,
+    /// What the project is a copy of.
+    pub copy: Option<CopyOf>,
     /// No file or variable that could not be read may give the project another name.
     pub is_name_certain: bool,
     /// The folder that relative paths count from.
@@ -151,17 +160,7 @@ impl Loaded {
 
 /// Reads a stack. Never fails as such: what is wrong is among the problems of the result.
 pub fn load(request: &LoadRequest, source: &dyn Source) -> Loaded {
-    let mut loader = Loader {
-        request,
-        source,
-        files: Files::default(),
-        report: Report::default(),
-        extended: BTreeMap::new(),
-        scopes: 0,
-        extended_nodes: 0,
-        expanded: 0,
-        bases: BTreeMap::new(),
-    };
+    let mut loader = Loader::new(request, source);
     let outcome = loader.run();
     let Loader { files, mut report, bases, .. } = loader;
     report.problems.sort_by_key(|problem| problem.labels.first().map(|label| (label.span.file, label.span.start)));
@@ -177,12 +176,23 @@ pub fn load(request: &LoadRequest, source: &dyn Source) -> Loaded {
         tree,
         files,
         name: project.name,
+        copy: project.copy,
         is_name_certain: project.is_name_certain,
         project_directory: project.folder,
         stack_files: project.files,
         environment: project.environment.iter().map(|(name, value, _)| (name.to_owned(), value.to_owned())).collect(),
         profiles: project.profiles,
     }
+}
+
+/// The copy that a request selects of the stack with this name. Reads only environment files, and needs no stack file.
+///
+/// # Errors
+/// Why its name is not valid.
+pub fn selected_copy(request: &LoadRequest, source: &dyn Source, original: &str) -> Result<Option<CopyOf>, String> {
+    let mut loader = Loader::new(request, source);
+    let project = loader.discover().unwrap_or_else(|| loader.without_files());
+    loader.copy(&discover::Project { name: original.to_owned(), ..project })
 }
 
 /// One load.
@@ -214,7 +224,12 @@ struct Scope {
     chain: Vec<String>,
 }
 
-impl Loader<'_> {
+impl<'a> Loader<'a> {
+    fn new(request: &'a LoadRequest, source: &'a dyn Source) -> Self {
+        let (files, report, extended, bases) = Default::default();
+        Self { request, source, files, report, extended, scopes: 0, extended_nodes: 0, expanded: 0, bases }
+    }
+
     fn run(&mut self) -> Option<(Option<StackSpec>, Node, discover::Project)> {
         let mut project = self.discover()?;
         let has_environment = !self.report.has_errors();
@@ -227,6 +242,7 @@ impl Loader<'_> {
             }
         }
         self.name(&mut project, &parsed, has_environment, complete);
+        self.name_copy(&mut project);
         let name = project.name.clone();
         let mut scope = Scope {
             id: 0,
@@ -254,8 +270,18 @@ impl Loader<'_> {
         if !self.request.skip.normalization {
             normalize::normalize(&mut tree, &name);
         }
+        if !self.request.skip.interpolation {
+            snapshot::check(&mut self.report, &mut tree, &scope.folder);
+        }
         project.profiles = select::profiles(&tree);
         let inactive = self.apply_profiles(&mut tree, &project);
+        // After the profiles: what a service that is off does to a volume or the host's network does not count.
+        if let Some(copy) = &project.copy {
+            copy::rewrite(&mut self.report, &mut tree, copy);
+        }
+        if !self.request.skip.interpolation {
+            replicate::apply(&mut self.report, &mut tree);
+        }
         let is_selected = self.selection(&tree, &inactive);
         if !self.request.skip.consistency && complete {
             let (report, is_selected) = (&mut self.report, &is_selected);
@@ -288,6 +314,7 @@ impl Loader<'_> {
             self.bases.extend(spec.services.remove_entry(name));
             tree.get_mut("services").and_then(Node::as_map_mut).map(|services| services.shift_remove(name.as_str()));
         }
+        spec.copy.clone_from(&project.copy);
         spec.inactive_services = inactive.keys().cloned().collect();
         // A volume whose name is a variable is used as well.
         if !self.request.all_resources && !self.request.skip.interpolation {

@@ -63,4 +63,6 @@ pub struct StackSpec {
     pub inactive_services: Vec<String>,
     /// Top-level `x-*` keys.
     pub extensions: DataMap,
+    /// What it is a copy of; `None` = it is an original.
+    pub copy: Option<crate::copy::CopyOf>,
 }

@@ -57,7 +57,7 @@ pub struct Schedule {
 }
 
 impl Schedule {
-    fn parse(value: &Data) -> Result<Self, String> {
+    pub(crate) fn parse(value: &Data) -> Result<Self, String> {
         let (mut text, mut time_zone, mut overlap) = (None, "UTC", Overlap::default());
         match value {
             Data::Text(cron) => text = Some(cron),

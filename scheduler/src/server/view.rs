@@ -1,6 +1,7 @@
 //! Converts the state into the views of the API.
 
 mod job;
+mod snapshot;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,6 +17,7 @@ use orch_identity::hex;
 use orch_spec::assignment::{DesiredTask, Health, NodeId, PortAssignment, TaskState, TaskStatus};
 use orch_spec::model::{DependencyCondition, DeployMode, HealthTest, RestartPolicy, ServiceSpec};
 
+pub(crate) use self::snapshot::snapshot;
 use super::unpublished;
 use crate::control::Control;
 use crate::node_name::hostname;
@@ -63,6 +65,10 @@ pub(crate) fn summary(state: &State, name: &str) -> Option<StackSummary> {
         services: stack.services.iter().filter(|(name, service)| service.job(name).is_none()).count(),
         files: stack.files.clone(),
         removing: stack.removing.is_some(),
+        copy: stack.data.copy.as_ref().map(|copy| copy.name.clone()),
+        address: stack.data.copy.as_ref().map(|copy| copy.address()),
+        expires_at: stack.data.expires_at.map(snapshot::time),
+        snapshot_error: stack.data.snapshot_error.clone(),
     })
 }
 
@@ -379,6 +385,8 @@ pub(crate) fn volume(state: &State, volume: &Volume) -> VolumeView {
             }
         }),
         joined: Vec::new(),
+        replica: volume.replica.as_ref().map(|replica| snapshot::replica(state, replica)),
+        last_failover: volume.last_failover.clone().map(snapshot::failover),
     }
 }
 

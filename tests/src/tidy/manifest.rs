@@ -62,6 +62,7 @@ pub const ARROWS: &[(&str, &[&str])] = &[
             "orch-identity",
             "orch-launch",
             "orch-netd",
+            "orch-repository",
             "orch-scheduler",
             "orch-spec",
         ],

@@ -25,5 +25,6 @@ mod rights;
 mod rolling;
 mod secrets;
 mod security;
+mod stack_data;
 mod swarm_rules;
 mod underlay;

@@ -6,6 +6,7 @@ pub(super) mod copies;
 pub(super) mod prune;
 mod relocation;
 mod removal;
+mod replicas;
 
 use std::time::Duration;
 
@@ -16,6 +17,7 @@ use orch_api::error::ErrorCode;
 use orch_api::node::{PruneRequest, VolumeView};
 use orch_api::routes;
 
+use self::replicas::Row;
 use super::each;
 use crate::args::VolumeCommand;
 use crate::connect::connect;
@@ -44,19 +46,31 @@ pub(super) async fn run(settings: &Settings, command: VolumeCommand) -> Result<E
                 // Names are passed on to commands that find every copy.
                 volumes.dedup_by(|a, b| a.name == b.name);
             }
-            let cells = |v: &VolumeView| {
+            let rows: Vec<Row> = volumes.into_iter().map(|volume| Row::new(volume, &records)).collect();
+            let has_replicas = rows.iter().any(|row| row.replica.is_some());
+            let cells = |row: &Row| {
+                let v = &row.volume;
                 let mut cells = vec![v.driver.clone(), v.name.clone()];
                 cells.extend(copies.clustered.then(|| v.node.clone()));
+                cells.extend(has_replicas.then(|| row.replica_cell()));
                 cells.push(match v.stamp.as_ref().filter(|_| v.live().is_none() && v.used_by.is_empty()) {
                     Some(stamp) => format!("({})", stamp.phase.replace('_', " ")),
                     None => v.used_by.join(", "),
                 });
                 cells
             };
-            let titles: &[&str] =
-                if copies.clustered { &["DRIVER", "NAME", "NODE", "USED BY"] } else { &["DRIVER", "NAME", "USED BY"] };
+            let columns = [
+                ("DRIVER", true),
+                ("NAME", true),
+                ("NODE", copies.clustered),
+                ("REPLICA", has_replicas),
+                ("USED BY", true),
+            ];
+            let titles: Vec<&str> =
+                columns.into_iter().filter(|(_, is_shown)| *is_shown).map(|(title, _)| title).collect();
             let format = Format::parse(&list.format)?;
-            printer::listing(&format, settings.quiet, &volumes, titles, cells, |v| v.name.clone())?;
+            printer::listing(&format, settings.quiet, &rows, &titles, cells, |row| row.volume.name.clone())?;
+            records.iter().filter(|_| !settings.quiet).for_each(replicas::warn_of_failover);
         }
         VolumeCommand::Create { label, driver: _, opt, name_option, name } => {
             let name = name.or(name_option).unwrap_or_default();
@@ -91,10 +105,10 @@ pub(super) async fn run(settings: &Settings, command: VolumeCommand) -> Result<E
         VolumeCommand::Inspect { format, node, volumes } => {
             let copies = Copies::find(&client, node.as_deref()).await?;
             copies.warn();
-            let mut found: Vec<VolumeView> = Vec::new();
+            let (mut found, records) = (Vec::new(), client.call(&routes::VOLUMES, [], &()).await.unwrap_or_default());
             let exit = each::each(settings, &volumes, async |name| {
                 let known = found.len();
-                found.extend(copies.of(name).map(|copy| copy.volume.clone()));
+                found.extend(copies.of(name).map(|copy| Row::new(copy.volume.clone(), &records)));
                 if found.len() > known { Ok(()) } else { Err(copies.missing(name).into()) }
             })
             .await;

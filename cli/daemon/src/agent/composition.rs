@@ -21,7 +21,7 @@ use orch_scheduler::peer::entry::{self, Host};
 use orch_scheduler::peer::forward::{Leader, to_leader};
 use orch_scheduler::peer::guard::{Admission, ManagersOnly, Members, guarded};
 use orch_scheduler::peer::heartbeat::{self, LastHeartbeats};
-use orch_scheduler::peer::leader::{backups, steward, volume_moves};
+use orch_scheduler::peer::leader::{backups, data, steward, volume_moves};
 use orch_scheduler::peer::link::{self, ClusterInfo};
 use orch_scheduler::peer::listener::{self, Routers};
 use orch_scheduler::peer::relay::{only_here, to_node};
@@ -39,7 +39,7 @@ use super::control_plane::{ControlPlaneClient, NodeImages};
 use super::metrics::{self, Plane, Source};
 use super::port::bind;
 use super::{boot, node_id};
-use crate::{relay_process, rootless};
+use crate::{relay_process, repository_process, rootless};
 
 /// Time for the containers of a cluster to exit when the node leaves it.
 const EVICTION_TIMEOUT: Duration = Duration::from_secs(30);
@@ -148,14 +148,18 @@ async fn manager(args: &AgentOptions, host: Host, sockets: mpsc::Receiver<TcpLis
     tokio::spawn(backups::run(leader.clone(), args.data_dir.clone()));
     let source = Source { agent: agent.clone(), plane: Plane::Manager(leader.clone()) };
     let own = Manager { leader: leader.clone(), host: host.clone(), pulse };
-    let router = to_leader(orch_scheduler::server::routes(control.clone(), finder), leader.clone())
+    let node_routes = agent.routes();
+    let data = data::Data::start(leader.clone(), node_routes.clone());
+    let of_leader = orch_scheduler::server::routes(control.clone(), finder.clone())
+        .merge(orch_scheduler::server::snapshot::routes(data, finder));
+    let router = to_leader(of_leader, leader.clone())
         .merge(own_routes(own.clone()))
         .merge(leader_routes(own.clone()))
         .merge(orch_scheduler::server::authority::routes(leader.clone()))
         .merge(images::routes(leader.clone()))
         .merge(volumes::routes(leader.clone()))
         .merge(metrics::routes(source, args.metrics_addr))
-        .merge(to_node(agent.routes(), leader.clone()));
+        .merge(to_node(node_routes, leader.clone()));
     let admission: Arc<dyn Admission> = Arc::new(Members { control: control.clone(), peers: peers.clone() });
     let ways = Routers {
         ordinary: guarded(router.clone(), admission.clone()),
@@ -228,6 +232,7 @@ async fn start_agent(
         address: link::advertised(peers),
         translated: follow_translation(peers),
         shim_command: vec!["/proc/self/exe".into(), "shim".into()],
+        repository_command: vec!["/proc/self/exe".into(), repository_process::COMMAND.into()],
         pids_limit: args.default_pids_limit,
         build_context_limit: args.build_context_limit.map(|size| size.limit().unwrap_or(u64::MAX)),
         cdi_folders: args.cdi_spec_dirs.clone(),

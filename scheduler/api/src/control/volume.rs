@@ -55,6 +55,12 @@ pub struct VolumeView {
     /// Volumes that services mount together with it, and that move with it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub joined: Vec<String>,
+    /// Its replica on another node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replica: Option<crate::snapshot::ReplicaView>,
+    /// The last change to its replica.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_failover: Option<crate::snapshot::FailoverView>,
 }
 
 /// The end of a volume's move.

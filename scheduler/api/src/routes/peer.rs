@@ -7,7 +7,8 @@ use crate::control::{AddressRequest, AddressResponse, IndexResponse};
 use crate::image::{Holders, ImageOffer, NamedImage};
 use crate::query::{ForceQuery, HolderQuery, ImageQuery, SessionQuery, SourceQuery};
 use crate::quorum::LogPosition;
-use crate::route::{Blob, Frames, Json, Opaque, Query};
+use crate::route::{Blob, Frames, Json, Lines, Opaque, Query};
+use crate::snapshot::step::{ChangesQuery, Step, StepReport};
 
 rules! {
     /// Admits a node that has a join token.
@@ -48,4 +49,10 @@ rules! {
     PEER_IMAGE_OFFER: GET "/v1/peer/images/{id}/offer", Query<SourceQuery> => ImageOffer, Node, Closed, CalledNode;
     /// A blob of an image, relayed from a node that has it.
     PEER_IMAGE_BLOB: GET "/v1/peer/images/{id}/blobs/{digest}", Query<SourceQuery> => Blob, Node, Closed, CalledNode;
+    /// Carries out a step of the work on snapshots.
+    PEER_SNAPSHOT_STEP: POST "/v1/peer/snapshots", Json<Step> => Lines<StepReport>, Manager, Closed, CalledNode;
+    /// The changes of replicated volumes since a state of their replica.
+    PEER_REPLICA_CHANGES: GET "/v1/peer/replicas/{id}", Query<ChangesQuery> => Blob, Manager, Closed, CalledNode;
+    /// Applies changes to a replica.
+    PEER_UPDATE_REPLICA: PUT "/v1/peer/replicas/{id}", Blob => (), Manager, Closed, CalledNode;
 }

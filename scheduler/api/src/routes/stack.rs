@@ -10,6 +10,7 @@ use crate::placement::TaskMoveRequest;
 use crate::query::{ClusterEventQuery, ServiceQuery, TaskQuery};
 use crate::route::{Json, Lines, Query};
 use crate::service::{ServiceDetail, ServiceUpdate, TaskExplanation};
+use crate::snapshot::{RenewRequest, SnapshotQuery, SnapshotRequest, SnapshotView, WorkView};
 
 routes! {
     /// All stacks.
@@ -32,6 +33,14 @@ routes! {
     SCALE_STACK: POST "/v1/stacks/{name}/scale", Json<ScaleRequest> => ApplyResponse, Deploy, Stack, ControlPlane;
     /// Creates a one-off task of a service.
     RUN_ONE_OFF: POST "/v1/stacks/{name}/run", Json<RunRequest> => RunResponse, Deploy, Stack, ControlPlane;
+    /// Sets the time to live of a stack that has one.
+    RENEW_STACK: POST "/v1/stacks/{name}/renew", Json<RenewRequest> => IndexResponse, Deploy, Stack, ControlPlane;
+    /// Snapshots, the oldest first.
+    SNAPSHOTS: GET "/v1/snapshots", Query<SnapshotQuery> => Vec<SnapshotView>, Read, Listed("/stack"), ControlPlane;
+    /// Begins work on snapshots, and waits a moment for its end. It goes on without its client.
+    SNAPSHOT_WORK: POST "/v1/stacks/{name}/snapshots", Json<SnapshotRequest> => WorkView, Deploy, Stack, ControlPlane;
+    /// Waits a moment for the end of work on snapshots.
+    AWAIT_WORK: POST "/v1/stacks/{name}/work/{id}", () => WorkView, Deploy, Stack, ControlPlane;
     /// Services.
     SERVICES: GET "/v1/services", Query<ServiceQuery> => Vec<ServiceView>, Read, Listed("/stack"), ControlPlane;
     /// One service with its tasks.

@@ -20,6 +20,7 @@ pub(crate) fn plan(state: &State, request: &Down, moment: Moment) -> Result<Plan
     if !exists {
         return Err(Missing::Stack(request.stack.clone()).into());
     }
+    state.check_not_restoring(&request.stack)?;
     let mut draft = Draft::new(state, &request.stack, moment);
     draft.timeout = request.timeout;
     let whole = request.services.is_empty();

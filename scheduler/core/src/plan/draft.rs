@@ -50,6 +50,8 @@ pub(crate) struct Draft<'s> {
     pub(crate) timeout: Option<i64>,
     /// Whether containers may be recreated because of a rule that is new, although their file is unchanged.
     pub(crate) recreates: bool,
+    /// For a restore, which replaces all containers at once: image ids by service.
+    pub(crate) restored_images: Option<BTreeMap<String, String>>,
 }
 
 impl<'s> Draft<'s> {
@@ -81,6 +83,7 @@ impl<'s> Draft<'s> {
             parents: BTreeSet::new(),
             timeout: None,
             recreates: false,
+            restored_images: None,
         }
     }
 

@@ -108,6 +108,7 @@ fn uses_rollout(draft: &Draft<'_>, desired: &DesiredService<'_>, spec: &ServiceS
         || spec.deploy.update_config.is_some()
         || draft.state.follows(rules::STEPS_BEFORE_ANY_UPDATE) && has_steps())
         && desired.start
+        && draft.restored_images.is_none()
         && !spec.deploy.mode.is_job()
         && !replacement::has_joined_containers(draft, desired.service)
 }

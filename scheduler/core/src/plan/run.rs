@@ -53,7 +53,12 @@ fn applied(state: &State, request: &RunOneOff) -> Result<StackSpec, Refusal> {
     };
     let services =
         stack.services.iter().map(|(name, service)| (name.clone(), (*state.revision(service.revision).spec).clone()));
-    Ok(StackSpec { name: request.stack.clone(), services: services.collect(), ..StackSpec::default() })
+    Ok(StackSpec {
+        name: request.stack.clone(),
+        services: services.collect(),
+        copy: stack.data.copy.clone(),
+        ..StackSpec::default()
+    })
 }
 
 fn add(draft: &mut Draft<'_>, spec: &StackSpec, request: &RunOneOff) -> Result<orch_spec::assignment::TaskId, Refusal> {

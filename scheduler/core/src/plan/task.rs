@@ -439,7 +439,8 @@ fn settle_claims(claims: &mut Claims<'_>) -> Result<(), Refusal> {
 pub(crate) fn overlaps(a: Option<IpAddr>, b: Option<IpAddr>) -> bool {
     match (a, b) {
         (Some(a), Some(b)) => canonical(a) == canonical(b),
-        _ => true,
+        (Some(one), None) | (None, Some(one)) => !orch_spec::copy::is_copy_address(one),
+        (None, None) => true,
     }
 }
 

@@ -10,7 +10,7 @@ use orch_spec::schedule;
 use super::desired::DesiredService;
 use super::draft::Draft;
 use super::replicas::{self, Cascade};
-use super::{Moment, Planned, Verb, diff, left_behind, objects, order, publish, revision, task};
+use super::{Moment, Planned, Verb, diff, left_behind, objects, order, publish, revision, stack_data, task};
 use crate::command::{ApplyStack, UpOptions, UpdateService};
 use crate::dependency::{self, namespace_services};
 use crate::error::{Clash, Missing, Refusal, SpecFault};
@@ -21,8 +21,29 @@ use crate::state::{Revision, RevisionId, State, Task};
 const MAX_STACK_TASKS: u64 = 50_000;
 
 pub(crate) fn plan(state: &State, request: &ApplyStack, moment: Moment) -> Result<Planned, Refusal> {
+    plan_up_or_restore(state, request, None, moment)
+}
+
+/// What a restore adds to an `up`.
+pub(crate) struct Restored<'r> {
+    /// Image ids by service: two services may have had different images of one name.
+    pub(crate) images: &'r BTreeMap<String, String>,
+    /// The keys of the volumes that get data.
+    pub(crate) keys: BTreeSet<&'r str>,
+}
+
+pub(crate) fn plan_up_or_restore(
+    state: &State,
+    request: &ApplyStack,
+    restored: Option<&Restored<'_>>,
+    moment: Moment,
+) -> Result<Planned, Refusal> {
     let spec = revision::fill_external(state, &request.spec);
+    state.check_not_restoring(&spec.name)?;
     let mut draft = start_draft(state, &spec, &request.files, moment)?;
+    if let Some(restored) = restored {
+        stack_data::begin_restore(&mut draft, &spec, restored);
+    }
     draft.timeout = request.options.timeout;
     check_options(&spec, &request.options)?;
     let selection = select(&mut draft, &spec, &request.options.services, request.options.no_deps)?;
@@ -35,6 +56,7 @@ pub(crate) fn plan(state: &State, request: &ApplyStack, moment: Moment) -> Resul
     }
     bring_up(&mut draft, &spec, &request.images, &request.options, &selection)?;
     orphans(&mut draft, &spec, request.options.remove_orphans);
+    stack_data::record_settings(&mut draft, &spec, &request.options)?;
     task::check_ports(&mut draft)?;
     Ok(draft.finish())
 }
@@ -60,6 +82,7 @@ pub(crate) fn start_draft<'s>(
     if draft.stack.removing.is_some() {
         return Err(Refusal::Busy { stack: spec.name.clone() });
     }
+    stack_data::record_copy(&mut draft, spec)?;
     let is_run = |name: &&String| draft.stack.services.get(*name).is_some_and(|service| service.job(name).is_some());
     if let Some(name) = spec.services.keys().find(is_run) {
         return Err(Clash::Exists { kind: "run of a job", name: name.clone() }.into());
@@ -209,7 +232,8 @@ pub(crate) fn bring_up(
             continue;
         };
         let is_chosen = selection.chosen.contains(name);
-        let image_id = images.get(&service.image).cloned().unwrap_or_default();
+        let restored = draft.restored_images.as_ref().and_then(|images| images.get(name));
+        let image_id = restored.or(images.get(&service.image)).cloned().unwrap_or_default();
         let revision_id = enter(draft, name, revision, replica_count(options, name, service), &image_id);
         let revision = draft.revision(revision_id).clone();
         publish::ensure(draft, name, &revision)?;

@@ -238,6 +238,15 @@ pub struct Volume {
     /// How the last move that the managers carried out ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_move: Option<VolumeMoveEnd>,
+    /// Its `x-replicate`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replication: Option<orch_spec::replicate::Replication>,
+    /// Its replica on another node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replica: Option<super::Replica>,
+    /// The last change to its replica.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_failover: Option<super::Failover>,
     /// It is removed as soon as it has no users.
     pub removing: bool,
     /// Why a node could not remove it.

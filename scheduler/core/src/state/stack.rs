@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::job_run::JobRun;
 use super::revision::RevisionId;
 use super::rollout::{Former, Rollout};
+use super::stack_data::StackData;
 use super::task::Task;
 use super::task_index::TaskIndex;
 
@@ -32,6 +33,9 @@ pub struct Stack {
     pub needs: BTreeMap<String, BTreeSet<String>>,
     /// Set while it is being removed.
     pub removing: Option<Removing>,
+    /// Its settings beyond its services.
+    #[serde(default, skip_serializing_if = "StackData::is_default")]
+    pub data: StackData,
     /// Milliseconds since the epoch.
     pub created_at: u64,
     /// Index of the last entry that changed its services or files.

@@ -56,6 +56,11 @@ impl Wait {
         Self::new("network", network, format!("network {network} to be recreated"))
     }
 
+    /// Waits for the files of a snapshot or a replica.
+    pub(crate) fn restore() -> Self {
+        Self::new("restore", "", "its volumes to get their data".to_owned())
+    }
+
     /// A node with room for it. `reason`: why there is none yet; may be empty.
     pub(crate) fn node(reason: &str) -> Self {
         let reason = if reason.is_empty() { String::new() } else { format!(" ({reason})") };

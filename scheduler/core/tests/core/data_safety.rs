@@ -12,6 +12,8 @@ mod contents;
 mod host;
 #[path = "data_safety/leader.rs"]
 mod leader;
+#[path = "data_safety/snapshots.rs"]
+mod snapshots;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -49,6 +51,19 @@ enum Flaw {
     RestoreTakesFolders,
     /// A move goes on when a node is down.
     MoveIgnoresNodes,
+    /// A node that is cut off keeps its containers running.
+    LeaseNeverEnds,
+    /// The restore of a snapshot deletes the data that it replaces.
+    RestoreDropsFormerData,
+}
+
+/// What people do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Play {
+    /// They move and pin volumes, remove nodes and restore the cluster.
+    Moves,
+    /// They replicate and move volumes, and take and restore snapshots.
+    Snapshots,
 }
 
 impl Flaw {
@@ -71,7 +86,13 @@ struct World {
     spec: Arc<StackSpec>,
     hosts: Vec<Host>,
     histories: Histories,
+    play: Play,
     work: leader::Work,
+    data_work: snapshots::Work,
+    expected: snapshots::Expectations,
+    /// The time of the last write.
+    written_at: u64,
+    is_settling: bool,
     backups: Vec<State>,
     recent: VecDeque<State>,
     joined: usize,
@@ -82,13 +103,18 @@ struct World {
 }
 
 impl World {
-    fn new(seed: u64, flaw: Option<Flaw>) -> Self {
+    fn new(seed: u64, play: Play, flaw: Option<Flaw>) -> Self {
         let mut world = Self {
             fleet: Fleet::new(0),
-            spec: Arc::new(stack("web", FILE)),
+            spec: Arc::new(stack("web", if play == Play::Moves { FILE } else { snapshots::FILE })),
             hosts: (0..HOSTS).map(|_| Host::default()).collect(),
             histories: Histories::default(),
+            play,
             work: leader::Work::default(),
+            data_work: snapshots::Work::default(),
+            expected: snapshots::Expectations::default(),
+            written_at: 0,
+            is_settling: false,
             backups: Vec::new(),
             recent: VecDeque::new(),
             joined: 0,
@@ -105,7 +131,9 @@ impl World {
         trace(format_args!("{command:?}"));
         self.recent.push_back(self.fleet.state.clone());
         self.recent.drain(..self.recent.len().saturating_sub(LOST_ENTRIES));
-        self.fleet.apply(command).result.is_ok()
+        let is_done = self.fleet.apply(command).result.is_ok();
+        self.check_records();
+        is_done
     }
 
     fn place(&mut self, volume: &str, step: VolumeStep) {
@@ -142,6 +170,7 @@ impl World {
         let host = &mut self.hosts[place];
         if host.answers() && self.fleet.state.nodes.contains_key(&host.id) {
             host.assignment = Some(self.fleet.assignments.of(&self.fleet.state, &host.id));
+            host.lacks_lease &= self.fleet.state.renewable_lease(&host.id).is_none();
         }
     }
 
@@ -167,9 +196,13 @@ impl World {
 
     /// Everything that can happen without a person happens.
     fn settle(&mut self) {
+        self.is_settling = true;
         for _ in 0..200 {
             let index = self.fleet.state.index;
             self.observe();
+            if self.play == Play::Snapshots {
+                self.end_leases();
+            }
             for place in 0..HOSTS {
                 self.receive(place);
                 self.hosts[place].act(&mut self.histories, self.flaw);
@@ -180,6 +213,7 @@ impl World {
             self.check_disks();
             let is_sent = self.hosts.iter().all(|host| !host.answers() || host.outbox.is_empty());
             if index == self.fleet.state.index && is_sent {
+                self.is_settling = false;
                 let is_moving = self.fleet.state.volumes.values().any(|volume| volume.moving.is_some());
                 return assert!(!is_moving, "D3: a move does not end");
             }
@@ -213,6 +247,7 @@ impl World {
             self.choose(place, lacking);
             self.settle();
         }
+        self.check_rest();
         let host = self.hosts.iter().find(|host| host.runs()).expect("D3: the way out does not work");
         for (name, folder) in &host.folders {
             self.histories.of(name).rely_on(folder.content.expect("a container has started on it"));
@@ -244,6 +279,7 @@ impl World {
         if !self.apply(Command::PlaceVolume(PlaceVolume { volume: empty.unwrap_or(VOLUMES[0]).to_owned(), step })) {
             return;
         }
+        self.forget_restore();
         for name in &self.fleet.state.joined_volumes(empty.unwrap_or(VOLUMES[0])) {
             let history = self.histories.of(name);
             if empty.is_some() {
@@ -345,6 +381,8 @@ impl World {
     fn command(&mut self, place: usize) {
         let node = self.hosts[place].id.clone();
         match self.dice.roll(26) {
+            // These give up the folders of snapshots, or their records.
+            14..=16 | 19 | 20 if self.play == Play::Snapshots => {}
             0..=7 => self.place(VOLUMES[0], VolumeStep::Move { to: node }),
             8 => self.place(VOLUMES[0], VolumeStep::Release),
             9 | 10 if VOLUMES.iter().all(|name| self.hosts[place].copy(name).stamp().is_some()) => {
@@ -370,6 +408,7 @@ impl World {
                 let down = Down { stack: "web".to_owned(), volumes, services, timeout, remove_orphans: true };
                 if self.apply(Command::RemoveStack(down)) && volumes {
                     self.histories.0.values_mut().for_each(History::give_up_all);
+                    self.forget_restore();
                 }
             }
             22 => drop(self.fleet.up(&Arc::clone(&self.spec))),
@@ -391,10 +430,12 @@ impl World {
                     for (name, folder) in &mut host.folders {
                         folder.content.iter_mut().for_each(|content| self.histories.of(name).write(content));
                     }
+                    self.written_at = self.fleet.clock;
                 }
             }
             80..=83 => self.observe(),
             84..=86 => self.repair(place),
+            87..=90 | 92..=95 if self.play == Play::Snapshots => self.data_command(place),
             87..=90 => self.backups.push(self.fleet.state.clone()),
             91 => self.settle(),
             _ => self.command(place),
@@ -405,8 +446,12 @@ impl World {
     fn check_disks(&mut self) {
         for name in VOLUMES {
             let folders = self.hosts.iter().flat_map(|host| [host.folders.get(name), host.unmounted.get(name)]);
-            let contents: BTreeSet<_> = folders.flatten().filter_map(|folder| folder.content).collect();
-            self.histories.of(name).check_disks(&contents);
+            let kept = self.hosts.iter().flat_map(|host| host.snapshots.values()).filter(|(of, _)| of == name);
+            let contents = folders.flatten().map(|folder| folder.content).chain(kept.map(|(_, content)| *content));
+            self.histories.of(name).check_disks(&contents.flatten().collect::<BTreeSet<_>>());
+        }
+        if self.play == Play::Snapshots {
+            self.check_containers();
         }
     }
 }
@@ -419,9 +464,9 @@ fn trace(step: std::fmt::Arguments<'_>) {
 }
 
 /// Returns how often each kind of step had an effect, or the property that was violated.
-fn run(seed: u64, flaw: Option<Flaw>) -> Result<BTreeMap<&'static str, usize>, String> {
+fn run(seed: u64, play: Play, flaw: Option<Flaw>) -> Result<BTreeMap<&'static str, usize>, String> {
     let played = catch_unwind(AssertUnwindSafe(|| {
-        let mut world = World::new(seed, flaw);
+        let mut world = World::new(seed, play, flaw);
         (0..STEPS).for_each(|_| world.step());
         world.calm();
         world.seen
@@ -434,19 +479,28 @@ fn run(seed: u64, flaw: Option<Flaw>) -> Result<BTreeMap<&'static str, usize>, S
 
 #[test]
 fn no_order_of_commands_and_faults_loses_data() {
+    run_seeds(Play::Moves, &["arrival", "restore", "wait for a person"]);
+}
+
+#[test]
+fn no_order_of_snapshots_restores_and_failovers_loses_data() {
+    run_seeds(Play::Snapshots, &["snapshot", "restored snapshot", "failover", "arrival"]);
+}
+
+fn run_seeds(play: Play, reached: &[&str]) {
     let wish = std::env::var("ORCH_DATA_SEEDS").unwrap_or_else(|_| "0+100".to_owned());
     let (first, count) = wish.split_once('+').expect("FIRST+COUNT");
     let (first, count): (u64, u64) = (first.parse().expect("a number"), count.parse().expect("a number"));
     let (mut seen, mut failures) = (BTreeMap::<_, usize>::new(), Vec::new());
     for seed in first..first + count {
-        match run(seed, None) {
+        match run(seed, play, None) {
             Ok(counts) => counts.into_iter().for_each(|(kind, count)| *seen.entry(kind).or_default() += count),
             Err(failure) => failures.push(failure),
         }
     }
     assert_eq!(failures, [""; 0]);
     println!("{seen:?}");
-    for kind in ["arrival", "restore", "wait for a person"] {
+    for kind in reached {
         assert!(count < 100 || seen[kind] >= 20, "the seeds hardly reach {kind}: {seen:?}");
     }
 }
@@ -455,7 +509,7 @@ fn no_order_of_commands_and_faults_loses_data() {
 #[test]
 fn no_task_starts_on_a_node_that_its_volume_leaves() {
     for seed in [283, 764, 1314, 1706, 1923] {
-        assert_eq!(run(seed, None).err(), None);
+        assert_eq!(run(seed, Play::Moves, None).err(), None);
     }
 }
 
@@ -467,8 +521,12 @@ fn properties_find_wrong_designs() {
         (Flaw::CreatesMissing, "D2"),
         (Flaw::RestoreTakesFolders, "D2"),
         (Flaw::MoveIgnoresNodes, "D3"),
+        (Flaw::LeaseNeverEnds, "S3"),
+        (Flaw::RestoreDropsFormerData, "D1"),
     ] {
-        let found = (0..1000).filter_map(|seed| run(seed, Some(flaw)).err()).find(|why| why.contains(property));
+        let is_of_snapshots = matches!(flaw, Flaw::LeaseNeverEnds | Flaw::RestoreDropsFormerData);
+        let play = if is_of_snapshots { Play::Snapshots } else { Play::Moves };
+        let found = (0..1000).filter_map(|seed| run(seed, play, Some(flaw)).err()).find(|why| why.contains(property));
         println!("{flaw:?}: {}", found.unwrap_or_else(|| panic!("{property} does not find {flaw:?}")));
     }
 }

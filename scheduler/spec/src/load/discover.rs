@@ -2,6 +2,7 @@
 
 use super::{Loader, MAX_ENV_FILE};
 use crate::code;
+use crate::copy::{self, CopyOf};
 use crate::dotenv::{self, Format};
 use crate::environment::Environment;
 use crate::interpolate::expand;
@@ -33,6 +34,8 @@ pub(super) struct Project {
     pub(super) folder: String,
     pub(super) environment: Environment,
     pub(super) name: String,
+    /// What it is a copy of.
+    pub(super) copy: Option<CopyOf>,
     pub(super) is_name_certain: bool,
     pub(super) profiles: Vec<String>,
 }
@@ -234,6 +237,40 @@ impl Loader<'_> {
                 Problem::error(code::PROJECT_NAME, "project name must not be empty")
                     .hint("give one with `-p NAME`, or as `name:` at the top of the file"),
             );
+        }
+    }
+
+    /// The project of a stack that is given by its name alone.
+    pub(super) fn without_files(&mut self) -> Project {
+        let given = self.request.project_directory.as_ref().map(|folder| self.typed_path(folder));
+        let folder = given.unwrap_or_else(|| self.request.working_dir.clone());
+        let mut environment = Environment::of_process(&self.request.environment);
+        self.project_environment(&mut environment, &folder);
+        Project { folder, environment, ..Project::default() }
+    }
+
+    /// The copy of the project that the command line or the environment selects.
+    pub(super) fn copy(&self, project: &Project) -> Result<Option<CopyOf>, String> {
+        let given = self.request.copy.as_deref().or_else(|| project.environment.get(copy::VARIABLE));
+        let given = given.filter(|name| !name.is_empty() && !project.name.is_empty());
+        given.map(|name| CopyOf::new(&project.name, name, &self.request.hostname, &project.folder)).transpose()
+    }
+
+    /// Gives the project the name and the variables of its copy.
+    pub(super) fn name_copy(&mut self, project: &mut Project) {
+        project.environment.remove(copy::ADDRESS_VARIABLE);
+        match self.copy(project) {
+            Ok(None) => project.environment.remove(copy::VARIABLE),
+            Ok(Some(copy)) => {
+                project.environment.set(copy::VARIABLE, &copy.name, VariableOrigin::Process);
+                project.environment.set(copy::ADDRESS_VARIABLE, &copy.address().to_string(), VariableOrigin::Process);
+                (project.name, project.copy) = (copy.stack(), Some(copy));
+            }
+            Err(why) => {
+                self.report.add(Problem::error(code::PROJECT_NAME, why));
+                // No command may fall back to the original.
+                project.name.clear();
+            }
         }
     }
 }

@@ -173,8 +173,9 @@ pub(super) fn drop_optional(stack: &mut Node, inactive: &BTreeMap<String, Inacti
 pub(super) fn prune(spec: &mut StackSpec) {
     let services = || spec.services.values();
     let networks: BTreeSet<&str> = services().flat_map(|service| service.networks.keys()).map(String::as_str).collect();
-    let secrets: BTreeSet<&str> =
-        services().flat_map(|service| &service.secrets).map(|grant| grant.source.as_str()).collect();
+    let policy = spec.snapshot_policy();
+    let granted = services().flat_map(|service| &service.secrets).map(|grant| grant.source.as_str());
+    let secrets: BTreeSet<&str> = granted.chain(policy.secrets()).collect();
     let configs: BTreeSet<&str> =
         services().flat_map(|service| &service.configs).map(|grant| grant.source.as_str()).collect();
     let volumes: BTreeSet<&str> = services()

@@ -9,7 +9,7 @@ use orch_api::routes;
 use orch_spec::model::{MountSource, StackSpec};
 
 use super::follow::{Follow, follow};
-use crate::args::{Building, UpCommon};
+use crate::args::{Building, UpCommon, UpData};
 use crate::commands::build::StackBuilds;
 use crate::commands::compose_project;
 use crate::commands::missing_paths::MissingPaths;
@@ -39,6 +39,8 @@ pub(crate) fn options(loaded: &Loaded, common: &UpCommon, services: &[String]) -
         no_start: false,
         scale: scales(&common.scale)?,
         timeout: common.timeout,
+        ttl_ms: None,
+        share_binds: common.share_binds,
     })
 }
 
@@ -88,6 +90,21 @@ pub(crate) async fn apply(
     request: &ApplyRequest,
     images: &Images<'_>,
 ) -> Result<ApplyResponse> {
+    apply_with_data(settings, client, loaded, request, images, &UpData::default()).await
+}
+
+/// As [`apply`], with a snapshot before it or data from one.
+///
+/// # Errors
+/// See there.
+pub(crate) async fn apply_with_data(
+    settings: &Settings,
+    client: &Client,
+    loaded: &Loaded,
+    request: &ApplyRequest,
+    images: &Images<'_>,
+    data: &UpData,
+) -> Result<ApplyResponse> {
     compose_project::check_beside(client, &request.spec).await?;
     record_external_volumes(client, &request.spec).await;
     let missing = MissingPaths::of(client, &request.spec).await;
@@ -96,7 +113,7 @@ pub(crate) async fn apply(
             let plan = client.call(&routes::PLAN_STACK, [&request.spec.name], request).await?.plan;
             missing.check_plan(&plan).map_err(ClientError::Refused)?;
         }
-        client.call(&routes::APPLY_STACK, [&request.spec.name], request).await
+        super::data::apply(settings, client, request, data).await
     };
     let existing = super::existing_volumes::check(client, &request.spec).await?;
     let exists = |resource: &str| resource.strip_prefix("volume ").is_some_and(|name| existing.contains(&name));

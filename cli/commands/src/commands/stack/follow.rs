@@ -219,7 +219,10 @@ async fn report_failures(
             last_lines::print(&failure.container, lines.iter());
         }
     }
+    let service =
+        |failure: &FailedResource| Some((observed.tasks.get(&failure.task)?.service.clone(), failure.text.clone()));
+    let services = failures.iter().filter_map(service).collect();
     let mut texts = failures.into_iter().map(|t| t.text);
     let first = texts.next().unwrap_or_default();
-    Failure::new(exit, first).details(texts.collect())
+    Failure { services, ..Failure::new(exit, first).details(texts.collect()) }
 }

@@ -67,7 +67,7 @@ fn health(health: Health) -> &'static str {
 }
 
 /// Published ports of a task: its own on its node, and those of its service on every node.
-fn published_ports(view: &StackView, task: &TaskView) -> Vec<PublishedPort> {
+pub(super) fn published_ports(view: &StackView, task: &TaskView) -> Vec<PublishedPort> {
     let own = task.status.ports.iter().map(|port| PublishedPort {
         host_ip: port.host_ip.clone(),
         published: port.published,
@@ -87,6 +87,12 @@ fn published_ports(view: &StackView, task: &TaskView) -> Vec<PublishedPort> {
         protocol: port.protocol.clone(),
     });
     own.chain(everywhere).collect()
+}
+
+/// All containers of a stack, as `ps -a --format json` prints them.
+pub(super) async fn json_lines(client: &orch_api::client::Client, view: &StackView) -> Result<String> {
+    let containers = client.call(&routes::CONTAINERS, [], &ContainerListQuery::default()).await.unwrap_or_default();
+    view.tasks.iter().map(|task| Ok(serde_json::to_string(&row(view, task, &containers))? + "\n")).collect()
 }
 
 fn row(view: &StackView, task: &TaskView, containers: &[ContainerView]) -> PsRow {
@@ -277,6 +283,11 @@ pub(crate) async fn ls(settings: &Settings, args: Ls) -> Result<Exit> {
         vec![stack.name.clone(), stack.status.clone(), stack.services.to_string(), stack.files.join(",")]
     };
     printer::array_for_compose(&format, settings.quiet, &rows, &titles, cells, |r| r.stack.name.clone())?;
+    for stack in rows.iter().map(|row| &row.stack).filter(|_| matches!(format, Format::Table) && !settings.quiet) {
+        if let Some(error) = &stack.snapshot_error {
+            printer::message(&format!("warning: the last scheduled snapshot of {} has failed: {error}", stack.name));
+        }
+    }
     Ok(Exit::Done)
 }
 

@@ -15,11 +15,11 @@ use orch_spec::assignment::{DesiredTask, Health, TaskState};
 use orch_spec::model::DependencyCondition;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::apply::{apply, apply_request, images, options, scales, warn};
+use super::apply::{apply, apply_request, apply_with_data, images, options, scales, warn};
 use super::collector::{Collector, Style};
 use super::follow::{Follow, Watch, follow};
 use super::watch::Watcher;
-use super::{as_compose, host_check};
+use super::{as_compose, data, host_check};
 use crate::args::{Create, Plan, Scale, Up, UpCommon};
 use crate::cells::timestamp;
 use crate::commands::missing_paths::MissingPaths;
@@ -166,17 +166,29 @@ async fn needs_file(settings: &Settings, client: &Client, stack: &str, services:
 }
 
 /// `up`.
-pub(crate) async fn up(settings: &Settings, args: Up) -> Result<Exit> {
+pub(crate) async fn up(settings: &Settings, mut args: Up) -> Result<Exit> {
     check(&args)?;
+    crate::github::enable();
     let loaded = stack_file::load(settings, &args.services)?;
     let client = connect(settings)?;
-    let options = ApplyOptions { no_start: args.no_start, ..options(&loaded, &args.common, &args.services)? };
+    args.data.snapshot |= loaded.spec.snapshot_policy().before_up;
+    let options = ApplyOptions {
+        no_start: args.no_start,
+        ttl_ms: args.data.ttl,
+        ..options(&loaded, &args.common, &args.services)?
+    };
     let request = apply_request(&loaded, options)?;
     let images = images(&loaded, &args.common, &args.services)?;
     host_check::check(settings, &client, &loaded, loaded.chosen(&args.services, !args.common.no_deps)?.as_ref())
         .await?;
     if settings.dry_run {
-        print_plan(&planned(&client, &loaded, &request, &images).await?, false)?;
+        let planned = planned(&client, &loaded, &request, &images).await?;
+        if args.data.from.is_some() {
+            data::apply(settings, &client, &request, &args.data).await?;
+        } else if args.data.snapshot {
+            data::take_snapshot(settings, &client, &request).await?;
+        }
+        print_plan(&planned, false)?;
         return Ok(Exit::Done);
     }
     let services = loaded.chosen(&args.services, !args.common.no_deps)?;
@@ -187,7 +199,7 @@ pub(crate) async fn up(settings: &Settings, args: Up) -> Result<Exit> {
     let watcher = args.watch.then(|| Watcher::new(settings, &client, &loaded, &args.services, true)).transpose()?;
     let attached_only = !args.detach && !args.wait && !args.no_start;
     let before = if attached_only { started_before(&client, &loaded.spec.name).await? } else { BTreeMap::new() };
-    let response = apply(settings, &client, &loaded, &request, &images).await?;
+    let response = apply_with_data(settings, &client, &loaded, &request, &images, &args.data).await?;
     images.report_stale(settings, &client).await;
     if response.plan.operations.is_empty() {
         printer::message(&format!("stack {} is up to date: nothing to do", loaded.spec.name));
@@ -215,7 +227,7 @@ pub(crate) async fn up(settings: &Settings, args: Up) -> Result<Exit> {
         since,
     };
     if !attached_only {
-        let observed = follow(&client, settings, &what).await?;
+        let observed = follow_and_report(&client, settings, &loaded, &what).await?;
         if !args.no_start && !args.common.no_deps {
             warn_of_optional_dependencies(&loaded, services.as_ref(), &observed);
         }
@@ -228,6 +240,43 @@ pub(crate) async fn up(settings: &Settings, args: Up) -> Result<Exit> {
         exit = attached(settings, &client, &args, &loaded, services, (&before, &response.plan)) => exit,
         never = watcher.run(false) => match never? {},
     }
+}
+
+/// Follows an `up`, and says how it has ended: where a copy answers, and on GitHub which services have failed.
+pub(super) async fn follow_and_report(
+    client: &Client,
+    settings: &Settings,
+    loaded: &Loaded,
+    what: &Follow<'_>,
+) -> Result<ObservedStack> {
+    let result = follow(client, settings, what).await;
+    if loaded.spec.copy.is_none() && !crate::github::is_enabled() {
+        return result;
+    }
+    let view = data::find(client, what.stack).await.ok().flatten().unwrap_or_default();
+    let failure = result.as_ref().err().and_then(|error| error.downcast_ref::<Failure>());
+    if result.is_ok() {
+        data::print_addresses(settings, &loaded.spec, &view);
+    }
+    if crate::github::is_enabled() {
+        let mut failed = failure.map(|failure| failure.services.to_vec()).unwrap_or_default();
+        if let Some(failure) = failure.filter(|_| failed.is_empty()) {
+            let is_late = |it: &&orch_api::control::ServiceView| {
+                it.ready < it.desired && !it.one_shot || failure.message.contains(&format!("service {} ", it.name))
+            };
+            failed.extend(view.services.iter().filter(is_late).map(|it| (it.name.clone(), failure.message.clone())));
+        }
+        failed.dedup_by(|one, other| one.0 == other.0);
+        for (service, why) in &failed {
+            crate::github::annotate(
+                loaded.place_of(service),
+                &format!("service {service} failed"),
+                &format!("service {service}: {why}"),
+            );
+        }
+        crate::github::summarise(&view, &failed);
+    }
+    result
 }
 
 /// Names the dependencies with `required: false` that services have started without.

@@ -240,7 +240,9 @@ pub(super) async fn pin(
             copy => Some(copy?),
         };
         let (record, host) = (get(client, name).await?, &target.hostname);
-        if !record.driver_opts.is_empty() || copy.as_ref().is_some_and(|copy| copy.stamp.is_some()) {
+        let is_lost = !record.problem.is_empty() && !empty;
+        let has_replica = is_lost && record.replica.as_ref().is_some_and(|replica| replica.node == *host);
+        if has_replica || !record.driver_opts.is_empty() || copy.as_ref().is_some_and(|copy| copy.stamp.is_some()) {
             continue;
         }
         if empty {
@@ -260,6 +262,9 @@ pub(super) async fn pin(
     let chosen = target.id.clone();
     let step = if empty { VolumePlacement::Empty { node: chosen } } else { VolumePlacement::Pin { node: chosen } };
     let placed = place(client, name, &step).await?;
+    if placed.last_failover != volume.last_failover {
+        super::replicas::warn_of_failover(&placed);
+    }
     wait_for_services(settings, client, &placed, timeout).await?;
     if !volume.node.is_empty() && volume.node != target.id && volume.problem.is_empty() {
         let other = node(client, &volume.node).await.map_or(volume.node, |node| node.hostname);

@@ -39,6 +39,11 @@ impl History {
         self.lines[content.line].newest == content.writes
     }
 
+    /// Whether `content` has come from `origin` by writes and choices.
+    pub(super) fn descends(&self, content: Content, origin: Content) -> bool {
+        std::iter::successors(Some(content), |it| self.lines[it.line].origin).any(|it| it.line == origin.line)
+    }
+
     /// An empty folder is stamped. It counts as a person's choice unless the volume has data.
     pub(super) fn accept_empty(&mut self) -> Option<Content> {
         (!self.has_data).then(|| self.begin())

@@ -17,6 +17,8 @@ pub(super) struct Folder {
     /// The move that has copied it here.
     pub(super) copy_of: Option<u64>,
     pub(super) content: Option<Content>,
+    /// The restore that has put it here.
+    pub(super) restored: Option<String>,
 }
 
 impl Folder {
@@ -33,6 +35,9 @@ pub(super) struct Host {
     pub(super) folders: BTreeMap<String, Folder>,
     /// Folders on a disk that is not mounted.
     pub(super) unmounted: BTreeMap<String, Folder>,
+    /// By snapshot and key, the name of a volume and its content.
+    pub(super) snapshots: BTreeMap<(String, String), (String, Option<Content>)>,
+    pub(super) lacks_lease: bool,
     pub(super) assignment: Option<Assignment>,
     pub(super) containers: BTreeMap<TaskId, TaskStatus>,
     pub(super) outbox: VecDeque<NodeReport>,
@@ -63,6 +68,15 @@ impl Host {
 
     pub(super) fn power_off(&mut self) {
         (self.is_off, self.assignment) = (true, None);
+        self.kill_containers();
+    }
+
+    pub(super) fn end_lease(&mut self) {
+        self.lacks_lease = true;
+        self.kill_containers();
+    }
+
+    fn kill_containers(&mut self) {
         for status in self.containers.values_mut().filter(|status| status.state == TaskState::Running) {
             status.state = TaskState::Restarting;
         }
@@ -86,7 +100,9 @@ impl Host {
             let data = data.filter(|_| !flaw.is_some_and(Flaw::trusts_the_record));
             self.folders.contains_key(*name) && data.is_none_or(|data| data.allows_start(&self.copy(name)))
         };
-        let may_start = VOLUMES.iter().all(is_ready) && assignment.volumes.iter().all(|it| it.held_for.is_empty());
+        let may_start = !self.lacks_lease
+            && VOLUMES.iter().all(is_ready)
+            && assignment.volumes.iter().all(|it| it.held_for.is_empty());
         for task in &assignment.tasks {
             self.run(task, may_start, histories);
         }

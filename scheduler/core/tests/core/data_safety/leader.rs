@@ -24,6 +24,7 @@ impl World {
         for (node, name, proof) in std::mem::take(&mut self.work.removals) {
             self.remove_copy(&node, &name, proof.as_ref());
         }
+        self.lead_data();
         let due = self.fleet.state.due_volume_steps();
         for over in self.work.copied.keys().filter(|step| !due.contains(*step)).cloned().collect::<Vec<_>>() {
             self.work.copied.remove(&over);
@@ -41,7 +42,7 @@ impl World {
         }
     }
 
-    fn answering(&self, node: &NodeId) -> Option<usize> {
+    pub(super) fn answering(&self, node: &NodeId) -> Option<usize> {
         self.hosts.iter().position(|host| host.id == *node && host.answers())
     }
 
@@ -74,7 +75,7 @@ impl World {
             return self.place(first, VolumeStep::GiveUp { since, why: "refused".to_owned() });
         };
         let content = self.hosts[source].folders[name].content;
-        let folder = Folder { stamp: Some(proof.incoming()), copy_of: Some(since), content };
+        let folder = Folder { stamp: Some(proof.incoming()), copy_of: Some(since), content, restored: None };
         self.hosts[target].folders.insert(name.clone(), folder);
         self.hosts[target].report_copies();
         *self.work.copied.entry(step.clone()).or_default() += 1;

@@ -1,0 +1,225 @@
+//! `snapshot` and `undo`.
+
+mod repository;
+
+use std::time::Duration;
+
+use anyhow::Result;
+use orch_api::client::{Client, ClientError};
+use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_api::registry::{PullImage, PullWhen};
+use orch_api::routes;
+use orch_api::snapshot::{SnapshotAction, SnapshotQuery, SnapshotView, WorkResult};
+
+use super::snapshot_work::{self, amount, explain_old_agent, show};
+use super::stack::follow::{Follow, follow};
+use super::transfer::pull::pull;
+use crate::args::{SnapshotCommand, Undo};
+use crate::cells::ago;
+use crate::connect::connect;
+use crate::exit::Exit;
+use crate::printer::{self, Format};
+use crate::progress::DesiredState;
+use crate::settings::Settings;
+use crate::stack_file;
+use crate::units::size;
+
+/// The stack of a command.
+struct Selected<'s> {
+    settings: &'s Settings,
+    client: Client,
+    stack: String,
+    /// The stack that has its snapshots, as far as this command knows.
+    original: String,
+}
+
+impl<'s> Selected<'s> {
+    /// `named`: the first snapshot of the command. With a stack in its name, it needs no stack file.
+    fn new(settings: &'s Settings, named: Option<&str>) -> Result<Self> {
+        let (stack, copy) = match named.and_then(|name| name.split_once('/')) {
+            Some((stack, _)) if stack_file::name_if_any(settings)?.is_none() => (stack.to_owned(), None),
+            _ => stack_file::name_and_copy(settings)?,
+        };
+        let original = copy.map_or(stack.clone(), |copy| copy.original);
+        Ok(Self { settings, client: connect(settings)?, stack, original })
+    }
+
+    fn reference(&self, name: &str) -> String {
+        if name.contains('/') { name.to_owned() } else { format!("{}/{name}", self.original) }
+    }
+
+    async fn run(&self, action: SnapshotAction) -> Result<WorkResult, ClientError> {
+        snapshot_work::run(self.settings, &self.client, &self.stack, action).await
+    }
+
+    async fn find(&self, name: &str) -> Result<SnapshotView, ClientError> {
+        let (stack, name) = name.split_once('/').unwrap_or((&self.original, name));
+        let missing = || {
+            ErrorDetail::new(ErrorCode::NotFound, format!("stack {stack} has no snapshot {name}"))
+                .with_hint("`orch snapshot ls` lists the snapshots")
+        };
+        Ok(local(&self.client, Some(stack.to_owned()))
+            .await?
+            .into_iter()
+            .find(|it| it.name == name)
+            .ok_or_else(missing)?)
+    }
+
+    /// Says what was done with each snapshot of a result.
+    fn report(&self, result: &WorkResult, done: &str, with_amount: bool) {
+        for snapshot in &result.snapshots {
+            let word = match () {
+                () if result.is_unchanged => "Exists".to_owned(),
+                () if self.settings.dry_run => format!("Would be {}", done.to_lowercase()),
+                () if with_amount => format!("{done} ({})", amount(snapshot)),
+                () => done.to_owned(),
+            };
+            show(self.settings, &format!("snapshot {}", snapshot.name), &word);
+        }
+    }
+}
+
+async fn local(client: &Client, stack: Option<String>) -> Result<Vec<SnapshotView>, ClientError> {
+    client.call(&routes::SNAPSHOTS, [], &SnapshotQuery { stack }).await.map_err(explain_old_agent)
+}
+
+/// `snapshot`.
+pub(crate) async fn run(settings: &Settings, command: SnapshotCommand) -> Result<Exit> {
+    match command {
+        SnapshotCommand::Create { force, max_pause, name } => {
+            let action = SnapshotAction::Create { name, force, max_pause_ms: max_pause, before_up: false };
+            for snapshot in Selected::new(settings, None)?.run(action).await?.snapshots {
+                snapshot_work::show_created(settings, &snapshot);
+                printer::line(&snapshot.name);
+            }
+        }
+        SnapshotCommand::Ls { all, repository, list } => {
+            let (format, repository) = (Format::parse(&list.format)?, repository::named(settings, &repository)?);
+            let stack = if all { None } else { Some(Selected::new(settings, None)?.original) };
+            let client = connect(settings)?;
+            let snapshots = match repository {
+                None => local(&client, stack).await?,
+                Some(repository) => {
+                    let path = stack.clone().unwrap_or_else(|| "all".to_owned());
+                    snapshot_work::run(settings, &client, &path, SnapshotAction::List { stack, repository })
+                        .await?
+                        .snapshots
+                }
+            };
+            print_list(settings, &format, &snapshots, all)?;
+        }
+        SnapshotCommand::Inspect { format, names } => {
+            let (selected, mut found) = (Selected::new(settings, names.first().map(String::as_str))?, Vec::new());
+            for name in &names {
+                found.push(selected.find(name).await?);
+            }
+            printer::details(format.format.as_deref(), &found)?;
+        }
+        SnapshotCommand::Rm { repository, names } => {
+            let selected = Selected::new(settings, names.first().map(String::as_str))?;
+            let (names, repository) = (
+                names.iter().map(|name| selected.reference(name)).collect(),
+                repository::named(settings, &repository)?,
+            );
+            selected.report(&selected.run(SnapshotAction::Remove { names, repository }).await?, "Removed", false);
+        }
+        SnapshotCommand::Restore { data_only, wait, name } => {
+            return restore(settings, Some(name), data_only, &wait).await;
+        }
+        SnapshotCommand::Push { force, repository, name } => {
+            let selected = Selected::new(settings, Some(&name))?;
+            let action = SnapshotAction::Push {
+                name: selected.reference(&name),
+                repository: repository::access(settings, &repository, true)?,
+                force,
+            };
+            selected.report(&selected.run(action).await?, "Pushed", true);
+        }
+        SnapshotCommand::Pull { repository, name } => {
+            let selected = Selected::new(settings, Some(&name))?;
+            let result = match selected.find(&name).await {
+                Ok(present) => WorkResult { snapshots: vec![present], is_unchanged: true, ..WorkResult::default() },
+                Err(_) => {
+                    selected
+                        .run(SnapshotAction::Pull {
+                            name: selected.reference(&name),
+                            repository: repository::access(settings, &repository, false)?,
+                        })
+                        .await?
+                }
+            };
+            selected.report(&result, "Pulled", true);
+        }
+    }
+    Ok(Exit::Done)
+}
+
+fn print_list(settings: &Settings, format: &Format, snapshots: &[SnapshotView], all: bool) -> Result<()> {
+    let name = |it: &SnapshotView| if all { format!("{}/{}", it.stack, it.name) } else { it.name.clone() };
+    let cells = |it: &SnapshotView| {
+        let created = ago(crate::cells::milliseconds(&it.created_at));
+        vec![
+            name(it),
+            it.copy.clone().unwrap_or_default(),
+            it.cause.clone(),
+            created,
+            it.volumes.len().to_string(),
+            size(it.bytes),
+        ]
+    };
+    printer::listing(
+        format,
+        settings.quiet,
+        snapshots,
+        &["NAME", "COPY", "CAUSE", "CREATED", "VOLUMES", "SIZE"],
+        cells,
+        name,
+    )
+}
+
+/// `snapshot restore`; without a name `undo`.
+pub(crate) async fn restore(settings: &Settings, name: Option<String>, data_only: bool, wait: &Undo) -> Result<Exit> {
+    let selected = Selected::new(settings, name.as_deref())?;
+    let (client, stack) = (&selected.client, &selected.stack);
+    let action = SnapshotAction::Restore { name: name.map(|name| selected.reference(&name)), data_only };
+    let result = match selected.run(action.clone()).await {
+        Err(ClientError::Refused(missing))
+            if missing.code == ErrorCode::ImageMissing && !missing.subjects.is_empty() && !settings.dry_run =>
+        {
+            let image =
+                |name: &String| PullImage { name: name.clone(), platform: String::new(), when: PullWhen::Always };
+            // The second refusal names what is still missing.
+            if let Err(error) = pull(settings, client, missing.subjects.iter().map(image).collect(), false)
+                .await
+                .and_then(|it| Ok(it.check(settings)?))
+            {
+                printer::failure(&error, settings.color_stderr);
+            }
+            selected.run(action).await?
+        }
+        result => result?,
+    };
+    let applied = result.applied.clone().unwrap_or_default();
+    if let Some(replaced) = &result.replaced {
+        show(settings, &format!("snapshot {}", replaced.name), "Created (the data that is replaced)");
+    }
+    selected.report(&result, "Restored", true);
+    result.snapshots.iter().for_each(snapshot_work::warn_of_skipped);
+    printer::warnings(&applied.warnings);
+    if settings.dry_run {
+        result.filled.values().for_each(|volume| printer::line(&format!("restore volume {volume}")));
+        applied.plan.operations.iter().for_each(|operation| printer::line(&operation.to_string()));
+        return Ok(Exit::Done);
+    }
+    let timeout = wait.wait_timeout.map(Duration::from_secs);
+    let what = Follow {
+        stack,
+        services: None,
+        desired: DesiredState::Ready,
+        timeout,
+        show_logs: true,
+        plan: Some(&applied.plan),
+        since: None,
+    };
+    follow(client, settings, &what).await.map(|_| Exit::Done)
+}

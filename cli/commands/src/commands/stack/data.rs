@@ -1,0 +1,194 @@
+//! The part of `up` that concerns data: `--snapshot`, `--from`, `--ttl` and copies.
+
+use std::collections::BTreeSet;
+
+use anyhow::Result;
+use orch_api::client::{Client, ClientError};
+use orch_api::control::{ApplyRequest, ApplyResponse, StackView};
+use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_api::query::ImageQuery;
+use orch_api::routes;
+use orch_api::snapshot::{SnapshotAction, SnapshotQuery};
+use orch_spec::assignment::anonymous_volume;
+use orch_spec::model::{MountSource, StackSpec};
+
+use crate::args::UpData;
+use crate::commands::snapshot_work::{self, show};
+use crate::commands::volume::copies::Copies;
+use crate::exit::{Exit, Failure};
+use crate::settings::Settings;
+use crate::units::size;
+use crate::{connect, printer, stack_file};
+
+/// A stack; `None` = there is none.
+pub(crate) async fn find(client: &Client, stack: &str) -> Result<Option<StackView>, ClientError> {
+    match client.call(&routes::STACK, [stack], &()).await {
+        Err(ClientError::Refused(refusal)) if refusal.code == ErrorCode::NotFound => Ok(None),
+        view => view.map(Some),
+    }
+}
+
+/// Sends the request of an `up`.
+pub(super) async fn apply(
+    settings: &Settings,
+    client: &Client,
+    request: &ApplyRequest,
+    data: &UpData,
+) -> Result<ApplyResponse, ClientError> {
+    let stack = &request.spec.name;
+    if request.spec.copy.is_some() || request.options.ttl_ms.is_some() {
+        // An agent of an older version would ignore both.
+        client
+            .call(&routes::SNAPSHOTS, [], &SnapshotQuery { stack: Some(stack.clone()) })
+            .await
+            .map_err(snapshot_work::explain_old_agent)?;
+    }
+    if request.options.ttl_ms.is_some() && find(client, stack).await?.is_none() {
+        check_anonymous_volumes(client, request).await?;
+    }
+    if data.snapshot {
+        take_snapshot(settings, client, request).await?;
+    }
+    let Some(from) = &data.from else { return client.call(&routes::APPLY_STACK, [stack], request).await };
+    let result = snapshot_work::run(
+        settings,
+        client,
+        stack,
+        SnapshotAction::Up { from: from.clone(), request: Box::new(request.clone()) },
+    )
+    .await?;
+    for source in &result.snapshots {
+        for volume in &source.volumes {
+            let Some(name) = result.filled.get(&volume.key) else { continue };
+            let (name, origin) = match (volume.key.contains(':'), source.name.is_empty()) {
+                (true, true) => (&volume.key, &source.stack),
+                (true, false) => (&volume.key, &source.name),
+                (false, true) => (name, &volume.name),
+                (false, false) => (name, &source.name),
+            };
+            let word = if settings.dry_run {
+                format!("Would be filled from {origin}")
+            } else {
+                format!("Filled from {origin} ({})", size(volume.bytes))
+            };
+            show(settings, &format!("volume {name}"), &word);
+        }
+        if result.filled.is_empty() && !source.volumes.is_empty() {
+            printer::message(&format!("note: --from {from} fills no volume: those that exist keep their data"));
+        }
+    }
+    Ok(result.applied.unwrap_or_default())
+}
+
+/// Takes the snapshot for `undo`, if the request is about to change an existing stack.
+pub(super) async fn take_snapshot(
+    settings: &Settings,
+    client: &Client,
+    request: &ApplyRequest,
+) -> Result<(), ClientError> {
+    let stack = &request.spec.name;
+    let plan = client.call(&routes::PLAN_STACK, [stack], request).await?.plan;
+    // Without its images the request is refused, and sent again after the pull.
+    let lacks_images = plan.operations.iter().any(|operation| operation.action == "pull") && !settings.dry_run;
+    if lacks_images || plan.operations.is_empty() && plan.settings.is_empty() {
+        return Ok(());
+    }
+    if find(client, stack).await?.is_none() {
+        if client.call(&routes::VOLUMES, [], &()).await?.iter().any(|volume| volume.stack == *stack) {
+            printer::message(&format!(
+                "warning: no snapshot of the volumes is taken: stack {stack} is down, so there is no version to return to"
+            ));
+        }
+        return Ok(());
+    }
+    let action = SnapshotAction::Create {
+        name: None,
+        force: false,
+        max_pause_ms: request.spec.snapshot_policy().max_pause_ms,
+        before_up: true,
+    };
+    snapshot_work::run(settings, client, stack, action)
+        .await?
+        .snapshots
+        .iter()
+        .for_each(|it| snapshot_work::show_created(settings, it));
+    if !settings.dry_run {
+        printer::message("To return to the former version and its data: orch undo");
+    }
+    Ok(())
+}
+
+/// Refuses a time to live for a stack that would take over the anonymous volumes of an earlier one. Only the nodes know those.
+async fn check_anonymous_volumes(client: &Client, request: &ApplyRequest) -> Result<(), ClientError> {
+    let (spec, copies) = (&request.spec, Copies::find(client, None).await.unwrap_or_default());
+    let unused: BTreeSet<&str> = copies
+        .found
+        .iter()
+        .filter(|it| it.volume.anonymous && it.volume.used_by.is_empty())
+        .map(|it| it.name())
+        .collect();
+    let mut kept = Vec::new();
+    for (name, service) in spec.services.iter().filter(|_| !unused.is_empty()) {
+        let image = client.call(&routes::INSPECT_IMAGE, [], &ImageQuery::new(&service.image)).await.unwrap_or_default();
+        let of_image = ["/config/Volumes", "/Config/Volumes"]
+            .into_iter()
+            .filter_map(|place| image.pointer(place)?.as_object())
+            .flat_map(|it| it.keys());
+        let of_file =
+            service.volumes.iter().filter(|mount| matches!(mount.source, MountSource::Volume { name: None, .. }));
+        for path in of_file.map(|mount| &mount.target).chain(of_image).collect::<BTreeSet<_>>() {
+            let slots = 1..=request.options.scale.get(name).copied().unwrap_or(service.replicas());
+            let volumes = slots.map(|slot| anonymous_volume(None, &spec.name, name, slot, path));
+            kept.extend(
+                volumes
+                    .filter(|volume| unused.contains(volume.as_str()))
+                    .map(|volume| format!("{volume} at {path} of {name}")),
+            );
+        }
+    }
+    if kept.is_empty() {
+        return Ok(());
+    }
+    let named =
+        client.call(&routes::VOLUMES, [], &()).await?.into_iter().filter(|it| it.stack == spec.name).map(|it| it.name);
+    let all = named.chain(kept).collect::<Vec<_>>().join(", ");
+    let text =
+        format!("stack {} has volumes ({all}), and a time to live would remove data that was meant to stay", spec.name);
+    Err(ErrorDetail::new(ErrorCode::Conflict, text)
+        .with_hint("`--copy NAME` runs a second stack with volumes of its own")
+        .into())
+}
+
+/// Says where the services of a copy answer.
+pub(super) fn print_addresses(settings: &Settings, spec: &StackSpec, view: &StackView) {
+    let Some(copy) = spec.copy.as_ref().filter(|_| !settings.quiet) else { return };
+    let mut places = BTreeSet::new();
+    for task in view.tasks.iter().filter(|task| !task.one_off) {
+        places.extend(
+            super::list::published_ports(view, task)
+                .iter()
+                .map(|port| format!("{} at {}:{}", task.service, port.host_ip, port.published)),
+        );
+    }
+    let places = if places.is_empty() { "no published ports".to_owned() } else { Vec::from_iter(places).join(", ") };
+    printer::message(&format!("Copy {} of {}: {places}", copy.name, copy.original));
+}
+
+/// Refuses to act on a stack as a copy that only has the name of one.
+pub(crate) async fn check_copy(settings: &Settings) -> Result<()> {
+    if !stack_file::copy_of(settings, "any").is_ok_and(|copy| copy.is_some()) {
+        return Ok(());
+    }
+    let (stack, Some(copy)) = stack_file::name_and_copy(settings)? else { return Ok(()) };
+    let Some(client) = connect::connect_existing(settings)? else { return Ok(()) };
+    if client
+        .call(&routes::STACKS, [], &())
+        .await?
+        .iter()
+        .any(|it| it.name == stack && !it.removing && it.copy.as_ref() != Some(&copy.name))
+    {
+        let text = format!("stack {stack} exists, and is not the copy {} of {}", copy.name, copy.original);
+        return Err(Failure::new(Exit::Failed, text).hint(format!("`-p {stack}` without --copy selects it")).into());
+    }
+    Ok(())
+}

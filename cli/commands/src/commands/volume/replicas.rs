@@ -1,0 +1,45 @@
+//! The replicas of volumes in `volume ls` and `volume inspect`. A replica is no volume of its node.
+
+use orch_api::control::VolumeView as Record;
+use orch_api::node::VolumeView;
+use orch_api::snapshot::{FailoverView, ReplicaView};
+use serde::Serialize;
+
+use crate::cells::{ago, milliseconds};
+use crate::printer;
+
+/// A node's copy of a volume, with what the control plane knows of its replica.
+#[derive(Serialize)]
+pub(super) struct Row {
+    #[serde(flatten)]
+    pub(super) volume: VolumeView,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) replica: Option<ReplicaView>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    last_failover: Option<FailoverView>,
+}
+
+impl Row {
+    pub(super) fn new(volume: VolumeView, records: &[Record]) -> Self {
+        let is_its = |it: &&Record| it.name == volume.name && (it.hostname == volume.node || volume.node.is_empty());
+        let record =
+            records.binary_search_by(|it| it.name.cmp(&volume.name)).ok().map(|at| &records[at]).filter(is_its);
+        let (replica, last_failover) =
+            record.map(|it| (it.replica.clone(), it.last_failover.clone())).unwrap_or_default();
+        Self { volume, replica, last_failover }
+    }
+
+    pub(super) fn replica_cell(&self) -> String {
+        self.replica.as_ref().map(|it| format!("{} ({})", it.node, ago(milliseconds(&it.taken_at)))).unwrap_or_default()
+    }
+}
+
+/// States what a failover has lost.
+pub(super) fn warn_of_failover(record: &Record) {
+    if let Some(FailoverView { from, to, at, lost_seconds }) = &record.last_failover {
+        let (name, from) = (&record.name, if from.is_empty() { "a removed node" } else { from });
+        printer::message(&format!(
+            "warning: {name} moved from {from} to {to} at {at}; up to {lost_seconds} s of writes are lost"
+        ));
+    }
+}

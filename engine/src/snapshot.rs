@@ -1,0 +1,329 @@
+//! Snapshots of volumes, as plain folders: `snapshots/<id>/volumes/<key>/data`.
+//!
+//! The control plane decides which snapshots exist: it records an id before its folder is made, and lists it only when the folder is
+//! complete and on disk. [`mirror`] copies files, [`pause`] holds their writers, and [`delta`] carries changes to a replica.
+//!
+//! A restore fills the folder of a new snapshot and exchanges it with the volumes, so that folder ends with the data that was replaced.
+
+mod attributes;
+mod blocks;
+mod delta;
+mod manifest;
+mod mirror;
+pub(crate) mod pause;
+mod replica;
+mod space;
+mod take;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::mpsc::SyncSender;
+use std::sync::{Condvar, Mutex, PoisonError};
+
+pub use mirror::{Index, Size};
+use sha2::{Digest, Sha256};
+pub use take::{Part, Take};
+
+use crate::container::directory::{discard, make};
+use crate::io_error::IoError;
+use crate::lock::lock;
+use crate::name::is_valid_name;
+use crate::volume::VolumeError;
+
+const VOLUMES_DIRECTORY: &str = "volumes";
+const DATA_DIRECTORY: &str = "data";
+/// Marks a snapshot whose folders are being exchanged with volumes: a replica takes no further changes.
+const CLOSED_FILE: &str = "closed";
+/// Bytes of a key that the name of its folder shows; a digest follows.
+const SHOWN_KEY_BYTES: usize = 64;
+
+/// An operation on a snapshot failed.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the fields")]
+pub enum SnapshotError {
+    /// The folder of a snapshot is not there.
+    #[error("the files of volume {key} in the snapshot are missing on this node")]
+    Missing { key: String },
+    /// The files do not fit.
+    #[error("not enough space: {} MB are needed, and {} MB can be used without filling the disk", needed.div_ceil(1_000_000), available / 1_000_000)]
+    Space { needed: u64, available: u64 },
+    /// The copy has not ended within the pause. `changing` has paths and sizes, the largest first.
+    #[error("the files could not be copied within the pause{}", largest(changing))]
+    Overdue { changing: Vec<(PathBuf, u64)> },
+    /// A container cannot be paused.
+    #[error("cannot pause container {container}: {why}")]
+    Pause { container: String, why: String },
+    /// The caller has given up.
+    #[error("cancelled")]
+    Cancelled,
+    /// The changes are not for this replica.
+    #[error("the replica has changed meanwhile")]
+    Outdated,
+    /// A volume.
+    #[error(transparent)]
+    Volume(#[from] VolumeError),
+    /// A file operation.
+    #[error(transparent)]
+    Io(#[from] IoError),
+}
+
+fn largest(files: &[(PathBuf, u64)]) -> String {
+    let files: Vec<String> = files.iter().map(|(path, bytes)| format!("{path:?} ({} MB)", bytes / 1_000_000)).collect();
+    if files.is_empty() { String::new() } else { format!("; the largest changing files: {}", files.join(", ")) }
+}
+
+/// How far an operation is, and the means to end it.
+#[derive(Debug, Default)]
+pub struct Progress {
+    /// Bytes of the files that are done.
+    pub done: AtomicU64,
+    /// Bytes of all files.
+    pub total: AtomicU64,
+    /// Set by the caller: the operation ends soon.
+    pub is_cancelled: AtomicBool,
+}
+
+impl Progress {
+    fn check(&self) -> Result<(), SnapshotError> {
+        if self.is_cancelled.load(Ordering::Relaxed) { Err(SnapshotError::Cancelled) } else { Ok(()) }
+    }
+}
+
+/// The snapshots of a data directory.
+#[derive(Debug)]
+pub struct SnapshotStore {
+    root: PathBuf,
+    trash: (PathBuf, SyncSender<PathBuf>),
+    /// The snapshots whose folders are being changed.
+    busy: Mutex<BTreeSet<String>>,
+    freed: Condvar,
+    /// The folders of replicated volumes that are updated in place, by the id of their replica.
+    standing: Mutex<std::collections::BTreeMap<String, Vec<(Part, Index)>>>,
+}
+
+/// The right to change the folder of one snapshot.
+#[derive(Debug)]
+pub(crate) struct Turn<'s> {
+    store: &'s SnapshotStore,
+    id: String,
+    pub(crate) folder: PathBuf,
+}
+
+impl Drop for Turn<'_> {
+    fn drop(&mut self) {
+        lock(&self.store.busy).remove(&self.id);
+        self.store.freed.notify_all();
+    }
+}
+
+impl Turn<'_> {
+    /// Creates the folder of the snapshot.
+    fn create(&self) -> Result<(), IoError> {
+        let folders = [&self.store.root, &self.folder, &self.folder.join(VOLUMES_DIRECTORY)];
+        folders.into_iter().try_for_each(|folder| make(folder, 0o700).map_err(IoError::on("create", folder)))
+    }
+
+    /// The folder that has a volume's `data`.
+    pub(crate) fn place(&self, key: &str) -> PathBuf {
+        self.folder.join(VOLUMES_DIRECTORY).join(folder_name(key))
+    }
+
+    /// Creates the folder for the files of a volume.
+    fn create_data(&self, key: &str) -> Result<PathBuf, IoError> {
+        self.create()?;
+        let place = self.place(key);
+        make(&place, 0o710).map_err(IoError::on("create", &place))?;
+        let data = place.join(DATA_DIRECTORY);
+        match std::fs::create_dir(&data) {
+            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(IoError::on("create", &data)(error)),
+            _ => Ok(data),
+        }
+    }
+
+    /// Writes everything in the folder to the disk.
+    fn sync(&self) -> Result<(), IoError> {
+        let synced = File::open(&self.folder).and_then(|folder| Ok(nix::unistd::syncfs(folder)?));
+        synced.map_err(IoError::on("write", &self.folder))
+    }
+
+    /// Creates an empty file in the folder, durably.
+    fn mark(&self, name: &str) -> Result<(), IoError> {
+        let path = self.folder.join(name);
+        File::create(&path).and_then(|_| File::open(&self.folder)?.sync_all()).map_err(IoError::on("create", &path))
+    }
+}
+
+/// Keys of anonymous volumes have paths of any length.
+fn folder_name(key: &str) -> String {
+    if is_valid_name(key) && key.len() <= SHOWN_KEY_BYTES {
+        return key.to_owned();
+    }
+    let shown = key.chars().map(|letter| if letter.is_ascii_alphanumeric() { letter } else { '_' });
+    let digest: String = Sha256::digest(key)[..12].iter().map(|byte| format!("{byte:02x}")).collect();
+    format!("{}+{digest}", shown.take(SHOWN_KEY_BYTES).collect::<String>())
+}
+
+fn open_folder(path: &Path) -> Result<OwnedFd, IoError> {
+    File::open(path).map(OwnedFd::from).map_err(IoError::on("open", path))
+}
+
+impl SnapshotStore {
+    /// The folder is created with the first snapshot.
+    pub(crate) fn new(root: PathBuf, trash: PathBuf, to_delete: SyncSender<PathBuf>) -> Self {
+        Self {
+            root,
+            trash: (trash, to_delete),
+            busy: Mutex::default(),
+            freed: Condvar::new(),
+            standing: Mutex::default(),
+        }
+    }
+
+    fn folder(&self, id: &str) -> PathBuf {
+        self.root.join(folder_name(id))
+    }
+
+    pub(crate) fn turn(&self, id: &str) -> Turn<'_> {
+        let waited = self.freed.wait_while(lock(&self.busy), |busy| busy.contains(id));
+        waited.unwrap_or_else(PoisonError::into_inner).insert(id.to_owned());
+        Turn { store: self, id: id.to_owned(), folder: self.folder(id) }
+    }
+
+    /// The files of a volume in a snapshot.
+    ///
+    /// # Errors
+    /// `Missing`.
+    pub fn data(&self, id: &str, key: &str) -> Result<PathBuf, SnapshotError> {
+        let data = self.folder(id).join(VOLUMES_DIRECTORY).join(folder_name(key)).join(DATA_DIRECTORY);
+        if data.is_dir() { Ok(data) } else { Err(SnapshotError::Missing { key: key.to_owned() }) }
+    }
+
+    /// The file with the [`Index`] of a volume in a snapshot. It may be missing.
+    pub fn index_file(&self, id: &str, key: &str) -> PathBuf {
+        self.folder(id).join(format!("{}.index", folder_name(key)))
+    }
+
+    /// Creates the empty folder for the files of a volume that come from elsewhere; [`Self::finish`] follows.
+    ///
+    /// # Errors
+    /// `Space`, when files of this size do not fit.
+    pub fn create(&self, id: &str, key: &str, size: Size) -> Result<PathBuf, SnapshotError> {
+        let data = self.turn(id).create_data(key)?;
+        space::check(&data, space::needed(size, false))?;
+        Ok(data)
+    }
+
+    /// Writes a snapshot to the disk, and measures one of its volumes.
+    ///
+    /// # Errors
+    /// `Missing`, a failing disk.
+    pub fn finish(&self, id: &str, key: &str) -> Result<Size, SnapshotError> {
+        let data = self.data(id, key)?;
+        self.turn(id).sync()?;
+        Ok(mirror::measure(&open_folder(&data)?, None).map_err(IoError::on("read", &data))?.0)
+    }
+
+    /// Fills a new snapshot with copies of volumes of another one. It shares no file with that one, so containers can write to it.
+    ///
+    /// # Errors
+    /// `Missing`, `Space`, `Cancelled`, a failing disk.
+    pub fn copy(&self, from: &str, to: &str, keys: &[String], progress: &Progress) -> Result<(), SnapshotError> {
+        let turn = self.turn(to);
+        turn.create()?;
+        let sources = keys.iter().map(|key| self.data(from, key)).collect::<Result<Vec<_>, _>>()?;
+        let mut mirrors = Vec::new();
+        for (key, source) in keys.iter().zip(&sources) {
+            mirrors.push(mirror::Mirror::new(source, &turn.create_data(key)?, Index::default(), None)?);
+        }
+        mirror::check_space(&turn.folder, &mirrors, progress)?;
+        for (key, mirror) in keys.iter().zip(&mut mirrors) {
+            mirror.round(mirror::Source::AtRest, progress)?;
+            // A removal renames the folder before it deletes the first file.
+            self.data(from, key)?;
+        }
+        Ok(turn.sync()?)
+    }
+
+    /// Checks that the file system can exchange two folders, before a restore stops anything.
+    ///
+    /// # Errors
+    /// When it cannot.
+    pub fn check_exchange(&self, id: &str) -> Result<(), SnapshotError> {
+        let turn = self.turn(id);
+        turn.create()?;
+        let [one, other] = ["one", "other"].map(|name| turn.folder.join(name));
+        let tried = make(&one, 0o700).and(make(&other, 0o700)).and_then(|()| crate::rename::exchange(&one, &other));
+        let _ = (std::fs::remove_dir(&one), std::fs::remove_dir(&other));
+        Ok(tried.map_err(IoError::on("restore volumes in", &self.root))?)
+    }
+
+    /// Removes a snapshot, if it exists. A thread deletes the files.
+    ///
+    /// # Errors
+    /// A failing disk.
+    pub fn remove(&self, id: &str) -> Result<(), SnapshotError> {
+        let turn = self.turn(id);
+        lock(&self.standing).remove(id);
+        self.discard(&turn.folder)
+    }
+
+    fn discard(&self, folder: &Path) -> Result<(), SnapshotError> {
+        match discard(folder, &self.trash.0) {
+            // Deleted at the next start if the thread has ended.
+            Ok(path) => drop(self.trash.1.send(path)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(IoError::on("remove", folder)(error).into()),
+        }
+        Ok(())
+    }
+
+    /// Exchanges a volume with its folder in a snapshot, once. Returns the size of the data that the snapshot has then, if any.
+    pub(crate) fn exchange(
+        &self,
+        id: &str,
+        key: &str,
+        exchange: impl FnOnce(&Path) -> Result<(), VolumeError>,
+    ) -> Result<Option<Size>, SnapshotError> {
+        let turn = self.turn(id);
+        let done = format!("{}.exchanged", folder_name(key));
+        if !turn.folder.exists() {
+            return Err(SnapshotError::Missing { key: key.to_owned() });
+        }
+        if !turn.folder.join(&done).exists() {
+            replica::apply_journal(&turn)?;
+            turn.mark(CLOSED_FILE)?;
+            let _ = std::fs::remove_file(self.index_file(id, key));
+            exchange(&turn.place(key))?;
+            // The volume has a mark of its own, which a later restore replaces.
+            turn.mark(&done)?;
+        }
+        self.kept(turn, key)
+    }
+
+    /// Moves a volume into a snapshot, once. Returns the size of the data that the snapshot has then, if any.
+    pub(crate) fn collect(
+        &self,
+        id: &str,
+        key: &str,
+        move_to: impl FnOnce(&Path) -> Result<(), VolumeError>,
+    ) -> Result<Option<Size>, SnapshotError> {
+        let turn = self.turn(id);
+        turn.create()?;
+        if !turn.place(key).exists() {
+            move_to(&turn.place(key))?;
+        }
+        self.kept(turn, key)
+    }
+
+    fn kept(&self, turn: Turn<'_>, key: &str) -> Result<Option<Size>, SnapshotError> {
+        let id = turn.id.clone();
+        drop(turn);
+        self.data(&id, key).ok().map(|_| self.finish(&id, key)).transpose()
+    }
+}

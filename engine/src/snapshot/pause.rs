@@ -1,0 +1,181 @@
+//! Holds everything that writes to some volumes: it freezes their containers, and delays starts, `exec`, `cp` and imports.
+//!
+//! The phase of the containers does not change, or the agent would unpause them. A process of its own, the guard, thaws them when the
+//! engine dies or stalls. If both die, the next engine finds them paused, and its agent unpauses them.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::os::fd::AsFd;
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::{Child, Command, ExitCode, Stdio};
+use std::sync::atomic::Ordering;
+use std::sync::{Condvar, Mutex, PoisonError, TryLockError, TryLockResult};
+use std::time::{Duration, Instant};
+
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+
+use super::SnapshotError;
+use crate::cgroup::Cgroup;
+use crate::config::{ContainerConfig, MountKind};
+use crate::container::Phase;
+use crate::engine::{Container, Engine};
+use crate::lock::lock;
+
+/// The first argument of the guard, in place of a shim's socket.
+pub(crate) const GUARD_ARGUMENT: &str = "--thaw";
+/// How long after the end of a pause the guard thaws. The engine does it first, unless it is stalled.
+const GUARD_DELAY: Duration = Duration::from_secs(1);
+/// How long a start, a removal or a `cp` that has begun may delay a pause.
+const BUSY_TIMEOUT: Duration = Duration::from_secs(10);
+const BUSY_POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+/// The volumes that are held, each with the number of pauses that hold it.
+#[derive(Debug, Default)]
+pub(crate) struct HeldVolumes {
+    counts: Mutex<BTreeMap<String, usize>>,
+    released: Condvar,
+}
+
+impl HeldVolumes {
+    /// Waits until a volume is not held.
+    pub(crate) fn wait_for(&self, is_needed: impl Fn(&str) -> bool) {
+        let waited = self.released.wait_while(lock(&self.counts), |held| held.keys().any(|name| is_needed(name)));
+        drop(waited.unwrap_or_else(PoisonError::into_inner));
+    }
+}
+
+/// Whether a container can write to a volume.
+pub(crate) fn writes_to(config: &ContainerConfig, volume: &str) -> bool {
+    let is_it = |kind: &MountKind| matches!(kind, MountKind::Volume { name, .. } if name == volume);
+    config.mounts.iter().any(|mount| !mount.read_only && is_it(&mount.kind))
+}
+
+/// See the module.
+pub(super) struct Pause<'p> {
+    held: &'p HeldVolumes,
+    volumes: &'p [&'p str],
+}
+
+impl Drop for Pause<'_> {
+    fn drop(&mut self) {
+        let mut counts = lock(&self.held.counts);
+        for volume in self.volumes {
+            counts.entry((*volume).to_owned()).and_modify(|count| *count -= 1);
+        }
+        counts.retain(|_, count| *count > 0);
+        self.held.released.notify_all();
+    }
+}
+
+/// Frozen containers with their guard.
+struct Frozen<'c> {
+    groups: Vec<(&'c Container, Cgroup)>,
+    guard: Child,
+}
+
+impl Drop for Frozen<'_> {
+    fn drop(&mut self) {
+        for (container, group) in &self.groups {
+            if let Some(error) = group.thaw().err().filter(|_| group.exists()) {
+                tracing::error!(container = container.name(), %error, "failed to thaw a container");
+            }
+            container.pauses.fetch_add(1, Ordering::Relaxed);
+        }
+        // Before the locks go: it must not thaw a container that a person pauses next.
+        let _ = self.guard.kill();
+        let _ = self.guard.wait();
+    }
+}
+
+fn refused(container: &Container, why: &dyn std::fmt::Display) -> SnapshotError {
+    SnapshotError::Pause { container: container.name(), why: why.to_string() }
+}
+
+/// Takes a lock of a container, or gives up.
+fn acquire<G>(
+    container: &Container,
+    until: Instant,
+    mut try_lock: impl FnMut() -> TryLockResult<G>,
+) -> Result<G, SnapshotError> {
+    loop {
+        match try_lock() {
+            Ok(guard) => return Ok(guard),
+            Err(TryLockError::Poisoned(poisoned)) => return Ok(poisoned.into_inner()),
+            Err(TryLockError::WouldBlock) if Instant::now() < until => std::thread::sleep(BUSY_POLL_INTERVAL),
+            Err(TryLockError::WouldBlock) => {
+                return Err(refused(container, &"it is being started, removed or copied into"));
+            }
+        }
+    }
+}
+
+impl Pause<'_> {
+    /// Runs `work`, which gets the end of the pause, while nothing writes to the volumes. Returns how long containers were frozen.
+    pub(super) fn run(
+        engine: &Engine,
+        volumes: &[&str],
+        longest: Duration,
+        work: impl FnOnce(Instant) -> Result<(), SnapshotError>,
+    ) -> Result<Duration, SnapshotError> {
+        let inner = &engine.inner;
+        // First, so that a container that is created after the following list does not start.
+        let mut counts = lock(&inner.held_volumes.counts);
+        volumes.iter().for_each(|volume| *counts.entry((*volume).to_owned()).or_default() += 1);
+        drop(counts);
+        let _held = Pause { held: &inner.held_volumes, volumes };
+        let mut writers = inner.all();
+        writers.retain(|container| volumes.iter().any(|volume| writes_to(&container.config(), volume)));
+        let (until, mut locks, mut groups) = (Instant::now() + BUSY_TIMEOUT, Vec::new(), Vec::new());
+        for container in &writers {
+            let operation = acquire(container, until, || container.operation.try_lock())?;
+            let copying = acquire(container, until, || container.copying.try_write())?;
+            locks.push((operation, copying, acquire(container, until, || container.freezing.try_write())?));
+            if container.state().phase == Phase::Running {
+                groups.push((&**container, inner.cgroup(container).map_err(|error| refused(container, &error))?));
+            }
+        }
+        let Some(&(first, _)) = groups.first() else {
+            // Nobody waits for a copy of files at rest.
+            return work(Instant::now() + longest.max(Duration::from_secs(86_400))).map(|()| Duration::ZERO);
+        };
+        let guard =
+            start_guard(&inner.config.shim_command, &groups, longest).map_err(|error| refused(first, &error))?;
+        let began = Instant::now();
+        let frozen = Frozen { groups, guard };
+        for (container, group) in &frozen.groups {
+            container.pauses.fetch_add(1, Ordering::Relaxed);
+            // One that has just exited writes nothing.
+            if let Some(error) =
+                group.freeze().err().filter(|_| container.state().phase == Phase::Running && group.exists())
+            {
+                return Err(refused(container, &error));
+            }
+        }
+        work(began + longest)?;
+        let took = began.elapsed();
+        // The guard may have thawed them.
+        if took > longest { Err(SnapshotError::Overdue { changing: Vec::new() }) } else { Ok(took) }
+    }
+}
+
+fn start_guard(shim: &[OsString], groups: &[(&Container, Cgroup)], longest: Duration) -> std::io::Result<Child> {
+    let (program, arguments) = shim.split_first().ok_or(std::io::ErrorKind::NotFound)?;
+    let mut command = Command::new(program);
+    command.arg0("orch").args(arguments).arg(GUARD_ARGUMENT).arg((longest + GUARD_DELAY).as_millis().to_string());
+    command.args(groups.iter().filter_map(|(_, group)| group.freezer_file()));
+    // In a process group of its own, a signal to the engine's does not reach it.
+    command.process_group(0).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()
+}
+
+/// The guard. Its arguments are a time in milliseconds and the files of the freezers; it thaws then, or when its input ends.
+pub(crate) fn guard(arguments: &[OsString]) -> ExitCode {
+    let Some((time, files)) = arguments.split_first() else { return ExitCode::FAILURE };
+    let time =
+        time.to_str().and_then(|time| time.parse::<u32>().ok()).and_then(|time| PollTimeout::try_from(time).ok());
+    let _ = poll(&mut [PollFd::new(std::io::stdin().as_fd(), PollFlags::POLLIN)], time.unwrap_or(PollTimeout::ZERO));
+    for file in files {
+        let _ = std::fs::write(file, if Path::new(file).ends_with("cgroup.freeze") { "0" } else { "THAWED" });
+    }
+    ExitCode::SUCCESS
+}

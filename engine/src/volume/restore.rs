@@ -1,0 +1,110 @@
+//! Exchanges the folder of a volume with one of a snapshot. No file is deleted: the snapshot keeps what the volume had.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, Write};
+use std::path::Path;
+
+use super::{DATA_DIRECTORY, Stored, VOLUME_FILE, VolumeError, VolumeInfo, VolumeStore, check};
+use crate::clock::now;
+use crate::io_error::IoError;
+use crate::lock::lock;
+use crate::mount_table::mount_points;
+
+/// How the folder of a snapshot becomes a volume.
+#[derive(Debug, Clone, Default)]
+pub struct Restore {
+    /// The name of the volume.
+    pub volume: String,
+    /// Its labels, if it is new.
+    pub labels: BTreeMap<String, String>,
+    /// It is an anonymous one.
+    pub is_anonymous: bool,
+    /// A volume that has files stays as it is.
+    pub keeps_files: bool,
+}
+
+impl VolumeStore {
+    /// Makes `place` the folder of a volume, and the volume's former folder `place`. `id` names the restore: a second call changes nothing.
+    pub(crate) fn restore(
+        &self,
+        id: &str,
+        place: &Path,
+        restore: &Restore,
+        user: impl Fn() -> Option<String>,
+    ) -> Result<(), VolumeError> {
+        let name = &restore.volume;
+        let _changing = lock(&self.changing);
+        let (present, folder) = (self.find(name)?, self.root.join(name));
+        let known = present.as_ref().map(|_| self.stored(name)).transpose()?;
+        if known.as_ref().is_some_and(|known| known.restored.as_deref() == Some(id))
+            || restore.keeps_files && present.as_ref().is_some_and(|volume| !volume.is_empty())
+            || !place.join(DATA_DIRECTORY).is_dir()
+        {
+            return Ok(());
+        }
+        present.iter().try_for_each(|volume| self.check_idle(volume, &user))?;
+        let new = || Stored {
+            created: now(),
+            anonymous: restore.is_anonymous,
+            labels: restore.labels.clone(),
+            ..Stored::default()
+        };
+        // Other data needs another stamp, which the control plane gives it.
+        let stored = Stored { restored: Some(id.to_owned()), stamp: None, copy_of: None, ..known.unwrap_or_else(new) };
+        let exchange = || -> io::Result<()> {
+            let mut file = File::create(place.join(VOLUME_FILE))?;
+            file.write_all(&serde_json::to_vec(&stored)?)?;
+            file.sync_all()?;
+            File::open(place)?.sync_all()?;
+            if folder.exists() { crate::rename::exchange(place, &folder) } else { std::fs::rename(place, &folder) }?;
+            File::open(&self.root)?.sync_all()
+        };
+        Ok(exchange().map_err(IoError::on("replace", &folder))?)
+    }
+
+    /// Moves the folder of a volume to `place`, if it is the data with the id `data`; any data, if that is `None`.
+    pub(crate) fn move_out(
+        &self,
+        name: &str,
+        data: Option<&str>,
+        place: &Path,
+        user: impl Fn() -> Option<String>,
+    ) -> Result<(), VolumeError> {
+        let _changing = lock(&self.changing);
+        let is_wanted =
+            |volume: &VolumeInfo| data.is_none() || volume.stamp.as_ref().map(|stamp| stamp.id.as_str()) == data;
+        let Some(volume) = self.find(name)?.filter(is_wanted) else { return Ok(()) };
+        self.check_idle(&volume, &user)?;
+        let folder = self.root.join(name);
+        let moved = std::fs::rename(&folder, place).and_then(|()| File::open(&self.root)?.sync_all());
+        Ok(moved.map_err(IoError::on("move", &folder))?)
+    }
+
+    fn find(&self, name: &str) -> Result<Option<VolumeInfo>, VolumeError> {
+        check(name)?;
+        match self.inspect(name) {
+            Err(VolumeError::NotFound { .. }) => Ok(None),
+            volume => volume.map(Some),
+        }
+    }
+
+    /// Refuses a volume whose folder cannot be moved now.
+    pub(crate) fn check_idle(
+        &self,
+        volume: &VolumeInfo,
+        user: &impl Fn() -> Option<String>,
+    ) -> Result<(), VolumeError> {
+        let (name, folder) = (volume.name.clone(), self.root.join(&volume.name));
+        if let Some(container) = user() {
+            return Err(VolumeError::Busy { name, by: format!("container {container}") });
+        }
+        if volume.file_system.is_some() {
+            return Err(VolumeError::Foreign { name });
+        }
+        match mount_points(&folder).map_err(IoError::on("look for mounts in", &folder))?.first() {
+            Some(below) => Err(VolumeError::HasMount { name, path: folder.join(below) }),
+            None => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,216 @@
+//! Snapshots of stacks, their backups, and the work on them.
+
+pub mod step;
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::control::{ApplyRequest, ApplyResponse};
+
+/// A snapshot.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct SnapshotView {
+    /// Its name.
+    pub name: String,
+    /// The original stack. Its copies share its snapshots.
+    pub stack: String,
+    /// The copy that has taken it.
+    pub copy: Option<String>,
+    /// `manual`, `up`, `restore`, `schedule` or `failover`.
+    pub cause: String,
+    /// RFC 3339.
+    pub created_at: String,
+    /// Bytes of its files, without holes. Reflinks and other snapshots may share them.
+    pub bytes: u64,
+    /// How long containers were frozen for it.
+    pub paused_ms: u64,
+    /// Its volumes.
+    pub volumes: Vec<SnapshotVolume>,
+    /// Image ids by service.
+    pub images: BTreeMap<String, String>,
+    /// The mounts that it lacks.
+    pub skipped: Vec<SkippedMount>,
+}
+
+/// A volume in a snapshot.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct SnapshotVolume {
+    /// Its key in the file; `KEY@HOST` for one of a global service; `SERVICE.SLOT:PATH` for an anonymous one.
+    pub key: String,
+    /// The name of the volume.
+    pub name: String,
+    /// Host name of the node that has it.
+    pub node: String,
+    /// Files and directories.
+    pub files: u64,
+    /// Their bytes.
+    pub bytes: u64,
+}
+
+/// A mount that a snapshot lacks.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct SkippedMount {
+    /// The path of the host, or the name of the volume.
+    pub source: String,
+    /// `bind`, `file_system` or `excluded`.
+    pub reason: String,
+}
+
+/// Selects snapshots.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct SnapshotQuery {
+    /// Those of this stack and its copies; none = all.
+    pub stack: Option<String>,
+}
+
+/// A repository of backups, and the keys to it.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct RepositoryAccess {
+    /// An absolute path on the nodes, or `s3:https://HOST/BUCKET/PREFIX`.
+    pub repo: String,
+    /// Its passphrase.
+    pub passphrase: String,
+    /// `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY`, `AWS_SESSION_TOKEN` and `AWS_DEFAULT_REGION`.
+    #[serde(default)]
+    pub credentials: BTreeMap<String, String>,
+}
+
+impl std::fmt::Debug for RepositoryAccess {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("RepositoryAccess").field("repo", &self.repo).finish_non_exhaustive()
+    }
+}
+
+impl RepositoryAccess {
+    /// The passphrase in a file or a secret: as for restic, without the white space around it and a byte order mark.
+    pub fn passphrase_in(content: &[u8]) -> String {
+        String::from_utf8_lossy(content).trim_start_matches('\u{feff}').trim().to_owned()
+    }
+
+    /// The credentials in a secret: lines of `NAME=value`.
+    pub fn credentials_in(content: &[u8]) -> BTreeMap<String, String> {
+        let text = Self::passphrase_in(content);
+        let lines = text.lines().filter_map(|line| line.trim().trim_start_matches("export ").split_once('='));
+        lines.map(|(name, value)| (name.trim().to_owned(), value.trim().trim_matches(['"', '\'']).to_owned())).collect()
+    }
+}
+
+/// Work on snapshots.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct SnapshotRequest {
+    /// What to do.
+    pub action: SnapshotAction,
+    /// Check and plan, but change nothing.
+    #[serde(default)]
+    pub dry_run: bool,
+}
+
+/// What to do with snapshots. `STACK/NAME` names a snapshot of another stack.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(rename_all = "snake_case")]
+#[allow(missing_docs, reason = "the comments of the variants describe the fields")]
+pub enum SnapshotAction {
+    /// Take one. `before_up`: it is for `undo`.
+    Create {
+        name: Option<String>,
+        #[serde(default)]
+        force: bool,
+        max_pause_ms: Option<u64>,
+        #[serde(default)]
+        before_up: bool,
+    },
+    /// Remove snapshots, here or in a repository.
+    Remove { names: Vec<String>, repository: Option<RepositoryAccess> },
+    /// Return to one; without a name to the newest that `up` or a restore has taken.
+    Restore {
+        name: Option<String>,
+        #[serde(default)]
+        data_only: bool,
+    },
+    /// Apply a stack file, and fill the volumes that it creates; `now` = from the running original.
+    Up { from: String, request: Box<ApplyRequest> },
+    /// Send one to a repository.
+    Push {
+        name: String,
+        repository: RepositoryAccess,
+        #[serde(default)]
+        force: bool,
+    },
+    /// Fetch one from a repository.
+    Pull { name: String, repository: RepositoryAccess },
+    /// List those of a stack in a repository; without a stack, all.
+    List { stack: Option<String>, repository: RepositoryAccess },
+}
+
+/// How far work is. A failure is the error of the request.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct WorkView {
+    /// Its id, by which it is awaited.
+    pub id: String,
+    /// What it does now, for people.
+    pub step: String,
+    /// Bytes of this step that are done.
+    pub done: u64,
+    /// Bytes of this step.
+    pub total: u64,
+    /// Set once it is over.
+    pub result: Option<WorkResult>,
+}
+
+/// What work has done.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct WorkResult {
+    /// The snapshots that it has taken, removed, restored, sent, fetched or listed.
+    pub snapshots: Vec<SnapshotView>,
+    /// There was nothing to do.
+    pub is_unchanged: bool,
+    /// The snapshot with the data that a restore has replaced.
+    pub replaced: Option<SnapshotView>,
+    /// The volumes that have got data, by key.
+    pub filled: BTreeMap<String, String>,
+    /// The changes of the stack.
+    pub applied: Option<ApplyResponse>,
+}
+
+/// Sets a time to live anew.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct RenewRequest {
+    /// From now on, milliseconds.
+    pub ttl_ms: u64,
+}
+
+/// The replica of a volume.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct ReplicaView {
+    /// Host name of its node.
+    pub node: String,
+    /// It has all writes up to this time; RFC 3339.
+    pub taken_at: String,
+}
+
+/// The change of a volume to its replica.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct FailoverView {
+    /// Host name of the former node.
+    pub from: String,
+    /// Host name of the new one.
+    pub to: String,
+    /// RFC 3339.
+    pub at: String,
+    /// At most this many seconds of writes are lost.
+    pub lost_seconds: u64,
+}

@@ -1,0 +1,128 @@
+//! What the leader asks of a node for snapshots, and what a node asks of its process for repositories.
+#![allow(missing_docs, reason = "the comments of the variants describe the fields")]
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::RepositoryAccess;
+use crate::error::ErrorDetail;
+
+/// Files and bytes of volumes, by key.
+pub type Sizes = BTreeMap<String, (u64, u64)>;
+
+/// One step on a node. It ends when the caller disconnects. `id` names the folder of a snapshot.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Step {
+    /// Copy volumes. It reports `Waiting` before it freezes their containers and again when they are frozen, and goes on after `Continue`.
+    /// The answer is a [`Taken`].
+    Take { id: String, volumes: Vec<TakenVolume>, former: Option<String>, is_standing: bool, max_pause_ms: u64 },
+    /// Let a `Take` go on.
+    Continue { id: String },
+    /// Check that volumes can get other data once the containers of `stack` have stopped. The answer names those that have files.
+    Check { id: Option<String>, stack: Option<String>, volumes: Vec<String> },
+    /// Fill a snapshot with copies of the volumes of another one.
+    Copy { from: String, to: String, keys: Vec<String> },
+    /// Exchange a volume with its folder in a snapshot. The answer is the size of the former data, if any.
+    Exchange {
+        id: String,
+        key: String,
+        volume: String,
+        labels: BTreeMap<String, String>,
+        is_anonymous: bool,
+        keeps_files: bool,
+    },
+    /// Move a volume into a snapshot, if it has the data with this id. The answer is its size, if any.
+    Collect { id: String, key: String, volume: String, data: Option<String> },
+    /// Remove a snapshot.
+    Remove { id: String },
+    /// The answer is the id of the state that a replica has, if any.
+    ReplicaState { id: String },
+    /// Work on a repository with these volumes of a snapshot. The answer is a [`RepositoryAnswer`].
+    Repository { job: Box<RepositoryJob>, id: String, sizes: Sizes },
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct TakenVolume {
+    pub key: String,
+    pub volume: String,
+    /// If it does not exist, it is left out.
+    pub is_optional: bool,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct Taken {
+    pub sizes: Sizes,
+    pub paused_ms: u64,
+}
+
+/// One line of the answer to a [`Step`]. There is one at least each second.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum StepReport {
+    /// Bytes that are done, and all bytes.
+    Progress(u64, u64),
+    Waiting,
+    Done(Value),
+    Failed(ErrorDetail),
+}
+
+/// The state of a replica that changes start from.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct ChangesQuery {
+    pub base: Option<String>,
+}
+
+/// Work on a repository.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct RepositoryJob {
+    pub access: RepositoryAccess,
+    /// The id that it must have.
+    pub expected: Option<String>,
+    pub action: RepositoryAction,
+    /// By key, the folder and the index of each volume. The node fills this in.
+    #[serde(default)]
+    pub folders: BTreeMap<String, (PathBuf, PathBuf)>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RepositoryAction {
+    /// List the backups of a stack, or all; with `name` only those of this name.
+    List { stack: Option<String>, name: Option<String>, with_documents: bool, may_create: bool },
+    /// Store the files of the volumes.
+    Store { stack: String },
+    /// Make a backup of stored volumes, in place of those with the ids `replaces`.
+    Commit { backup: StoredBackup, volumes: Vec<Value>, replaces: Vec<String> },
+    /// Fill the folders from the backup with this id.
+    Fetch { backup: String },
+    /// Remove backups by id.
+    Remove { backups: Vec<String> },
+}
+
+/// A snapshot in a repository.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct StoredBackup {
+    pub id: String,
+    pub stack: String,
+    pub name: String,
+    pub cause: String,
+    /// Milliseconds since the epoch.
+    pub time: u64,
+    /// `/snapshot.json`.
+    pub document: String,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct RepositoryAnswer {
+    /// The id of the repository.
+    pub id: String,
+    pub backups: Vec<StoredBackup>,
+    /// What `Store` has stored, for `Commit`.
+    pub volumes: Vec<Value>,
+    /// What `Fetch` has fetched.
+    pub sizes: Sizes,
+}

@@ -1,0 +1,96 @@
+//! The commands on the data of stacks. The leader proposes most of them between its calls to nodes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use orch_spec::assignment::NodeId;
+use orch_spec::snapshot::Cause;
+use serde::{Deserialize, Serialize};
+
+use super::ApplyStack;
+use crate::state::{CopiedFiles, Replica, StackSnapshot};
+
+/// See [`Command::Data`](super::Command::Data). `id` is that of a [`StackSnapshot`].
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[allow(missing_docs, reason = "the comments of the variants describe the fields")]
+pub enum DataCommand {
+    /// Record a stack as it is, before its nodes copy its volumes. Without a name, the copies are for `up --from now`.
+    Begin { id: String, stack: String, naming: Option<Naming> },
+    /// Record a folder that these nodes are about to fill for a stack.
+    Reserve { id: String, stack: String, nodes: BTreeSet<NodeId> },
+    /// The nodes have the volumes with these keys on disk. With `force`, it replaces a snapshot of its name.
+    Complete { id: String, paused_ms: u64, sizes: BTreeMap<String, CopiedFiles>, force: bool },
+    /// A reserved folder has the files of this snapshot from a repository.
+    Import(Box<StackSnapshot>),
+    /// Remove listed snapshots.
+    Remove { ids: BTreeSet<String> },
+    /// Remove a folder that nobody fills or uses any more.
+    Abandon { id: String },
+    /// A node has removed its folder.
+    Forget { id: String, node: NodeId },
+    /// Replace the containers of a stack, and hold the new ones until their volumes are exchanged.
+    Restore(Box<RestoreStack>),
+    /// The nodes have exchanged all volumes of a restore; `kept` has the sizes of the former data, by key.
+    Exchanged { id: String, kept: BTreeMap<String, CopiedFiles> },
+    /// A node has moved a volume into a snapshot; `None` = it did not have it.
+    Collected { id: String, key: String, size: Option<CopiedFiles> },
+    /// A replica has the data that these volumes, with these ids of their data, had on the node `from`.
+    Replicated { replica: Replica, from: NodeId, volumes: BTreeMap<String, String> },
+    /// The replica becomes the volume, if that is due.
+    FailOver { volume: String },
+    /// The schedule of a stack has run for the time `at`, with the repository of this id, or has failed.
+    Scheduled { stack: String, at: u64, repository: Option<String>, error: Option<String> },
+    /// Set the time to live of a stack that has one.
+    Renew { stack: String, ttl_ms: u64 },
+    /// Remove a stack with its volumes, if its time to live still ends `at` this time.
+    Expire { stack: String, at: u64 },
+}
+
+/// How a new snapshot is named.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Naming {
+    /// `None` = by cause and time.
+    pub name: Option<String>,
+    /// Why it is taken.
+    pub cause: Cause,
+    /// It may replace a snapshot of this name.
+    pub force: bool,
+}
+
+/// See [`DataCommand::Restore`].
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct RestoreStack {
+    /// The snapshot that is restored.
+    pub source: String,
+    /// The folder with copies of its volumes; for `up --from now` the same.
+    pub id: String,
+    /// The keys of those copies.
+    pub copied: BTreeSet<String>,
+    /// What gets the data.
+    pub target: RestoreTarget,
+}
+
+/// What gets the data of a snapshot.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RestoreTarget {
+    /// A stack, whose data is replaced.
+    Stack {
+        /// Its name.
+        name: String,
+        /// It keeps its specification.
+        data_only: bool,
+    },
+    /// The volumes that this `up` creates.
+    Up(Box<ApplyStack>),
+}
+
+impl RestoreTarget {
+    /// The name of the stack.
+    pub fn stack(&self) -> &str {
+        match self {
+            Self::Stack { name, .. } => name,
+            Self::Up(request) => &request.spec.name,
+        }
+    }
+}

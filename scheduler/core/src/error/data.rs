@@ -1,0 +1,57 @@
+//! Why a command on the data of a stack is refused.
+
+use super::Hint;
+
+/// See the module.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum DataFault {
+    #[error("stack {stack} has no snapshot {name}")]
+    Unknown { stack: String, name: String },
+    #[error("stack {stack} has a snapshot {name} already")]
+    Taken { stack: String, name: String },
+    #[error("{what} has changed meanwhile")]
+    Changed { what: String },
+    #[error("the volumes of stack {stack} are being restored on {nodes}")]
+    Restoring { stack: String, nodes: String },
+    #[error("volume {volume} cannot be used now: {why}")]
+    Volume { volume: String, why: String },
+    #[error("volume {key} is on node {node}, which {state}")]
+    Node { key: String, node: String, state: &'static str },
+    #[error("stack {stack} does not exist, and gets only the data of this snapshot")]
+    NoSpecification { stack: String },
+    #[error("stack {stack} is the copy {copy} of {original}")]
+    IsCopy { stack: String, original: String, copy: String },
+    #[error("stack {stack} exists, and is no copy of {original}")]
+    IsNoCopy { stack: String, original: String },
+    #[error("stack {stack} would have the address {address} of stack {other}")]
+    Address { stack: String, other: String, address: std::net::Ipv4Addr },
+    #[error("{what}, and a time to live would remove data that was meant to stay")]
+    Lasting { what: String },
+}
+
+impl Hint for DataFault {
+    fn code(&self) -> &'static str {
+        match self {
+            Self::Unknown { .. } | Self::NoSpecification { .. } => "not_found",
+            _ => "conflict",
+        }
+    }
+
+    fn hint(&self) -> Option<String> {
+        Some(match self {
+            Self::Unknown { .. } => "`orch snapshot ls` lists the snapshots".to_owned(),
+            Self::Taken { .. } => "choose another name, or replace it with --force".to_owned(),
+            Self::Changed { .. } => "nothing was changed; try again".to_owned(),
+            Self::Restoring { .. } => {
+                "wait until that is over; a node that is lost for good needs `orch node rm --force`".to_owned()
+            }
+            Self::Node { .. } => "`orch node ls` shows the nodes".to_owned(),
+            Self::Volume { .. } => return None,
+            Self::NoSpecification { .. } => "`orch up --from NAME` starts the stack with that data".to_owned(),
+            Self::IsCopy { original, copy, .. } => format!("select it with `-p {original} --copy {copy}`"),
+            Self::IsNoCopy { .. } | Self::Address { .. } => "give the copy another name with --copy".to_owned(),
+            Self::Lasting { .. } => "`--copy NAME` runs a second stack with volumes of its own".to_owned(),
+        })
+    }
+}

@@ -1,0 +1,154 @@
+//! The part of an `up` that concerns a stack's data: its copy, time to live, snapshots and replicas.
+
+use orch_spec::model::StackSpec;
+use orch_spec::snapshot::{self, Policy, When};
+
+use super::Verb;
+use super::draft::Draft;
+use super::up::Restored;
+use crate::command::UpOptions;
+use crate::error::{DataFault, Missing, Refusal};
+use crate::state::Volume;
+
+/// Refuses to take a copy for an original, or the reverse.
+pub(super) fn record_copy(draft: &mut Draft<'_>, spec: &StackSpec) -> Result<(), Refusal> {
+    let (state, stack) = (draft.state, spec.name.clone());
+    if !state.keeps_stack_data() {
+        return Ok(());
+    }
+    match (state.stacks.get(&stack).map(|present| &present.data.copy), &spec.copy) {
+        (Some(Some(present)), wanted) if wanted.as_ref() != Some(present) => {
+            return Err(
+                DataFault::IsCopy { stack, original: present.original.clone(), copy: present.name.clone() }.into()
+            );
+        }
+        (Some(None), Some(copy)) => return Err(DataFault::IsNoCopy { stack, original: copy.original.clone() }.into()),
+        (None, Some(copy)) if copy.stack() != stack => {
+            return Err(DataFault::IsNoCopy { stack, original: copy.original.clone() }.into());
+        }
+        (None, Some(copy)) => {
+            let mut others = state.stacks.values().filter_map(|other| other.data.copy.as_ref());
+            if let Some(other) = others.find(|other| other.address() == copy.address()) {
+                return Err(DataFault::Address { stack, other: other.stack(), address: copy.address() }.into());
+            }
+        }
+        _ => {}
+    }
+    draft.stack.data.copy.clone_from(&spec.copy);
+    Ok(())
+}
+
+/// Removes what a restore does not recreate, and records the external volumes that it brings to a new host.
+pub(super) fn begin_restore(draft: &mut Draft<'_>, spec: &StackSpec, restored: &Restored<'_>) {
+    let state = draft.state;
+    draft.restored_images = Some(restored.images.clone());
+    let runs: Vec<String> =
+        draft.stack.services.iter().filter(|(name, it)| it.job(name).is_some()).map(|(name, _)| name.clone()).collect();
+    for task in state
+        .stack_tasks(&spec.name)
+        .filter(|task| !task.is_retiring() && (task.one_off || runs.contains(&task.service)))
+    {
+        draft.retire(&task.id);
+        draft.task_operation(Verb::Remove, &task.id, "the data of its stack is replaced");
+    }
+    draft.stack.services.retain(|name, _| !runs.contains(name));
+    draft.stack.services.values_mut().for_each(|service| service.rollout = None);
+    for (_, volume) in
+        spec.volumes.iter().filter(|(key, volume)| volume.external && restored.keys.contains(key.as_str()))
+    {
+        if draft.volume(&volume.name).is_none() {
+            let (name, driver, created_at) = (volume.name.clone(), "local".to_owned(), draft.moment.now_ms);
+            let record = Volume { name: name.clone(), key: name.clone(), driver, created_at, ..Volume::default() };
+            draft.records.volumes.insert(name, record);
+        }
+    }
+}
+
+/// Records the settings, once the volumes are planned.
+pub(super) fn record_settings(draft: &mut Draft<'_>, spec: &StackSpec, options: &UpOptions) -> Result<(), Refusal> {
+    if !draft.state.keeps_stack_data() {
+        return Ok(());
+    }
+    if let Some(ttl_ms) = options.ttl_ms {
+        check_expiry(draft)?;
+        draft.stack.data.expires_at = Some(draft.moment.now_ms.saturating_add(ttl_ms));
+    }
+    if draft.stack.data.expires_at.is_some() {
+        check_new_volumes(draft)?;
+    }
+    draft.stack.data.shares_binds |= options.share_binds;
+    let exists = draft.state.stacks.contains_key(&spec.name);
+    for volume in spec.volumes.values() {
+        let excluded = &mut draft.stack.data.excluded;
+        let mut is_changed =
+            if volume.is_excluded() { excluded.insert(volume.name.clone()) } else { excluded.remove(&volume.name) };
+        let replication = volume.replication();
+        if !volume.external
+            && draft.volume(&volume.name).is_some_and(|it| it.stack == spec.name && it.replication != replication)
+        {
+            let record = draft.volume_mut(&volume.name);
+            (record.replication, record.replica) =
+                (replication, record.replica.take().filter(|_| replication.is_some()));
+            is_changed = true;
+        }
+        if is_changed && exists && draft.state.volumes.contains_key(&volume.name) {
+            draft.plan.settings.push(format!("change snapshots or replication of volume {}", volume.name));
+        }
+    }
+    let managers = draft.state.members.managers.len();
+    if draft.state.is_cluster() && managers < 3 && spec.volumes.values().any(|volume| volume.replication().is_some()) {
+        draft.warn(format!("services with replicated volumes stop when the cluster has no leader; it has {managers} of the 3 managers that survive the loss of one"));
+    }
+    record_policy(draft, spec, exists)
+}
+
+fn record_policy(draft: &mut Draft<'_>, spec: &StackSpec, exists: bool) -> Result<(), Refusal> {
+    let (value, policy) = (spec.extensions.get(snapshot::KEY).cloned(), spec.snapshot_policy());
+    let data = &mut draft.stack.data;
+    let former = data.policy.as_ref().map(Policy::new).unwrap_or_default();
+    if former.schedule != policy.schedule {
+        // An interval begins with a snapshot. Times of a cron expression before the change are not made up for.
+        data.scheduled_until = if matches!(policy.schedule, Some(When::At(_))) { draft.moment.now_ms } else { 0 };
+    }
+    if former.repo != policy.repo || policy.schedule.is_none() {
+        (data.repository, data.snapshot_error) = (None, None);
+    }
+    data.policy = value;
+    data.secrets.clear();
+    for (key, secret) in policy.secrets().filter_map(|key| spec.secrets.get_key_value(key)) {
+        if secret.content.is_none() && policy.schedule.is_some() {
+            let (name, key, stack) = (secret.name.clone(), key.clone(), spec.name.clone());
+            return Err(Missing::External { kind: "secret", name, key, stack }.into());
+        }
+        data.secrets.insert(key.clone(), secret.clone());
+    }
+    if exists && former != policy {
+        draft.plan.settings.push(format!("change {}", snapshot::KEY));
+    }
+    Ok(())
+}
+
+/// No option makes data expire that was meant to stay.
+fn check_expiry(draft: &Draft<'_>) -> Result<(), DataFault> {
+    let (state, stack) = (draft.state, &draft.stack.name);
+    let kept: Vec<&str> = state.volumes.values().filter(|it| it.stack == *stack).map(|it| it.name.as_str()).collect();
+    let what = match state.stacks.get(stack) {
+        Some(present) if present.data.expires_at.is_none() => format!("stack {stack} exists"),
+        None if !kept.is_empty() => format!("stack {stack} has volumes ({})", kept.join(", ")),
+        _ => return Ok(()),
+    };
+    Err(DataFault::Lasting { what })
+}
+
+/// Refuses to adopt a volume that only a node knows, such as an imported one.
+fn check_new_volumes(draft: &Draft<'_>) -> Result<(), DataFault> {
+    let new = draft
+        .records
+        .volumes
+        .values()
+        .filter(|it| it.stack == draft.stack.name && !draft.state.volumes.contains_key(&it.name));
+    match new.into_iter().find(|volume| draft.state.stamps(&volume.name).next().is_some()) {
+        Some(volume) => Err(DataFault::Lasting { what: format!("volume {} exists", volume.name) }),
+        None => Ok(()),
+    }
+}

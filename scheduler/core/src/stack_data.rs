@@ -1,0 +1,356 @@
+//! Snapshots of stacks: their records, and which steps of them are due.
+//!
+//! The leader copies files, which the state machine does not see. Two rules make each step safe at any crash. A folder is recorded before a
+//! node makes it, so none is left behind. And up to one entry a piece of work has only made copies, which the next leader removes; after
+//! that entry ([`DataCommand::Restore`], [`DataCommand::FailOver`]) any leader finishes it, and no container starts before.
+
+mod capture;
+mod replica;
+mod restore;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use orch_spec::assignment::NodeId;
+use orch_spec::snapshot::Cause;
+pub use replica::ReplicaGroup;
+pub use restore::RestorePlan;
+
+use crate::command::{Command, DataCommand, Down, Naming};
+use crate::error::{DataFault, Missing, Refusal, SpecFault};
+use crate::operation::{Answer, Changes, Moment};
+use crate::plan::{self, Planned};
+use crate::rights::Bound;
+use crate::rules;
+use crate::state::{CopiedFiles, NodeState, RestoreKind, SnapshotPhase, StackSnapshot, State};
+
+/// Snapshots that `up` and restores have taken of one stack: enough to go back over a few attempts.
+const KEPT_FOR_UNDO: usize = 5;
+
+/// A step that the leader has to carry out.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[allow(missing_docs, reason = "the comments of the variants describe the fields")]
+pub enum Due {
+    /// Exchange the volumes of a restore, and then [`DataCommand::Exchanged`].
+    Exchange { id: String },
+    /// Move a volume into a snapshot, and then [`DataCommand::Collected`].
+    Collect { id: String, key: String },
+    /// Remove a folder, and then [`DataCommand::Forget`].
+    Remove { id: String, node: NodeId },
+    /// [`DataCommand::Abandon`], unless this leader is filling the folder.
+    Abandon { id: String },
+    /// [`DataCommand::FailOver`].
+    FailOver { volume: String },
+    /// Keep the replica of these volumes up to date, for as long as this is due.
+    Replicate(ReplicaGroup),
+}
+
+impl State {
+    /// Whether all managers know snapshots, copies, times to live and replicas.
+    pub fn keeps_stack_data(&self) -> bool {
+        self.follows(rules::STACK_DATA)
+    }
+
+    /// The listed snapshots of an original stack, or of all; the oldest first.
+    pub fn listed_snapshots(&self, stack: Option<&str>) -> Vec<&StackSnapshot> {
+        let is_wanted = |it: &&StackSnapshot| it.is_listed() && stack.is_none_or(|stack| it.stack == stack);
+        let mut listed: Vec<_> = self.snapshots.values().filter(is_wanted).collect();
+        listed.sort_by_key(|snapshot| (snapshot.created_at, snapshot.named));
+        listed
+    }
+
+    /// The listed snapshot of an original stack with this name.
+    ///
+    /// # Errors
+    /// When there is none.
+    pub fn snapshot_named(&self, stack: &str, name: &str) -> Result<&StackSnapshot, Refusal> {
+        let found = self.snapshots.values().find(|it| it.is_listed() && it.stack == stack && it.name == name);
+        found.ok_or_else(|| DataFault::Unknown { stack: stack.to_owned(), name: name.to_owned() }.into())
+    }
+
+    /// The snapshots that `up` and restores of a stack have taken, the newest last.
+    pub fn undo_snapshots(&self, stack: &str) -> Vec<&StackSnapshot> {
+        let is_wanted = |it: &&StackSnapshot| matches!(it.cause, Cause::Up | Cause::Restore) && it.taker() == stack;
+        let mut found: Vec<_> = self.snapshots.values().filter(|it| it.is_listed()).filter(is_wanted).collect();
+        found.sort_by_key(|snapshot| snapshot.named);
+        found
+    }
+
+    /// The original of a stack, which has its snapshots: the stack itself unless it is a copy.
+    pub fn original_of<'s>(&'s self, stack: &'s str) -> &'s str {
+        match self.stacks.get(stack) {
+            Some(record) => record.data.copy.as_ref().map_or(stack, |copy| &copy.original),
+            // A copy that is gone may have left snapshots.
+            None if self.snapshots.values().any(|it| it.stack == stack) => stack,
+            None => self.snapshots.values().find(|it| it.taker() == stack).map_or(stack, |it| &it.stack),
+        }
+    }
+
+    /// Whether the leader has work to do at some time without a request.
+    pub fn has_data_work(&self) -> bool {
+        let is_timed = |data: &crate::StackData| data.expires_at.is_some() || data.scheduled().is_some();
+        self.stacks.values().any(|stack| is_timed(&stack.data)) || self.snapshots.values().any(|it| !it.is_listed())
+    }
+
+    /// The steps that are due.
+    pub fn due_data_steps(&self) -> BTreeSet<Due> {
+        let is_up = |node: &NodeId| !self.nodes.contains_key(node) || self.node_state(node) != NodeState::Down;
+        let mut due = BTreeSet::new();
+        for (id, restoring) in &self.restores {
+            let mut tasks = self.stack_tasks(&restoring.stack);
+            let is_stopping = tasks.any(|task| task.is_retiring() && task.node.as_ref().is_some_and(is_up));
+            if restoring.kind != RestoreKind::Restore || !is_stopping {
+                due.insert(Due::Exchange { id: id.clone() });
+            }
+        }
+        for (id, snapshot) in &self.snapshots {
+            let is_replica = |volume: &crate::Volume| volume.replica.as_ref().is_some_and(|it| it.id == *id);
+            match snapshot.phase {
+                SnapshotPhase::Replica if self.volumes.values().any(is_replica) => {}
+                SnapshotPhase::Filling | SnapshotPhase::Replica => drop(due.insert(Due::Abandon { id: id.clone() })),
+                SnapshotPhase::Collecting => {
+                    let missing = snapshot.parts.iter().filter(|part| part.size.is_none() && is_up(&part.node));
+                    due.extend(missing.map(|part| Due::Collect { id: id.clone(), key: part.key.clone() }));
+                }
+                SnapshotPhase::Removing => {
+                    let nodes = snapshot.nodes.iter().filter(|node| is_up(node));
+                    due.extend(nodes.map(|node| Due::Remove { id: id.clone(), node: node.clone() }));
+                }
+                SnapshotPhase::Exchanging | SnapshotPhase::Ready => {}
+            }
+        }
+        due.extend(self.due_replica_steps());
+        due
+    }
+
+    pub(crate) fn change_data(
+        &mut self,
+        moment: Moment,
+        command: &DataCommand,
+        bound: Option<&Bound>,
+        changes: &mut Changes,
+    ) -> Result<Answer, Refusal> {
+        if !self.keeps_stack_data() {
+            return Err(SpecFault::Options("a manager of an older version does not know snapshots".to_owned()).into());
+        }
+        match command {
+            DataCommand::Begin { id, stack, naming } => {
+                let snapshot = self.plan_snapshot(stack, naming.as_ref(), moment.now_ms)?;
+                self.snapshots.entry(id.clone()).or_insert(StackSnapshot { id: id.clone(), ..snapshot });
+            }
+            DataCommand::Reserve { id, stack, nodes } => {
+                let (id, stack, nodes) = (id.clone(), stack.clone(), nodes.clone());
+                self.snapshots.entry(id.clone()).or_insert(StackSnapshot { id, stack, nodes, ..Default::default() });
+            }
+            DataCommand::Complete { id, paused_ms, sizes, force } => {
+                let mut snapshot = StackSnapshot { paused_ms: *paused_ms, ..self.filling(id)?.clone() };
+                snapshot.parts.iter_mut().for_each(|part| part.size = sizes.get(&part.key).copied());
+                self.list_snapshot(moment, snapshot, *force)?;
+            }
+            DataCommand::Import(snapshot) => {
+                let nodes = self.filling(&snapshot.id)?.nodes.clone();
+                self.list_snapshot(moment, StackSnapshot { nodes, named: self.index, ..(**snapshot).clone() }, false)?;
+            }
+            DataCommand::Remove { ids } => {
+                let listed: Vec<&String> =
+                    ids.iter().filter(|id| self.snapshots.get(*id).is_some_and(|it| it.is_listed())).collect();
+                listed.into_iter().for_each(|id| self.remove_snapshot(moment, id));
+            }
+            DataCommand::Abandon { id } => {
+                if self.due_data_steps().contains(&Due::Abandon { id: id.clone() }) {
+                    self.remove_snapshot(moment, id);
+                }
+            }
+            DataCommand::Forget { id, node } => {
+                if let Some(snapshot) = self.snapshots.get_mut(id).filter(|it| it.phase == SnapshotPhase::Removing) {
+                    snapshot.nodes.remove(node);
+                    self.remove_snapshot(moment, id);
+                }
+            }
+            DataCommand::Restore(request) => return self.restore(moment, request, bound, changes),
+            DataCommand::Exchanged { id, kept } => self.finish_restore(moment, id, kept, changes),
+            DataCommand::Collected { id, key, size } => self.record_part(moment, id, key, *size),
+            DataCommand::Replicated { replica, from, volumes } => {
+                self.record_replica(replica, from, volumes, changes)?
+            }
+            DataCommand::FailOver { volume } => {
+                if self.due_replica_steps().contains(&Due::FailOver { volume: volume.clone() }) {
+                    self.fail_over(moment, volume, changes);
+                }
+            }
+            DataCommand::Scheduled { stack, at, repository, error } => {
+                if let Some(data) =
+                    self.stacks.get_mut(stack).map(|it| &mut it.data).filter(|it| it.scheduled().is_some())
+                {
+                    data.scheduled_until = data.scheduled_until.max(*at);
+                    data.repository = data.repository.take().or(repository.clone());
+                    data.snapshot_error.clone_from(error);
+                }
+                if let Some(error) = error {
+                    self.event(moment, "snapshot", "fail", stack, stack, stack, &[("reason", error.clone())]);
+                }
+            }
+            DataCommand::Renew { stack, ttl_ms } => {
+                let record = self.stacks.get_mut(stack).filter(|it| it.removing.is_none());
+                let record = record.ok_or_else(|| Missing::Stack(stack.clone()))?;
+                let lasting = || DataFault::Lasting { what: format!("stack {stack} has no time to live") };
+                *record.data.expires_at.as_mut().ok_or_else(lasting)? = moment.now_ms.saturating_add(*ttl_ms);
+            }
+            DataCommand::Expire { stack, at } => self.expire(moment, stack, *at, changes)?,
+        }
+        Ok(Answer::default())
+    }
+
+    fn expire(&mut self, moment: Moment, stack: &str, at: u64, changes: &mut Changes) -> Result<(), Refusal> {
+        if self.stacks.get(stack).is_none_or(|record| record.data.expires_at != Some(at)) {
+            return Ok(());
+        }
+        let down =
+            Down { stack: stack.to_owned(), volumes: true, timeout: Some(0), remove_orphans: true, ..Down::default() };
+        let Planned { records, .. } = plan::plan_down(self, &down, moment)?;
+        self.event(moment, "stack", "expire", stack, stack, stack, &[]);
+        self.execute(moment, &Command::RemoveStack(down), records, changes);
+        Ok(())
+    }
+
+    /// The record of a snapshot that is taken now.
+    ///
+    /// # Errors
+    /// When the stack is unknown, the name is taken, or a volume cannot be reached.
+    pub fn plan_snapshot(&self, stack: &str, naming: Option<&Naming>, now_ms: u64) -> Result<StackSnapshot, Refusal> {
+        let record = self.stacks.get(stack).ok_or_else(|| Missing::Stack(stack.to_owned()))?;
+        if record.removing.is_some() {
+            return Err(Refusal::Busy { stack: stack.to_owned() });
+        }
+        self.check_not_restoring(stack)?;
+        let mut snapshot = self.new_snapshot(stack, naming.map(|it| it.cause), now_ms);
+        snapshot.parts = self.parts_of(record);
+        for part in &snapshot.parts {
+            self.check_reachable(part)?;
+            self.volumes.get(&part.name).into_iter().try_for_each(|volume| self.check_at_rest(volume))?;
+            if let Some(why) = self.volumes.get(&part.name).and_then(|volume| self.volume_problem(volume)) {
+                return Err(DataFault::Volume { volume: part.name.clone(), why }.into());
+            }
+        }
+        snapshot.nodes = snapshot.parts.iter().map(|part| part.node.clone()).collect();
+        if let Some(Naming { name: Some(name), force, .. }) = naming {
+            orch_spec::snapshot::check_name(name).map_err(SpecFault::Options)?;
+            if !force && self.snapshot_named(&snapshot.stack, name).is_ok() {
+                return Err(DataFault::Taken { stack: snapshot.stack, name: name.clone() }.into());
+            }
+            snapshot.name.clone_from(name);
+        }
+        Ok(snapshot)
+    }
+
+    /// Whether the stack is still as a snapshot has recorded it.
+    pub fn is_as_recorded(&self, snapshot: &StackSnapshot) -> bool {
+        let is_same = |now: StackSnapshot| now.content == snapshot.content && now.parts == snapshot.parts;
+        self.plan_snapshot(&snapshot.taker(), None, 0).is_ok_and(is_same)
+    }
+
+    /// A record without volumes. With a cause it has a free name.
+    fn new_snapshot(&self, taker: &str, cause: Option<Cause>, now_ms: u64) -> StackSnapshot {
+        let record = self.stacks.get(taker);
+        let copy = record.and_then(|record| record.data.copy.clone());
+        let stack = copy.as_ref().map_or(taker, |copy| &copy.original).to_owned();
+        StackSnapshot {
+            name: cause.map(|cause| self.free_name(&stack, cause, now_ms)).unwrap_or_default(),
+            stack,
+            copy: copy.map(|copy| copy.name),
+            cause: cause.unwrap_or_default(),
+            created_at: now_ms,
+            named: self.index,
+            content: Arc::new(record.map(|record| self.content_of(record)).unwrap_or_default()),
+            ..StackSnapshot::default()
+        }
+    }
+
+    fn free_name(&self, stack: &str, cause: Cause, now_ms: u64) -> String {
+        let plain = cause.default_name(now_ms);
+        let mut names = (1..).map(|number| if number == 1 { plain.clone() } else { format!("{plain}-{number}") });
+        names.find(|name| !self.snapshots.values().any(|it| it.stack == stack && it.name == *name)).unwrap_or_default()
+    }
+
+    fn filling(&self, id: &str) -> Result<&StackSnapshot, DataFault> {
+        let found = self.snapshots.get(id).filter(|snapshot| snapshot.phase == SnapshotPhase::Filling);
+        found.ok_or_else(|| DataFault::Changed { what: "the leader".to_owned() })
+    }
+
+    /// Lists a complete snapshot, and removes those that it supersedes.
+    fn list_snapshot(&mut self, moment: Moment, mut snapshot: StackSnapshot, force: bool) -> Result<(), Refusal> {
+        match self.snapshot_named(&snapshot.stack, &snapshot.name).map(|other| other.id.clone()) {
+            Ok(other) if force => self.remove_snapshot(moment, &other),
+            Ok(_) => return Err(DataFault::Taken { stack: snapshot.stack, name: snapshot.name }.into()),
+            Err(_) => {}
+        }
+        snapshot.parts.retain(|part| part.size.is_some());
+        snapshot.phase = SnapshotPhase::Ready;
+        let (taker, cause) = (snapshot.taker(), [("cause", snapshot.cause.as_str().to_owned())]);
+        self.event(moment, "snapshot", "create", &snapshot.id, &snapshot.name, &taker, &cause);
+        self.snapshots.insert(snapshot.id.clone(), snapshot);
+        let old = self.undo_snapshots(&taker).into_iter().rev().skip(KEPT_FOR_UNDO).map(|it| it.id.clone());
+        old.collect::<Vec<_>>().iter().for_each(|id| self.remove_snapshot(moment, id));
+        Ok(())
+    }
+
+    fn remove_snapshot(&mut self, moment: Moment, id: &str) {
+        let Some(snapshot) = self.snapshots.remove(id) else { return };
+        if snapshot.is_listed() {
+            self.event(moment, "snapshot", "remove", id, &snapshot.name, &snapshot.taker(), &[]);
+        }
+        if !snapshot.nodes.is_empty() {
+            let StackSnapshot { id, stack, nodes, .. } = snapshot;
+            let phase = SnapshotPhase::Removing;
+            self.snapshots.insert(id.clone(), StackSnapshot { id, stack, nodes, phase, ..StackSnapshot::default() });
+        }
+    }
+
+    /// Removes what `undo` of a copy would use: the copy is gone with its volumes.
+    pub(crate) fn remove_undo_snapshots(&mut self, moment: Moment, copy: &str) {
+        let own = self.undo_snapshots(copy).into_iter().filter(|it| it.copy.is_some()).map(|it| it.id.clone());
+        own.collect::<Vec<_>>().iter().for_each(|id| self.remove_snapshot(moment, id));
+    }
+
+    fn record_part(&mut self, moment: Moment, id: &str, key: &str, size: Option<CopiedFiles>) {
+        let Some(snapshot) = self.snapshots.get_mut(id).filter(|it| it.phase == SnapshotPhase::Collecting) else {
+            return;
+        };
+        snapshot.parts.retain_mut(|part| {
+            if part.key == key && part.size.is_none() {
+                part.size = size;
+                return size.is_some();
+            }
+            true
+        });
+        self.list_if_collected(moment, id);
+    }
+
+    fn list_if_collected(&mut self, moment: Moment, id: &str) {
+        let is_complete = |it: &&StackSnapshot| it.parts.iter().all(|part| part.size.is_some());
+        let Some(mut snapshot) = self.snapshots.get(id).filter(is_complete).cloned() else { return };
+        if snapshot.name.is_empty() || snapshot.parts.is_empty() && snapshot.cause == Cause::Failover {
+            return self.remove_snapshot(moment, id);
+        }
+        // A person may have taken its name meanwhile.
+        if self.snapshot_named(&snapshot.stack, &snapshot.name).is_ok() {
+            snapshot.name = self.free_name(&snapshot.stack, snapshot.cause, snapshot.created_at);
+        }
+        let _ = self.list_snapshot(moment, snapshot, false);
+    }
+
+    /// After a restore of this state, a folder that was being filled may be a complete snapshot. It stays on the disk.
+    pub(crate) fn forget_unfinished_snapshots(&mut self) {
+        self.snapshots.retain(|_, snapshot| snapshot.phase != SnapshotPhase::Filling);
+    }
+}
+
+impl crate::StackData {
+    /// Its `x-snapshots`, if that has a schedule.
+    pub fn scheduled(&self) -> Option<orch_spec::snapshot::Policy> {
+        self.policy.as_ref().map(orch_spec::snapshot::Policy::new).filter(|policy| policy.schedule.is_some())
+    }
+}
+
+/// Sizes by the keys of volumes.
+pub type Sizes = BTreeMap<String, CopiedFiles>;

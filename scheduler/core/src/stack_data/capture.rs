@@ -1,0 +1,179 @@
+//! Reads a stack from the state, which keeps no stack file: its specification, and where its volumes are.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use orch_spec::assignment::{NodeId, anonymous_volume};
+use orch_spec::model::{Data, FileObjectSpec, IpamSpec, MountSource, NetworkSpec, StackSpec, VolumeSpec};
+use orch_spec::{replicate, snapshot};
+use orch_stamp::Claim;
+
+use crate::error::{DataFault, Refusal};
+use crate::state::{
+    Network, NodeState, Revision, SkipReason, SnapshotContent, SnapshotPart, Stack, State, Task, Volume,
+};
+
+impl Task {
+    /// The name of its anonymous volume at a path.
+    pub(crate) fn anonymous_volume(&self, path: &str) -> String {
+        let owner = if self.renew_anonymous_volumes { Some(&self.id) } else { self.anonymous_volumes_of.as_ref() };
+        anonymous_volume(owner, &self.stack, &self.service, self.slot, path)
+    }
+}
+
+impl Stack {
+    /// Why snapshots leave out a volume; `None` = they have it.
+    pub(crate) fn skips(&self, volume: &Volume) -> Option<SkipReason> {
+        let excluded = self.data.excluded.contains(&volume.name).then_some(SkipReason::Excluded);
+        excluded.or((!volume.has_own_files()).then_some(SkipReason::FileSystem))
+    }
+}
+
+fn network_spec(stack: &Stack, network: &Network) -> NetworkSpec {
+    let (name, definition) = (network.name.0.clone(), network.planned().definition.clone());
+    if network.stack != stack.name {
+        return NetworkSpec { name, external: true, ..NetworkSpec::default() };
+    }
+    NetworkSpec {
+        name,
+        driver: Some(definition.driver),
+        driver_opts: definition.driver_opts,
+        ipam: IpamSpec { config: definition.pools, ..IpamSpec::default() },
+        internal: definition.internal,
+        enable_ipv4: Some(definition.enable_ipv4),
+        enable_ipv6: Some(definition.enable_ipv6),
+        labels: definition.labels,
+        ..NetworkSpec::default()
+    }
+}
+
+fn volume_spec(stack: &Stack, volume: &Volume) -> VolumeSpec {
+    let excluded =
+        stack.data.excluded.contains(&volume.name).then(|| (snapshot::VOLUME_KEY.to_owned(), Data::Bool(false)));
+    let replicated = volume.replication.map(|it| (replicate::KEY.to_owned(), it.to_data()));
+    VolumeSpec {
+        name: volume.name.clone(),
+        driver: Some(volume.driver.clone()),
+        driver_opts: volume.driver_opts.clone(),
+        external: volume.stack != stack.name,
+        labels: volume.labels.clone(),
+        extensions: excluded.into_iter().chain(replicated).collect(),
+    }
+}
+
+impl State {
+    /// The services of a stack that its file has, or had: orphans first, so that the keys of the others count.
+    fn file_services<'s>(
+        &'s self,
+        stack: &'s Stack,
+    ) -> impl Iterator<Item = (&'s String, &'s crate::Service, &'s Revision)> {
+        let mut services: Vec<_> =
+            stack.services.iter().filter(|(name, service)| service.job(name).is_none()).collect();
+        services.sort_by_key(|(_, service)| !service.orphan);
+        services.into_iter().map(|(name, service)| (name, service, &**self.revision(service.revision)))
+    }
+
+    /// The stack as it is deployed.
+    pub fn content_of(&self, stack: &Stack) -> SnapshotContent {
+        let mut content = SnapshotContent { files: stack.files.clone(), ..SnapshotContent::default() };
+        let mut spec = StackSpec { name: stack.name.clone(), copy: stack.data.copy.clone(), ..StackSpec::default() };
+        spec.extensions.extend(stack.data.policy.clone().map(|policy| (snapshot::KEY.to_owned(), policy)));
+        spec.secrets.clone_from(&stack.data.secrets);
+        for (name, service, revision) in self.file_services(stack) {
+            let mut own = (*revision.spec).clone();
+            // `up --no-deps` has not deployed them.
+            own.depends_on.retain(|needed, _| stack.services.contains_key(needed));
+            let networks =
+                revision.networks.iter().filter(|_| own.network_mode == orch_spec::model::NetworkMode::Stack);
+            spec.networks.extend(
+                networks.filter_map(|(key, name)| Some((key.clone(), network_spec(stack, self.networks.get(name)?)))),
+            );
+            for (key, volume) in revision.volumes.iter().filter_map(|(key, name)| Some((key, self.volumes.get(name)?)))
+            {
+                spec.volumes.insert(key.clone(), volume_spec(stack, volume));
+                content.skipped.extend(stack.skips(volume).map(|reason| (volume.name.clone(), reason)));
+            }
+            // One file per grant, secrets first.
+            for (grant, file) in own.secrets.iter().chain(&own.configs).zip(&revision.files) {
+                let (name, bytes) = (file.name.clone(), Some((*file.content).clone()));
+                let object =
+                    FileObjectSpec { name, external: file.external, content: bytes, ..FileObjectSpec::default() };
+                if file.secret { &mut spec.secrets } else { &mut spec.configs }.insert(grant.source.clone(), object);
+            }
+            for mount in own.volumes.iter().filter(|mount| !mount.read_only) {
+                if let MountSource::Bind { path, .. } = &mount.source {
+                    content.skipped.insert(path.clone(), SkipReason::Bind);
+                }
+            }
+            content.replicas.insert(name.clone(), service.replicas);
+            content.images.insert(name.clone(), service.image_id.clone());
+            spec.services.insert(name.clone(), own);
+        }
+        SnapshotContent { spec: Arc::new(spec), ..content }
+    }
+
+    /// A part for the volume of this name on a node.
+    pub(super) fn part(&self, key: String, name: &str, node: &NodeId) -> SnapshotPart {
+        let volume = self.volumes.get(name).filter(|volume| volume.pinned.as_ref() == Some(node));
+        let data =
+            volume.and_then(|it| it.data.as_ref()).filter(|it| it.claim == Claim::Confirmed).map(|it| it.id.clone());
+        let hostname = self.hostname(node).to_owned();
+        SnapshotPart { key, name: name.to_owned(), node: node.clone(), hostname, data, size: None }
+    }
+
+    /// The volumes that a snapshot of a stack has, by key.
+    pub(super) fn parts_of(&self, stack: &Stack) -> Vec<SnapshotPart> {
+        let mut parts = BTreeMap::new();
+        for (service, _, revision) in self.file_services(stack) {
+            let tasks = || self.service_tasks(&stack.name, service).filter(|task| task.is_replica());
+            for (key, name) in &revision.volumes {
+                let Some(volume) = self.volumes.get(name).filter(|volume| stack.skips(volume).is_none()) else {
+                    continue;
+                };
+                match &volume.pinned {
+                    Some(node) => drop(parts.insert(key.clone(), (name.clone(), node))),
+                    // Each task of a global service has its own.
+                    None => {
+                        let nodes: BTreeSet<&NodeId> = tasks().filter_map(|task| task.node.as_ref()).collect();
+                        parts.extend(
+                            nodes
+                                .into_iter()
+                                .map(|node| (format!("{key}@{}", self.hostname(node)), (name.clone(), node))),
+                        );
+                    }
+                }
+            }
+            for task in tasks() {
+                let Some(node) = &task.node else { continue };
+                for path in &task.status.anonymous_volumes {
+                    parts.insert(format!("{service}.{}:{path}", task.slot), (task.anonymous_volume(path), node));
+                }
+            }
+        }
+        parts.into_iter().map(|(key, (name, node))| self.part(key, &name, node)).collect()
+    }
+
+    /// Refuses a part whose node cannot answer.
+    ///
+    /// # Errors
+    /// Names the node.
+    pub fn check_reachable(&self, part: &SnapshotPart) -> Result<(), Refusal> {
+        let state = match self.nodes.get(&part.node) {
+            None => "was removed",
+            Some(node) if node.state == NodeState::Down => "is down",
+            Some(_) => return Ok(()),
+        };
+        Err(DataFault::Node { key: part.key.clone(), node: part.hostname.clone(), state }.into())
+    }
+
+    /// Refuses a volume that other work holds.
+    pub(crate) fn check_at_rest(&self, volume: &Volume) -> Result<(), DataFault> {
+        let why = match () {
+            () if volume.moving.is_some() => "it is being moved",
+            () if volume.removing => "it is being removed",
+            () if self.is_restoring(&volume.name) => "it is being restored",
+            () => return Ok(()),
+        };
+        Err(DataFault::Volume { volume: volume.name.clone(), why: why.to_owned() })
+    }
+}

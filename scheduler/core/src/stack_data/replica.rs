@@ -1,0 +1,298 @@
+//! Replicas of volumes, and the failover to them.
+//!
+//! A replica becomes the volume only when the leases of all its tasks on the former node have run out, so there are never two writers. That
+//! node's copy is set aside, and becomes a snapshot when the node returns.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use orch_spec::assignment::{DesiredTask, NodeId};
+use orch_spec::snapshot::Cause;
+use orch_stamp::LocalCopy;
+
+use super::Due;
+use crate::error::{DataFault, Refusal};
+use crate::operation::{Changes, Moment};
+use crate::state::{
+    Exchange, Failover, NodeState, Replica, RestoreKind, Restoring, SnapshotPhase, StackSnapshot, State, Task, Volume,
+};
+
+/// Volumes that services mount together, which have one replica.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ReplicaGroup {
+    /// Their stack.
+    pub stack: String,
+    /// Their names, each with the id of its data.
+    pub volumes: BTreeMap<String, String>,
+    /// Their node.
+    pub from: NodeId,
+    /// The node of the replica.
+    pub to: NodeId,
+    /// The interval, milliseconds.
+    pub every_ms: u64,
+}
+
+impl State {
+    /// The volumes with files of their own that move with this one.
+    fn group(&self, name: &str) -> Vec<&Volume> {
+        self.joined_volumes(name)
+            .iter()
+            .filter_map(|name| self.volumes.get(name))
+            .filter(|it| it.has_own_files())
+            .collect()
+    }
+
+    fn users<'s>(&'s self, group: &'s [&Volume]) -> impl Iterator<Item = &'s Task> {
+        group.iter().flat_map(|volume| &volume.users).filter_map(|id| self.tasks.get(id))
+    }
+
+    pub(super) fn due_replica_steps(&self) -> Vec<Due> {
+        let (mut due, mut seen) = (Vec::new(), BTreeSet::new());
+        for volume in self.volumes.values().filter(|volume| volume.replication.is_some() && self.is_cluster()) {
+            if seen.contains(&volume.name) {
+                continue;
+            }
+            let group = self.group(&volume.name);
+            seen.extend(group.iter().map(|volume| &volume.name));
+            let is_alike =
+                |it: &&Volume| it.replication.is_some() && it.pinned == volume.pinned && self.check_at_rest(it).is_ok();
+            if !group.iter().all(is_alike) {
+                continue;
+            }
+            if self.may_fail_over(&group) {
+                due.push(Due::FailOver { volume: volume.name.clone() });
+            }
+            due.extend(self.replication(&group).map(Due::Replicate));
+        }
+        due
+    }
+
+    /// Whether a node can take over these volumes.
+    fn may_have_replica(&self, group: &[&Volume], node: &NodeId) -> bool {
+        // A copy that is there may have writes of its own, and only a person removes it.
+        let is_free = |volume: &&Volume| self.local_copy(node, &volume.name).is_some_and(|copy| copy.stamp().is_none());
+        let names = group.iter().map(|volume| volume.name.clone()).collect();
+        group.iter().all(is_free)
+            && self.node_state(node) == NodeState::Ready
+            && self.check_services_fit(&names, node).is_ok()
+    }
+
+    fn replication(&self, group: &[&Volume]) -> Option<ReplicaGroup> {
+        let first = group.first()?;
+        let from = first.pinned.as_ref().filter(|node| self.node_state(node) == NodeState::Ready)?;
+        // An empty or outdated copy must not replace the replica.
+        let data = |volume: &&Volume| {
+            let data = volume
+                .data
+                .as_ref()
+                .filter(|data| self.local_copy(from, &volume.name).is_some_and(|it| data.allows_start(it)))?;
+            Some((volume.name.clone(), data.id.clone()))
+        };
+        let present = first.replica.as_ref().map(|replica| &replica.node).filter(|node| *node != from);
+        // A short silence is no reason to send everything to another node.
+        let is_silent = |node: &NodeId| self.nodes.get(node).is_some_and(|it| it.state == NodeState::Suspect);
+        let to = present.filter(|node| is_silent(node) || self.may_have_replica(group, node)).or_else(|| {
+            let replicas = |node: &NodeId| {
+                self.volumes.values().filter(|it| it.replica.as_ref().is_some_and(|it| it.node == *node)).count()
+            };
+            self.nodes
+                .keys()
+                .filter(|node| *node != from && self.may_have_replica(group, node))
+                .min_by_key(|node| replicas(node))
+        })?;
+        Some(ReplicaGroup {
+            stack: first.stack.clone(),
+            volumes: group.iter().map(data).collect::<Option<_>>()?,
+            from: from.clone(),
+            to: to.clone(),
+            every_ms: group.iter().filter_map(|volume| volume.replication).map(|it| it.every_ms).min()?,
+        })
+    }
+
+    /// The id of the replica that a group has on its node `to`.
+    pub fn replica_id(&self, group: &ReplicaGroup) -> Option<&str> {
+        let mut replicas = group.volumes.keys().map(|name| self.volumes.get(name)?.replica.as_ref());
+        let first = replicas.next()??;
+        let is_same = first.node == group.to && replicas.all(|other| other.is_some_and(|other| other.id == first.id));
+        let has_others = self
+            .volumes
+            .values()
+            .any(|it| !group.volumes.contains_key(&it.name) && it.replica.as_ref().is_some_and(|it| it.id == first.id));
+        (is_same && !has_others && self.snapshots.get(&first.id)?.nodes.contains(&group.from)).then_some(&first.id)
+    }
+
+    pub(super) fn record_replica(
+        &mut self,
+        replica: &Replica,
+        from: &NodeId,
+        volumes: &BTreeMap<String, String>,
+        changes: &mut Changes,
+    ) -> Result<(), Refusal> {
+        let is_current = |(name, data): (&String, &String)| {
+            let volume =
+                self.volumes.get(name).filter(|it| it.pinned.as_ref() == Some(from) && it.replication.is_some());
+            volume.and_then(|it| it.data.as_ref()).is_some_and(|it| it.id == *data)
+        };
+        let is_current = volumes.iter().all(is_current);
+        let is_open = |it: &&mut StackSnapshot| matches!(it.phase, SnapshotPhase::Filling | SnapshotPhase::Replica);
+        let Some(snapshot) = self.snapshots.get_mut(&replica.id).filter(is_open).filter(|_| is_current) else {
+            return Err(DataFault::Changed { what: "the volume".to_owned() }.into());
+        };
+        snapshot.phase = SnapshotPhase::Replica;
+        for volume in self.volumes.values_mut().filter(|volume| volumes.contains_key(&volume.name)) {
+            // The loss that was measured for an older state is an upper bound for this one, too.
+            let loss = volume.replica.take().and_then(|former| former.loss);
+            (volume.replica, volume.changed) = (Some(Replica { loss, ..replica.clone() }), self.index);
+        }
+        changes.objects = true;
+        Ok(())
+    }
+
+    /// Notes what the replicas of a silent node's volumes lack, once no task can write there any more.
+    pub(crate) fn record_losses(&mut self, moment: Moment, node: &NodeId) {
+        let Some((down_since, silent_ms)) = self.nodes.get(node).map(|node| (node.down_since, node.silent_ms)) else {
+            return;
+        };
+        let mut losses = Vec::new();
+        for volume in self.volumes.values().filter(|volume| volume.pinned.as_ref() == Some(node)) {
+            let Some(replica) =
+                volume.replica.as_ref().filter(|it| it.loss.is_none_or(|(since, _)| since != down_since))
+            else {
+                continue;
+            };
+            let group = self.group(&volume.name);
+            let there = self.users(&group).filter(|task| task.node.as_ref() == Some(node));
+            let Some(end) = there.filter_map(|task| self.lease_end_ms(task)).max().filter(|end| *end <= silent_ms)
+            else {
+                continue;
+            };
+            // The log's time stands still without a leader, and the clocks of two leaders differ.
+            let age = moment.now_ms.saturating_sub(replica.taken_at).max(self.time.saturating_sub(replica.taken_time));
+            losses.push((volume.name.clone(), age.saturating_sub(silent_ms - end)));
+        }
+        for (name, loss) in losses {
+            if let Some(replica) = self.volumes.get_mut(&name).and_then(|volume| volume.replica.as_mut()) {
+                replica.loss = Some((down_since, loss));
+            }
+        }
+    }
+
+    /// The milliseconds of writes that a volume's replica lacks at most, if its node is down and its leases are over.
+    fn loss_ms(&self, volume: &Volume) -> Option<u64> {
+        let node = self.nodes.get(volume.pinned.as_ref()?).filter(|node| node.state == NodeState::Down)?;
+        volume.replica.as_ref()?.loss.filter(|(since, _)| *since == node.down_since).map(|(_, loss)| loss)
+    }
+
+    /// The one replica of all of these volumes, if its node can take over.
+    fn usable_replica<'v>(&self, group: &[&'v Volume]) -> Option<&'v Replica> {
+        let replica = group.first()?.replica.as_ref()?;
+        let is_shared = group.iter().all(|volume| volume.replica.as_ref().is_some_and(|it| it.id == replica.id));
+        (is_shared && self.may_have_replica(group, &replica.node)).then_some(replica)
+    }
+
+    /// A task that may still write to one of these volumes on a node that is down.
+    fn possible_writer<'s>(&'s self, group: &'s [&Volume]) -> Option<&'s Task> {
+        let is_down = |task: &&Task| task.node.as_ref().is_some_and(|node| self.node_state(node) == NodeState::Down);
+        self.users(group).filter(is_down).find(|task| !self.is_lost(task))
+    }
+
+    fn may_fail_over(&self, group: &[&Volume]) -> bool {
+        let is_small = |volume: &&Volume| {
+            self.loss_ms(volume).zip(volume.replication).is_some_and(|(loss, it)| loss <= it.max_loss_ms)
+        };
+        // A task of another stack or of `run` has no lease.
+        let has_lease = |task: &Task| task.assigned.is_none() || !task.may_live() || self.lease_end_ms(task).is_some();
+        group.iter().all(is_small)
+            && self.users(group).any(|task| task.desired == DesiredTask::Running)
+            && self.users(group).all(has_lease)
+            && self.possible_writer(group).is_none()
+            && self.usable_replica(group).is_some()
+    }
+
+    /// `volume pin` to the node of the replica of a volume whose own data is out of reach. Returns whether it is that.
+    pub(crate) fn pin_to_replica(
+        &mut self,
+        moment: Moment,
+        name: &str,
+        node: &NodeId,
+        changes: &mut Changes,
+    ) -> Result<bool, Refusal> {
+        let Some(volume) = self.volumes.get(name).filter(|it| it.replica.as_ref().is_some_and(|it| it.node == *node))
+        else {
+            return Ok(false);
+        };
+        let group = self.group(name);
+        let is_down = volume.pinned.as_ref().is_none_or(|home| self.node_state(home) == NodeState::Down);
+        if !is_down && self.volume_problem(volume).is_none() || self.usable_replica(&group).is_none() {
+            return Ok(false);
+        }
+        if let Some(task) = self.possible_writer(&group) {
+            let node = task.node.as_ref().map_or("", |node| self.hostname(node)).to_owned();
+            return Err(Refusal::MayRun { node, container: task.container_name.clone() });
+        }
+        self.fail_over(moment, name, changes);
+        Ok(true)
+    }
+
+    /// The way out by its replica, for a volume whose tasks wait.
+    pub(crate) fn replica_way_out(&self, volume: &Volume) -> Option<String> {
+        let node = self.hostname(&volume.replica.as_ref()?.node);
+        let loss = self.loss_ms(volume).map(|loss| format!(" and loses up to {} s of writes", loss.div_ceil(1000)));
+        Some(format!("`orch volume pin {} {node}` uses its replica{}", volume.name, loss.unwrap_or_default()))
+    }
+
+    pub(super) fn fail_over(&mut self, moment: Moment, name: &str, changes: &mut Changes) {
+        let group = self.group(name);
+        let Some((first, replica)) = group.first().and_then(|first| Some((*first, first.replica.clone()?))) else {
+            return;
+        };
+        let (stack, from, to) = (first.stack.clone(), first.pinned.clone(), replica.node.clone());
+        let age = moment.now_ms.saturating_sub(replica.taken_at).max(self.time.saturating_sub(replica.taken_time));
+        let failover = Failover {
+            from: from.as_ref().map_or("", |node| self.hostname(node)).to_owned(),
+            to: self.hostname(&to).to_owned(),
+            at: moment.now_ms,
+            lost_seconds: self.loss_ms(first).unwrap_or(age).div_ceil(1000),
+        };
+        let names: BTreeSet<String> = group.iter().map(|volume| volume.name.clone()).collect();
+        if let Some(from) = &from {
+            let has_data = |it: &&&Volume| self.local_copy(from, &it.name).and_then(LocalCopy::stamp).is_some();
+            let parts: Vec<_> =
+                group.iter().filter(has_data).map(|it| self.part(it.key.clone(), &it.name, from)).collect();
+            let (id, phase, nodes) =
+                (format!("{}-former", replica.id), SnapshotPhase::Collecting, [from.clone()].into());
+            let former = StackSnapshot {
+                id,
+                phase,
+                parts,
+                nodes,
+                ..self.new_snapshot(&stack, Some(Cause::Failover), moment.now_ms)
+            };
+            let id = former.id.clone();
+            self.snapshots.insert(id.clone(), former);
+            self.list_if_collected(moment, &id);
+        }
+        let exchange = |name: &String| Exchange { key: name.clone(), volume: name.clone(), node: to.clone() };
+        let exchanges = names.iter().map(exchange).collect();
+        self.restores
+            .insert(replica.id.clone(), Restoring { stack: stack.clone(), kind: RestoreKind::Failover, exchanges });
+        self.snapshots.get_mut(&replica.id).into_iter().for_each(|it| it.phase = SnapshotPhase::Exchanging);
+        // Its tasks leave their node, as in a move.
+        let joined = self.joined_volumes(name);
+        self.hold_volumes(&joined, &to, false);
+        self.settle_volumes(moment, &joined, changes);
+        for volume in self.volumes.values_mut() {
+            volume.replica = volume.replica.take().filter(|it| it.id != replica.id);
+            if names.contains(&volume.name) {
+                volume.take_copy_of(&to, moment.nonce);
+                (volume.last_failover, volume.changed) = (Some(failover.clone()), self.index);
+            } else if joined.contains(&volume.name) {
+                volume.pin(&to, false);
+            }
+        }
+        let attributes =
+            [("from", failover.from), ("to", failover.to), ("lost_seconds", failover.lost_seconds.to_string())];
+        names.iter().for_each(|name| self.event(moment, "volume", "failover", name, name, &stack, &attributes));
+        changes.objects = true;
+        self.settle_volumes(moment, &joined, changes);
+    }
+}

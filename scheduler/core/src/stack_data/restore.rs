@@ -1,0 +1,326 @@
+//! Gives a stack the data of a snapshot: `snapshot restore` and `up --from`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use orch_spec::assignment::{NodeId, TaskId};
+use orch_spec::snapshot::Cause;
+use orch_stamp::{Claim, Expected, LocalCopy, Phase};
+
+use super::Sizes;
+use crate::command::{ApplyStack, Command, RestoreStack, RestoreTarget, UpOptions};
+use crate::error::{DataFault, Refusal};
+use crate::operation::{Answer, Changes, Moment};
+use crate::plan::{self, Planned, Records, Restored};
+use crate::rights::Bound;
+use crate::settle::Settling;
+use crate::state::{
+    Exchange, Initiator, RestoreKind, Restoring, SnapshotPart, SnapshotPhase, StackSnapshot, State, Task, Volume,
+};
+use crate::volume_data::new_id;
+
+/// What a restore would do.
+#[derive(Debug, Clone)]
+pub struct RestorePlan {
+    /// The changes of containers, and warnings.
+    pub answer: Answer,
+    /// The volumes that get data.
+    pub exchanges: Vec<Exchange>,
+    /// The image ids that it needs, each with its name.
+    pub images: BTreeMap<String, String>,
+}
+
+/// A [`RestorePlan`] with its records.
+struct Prepared {
+    plan: RestorePlan,
+    request: ApplyStack,
+    records: Records,
+    /// Where the data is that it replaces.
+    former: Vec<SnapshotPart>,
+}
+
+impl Volume {
+    /// Makes the copy that a node has, or is about to get, its data. All others are set aside.
+    pub(super) fn take_copy_of(&mut self, node: &NodeId, nonce: u64) {
+        self.retired.remove(node);
+        self.retired.extend(self.pinned.clone().filter(|former| former != node).map(|former| (former, Phase::Aside)));
+        self.pin(node, false);
+        self.data = Some(Expected::new(new_id(nonce), Claim::Chosen));
+    }
+}
+
+impl State {
+    /// Whether a volume is being exchanged.
+    pub(crate) fn is_restoring(&self, volume: &str) -> bool {
+        self.restores.values().flat_map(|restoring| &restoring.exchanges).any(|exchange| exchange.volume == volume)
+    }
+
+    /// Whether a task must not be created before a restore is over.
+    pub(crate) fn awaits_restore(&self, task: &Task) -> bool {
+        !self.restores.is_empty()
+            && (self.restores.values().any(|it| it.stack == task.stack && it.kind != RestoreKind::Failover)
+                || self.revision(task.revision).volumes.values().any(|name| self.is_restoring(name)))
+    }
+
+    /// Refuses a change of a stack whose volumes are being exchanged.
+    ///
+    /// # Errors
+    /// Names the nodes.
+    pub fn check_not_restoring(&self, stack: &str) -> Result<(), Refusal> {
+        let Some(restoring) = self.restores.values().find(|it| it.stack == stack) else { return Ok(()) };
+        let nodes: BTreeSet<&str> = restoring.exchanges.iter().map(|it| self.hostname(&it.node)).collect();
+        Err(DataFault::Restoring { stack: stack.to_owned(), nodes: Vec::from_iter(nodes).join(", ") }.into())
+    }
+
+    /// The same for a volume.
+    pub(crate) fn check_not_exchanged(&self, volume: &str) -> Result<(), Refusal> {
+        let holding = self.restores.values().find(|it| it.exchanges.iter().any(|it| it.volume == volume));
+        holding.map_or(Ok(()), |restoring| self.check_not_restoring(&restoring.stack))
+    }
+
+    /// What a restore would do for the one who asks. `source` need not be recorded yet.
+    ///
+    /// # Errors
+    /// Why it is refused.
+    pub fn plan_restore(
+        &self,
+        initiator: Option<&Initiator>,
+        source: &StackSnapshot,
+        target: &RestoreTarget,
+    ) -> Result<RestorePlan, Refusal> {
+        let bound = self.bound(initiator)?;
+        Ok(self.prepare(source, target, None, bound.as_ref(), Moment::default())?.plan)
+    }
+
+    fn prepare(
+        &self,
+        source: &StackSnapshot,
+        target: &RestoreTarget,
+        copied: Option<&BTreeSet<String>>,
+        bound: Option<&Bound>,
+        moment: Moment,
+    ) -> Result<Prepared, Refusal> {
+        let (request, images) = match target {
+            RestoreTarget::Up(request) => ((**request).clone(), None),
+            RestoreTarget::Stack { name, data_only } => {
+                let content = match self.stacks.get(name) {
+                    _ if !data_only && source.taker() == *name => (*source.content).clone(),
+                    Some(stack) => self.content_of(stack),
+                    None => return Err(DataFault::NoSpecification { stack: name.clone() }.into()),
+                };
+                let options = UpOptions {
+                    force_recreate: true,
+                    remove_orphans: true,
+                    scale: content.replicas,
+                    ..UpOptions::default()
+                };
+                (
+                    ApplyStack { spec: content.spec, files: content.files, options, images: BTreeMap::new() },
+                    Some(content.images),
+                )
+            }
+        };
+        if let Some(bound) = bound {
+            bound.require_stack(&source.stack)?;
+            bound.check_apply(self, &request)?;
+        }
+        let keys = source.parts.iter().map(|part| part.key.as_str()).collect();
+        let restored = images.as_ref().map(|images| Restored { images, keys });
+        let Planned { mut answer, mut records } = plan::plan_up_or_restore(self, &request, restored.as_ref(), moment)?;
+        bound.iter().try_for_each(|bound| bound.check_planned(self, &records))?;
+        let (mut exchanges, mut former) = (Vec::new(), Vec::new());
+        let is_fill = images.is_none();
+        for part in &source.parts {
+            let is_copied = copied.is_none_or(|copied| copied.contains(&part.key));
+            let found = match part.anonymous() {
+                _ if is_fill && !is_copied => continue,
+                Some(slot) => self.anonymous_target(&mut records, part, slot, is_fill),
+                None => self.named_target(&mut records, &request, part, is_fill, moment)?,
+            };
+            let Some((volume, present)) = found else {
+                if !is_fill {
+                    answer.warnings.push(format!(
+                        "volume {} of the snapshot is not restored: the stack does not use it, or leaves it out",
+                        part.key
+                    ));
+                }
+                continue;
+            };
+            self.check_reachable(part)?;
+            if !is_copied {
+                return Err(DataFault::Changed { what: format!("stack {}", request.spec.name) }.into());
+            }
+            former.extend(present.filter(|_| !is_fill).map(|node| self.part(part.key.clone(), &volume, &node)));
+            exchanges.push(Exchange { key: part.key.clone(), volume, node: part.node.clone() });
+        }
+        let name = |service: &String| request.spec.services.get(service).map(|it| it.image.clone()).unwrap_or_default();
+        let used = images
+            .iter()
+            .flatten()
+            .filter(|(service, id)| !id.is_empty() && request.options.scale.get(*service) != Some(&0));
+        let images = used.map(|(service, id)| (id.clone(), name(service))).collect();
+        Ok(Prepared { plan: RestorePlan { answer, exchanges, images }, request, records, former })
+    }
+
+    /// The anonymous volume that gets a part, and the node that may have its present data. Ties the new task to the node of the part.
+    fn anonymous_target(
+        &self,
+        records: &mut Records,
+        part: &SnapshotPart,
+        (service, slot, path): (&str, u32, &str),
+        is_fill: bool,
+    ) -> Option<(String, Option<NodeId>)> {
+        let stack = records.stack.as_ref()?;
+        let id: TaskId = stack.tasks.get(service)?.of_slot(slot).next_back()?.clone();
+        let before = self.slot_tasks(&stack.name, service, slot).rfind(|task| task.is_replica());
+        let task = records.tasks.get_mut(&id).filter(|_| !self.tasks.contains_key(&id))?;
+        if is_fill && before.is_some() && !task.renew_anonymous_volumes
+            || task.bound.as_ref().is_some_and(|it| *it != part.node)
+        {
+            return None;
+        }
+        if self.is_cluster() {
+            task.bound = Some(part.node.clone());
+        }
+        Some((
+            task.anonymous_volume(path),
+            Some(before.and_then(|task| task.node.clone()).unwrap_or(part.node.clone())),
+        ))
+    }
+
+    /// The same for a named volume, which it pins to that node.
+    fn named_target(
+        &self,
+        records: &mut Records,
+        request: &ApplyStack,
+        part: &SnapshotPart,
+        is_fill: bool,
+        moment: Moment,
+    ) -> Result<Option<(String, Option<NodeId>)>, Refusal> {
+        let (key, is_per_node) = part.key.split_once('@').map_or((&*part.key, false), |(key, _)| (key, true));
+        let (Some(stack), Some(spec)) = (&records.stack, request.spec.volumes.get(key)) else { return Ok(None) };
+        let (name, present) = (&spec.name, self.volumes.get(&spec.name));
+        let Some(mut volume) = records.volumes.get(name).or(present).cloned() else { return Ok(None) };
+        // A copy reads the external volumes of its original.
+        let is_foreign = volume.stack != stack.name && (is_fill || stack.data.copy.is_some());
+        let is_kept = is_fill && (present.is_some() || self.stamps(name).next().is_some());
+        if stack.skips(&volume).is_some() || is_foreign || is_kept {
+            return Ok(None);
+        }
+        present.into_iter().try_for_each(|present| self.check_at_rest(present))?;
+        let others = present.into_iter().flat_map(|it| &it.users).filter_map(|id| self.tasks.get(id));
+        let users: Vec<String> =
+            others.filter(|it| it.stack != stack.name).map(|it| it.container_name.clone()).collect();
+        if !users.is_empty() {
+            return Err(Refusal::InUse { kind: "volume", name: name.clone(), users });
+        }
+        let is_there = self.local_copy(&part.node, name).and_then(LocalCopy::stamp).is_some();
+        let elsewhere = volume.pinned.clone().filter(|node| *node != part.node && !is_per_node);
+        if elsewhere.is_some() && is_there {
+            let host = &part.hostname;
+            let why = format!("{host} has a second copy of it; `orch volume rm --node {host} {name}` removes that");
+            return Err(DataFault::Volume { volume: name.clone(), why }.into());
+        }
+        let former = elsewhere.or(is_there.then(|| part.node.clone()));
+        if !is_per_node && volume.pinned.as_ref() != Some(&part.node) {
+            volume.take_copy_of(&part.node, moment.nonce);
+        }
+        records.volumes.insert(name.clone(), volume);
+        Ok(Some((name.clone(), former)))
+    }
+
+    pub(super) fn restore(
+        &mut self,
+        moment: Moment,
+        request: &RestoreStack,
+        bound: Option<&Bound>,
+        changes: &mut Changes,
+    ) -> Result<Answer, Refusal> {
+        let (id, stack) = (&request.id, request.target.stack());
+        let nodes = self.filling(id)?.nodes.clone();
+        let source = self.snapshots.get(&request.source).filter(|source| source.is_listed() || source.id == *id);
+        let source = source.ok_or_else(|| DataFault::Changed { what: "the snapshot".to_owned() })?;
+        let Prepared { plan, request: apply, records, former } =
+            self.prepare(source, &request.target, Some(&request.copied), bound, moment)?;
+        let kind =
+            if matches!(request.target, RestoreTarget::Up(_)) { RestoreKind::Fill } else { RestoreKind::Restore };
+        let mut kept =
+            self.new_snapshot(stack, (kind == RestoreKind::Restore).then_some(Cause::Restore), moment.now_ms);
+        if !self.stacks.contains_key(stack) {
+            // Volumes have outlived their stack.
+            kept = StackSnapshot {
+                stack: source.stack.clone(),
+                copy: source.copy.clone(),
+                content: source.content.clone(),
+                named: 0,
+                ..kept
+            };
+        }
+        let nodes = nodes.into_iter().chain(former.iter().map(|part| part.node.clone())).collect();
+        let (source_id, source_name) = (source.id.clone(), source.name.clone());
+        let kept = StackSnapshot { id: id.clone(), phase: SnapshotPhase::Exchanging, parts: former, nodes, ..kept };
+        self.snapshots.insert(id.clone(), kept);
+        self.restores.insert(id.clone(), Restoring { stack: stack.to_owned(), kind, exchanges: plan.exchanges });
+        if !source_name.is_empty() {
+            self.event(moment, "snapshot", "restore", &source_id, &source_name, stack, &[]);
+        }
+        self.execute(moment, &Command::ApplyStack(apply), records, changes);
+        Ok(plan.answer)
+    }
+
+    /// Lets the containers of a restore start.
+    pub(super) fn finish_restore(&mut self, moment: Moment, id: &str, kept: &Sizes, changes: &mut Changes) {
+        let Some(Restoring { stack, exchanges, .. }) = self.restores.remove(id) else { return };
+        let index = self.index;
+        for exchange in exchanges.iter().filter(|it| it.is_pinned()) {
+            if let Some(volume) =
+                self.volumes.get_mut(&exchange.volume).filter(|it| it.pinned.as_ref() == Some(&exchange.node))
+            {
+                // New data: no former copy may pass for an older state of it.
+                volume.data = Some(Expected::new(new_id(moment.nonce), Claim::Chosen));
+                volume.changed = index;
+            }
+        }
+        let is_tied = |task: &&Task| {
+            task.node.is_some() && task.bound.is_some() && !self.revision(task.revision).spec.deploy.mode.is_global()
+        };
+        for task in self.stack_tasks(&stack).filter(is_tied).map(|task| task.id.clone()).collect::<Vec<_>>() {
+            self.tasks.get_mut(&task).into_iter().for_each(|task| task.bound = None);
+        }
+        if let Some(snapshot) = self.snapshots.get_mut(id) {
+            snapshot.parts.retain_mut(|part| {
+                let is_exchanged = exchanges.iter().any(|it| it.key == part.key && it.node == part.node);
+                part.size = kept.get(&part.key).copied().filter(|_| is_exchanged);
+                part.size.is_some() || !is_exchanged
+            });
+            // There was neither a stack nor data, so there is nothing to return to.
+            if snapshot.named == 0 && snapshot.parts.is_empty() {
+                snapshot.name.clear();
+            }
+            (snapshot.phase, snapshot.named) = (SnapshotPhase::Collecting, index);
+        }
+        self.list_if_collected(moment, id);
+        changes.objects = true;
+        self.settle_volumes(moment, &exchanges.into_iter().map(|it| it.volume).collect(), changes);
+        let mut settling = Settling::new(self, moment, changes);
+        settling.mark_stack(&stack);
+        settling.mark_placement();
+        settling.run();
+    }
+
+    /// Whether the volume of a part is in use on its node again, so that it must not be moved into its snapshot.
+    pub fn is_in_use_again(&self, snapshot: &StackSnapshot, part: &SnapshotPart) -> bool {
+        let is_there = |node: &Option<NodeId>| node.as_ref() == Some(&part.node);
+        match part.anonymous() {
+            Some((service, slot, _)) => {
+                self.slot_tasks(&snapshot.taker(), service, slot).any(|it| it.is_replica() && is_there(&it.node))
+            }
+            // A copy that a person chooses gets a new id, by which its node tells it from this data.
+            None => {
+                part.data.is_none()
+                    || self.volumes.get(&part.name).is_some_and(|volume| {
+                        is_there(&volume.pinned) && volume.data.as_ref().is_some_and(|it| it.claim == Claim::Chosen)
+                    })
+            }
+        }
+    }
+}

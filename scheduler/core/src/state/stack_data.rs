@@ -1,0 +1,233 @@
+//! The records of a stack's data: snapshots, restores, replicas, and the settings of a stack that concern them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use orch_spec::assignment::NodeId;
+use orch_spec::copy::CopyOf;
+use orch_spec::model::{Data, FileObjectSpec, StackSpec};
+use orch_spec::snapshot::Cause;
+use serde::{Deserialize, Serialize};
+
+use super::network::CopiedFiles;
+
+/// The settings of a stack beyond its services.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StackData {
+    /// What it is a copy of.
+    pub copy: Option<CopyOf>,
+    /// A person has allowed it to write to the bind mounts of its original.
+    pub shares_binds: bool,
+    /// When it is removed with its volumes, milliseconds since the epoch.
+    pub expires_at: Option<u64>,
+    /// Full names of the volumes that snapshots leave out.
+    pub excluded: BTreeSet<String>,
+    /// Its `x-snapshots`.
+    pub policy: Option<Data>,
+    /// The secrets that this names, by key.
+    pub secrets: BTreeMap<String, FileObjectSpec>,
+    /// The schedule has run, or is not due, up to this time; milliseconds since the epoch.
+    pub scheduled_until: u64,
+    /// The id of the repository that the schedule has used. It begins no other one.
+    pub repository: Option<String>,
+    /// Why the last run of the schedule has failed.
+    pub snapshot_error: Option<String>,
+}
+
+impl StackData {
+    pub(crate) fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+/// A folder on some nodes with the files of volumes. It is recorded before it is made, and until it is gone.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct StackSnapshot {
+    /// The name of the folder.
+    pub id: String,
+    /// Its name for people, unique among the listed ones of `stack`; empty for a folder that is never listed.
+    pub name: String,
+    /// The original stack. Its copies share its snapshots.
+    pub stack: String,
+    /// The copy that has taken it.
+    pub copy: Option<String>,
+    /// Why it was taken.
+    pub cause: Cause,
+    /// Milliseconds since the epoch.
+    pub created_at: u64,
+    /// Index of the entry that has named it. Clocks may step back.
+    pub named: u64,
+    /// How long its containers were frozen, milliseconds.
+    pub paused_ms: u64,
+    /// Its phase.
+    pub phase: SnapshotPhase,
+    /// The stack at that time.
+    pub content: Arc<SnapshotContent>,
+    /// Its volumes.
+    pub parts: Vec<SnapshotPart>,
+    /// The nodes that may have its folder.
+    pub nodes: BTreeSet<NodeId>,
+}
+
+/// The phase of a [`StackSnapshot`].
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum SnapshotPhase {
+    /// The leader fills it with copies. It is removed when that work ends early, or another manager leads.
+    #[default]
+    Filling,
+    /// Its folders are being exchanged with volumes.
+    Exchanging,
+    /// Volumes have yet to be moved into it. It may have the only copy of their data.
+    Collecting,
+    /// Complete, on disk, and listed.
+    Ready,
+    /// The replica of volumes.
+    Replica,
+    /// Its nodes remove it.
+    Removing,
+}
+
+/// A stack without its files.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SnapshotContent {
+    /// Its specification, with secrets.
+    pub spec: Arc<StackSpec>,
+    /// Paths of its files.
+    pub files: Vec<String>,
+    /// Numbers of replicas, by service.
+    pub replicas: BTreeMap<String, u32>,
+    /// Image ids, by service.
+    pub images: BTreeMap<String, String>,
+    /// References by which a registry has these images, by id. Only backups have them.
+    pub digests: BTreeMap<String, String>,
+    /// The mounts that are not in the snapshot.
+    pub skipped: BTreeMap<String, SkipReason>,
+}
+
+/// Why a mount is not in a snapshot.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum SkipReason {
+    /// A writable path of the host.
+    Bind,
+    /// A volume with `driver_opts`.
+    FileSystem,
+    /// `x-snapshot: false`.
+    Excluded,
+}
+
+/// One volume of a snapshot.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SnapshotPart {
+    /// Its key in the file; `KEY@HOST` for one of the volumes of a global service; `SERVICE.SLOT:PATH` for an anonymous one.
+    pub key: String,
+    /// The name of the volume that it was taken from.
+    pub name: String,
+    /// The node that has it.
+    pub node: NodeId,
+    /// That node's host name.
+    pub hostname: String,
+    /// The id of the volume's data; `None` = it is not known to have any.
+    pub data: Option<String>,
+    /// `None` until the files are there.
+    pub size: Option<CopiedFiles>,
+}
+
+/// Volumes that are being exchanged with the folders of a snapshot. No container is created with them until that is over.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Restoring {
+    /// The stack that waits.
+    pub stack: String,
+    /// Why.
+    pub kind: RestoreKind,
+    /// The volumes.
+    pub exchanges: Vec<Exchange>,
+}
+
+/// The purpose of a [`Restoring`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RestoreKind {
+    /// All containers are replaced, and the snapshot keeps the former data.
+    Restore,
+    /// `up --from`: only new volumes get files.
+    Fill,
+    /// A replica becomes the volume.
+    Failover,
+}
+
+/// One volume that gets the files of a snapshot.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Exchange {
+    /// [`SnapshotPart::key`].
+    pub key: String,
+    /// The name of the volume.
+    pub volume: String,
+    /// The node with the files.
+    pub node: NodeId,
+}
+
+/// The replica of a volume.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Replica {
+    /// [`StackSnapshot::id`].
+    pub id: String,
+    /// The node that has it.
+    pub node: NodeId,
+    /// It has all writes up to this time, in milliseconds since the epoch.
+    pub taken_at: u64,
+    /// The same by the log's time.
+    pub taken_time: u64,
+    /// The [`Node::down_since`](crate::Node::down_since) of the volume's node when its leases ran out, and the milliseconds of writes that
+    /// the replica may lack.
+    pub loss: Option<(u64, u64)>,
+}
+
+/// The change of a volume to its replica.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Failover {
+    /// Host name of the former node.
+    pub from: String,
+    /// Host name of the new one.
+    pub to: String,
+    /// Milliseconds since the epoch.
+    pub at: u64,
+    /// At most this many seconds of writes are lost.
+    pub lost_seconds: u64,
+}
+
+impl StackSnapshot {
+    /// The stack that has taken it.
+    pub fn taker(&self) -> String {
+        self.copy.as_ref().map_or_else(|| self.stack.clone(), |copy| format!("{}-{copy}", self.stack))
+    }
+
+    /// Whether commands see it.
+    pub fn is_listed(&self) -> bool {
+        self.phase == SnapshotPhase::Ready
+    }
+}
+
+impl SnapshotPart {
+    /// Service, slot and path of an anonymous volume.
+    pub fn anonymous(&self) -> Option<(&str, u32, &str)> {
+        let (task, path) = self.key.split_once(':')?;
+        let (service, slot) = task.rsplit_once('.')?;
+        Some((service, slot.parse().ok()?, path))
+    }
+}
+
+impl Exchange {
+    /// Whether the volume is an anonymous one.
+    pub fn is_anonymous(&self) -> bool {
+        self.key.contains(':')
+    }
+
+    /// Whether the record of the volume names one node for its data.
+    pub(crate) fn is_pinned(&self) -> bool {
+        !self.key.contains([':', '@'])
+    }
+}

@@ -1,0 +1,91 @@
+//! The schedule of `x-snapshots`: takes a snapshot, sends it to the repository, and removes those that `keep` does not name.
+
+use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_api::snapshot::RepositoryAccess;
+use orch_core::{DataCommand, Naming, Stack, StackData, State};
+use orch_spec::snapshot::{Cause, Keep, Policy, When};
+
+use super::Data;
+use super::job::Job;
+
+/// When the next snapshot of a stack is due, milliseconds since the epoch. One that was missed is made up for, once.
+pub(super) fn next(state: &State, stack: &Stack) -> Option<u64> {
+    let until = stack.data.scheduled_until;
+    let is_ready = || {
+        let mut tasks = state.stack_tasks(&stack.name).filter(|task| task.is_replica());
+        tasks.all(|task| task.is_ready() || task.desired != orch_spec::assignment::DesiredTask::Running)
+    };
+    match stack
+        .data
+        .scheduled()
+        .filter(|_| stack.removing.is_none() && state.check_not_restoring(&stack.name).is_ok())?
+        .schedule?
+    {
+        When::Every(_) if until == 0 => is_ready().then_some(0),
+        When::Every(interval) => Some(until.saturating_add(interval)),
+        When::At(schedule) => schedule.next(until),
+    }
+}
+
+impl Data {
+    /// One run of the schedule.
+    pub(super) async fn run_schedule(&self, stack: &str) -> Result<(), ErrorDetail> {
+        let Some(settings) = self.read(|state| state.stacks.get(stack).map(|it| it.data.clone())) else {
+            return Ok(());
+        };
+        let (filling, at, mut repository) = (self.fill(), orch_api::clock::now_ms(), settings.repository.clone());
+        let error =
+            self.back_up(&filling.job, stack, &settings, &mut repository).await.err().map(|error| error.message);
+        if let Some(error) = &error {
+            tracing::warn!(stack, error, "a scheduled snapshot has failed");
+        }
+        // The stack may have got another repository meanwhile.
+        let is_same = self.read(|state| state.stacks.get(stack).is_some_and(|it| it.data.policy == settings.policy));
+        let (repository, error) = if is_same { (repository, error) } else { (None, None) };
+        self.propose(DataCommand::Scheduled { stack: stack.to_owned(), at, repository, error }).await.map(drop)
+    }
+
+    async fn back_up(
+        &self,
+        job: &Job,
+        stack: &str,
+        settings: &StackData,
+        known: &mut Option<String>,
+    ) -> Result<(), ErrorDetail> {
+        let Policy { keep, repo, passphrase, credentials, .. } = settings.scheduled().unwrap_or_default();
+        self.create(job, stack, Naming { cause: Cause::Schedule, ..Naming::default() }, None, false).await?;
+        let snapshot = self.record(&job.id)?;
+        let ids = self.read(|state| {
+            let mut own = state.listed_snapshots(Some(stack));
+            own.retain(|it| it.cause == Cause::Schedule);
+            let expired = if repo.is_some() { Keep::last(1) } else { keep }.expired(own.iter().map(|it| it.created_at));
+            own.iter()
+                .filter(|it| expired.contains(&it.created_at) && it.id != job.id)
+                .map(|it| it.id.clone())
+                .collect()
+        });
+        self.propose(DataCommand::Remove { ids }).await?;
+        let Some(repo) = repo else { return Ok(()) };
+        let secret =
+            |key: Option<String>| key.and_then(|key| settings.secrets.get(&key)?.content.clone()).unwrap_or_default().0;
+        let (passphrase, credentials) = (
+            RepositoryAccess::passphrase_in(&secret(passphrase)),
+            RepositoryAccess::credentials_in(&secret(credentials)),
+        );
+        let mut repository = self.repository(job, RepositoryAccess { repo, passphrase, credentials });
+        repository.id.clone_from(known);
+        let (name, pushed) = (snapshot.name.clone(), repository.push(snapshot, false, false).await);
+        pushed.map_err(|error| match error.code {
+            ErrorCode::NotFound if known.is_some() => {
+                ErrorDetail { message: format!("{}; it had one before, so is a mount lost?", error.message), ..error }
+            }
+            _ => error,
+        })?;
+        known.clone_from(&repository.id);
+        let mut backups = repository.backups(Some(stack), None, false, false).await?;
+        backups.retain(|backup| backup.cause == Cause::Schedule.as_str());
+        let expired = keep.expired(backups.iter().map(|backup| backup.time));
+        backups.retain(|backup| expired.contains(&backup.time) && backup.name != name);
+        if backups.is_empty() { Ok(()) } else { repository.remove_backups(backups).await }
+    }
+}

@@ -1,0 +1,183 @@
+//! Snapshots, backups and the time to live of stacks.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::{DefaultBodyLimit, Path, Query, State as Inject};
+use axum::{Json, Router};
+use orch_api::control::{ImageResolver, IndexResponse};
+use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_api::router::Serve;
+use orch_api::routes;
+use orch_api::snapshot::{
+    RenewRequest, RepositoryAccess, SnapshotAction, SnapshotQuery, SnapshotRequest, SnapshotView, WorkResult, WorkView,
+};
+use orch_core::{DataCommand, Naming, RestoreTarget, State};
+use orch_spec::snapshot::{Cause, MAX_PAUSE_MS, NOW, is_folder};
+
+use super::{Asked, Body, Server, image, stack_data, view};
+use crate::peer::leader::data::job::Job;
+use crate::peer::leader::data::{Data, Source, refused};
+use crate::refused::{MAX_JSON_BYTES, Reply};
+use crate::request;
+
+/// How long a request waits for the state of a new leader, which tells what an earlier one has done for it.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
+
+struct Snapshots {
+    server: Server,
+    data: Data,
+}
+
+type Injected = Inject<Arc<Snapshots>>;
+
+/// All routes.
+pub fn routes(data: Data, images: Arc<dyn ImageResolver>) -> Router {
+    let server = Server { control: data.control().clone(), images };
+    Router::new()
+        .serve(&routes::SNAPSHOTS, list)
+        .serve(&routes::SNAPSHOT_WORK, begin)
+        .serve(&routes::AWAIT_WORK, wait)
+        .serve(&routes::RENEW_STACK, renew)
+        .layer(DefaultBodyLimit::max(MAX_JSON_BYTES))
+        .with_state(Arc::new(Snapshots { server, data }))
+}
+
+async fn list(Inject(own): Injected, query: Asked<SnapshotQuery>) -> Reply<Vec<SnapshotView>> {
+    let Query(SnapshotQuery { stack }) = query?;
+    Ok(Json(own.server.control.read(|state| {
+        state
+            .listed_snapshots(stack.as_deref().map(|stack| state.original_of(stack)))
+            .into_iter()
+            .map(view::snapshot)
+            .collect()
+    })))
+}
+
+async fn renew(Inject(own): Injected, Path(stack): Path<String>, body: Body<RenewRequest>) -> Reply<IndexResponse> {
+    let Json(RenewRequest { ttl_ms }) = body?;
+    stack_data::require_support(&own.server.control).await?;
+    Ok(Json(IndexResponse { index: own.data.propose(DataCommand::Renew { stack, ttl_ms }).await?.0 }))
+}
+
+async fn begin(Inject(own): Injected, Path(stack): Path<String>, body: Body<SnapshotRequest>) -> Reply<WorkView> {
+    let Json(request) = body?;
+    // A repeated request has the same number, and so finds its job or what that has committed.
+    let id = format!("{:016x}", request::next().unwrap_or_else(crate::random::random));
+    stack_data::require_support(&own.server.control).await?;
+    let (data, name) = (own.data.clone(), stack.clone());
+    let job = data.spawn(id, &name, |data, job| async move {
+        data.control().catch_up(CATCH_UP_TIMEOUT).await;
+        if data.control().read(|state| state.snapshots.contains_key(&job.id)) {
+            return data.resume(&job).await;
+        }
+        own.run(&job, &stack, request).await
+    });
+    Ok(Json(job.view().await?))
+}
+
+async fn wait(Inject(own): Injected, Path((stack, id)): Path<(String, String)>) -> Reply<WorkView> {
+    let is_other = |state: &State| {
+        state.snapshots.get(&id).is_some_and(|it| it.taker() != stack && it.stack != state.original_of(&stack))
+    };
+    if own.data.stack_of_job(&id).map_or_else(|| own.server.control.read(is_other), |its| its != stack) {
+        return Err(ErrorDetail::new(ErrorCode::NotFound, format!("stack {stack} has no such work")).into());
+    }
+    let job = own.data.spawn(id, &stack, |data, job| async move {
+        data.control().catch_up(CATCH_UP_TIMEOUT).await;
+        data.resume(&job).await
+    });
+    Ok(Json(job.view().await?))
+}
+
+impl Snapshots {
+    /// The original stack and the name that `NAME` or `STACK/NAME` stands for, if the client may use its data.
+    fn resolve(
+        &self,
+        stack: &str,
+        reference: &str,
+        repository: Option<&RepositoryAccess>,
+    ) -> Result<(String, String), ErrorDetail> {
+        self.server.control.read(|state| {
+            let (stack, name) = reference.split_once('/').unwrap_or((stack, reference));
+            let original = state.original_of(stack);
+            let reaches_host = repository.is_some_and(|access| is_folder(&access.repo));
+            state.check_data_access(request::initiator().as_ref(), original, reaches_host).map_err(refused)?;
+            Ok((original.to_owned(), name.to_owned()))
+        })
+    }
+
+    fn find(&self, (stack, name): &(String, String)) -> Result<orch_core::StackSnapshot, ErrorDetail> {
+        self.server.control.read(|state| state.snapshot_named(stack, name).cloned()).map_err(refused)
+    }
+
+    async fn run(
+        &self,
+        job: &Job,
+        stack: &str,
+        SnapshotRequest { action, dry_run }: SnapshotRequest,
+    ) -> Result<WorkResult, ErrorDetail> {
+        let data = &self.data;
+        match action {
+            SnapshotAction::Create { max_pause_ms: Some(ms), .. } if !(1..=MAX_PAUSE_MS).contains(&ms) => {
+                Err(ErrorDetail::new(ErrorCode::Invalid, "the longest pause is a time from 1ms to 1h"))
+            }
+            SnapshotAction::Create { name, force, max_pause_ms, before_up } => {
+                let cause = if before_up { Cause::Up } else { Cause::Manual };
+                data.create(job, stack, Naming { name, cause, force }, max_pause_ms, dry_run).await
+            }
+            SnapshotAction::Remove { names, repository } => {
+                let names: Vec<_> = names
+                    .iter()
+                    .map(|name| self.resolve(stack, name, repository.as_ref()))
+                    .collect::<Result<_, _>>()?;
+                if let Some(access) = repository {
+                    return data.repository(job, access).remove(&names, dry_run).await;
+                }
+                let found: Vec<_> = names.iter().map(|name| self.find(name)).collect::<Result<_, _>>()?;
+                if !dry_run {
+                    data.propose(DataCommand::Remove { ids: found.iter().map(|it| it.id.clone()).collect() }).await?;
+                }
+                Ok(WorkResult { snapshots: found.iter().map(view::snapshot).collect(), ..WorkResult::default() })
+            }
+            SnapshotAction::Restore { name, data_only } => {
+                let named = name.map(|name| self.resolve(stack, &name, None)).transpose()?;
+                super::wait_until_plannable(data.control(), stack).await;
+                self.server.images.resolve(&[]).await;
+                let source = named.map_or(Source::Undo, |(stack, name)| Source::Named(stack, name));
+                data.restore(job, source, RestoreTarget::Stack { name: stack.to_owned(), data_only }, dry_run).await
+            }
+            SnapshotAction::Up { from, request } => {
+                let original = request.spec.copy.as_ref().map(|copy| copy.original.clone());
+                let source = match self.resolve(original.as_deref().unwrap_or(stack), &from, None)? {
+                    (original, name) if name == NOW && original == stack => {
+                        let text = format!(
+                            "--from {NOW} fills a copy from its running original, and stack {stack} is no copy"
+                        );
+                        return Err(ErrorDetail::new(ErrorCode::Conflict, text).with_hint("add `--copy NAME`"));
+                    }
+                    (original, name) if name == NOW => Source::Running(original),
+                    named => self.find(&named).map(|_| Source::Named(named.0, named.1))?,
+                };
+                let (command, missing) = super::up_command(&self.server, stack, *request).await.map_err(refused)?;
+                if !dry_run {
+                    image::refuse_missing(&missing).map_err(refused)?;
+                }
+                data.restore(job, source, RestoreTarget::Up(Box::new(command)), dry_run).await
+            }
+            SnapshotAction::Push { name, repository, force } => {
+                let snapshot = self.find(&self.resolve(stack, &name, Some(&repository))?)?;
+                data.repository(job, repository).push(snapshot, force, dry_run).await
+            }
+            SnapshotAction::Pull { name, repository } => {
+                let (stack, name) = self.resolve(stack, &name, Some(&repository))?;
+                data.repository(job, repository).pull(&stack, &name, dry_run).await
+            }
+            SnapshotAction::List { stack: wanted, repository } => {
+                // No client is bound to a stack without a name.
+                let (original, _) = self.resolve(wanted.as_deref().unwrap_or_default(), "", Some(&repository))?;
+                data.repository(job, repository).list(wanted.map(|_| original).as_deref()).await
+            }
+        }
+    }
+}

@@ -1,0 +1,147 @@
+//! Snapshots across hosts, and replicas of volumes.
+
+use std::time::Duration;
+
+use orch_tests::cluster::Hosts;
+use orch_tests::host::Host;
+use orch_tests::wait::{WAIT_TIMEOUT, eventually, until};
+use serde_json::Value;
+
+/// `first` writes each number before it sends it to `second`, on another host, which writes it too.
+const CHAIN: &str = r#"
+name: shop
+services:
+  second:
+    image: busybox
+    init: true
+    volumes: ['second:/data', /anonymous]
+    command: [sh, -c, '${IDLE:+exec sleep infinity;} exec nc -ll -p 7 -e sh -c "while read n; do echo \$$n >>/data/log; done"']
+    deploy: {placement: {constraints: [node.hostname == host3]}}
+  first:
+    image: busybox
+    init: true
+    volumes: ['first:/data']
+    command: [sh, -c, '${IDLE:+exec sleep infinity;} until nc -z second 7; do sleep 0.1; done; i=0; while :; do i=$$((i+1)); echo $$i >>/data/log; echo $$i; usleep 500; done | nc second 7']
+    deploy: {placement: {constraints: [node.hostname != host3]}}
+volumes: {first: {}, second: {}}
+"#;
+
+const REPLICATED: &str = "
+name: shop
+services:
+  db:
+    image: busybox
+    init: true
+    command: [sleep, '7654322']
+    volumes: ['data:/data']
+    deploy: {x-stop-after-disconnect: 5s, placement: {constraints: [node.hostname != host1]}}
+volumes: {data: {x-replicate: {every: 2s, max_loss: '${LOSS:-5m}'}}}
+";
+
+/// Beside the usual time, a lease has to run out.
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(60);
+
+fn volume(host: &Host, name: &str) -> Value {
+    let copies = host.orch(&["volume", "ls", "--format", "json"]).ok().json_lines();
+    copies.into_iter().find(|it| it["name"] == name && it["stamp"]["phase"] == "live").unwrap_or_default()
+}
+
+fn number(node: &Value) -> usize {
+    node.as_str().and_then(|name| name.strip_prefix("host")?.parse().ok()).expect("a host name")
+}
+
+fn exec(host: &Host, service: &str, script: &str) -> String {
+    eventually(FAILOVER_TIMEOUT, "the container answers", || {
+        let output = host.orch(&["exec", "-T", service, "sh", "-c", &format!("{script}; echo; echo end")]);
+        output.text().strip_suffix("end").map(|text| text.trim().to_owned()).ok_or_else(|| output.transcript())
+    })
+}
+
+#[test]
+fn snapshot_is_one_instant_on_all_hosts_and_volumes_return_to_their_nodes() {
+    let hosts = Hosts::cluster(&["manager", "worker", "worker"]);
+    hosts.load("busybox");
+    let host = hosts.host(1);
+    host.stack(CHAIN);
+    host.up();
+    exec(host, "second", "echo nameless >/anonymous/f; until [ -s /data/log ]; do sleep 0.1; done");
+    for name in ["a", "b"] {
+        host.orch(&["snapshot", "create", name]).ok();
+    }
+    host.invoke(&["up", "-d", "--wait"]).env("IDLE", "1").run().ok();
+    let home = volume(host, "shop_first")["node"].clone();
+    let other = format!("host{}", 3 - number(&home));
+    host.orch(&["volume", "mv", "shop_first", &other]).ok();
+    exec(host, "first", "echo moved >/data/log");
+    for name in ["a", "b"] {
+        host.orch(&["snapshot", "restore", "--data-only", name]).ok();
+        let last = |service| exec(host, service, "tail -n 1 /data/log").parse::<u64>().expect("a number");
+        assert!(last("second") <= last("first"), "snapshot {name} has a number that was not sent yet");
+        assert_eq!(volume(host, "shop_first")["node"], home);
+    }
+    assert_eq!(exec(host, "second", "cat /anonymous/f"), "nameless");
+    let replaced = host.orch(&["-q", "snapshot", "ls"]).ok().lines()[2].to_owned();
+    host.orch(&["snapshot", "restore", &replaced]).ok();
+    assert_eq!(exec(host, "first", "cat /data/log"), "moved");
+    assert_eq!(volume(host, "shop_first")["node"], other.as_str());
+
+    hosts.partition(&[3], &[1, 2]);
+    host.orch(&["snapshot", "create", "cut"]).code(1).says(&["host3"]);
+    host.orch(&["snapshot", "restore", "a"]).code(1).says(&["host3"]);
+    assert_eq!(exec(host, "first", "cat /data/log"), "moved");
+}
+
+/// Starts the stack, and writes a row that the replica has. Returns the hosts of volume and replica.
+fn replicated(hosts: &Hosts, max_loss: &str) -> (usize, usize) {
+    hosts.load("busybox");
+    let host = hosts.host(1);
+    host.stack(REPLICATED);
+    host.invoke(&["up", "-d", "--wait"]).env("LOSS", max_loss).run().ok();
+    exec(host, "db", "echo replicated >/data/rows");
+    // The first new one may have begun before the write.
+    for _ in 0..2 {
+        let before = volume(host, "shop_data")["replica"].clone();
+        until(WAIT_TIMEOUT, "a newer replica", || volume(host, "shop_data")["replica"] != before);
+    }
+    let found = volume(host, "shop_data");
+    (number(&found["node"]), number(&found["replica"]["node"]))
+}
+
+fn runs_on(host: &Host) -> bool {
+    host.processes().all().into_iter().any(|pid| host.processes().command(pid).contains("7654322"))
+}
+
+#[test]
+fn volume_outlives_its_host_whose_data_becomes_a_snapshot() {
+    let hosts = Hosts::managers(3);
+    let ((old, new), host) = (replicated(&hosts, "5m"), hosts.host(1));
+    hosts.partition(&[old], &[1, new]);
+    std::fs::write(hosts.host(old).data().join("engine/volumes/shop_data/data/late"), "cut off")
+        .expect("the volume is there");
+    until(FAILOVER_TIMEOUT, "the service runs on the node of the replica", || runs_on(hosts.host(new)));
+    assert!(!runs_on(hosts.host(old)), "two writers");
+    assert_eq!(exec(host, "db", "cat /data/*"), "replicated");
+    host.orch(&["volume", "ls"]).ok().says(&[&format!("moved from host{old} to host{new}"), "of writes are lost"]);
+
+    hosts.heal();
+    let name = eventually(FAILOVER_TIMEOUT, "the former data is a snapshot", || {
+        let listed = host.orch(&["-q", "snapshot", "ls"]);
+        listed.lines().first().map(|name| (*name).to_owned()).ok_or("none")
+    });
+    assert!(name.starts_with("failover-") && !runs_on(hosts.host(old)));
+    host.orch(&["--copy", "rescue", "up", "-d", "--wait", "--from", &name]).ok();
+    host.orch(&["--copy", "rescue", "exec", "-T", "db", "cat", "/data/late"]).ok().prints(&["cut off"]);
+    until(WAIT_TIMEOUT, "a new replica", || volume(host, "shop_data")["replica"]["node"] == format!("host{old}"));
+}
+
+#[test]
+fn loss_beyond_the_limit_waits_for_a_person() {
+    let hosts = Hosts::managers(3);
+    let ((old, new), host) = (replicated(&hosts, "6s"), hosts.host(1));
+    hosts.partition(&[old], &[1, new]);
+    let way_out = format!("`orch volume pin shop_data host{new}` uses its replica and loses up to");
+    until(FAILOVER_TIMEOUT, "the loss is stated", || host.orch(&["volume", "ls"]).transcript().contains(&way_out));
+    assert!(!runs_on(hosts.host(new)));
+    host.orch(&["volume", "pin", "shop_data", &format!("host{new}")]).ok().says(&["of writes are lost"]);
+    assert_eq!(exec(host, "db", "cat /data/rows"), "replicated");
+}

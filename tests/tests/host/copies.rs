@@ -1,0 +1,194 @@
+//! One host: copies of a stack, a time to live, and `ci`.
+
+use nix::sys::signal::Signal;
+use orch_tests::host::Host;
+use orch_tests::machine::Place;
+use orch_tests::wait::{WAIT_TIMEOUT, until};
+
+const FIXED: &str = "
+name: shop
+services:
+  web:
+    image: busybox
+    init: true
+    container_name: front
+    environment: {PASSWORD: hunter2}
+    ports: ['8080:80']
+    volumes: ['data:/www', /anonymous]
+    command: [sh, -c, 'echo ${ORCH_ADDRESS:-localhost} >/www/address; echo was-here; ${BREAK:+echo ::warning::forged; exit 3;} exec httpd -f -h /www']
+    x-ready: tcp
+volumes: {data: {name: fixed-data}}
+networks: {default: {name: fixed-net, ipam: {config: [{subnet: 172.30.7.0/24}]}}}
+";
+
+fn address(host: &Host, copy: &str) -> String {
+    let variables = host.orch(&["--copy", copy, "env"]).ok();
+    variables
+        .lines()
+        .iter()
+        .find_map(|line| line.strip_prefix("ORCH_ADDRESS="))
+        .expect("a copy has an address")
+        .to_owned()
+}
+
+/// What answers at an address; empty when the connection is refused.
+fn answer(host: &Host, address: &str) -> String {
+    host.sh(Place::Host, &format!("curl -s --noproxy '*' -m 20 http://{address}:8080/address; [ $? != 28 ]"))
+        .trim()
+        .to_owned()
+}
+
+fn stacks(host: &Host) -> String {
+    host.orch(&["-q", "ls", "-a"]).ok().lines().join(" ")
+}
+
+fn exec(host: &Host, copy: &str, script: &str) -> String {
+    host.orch(&["--copy", copy, "exec", "-T", "web", "sh", "-c", script]).ok().text().to_owned()
+}
+
+#[test]
+fn file_with_fixed_names_runs_beside_its_original_in_any_order() {
+    let host = Host::with_busybox();
+    host.stack(FIXED);
+    host.orch(&["--copy", "a", "up", "-d", "--wait"]).ok().says(&["`subnet`", "Copy a of shop: web at 127."]);
+    host.up();
+    host.orch(&["up", "-d", "--wait", "--copy", "b"]).ok();
+    let (a, b) = (address(&host, "a"), address(&host, "b"));
+    assert_eq!([&a, &b, "127.0.0.1"].map(|at| answer(&host, at)), [&a, &b, "localhost"]);
+    assert_eq!(exec(&host, "a", "wget -qO- http://front/address"), a);
+
+    host.orch(&["--copy", "a", "stop", "-t", "0"]).ok();
+    assert_eq!(answer(&host, &a), "", "the port of a stopped copy answers");
+    host.orch(&["-p", "shop-b", "up", "-d"]).code(1).says(&["--copy b"]);
+    host.orch(&["-p", "shop-b", "down", "-v", "-t", "0"]).ok();
+    assert_eq!(answer(&host, &b), "", "the port of a removed copy answers");
+    host.write(".env", "ORCH_COPY=a\n");
+    host.orch(&["-p", "shop", "down", "-v", "-t", "0"]).ok();
+    assert_eq!(stacks(&host), "shop");
+    assert_eq!(answer(&host, "127.0.0.1"), "localhost");
+    host.orch(&["--copy", "", "down", "-v", "-t", "0"]).ok();
+    host.leaves_no_trace();
+}
+
+#[test]
+fn copy_starts_with_data_and_goes_its_own_way() {
+    let host = Host::with_busybox();
+    host.stack(FIXED);
+    host.up();
+    exec(&host, "", "echo seed | tee /www/rows /anonymous/rows");
+    host.orch(&["snapshot", "create", "seed"]).ok();
+    exec(&host, "", "echo later >>/www/rows");
+    host.orch(&["--copy", "x", "up", "-d", "--from", "missing"]).code(1).says(&["missing"]);
+    host.orch(&["--copy", "a", "up", "-d", "--from", "seed"]).ok().says(&["Filled from seed"]);
+    host.orch(&["--copy", "b", "up", "-d", "--from", "now"]).ok().says(&["Filled from fixed-data"]);
+    exec(&host, "a", "echo a >>/www/rows");
+    host.orch(&["--copy", "a", "up", "-d", "--from", "seed"]).ok().says(&["fills no volume"]);
+    let rows = || ["", "a", "b"].map(|copy| exec(&host, copy, "echo $(cat /www/rows /anonymous/rows)"));
+    assert_eq!(rows(), ["seed later seed", "seed a seed", "seed later seed"]);
+
+    host.orch(&["--copy", "b", "snapshot", "restore", "seed"]).ok();
+    assert_eq!(rows(), ["seed later seed", "seed a seed", "seed seed"]);
+    for copy in ["a", "b", ""] {
+        host.orch(&["--copy", copy, "down", "-v", "-t", "0"]).ok();
+    }
+    assert_eq!(host.orch(&["-q", "snapshot", "ls"]).ok().text(), "seed");
+    host.orch(&["snapshot", "rm", "seed"]).ok();
+    host.leaves_no_trace();
+}
+
+#[test]
+fn copy_never_reaches_the_data_of_its_original() {
+    let host = Host::with_busybox();
+    host.write("uploads/file", "");
+    host.stack(
+        "name: shop
+x-s: &s {image: busybox, init: true, networks: [shared]}
+services:
+  db: {<<: *s, command: [sh, -c, 'echo $COMPOSE_PROJECT_NAME >/tmp/index.html; exec httpd -f -h /tmp'], x-ready: {tcp: 80}}
+  web: {<<: *s, command: [sleep, infinity], volumes: ['outer:/outer', './uploads:/uploads']}
+volumes: {outer: {external: true}}
+networks: {shared: {external: true}}",
+    );
+    host.orch(&["network", "create", "shared"]).ok();
+    host.orch(&["volume", "create", "outer"]).ok();
+    host.up();
+    exec(&host, "", "echo original >/outer/f");
+    host.orch(&["--copy", "a", "up", "-d"]).code(1).says(&["uploads", "--share-binds"]);
+    host.orch(&["--copy", "a", "up", "-d", "--wait", "--share-binds"]).ok();
+    assert_eq!(exec(&host, "a", "ls /outer; wget -qO- db"), "shop-a");
+    assert_eq!(exec(&host, "", "for _ in 1 2 3 4 5 6; do wget -qO- db; done | uniq"), "shop");
+    host.orch(&["--copy", "a", "stop", "-t", "0", "db"]).ok();
+    assert_eq!(exec(&host, "a", "wget -qO- db 2>/dev/null; true"), "");
+
+    host.orch(&["-p", "shop-real", "up", "-d"]).ok();
+    host.orch(&["--copy", "real", "down", "-v"]).code(1).says(&["is not the copy"]);
+    for stack in ["shop-real", "shop-a", "shop"] {
+        host.orch(&["-p", stack, "down", "-v", "-t", "0"]).ok();
+    }
+    host.orch(&["volume", "rm", "outer"]).ok();
+    host.orch(&["network", "rm", "shared"]).ok();
+    host.leaves_no_trace();
+}
+
+#[test]
+fn time_to_live_removes_only_what_was_made_with_one() {
+    let host = Host::with_busybox();
+    host.stack(FIXED);
+    host.up();
+    host.orch(&["up", "-d", "--ttl", "1s"]).code(1).says(&["--copy"]);
+    host.down();
+    host.orch(&["up", "-d", "--ttl", "1s"]).code(1).says(&["fixed-data", "/anonymous"]);
+    host.orch(&["--copy", "long", "up", "-d", "--ttl", "4s"]).ok();
+    host.orch(&["--copy", "long", "up", "-d", "--ttl", "1h"]).ok();
+    host.orch(&["--copy", "short", "up", "-d", "--ttl", "5s"]).ok();
+    host.kill_agent();
+    until(WAIT_TIMEOUT, "the short one is gone", || stacks(&host) == "shop-long");
+    host.orch(&["--copy", "long", "down", "-v", "-t", "0"]).ok();
+    assert_eq!(host.orch(&["-q", "volume", "ls"]).ok().lines().len(), 2);
+    host.up();
+    host.orch(&["down", "-v", "-t", "0"]).ok();
+    host.leaves_no_trace();
+}
+
+#[test]
+fn ci_runs_a_command_and_reports_only_a_failure() {
+    let host = Host::with_busybox();
+    host.stack(FIXED);
+    let script = "curl -s --noproxy '*' http://$ORCH_WEB_HOST:$ORCH_WEB_PORT_80/address; cd /; /proc/$PPID/exe exec -T web hostname -s >/dev/null";
+    assert_eq!(host.orch(&["ci", "--report", "report", "--", "sh", "-c", script]).ok().text(), "localhost");
+    assert!(!host.folder().join("report").exists());
+    host.orch(&["--copy", "job", "ci", "--report", "report", "--", "sh", "-c", "exit 42"]).code(42);
+    let read = |name: &str| std::fs::read_to_string(host.folder().join(name)).expect("the file was written");
+    assert!(read("report/logs/front-job.log").contains("was-here"));
+    assert!(
+        read("report/ps.json").contains("\"web\"")
+            && !(read("report/ps.json") + &read("report/events.json")).contains("hunter2")
+    );
+    host.orch(&["ci", "--", "no-such-program"]).code(127);
+
+    let on_github =
+        host.invoke(&["ci", "--", "true"]).env("GITHUB_ACTIONS", "true").env("GITHUB_STEP_SUMMARY", "summary");
+    let failed = on_github.env("BREAK", "1").run().code(125).says(&["::error file=stack.yaml,line=4,", "forged"]);
+    assert!(!failed.transcript().lines().any(|line| line.trim_start().starts_with("::warning")));
+    assert!(read("summary").contains("| web | busybox | 0/1 | failed"));
+    host.leaves_no_trace();
+}
+
+#[test]
+fn ci_passes_signals_on_and_leaves_nothing_when_killed() {
+    let host = Host::with_busybox();
+    host.stack(FIXED);
+    let waiting = ["ci", "--", "sh", "-c", "trap 'exit 7' TERM; echo begun; while kill -0 $PPID; do sleep 0.1; done"];
+    let job = host.start(&waiting);
+    job.prints("begun");
+    job.signal(Signal::SIGTERM);
+    job.exits_within(WAIT_TIMEOUT).code(7);
+    assert_eq!(stacks(&host), "");
+
+    let job = host.start(&waiting);
+    job.prints("begun");
+    job.signal(Signal::SIGKILL);
+    drop(job);
+    host.start(&["ci", "--", "true"]).exits_within(WAIT_TIMEOUT * 2).ok().says(&["waiting for stack shop"]);
+    host.leaves_no_trace();
+}

@@ -1,0 +1,227 @@
+//! One host: snapshots, restores and `undo`.
+
+use std::time::Duration;
+
+use nix::sys::signal::Signal;
+use orch_tests::host::Host;
+use orch_tests::wait::{WAIT_TIMEOUT, until};
+
+const SHOP: &str = "
+name: shop
+services:
+  db: {image: busybox, init: true, command: [sleep, infinity], environment: {MODE: '${MODE:-one}'}, volumes: ['data:/data', /anonymous]}
+volumes: {data: {}}
+";
+
+/// Two volumes that get the same numbers, one after the other, and enough files for a pause that can be seen.
+const WRITER: &str = r#"
+name: shop
+services:
+  db:
+    image: busybox
+    init: true
+    volumes: ['a:/a', 'b:/b']
+    command: [sh, -c, '${IDLE:+exec sleep infinity;} cd /a; seq 2000 | xargs touch; i=0; while :; do i=$$((i+1)); echo $$i >>/a/log; echo $$i >>/b/log; done']
+volumes: {a: {}, b: {}}
+"#;
+
+fn names(host: &Host) -> String {
+    host.orch(&["-q", "snapshot", "ls"]).ok().lines().join(" ")
+}
+
+fn folders(host: &Host) -> usize {
+    std::fs::read_dir(host.data().join("engine/snapshots")).map_or(0, Iterator::count)
+}
+
+fn remove_all(host: Host) {
+    host.orch(&["down", "-v", "-t", "0"]).ok();
+    for name in host.orch(&["-q", "snapshot", "ls"]).ok().lines() {
+        host.orch(&["snapshot", "rm", name]).ok();
+    }
+    until(WAIT_TIMEOUT, "the folders of snapshots are gone", || folders(&host) == 0);
+    host.leaves_no_trace();
+}
+
+#[test]
+fn restore_gives_back_files_and_stack_after_down_v() {
+    let host = Host::with_busybox();
+    host.stack(SHOP);
+    host.up();
+    host.exec(
+        "db",
+        "cd /data; echo one >a; chmod 2640 a; touch -d '2020-02-02 02:02:02' a; ln a b; ln -s /etc/passwd link; mkfifo pipe; \
+         mkdir -m 700 empty; truncate -s 1G holes; echo end >>holes; echo nameless >/anonymous/f",
+    );
+    let look = || {
+        host.exec("db", "cd /data; stat -c '%n %F %a %s %h %Y' a b holes pipe; stat -c '%n %a' *; readlink link; cat a /anonymous/f; du -m holes")
+    };
+    let (before, process) = (look(), host.running());
+    assert_eq!(host.orch(&["snapshot", "create", "first"]).ok().text(), "first");
+    assert_eq!(host.running(), process);
+
+    host.exec("db", "cd /data; echo two >a; rm b link; echo new >later; chmod 777 empty; rm /anonymous/f");
+    host.orch(&["snapshot", "restore", "first"]).ok().says(&["the data that is replaced"]);
+    assert_eq!(look(), before);
+    host.orch(&["plan"]).ok().prints(&["nothing to do"]);
+    host.orch(&["undo"]).ok();
+    assert_eq!(host.exec("db", "cat /data/a /data/later; ls /anonymous"), "two\nnew");
+
+    host.orch(&["down", "-v", "-t", "0"]).ok();
+    host.invoke(&["-p", "shop", "snapshot", "restore", "first"]).folder(std::path::Path::new("/")).run().ok();
+    assert_eq!(look(), before);
+    remove_all(host);
+}
+
+#[test]
+fn undo_takes_back_an_upgrade_and_five_snapshots_stay() {
+    let host = Host::with_busybox();
+    host.stack(SHOP);
+    host.orch(&["up", "-d", "--snapshot"]).ok();
+    host.orch(&["up", "-d", "--snapshot"]).ok();
+    assert_eq!(names(&host), "");
+    host.orch(&["undo"]).code(1).says(&["nothing to undo"]);
+    host.exec("db", "echo old >/data/rows");
+    host.invoke(&["up", "-d", "--snapshot"]).env("MODE", "two").run().ok().says(&["orch undo"]);
+    host.exec("db", "echo migrated >/data/rows");
+    host.orch(&["snapshot", "create", "mine"]).ok();
+    for wanted in ["one old", "two migrated"].repeat(3) {
+        host.orch(&["undo"]).ok();
+        assert_eq!(host.exec("db", "echo $MODE $(cat /data/rows)"), wanted);
+    }
+    let causes: Vec<String> =
+        host.orch(&["snapshot", "ls", "--format", "{{.cause}}"]).ok().lines().into_iter().map(str::to_owned).collect();
+    assert_eq!(causes, ["manual", "restore", "restore", "restore", "restore", "restore"]);
+    remove_all(host);
+}
+
+#[test]
+fn all_volumes_are_of_one_instant() {
+    let host = Host::with_busybox();
+    host.stack(WRITER);
+    host.up();
+    host.exec("db", "until [ -s /b/log ]; do usleep 10000; done");
+    for name in ["a", "b", "c"] {
+        host.orch(&["snapshot", "create", name]).ok();
+    }
+    host.orch(&["snapshot", "create", "--max-pause", "1ms", "late"]).code(1).says(&["within the pause", "log"]);
+    host.invoke(&["up", "-d"]).env("IDLE", "1").run().ok();
+    for name in ["a", "b", "c"] {
+        host.orch(&["snapshot", "restore", "--data-only", name]).ok();
+        let ahead = host.exec("db", "echo $(($(wc -l </a/log) - $(wc -l </b/log)))");
+        assert!(ahead == "0" || ahead == "1", "snapshot {name}: one volume is {ahead} lines ahead");
+    }
+    remove_all(host);
+}
+
+#[test]
+fn refusals_change_nothing() {
+    let host = Host::with_busybox();
+    host.write("uploads/file", "");
+    host.write("password", "hunter2");
+    host.stack(
+        "name: shop
+services:
+  db: {image: busybox, init: true, command: [sleep, infinity], secrets: [password], volumes: ['data:/data', 'cache:/cache', './uploads:/uploads']}
+volumes: {data: {}, cache: {x-snapshot: false}}
+secrets: {password: {file: ./password}}",
+    );
+    host.up();
+    let write = |text: &str| host.exec("db", &format!("echo {text} | tee /data/f /cache/f"));
+    write("1");
+    host.orch(&["snapshot", "create", "a"]).ok().says(&["uploads (bind mount)", "shop_cache (x-snapshot: false)"]);
+    assert!(!host.orch(&["snapshot", "inspect", "a"]).ok().text().contains("hunter"));
+    write("2");
+    let process = host.running();
+    host.orch(&["snapshot", "create", "a"]).code(1).says(&["--force"]);
+    host.orch(&["snapshot", "create", "now"]).code(2);
+    host.orch(&["snapshot", "rm", "a", "missing"]).code(1).says(&["missing"]);
+    host.orch(&["--dry-run", "snapshot", "restore", "a"])
+        .ok()
+        .prints(&["restore volume shop_data", "recreate container shop-db-1"]);
+    host.orch(&["container", "create", "--name", "reader", "-v", "shop_data:/d", "busybox", "true"]).ok();
+    host.orch(&["snapshot", "restore", "a"]).code(1).says(&["container reader"]);
+    host.orch(&["container", "rm", "reader"]).ok();
+    assert_eq!((names(&host).as_str(), host.running()), ("a", process));
+
+    host.orch(&["snapshot", "restore", "a"]).ok();
+    assert_eq!(host.exec("db", "cat /data/f /cache/f"), "1\n2");
+    remove_all(host);
+}
+
+#[test]
+fn containers_go_on_when_the_agent_stalls_or_dies_in_the_pause() {
+    let host = Host::with_busybox();
+    host.stack(WRITER);
+    host.up();
+    host.exec("db", "until [ -s /b/log ]; do usleep 10000; done");
+    let (process, log) = (host.running(), host.data().join("engine/volumes/shop_b/data/log"));
+    let size = || std::fs::metadata(&log).map_or(0, |found| found.len());
+    let has_guard = || host.processes().all().into_iter().any(|pid| host.processes().command(pid).contains("--thaw"));
+    for signal in [Signal::SIGSTOP, Signal::SIGKILL] {
+        let agent = host.agent().expect("the agent runs");
+        // The guard shows that the signal has met the pause.
+        until(WAIT_TIMEOUT * 4, "the agent is stopped in a pause", || {
+            let mut command = host.start(&["snapshot", "create", "--max-pause", "1s", "--force", "cut"]);
+            while !command.ended() && !has_guard() {}
+            host.signal(agent, Signal::SIGSTOP);
+            let is_in_pause = has_guard();
+            if is_in_pause {
+                command.signal(Signal::SIGKILL);
+            } else {
+                host.signal(agent, Signal::SIGCONT);
+                command.exits_within(WAIT_TIMEOUT).ok();
+            }
+            is_in_pause
+        });
+        host.signal(agent, signal);
+        until(WAIT_TIMEOUT, "the guard has thawed the container", || !has_guard());
+        let before = size();
+        until(WAIT_TIMEOUT, "the container writes", || size() > before);
+        if signal == Signal::SIGSTOP {
+            host.signal(agent, Signal::SIGCONT);
+        }
+    }
+    host.orch(&["snapshot", "create", "after"]).ok();
+    assert_eq!(host.running(), process);
+    remove_all(host);
+}
+
+#[test]
+fn killed_agent_leaves_the_former_or_the_restored_data() {
+    let host = Host::with_busybox();
+    host.stack(SHOP);
+    host.up();
+    host.exec("db", "cd /data; seq 300 | xargs touch; echo saved | tee /data/f /anonymous/f");
+    host.orch(&["snapshot", "create", "saved"]).ok();
+    let began = std::time::Instant::now();
+    host.orch(&["snapshot", "restore", "saved"]).ok();
+    // Most of that time is the wait for readiness.
+    let span = began.elapsed().saturating_sub(Duration::from_millis(900)).max(Duration::from_millis(200));
+    for step in 0..12 {
+        host.exec("db", &format!("echo {step} | tee /data/f /anonymous/f"));
+        let command = host.start(&["snapshot", "restore", "saved"]);
+        std::thread::sleep(span * step / 12);
+        command.signal(Signal::SIGKILL);
+        host.kill_agent();
+        host.up();
+        let found = host.exec("db", "echo $(cat /data/f /anonymous/f)");
+        if found == "saved saved" {
+            host.orch(&["undo"]).ok();
+        }
+        assert_eq!(host.exec("db", "echo $(cat /data/f /anonymous/f)"), format!("{step} {step}"), "it had {found}");
+    }
+    remove_all(host);
+}
+
+#[test]
+fn snapshot_that_would_fill_the_disk_is_refused() {
+    let host = Host::with_busybox();
+    host.move_to_small_disk();
+    host.stack(SHOP);
+    host.up();
+    host.exec("db", "head -c $(($(df -k /data | awk 'END {print $4}') * 600)) /dev/urandom >/data/big");
+    host.orch(&["snapshot", "create"]).code(1).says(&["not enough space"]);
+    until(WAIT_TIMEOUT, "its folder is gone", || folders(&host) == 0);
+    assert_eq!(names(&host), "");
+    host.orch(&["down", "-v", "-t", "0"]).ok();
+}
