@@ -396,6 +396,7 @@ impl Host {
             "engine/images/refs.copy.json",
             "engine/images/refs.json",
             "engine/lock",
+            "engine/snapshots/",
             "engine/trash/",
             "engine/volumes/",
             "id-map",
