@@ -28,6 +28,11 @@ fn stack_runs_in_a_group_that_systemd_delegates() {
 }
 
 #[test]
+fn containers_join_every_hierarchy_of_cgroup_v1() {
+    passes(&["hierarchies"]);
+}
+
+#[test]
 fn apparmor_confines_containers() {
     passes(&["apparmor"]);
 }
