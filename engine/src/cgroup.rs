@@ -8,6 +8,7 @@ mod group;
 mod layout;
 mod measures;
 mod resources;
+pub(crate) mod stop;
 mod ungrouped;
 
 pub use group::{Cgroup, Stats};

@@ -16,6 +16,7 @@ mod exit;
 pub mod frame;
 mod launch;
 mod leases;
+pub(crate) mod pause_guard;
 mod process;
 pub mod protocol;
 mod server;
@@ -35,10 +36,8 @@ use crate::runtime::{self, Launcher};
 /// agents in a row never start two shims for one name. The only argument is the socket's path: it identifies the shim in process lists
 /// and is removed when the shim exits.
 pub fn main(arguments: &[OsString]) -> ExitCode {
-    if let Some((_, rest)) =
-        arguments.split_first().filter(|(first, _)| *first == crate::snapshot::pause::GUARD_ARGUMENT)
-    {
-        return crate::snapshot::pause::guard(rest);
+    if let Some((_, rest)) = arguments.split_first().filter(|(first, _)| *first == pause_guard::GUARD_ARGUMENT) {
+        return pause_guard::guard(rest);
     }
     // Otherwise each short-lived thread would leave an arena behind.
     crate::sys_descriptor::limit_arenas(1);

@@ -1,7 +1,7 @@
 //! Snapshots of volumes, as plain folders: `snapshots/<id>/volumes/<key>/data`.
 //!
 //! The control plane decides which snapshots exist: it records an id before its folder is made, and lists it only when the folder is
-//! complete and on disk. [`mirror`] copies files, [`pause`] holds their writers, and [`delta`] carries changes to a replica.
+//! complete and on disk. [`mirror`] copies files, the engine holds their writers, and [`delta`] carries changes to a replica.
 //!
 //! A restore fills the folder of a new snapshot and exchanges it with the volumes, so that folder ends with the data that was replaced.
 
@@ -10,14 +10,13 @@ mod blocks;
 mod delta;
 mod manifest;
 mod mirror;
-pub(crate) mod pause;
 mod replica;
 mod space;
 mod take;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io;
 use std::os::fd::OwnedFd;
@@ -26,8 +25,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::SyncSender;
 use std::sync::{Condvar, Mutex, PoisonError};
 
-pub use mirror::{Index, Size};
+pub use mirror::Index;
 use sha2::{Digest, Sha256};
+pub use space::Size;
 pub use take::{Part, Take};
 
 use crate::container::directory::{discard, make};
@@ -40,6 +40,8 @@ const VOLUMES_DIRECTORY: &str = "volumes";
 const DATA_DIRECTORY: &str = "data";
 /// Marks a snapshot whose folders are being exchanged with volumes: a replica takes no further changes.
 const CLOSED_FILE: &str = "closed";
+/// Describes a complete snapshot to a control plane that has no record of it.
+const LABEL_FILE: &str = "label.json";
 /// Bytes of a key that the name of its folder shows; a digest follows.
 const SHOWN_KEY_BYTES: usize = 64;
 
@@ -104,7 +106,7 @@ pub struct SnapshotStore {
     busy: Mutex<BTreeSet<String>>,
     freed: Condvar,
     /// The folders of replicated volumes that are updated in place, by the id of their replica.
-    standing: Mutex<std::collections::BTreeMap<String, Vec<(Part, Index)>>>,
+    standing: Mutex<BTreeMap<String, Vec<(Part, Index)>>>,
 }
 
 /// The right to change the folder of one snapshot.
@@ -261,6 +263,28 @@ impl SnapshotStore {
         let tried = make(&one, 0o700).and(make(&other, 0o700)).and_then(|()| crate::rename::exchange(&one, &other));
         let _ = (std::fs::remove_dir(&one), std::fs::remove_dir(&other));
         Ok(tried.map_err(IoError::on("restore volumes in", &self.root))?)
+    }
+
+    /// Writes these labels. Returns the former labels of all folders by id; empty = it had none.
+    ///
+    /// # Errors
+    /// A failing disk.
+    pub fn survey(&self, labels: &BTreeMap<String, String>) -> Result<BTreeMap<String, String>, SnapshotError> {
+        let folders = match std::fs::read_dir(&self.root).and_then(Iterator::collect::<io::Result<Vec<_>>>) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+            folders => folders.map_err(IoError::on("read", &self.root))?,
+        };
+        let mut found = BTreeMap::new();
+        for folder in folders {
+            let (id, file) = (folder.file_name().to_string_lossy().into_owned(), folder.path().join(LABEL_FILE));
+            let present = std::fs::read_to_string(&file).unwrap_or_default();
+            // Not synced: the survey after a crash writes it again.
+            if let Some(label) = labels.get(&id).filter(|label| **label != present) {
+                std::fs::write(&file, label).map_err(IoError::on("write", &file))?;
+            }
+            found.insert(id, present);
+        }
+        Ok(found)
     }
 
     /// Removes a snapshot, if it exists. A thread deletes the files.

@@ -130,7 +130,7 @@ async fn propose(server: &Server, command: Command) -> Result<(u64, Answer), Ref
 }
 
 fn response(index: u64, answer: Answer) -> ApplyResponse {
-    ApplyResponse { index, plan: view::plan(&answer.plan), warnings: answer.warnings }
+    ApplyResponse { index, plan: crate::plan_view::plan(&answer.plan), warnings: answer.warnings }
 }
 
 /// The services that a request changes: the selected ones and their dependencies.
@@ -208,7 +208,10 @@ async fn apply(Inject(server): Injected, Path(name): Path<String>, body: Body<Ap
     let Json(request) = body?;
     let (command, missing) = up_command(&server, &name, request).await?;
     image::refuse_missing(&missing)?;
-    let (index, answer) = propose(&server, Command::ApplyStack(command)).await?;
+    let shared =
+        crate::shared_binds::shared_folder(&server.control, &command.spec).filter(|_| !command.options.share_binds);
+    let (index, mut answer) = propose(&server, Command::ApplyStack(command)).await?;
+    answer.warnings.extend(shared.map(|(path, copy)| format!("the copy {copy} writes to the folder {path}, too")));
     Ok(Json(response(index, answer)))
 }
 
@@ -293,7 +296,7 @@ async fn run(Inject(server): Injected, Path(name): Path<String>, body: Body<RunR
         index,
         task: task.to_string(),
         container_name: container_name.unwrap_or_default(),
-        plan: view::plan(&answer.plan),
+        plan: crate::plan_view::plan(&answer.plan),
         warnings: answer.warnings,
     }))
 }

@@ -39,6 +39,7 @@ mod system;
 mod transfer;
 mod versions;
 mod volume;
+mod volume_copies;
 
 use std::ffi::OsString;
 use std::process::ExitCode;

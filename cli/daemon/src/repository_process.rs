@@ -74,7 +74,10 @@ fn run(job: RepositoryJob, progress: orch_repository::Progress<'_>) -> Result<Re
     let mut repository =
         if may_create { Repository::open_or_create(&access) } else { Repository::open(&access) }.map_err(detail)?;
     if expected.is_some_and(|id| id != repository.id()) {
-        return Err(failed(format!("{} is another repository than before", access.location)));
+        return Err(ErrorDetail::new(
+            ErrorCode::Conflict,
+            format!("{} is another repository than before", access.location),
+        ));
     }
     let mut answer = RepositoryAnswer { id: repository.id().to_owned(), ..RepositoryAnswer::default() };
     let with_ids = |repository: &Repository, ids: &[String]| -> Result<Vec<Backup>, ErrorDetail> {
@@ -82,6 +85,7 @@ fn run(job: RepositoryJob, progress: orch_repository::Progress<'_>) -> Result<Re
     };
     match action {
         RepositoryAction::List { stack, name, with_documents, .. } => {
+            answer.damage = repository.damaged_backups().map_err(detail)?.iter().map(|error| chain(error)).collect();
             let fits = |wanted: &Option<String>, is: &String| wanted.as_ref().is_none_or(|wanted| wanted == is);
             for backup in repository
                 .backups()
@@ -92,14 +96,19 @@ fn run(job: RepositoryJob, progress: orch_repository::Progress<'_>) -> Result<Re
                 let document = match with_documents.then(|| repository.document(&backup)).transpose() {
                     // It was removed after the listing.
                     Err(_) if with_ids(&repository, std::slice::from_ref(&backup.id))?.is_empty() => continue,
+                    Err(error @ Error::Damaged { .. }) => {
+                        answer.damage.push(chain(&error));
+                        continue;
+                    }
                     document => String::from_utf8_lossy(&document.map_err(detail)?.unwrap_or_default()).into_owned(),
                 };
-                let Backup { id, stack, name, cause, time, .. } = backup;
+                let Backup { id, stack, name, cause, cluster, time } = backup;
                 answer.backups.push(StoredBackup {
                     id,
                     stack,
                     name,
                     cause,
+                    cluster,
                     time: time.as_millisecond().unsigned_abs(),
                     document,
                 });
@@ -122,7 +131,16 @@ fn run(job: RepositoryJob, progress: orch_repository::Progress<'_>) -> Result<Re
                 (&backup.stack, &backup.name, &backup.cause, backup.document.as_bytes());
             let replaces = with_ids(&repository, &replaces)?;
             repository
-                .commit(&NewBackup { stack, name, cause, time, document, volumes: &volumes, replaces: &replaces })
+                .commit(&NewBackup {
+                    stack,
+                    name,
+                    cause,
+                    cluster: &backup.cluster,
+                    time,
+                    document,
+                    volumes: &volumes,
+                    replaces: &replaces,
+                })
                 .map_err(detail)?;
         }
         RepositoryAction::Fetch { backup } => {

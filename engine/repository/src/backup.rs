@@ -22,6 +22,8 @@ pub struct Backup {
     pub name: String,
     /// The tag `cause=CAUSE`.
     pub cause: String,
+    /// The tag `cluster=ID`; empty without it.
+    pub cluster: String,
     /// The instant of its data.
     pub time: Timestamp,
 }
@@ -35,6 +37,8 @@ pub struct NewBackup<'a> {
     pub name: &'a str,
     /// See [`Backup::cause`].
     pub cause: &'a str,
+    /// See [`Backup::cluster`].
+    pub cluster: &'a str,
     /// See [`Backup::time`].
     pub time: Timestamp,
     /// The content of `/snapshot.json`: at most 64 MiB.

@@ -101,12 +101,20 @@ impl Repository {
         &self.id
     }
 
-    /// The backups of all stacks, oldest first. It takes no lock.
+    /// The intact backups of all stacks, oldest first. It takes no lock.
     ///
     /// # Errors
     /// When a snapshot file cannot be read.
     pub fn backups(&self) -> Result<Vec<Backup>, Error> {
-        Ok(self.snapshots.list(&self.vault)?.into_iter().filter_map(|snapshot| snapshot.backup).collect())
+        Ok(self.snapshots.list_intact(&self.vault)?.0.into_iter().filter_map(|snapshot| snapshot.backup).collect())
+    }
+
+    /// The damaged snapshot files, which [`Self::backups`] passes over.
+    ///
+    /// # Errors
+    /// See there.
+    pub fn damaged_backups(&self) -> Result<Vec<Error>, Error> {
+        Ok(self.snapshots.list_intact(&self.vault)?.1)
     }
 
     /// The content of `/snapshot.json`. It takes no lock.
@@ -176,7 +184,9 @@ impl Repository {
 
     fn newest_tree(&self, blobs: &mut BlobReader<'_>, stack: &str, key: &str) -> Result<Option<Id>, Error> {
         let is_of_stack = |snapshot: &Snapshot| snapshot.backup.as_ref().is_some_and(|backup| backup.stack == stack);
-        let Some(newest) = self.snapshots.list(&self.vault)?.into_iter().rfind(is_of_stack) else { return Ok(None) };
+        let Some(newest) = self.snapshots.list_intact(&self.vault)?.0.into_iter().rfind(is_of_stack) else {
+            return Ok(None);
+        };
         Ok(newest.volume(blobs, key)?.map(|(_, tree)| tree))
     }
 

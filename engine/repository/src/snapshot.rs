@@ -57,7 +57,14 @@ impl Snapshot {
         let tag = |prefix| label(file.tags.iter().find_map(|tag| tag.strip_prefix(prefix))?);
         let backup = || {
             let (stack, name, cause) = (label(&file.hostname)?, tag("name=")?, tag("cause=")?);
-            Some(Backup { id: id.to_string(), stack, name, cause, time: file.time.0 })
+            Some(Backup {
+                id: id.to_string(),
+                stack,
+                name,
+                cause,
+                cluster: tag("cluster=").unwrap_or_default(),
+                time: file.time.0,
+            })
         };
         Self { id, tree: file.tree, backup: backup() }
     }
@@ -73,12 +80,13 @@ impl Snapshot {
     }
 
     pub(crate) fn write(vault: &Vault, new: &NewBackup<'_>, tree: Id) -> Result<Backup, Error> {
+        let cluster = (!new.cluster.is_empty()).then(|| format!("cluster={}", new.cluster));
         let file = SnapshotFile {
             time: Time::from_nanoseconds(new.time.as_nanosecond()),
             tree,
             paths: vec![format!("/{DOCUMENT}"), format!("/{VOLUMES}")],
             hostname: new.stack.to_owned(),
-            tags: vec![format!("name={}", new.name), format!("cause={}", new.cause)],
+            tags: [format!("name={}", new.name), format!("cause={}", new.cause)].into_iter().chain(cluster).collect(),
         };
         let snapshot = Self::new(vault.add(Kind::Snapshot, &file)?, &file);
         Ok(snapshot.backup.expect("`check` has bounded the labels"))
@@ -112,23 +120,32 @@ pub(crate) struct Snapshots(Mutex<HashMap<Id, Snapshot>>);
 impl Snapshots {
     /// All snapshots, oldest first. It needs no lock.
     pub(crate) fn list(&self, vault: &Vault) -> Result<Vec<Snapshot>, Error> {
-        let mut found = Vec::new();
+        let (found, mut damage) = self.list_intact(vault)?;
+        damage.pop().map_or(Ok(found), Err)
+    }
+
+    /// The same without the damaged ones, and their errors.
+    pub(crate) fn list_intact(&self, vault: &Vault) -> Result<(Vec<Snapshot>, Vec<Error>), Error> {
+        let (mut found, damage) = (Vec::new(), Mutex::new(Vec::new()));
         // A snapshot that vanishes may have been replaced by one that the list lacks.
         for _ in 0..MAX_LISTINGS {
             let ids = vault.storage.list(Kind::Snapshot)?;
             let new: Vec<Id> = ids.iter().copied().filter(|id| !locked(&self.0).contains_key(id)).collect();
+            locked(&damage).clear();
             for_each(&new, |&id| {
-                let snapshot = Snapshot::read(vault, id)?;
-                locked(&self.0).extend(snapshot.map(|snapshot| (id, snapshot)));
+                match Snapshot::read(vault, id) {
+                    Err(error @ Error::Damaged { .. }) => locked(&damage).push(error),
+                    snapshot => locked(&self.0).extend(snapshot?.map(|snapshot| (id, snapshot))),
+                }
                 Ok(())
             })?;
             found = ids.iter().filter_map(|id| locked(&self.0).get(id).cloned()).collect();
-            if found.len() == ids.len() {
+            if found.len() + locked(&damage).len() == ids.len() {
                 break;
             }
         }
         found.sort_by_key(|snapshot| snapshot.backup.as_ref().map(|backup| backup.time));
-        Ok(found)
+        Ok((found, std::mem::take(&mut *locked(&damage))))
     }
 }
 

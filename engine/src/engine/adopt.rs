@@ -78,7 +78,7 @@ pub(super) fn open(config: EngineConfig) -> Result<Arc<Inner>, EngineError> {
         images: DebugLess(images),
         volumes,
         snapshots,
-        held_volumes: crate::snapshot::pause::HeldVolumes::default(),
+        held_volumes: super::pause::HeldVolumes::default(),
         profiles: Profiles::default(),
         containers: Mutex::new(containers),
         unreadable,

@@ -1,16 +1,33 @@
-//! Restores volumes from snapshots.
+//! The parts of snapshots and restores that concern containers.
 
 use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
 
+use super::pause::{Pause, writes_to};
 use super::{Container, Engine, Inner};
 use crate::config::ContainerId;
-use crate::snapshot::{Size, SnapshotError, SnapshotStore};
+use crate::snapshot::{Size, SnapshotError, SnapshotStore, Take};
 use crate::volume::{Restore, VolumeError, VolumeInfo};
 
 impl Engine {
     /// The snapshots of this host.
     pub fn snapshots(&self) -> &SnapshotStore {
         &self.inner.snapshots
+    }
+
+    /// Freezes the writers, calls `frozen` with the end of the pause, copies the rest and thaws. Returns the length of the pause.
+    ///
+    /// # Errors
+    /// `Pause`, `Overdue`, that of `frozen`; see [`SnapshotStore::begin`]. The containers go on in any case.
+    pub fn pause_for(
+        &self,
+        take: &mut Take<'_>,
+        longest: Duration,
+        frozen: impl FnOnce(Instant) -> Result<(), SnapshotError>,
+    ) -> Result<Duration, SnapshotError> {
+        take.copy_rest(|volumes, round| {
+            Pause::run(self, volumes, longest, |until| frozen(until).and_then(|()| round(until)))
+        })
     }
 
     /// A number that is odd while a snapshot has frozen a container, and grows with each pause.
@@ -56,6 +73,6 @@ impl Inner {
     /// Waits until no pause holds a volume that a container writes to.
     pub(super) fn wait_for_snapshots(&self, container: &Container) {
         let config = container.config();
-        self.held_volumes.wait_for(|volume| crate::snapshot::pause::writes_to(&config, volume));
+        self.held_volumes.wait_for(|volume| writes_to(&config, volume));
     }
 }

@@ -21,7 +21,7 @@ use nix::unistd::{linkat, symlinkat};
 use serde::{Deserialize, Serialize};
 
 use super::attributes::Attributes;
-use super::{Progress, SnapshotError, blocks, open_folder, space};
+use super::{Progress, Size, SnapshotError, blocks, open_folder, space};
 use crate::clock::now;
 use crate::copy::tree::{self, MAX_COPY_DEPTH, kind, names};
 use crate::io_error::IoError;
@@ -33,15 +33,6 @@ const SETTLING_NS: i64 = 1_000_000_000;
 const SPACE_CHECK_BYTES: u64 = 32 << 20;
 /// Files that the error of a pause names.
 const NAMED_FILES: usize = 3;
-
-/// What the files of a volume amount to.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Size {
-    /// Files and directories.
-    pub files: u64,
-    /// Bytes of all files, without holes.
-    pub bytes: u64,
-}
 
 impl Size {
     fn count(&mut self, stat: &FileStat) {
@@ -114,7 +105,7 @@ pub(super) enum Source {
     Running,
     /// They are frozen until this time.
     Paused(Instant),
-    /// Nobody ever does.
+    /// No process ever does.
     AtRest,
 }
 

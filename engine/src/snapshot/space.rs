@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::{Size, SnapshotError};
+use super::SnapshotError;
 use crate::io_error::IoError;
 
 /// The part of a disk that stays free for its volumes is one in this many, but no more than [`MAX_RESERVE_BYTES`].
@@ -11,6 +11,15 @@ const RESERVE_DIVISOR: u64 = 20;
 const MAX_RESERVE_BYTES: u64 = 1 << 30;
 /// What the inode and the name of a file take at most: btrfs needs 1 KiB.
 const BYTES_PER_FILE: u64 = 1024;
+
+/// What the files of a volume amount to.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Size {
+    /// Files and directories.
+    pub files: u64,
+    /// Bytes of all files, without holes.
+    pub bytes: u64,
+}
 
 /// The bytes that a copy of files takes; with reflinks it needs no blocks.
 pub(super) fn needed(size: Size, has_reflinks: bool) -> u64 {

@@ -2,12 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use super::mirror::{self, Index, Mirror, Size, Source};
-use super::pause::Pause;
-use super::{Progress, SnapshotError, Turn};
-use crate::engine::Engine;
+use super::mirror::{self, Index, Mirror, Source};
+use super::{Progress, Size, SnapshotError, SnapshotStore, Turn};
 use crate::lock::lock;
-use crate::volume::VolumeError;
+use crate::volume::{VolumeError, VolumeStore};
 
 /// More rounds before the pause rarely shorten it.
 const MAX_ROUNDS: usize = 3;
@@ -28,7 +26,6 @@ pub struct Part {
 /// A snapshot that is being taken.
 #[derive(Debug)]
 pub struct Take<'e> {
-    engine: &'e Engine,
     turn: Turn<'e>,
     parts: Vec<Part>,
     mirrors: Vec<Mirror>,
@@ -37,37 +34,37 @@ pub struct Take<'e> {
     progress: &'e Progress,
 }
 
-impl Engine {
+impl SnapshotStore {
     /// Copies volumes while their containers run. Unchanged files are shared with the snapshot `former`. With `is_standing`, the folder of
     /// this id is updated in place each time.
     ///
     /// # Errors
     /// A missing volume, `Space`, `Cancelled`, a failing disk.
-    pub fn begin_snapshot<'e>(
+    pub fn begin<'e>(
         &'e self,
+        volumes: &VolumeStore,
         id: &str,
         wanted: &[Part],
         (former, is_standing): (Option<&str>, bool),
         progress: &'e Progress,
     ) -> Result<Take<'e>, SnapshotError> {
-        let store = self.snapshots();
-        let turn = store.turn(id);
+        let turn = self.turn(id);
         // Taken out until the end: after a failure or a restart nothing is known about the folder.
-        let standing = lock(&store.standing).remove(id);
+        let standing = lock(&self.standing).remove(id);
         let mut standing =
             standing.filter(|known| known.iter().map(|(part, _)| part).eq(wanted)).into_iter().flatten().peekable();
         if standing.peek().is_none() {
-            store.discard(&turn.folder.join(super::VOLUMES_DIRECTORY))?;
+            self.discard(&turn.folder.join(super::VOLUMES_DIRECTORY))?;
         }
         turn.create()?;
         let (mut parts, mut mirrors) = (Vec::new(), Vec::new());
         for part in wanted {
-            let source = match self.volumes().inspect(&part.volume) {
+            let source = match volumes.inspect(&part.volume) {
                 Err(VolumeError::NotFound { .. }) if part.is_optional => continue,
                 Ok(volume) if volume.file_system.is_some() && part.is_optional => continue,
                 volume => volume?.data,
             };
-            let former = former.and_then(|id| Some((store.data(id, &part.key).ok()?, store.index_file(id, &part.key))));
+            let former = former.and_then(|id| Some((self.data(id, &part.key).ok()?, self.index_file(id, &part.key))));
             let former = former.as_ref().map(|(data, index)| (data.as_path(), Index::read(index)));
             let index = standing.next().map(|(_, index)| index).unwrap_or_default();
             mirrors.push(Mirror::new(&source, &turn.create_data(&part.key)?, index, former)?);
@@ -85,25 +82,20 @@ impl Engine {
                 break;
             }
         }
-        Ok(Take { engine: self, turn, parts, mirrors, is_standing, progress })
+        Ok(Take { turn, parts, mirrors, is_standing, progress })
     }
 }
 
 impl Take<'_> {
-    /// Freezes the writers, calls `frozen` with the end of the pause, copies the rest and thaws. Returns the length of the pause.
-    ///
-    /// # Errors
-    /// `Pause`, `Overdue`, that of `frozen`; see [`Engine::begin_snapshot`]. The containers go on in any case.
-    pub fn pause(
+    /// The last round. `hold` gets the names of the volumes, and calls the round with its deadline while nothing writes to them.
+    pub(crate) fn copy_rest(
         &mut self,
-        longest: Duration,
-        frozen: impl FnOnce(Instant) -> Result<(), SnapshotError>,
+        hold: impl FnOnce(&[&str], &mut dyn FnMut(Instant) -> Result<(), SnapshotError>) -> Result<Duration, SnapshotError>,
     ) -> Result<Duration, SnapshotError> {
         let volumes: Vec<&str> = self.parts.iter().map(|part| part.volume.as_str()).collect();
         let (progress, parts, mirrors) = (self.progress, &self.parts, &mut self.mirrors);
         let mut overdue = Vec::new();
-        let paused = Pause::run(self.engine, &volumes, longest, |until| {
-            frozen(until)?;
+        let paused = hold(&volumes, &mut |until| {
             for mirror in mirrors.iter_mut() {
                 // What the round before has found is likely to be changing still.
                 let before = mirror.changing.clone();
@@ -139,7 +131,7 @@ impl Take<'_> {
         let sizes =
             self.parts.iter().zip(&self.mirrors).map(|(part, mirror)| (part.key.clone(), mirror.size)).collect();
         let indexes = self.parts.into_iter().zip(self.mirrors.into_iter().map(Mirror::into_index));
-        let store = self.engine.snapshots();
+        let store = self.turn.store;
         if self.is_standing {
             lock(&store.standing).insert(self.turn.id.clone(), indexes.collect());
             return Ok(sizes);

@@ -21,7 +21,7 @@ use tokio::sync::{mpsc, watch};
 use crate::job::JobView;
 use crate::lease::LeaseRenewal;
 pub use state::{NodeState, UpdateState};
-pub use volume::{VolumeCreate, VolumeMoveView, VolumeView};
+pub use volume::{FailoverView, ReplicaView, VolumeCreate, VolumeMoveView, VolumeView};
 
 /// The connection of one node to the control plane, within one process. Dropping it disconnects the node.
 #[derive(Debug)]

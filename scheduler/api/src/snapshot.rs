@@ -118,7 +118,7 @@ pub struct SnapshotRequest {
 #[serde(rename_all = "snake_case")]
 #[allow(missing_docs, reason = "the comments of the variants describe the fields")]
 pub enum SnapshotAction {
-    /// Take one. `before_up`: it is for `undo`.
+    /// Take one. `before_up`: it is for `undo`. `further_volumes`: names of volumes of the stack that no service mounts now.
     Create {
         name: Option<String>,
         #[serde(default)]
@@ -126,6 +126,8 @@ pub enum SnapshotAction {
         max_pause_ms: Option<u64>,
         #[serde(default)]
         before_up: bool,
+        #[serde(default)]
+        further_volumes: std::collections::BTreeSet<String>,
     },
     /// Remove snapshots, here or in a repository.
     Remove { names: Vec<String>, repository: Option<RepositoryAccess> },
@@ -173,6 +175,8 @@ pub struct WorkView {
 pub struct WorkResult {
     /// The snapshots that it has taken, removed, restored, sent, fetched or listed.
     pub snapshots: Vec<SnapshotView>,
+    /// Damage that it has passed over.
+    pub warnings: Vec<String>,
     /// There was nothing to do.
     pub is_unchanged: bool,
     /// The snapshot with the data that a restore has replaced.
@@ -183,34 +187,10 @@ pub struct WorkResult {
     pub applied: Option<ApplyResponse>,
 }
 
-/// Sets a time to live anew.
+/// Renews a time to live.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct RenewRequest {
     /// From now on, milliseconds.
     pub ttl_ms: u64,
-}
-
-/// The replica of a volume.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
-pub struct ReplicaView {
-    /// Host name of its node.
-    pub node: String,
-    /// It has all writes up to this time; RFC 3339.
-    pub taken_at: String,
-}
-
-/// The change of a volume to its replica.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
-pub struct FailoverView {
-    /// Host name of the former node.
-    pub from: String,
-    /// Host name of the new one.
-    pub to: String,
-    /// RFC 3339.
-    pub at: String,
-    /// At most this many seconds of writes are lost.
-    pub lost_seconds: u64,
 }

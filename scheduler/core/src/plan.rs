@@ -111,5 +111,6 @@ pub(crate) use job_run::{next_run, plan as plan_run_of_job, plan_step};
 pub(crate) use objects::{is_name, plan_network, plan_reservation, plan_volume};
 pub(crate) use run::plan as plan_run;
 pub(crate) use scale::plan as plan_scale;
+pub(crate) use stack_data::Restored;
 pub(crate) use up::plan as plan_up;
-pub(crate) use up::{Restored, plan_files, plan_service, plan_up_or_restore};
+pub(crate) use up::{plan_files, plan_service, plan_up_or_restore};

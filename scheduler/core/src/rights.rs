@@ -140,6 +140,7 @@ impl Bound {
             DataCommand::Restore(request) => of_snapshot(&request.id),
             DataCommand::Abandon { .. }
             | DataCommand::Forget { .. }
+            | DataCommand::Surveyed { .. }
             | DataCommand::Exchanged { .. }
             | DataCommand::Collected { .. }
             | DataCommand::Replicated { .. }

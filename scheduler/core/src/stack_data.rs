@@ -4,13 +4,16 @@
 //! node makes it, so none is left behind. And up to one entry a piece of work has only made copies, which the next leader removes; after
 //! that entry ([`DataCommand::Restore`], [`DataCommand::FailOver`]) any leader finishes it, and no container starts before.
 
+mod binds;
 mod capture;
 mod replica;
 mod restore;
+mod survey;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+pub use binds::writable_binds;
 use orch_spec::assignment::NodeId;
 use orch_spec::snapshot::Cause;
 pub use replica::ReplicaGroup;
@@ -70,10 +73,20 @@ impl State {
 
     /// The snapshots that `up` and restores of a stack have taken, the newest last.
     pub fn undo_snapshots(&self, stack: &str) -> Vec<&StackSnapshot> {
-        let is_wanted = |it: &&StackSnapshot| matches!(it.cause, Cause::Up | Cause::Restore) && it.taker() == stack;
+        let is_wanted = |it: &&StackSnapshot| {
+            matches!(it.cause, Cause::Up | Cause::Restore) && !it.is_imported && it.taker() == stack
+        };
         let mut found: Vec<_> = self.snapshots.values().filter(|it| it.is_listed()).filter(is_wanted).collect();
         found.sort_by_key(|snapshot| snapshot.named);
         found
+    }
+
+    /// The newest snapshot that a stack has taken here. For a stack that is down, it has the last known `x-snapshots`.
+    pub(crate) fn newest_snapshot(&self, stack: &str) -> Option<&StackSnapshot> {
+        self.snapshots
+            .values()
+            .filter(|it| it.is_listed() && !it.is_imported && it.taker() == stack)
+            .max_by_key(|it| it.named)
     }
 
     /// The original of a stack, which has its snapshots: the stack itself unless it is a copy.
@@ -149,8 +162,13 @@ impl State {
             }
             DataCommand::Import(snapshot) => {
                 let nodes = self.filling(&snapshot.id)?.nodes.clone();
-                self.list_snapshot(moment, StackSnapshot { nodes, named: self.index, ..(**snapshot).clone() }, false)?;
+                self.list_snapshot(
+                    moment,
+                    StackSnapshot { nodes, named: self.index, is_imported: true, ..(**snapshot).clone() },
+                    false,
+                )?;
             }
+            DataCommand::Surveyed { node, missing, found } => self.record_survey(node, missing, found),
             DataCommand::Remove { ids } => {
                 let listed: Vec<&String> =
                     ids.iter().filter(|id| self.snapshots.get(*id).is_some_and(|it| it.is_listed())).collect();
@@ -185,6 +203,10 @@ impl State {
                     data.scheduled_until = data.scheduled_until.max(*at);
                     data.repository = data.repository.take().or(repository.clone());
                     data.snapshot_error.clone_from(error);
+                    let repo = data.scheduled().and_then(|policy| policy.repo);
+                    let own = self.snapshots.values_mut().filter(|it| it.stack == *stack && it.repository.is_none());
+                    own.filter(|it| it.content.spec.snapshot_policy().repo == repo)
+                        .for_each(|it| it.repository.clone_from(&data.repository));
                 }
                 if let Some(error) = error {
                     self.event(moment, "snapshot", "fail", stack, stack, stack, &[("reason", error.clone())]);
@@ -224,7 +246,7 @@ impl State {
         }
         self.check_not_restoring(stack)?;
         let mut snapshot = self.new_snapshot(stack, naming.map(|it| it.cause), now_ms);
-        snapshot.parts = self.parts_of(record);
+        snapshot.parts = self.parts_of(record, naming.iter().flat_map(|naming| &naming.further_volumes));
         for part in &snapshot.parts {
             self.check_reachable(part)?;
             self.volumes.get(&part.name).into_iter().try_for_each(|volume| self.check_at_rest(volume))?;
@@ -246,7 +268,11 @@ impl State {
     /// Whether the stack is still as a snapshot has recorded it.
     pub fn is_as_recorded(&self, snapshot: &StackSnapshot) -> bool {
         let is_same = |now: StackSnapshot| now.content == snapshot.content && now.parts == snapshot.parts;
-        self.plan_snapshot(&snapshot.taker(), None, 0).is_ok_and(is_same)
+        let naming = Naming {
+            further_volumes: snapshot.parts.iter().map(|part| part.name.clone()).collect(),
+            ..Naming::default()
+        };
+        self.plan_snapshot(&snapshot.taker(), Some(&naming), 0).is_ok_and(is_same)
     }
 
     /// A record without volumes. With a cause it has a free name.
@@ -255,20 +281,20 @@ impl State {
         let copy = record.and_then(|record| record.data.copy.clone());
         let stack = copy.as_ref().map_or(taker, |copy| &copy.original).to_owned();
         StackSnapshot {
-            name: cause.map(|cause| self.free_name(&stack, cause, now_ms)).unwrap_or_default(),
+            name: cause.map(|cause| self.free_name(&stack, &cause.default_name(now_ms))).unwrap_or_default(),
             stack,
             copy: copy.map(|copy| copy.name),
             cause: cause.unwrap_or_default(),
             created_at: now_ms,
+            repository: record.and_then(|record| record.data.repository.clone()),
             named: self.index,
             content: Arc::new(record.map(|record| self.content_of(record)).unwrap_or_default()),
             ..StackSnapshot::default()
         }
     }
 
-    fn free_name(&self, stack: &str, cause: Cause, now_ms: u64) -> String {
-        let plain = cause.default_name(now_ms);
-        let mut names = (1..).map(|number| if number == 1 { plain.clone() } else { format!("{plain}-{number}") });
+    fn free_name(&self, stack: &str, plain: &str) -> String {
+        let mut names = (1..).map(|number| if number == 1 { plain.to_owned() } else { format!("{plain}-{number}") });
         names.find(|name| !self.snapshots.values().any(|it| it.stack == stack && it.name == *name)).unwrap_or_default()
     }
 
@@ -334,21 +360,19 @@ impl State {
         }
         // A person may have taken its name meanwhile.
         if self.snapshot_named(&snapshot.stack, &snapshot.name).is_ok() {
-            snapshot.name = self.free_name(&snapshot.stack, snapshot.cause, snapshot.created_at);
+            snapshot.name = self.free_name(&snapshot.stack, &snapshot.cause.default_name(snapshot.created_at));
         }
         let _ = self.list_snapshot(moment, snapshot, false);
-    }
-
-    /// After a restore of this state, a folder that was being filled may be a complete snapshot. It stays on the disk.
-    pub(crate) fn forget_unfinished_snapshots(&mut self) {
-        self.snapshots.retain(|_, snapshot| snapshot.phase != SnapshotPhase::Filling);
     }
 }
 
 impl crate::StackData {
-    /// Its `x-snapshots`, if that has a schedule.
+    /// Its `x-snapshots`, if that has a schedule. The data of a stack with a time to live is not worth a backup.
     pub fn scheduled(&self) -> Option<orch_spec::snapshot::Policy> {
-        self.policy.as_ref().map(orch_spec::snapshot::Policy::new).filter(|policy| policy.schedule.is_some())
+        self.policy
+            .as_ref()
+            .map(orch_spec::snapshot::Policy::new)
+            .filter(|policy| policy.schedule.is_some() && self.expires_at.is_none())
     }
 }
 

@@ -10,6 +10,7 @@ mod member;
 mod network;
 mod node;
 mod replacement;
+mod replica;
 mod request;
 mod revision;
 mod rollout;
@@ -40,6 +41,7 @@ pub use network::{
 };
 pub(crate) use network::{leave_network, volume_driver};
 pub use node::{Availability, Node, NodeRole, NodeState, ReportOrder, Usage};
+pub use replica::{Failover, Replica};
 pub use request::Requests;
 pub use revision::{Revision, RevisionId};
 pub(crate) use rollout::MAX_FORMER_REVISIONS;
@@ -47,8 +49,8 @@ pub use rollout::{Former, Rollout, RolloutRules, RolloutState, SlotReplacement};
 pub use security::{Security, SecurityCommand, SecurityFault};
 pub use stack::{MeshPort, Removing, Service, Stack};
 pub use stack_data::{
-    Exchange, Failover, Replica, RestoreKind, Restoring, SkipReason, SnapshotContent, SnapshotPart, SnapshotPhase,
-    StackData, StackSnapshot,
+    Exchange, RestoreKind, Restoring, SkipReason, SnapshotContent, SnapshotPart, SnapshotPhase, StackData,
+    StackSnapshot,
 };
 pub use task::{Draining, HandOver, Serving, Task, state_word};
 pub(crate) use task::{holder_of, reservation_holder, vip_holder};

@@ -309,7 +309,7 @@ impl State {
     /// Prepares a state that may be older than the disks, after a restore or a recovery. Everything that would create, take or remove a
     /// copy ends, and the nodes report again.
     pub fn end_volume_work(&mut self) {
-        self.forget_unfinished_snapshots();
+        self.doubt_snapshots();
         for node in self.nodes.values_mut() {
             node.owes_volumes |= node.volumes.take().is_some();
         }

@@ -6,11 +6,11 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
-use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use crate::code;
 use crate::lan::is_lan_driver;
+pub use crate::model::CopyOf;
 use crate::node::{Node, Value};
 use crate::problem::{Problem, Report};
 
@@ -22,16 +22,6 @@ pub const ADDRESS_VARIABLE: &str = "ORCH_ADDRESS";
 const AUTO: &str = "auto";
 /// Names of containers add a service and a number, and must fit into a DNS label of 63 bytes.
 const MAX_NAME_BYTES: usize = 40;
-
-/// What makes a stack a copy.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct CopyOf {
-    /// The name of the original stack.
-    pub original: String,
-    /// The name of the copy.
-    pub name: String,
-}
 
 impl CopyOf {
     /// The copy that `--copy` or [`VARIABLE`] names.

@@ -64,5 +64,15 @@ pub struct StackSpec {
     /// Top-level `x-*` keys.
     pub extensions: DataMap,
     /// What it is a copy of; `None` = it is an original.
-    pub copy: Option<crate::copy::CopyOf>,
+    pub copy: Option<CopyOf>,
+}
+
+/// What makes a stack a copy.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct CopyOf {
+    /// The name of the original stack.
+    pub original: String,
+    /// The name of the copy.
+    pub name: String,
 }

@@ -15,11 +15,11 @@ use orch_api::snapshot::{
 use orch_core::{DataCommand, Naming, RestoreTarget, State};
 use orch_spec::snapshot::{Cause, MAX_PAUSE_MS, NOW, is_folder};
 
-use super::{Asked, Body, Server, image, stack_data, view};
+use super::{Asked, Body, Server, image, stack_data};
 use crate::peer::leader::data::job::Job;
 use crate::peer::leader::data::{Data, Source, refused};
 use crate::refused::{MAX_JSON_BYTES, Reply};
-use crate::request;
+use crate::{request, snapshot_view};
 
 /// How long a request waits for the state of a new leader, which tells what an earlier one has done for it.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -49,7 +49,7 @@ async fn list(Inject(own): Injected, query: Asked<SnapshotQuery>) -> Reply<Vec<S
         state
             .listed_snapshots(stack.as_deref().map(|stack| state.original_of(stack)))
             .into_iter()
-            .map(view::snapshot)
+            .map(snapshot_view::snapshot)
             .collect()
     })))
 }
@@ -122,9 +122,9 @@ impl Snapshots {
             SnapshotAction::Create { max_pause_ms: Some(ms), .. } if !(1..=MAX_PAUSE_MS).contains(&ms) => {
                 Err(ErrorDetail::new(ErrorCode::Invalid, "the longest pause is a time from 1ms to 1h"))
             }
-            SnapshotAction::Create { name, force, max_pause_ms, before_up } => {
+            SnapshotAction::Create { name, force, max_pause_ms, before_up, further_volumes } => {
                 let cause = if before_up { Cause::Up } else { Cause::Manual };
-                data.create(job, stack, Naming { name, cause, force }, max_pause_ms, dry_run).await
+                data.create(job, stack, Naming { name, cause, force, further_volumes }, max_pause_ms, dry_run).await
             }
             SnapshotAction::Remove { names, repository } => {
                 let names: Vec<_> = names
@@ -138,14 +138,23 @@ impl Snapshots {
                 if !dry_run {
                     data.propose(DataCommand::Remove { ids: found.iter().map(|it| it.id.clone()).collect() }).await?;
                 }
-                Ok(WorkResult { snapshots: found.iter().map(view::snapshot).collect(), ..WorkResult::default() })
+                Ok(WorkResult {
+                    snapshots: found.iter().map(snapshot_view::snapshot).collect(),
+                    ..WorkResult::default()
+                })
             }
             SnapshotAction::Restore { name, data_only } => {
                 let named = name.map(|name| self.resolve(stack, &name, None)).transpose()?;
                 super::wait_until_plannable(data.control(), stack).await;
                 self.server.images.resolve(&[]).await;
                 let source = named.map_or(Source::Undo, |(stack, name)| Source::Named(stack, name));
-                data.restore(job, source, RestoreTarget::Stack { name: stack.to_owned(), data_only }, dry_run).await
+                data.restore(
+                    job,
+                    source,
+                    RestoreTarget::Stack { name: stack.to_owned(), data_only, equal_images: Default::default() },
+                    dry_run,
+                )
+                .await
             }
             SnapshotAction::Up { from, request } => {
                 let original = request.spec.copy.as_ref().map(|copy| copy.original.clone());

@@ -1,45 +1,25 @@
 //! Converts the state into the views of the API.
 
 mod job;
-mod snapshot;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use orch_api::cluster::{FormerAuthority, OutdatedNode};
 use orch_api::control::{
-    EndpointView, NetworkView, NodeView, OperationView, PlanView, ServiceView, StackSummary, StackView, TaskView,
-    VolumeMoveView, VolumeView, WaitView,
+    EndpointView, NetworkView, NodeView, ServiceView, StackSummary, StackView, TaskView, VolumeMoveView, VolumeView,
+    WaitView,
 };
 use orch_api::service::UpdateView;
 use orch_api::tls::digest;
-use orch_core::{Network, NetworkPhase, Node, NodeState, Plan, RevisionId, Rollout, Service, State, Task, Volume};
+use orch_core::{Network, NetworkPhase, Node, NodeState, RevisionId, Rollout, Service, State, Task, Volume};
 use orch_identity::hex;
 use orch_spec::assignment::{DesiredTask, Health, NodeId, PortAssignment, TaskState, TaskStatus};
 use orch_spec::model::{DependencyCondition, DeployMode, HealthTest, RestartPolicy, ServiceSpec};
 
-pub(crate) use self::snapshot::snapshot;
 use super::unpublished;
 use crate::control::Control;
 use crate::node_name::hostname;
-use crate::version;
-
-/// A plan as data.
-pub(crate) fn plan(plan: &Plan) -> PlanView {
-    let operations: Vec<OperationView> = plan
-        .operations()
-        .into_iter()
-        .map(|(id, op, depends_on)| OperationView {
-            id,
-            action: op.verb.as_str().to_owned(),
-            resource: format!("{} {}", op.kind.as_str(), op.name),
-            cause: op.cause.clone(),
-            service: op.service.clone(),
-            task: op.task.as_ref().map(|t| t.to_string()).unwrap_or_default(),
-            depends_on,
-        })
-        .collect();
-    PlanView { changes: operations.len(), operations, settings: plan.settings.clone() }
-}
+use crate::{snapshot_view, version};
 
 /// `running(4)`, `exited(1), running(3)`: by state, in alphabetical order, as Compose prints it.
 fn status(state: &State, name: &str) -> String {
@@ -67,7 +47,7 @@ pub(crate) fn summary(state: &State, name: &str) -> Option<StackSummary> {
         removing: stack.removing.is_some(),
         copy: stack.data.copy.as_ref().map(|copy| copy.name.clone()),
         address: stack.data.copy.as_ref().map(|copy| copy.address()),
-        expires_at: stack.data.expires_at.map(snapshot::time),
+        expires_at: stack.data.expires_at.map(snapshot_view::time),
         snapshot_error: stack.data.snapshot_error.clone(),
     })
 }
@@ -385,8 +365,9 @@ pub(crate) fn volume(state: &State, volume: &Volume) -> VolumeView {
             }
         }),
         joined: Vec::new(),
-        replica: volume.replica.as_ref().map(|replica| snapshot::replica(state, replica)),
-        last_failover: volume.last_failover.clone().map(snapshot::failover),
+        copy: volume.copy.as_ref().map(|copy| copy.name.clone()),
+        replica: volume.replica.as_ref().map(|replica| snapshot_view::replica(state, replica)),
+        last_failover: volume.last_failover.clone().map(snapshot_view::failover),
     }
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use orch_tests::cluster::Hosts;
 use orch_tests::host::Host;
-use orch_tests::wait::{WAIT_TIMEOUT, eventually, until};
+use orch_tests::wait::{WAIT_TIMEOUT, eventually, print_duration, until};
 use serde_json::Value;
 
 /// `first` writes each number before it sends it to `second`, on another host, which writes it too.
@@ -21,7 +21,7 @@ services:
     image: busybox
     init: true
     volumes: ['first:/data']
-    command: [sh, -c, '${IDLE:+exec sleep infinity;} until nc -z second 7; do sleep 0.1; done; i=0; while :; do i=$$((i+1)); echo $$i >>/data/log; echo $$i; usleep 500; done | nc second 7']
+    command: [sh, -c, '${IDLE:+exec sleep infinity;} until nc second 7 </dev/null; do sleep 0.1; done; i=0; while :; do i=$$((i+1)); echo $$i >>/data/log; echo $$i; usleep 500; done | nc second 7']
     deploy: {placement: {constraints: [node.hostname != host3]}}
 volumes: {first: {}, second: {}}
 "#;
@@ -85,6 +85,11 @@ fn snapshot_is_one_instant_on_all_hosts_and_volumes_return_to_their_nodes() {
     assert_eq!(exec(host, "first", "cat /data/log"), "moved");
     assert_eq!(volume(host, "shop_first")["node"], other.as_str());
 
+    let home = home.as_str().expect("a host name");
+    host.orch(&["node", "update", "--availability", "drain", home]).ok();
+    host.orch(&["snapshot", "restore", "a"]).code(1).says(&[&format!("node {home} cannot run service first")]);
+    host.orch(&["node", "update", "--availability", "active", home]).ok();
+
     hosts.partition(&[3], &[1, 2]);
     host.orch(&["snapshot", "create", "cut"]).code(1).says(&["host3"]);
     host.orch(&["snapshot", "restore", "a"]).code(1).says(&["host3"]);
@@ -116,9 +121,11 @@ fn volume_outlives_its_host_whose_data_becomes_a_snapshot() {
     let hosts = Hosts::managers(3);
     let ((old, new), host) = (replicated(&hosts, "5m"), hosts.host(1));
     hosts.partition(&[old], &[1, new]);
+    let began = std::time::Instant::now();
     std::fs::write(hosts.host(old).data().join("engine/volumes/shop_data/data/late"), "cut off")
         .expect("the volume is there");
     until(FAILOVER_TIMEOUT, "the service runs on the node of the replica", || runs_on(hosts.host(new)));
+    print_duration("failover with a lease of 5 s", began);
     assert!(!runs_on(hosts.host(old)), "two writers");
     assert_eq!(exec(host, "db", "cat /data/*"), "replicated");
     host.orch(&["volume", "ls"]).ok().says(&[&format!("moved from host{old} to host{new}"), "of writes are lost"]);

@@ -3,7 +3,7 @@
 use orch_tests::host::Host;
 use orch_tests::machine::Place;
 use orch_tests::output::Output;
-use orch_tests::wait::{WAIT_TIMEOUT, until};
+use orch_tests::wait::{WAIT_TIMEOUT, eventually, until};
 
 const SHOP: &str = "
 name: shop
@@ -67,7 +67,12 @@ fn backup_is_enough_for_a_new_host_and_for_restic() {
     snapshot(&new, &["pull", "one", "--repo", "damaged"]).code(1).says(&["data/"]);
     snapshot(&new, &["pull", "two", "--repo", "repo"]).code(1).says(&["no snapshot two"]);
     assert_eq!(snapshot(&new, &["ls", "-q"]).ok().text(), "");
+    let damaged = format!("repo/snapshots/{}", "0".repeat(64));
+    new.write(&damaged, "no snapshot");
+    snapshot(&new, &["ls", "--repo", "repo"]).ok().prints(&["one"]).says(&[&damaged]);
+    snapshot(&new, &["pull", "two", "--repo", "repo"]).code(1).says(&[&damaged]);
     snapshot(&new, &["pull", "one", "--repo", "repo"]).ok();
+    std::fs::remove_file(new.folder().join(damaged)).expect("the file exists");
     snapshot(&new, &["restore", "one"]).ok();
     assert_eq!(look(&new), before);
     snapshot(&new, &["rm", "one", "--repo", "repo"]).ok();
@@ -99,9 +104,74 @@ fn schedule_thins_out_its_backups_and_reports_a_lost_mount() {
     std::fs::rename(&repo, &away).expect("both are on one disk");
     let error = || host.orch(&["ls", "--format", "json"]).ok().json()["snapshot_error"].as_str().map(str::to_owned);
     until(WAIT_TIMEOUT, "the failure is shown", || error().is_some_and(|why| why.contains("mount")));
+    host.down();
+    host.up();
+    until(WAIT_TIMEOUT, "the failure is shown after `down`", || error().is_some_and(|why| why.contains("mount")));
+    host.orch(&["snapshot", "push", "mine"]).code(1).says(&["mount"]);
     assert!(!repo.join("config").exists(), "a second repository was begun");
     let _ = std::fs::remove_dir_all(&repo);
     std::fs::rename(&away, &repo).expect("both are on one disk");
     until(WAIT_TIMEOUT, "the next backup clears it", || error().is_none());
+    host.orch(&["down", "-v", "-t", "0"]).ok();
+}
+
+#[test]
+fn schedule_removes_only_what_its_own_keep_gives_up() {
+    let [host, other] = [(); 2].map(|()| Host::with_busybox());
+    let repo = host.folder().join("repo").display().to_string();
+    let set = |host: &Host, policy: &str| {
+        host.write("password", "correct");
+        host.stack(&format!("x-snapshots: {{passphrase: password, {policy}}}{SHOP}"));
+        host.up();
+    };
+    let list = |host: &Host, place: &[&str]| {
+        let listed = snapshot(host, &[&["ls", "--format", "json"], place].concat()).json_lines();
+        listed.iter().filter(|it| it["cause"] == "schedule").map(|it| it["created_at"].to_string()).collect::<Vec<_>>()
+    };
+    set(&host, "schedule: 1h, keep: 1");
+    until(WAIT_TIMEOUT, "the first snapshot", || list(&host, &[]).len() == 1);
+    host.orch(&["snapshot", "create", "old"]).ok();
+    set(&host, "schedule: 2h, keep: 9, repo: password");
+    until(WAIT_TIMEOUT, "the backup fails", || host.orch(&["ls"]).transcript().contains("has failed"));
+    assert_eq!(list(&host, &[]).len(), 2);
+    host.orch(&["snapshot", "restore", "old"]).ok();
+    host.orch(&["plan"]).ok().prints(&["nothing to do"]);
+    set(&host, "schedule: 3h, keep: 9, repo: repo");
+    until(WAIT_TIMEOUT, "only the newest stays on the host", || list(&host, &[]).len() == 1);
+    let sent = list(&host, &["--repo", &repo]);
+    assert_eq!(sent.len(), 3);
+
+    set(&other, &format!("schedule: 5s, keep: 1, repo: {repo}"));
+    let added = || list(&other, &["--repo", &repo]).into_iter().find(|it| !sent.contains(it));
+    let first = eventually(WAIT_TIMEOUT, "a backup of the other host", || added().ok_or("none"));
+    until(WAIT_TIMEOUT, "it replaces that one", || added().is_some_and(|it| it != first));
+    assert_eq!(list(&host, &["--repo", &repo])[..3], sent);
+    other.orch(&["down", "-v", "-t", "0"]).ok();
+    other.orch(&["ci", "--", "true"]).ok().says(&["no effect in a stack with a time to live"]);
+    host.orch(&["down", "-v", "-t", "0"]).ok();
+}
+
+#[test]
+fn restore_takes_an_image_that_was_imported_again_but_no_other() {
+    let host = Host::with_busybox();
+    host.orch(&["container", "create", "--name", "files", "busybox", "true"]).ok();
+    host.orch(&["container", "export", "-o", "files.tar", "files"]).ok();
+    let import =
+        |mode: &str| host.orch(&["image", "import", "--change", &format!("ENV MODE={mode}"), "files.tar", "own"]).ok();
+    import("one");
+    host.write("password", "");
+    host.stack(&SHOP.replace("busybox", "own"));
+    host.up();
+    for step in [&["create", "one"][..], &["push", "one", "--repo", "repo"], &["rm", "one"]] {
+        snapshot(&host, step).ok();
+    }
+    host.orch(&["down", "-v", "-t", "0"]).ok();
+    host.orch(&["image", "rm", "own"]).ok();
+    snapshot(&host, &["pull", "one", "--repo", "repo"]).ok();
+    import("two");
+    snapshot(&host, &["restore", "one"]).code(1).says(&["no node has the images of the snapshot: own"]);
+    import("one");
+    snapshot(&host, &["restore", "one"]).ok();
+    assert_eq!(host.exec("db", "echo $MODE"), "one");
     host.orch(&["down", "-v", "-t", "0"]).ok();
 }

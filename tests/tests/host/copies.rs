@@ -33,7 +33,7 @@ fn address(host: &Host, copy: &str) -> String {
 
 /// What answers at an address; empty when the connection is refused.
 fn answer(host: &Host, address: &str) -> String {
-    host.sh(Place::Host, &format!("curl -s --noproxy '*' -m 20 http://{address}:8080/address; [ $? != 28 ]"))
+    host.sh(Place::Host, &format!("curl -s --noproxy '*' -m 20 http://{address}:8080/address || [ $? != 28 ]"))
         .trim()
         .to_owned()
 }
@@ -105,8 +105,8 @@ fn copy_never_reaches_the_data_of_its_original() {
 x-s: &s {image: busybox, init: true, networks: [shared]}
 services:
   db: {<<: *s, command: [sh, -c, 'echo $COMPOSE_PROJECT_NAME >/tmp/index.html; exec httpd -f -h /tmp'], x-ready: {tcp: 80}}
-  web: {<<: *s, command: [sleep, infinity], volumes: ['outer:/outer', './uploads:/uploads']}
-volumes: {outer: {external: true}}
+  web: {<<: *s, command: [sleep, infinity], volumes: ['outer:/outer', 'own:/own', './${FOLDER:-uploads}:/uploads']}
+volumes: {outer: {external: true}, own: {}}
 networks: {shared: {external: true}}",
     );
     host.orch(&["network", "create", "shared"]).ok();
@@ -122,6 +122,16 @@ networks: {shared: {external: true}}",
 
     host.orch(&["-p", "shop-real", "up", "-d"]).ok();
     host.orch(&["--copy", "real", "down", "-v"]).code(1).says(&["is not the copy"]);
+    host.orch(&["-p", "shop-real", "down", "-t", "0"]).ok();
+    host.orch(&["--copy", "real", "down", "-v"]).code(1).says(&["is not the copy"]);
+    host.orch(&["--copy", "real", "up", "-d", "--share-binds"]).code(1).says(&["is no copy"]);
+    host.orch(&["--copy", "a", "snapshot", "create", "a"]).ok();
+    host.orch(&["--copy", "a", "down", "-t", "0"]).ok();
+    host.orch(&["-p", "shop-a", "up", "-d"]).code(1).says(&["--copy a"]);
+    host.orch(&["--copy", "a", "snapshot", "restore", "a"]).code(1).says(&["uploads"]);
+    host.orch(&["snapshot", "rm", "a"]).ok();
+    std::os::unix::fs::symlink("uploads", host.folder().join("link")).expect("a link can be created");
+    host.invoke(&["--copy", "a", "up", "-d"]).env("FOLDER", "link/below").run().code(1).says(&["--share-binds"]);
     for stack in ["shop-real", "shop-a", "shop"] {
         host.orch(&["-p", stack, "down", "-v", "-t", "0"]).ok();
     }

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
+use orch_tests::backup::PASSPHRASE;
 use orch_tests::host::Host;
+use orch_tests::host_kind::HostKind;
 use orch_tests::wait::{WAIT_TIMEOUT, until};
 
 const SHOP: &str = "
@@ -96,7 +98,16 @@ fn undo_takes_back_an_upgrade_and_five_snapshots_stay() {
 
 #[test]
 fn all_volumes_are_of_one_instant() {
-    let host = Host::with_busybox();
+    volumes_are_of_one_instant(Host::new());
+}
+
+#[test]
+fn volumes_are_of_one_instant_without_control_groups() {
+    volumes_are_of_one_instant(Host::of_kind(HostKind::Rootless));
+}
+
+fn volumes_are_of_one_instant(host: Host) {
+    host.load("busybox");
     host.stack(WRITER);
     host.up();
     host.exec("db", "until [ -s /b/log ]; do usleep 10000; done");
@@ -150,7 +161,16 @@ secrets: {password: {file: ./password}}",
 
 #[test]
 fn containers_go_on_when_the_agent_stalls_or_dies_in_the_pause() {
-    let host = Host::with_busybox();
+    guard_ends_the_pause(Host::new());
+}
+
+#[test]
+fn stopped_processes_go_on_when_the_agent_stalls_or_dies() {
+    guard_ends_the_pause(Host::of_kind(HostKind::Rootless));
+}
+
+fn guard_ends_the_pause(host: Host) {
+    host.load("busybox");
     host.stack(WRITER);
     host.up();
     host.exec("db", "until [ -s /b/log ]; do usleep 10000; done");
@@ -223,5 +243,65 @@ fn snapshot_that_would_fill_the_disk_is_refused() {
     host.orch(&["snapshot", "create"]).code(1).says(&["not enough space"]);
     until(WAIT_TIMEOUT, "its folder is gone", || folders(&host) == 0);
     assert_eq!(names(&host), "");
+    host.orch(&["down", "-v", "-t", "0"]).ok();
+}
+
+#[test]
+fn undo_gives_each_volume_its_own_data_back() {
+    let host = Host::with_busybox();
+    let up = |file: &str| {
+        host.stack(file);
+        host.orch(&["up", "-d", "--snapshot"]).ok();
+    };
+    let read = |volume: &str| {
+        host.orch(&["container", "run", "--rm", "-v", &format!("{volume}:/v"), "busybox", "cat", "/v/f"])
+            .ok()
+            .text()
+            .to_owned()
+    };
+    up(SHOP);
+    host.exec("db", "echo old >/data/f");
+    host.orch(&["snapshot", "create", "old"]).ok();
+    host.exec("db", "echo new >/data/f");
+    up(&SHOP.replace("data: {}", "data: {x-snapshot: false}"));
+    host.orch(&["snapshot", "restore", "old"]).ok();
+    host.orch(&["undo"]).ok();
+    assert_eq!(read("shop_data"), "new");
+
+    up(&SHOP.replace("data: {}", "data: {name: other}"));
+    host.exec("db", "echo other >/data/f");
+    host.orch(&["snapshot", "restore", "old"]).ok();
+    host.orch(&["undo"]).ok();
+    assert_eq!([read("shop_data"), read("other")], ["new", "other"]);
+
+    // This `up` mounts a volume again.
+    up(SHOP);
+    host.exec("db", "echo migrated >/data/f");
+    host.orch(&["undo"]).ok();
+    up(SHOP);
+    assert_eq!([host.exec("db", "cat /data/f"), read("other")], ["new", "other"]);
+    host.orch(&["volume", "rm", "other"]).ok();
+    remove_all(host);
+}
+
+#[test]
+fn snapshots_follow_the_disk_after_a_restore_of_the_cluster() {
+    let host = Host::with_busybox();
+    host.stack(SHOP);
+    host.up();
+    let file = host.folder().join("backup");
+    for name in ["kept", "removed"] {
+        host.orch(&["snapshot", "create", name]).ok();
+    }
+    host.back_up(&file);
+    host.exec("db", "echo later >/data/f");
+    host.orch(&["snapshot", "create", "later"]).ok();
+    host.orch(&["snapshot", "rm", "removed"]).ok();
+    host.exec("db", "rm /data/f");
+    until(WAIT_TIMEOUT, "its folder is gone", || folders(&host) == 2);
+    host.restore(&file, PASSPHRASE, &["--force"]).ok();
+    until(WAIT_TIMEOUT, "the list is that of the disk", || names(&host) == "kept later");
+    host.orch(&["snapshot", "restore", "later"]).ok().says(&["only the data"]);
+    assert_eq!(host.exec("db", "cat /data/f"), "later");
     host.orch(&["down", "-v", "-t", "0"]).ok();
 }

@@ -1,9 +1,11 @@
 //! Scenarios that take long: random faults, large images, schedules, upgrades, virtual machines. `tests/quick` leaves them out.
 
+mod consistency;
 mod crash;
 mod database;
 mod faults;
 mod histories;
+mod interrupted_snapshots;
 mod public;
 mod schedule;
 mod upgrade;

@@ -199,13 +199,94 @@ fn docker_library_memcached() {
     });
 }
 
+fn write_site(host: &Host) {
+    host.write("conf/Caddyfile", ":80 {\n\troot * /srv\n\tfile_server\n}\n");
+    host.write("site/index.html", "a page by caddy\n");
+}
+
 #[test]
 fn docker_library_caddy() {
-    let site = |host: &Host| {
-        host.write("conf/Caddyfile", ":80 {\n\troot * /srv\n\tfile_server\n}\n");
-        host.write("site/index.html", "a page by caddy\n");
+    runs_unchanged("caddy", write_site, |host| page(host, "http://127.0.0.1/", "a page by caddy"));
+}
+
+type Pair = Option<[&'static str; 2]>;
+
+/// Public files, each with the address and a text of its page, and a database with a query.
+const COPIED: [(&str, Pair, Pair); 11] = [
+    ("postgres", Some(["8080/", "Adminer"]), Some(["db", POSTGRES])),
+    ("caddy", Some(["80/", "a page by caddy"]), None),
+    ("adminer", Some(["8080/", "Adminer"]), Some(["db", MYSQL])),
+    ("mariadb", Some(["8080/", "Adminer"]), Some(["db", MYSQL])),
+    ("mysql", None, Some(["db", MYSQL])),
+    (
+        "mediawiki",
+        Some(["8080/", "LocalSettings.php"]),
+        Some(["database", "mysql -h 127.0.0.1 -uwikiuser -pexample -Ne 'select 6 * 7'"]),
+    ),
+    (
+        "memcached",
+        None,
+        Some(["memcached", r"printf 'set a 0 0 2\r\n41\r\nincr a 1\r\nquit\r\n' | nc 127.0.0.1 11211 | tail -n 1"]),
+    ),
+    (
+        "phpmyadmin",
+        Some(["8080/", "phpMyAdmin"]),
+        Some(["db", "mysql -h 127.0.0.1 -pnotSecureChangeMe -Ne 'select 6 * 7'"]),
+    ),
+    ("postfixadmin", Some(["8000/login.php", "Mail admins login here"]), None),
+    ("wordpress", Some(["8080/", "<title>WordPress"]), None),
+    ("wordpress-mysql", Some(["80/", "<title>WordPress"]), None),
+];
+
+/// The originals take turns, because they publish the same ports. All copies run at once.
+#[test]
+fn copies_of_public_files_run_at_once() {
+    let Some(folder) = orch_test_needs::shared(PUBLIC) else { return };
+    let wanted = std::env::var("ORCH_TESTS_COPIES").ok().map(|count| count.parse::<usize>().expect("a number"));
+    let files = &COPIED[..wanted.map_or(2, |_| COPIED.len())];
+    let copies: Vec<String> = (0..wanted.unwrap_or(2)).map(|number| format!("c{number}")).collect();
+    let host = Host::new();
+    let hub = Registry::docker_hub(&host);
+    hub.is_docker_hub();
+    write_site(&host);
+    let select = |name: &str, copy: &str| {
+        host.write(".env", &format!("COMPOSE_PROJECT_NAME={name}\nORCH_COPY={copy}\n"));
+        host.write(
+            "compose.yaml",
+            &std::fs::read_to_string(folder.join(name).join("compose.yaml")).expect("the public file exists"),
+        );
     };
-    runs_unchanged("caddy", site, |host| page(host, "http://127.0.0.1/", "a page by caddy"));
+    let check = |site: &Pair, database: &Pair| {
+        let variables = host.orch(&["env"]).ok();
+        let address =
+            variables.lines().iter().find_map(|line| line.strip_prefix("ORCH_ADDRESS=")).unwrap_or("127.0.0.1");
+        site.iter().for_each(|[place, text]| page(&host, &format!("http://{address}:{place}"), text));
+        database.iter().for_each(|[service, query]| answers(&host, service, query));
+    };
+    for (name, site, database) in files {
+        select(name, "");
+        host.up();
+        check(site, database);
+        // Caddy's file binds its pages writable.
+        let up = |copy: &String| host.start(&["--copy", copy, "up", "-d", "--wait", "--from", "now", "--share-binds"]);
+        for started in copies.iter().map(up).collect::<Vec<_>>() {
+            started.exits_within(FIRST_START * 2).ok();
+        }
+        check(site, database);
+        host.orch(&["down", "-v", "-t", "0"]).ok();
+    }
+    assert_eq!(host.orch(&["-q", "ls"]).ok().lines().len(), files.len() * copies.len());
+    let all = || files.iter().flat_map(|file| copies.iter().map(move |copy| (file, copy)));
+    for ((name, site, database), copy) in all() {
+        select(name, copy);
+        check(site, database);
+    }
+    for ((name, ..), copy) in all() {
+        select(name, copy);
+        host.orch(&["down", "-v", "-t", "0"]).ok();
+    }
+    hub.stop();
+    host.leaves_no_trace();
 }
 
 #[test]

@@ -14,7 +14,7 @@ use serde::Serialize;
 
 use super::stack::follow::{Follow, follow};
 use super::transfer::provision::Images;
-use super::volume::copies;
+use super::volume_copies;
 use super::{each, logs};
 use crate::args::{Logs, ServiceCommand, ServiceUpdateArgs, ServiceWait, TaskCommand};
 use crate::cells::{ago, state_name};
@@ -343,7 +343,7 @@ async fn explain(client: &Client, format: &str, name: &str) -> Result<()> {
     found.iter().for_each(|why| printer::line(&why.summary));
     print_nodes(&found[0]);
     let containers: Vec<&str> = detail.tasks.iter().map(|task| task.container_name.as_str()).collect();
-    copies::print_unused(client, &containers).await
+    volume_copies::print_unused(client, &containers).await
 }
 
 fn print_nodes(why: &TaskExplanation) {

@@ -87,7 +87,13 @@ async fn local(client: &Client, stack: Option<String>) -> Result<Vec<SnapshotVie
 pub(crate) async fn run(settings: &Settings, command: SnapshotCommand) -> Result<Exit> {
     match command {
         SnapshotCommand::Create { force, max_pause, name } => {
-            let action = SnapshotAction::Create { name, force, max_pause_ms: max_pause, before_up: false };
+            let action = SnapshotAction::Create {
+                name,
+                force,
+                max_pause_ms: max_pause,
+                before_up: false,
+                further_volumes: Default::default(),
+            };
             for snapshot in Selected::new(settings, None)?.run(action).await?.snapshots {
                 snapshot_work::show_created(settings, &snapshot);
                 printer::line(&snapshot.name);

@@ -59,15 +59,15 @@ pub(crate) async fn run(
         });
     }
     progress.finish();
-    result
+    result.inspect(|result| printer::warnings(&result.warnings))
 }
 
 /// Says why an agent does not know a route of snapshots.
 pub(crate) fn explain_old_agent(error: ClientError) -> ClientError {
     match error {
         ClientError::Refused(refusal)
-            if refusal.message.contains("/v1/")
-                && matches!(refusal.code, ErrorCode::NotFound | ErrorCode::Forbidden) =>
+            if ["GET /", "POST /"].iter().any(|request| refusal.message.contains(request))
+                && refusal.code == ErrorCode::NotFound =>
         {
             let text = "the agent is of an older version, which has no snapshots, copies or time to live";
             ErrorDetail::new(ErrorCode::Conflict, text)

@@ -2,7 +2,6 @@
 
 pub(super) mod anonymous;
 mod archive;
-pub(super) mod copies;
 pub(super) mod prune;
 mod relocation;
 mod removal;
@@ -19,6 +18,7 @@ use orch_api::routes;
 
 use self::replicas::Row;
 use super::each;
+use super::volume_copies::Copies;
 use crate::args::VolumeCommand;
 use crate::connect::connect;
 use crate::exit::{Exit, Failure};
@@ -26,7 +26,6 @@ use crate::notation::labels;
 use crate::printer::{self, Format};
 use crate::settings::Settings;
 use crate::terminal::confirmed;
-use copies::Copies;
 use removal::remove;
 
 /// Runs a `volume` command.

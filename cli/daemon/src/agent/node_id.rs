@@ -24,8 +24,15 @@ pub(super) struct OtherNode(pub(super) NodeId);
 /// Rejects a directory with files of other programs before anything is created in it.
 pub(super) fn check_data_dir(data_dir: &Path) -> Result<()> {
     let is_ours = data_dir.join(NODE_ID_FILE).exists() || entry::has_left(data_dir) || is_used(data_dir);
-    let ours =
-        ["agent.lock", "node-id.part", "id-map.part", "left", instance::INSTANCE_FILE, crate::rootless::RECORD_FILE];
+    let ours = [
+        "lost+found",
+        "agent.lock",
+        "node-id.part",
+        "id-map.part",
+        "left",
+        instance::INSTANCE_FILE,
+        crate::rootless::RECORD_FILE,
+    ];
     let foreign = std::fs::read_dir(data_dir)
         .with_context(|| format!("read {}", data_dir.display()))?
         .flatten()

@@ -108,6 +108,7 @@ impl Steps {
             Step::Collect { id, key, volume, data } => {
                 engine.collect_volume(&id, &key, &volume, data.as_deref()).map(sized).inspect(|_| self.observe(&volume))
             }
+            Step::Survey { labels } => store.survey(&labels).map(|found| json!(found)),
             Step::Remove { id } => store.remove(&id).map(|()| Value::Null),
             Step::ReplicaState { id } => store.replica_state(&id).map(|state| json!(state)),
             Step::Repository { job, id, sizes } => {
@@ -128,9 +129,10 @@ impl Steps {
     ) -> Result<Taken, SnapshotError> {
         let part = |TakenVolume { key, volume, is_optional }| Part { key, volume, is_optional };
         let parts: Vec<Part> = volumes.into_iter().map(part).collect();
-        let mut take = self.shared.engine.begin_snapshot(id, &parts, base, progress)?;
+        let engine = &self.shared.engine;
+        let mut take = engine.snapshots().begin(engine.volumes(), id, &parts, base, progress)?;
         wait(None)?;
-        let paused = take.pause(Duration::from_millis(max_pause_ms), |until| wait(Some(until)))?;
+        let paused = engine.pause_for(&mut take, Duration::from_millis(max_pause_ms), |until| wait(Some(until)))?;
         let sizes = take.finish()?.into_iter().map(|(key, size)| (key, (size.files, size.bytes))).collect();
         Ok(Taken { sizes, paused_ms: u64::try_from(paused.as_millis()).unwrap_or(u64::MAX) })
     }

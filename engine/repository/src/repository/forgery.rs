@@ -37,7 +37,16 @@ impl Forger {
             Ok(id)
         })?;
         let time = Timestamp::now();
-        let new = NewBackup { stack: "s", name: "n", cause: "c", time, document: b"", volumes: &[], replaces: &[] };
+        let new = NewBackup {
+            stack: "s",
+            name: "n",
+            cause: "c",
+            cluster: "",
+            time,
+            document: b"",
+            volumes: &[],
+            replaces: &[],
+        };
         let backup = Snapshot::write(vault, &new, root)?;
         let target = tempfile::tempdir_in(&self.top)?;
         let error = self.repository.restore_volume(&backup, "data", target.path(), &|_| {}).err();

@@ -121,7 +121,16 @@ pub(crate) fn commit(
     replaces: &[Backup],
 ) -> Result<Backup, Error> {
     let (time, document) = (jiff::Timestamp::now(), name.as_bytes());
-    repository.commit(&NewBackup { stack: "shop", name, cause: "manual", time, document, volumes, replaces })
+    repository.commit(&NewBackup {
+        stack: "shop",
+        name,
+        cause: "manual",
+        cluster: "",
+        time,
+        document,
+        volumes,
+        replaces,
+    })
 }
 
 /// Backs up the folder as the volume `data`. The name is the document, too.

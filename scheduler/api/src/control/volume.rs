@@ -12,6 +12,9 @@ pub struct VolumeView {
     pub name: String,
     /// Its stack; empty if created manually.
     pub stack: String,
+    /// The name of the copy that this stack is.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copy: Option<String>,
     /// Its key in the file.
     pub key: String,
     /// `local`.
@@ -57,10 +60,10 @@ pub struct VolumeView {
     pub joined: Vec<String>,
     /// Its replica on another node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub replica: Option<crate::snapshot::ReplicaView>,
+    pub replica: Option<ReplicaView>,
     /// The last change to its replica.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub last_failover: Option<crate::snapshot::FailoverView>,
+    pub last_failover: Option<FailoverView>,
 }
 
 /// The end of a volume's move.
@@ -91,4 +94,28 @@ pub struct VolumeCreate {
     pub driver_opts: BTreeMap<String, String>,
     /// Labels.
     pub labels: BTreeMap<String, String>,
+}
+
+/// The replica of a volume.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct ReplicaView {
+    /// Host name of its node.
+    pub node: String,
+    /// It has all writes up to this time; RFC 3339.
+    pub taken_at: String,
+}
+
+/// The change of a volume to its replica.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct FailoverView {
+    /// Host name of the former node.
+    pub from: String,
+    /// Host name of the new one.
+    pub to: String,
+    /// RFC 3339.
+    pub at: String,
+    /// At most this many seconds of writes are lost.
+    pub lost_seconds: u64,
 }

@@ -37,6 +37,8 @@ pub enum Step {
     },
     /// Move a volume into a snapshot, if it has the data with this id. The answer is its size, if any.
     Collect { id: String, key: String, volume: String, data: Option<String> },
+    /// Write labels into the folders of these ids. The answer has all folders with their labels.
+    Survey { labels: BTreeMap<String, String> },
     /// Remove a snapshot.
     Remove { id: String },
     /// The answer is the id of the state that a replica has, if any.
@@ -110,6 +112,8 @@ pub struct StoredBackup {
     pub stack: String,
     pub name: String,
     pub cause: String,
+    /// The id of the cluster or single host that has sent it.
+    pub cluster: String,
     /// Milliseconds since the epoch.
     pub time: u64,
     /// `/snapshot.json`.
@@ -121,6 +125,8 @@ pub struct RepositoryAnswer {
     /// The id of the repository.
     pub id: String,
     pub backups: Vec<StoredBackup>,
+    /// Why further backups cannot be listed.
+    pub damage: Vec<String>,
     /// What `Store` has stored, for `Commit`.
     pub volumes: Vec<Value>,
     /// What `Fetch` has fetched.

@@ -22,9 +22,11 @@ pub enum DataCommand {
     Complete { id: String, paused_ms: u64, sizes: BTreeMap<String, CopiedFiles>, force: bool },
     /// A reserved folder has the files of this snapshot from a repository.
     Import(Box<StackSnapshot>),
+    /// A node lacks the folders of these records, and has these labels without one.
+    Surveyed { node: NodeId, missing: BTreeSet<String>, found: Vec<StackSnapshot> },
     /// Remove listed snapshots.
     Remove { ids: BTreeSet<String> },
-    /// Remove a folder that nobody fills or uses any more.
+    /// Remove a folder that no job fills or uses any more.
     Abandon { id: String },
     /// A node has removed its folder.
     Forget { id: String, node: NodeId },
@@ -46,7 +48,7 @@ pub enum DataCommand {
     Expire { stack: String, at: u64 },
 }
 
-/// How a new snapshot is named.
+/// The options of a snapshot that will be listed.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Naming {
     /// `None` = by cause and time.
@@ -55,6 +57,8 @@ pub struct Naming {
     pub cause: Cause,
     /// It may replace a snapshot of this name.
     pub force: bool,
+    /// Names of volumes of the stack that it has although no service mounts them.
+    pub further_volumes: BTreeSet<String>,
 }
 
 /// See [`DataCommand::Restore`].
@@ -80,12 +84,20 @@ pub enum RestoreTarget {
         name: String,
         /// It keeps its specification.
         data_only: bool,
+        /// By the id of an image that no node has, that of an equal one.
+        equal_images: BTreeMap<String, String>,
     },
     /// The volumes that this `up` creates.
     Up(Box<ApplyStack>),
 }
 
 impl RestoreTarget {
+    /// Whether the stack returns to the specification of a snapshot, too.
+    pub fn takes_specification(&self, source: &StackSnapshot) -> bool {
+        matches!(self, Self::Stack { name, data_only: false, .. } if source.taker() == *name)
+            && !source.content.spec.services.is_empty()
+    }
+
     /// The name of the stack.
     pub fn stack(&self) -> &str {
         match self {

@@ -22,7 +22,7 @@ pub enum DataFault {
     NoSpecification { stack: String },
     #[error("stack {stack} is the copy {copy} of {original}")]
     IsCopy { stack: String, original: String, copy: String },
-    #[error("stack {stack} exists, and is no copy of {original}")]
+    #[error("stack {stack} or its volumes exist, and it is no copy of {original}")]
     IsNoCopy { stack: String, original: String },
     #[error("stack {stack} would have the address {address} of stack {other}")]
     Address { stack: String, other: String, address: std::net::Ipv4Addr },

@@ -354,6 +354,7 @@ fn add_volume(draft: &mut Draft<'_>, key: &str, name: &str, spec: &VolumeSpec) {
         name: name.to_owned(),
         stack: draft.stack.name.clone(),
         key: key.to_owned(),
+        copy: draft.stack.data.copy.clone(),
         driver: crate::state::volume_driver(spec),
         driver_opts: spec.driver_opts.clone(),
         labels: spec.labels.clone(),

@@ -1,14 +1,23 @@
 //! The part of an `up` that concerns a stack's data: its copy, time to live, snapshots and replicas.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use orch_spec::model::StackSpec;
 use orch_spec::snapshot::{self, Policy, When};
 
 use super::Verb;
 use super::draft::Draft;
-use super::up::Restored;
 use crate::command::UpOptions;
 use crate::error::{DataFault, Missing, Refusal};
 use crate::state::Volume;
+
+/// What a restore adds to an `up`.
+pub(crate) struct Restored<'r> {
+    /// Image ids by service: two services may have had different images of one name.
+    pub(crate) images: &'r BTreeMap<String, String>,
+    /// The keys of the volumes that get data.
+    pub(crate) keys: BTreeSet<&'r str>,
+}
 
 /// Refuses to take a copy for an original, or the reverse.
 pub(super) fn record_copy(draft: &mut Draft<'_>, spec: &StackSpec) -> Result<(), Refusal> {
@@ -16,7 +25,8 @@ pub(super) fn record_copy(draft: &mut Draft<'_>, spec: &StackSpec) -> Result<(),
     if !state.keeps_stack_data() {
         return Ok(());
     }
-    match (state.stacks.get(&stack).map(|present| &present.data.copy), &spec.copy) {
+    let kept = || state.volumes.values().find(|it| it.stack == stack && it.copy != spec.copy).map(|it| &it.copy);
+    match (state.stacks.get(&stack).map(|present| &present.data.copy).or_else(kept), &spec.copy) {
         (Some(Some(present)), wanted) if wanted.as_ref() != Some(present) => {
             return Err(
                 DataFault::IsCopy { stack, original: present.original.clone(), copy: present.name.clone() }.into()
@@ -65,7 +75,12 @@ pub(super) fn begin_restore(draft: &mut Draft<'_>, spec: &StackSpec, restored: &
 }
 
 /// Records the settings, once the volumes are planned.
-pub(super) fn record_settings(draft: &mut Draft<'_>, spec: &StackSpec, options: &UpOptions) -> Result<(), Refusal> {
+pub(super) fn record_settings(
+    draft: &mut Draft<'_>,
+    spec: &StackSpec,
+    options: &UpOptions,
+    restored: Option<&Restored<'_>>,
+) -> Result<(), Refusal> {
     if !draft.state.keeps_stack_data() {
         return Ok(());
     }
@@ -99,7 +114,13 @@ pub(super) fn record_settings(draft: &mut Draft<'_>, spec: &StackSpec, options: 
     if draft.state.is_cluster() && managers < 3 && spec.volumes.values().any(|volume| volume.replication().is_some()) {
         draft.warn(format!("services with replicated volumes stop when the cluster has no leader; it has {managers} of the 3 managers that survive the loss of one"));
     }
-    record_policy(draft, spec, exists)
+    // An older `keep` would remove newer backups, and an older passphrase would fail.
+    let newest = restored.and_then(|_| draft.state.newest_snapshot(&spec.name));
+    if restored.is_some() && exists {
+        Ok(())
+    } else {
+        record_policy(draft, newest.map_or(spec, |it| &it.content.spec), exists)
+    }
 }
 
 fn record_policy(draft: &mut Draft<'_>, spec: &StackSpec, exists: bool) -> Result<(), Refusal> {
@@ -113,6 +134,11 @@ fn record_policy(draft: &mut Draft<'_>, spec: &StackSpec, exists: bool) -> Resul
     if former.repo != policy.repo || policy.schedule.is_none() {
         (data.repository, data.snapshot_error) = (None, None);
     }
+    if !exists && policy.schedule.is_some() {
+        let newest =
+            draft.state.newest_snapshot(&spec.name).filter(|it| it.content.spec.snapshot_policy().repo == policy.repo);
+        data.repository = newest.and_then(|it| it.repository.clone());
+    }
     data.policy = value;
     data.secrets.clear();
     for (key, secret) in policy.secrets().filter_map(|key| spec.secrets.get_key_value(key)) {
@@ -121,6 +147,9 @@ fn record_policy(draft: &mut Draft<'_>, spec: &StackSpec, exists: bool) -> Resul
             return Err(Missing::External { kind: "secret", name, key, stack }.into());
         }
         data.secrets.insert(key.clone(), secret.clone());
+    }
+    if policy.schedule.is_some() && data.expires_at.is_some() {
+        draft.warn(format!("`{}.schedule` has no effect in a stack with a time to live", snapshot::KEY));
     }
     if exists && former != policy {
         draft.plan.settings.push(format!("change {}", snapshot::KEY));

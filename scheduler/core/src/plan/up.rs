@@ -10,6 +10,7 @@ use orch_spec::schedule;
 use super::desired::DesiredService;
 use super::draft::Draft;
 use super::replicas::{self, Cascade};
+use super::stack_data::Restored;
 use super::{Moment, Planned, Verb, diff, left_behind, objects, order, publish, revision, stack_data, task};
 use crate::command::{ApplyStack, UpOptions, UpdateService};
 use crate::dependency::{self, namespace_services};
@@ -22,14 +23,6 @@ const MAX_STACK_TASKS: u64 = 50_000;
 
 pub(crate) fn plan(state: &State, request: &ApplyStack, moment: Moment) -> Result<Planned, Refusal> {
     plan_up_or_restore(state, request, None, moment)
-}
-
-/// What a restore adds to an `up`.
-pub(crate) struct Restored<'r> {
-    /// Image ids by service: two services may have had different images of one name.
-    pub(crate) images: &'r BTreeMap<String, String>,
-    /// The keys of the volumes that get data.
-    pub(crate) keys: BTreeSet<&'r str>,
 }
 
 pub(crate) fn plan_up_or_restore(
@@ -56,7 +49,7 @@ pub(crate) fn plan_up_or_restore(
     }
     bring_up(&mut draft, &spec, &request.images, &request.options, &selection)?;
     orphans(&mut draft, &spec, request.options.remove_orphans);
-    stack_data::record_settings(&mut draft, &spec, &request.options)?;
+    stack_data::record_settings(&mut draft, &spec, &request.options, restored)?;
     task::check_ports(&mut draft)?;
     Ok(draft.finish())
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use orch_spec::assignment::{NodeId, anonymous_volume};
-use orch_spec::model::{Data, FileObjectSpec, IpamSpec, MountSource, NetworkSpec, StackSpec, VolumeSpec};
+use orch_spec::model::{Data, FileObjectSpec, IpamSpec, NetworkSpec, StackSpec, VolumeSpec};
 use orch_spec::{replicate, snapshot};
 use orch_stamp::Claim;
 
@@ -100,11 +100,7 @@ impl State {
                     FileObjectSpec { name, external: file.external, content: bytes, ..FileObjectSpec::default() };
                 if file.secret { &mut spec.secrets } else { &mut spec.configs }.insert(grant.source.clone(), object);
             }
-            for mount in own.volumes.iter().filter(|mount| !mount.read_only) {
-                if let MountSource::Bind { path, .. } = &mount.source {
-                    content.skipped.insert(path.clone(), SkipReason::Bind);
-                }
-            }
+            content.skipped.extend(super::writable_binds(&own).map(|path| (path.clone(), SkipReason::Bind)));
             content.replicas.insert(name.clone(), service.replicas);
             content.images.insert(name.clone(), service.image_id.clone());
             spec.services.insert(name.clone(), own);
@@ -122,7 +118,7 @@ impl State {
     }
 
     /// The volumes that a snapshot of a stack has, by key.
-    pub(super) fn parts_of(&self, stack: &Stack) -> Vec<SnapshotPart> {
+    pub(super) fn parts_of<'n>(&self, stack: &Stack, further: impl Iterator<Item = &'n String>) -> Vec<SnapshotPart> {
         let mut parts = BTreeMap::new();
         for (service, _, revision) in self.file_services(stack) {
             let tasks = || self.service_tasks(&stack.name, service).filter(|task| task.is_replica());
@@ -148,6 +144,15 @@ impl State {
                 for path in &task.status.anonymous_volumes {
                     parts.insert(format!("{service}.{}:{path}", task.slot), (task.anonymous_volume(path), node));
                 }
+            }
+        }
+        for volume in further.filter_map(|name| self.volumes.get(name)) {
+            let is_wanted = volume.stack == stack.name && stack.skips(volume).is_none() && !volume.removing;
+            if let Some(node) =
+                volume.pinned.as_ref().filter(|_| is_wanted && !parts.values().any(|(name, _)| *name == volume.name))
+            {
+                let key = if parts.contains_key(&volume.key) { &volume.name } else { &volume.key };
+                parts.entry(key.clone()).or_insert((volume.name.clone(), node));
             }
         }
         parts.into_iter().map(|(key, (name, node))| self.part(key, &name, node)).collect()

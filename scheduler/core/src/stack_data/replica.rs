@@ -161,7 +161,10 @@ impl State {
             };
             let group = self.group(&volume.name);
             let there = self.users(&group).filter(|task| task.node.as_ref() == Some(node));
-            let Some(end) = there.filter_map(|task| self.lease_end_ms(task)).max().filter(|end| *end <= silent_ms)
+            let Some(end) = there
+                .filter_map(|task| self.lease_end_ms(task))
+                .max()
+                .filter(|end| *end <= silent_ms && self.all_have_leases(&group))
             else {
                 continue;
             };
@@ -195,15 +198,18 @@ impl State {
         self.users(group).filter(is_down).find(|task| !self.is_lost(task))
     }
 
+    /// A task of another stack or of `run` has no lease, so nothing ends its writes.
+    fn all_have_leases(&self, group: &[&Volume]) -> bool {
+        self.users(group).all(|task| task.assigned.is_none() || !task.may_live() || self.lease_end_ms(task).is_some())
+    }
+
     fn may_fail_over(&self, group: &[&Volume]) -> bool {
         let is_small = |volume: &&Volume| {
             self.loss_ms(volume).zip(volume.replication).is_some_and(|(loss, it)| loss <= it.max_loss_ms)
         };
-        // A task of another stack or of `run` has no lease.
-        let has_lease = |task: &Task| task.assigned.is_none() || !task.may_live() || self.lease_end_ms(task).is_some();
         group.iter().all(is_small)
             && self.users(group).any(|task| task.desired == DesiredTask::Running)
-            && self.users(group).all(has_lease)
+            && self.all_have_leases(group)
             && self.possible_writer(group).is_none()
             && self.usable_replica(group).is_some()
     }

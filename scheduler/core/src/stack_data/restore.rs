@@ -8,8 +8,9 @@ use orch_stamp::{Claim, Expected, LocalCopy, Phase};
 
 use super::Sizes;
 use crate::command::{ApplyStack, Command, RestoreStack, RestoreTarget, UpOptions};
-use crate::error::{DataFault, Refusal};
+use crate::error::{DataFault, Refusal, VolumeFault};
 use crate::operation::{Answer, Changes, Moment};
+use crate::place::{NodeCheck, Obstacle};
 use crate::plan::{self, Planned, Records, Restored};
 use crate::rights::Bound;
 use crate::settle::Settling;
@@ -99,14 +100,18 @@ impl State {
         bound: Option<&Bound>,
         moment: Moment,
     ) -> Result<Prepared, Refusal> {
+        let is_whole = target.takes_specification(source);
         let (request, images) = match target {
             RestoreTarget::Up(request) => ((**request).clone(), None),
-            RestoreTarget::Stack { name, data_only } => {
-                let content = match self.stacks.get(name) {
-                    _ if !data_only && source.taker() == *name => (*source.content).clone(),
+            RestoreTarget::Stack { name, equal_images, .. } => {
+                let mut content = match self.stacks.get(name) {
+                    _ if is_whole => (*source.content).clone(),
                     Some(stack) => self.content_of(stack),
                     None => return Err(DataFault::NoSpecification { stack: name.clone() }.into()),
                 };
+                for id in content.images.values_mut() {
+                    *id = equal_images.get(id).unwrap_or(id).clone();
+                }
                 let options = UpOptions {
                     force_recreate: true,
                     remove_orphans: true,
@@ -127,6 +132,9 @@ impl State {
         let restored = images.as_ref().map(|images| Restored { images, keys });
         let Planned { mut answer, mut records } = plan::plan_up_or_restore(self, &request, restored.as_ref(), moment)?;
         bound.iter().try_for_each(|bound| bound.check_planned(self, &records))?;
+        if source.content.spec.services.is_empty() && matches!(target, RestoreTarget::Stack { data_only: false, .. }) {
+            answer.warnings.push("only the data is restored: the snapshot has no specification".to_owned());
+        }
         let (mut exchanges, mut former) = (Vec::new(), Vec::new());
         let is_fill = images.is_none();
         for part in &source.parts {
@@ -134,7 +142,29 @@ impl State {
             let found = match part.anonymous() {
                 _ if is_fill && !is_copied => continue,
                 Some(slot) => self.anonymous_target(&mut records, part, slot, is_fill),
-                None => self.named_target(&mut records, &request, part, is_fill, moment)?,
+                None => {
+                    let key = part.key.split('@').next().unwrap_or_default();
+                    let by_name = || request.spec.volumes.values().find(|it| it.name == part.name);
+                    let declared = by_name().or(request.spec.volumes.get(key)).filter(|it| !it.is_excluded());
+                    // Each volume gets back what it had, also one that no service mounted at that time.
+                    let is_own = |name: &&String| {
+                        by_name().is_some()
+                            || self
+                                .volumes
+                                .get(*name)
+                                .is_some_and(|it| it.stack == request.spec.name || bound.is_none())
+                    };
+                    match if is_whole { Some(&part.name).filter(is_own) } else { declared.map(|it| &it.name) } {
+                        Some(name)
+                            if !exchanges.iter().any(|it: &Exchange| {
+                                it.volume == *name && (it.is_pinned() || it.node == part.node)
+                            }) =>
+                        {
+                            self.named_target(&mut records, name, part, is_fill, moment)?
+                        }
+                        _ => None,
+                    }
+                }
             };
             let Some((volume, present)) = found else {
                 if !is_fill {
@@ -146,6 +176,7 @@ impl State {
                 continue;
             };
             self.check_reachable(part)?;
+            self.check_users_fit(&records, &volume, part)?;
             if !is_copied {
                 return Err(DataFault::Changed { what: format!("stack {}", request.spec.name) }.into());
             }
@@ -159,6 +190,34 @@ impl State {
             .filter(|(service, id)| !id.is_empty() && request.options.scale.get(*service) != Some(&0));
         let images = used.map(|(service, id)| (id.clone(), name(service))).collect();
         Ok(Prepared { plan: RestorePlan { answer, exchanges, images }, request, records, former })
+    }
+
+    /// Refuses to tie new tasks to a node that cannot run them. Room and ports do not count: the former tasks still hold them.
+    fn check_users_fit(&self, records: &Records, volume: &String, part: &SnapshotPart) -> Result<(), VolumeFault> {
+        let Some(node) = self.nodes.get(&part.node).filter(|_| !part.key.contains('@')) else { return Ok(()) };
+        for task in records.tasks.values().filter(|task| !self.tasks.contains_key(&task.id)) {
+            let revision = records.revisions.get(&task.revision).unwrap_or_else(|| self.revision(task.revision));
+            let is_slot =
+                part.anonymous().is_some_and(|(service, slot, _)| (service, slot) == (&*task.service, task.slot));
+            if !is_slot && !revision.volumes.values().any(|name| name == volume) {
+                continue;
+            }
+            let obstacle =
+                NodeCheck::with(self, task, revision).without_volumes().obstacle_if_up(&part.node, node, None);
+            if let Some(
+                obstacle @ (Obstacle::Availability(_)
+                | Obstacle::Constraint(_)
+                | Obstacle::Devices
+                | Obstacle::Platform(_)
+                | Obstacle::Image(_)
+                | Obstacle::Controller(_)),
+            ) = obstacle
+            {
+                let (name, service) = (format!("{} of the snapshot", part.key), task.service.clone());
+                return Err(VolumeFault::Unfit { name, node: part.hostname.clone(), service, why: obstacle.on_one() });
+            }
+        }
+        Ok(())
     }
 
     /// The anonymous volume that gets a part, and the node that may have its present data. Ties the new task to the node of the part.
@@ -191,19 +250,18 @@ impl State {
     fn named_target(
         &self,
         records: &mut Records,
-        request: &ApplyStack,
+        name: &String,
         part: &SnapshotPart,
         is_fill: bool,
         moment: Moment,
     ) -> Result<Option<(String, Option<NodeId>)>, Refusal> {
-        let (key, is_per_node) = part.key.split_once('@').map_or((&*part.key, false), |(key, _)| (key, true));
-        let (Some(stack), Some(spec)) = (&records.stack, request.spec.volumes.get(key)) else { return Ok(None) };
-        let (name, present) = (&spec.name, self.volumes.get(&spec.name));
+        let Some(stack) = &records.stack else { return Ok(None) };
+        let (is_per_node, present) = (part.key.contains('@'), self.volumes.get(name));
         let Some(mut volume) = records.volumes.get(name).or(present).cloned() else { return Ok(None) };
         // A copy reads the external volumes of its original.
         let is_foreign = volume.stack != stack.name && (is_fill || stack.data.copy.is_some());
         let is_kept = is_fill && (present.is_some() || self.stamps(name).next().is_some());
-        if stack.skips(&volume).is_some() || is_foreign || is_kept {
+        if !volume.has_own_files() || is_foreign || is_kept {
             return Ok(None);
         }
         present.into_iter().try_for_each(|present| self.check_at_rest(present))?;

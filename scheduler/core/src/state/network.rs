@@ -238,6 +238,9 @@ pub struct Volume {
     /// How the last move that the managers carried out ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_move: Option<VolumeMoveEnd>,
+    /// The copy that its stack is. A stack that is down has no record of its own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copy: Option<orch_spec::copy::CopyOf>,
     /// Its `x-replicate`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replication: Option<orch_spec::replicate::Replication>,

@@ -43,6 +43,7 @@ impl StackData {
 
 /// A folder on some nodes with the files of volumes. It is recorded before it is made, and until it is gone.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct StackSnapshot {
     /// The name of the folder.
     pub id: String,
@@ -68,6 +69,12 @@ pub struct StackSnapshot {
     pub parts: Vec<SnapshotPart>,
     /// The nodes that may have its folder.
     pub nodes: BTreeSet<NodeId>,
+    /// It comes from a repository, or was found on a disk. Only a person restores or removes it.
+    pub is_imported: bool,
+    /// The record comes from a backup of the cluster.
+    pub may_be_gone: bool,
+    /// [`StackData::repository`], for the next `up` after a `down`.
+    pub repository: Option<String>,
 }
 
 /// The phase of a [`StackSnapshot`].
@@ -103,6 +110,8 @@ pub struct SnapshotContent {
     pub images: BTreeMap<String, String>,
     /// References by which a registry has these images, by id. Only backups have them.
     pub digests: BTreeMap<String, String>,
+    /// Layers, settings and platform of these images, by id. Only backups have them.
+    pub essentials: BTreeMap<String, String>,
     /// The mounts that are not in the snapshot.
     pub skipped: BTreeMap<String, SkipReason>,
 }
@@ -168,35 +177,6 @@ pub struct Exchange {
     pub volume: String,
     /// The node with the files.
     pub node: NodeId,
-}
-
-/// The replica of a volume.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Replica {
-    /// [`StackSnapshot::id`].
-    pub id: String,
-    /// The node that has it.
-    pub node: NodeId,
-    /// It has all writes up to this time, in milliseconds since the epoch.
-    pub taken_at: u64,
-    /// The same by the log's time.
-    pub taken_time: u64,
-    /// The [`Node::down_since`](crate::Node::down_since) of the volume's node when its leases ran out, and the milliseconds of writes that
-    /// the replica may lack.
-    pub loss: Option<(u64, u64)>,
-}
-
-/// The change of a volume to its replica.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Failover {
-    /// Host name of the former node.
-    pub from: String,
-    /// Host name of the new one.
-    pub to: String,
-    /// Milliseconds since the epoch.
-    pub at: u64,
-    /// At most this many seconds of writes are lost.
-    pub lost_seconds: u64,
 }
 
 impl StackSnapshot {

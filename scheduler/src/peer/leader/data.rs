@@ -6,11 +6,13 @@
 mod backup;
 mod document;
 mod due;
+mod image;
 pub(crate) mod job;
 mod node;
 mod replicate;
 mod restore;
 mod schedule;
+mod survey;
 mod take;
 
 use std::collections::BTreeMap;

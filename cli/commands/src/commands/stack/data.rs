@@ -14,7 +14,7 @@ use orch_spec::model::{MountSource, StackSpec};
 
 use crate::args::UpData;
 use crate::commands::snapshot_work::{self, show};
-use crate::commands::volume::copies::Copies;
+use crate::commands::volume_copies::Copies;
 use crate::exit::{Exit, Failure};
 use crate::settings::Settings;
 use crate::units::size;
@@ -74,7 +74,9 @@ pub(super) async fn apply(
             show(settings, &format!("volume {name}"), &word);
         }
         if result.filled.is_empty() && !source.volumes.is_empty() {
-            printer::message(&format!("note: --from {from} fills no volume: those that exist keep their data"));
+            printer::message(&format!(
+                "note: --from {from} fills no volume: only new volumes with a key of the snapshot get data"
+            ));
         }
     }
     Ok(result.applied.unwrap_or_default())
@@ -101,17 +103,31 @@ pub(super) async fn take_snapshot(
         }
         return Ok(());
     }
+    let mounts = request.spec.services.values().flat_map(|service| &service.volumes).filter(|mount| !mount.read_only);
+    let volumes = mounts.filter_map(|mount| match &mount.source {
+        MountSource::Volume { name, .. } => request.spec.volumes.get(name.as_ref()?),
+        _ => None,
+    });
+    let written: Vec<_> = volumes.collect();
     let action = SnapshotAction::Create {
         name: None,
         force: false,
         max_pause_ms: request.spec.snapshot_policy().max_pause_ms,
         before_up: true,
+        further_volumes: written.iter().map(|volume| volume.name.clone()).collect(),
     };
-    snapshot_work::run(settings, client, stack, action)
-        .await?
-        .snapshots
-        .iter()
-        .for_each(|it| snapshot_work::show_created(settings, it));
+    for snapshot in snapshot_work::run(settings, client, stack, action).await?.snapshots {
+        snapshot_work::show_created(settings, &snapshot);
+        let named =
+            snapshot.volumes.iter().map(|it| &it.name).chain(snapshot.skipped.iter().map(|it| &it.source)).collect();
+        for name in
+            written.iter().filter(|it| it.external).map(|it| &it.name).collect::<BTreeSet<_>>().difference(&named)
+        {
+            printer::message(&format!(
+                "warning: not in the snapshot: {name} (external volume that the stack does not mount yet)"
+            ));
+        }
+    }
     if !settings.dry_run {
         printer::message("To return to the former version and its data: orch undo");
     }
@@ -181,13 +197,16 @@ pub(crate) async fn check_copy(settings: &Settings) -> Result<()> {
     }
     let (stack, Some(copy)) = stack_file::name_and_copy(settings)? else { return Ok(()) };
     let Some(client) = connect::connect_existing(settings)? else { return Ok(()) };
-    if client
-        .call(&routes::STACKS, [], &())
-        .await?
-        .iter()
-        .any(|it| it.name == stack && !it.removing && it.copy.as_ref() != Some(&copy.name))
+    let volumes = client.call(&routes::VOLUMES, [], &()).await?;
+    if volumes.iter().any(|it| it.stack == stack && it.copy.as_ref() != Some(&copy.name))
+        || client
+            .call(&routes::STACKS, [], &())
+            .await?
+            .iter()
+            .any(|it| it.name == stack && !it.removing && it.copy.as_ref() != Some(&copy.name))
     {
-        let text = format!("stack {stack} exists, and is not the copy {} of {}", copy.name, copy.original);
+        let text =
+            format!("stack {stack} or its volumes exist, and it is not the copy {} of {}", copy.name, copy.original);
         return Err(Failure::new(Exit::Failed, text).hint(format!("`-p {stack}` without --copy selects it")).into());
     }
     Ok(())

@@ -89,10 +89,15 @@ pub(super) fn published_ports(view: &StackView, task: &TaskView) -> Vec<Publishe
     own.chain(everywhere).collect()
 }
 
-/// All containers of a stack, as `ps -a --format json` prints them.
+/// All containers of a stack, as `ps -a --format json` prints them, but without the arguments of their commands, which may have passwords.
 pub(super) async fn json_lines(client: &orch_api::client::Client, view: &StackView) -> Result<String> {
     let containers = client.call(&routes::CONTAINERS, [], &ContainerListQuery::default()).await.unwrap_or_default();
-    view.tasks.iter().map(|task| Ok(serde_json::to_string(&row(view, task, &containers))? + "\n")).collect()
+    let line = |task| {
+        let mut row = row(view, task, &containers);
+        row.docker.command = row.docker.command.trim_matches('"').split(' ').next().unwrap_or_default().to_owned();
+        Ok(serde_json::to_string(&row)? + "\n")
+    };
+    view.tasks.iter().map(line).collect()
 }
 
 fn row(view: &StackView, task: &TaskView, containers: &[ContainerView]) -> PsRow {

@@ -242,6 +242,9 @@ pub(crate) async fn up(settings: &Settings, mut args: Up) -> Result<Exit> {
     }
 }
 
+/// An `up` ends at its first failure. Services that fail within this time get their annotations, too.
+const FURTHER_FAILURES_DELAY: Duration = Duration::from_secs(1);
+
 /// Follows an `up`, and says how it has ended: where a copy answers, and on GitHub which services have failed.
 pub(super) async fn follow_and_report(
     client: &Client,
@@ -252,6 +255,9 @@ pub(super) async fn follow_and_report(
     let result = follow(client, settings, what).await;
     if loaded.spec.copy.is_none() && !crate::github::is_enabled() {
         return result;
+    }
+    if result.is_err() && crate::github::is_enabled() {
+        tokio::time::sleep(FURTHER_FAILURES_DELAY).await;
     }
     let view = data::find(client, what.stack).await.ok().flatten().unwrap_or_default();
     let failure = result.as_ref().err().and_then(|error| error.downcast_ref::<Failure>());
@@ -266,6 +272,18 @@ pub(super) async fn follow_and_report(
             };
             failed.extend(view.services.iter().filter(is_late).map(|it| (it.name.clone(), failure.message.clone())));
         }
+        for task in
+            view.tasks.iter().filter(|task| failure.is_some() && !task.one_off && task.desired == DesiredTask::Running)
+        {
+            let why = match (task.status.state, task.status.exit_code) {
+                (TaskState::Failed, _) => format!("failed: {}", task.status.error),
+                (TaskState::Exited | TaskState::Restarting, Some(code @ 1..)) => format!("exited ({code})"),
+                _ if task.status.health == orch_spec::assignment::Health::Unhealthy => "is unhealthy".to_owned(),
+                _ => continue,
+            };
+            failed.push((task.service.clone(), format!("container {} {why}", task.container_name)));
+        }
+        failed.sort_by(|one, other| one.0.cmp(&other.0));
         failed.dedup_by(|one, other| one.0 == other.0);
         for (service, why) in &failed {
             crate::github::annotate(

@@ -10,9 +10,9 @@ use orch_api::placement::VolumePlacement;
 use orch_api::query::VolumeImportQuery;
 use orch_api::routes;
 
-use super::copies::{Copies, Copy};
 use crate::commands::chunks::chunks;
 use crate::commands::download::write_archive;
+use crate::commands::volume_copies::{Copies, Copy};
 use crate::exit::{Exit, Failure};
 use crate::printer;
 

@@ -9,9 +9,9 @@ use orch_api::error::ErrorCode;
 use orch_api::node::{PruneRequest, Pruned};
 use orch_api::routes;
 
-use super::copies::{Copies, Copy};
 use super::removal::{remove, remove_here};
 use crate::commands::prune::report;
+use crate::commands::volume_copies::{Copies, Copy};
 use crate::exit::{Exit, Failure};
 use crate::printer;
 use crate::units::size;

@@ -7,7 +7,7 @@ use orch_api::control::NodeView;
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::routes;
 
-use super::copies::{Copies, Copy};
+use crate::commands::volume_copies::{Copies, Copy};
 use crate::printer;
 
 /// How long to wait until the nodes have removed a volume: a large one takes as long as a rename, so only a busy node needs it.

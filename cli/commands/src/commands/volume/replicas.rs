@@ -1,8 +1,7 @@
 //! The replicas of volumes in `volume ls` and `volume inspect`. A replica is no volume of its node.
 
-use orch_api::control::VolumeView as Record;
+use orch_api::control::{FailoverView, ReplicaView, VolumeView as Record};
 use orch_api::node::VolumeView;
-use orch_api::snapshot::{FailoverView, ReplicaView};
 use serde::Serialize;
 
 use crate::cells::{ago, milliseconds};

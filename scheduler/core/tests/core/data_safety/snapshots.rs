@@ -346,5 +346,5 @@ impl World {
 }
 
 fn target(data_only: bool) -> RestoreTarget {
-    RestoreTarget::Stack { name: "web".to_owned(), data_only }
+    RestoreTarget::Stack { name: "web".to_owned(), data_only, equal_images: BTreeMap::new() }
 }

@@ -12,7 +12,7 @@ use orch_spec::assignment::NodeId;
 
 use super::job::Job;
 use super::{Data, document, refused};
-use crate::server::view;
+use crate::snapshot_view;
 
 /// A repository during a job.
 pub(crate) struct Repository<'r> {
@@ -21,24 +21,30 @@ pub(crate) struct Repository<'r> {
     access: RepositoryAccess,
     /// Its id, once known: all nodes must reach the same one.
     pub(super) id: Option<String>,
-}
-
-fn unknown(stack: &str, name: &str, access: &RepositoryAccess) -> ErrorDetail {
-    ErrorDetail::new(ErrorCode::NotFound, format!("{} has no snapshot {name} of stack {stack}", access.repo))
-        .with_hint("`orch snapshot ls --all --repo` lists its snapshots")
+    /// Why the last listing lacks backups.
+    damage: Vec<String>,
 }
 
 fn result(snapshot: &StackSnapshot, is_unchanged: bool) -> WorkResult {
-    WorkResult { snapshots: vec![view::snapshot(snapshot)], is_unchanged, ..WorkResult::default() }
+    WorkResult { snapshots: vec![snapshot_view::snapshot(snapshot)], is_unchanged, ..WorkResult::default() }
 }
 
 impl Data {
     pub(crate) fn repository<'r>(&'r self, job: &'r Job, access: RepositoryAccess) -> Repository<'r> {
-        Repository { data: self, job, access, id: None }
+        Repository { data: self, job, access, id: None, damage: Vec::new() }
     }
 }
 
 impl Repository<'_> {
+    fn unknown(&self, stack: &str, name: &str) -> ErrorDetail {
+        if !self.damage.is_empty() {
+            let text = format!("no snapshot {name} of stack {stack} can be read: {}", self.damage.join("; "));
+            return ErrorDetail::new(ErrorCode::Failed, text).with_hint("`restic check --read-data` lists all damage");
+        }
+        ErrorDetail::new(ErrorCode::NotFound, format!("{} has no snapshot {name} of stack {stack}", self.access.repo))
+            .with_hint("`orch snapshot ls --all --repo` lists its snapshots")
+    }
+
     async fn on(
         &self,
         node: &NodeId,
@@ -54,7 +60,7 @@ impl Repository<'_> {
     async fn here(&mut self, step: &str, action: RepositoryAction) -> Result<Vec<StoredBackup>, ErrorDetail> {
         self.job.begin(step);
         let answer = self.on(self.data.own_node(), action, "", Sizes::new()).await?;
-        self.id = Some(answer.id);
+        (self.id, self.damage) = (Some(answer.id), answer.damage);
         Ok(answer.backups)
     }
 
@@ -96,11 +102,14 @@ impl Repository<'_> {
     /// `snapshot ls --repo`.
     pub(crate) async fn list(&mut self, stack: Option<&str>) -> Result<WorkResult, ErrorDetail> {
         let backups = self.backups(stack, None, true, false).await?;
-        let snapshots = backups
-            .iter()
-            .map(|backup| document::decode(backup).map(|it| view::snapshot(&it)))
-            .collect::<Result<_, _>>()?;
-        Ok(WorkResult { snapshots, ..WorkResult::default() })
+        let mut result = WorkResult { warnings: self.damage.clone(), ..WorkResult::default() };
+        for backup in &backups {
+            match document::decode(backup) {
+                Ok(snapshot) => result.snapshots.push(snapshot_view::snapshot(&snapshot)),
+                Err(error) => result.warnings.push(error.message),
+            }
+        }
+        Ok(result)
     }
 
     /// `snapshot push`.
@@ -111,7 +120,22 @@ impl Repository<'_> {
         dry_run: bool,
     ) -> Result<WorkResult, ErrorDetail> {
         let (stack, name) = (snapshot.stack.clone(), snapshot.name.clone());
+        let scheduled = self.data.read(|state| {
+            let data = &state.stacks.get(&stack)?.data;
+            data.scheduled()?
+                .repo
+                .filter(|repo| std::path::Path::new(repo) == std::path::Path::new(&self.access.repo))
+                .and(data.repository.clone())
+        });
+        self.id = self.id.take().or(scheduled);
         let present = match self.backups(Some(&stack), Some(&name), false, !dry_run).await {
+            Err(error) if self.id.is_some() && matches!(error.code, ErrorCode::NotFound | ErrorCode::Conflict) => {
+                let way_out = "To use another repository there, run `up` once without `schedule`";
+                return Err(ErrorDetail::new(
+                    error.code,
+                    format!("{}; the schedule had one there, so is a mount lost? {way_out}", error.message),
+                ));
+            }
             Err(error) if dry_run && error.code == ErrorCode::NotFound => Vec::new(),
             present => present?,
         };
@@ -125,22 +149,15 @@ impl Repository<'_> {
         if dry_run {
             return Ok(result(&snapshot, false));
         }
+        let warnings = self.damage.clone();
         self.job.begin("sending volumes");
         let stored = self.on_nodes(&snapshot, RepositoryAction::Store { stack }).await?;
-        let content = Arc::make_mut(&mut snapshot.content);
-        for image in
-            self.data.images().await?.into_iter().filter(|image| content.images.values().any(|id| *id == image.id))
-        {
-            content.digests.extend(image.digests.into_iter().next().map(|digest| (image.id, digest)));
-        }
+        self.data.describe_images(Arc::make_mut(&mut snapshot.content)).await?;
+        let backup = document::encode(&snapshot, self.data.read(|state| state.cluster.clone()));
         let (volumes, replaces) =
             (stored.into_iter().flat_map(|it| it.volumes).collect(), present.into_iter().map(|it| it.id).collect());
-        self.here(
-            "writing the snapshot",
-            RepositoryAction::Commit { backup: document::encode(&snapshot), volumes, replaces },
-        )
-        .await?;
-        Ok(result(&snapshot, false))
+        self.here("writing the snapshot", RepositoryAction::Commit { backup, volumes, replaces }).await?;
+        Ok(WorkResult { warnings, ..result(&snapshot, false) })
     }
 
     /// `snapshot pull`.
@@ -148,11 +165,8 @@ impl Repository<'_> {
         if let Ok(present) = self.data.read(|state| state.snapshot_named(stack, name).cloned()) {
             return Ok(result(&present, true));
         }
-        let backup = self
-            .backups(Some(stack), Some(name), true, false)
-            .await?
-            .pop()
-            .ok_or_else(|| unknown(stack, name, &self.access))?;
+        let backup =
+            self.backups(Some(stack), Some(name), true, false).await?.pop().ok_or_else(|| self.unknown(stack, name))?;
         let mut snapshot = StackSnapshot { id: self.job.id.clone(), ..document::decode(&backup)? };
         let own = self.data.own_node();
         self.data.control().wait_until(std::time::Duration::from_secs(5), |state| state.nodes.contains_key(own)).await;
@@ -204,10 +218,10 @@ impl Repository<'_> {
         if let Some((stack, name)) =
             names.iter().find(|(stack, name)| !backups.iter().any(|it| it.stack == *stack && it.name == *name))
         {
-            return Err(unknown(stack, name, &self.access));
+            return Err(self.unknown(stack, name));
         }
         let named = |backup: &StoredBackup| {
-            view::snapshot(&StackSnapshot {
+            snapshot_view::snapshot(&StackSnapshot {
                 name: backup.name.clone(),
                 stack: backup.stack.clone(),
                 ..StackSnapshot::default()

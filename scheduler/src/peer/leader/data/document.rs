@@ -10,7 +10,7 @@ use orch_core::{CopiedFiles, SnapshotContent, SnapshotPart, StackSnapshot};
 use orch_spec::snapshot::{Cause, check_name};
 use serde::{Deserialize, Serialize};
 
-use crate::server::view;
+use crate::snapshot_view;
 
 /// Grows when an earlier version would misread a document.
 const FORMAT: u32 = 1;
@@ -32,12 +32,20 @@ struct Format {
 }
 
 /// The backup of a snapshot.
-pub(super) fn encode(snapshot: &StackSnapshot) -> StoredBackup {
+pub(super) fn encode(snapshot: &StackSnapshot, cluster: String) -> StoredBackup {
     let StackSnapshot { name, stack, copy, cause, created_at, paused_ms, content, .. } = snapshot.clone();
-    let volumes = view::snapshot(snapshot).volumes;
+    let volumes = snapshot_view::snapshot(snapshot).volumes;
     let document = Document { format: FORMAT, copy, cause, paused_ms, volumes, content: Arc::unwrap_or_clone(content) };
     let document = serde_json::to_string_pretty(&document).expect("types with text keys and finite numbers serialise");
-    StoredBackup { id: String::new(), stack, name, cause: cause.as_str().to_owned(), time: created_at, document }
+    StoredBackup {
+        id: String::new(),
+        stack,
+        name,
+        cause: cause.as_str().to_owned(),
+        cluster,
+        time: created_at,
+        document,
+    }
 }
 
 /// The snapshot of a backup, without id and nodes. The backup is foreign input.

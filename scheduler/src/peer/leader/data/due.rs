@@ -8,10 +8,12 @@ use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::snapshot::step::Step;
 use orch_core::stack_data::{Due, Sizes};
 use orch_core::{CopiedFiles, DataCommand, RestoreKind, State};
+use orch_spec::assignment::NodeId;
+use orch_stamp::LocalCopy;
 use tokio::time::{Instant, sleep};
 
 use super::job::Job;
-use super::{Data, schedule};
+use super::{Data, schedule, survey};
 use crate::lock::lock;
 use crate::peer::link::AbortOnDrop;
 
@@ -21,6 +23,8 @@ const DUE_READ_INTERVAL: Duration = Duration::from_millis(10);
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// How long nothing expires under a new leader: clients could not renew a time to live before.
 const EXPIRY_DELAY: Duration = Duration::from_secs(5);
+/// How long a restore waits for the report of a new volume. Until that, its data counts as missing.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Containers may wait for the step.
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(2);
@@ -32,12 +36,15 @@ enum Work {
     Expire(String, u64),
     /// Run the schedule of this stack for this time.
     Schedule(String, u64),
+    /// Survey this node once, while it has these snapshots.
+    Survey(NodeId, BTreeSet<String>),
 }
 
 /// The work that is due, and the time of the next.
 fn due(state: &State, now: u64, expiry_from: u64) -> (BTreeSet<Work>, Option<u64>) {
     let (mut work, mut next): (BTreeSet<Work>, _) =
         (state.due_data_steps().into_iter().map(Work::Step).collect(), None);
+    work.extend(survey::due(state).into_iter().map(|(node, ids)| Work::Survey(node, ids)));
     for stack in state.stacks.values() {
         let expires_at = stack.data.expires_at.filter(|_| stack.removing.is_none());
         let expiry = expires_at.map(|at| (at.max(expiry_from), Work::Expire(stack.name.clone(), at)));
@@ -94,6 +101,9 @@ async fn carry_out(data: Data, work: Work) {
     let mut delay = FIRST_RETRY_DELAY;
     loop {
         let result = data.attempt(&work).await;
+        if result.is_ok() && matches!(work, Work::Survey(..)) {
+            return;
+        }
         if let Work::Step(Due::Exchange { id }) = &work {
             let mut obstacles = lock(&data.0.obstacles);
             let former = obstacles.remove(id);
@@ -128,6 +138,7 @@ impl Data {
                 self.replicate(&group).await;
                 return Ok(());
             }
+            Work::Survey(node, _) => return self.survey(job, &node).await,
             Work::Expire(stack, at) => DataCommand::Expire { stack, at },
             Work::Step(Due::Abandon { id }) => DataCommand::Abandon { id },
             Work::Step(Due::FailOver { volume }) => DataCommand::FailOver { volume },
@@ -187,6 +198,12 @@ impl Data {
                 Err(error) => return Err(error),
             }
         }
+        let is_reported = |state: &State| {
+            let mut exchanges =
+                state.restores.get(id).into_iter().flat_map(|it| &it.exchanges).filter(|it| !it.is_anonymous());
+            exchanges.all(|it| state.local_copy(&it.node, &it.volume) != Some(&LocalCopy::Missing))
+        };
+        self.control().wait_until(REPORT_TIMEOUT, is_reported).await;
         Ok(kept)
     }
 

@@ -3,25 +3,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use axum::body::to_bytes;
 use futures_util::future::try_join_all;
 use orch_api::clock::now_ms;
 use orch_api::control::ApplyResponse;
 use orch_api::error::{ErrorCode, ErrorDetail};
-use orch_api::node::ImageView;
-use orch_api::routes;
 use orch_api::snapshot::WorkResult;
 use orch_api::snapshot::step::Step;
-use orch_core::stack_data::RestorePlan;
 use orch_core::{DataCommand, Exchange, RestoreStack, RestoreTarget, SnapshotPhase, StackSnapshot, State};
 use orch_spec::assignment::NodeId;
 
 use super::job::{Job, interrupted};
 use super::{Data, refused};
 use crate::lock::lock;
-use crate::refused::MAX_JSON_BYTES;
 use crate::request;
-use crate::server::view;
+use crate::snapshot_view;
 
 /// How often a restore that waits says why.
 const OBSTACLE_INTERVAL: Duration = Duration::from_millis(500);
@@ -67,7 +62,7 @@ impl Data {
         &self,
         job: &Job,
         from: Source,
-        target: RestoreTarget,
+        mut target: RestoreTarget,
         dry_run: bool,
     ) -> Result<WorkResult, ErrorDetail> {
         let (stack, id) = (target.stack().to_owned(), job.id.clone());
@@ -77,7 +72,12 @@ impl Data {
             let plan = state.plan_restore(request::initiator().as_ref(), &source, &target).map_err(refused)?;
             Ok::<_, ErrorDetail>((source, plan))
         })?;
-        self.check_images(&source, &plan).await?;
+        if target.takes_specification(&source) {
+            crate::shared_binds::check_binds(self.control(), &source.content.spec)?;
+        }
+        if let RestoreTarget::Stack { equal_images, .. } = &mut target {
+            *equal_images = self.equal_images(&source.content, &plan.images).await?;
+        }
         let replaced = matches!(target, RestoreTarget::Stack { .. }).then_some(&stack);
         self.check_volumes(job, None, replaced, &mut plan.exchanges).await?;
         let filled = plan.exchanges.iter().map(|it| (it.key.clone(), it.volume.clone())).collect();
@@ -101,38 +101,9 @@ impl Data {
         if !dry_run {
             result.replaced = self.await_exchange(job).await;
         }
-        result.applied = Some(ApplyResponse { index, plan: view::plan(&answer.plan), warnings: answer.warnings });
-        Ok(WorkResult { snapshots: vec![view::snapshot(&source)], ..result })
-    }
-
-    /// The images of all nodes.
-    pub(super) async fn images(&self) -> Result<Vec<ImageView>, ErrorDetail> {
-        let body = self.ask(self.own_node(), routes::IMAGES.with([], &Default::default()).into_raw(), None).await?;
-        let listed = serde_json::from_slice(&to_bytes(body, MAX_JSON_BYTES).await.unwrap_or_default());
-        listed.map_err(|error| ErrorDetail::new(ErrorCode::Failed, format!("cannot list the images: {error}")))
-    }
-
-    /// Refuses a restore whose images no node has. The command pulls the references that the error names.
-    async fn check_images(&self, source: &StackSnapshot, plan: &RestorePlan) -> Result<(), ErrorDetail> {
-        if plan.images.is_empty() {
-            return Ok(());
-        }
-        let present = self.images().await?;
-        let missing: Vec<_> =
-            plan.images.iter().filter(|(id, _)| !present.iter().any(|image| image.id == **id)).collect();
-        if missing.is_empty() {
-            return Ok(());
-        }
-        let names: Vec<String> = missing.iter().map(|(id, name)| format!("{name} ({id})")).collect();
-        let mut detail = ErrorDetail::new(
-            ErrorCode::ImageMissing,
-            format!("no node has the images of the snapshot: {}", names.join(", ")),
-        )
-        .with_hint(
-            "pull or load exactly these; `orch up --from NAME` takes the data with the images of the stack file",
-        );
-        detail.subjects = missing.iter().filter_map(|(id, _)| source.content.digests.get(*id).cloned()).collect();
-        Err(detail)
+        result.applied =
+            Some(ApplyResponse { index, plan: crate::plan_view::plan(&answer.plan), warnings: answer.warnings });
+        Ok(WorkResult { snapshots: vec![snapshot_view::snapshot(&source)], ..result })
     }
 
     /// Asks the nodes whether the volumes can be exchanged. Unless the data of a stack is `replaced`, those that have files are left out.
@@ -179,7 +150,7 @@ impl Data {
                 .any(|due| matches!(due, orch_core::stack_data::Due::Collect { id, .. } if *id == job.id))
         };
         self.control().wait_until(COLLECTION_TIMEOUT, |state| !is_due(state)).await;
-        self.read(|state| state.snapshots.get(&job.id).filter(|it| it.is_listed()).map(view::snapshot))
+        self.read(|state| state.snapshots.get(&job.id).filter(|it| it.is_listed()).map(snapshot_view::snapshot))
     }
 
     /// The result of a job that another leader, or an earlier agent, has begun.
@@ -192,7 +163,7 @@ impl Data {
                 Ok(WorkResult { replaced, applied: Some(ApplyResponse::default()), ..WorkResult::default() })
             }
             (SnapshotPhase::Ready, _) => {
-                Ok(WorkResult { snapshots: vec![view::snapshot(&snapshot)], ..WorkResult::default() })
+                Ok(WorkResult { snapshots: vec![snapshot_view::snapshot(&snapshot)], ..WorkResult::default() })
             }
             _ => Err(interrupted()),
         }

@@ -1,9 +1,9 @@
 //! The schedule of `x-snapshots`: takes a snapshot, sends it to the repository, and removes those that `keep` does not name.
 
-use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_api::error::ErrorDetail;
 use orch_api::snapshot::RepositoryAccess;
-use orch_core::{DataCommand, Naming, Stack, StackData, State};
-use orch_spec::snapshot::{Cause, Keep, Policy, When};
+use orch_core::{DataCommand, Naming, Stack, StackData, StackSnapshot, State};
+use orch_spec::snapshot::{Cause, Policy, When};
 
 use super::Data;
 use super::job::Job;
@@ -55,15 +55,12 @@ impl Data {
         let Policy { keep, repo, passphrase, credentials, .. } = settings.scheduled().unwrap_or_default();
         self.create(job, stack, Naming { cause: Cause::Schedule, ..Naming::default() }, None, false).await?;
         let snapshot = self.record(&job.id)?;
-        let ids = self.read(|state| {
-            let mut own = state.listed_snapshots(Some(stack));
-            own.retain(|it| it.cause == Cause::Schedule);
-            let expired = if repo.is_some() { Keep::last(1) } else { keep }.expired(own.iter().map(|it| it.created_at));
-            own.iter()
-                .filter(|it| expired.contains(&it.created_at) && it.id != job.id)
-                .map(|it| it.id.clone())
-                .collect()
+        let mut older: Vec<StackSnapshot> = self.read(|state| {
+            let own = state.listed_snapshots(Some(stack)).into_iter();
+            own.filter(|it| it.cause == Cause::Schedule && !it.is_imported && it.id != job.id).cloned().collect()
         });
+        let expired = keep.expired(older.iter().chain([&snapshot]).map(|it| it.created_at));
+        let ids = older.extract_if(.., |it| expired.contains(&it.created_at)).map(|it| it.id).collect();
         self.propose(DataCommand::Remove { ids }).await?;
         let Some(repo) = repo else { return Ok(()) };
         let secret =
@@ -73,17 +70,21 @@ impl Data {
             RepositoryAccess::credentials_in(&secret(credentials)),
         );
         let mut repository = self.repository(job, RepositoryAccess { repo, passphrase, credentials });
-        repository.id.clone_from(known);
-        let (name, pushed) = (snapshot.name.clone(), repository.push(snapshot, false, false).await);
-        pushed.map_err(|error| match error.code {
-            ErrorCode::NotFound if known.is_some() => {
-                ErrorDetail { message: format!("{}; it had one before, so is a mount lost?", error.message), ..error }
-            }
-            _ => error,
-        })?;
+        let name = snapshot.name.clone();
+        repository.push(snapshot, false, false).await?;
         known.clone_from(&repository.id);
         let mut backups = repository.backups(Some(stack), None, false, false).await?;
-        backups.retain(|backup| backup.cause == Cause::Schedule.as_str());
+        // A snapshot leaves the host early only once the repository has it.
+        for snapshot in older {
+            let (ids, is_there) =
+                ([snapshot.id.clone()].into(), backups.iter().any(|it| it.time == snapshot.created_at));
+            if is_there || repository.push(snapshot, false, false).await.is_ok() {
+                self.propose(DataCommand::Remove { ids }).await?;
+            }
+        }
+        // A laptop or a new host with the same stack file must not push out the backups of the real data.
+        let cluster = self.read(|state| state.cluster.clone());
+        backups.retain(|backup| backup.cause == Cause::Schedule.as_str() && backup.cluster == cluster);
         let expired = keep.expired(backups.iter().map(|backup| backup.time));
         backups.retain(|backup| expired.contains(&backup.time) && backup.name != name);
         if backups.is_empty() { Ok(()) } else { repository.remove_backups(backups).await }

@@ -15,7 +15,7 @@ use orch_spec::snapshot::DEFAULT_MAX_PAUSE_MS;
 use super::job::{Job, interrupted};
 use super::{Data, refused};
 use crate::request;
-use crate::server::view;
+use crate::snapshot_view;
 
 impl Data {
     /// `snapshot create`.
@@ -40,7 +40,7 @@ impl Data {
             self.propose(DataCommand::Complete { id: job.id.clone(), paused_ms, sizes, force }).await?;
             self.record(&job.id)?
         };
-        Ok(WorkResult { snapshots: vec![view::snapshot(&snapshot)], ..WorkResult::default() })
+        Ok(WorkResult { snapshots: vec![snapshot_view::snapshot(&snapshot)], ..WorkResult::default() })
     }
 
     pub(super) fn record(&self, id: &str) -> Result<StackSnapshot, ErrorDetail> {

@@ -1,10 +1,11 @@
 //! Snapshots and replicas as the API shows them.
 
-use orch_api::snapshot::{FailoverView, ReplicaView, SkippedMount, SnapshotView, SnapshotVolume};
+use orch_api::control::{FailoverView, ReplicaView};
+use orch_api::snapshot::{SkippedMount, SnapshotView, SnapshotVolume};
 use orch_core::{Failover, Replica, SkipReason, SnapshotPart, StackSnapshot, State};
 
 /// Milliseconds since the epoch in RFC 3339.
-pub(super) fn time(ms: u64) -> String {
+pub(crate) fn time(ms: u64) -> String {
     i64::try_from(ms)
         .ok()
         .and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok())
@@ -46,11 +47,11 @@ pub(crate) fn snapshot(snapshot: &StackSnapshot) -> SnapshotView {
     }
 }
 
-pub(super) fn replica(state: &State, replica: &Replica) -> ReplicaView {
+pub(crate) fn replica(state: &State, replica: &Replica) -> ReplicaView {
     let node = state.nodes.get(&replica.node).map(|node| node.facts.hostname.clone()).unwrap_or_default();
     ReplicaView { node, taken_at: time(replica.taken_at) }
 }
 
-pub(super) fn failover(Failover { from, to, at, lost_seconds }: Failover) -> FailoverView {
+pub(crate) fn failover(Failover { from, to, at, lost_seconds }: Failover) -> FailoverView {
     FailoverView { from, to, at: time(at), lost_seconds }
 }

@@ -5,25 +5,20 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::os::fd::AsFd;
 use std::os::unix::process::CommandExt;
-use std::path::Path;
-use std::process::{Child, Command, ExitCode, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::sync::atomic::Ordering;
 use std::sync::{Condvar, Mutex, PoisonError, TryLockError, TryLockResult};
 use std::time::{Duration, Instant};
 
-use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-
-use super::SnapshotError;
-use crate::cgroup::Cgroup;
+use super::{Container, Engine};
+use crate::cgroup::{Cgroup, stop};
 use crate::config::{ContainerConfig, MountKind};
 use crate::container::Phase;
-use crate::engine::{Container, Engine};
 use crate::lock::lock;
+use crate::shim::pause_guard::GUARD_ARGUMENT;
+use crate::snapshot::SnapshotError;
 
-/// The first argument of the guard, in place of a shim's socket.
-pub(crate) const GUARD_ARGUMENT: &str = "--thaw";
 /// How long after the end of a pause the guard thaws. The engine does it first, unless it is stalled.
 const GUARD_DELAY: Duration = Duration::from_secs(1);
 /// How long a start, a removal or a `cp` that has begun may delay a pause.
@@ -71,13 +66,16 @@ impl Drop for Pause<'_> {
 /// Frozen containers with their guard.
 struct Frozen<'c> {
     groups: Vec<(&'c Container, Cgroup)>,
+    /// The processes of those that have no freezer.
+    stopped: Vec<i32>,
     guard: Child,
 }
 
 impl Drop for Frozen<'_> {
     fn drop(&mut self) {
+        stop::continue_all(&self.stopped);
         for (container, group) in &self.groups {
-            if let Some(error) = group.thaw().err().filter(|_| group.exists()) {
+            if let Some(error) = group.thaw().err().filter(|_| group.exists() && group.freezer_file().is_some()) {
                 tracing::error!(container = container.name(), %error, "failed to thaw a container");
             }
             container.pauses.fetch_add(1, Ordering::Relaxed);
@@ -136,15 +134,25 @@ impl Pause<'_> {
             }
         }
         let Some(&(first, _)) = groups.first() else {
-            // Nobody waits for a copy of files at rest.
+            // No container waits for a copy of files at rest.
             return work(Instant::now() + longest.max(Duration::from_secs(86_400))).map(|()| Duration::ZERO);
         };
         let guard =
             start_guard(&inner.config.shim_command, &groups, longest).map_err(|error| refused(first, &error))?;
         let began = Instant::now();
-        let frozen = Frozen { groups, guard };
+        groups.iter().for_each(|(container, _)| _ = container.pauses.fetch_add(1, Ordering::Relaxed));
+        let mut frozen = Frozen { groups, stopped: Vec::new(), guard };
         for (container, group) in &frozen.groups {
-            container.pauses.fetch_add(1, Ordering::Relaxed);
+            if group.freezer_file().is_none() {
+                let guard = frozen.guard.stdin.as_mut().expect("the guard was started with a pipe");
+                stop::stop_all(group, began + longest, &mut frozen.stopped, guard).map_err(|error| {
+                    match error.kind() {
+                        std::io::ErrorKind::TimedOut => SnapshotError::Overdue { changing: Vec::new() },
+                        _ => refused(container, &error),
+                    }
+                })?;
+                continue;
+            }
             // One that has just exited writes nothing.
             if let Some(error) =
                 group.freeze().err().filter(|_| container.state().phase == Phase::Running && group.exists())
@@ -166,16 +174,4 @@ fn start_guard(shim: &[OsString], groups: &[(&Container, Cgroup)], longest: Dura
     command.args(groups.iter().filter_map(|(_, group)| group.freezer_file()));
     // In a process group of its own, a signal to the engine's does not reach it.
     command.process_group(0).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()
-}
-
-/// The guard. Its arguments are a time in milliseconds and the files of the freezers; it thaws then, or when its input ends.
-pub(crate) fn guard(arguments: &[OsString]) -> ExitCode {
-    let Some((time, files)) = arguments.split_first() else { return ExitCode::FAILURE };
-    let time =
-        time.to_str().and_then(|time| time.parse::<u32>().ok()).and_then(|time| PollTimeout::try_from(time).ok());
-    let _ = poll(&mut [PollFd::new(std::io::stdin().as_fd(), PollFlags::POLLIN)], time.unwrap_or(PollTimeout::ZERO));
-    for file in files {
-        let _ = std::fs::write(file, if Path::new(file).ends_with("cgroup.freeze") { "0" } else { "THAWED" });
-    }
-    ExitCode::SUCCESS
 }

@@ -1,0 +1,31 @@
+//! The paths of the host that a stack and its copies write to.
+
+use std::collections::BTreeSet;
+
+use orch_spec::model::{MountSource, ServiceSpec, StackSpec};
+
+use crate::state::State;
+
+/// The sources of the writable bind mounts of a service.
+pub fn writable_binds(service: &ServiceSpec) -> impl Iterator<Item = &String> {
+    service.volumes.iter().filter(|mount| !mount.read_only).filter_map(|mount| match &mount.source {
+        MountSource::Bind { path, .. } => Some(path),
+        _ => None,
+    })
+}
+
+impl State {
+    /// The writable bind mounts of a stack's original and copies that it may not share, each with its stack.
+    pub fn reserved_binds(&self, spec: &StackSpec) -> BTreeSet<(String, String)> {
+        if self.stacks.get(&spec.name).is_some_and(|stack| stack.data.shares_binds) {
+            return BTreeSet::new();
+        }
+        let original = spec.copy.as_ref().map_or(&spec.name, |copy| &copy.original);
+        let others = self.stacks.values().filter(|it| it.name != spec.name && self.original_of(&it.name) == original);
+        let binds = others.filter(|other| spec.copy.is_some() || !other.data.shares_binds).flat_map(|other| {
+            let paths = other.services.values().flat_map(|it| writable_binds(&self.revision(it.revision).spec));
+            paths.map(|path| (path.clone(), other.name.clone()))
+        });
+        binds.collect()
+    }
+}

@@ -1,0 +1,75 @@
+//! Makes the list of snapshots follow the disks, after a restore of the cluster has brought back an older list.
+//!
+//! Each node keeps a label in the folder of a snapshot. It has no specification, which would put secrets on that disk.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use orch_spec::assignment::NodeId;
+use orch_spec::model::StackSpec;
+
+use crate::state::{NodeState, SnapshotContent, SnapshotPart, SnapshotPhase, StackSnapshot, State};
+
+impl StackSnapshot {
+    /// What a node keeps of this record; `None` = nothing.
+    pub fn label(&self, node: &NodeId) -> Option<Self> {
+        let parts: Vec<_> = self.parts.iter().filter(|part| part.node == *node).cloned().collect();
+        (self.is_listed() && !parts.is_empty()).then(|| Self { parts, content: Arc::default(), ..self.clone() })
+    }
+}
+
+impl State {
+    /// After a restore of this state, any folder may be gone, and one that was being filled may be a complete snapshot.
+    pub(crate) fn doubt_snapshots(&mut self) {
+        self.snapshots.retain(|_, snapshot| snapshot.phase != SnapshotPhase::Filling);
+        self.snapshots.values_mut().for_each(|snapshot| snapshot.may_be_gone = true);
+    }
+
+    /// The snapshots and replicas whose records go if this node lacks their folders.
+    pub fn doubted_snapshots(&self, node: &NodeId) -> BTreeSet<String> {
+        let replicas = self.volumes.values().filter_map(|it| it.replica.as_ref()).filter(|it| it.node == *node);
+        let replicas = replicas.filter_map(|replica| self.snapshots.get(&replica.id));
+        let listed = self.snapshots.values().filter(|it| it.is_listed() && it.parts.iter().any(|it| it.node == *node));
+        listed.chain(replicas).filter(|it| it.may_be_gone).map(|it| it.id.clone()).collect()
+    }
+
+    /// Records what a node has found on its disk.
+    pub(super) fn record_survey(&mut self, node: &NodeId, missing: &BTreeSet<String>, found: &[StackSnapshot]) {
+        for id in self.doubted_snapshots(node).intersection(missing) {
+            self.volumes.values_mut().for_each(|volume| drop(volume.replica.take_if(|replica| replica.id == *id)));
+            if let Some(snapshot) = self.snapshots.get_mut(id).filter(|it| it.is_listed()) {
+                snapshot.parts.retain(|part| part.node != *node);
+                if snapshot.parts.is_empty() {
+                    self.snapshots.remove(id);
+                }
+            }
+        }
+        for label in found {
+            let mut snapshot = self.snapshots.get(&label.id).cloned().unwrap_or_else(|| self.without_parts(label));
+            for part in &label.parts {
+                // The disk of a lost node may be in another one now.
+                snapshot.parts.retain(|it| it.key != part.key || self.node_state(&it.node) != NodeState::Down);
+                if snapshot.is_listed() && !snapshot.parts.iter().any(|it| it.key == part.key) {
+                    let hostname = self.hostname(node).to_owned();
+                    snapshot.parts.push(SnapshotPart { node: node.clone(), hostname, ..part.clone() });
+                    snapshot.nodes.insert(node.clone());
+                    self.snapshots.insert(label.id.clone(), snapshot.clone());
+                }
+            }
+        }
+    }
+
+    /// The record for a label, with a free name.
+    fn without_parts(&self, label: &StackSnapshot) -> StackSnapshot {
+        let spec = Arc::new(StackSpec { name: label.taker(), ..StackSpec::default() });
+        StackSnapshot {
+            name: self.free_name(&label.stack, &label.name),
+            phase: SnapshotPhase::Ready,
+            content: Arc::new(SnapshotContent { spec, ..SnapshotContent::default() }),
+            parts: Vec::new(),
+            nodes: BTreeSet::new(),
+            is_imported: true,
+            ..label.clone()
+        }
+    }
+}

@@ -1,0 +1,36 @@
+//! Keeps a copy from writing to the folders of its original. The state machine cannot: it sees no links of this host.
+
+use std::path::{Path, PathBuf};
+
+use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_core::stack_data::writable_binds;
+use orch_spec::model::StackSpec;
+
+use crate::control::Control;
+
+/// Refuses a copy that would write to a folder of its original or of another copy.
+pub(crate) fn check_binds(control: &Control, spec: &StackSpec) -> Result<(), ErrorDetail> {
+    let Some((path, other)) = spec.copy.as_ref().and_then(|_| shared_folder(control, spec)) else { return Ok(()) };
+    let text = format!("stack {} would write to the folder {path}, as {other} does", spec.name);
+    Err(ErrorDetail::new(ErrorCode::Conflict, text)
+        .with_hint("mount it read-only, make it a volume, or allow it with `up --share-binds`"))
+}
+
+/// A folder that a stack shares with its original or a copy without consent, and that stack.
+pub(crate) fn shared_folder(control: &Control, spec: &StackSpec) -> Option<(String, String)> {
+    let reserved = control.read(|state| state.reserved_binds(spec));
+    let reserved: Vec<_> = reserved.into_iter().map(|(path, stack)| (resolve(path.as_ref()), stack)).collect();
+    spec.services.values().flat_map(writable_binds).filter(|_| !reserved.is_empty()).find_map(|path| {
+        // A path that is missing becomes a folder. Sockets and single files are no data of a stack.
+        let own = Some(resolve(path.as_ref())).filter(|own| own.is_dir() || !own.exists())?;
+        let (_, stack) = reserved.iter().find(|(other, _)| own.starts_with(other) || other.starts_with(&own))?;
+        Some((path.clone(), stack.clone()))
+    })
+}
+
+/// A path without links, as far as it exists.
+fn resolve(path: &Path) -> PathBuf {
+    let resolved =
+        |above: &Path| Some(above.canonicalize().ok()?.iter().chain(path.strip_prefix(above).ok()?).collect());
+    path.ancestors().find_map(resolved).unwrap_or_else(|| path.to_owned())
+}
