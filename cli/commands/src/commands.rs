@@ -55,7 +55,7 @@ use crate::exit::{Exit, Failure};
 use crate::settings::Settings;
 use crate::{grammar, printer, unsupported};
 use cluster::authority;
-use stack::{act, ci, config, data, down, environment, graph, list, missing_stack, report, up, watch};
+use stack::{act, ci, config, down, environment, graph, list, missing_stack, report, up, watch};
 use transfer::{outdated, pull, push};
 
 /// Parses the command line and runs the command.
@@ -275,8 +275,15 @@ fn changes_existing_stack(command: &Command) -> bool {
 
 async fn dispatch(command: Command, settings: &Settings) -> Result<Exit> {
     if changes_existing_stack(&command) {
-        data::check_copy(settings).await?;
+        stack::copy::check_copy(settings).await?;
     }
+    let starts = matches!(command, Command::Up(_) | Command::Create(_) | Command::Run(_) | Command::Ci(_));
+    let reads_file = matches!(
+        command,
+        Command::Build(_) | Command::Watch(_) | Command::Pull(_) | Command::Push(_) | Command::Down(_)
+    );
+    let of_copy = if starts || reads_file { stack::copy::selected_by_name(settings, starts).await? } else { None };
+    let settings = of_copy.as_ref().unwrap_or(settings);
     match command {
         Command::Snapshot { command } => snapshot::run(settings, command).await,
         Command::Undo(args) => snapshot::restore(settings, None, false, &args).await,

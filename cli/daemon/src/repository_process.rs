@@ -114,6 +114,12 @@ fn run(job: RepositoryJob, progress: orch_repository::Progress<'_>) -> Result<Re
                 });
             }
         }
+        RepositoryAction::Verify { backup } => {
+            for backup in with_ids(&repository, &[backup])? {
+                let is_complete = repository.is_complete(&backup).map_err(detail)?;
+                answer.damage.extend((!is_complete).then(|| format!("the backup {} has lost blocks", backup.name)));
+            }
+        }
         RepositoryAction::Store { stack } => {
             for (key, (folder, index)) in &folders {
                 let index = Index::read(index);

@@ -117,6 +117,18 @@ impl Repository {
         Ok(self.snapshots.list_intact(&self.vault)?.1)
     }
 
+    /// Whether all packs of a backup exist. It reads trees, but no content of files.
+    ///
+    /// # Errors
+    /// When the repository cannot be read.
+    pub fn is_complete(&self, backup: &Backup) -> Result<bool, Error> {
+        let index = Index::load(&self.vault)?;
+        match Survey::new(BlobReader::new(&self.vault, &index)).walk(self.snapshot(backup)?.tree, |_, _, _| {}) {
+            Err(Error::Damaged { .. }) => Ok(false),
+            walked => walked.map(|_| true),
+        }
+    }
+
     /// The content of `/snapshot.json`. It takes no lock.
     ///
     /// # Errors

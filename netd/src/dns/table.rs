@@ -345,6 +345,10 @@ impl DnsTable {
         for name in link.into_iter().chain([name]) {
             for network in self.networks_of(sandbox) {
                 if let Some(record) = network.get(name) {
+                    // A copy lacks the `SERVICE.STACK` of this link, and must not reach its original instead.
+                    if link.is_some_and(|link| link != name && link.contains('.')) {
+                        return Lookup::Absent;
+                    }
                     if wanted.has(record) {
                         return Lookup::Known(record);
                     }

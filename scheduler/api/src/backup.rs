@@ -39,6 +39,9 @@ pub struct Restored {
     /// Volumes that start empty, as `force` allows on a single host without stacks.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub empty: Vec<String>,
+    /// Stacks that have lost their time to live: their volumes may have newer data.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub lasting: Vec<String>,
 }
 
 /// A volume on another node.

@@ -193,4 +193,6 @@ pub struct WorkResult {
 pub struct RenewRequest {
     /// From now on, milliseconds.
     pub ttl_ms: u64,
+    /// The index of the caller's `up`. A stack that was created later is another one, and is not found.
+    pub since: Option<u64>,
 }

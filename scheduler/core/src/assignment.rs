@@ -220,10 +220,18 @@ fn task_network(state: &State, task: &Task) -> TaskNetwork {
         return network;
     };
     let mut own = BTreeMap::new();
-    for (name, service) in state.stacks.get(&task.stack).into_iter().flat_map(|stack| &stack.services) {
-        let aliases =
-            state.revision(service.revision).spec.networks.values().flat_map(|attachment| &attachment.aliases);
-        own.extend(aliases.chain([name]).map(|alias| (alias.clone(), format!("{name}.{}", task.stack))));
+    // Also those of services that only the original runs.
+    let (copy, original) = (task.stack.as_str(), state.original_of(&task.stack));
+    for (name, service) in
+        [original, copy].iter().filter_map(|it| state.stacks.get(*it)).flat_map(|stack| &stack.services)
+    {
+        let spec = &state.revision(service.revision).spec;
+        let aliases = spec.networks.values().flat_map(|attachment| &attachment.aliases).chain(&spec.hostname);
+        let aliases = aliases.chain(&spec.container_name).chain([name]).cloned().chain([format!("{name}.{original}")]);
+        own.extend(aliases.map(|alias| (alias, format!("{name}.{copy}"))));
+        own.insert(format!("{original}-{name}-1"), format!("{name}.{copy}"));
+        own.insert(format!("tasks.{name}"), format!("tasks.{name}.{copy}"));
+        own.extend((1..=service.replicas).map(|slot| (format!("{slot}.{name}"), format!("{slot}.{name}.{copy}"))));
     }
     let links = endpoint.links.iter().filter_map(|(alias, target)| Some((alias.clone(), own.get(target)?.clone())));
     let links: Vec<_> = links.collect();
@@ -353,6 +361,11 @@ fn names(state: &State, stack: &str) -> Names {
                     own.push(format!("tasks.{}", task.service));
                     own.push(format!("tasks.{}.{stack}", task.service));
                 }
+            }
+            if of_service && !task.one_off && state.original_of(stack) != stack {
+                own.push(format!("{}.{}.{stack}", task.slot, task.service));
+                let all = format!("tasks.{}.{stack}", task.service);
+                own.extend((!own.contains(&all)).then_some(all));
             }
             let addresses = [endpoint.ipv4.map(IpAddr::V4), endpoint.ipv6.map(IpAddr::V6)];
             let names = shared.entry(endpoint.network.clone()).or_default();

@@ -212,8 +212,11 @@ impl State {
                     self.event(moment, "snapshot", "fail", stack, stack, stack, &[("reason", error.clone())]);
                 }
             }
-            DataCommand::Renew { stack, ttl_ms } => {
-                let record = self.stacks.get_mut(stack).filter(|it| it.removing.is_none());
+            DataCommand::Renew { stack, ttl_ms, since } => {
+                let record = self
+                    .stacks
+                    .get_mut(stack)
+                    .filter(|it| it.removing.is_none() && since.is_none_or(|since| it.data.expiring_since <= since));
                 let record = record.ok_or_else(|| Missing::Stack(stack.clone()))?;
                 let lasting = || DataFault::Lasting { what: format!("stack {stack} has no time to live") };
                 *record.data.expires_at.as_mut().ok_or_else(lasting)? = moment.now_ms.saturating_add(*ttl_ms);

@@ -45,6 +45,17 @@ pub(crate) fn new_id(nonce: u64) -> String {
     format!("{nonce:016x}")
 }
 
+/// The first id of some data, and when a restore or a failover has last replaced that data.
+fn lineage(id: &str) -> (&str, u64) {
+    id.split_once('-').map_or((id, 0), |(first, time)| (first, time.parse().unwrap_or(0)))
+}
+
+/// The id of data that replaces other data. By it, a restored state can tell which of two live copies is the later one.
+pub(crate) fn successor_id(former: Option<&Expected>, moment: Moment) -> String {
+    let Some((first, time)) = former.map(|former| lineage(&former.id)) else { return new_id(moment.nonce) };
+    format!("{first}-{}", moment.now_ms.max(time.saturating_add(1)))
+}
+
 impl State {
     /// What a node has reported about a volume; `None` = it has not reported yet, or runs a version without stamps.
     pub fn local_copy(&self, node: &NodeId, name: &str) -> Option<&LocalCopy> {
@@ -167,7 +178,10 @@ impl State {
             data.claim = Claim::Arrived;
         }
         let live = own.and_then(LocalCopy::live);
-        if let Some(stamp) = live.filter(|stamp| data.is_reached_by(stamp)) {
+        if let Some((node, stamp)) = self.successor(former, &data) {
+            volume.set_aside_for(node);
+            (data, volume.replica) = (Expected::confirmed(stamp), None);
+        } else if let Some(stamp) = live.filter(|stamp| data.is_reached_by(stamp)) {
             data = Expected::confirmed(stamp);
         } else if data.claim == Claim::Confirmed || former.pinned.is_none() {
             if let Some((node, found)) = self.continuation(former, &data) {
@@ -180,6 +194,15 @@ impl State {
             }
         }
         Volume { data: Some(data), ..volume }
+    }
+
+    /// The copy that a restore or a failover has put in the place of this data, if the record is older than that.
+    fn successor<'s>(&'s self, volume: &'s Volume, data: &Expected) -> Option<(&'s NodeId, &'s Stamp)> {
+        let (first, time) = lineage(&data.id);
+        let live =
+            self.stamps(&volume.name).filter(|(node, stamp)| stamp.is_live() && !volume.retired.contains_key(*node));
+        let later = live.filter(|(_, stamp)| matches!(lineage(&stamp.id), (its, at) if its == first && at > time));
+        later.max_by_key(|(_, stamp)| lineage(&stamp.id)).filter(|_| data.claim == Claim::Confirmed)
     }
 
     /// The data of a volume that was pinned before its node reported copies.
@@ -323,6 +346,7 @@ impl State {
                 data.claim = Claim::Confirmed;
             }
         }
+        self.stacks.values_mut().for_each(|stack| stack.data.expires_at = None);
         for removing in self.stacks.values_mut().filter_map(|stack| stack.removing.as_mut()) {
             removing.volumes = false;
         }

@@ -64,6 +64,8 @@ pub async fn restore(
     let volumes: BTreeSet<&str> = query.volumes.split(',').filter(|name| !name.is_empty()).collect();
     let mut restored =
         Restored { cluster: state.cluster.clone(), changed_at: state.changed_at(), ..Restored::default() };
+    restored.lasting =
+        state.stacks.values().filter(|it| it.data.expires_at.is_some()).map(|it| it.name.clone()).collect();
     state.skip_schedules(millis(clock::now()));
     let part = Staging::begin(&host.data_dir).map_err(|e| failed("prepare the restored files", &e))?;
     let node = if state.security.is_open() {

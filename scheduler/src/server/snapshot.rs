@@ -55,9 +55,9 @@ async fn list(Inject(own): Injected, query: Asked<SnapshotQuery>) -> Reply<Vec<S
 }
 
 async fn renew(Inject(own): Injected, Path(stack): Path<String>, body: Body<RenewRequest>) -> Reply<IndexResponse> {
-    let Json(RenewRequest { ttl_ms }) = body?;
+    let Json(RenewRequest { ttl_ms, since }) = body?;
     stack_data::require_support(&own.server.control).await?;
-    Ok(Json(IndexResponse { index: own.data.propose(DataCommand::Renew { stack, ttl_ms }).await?.0 }))
+    Ok(Json(IndexResponse { index: own.data.propose(DataCommand::Renew { stack, ttl_ms, since }).await?.0 }))
 }
 
 async fn begin(Inject(own): Injected, Path(stack): Path<String>, body: Body<SnapshotRequest>) -> Reply<WorkView> {

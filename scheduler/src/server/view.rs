@@ -365,6 +365,7 @@ pub(crate) fn volume(state: &State, volume: &Volume) -> VolumeView {
             }
         }),
         joined: Vec::new(),
+        replica_problem: state.replica_problem(volume),
         copy: volume.copy.as_ref().map(|copy| copy.name.clone()),
         replica: volume.replica.as_ref().map(|replica| snapshot_view::replica(state, replica)),
         last_failover: volume.last_failover.clone().map(snapshot_view::failover),

@@ -59,7 +59,7 @@ fn exec(host: &Host, service: &str, script: &str) -> String {
 
 #[test]
 fn snapshot_is_one_instant_on_all_hosts_and_volumes_return_to_their_nodes() {
-    let hosts = Hosts::cluster(&["manager", "worker", "worker"]);
+    let hosts = Hosts::cluster(&["worker", "worker"]);
     hosts.load("busybox");
     let host = hosts.host(1);
     host.stack(CHAIN);
@@ -151,4 +151,23 @@ fn loss_beyond_the_limit_waits_for_a_person() {
     assert!(!runs_on(hosts.host(new)));
     host.orch(&["volume", "pin", "shop_data", &format!("host{new}")]).ok().says(&["of writes are lost"]);
     assert_eq!(exec(host, "db", "cat /data/rows"), "replicated");
+}
+
+#[test]
+fn restore_of_the_cluster_does_not_take_back_a_failover() {
+    let hosts = Hosts::cluster(&["worker", "worker"]);
+    let ((old, new), host) = (replicated(&hosts, "5m"), hosts.host(1));
+    let file = host.folder().join("backup");
+    host.back_up(&file);
+    hosts.partition(&[old], &[1, new]);
+    until(FAILOVER_TIMEOUT, "the service runs on the node of the replica", || runs_on(hosts.host(new)));
+    exec(host, "db", "echo later >/data/rows");
+    host.orch(&["volume", "ls"]).ok().says(&["no usable replica"]);
+    host.restore(&file, orch_tests::backup::PASSPHRASE, &["--force"]).ok();
+    hosts.heal();
+    until(FAILOVER_TIMEOUT, "the former copy is set aside", || host.orch(&["volume", "ls"]).text().contains("(aside)"));
+    until(FAILOVER_TIMEOUT, "the service runs on its later data only", || {
+        runs_on(hosts.host(new)) && !runs_on(hosts.host(old))
+    });
+    assert_eq!(exec(host, "db", "cat /data/rows"), "later");
 }

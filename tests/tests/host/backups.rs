@@ -46,6 +46,8 @@ fn backup_is_enough_for_a_new_host_and_for_restic() {
     snapshot(&host, &["push", "one", "--repo", "."]).code(1);
     snapshot(&host, &["push", "one", "--repo", "repo"]).ok().says(&["Pushed"]);
     snapshot(&host, &["push", "one", "--repo", "repo"]).ok().says(&["Exists"]);
+    host.sh(Place::Host, &format!("rm $(ls -S {}/repo/data/*/* | head -n 1)", host.folder().display()));
+    snapshot(&host, &["push", "one", "--repo", "repo"]).ok().says(&["has lost blocks", "Pushed"]);
     host.orch(&["snapshot", "create", "--force", "one"]).ok();
     snapshot(&host, &["push", "one", "--repo", "repo"]).code(1).says(&["--force"]);
     host.invoke(&["snapshot", "ls", "--repo", "repo"])

@@ -202,3 +202,65 @@ fn ci_passes_signals_on_and_leaves_nothing_when_killed() {
     host.start(&["ci", "--", "true"]).exits_within(WAIT_TIMEOUT * 2).ok().says(&["waiting for stack shop"]);
     host.leaves_no_trace();
 }
+
+#[test]
+fn names_options_and_builds_of_a_copy_stay_within_it() {
+    let host = Host::with_busybox();
+    host.stack("name: shop
+x-s: &s {image: 'app:latest', pull_policy: never, init: true, networks: [shared]}
+services:
+  db: {<<: *s, hostname: pg, command: [sh, -c, 'echo $COMPOSE_PROJECT_NAME >/tmp/index.html; exec httpd -f -h /tmp'], x-ready: {tcp: 80}}
+  web:
+    <<: *s
+    image: app
+    build: {dockerfile_inline: \"FROM busybox\\nENV OF=$COMPOSE_PROJECT_NAME\"}
+    command: [sleep, infinity]
+    volumes: ['outer:/outer:ro']
+volumes: {outer: {external: true}}
+networks: {shared: {external: true}}");
+    host.orch(&["network", "create", "shared"]).ok();
+    host.orch(&["volume", "create", "outer"]).ok();
+    host.up();
+    let answers = |copy| {
+        exec(
+            &host,
+            copy,
+            "for name in db 1.db shop-db-1 pg pg pg pg pg pg; do wget -qO- $name 2>/dev/null || echo none; done | uniq",
+        )
+    };
+    host.orch(&["--copy", "a", "up", "-d", "web"]).ok();
+    assert_eq!(answers("a"), "none");
+    host.orch(&["--copy", "a", "up", "-d", "--wait"]).ok();
+    assert_eq!(["", "a"].map(answers), ["shop", "shop-a"]);
+
+    host.orch(&["-p", "shop-a", "build"]).ok();
+    host.orch(&["-p", "shop-a", "up", "-d", "--build"]).code(1).says(&["--copy a"]);
+    host.orch(&["plan"]).ok().prints(&["nothing to do"]);
+    host.orch(&["--copy", "a", "run", "--rm", "-v", "outer:/w", "web", "true"]).code(1).says(&["not its own"]);
+    host.orch(&["--copy", "a", "run", "-d", "-p", "9090:80", "db"]).ok();
+    host.orch(&["--copy", "a", "ps", "-a"]).ok().prints(&[&format!("{}:9090", address(&host, "a"))]);
+    for stack in ["shop-a", "shop"] {
+        host.orch(&["-p", stack, "down", "-v", "-t", "0"]).ok();
+    }
+}
+
+#[test]
+fn time_to_live_spares_data_that_came_later() {
+    let host = Host::with_busybox();
+    host.stack(FIXED);
+    let file = host.folder().join("backup");
+    for option in ["", "--ttl 1h"] {
+        host.orch(&["down", "-v", "-t", "0"]).ok();
+        host.orch(&["ci", "--", "sh", "-ec", &format!("/proc/$PPID/exe down -v -t 0; /proc/$PPID/exe up -d {option}")])
+            .ok();
+        assert_eq!(stacks(&host), "shop");
+    }
+    host.back_up(&file);
+    host.stack(&FIXED.replace("name: fixed-data", "name: fixed-data, external: true"));
+    host.orch(&["up", "-d", "--ttl", "2s"]).ok();
+    until(WAIT_TIMEOUT, "the stack has expired", || stacks(&host).is_empty());
+    host.orch(&["volume", "inspect", "fixed-data"]).ok();
+    host.restore(&file, orch_tests::backup::PASSPHRASE, &["--force"]).ok().says(&["no longer has a time to live"]);
+    assert!(host.orch(&["ls", "-a", "--format", "json"]).ok().json()["expires_at"].is_null());
+    host.orch(&["down", "-v", "-t", "0"]).ok();
+}

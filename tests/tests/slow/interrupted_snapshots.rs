@@ -84,7 +84,7 @@ fn interrupt(hosts: &Hosts, arguments: &[&str], sign: Sign, victim: Victim) -> b
 }
 
 fn leaves_the_former_or_the_new_state(victim: Victim) {
-    let hosts = Hosts::cluster(&["manager", "manager", "manager", "worker"]);
+    let hosts = Hosts::cluster(&["manager", "manager", "worker"]);
     hosts.load("busybox");
     let host = hosts.host(1);
     host.stack(STACK);

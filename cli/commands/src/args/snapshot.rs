@@ -94,7 +94,7 @@ pub(crate) struct Undo {
     pub wait_timeout: Option<u64>,
 }
 
-/// The options of `up` for the data of its stack.
+// The options of `up` for the data of its stack.
 #[derive(Debug, Default, Args)]
 pub(crate) struct UpData {
     /// Take a snapshot first if anything changes, so that `orch undo` can return to it

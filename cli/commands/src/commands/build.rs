@@ -156,7 +156,9 @@ impl<'a> StackBuilds<'a> {
 
     /// The service whose `build` section makes this image.
     pub(super) fn builder(&self, image: &str) -> Option<String> {
-        self.built().find(|(_, service)| service.image == image).map(|(name, _)| name.clone())
+        self.built()
+            .find(|(_, service)| service.image.trim_end_matches(":latest") == image.trim_end_matches(":latest"))
+            .map(|(name, _)| name.clone())
     }
 
     /// Builds the images of these services.

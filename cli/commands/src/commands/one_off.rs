@@ -163,7 +163,8 @@ pub(super) async fn run(settings: &Settings, args: Run) -> Result<Exit> {
     let terminal = std::io::stdin().is_terminal() && std::io::stdout().is_terminal();
     let tty = !args.no_tty && !args.detach && terminal;
     let stdin = !args.detach && args.interactive;
-    let spec = overridden(service, &args, loaded.environment(), tty, stdin)?;
+    let spec =
+        super::stack::copy::confine(overridden(service, &args, loaded.environment(), tty, stdin)?, &loaded.spec)?;
     let request = RunRequest {
         service: name.to_owned(),
         spec: Arc::new(spec),

@@ -66,8 +66,7 @@ pub(crate) async fn run(
 pub(crate) fn explain_old_agent(error: ClientError) -> ClientError {
     match error {
         ClientError::Refused(refusal)
-            if ["GET /", "POST /"].iter().any(|request| refusal.message.contains(request))
-                && refusal.code == ErrorCode::NotFound =>
+            if refusal.message.starts_with('/') && refusal.message.contains(": 404 Not Found") =>
         {
             let text = "the agent is of an older version, which has no snapshots, copies or time to live";
             ErrorDetail::new(ErrorCode::Conflict, text)

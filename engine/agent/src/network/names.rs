@@ -58,7 +58,7 @@ pub(crate) fn add_starting(shared: &Shared, task: &TaskAssignment) {
         }
         // Without a digest, the next assignment writes all records of this network again.
         served.digests.remove(&network.name);
-        let names: Vec<String> = here.task_names(network).into_iter().chain(here.host_names()).collect();
+        let names: Vec<String> = here.task_names(network).into_iter().chain(here.host_names(network)).collect();
         shared.dns.update(|table| {
             table.edit_network(&NetworkId(network.name.0.clone()), |records| {
                 for name in &names {
@@ -215,9 +215,17 @@ impl LocalNames<'_> {
     }
 
     /// The short id and the host name of the container: Docker's names of an endpoint in addition to the task's.
-    fn host_names(&self) -> impl Iterator<Item = String> {
+    fn host_names(&self, network: &NetworkAssignment) -> impl Iterator<Item = String> {
         let id = Some(self.short_id.clone()).filter(|id| !id.is_empty());
-        id.into_iter().chain(self.task.spec.hostname.as_ref().map(|name| name.to_ascii_lowercase()))
+        // On a network that a copy shares, the host name is its original's. The copy itself has a link.
+        let is_linked = |name: &str| {
+            sandbox(self.task)
+                .links
+                .get(&name.to_lowercase())
+                .is_some_and(|to| to.ends_with(&format!(".{}", self.task.stack)))
+        };
+        let own = self.task.spec.hostname.as_ref().filter(|name| network.stack == self.task.stack || !is_linked(name));
+        id.into_iter().chain(own.map(|name| name.to_ascii_lowercase()))
     }
 }
 
@@ -259,7 +267,7 @@ impl<'a> NetworkNames<'a> {
                 continue;
             }
             // A name that the control plane has assigned to another container is not replaced.
-            for name in task.host_names().filter(|name| !known.contains_key(name.as_str())) {
+            for name in task.host_names(network).filter(|name| !known.contains_key(name.as_str())) {
                 local.entry(name).or_default().extend(&addresses);
             }
         }

@@ -61,6 +61,9 @@ pub struct VolumeView {
     /// Its replica on another node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replica: Option<ReplicaView>,
+    /// Why it has no usable replica, although it should.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replica_problem: Option<String>,
     /// The last change to its replica.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_failover: Option<FailoverView>,

@@ -95,6 +95,8 @@ pub struct RepositoryJob {
 pub enum RepositoryAction {
     /// List the backups of a stack, or all; with `name` only those of this name.
     List { stack: Option<String>, name: Option<String>, with_documents: bool, may_create: bool },
+    /// Name the backup with this id as damaged if it lacks a pack.
+    Verify { backup: String },
     /// Store the files of the volumes.
     Store { stack: String },
     /// Make a backup of stored volumes, in place of those with the ids `replaces`.

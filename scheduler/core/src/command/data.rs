@@ -42,8 +42,8 @@ pub enum DataCommand {
     FailOver { volume: String },
     /// The schedule of a stack has run for the time `at`, with the repository of this id, or has failed.
     Scheduled { stack: String, at: u64, repository: Option<String>, error: Option<String> },
-    /// Set the time to live of a stack that has one.
-    Renew { stack: String, ttl_ms: u64 },
+    /// Set the time to live of a stack that has one, unless it was created after the entry `since`.
+    Renew { stack: String, ttl_ms: u64, since: Option<u64> },
     /// Remove a stack with its volumes, if its time to live still ends `at` this time.
     Expire { stack: String, at: u64 },
 }

@@ -86,10 +86,22 @@ pub(super) fn record_settings(
     }
     if let Some(ttl_ms) = options.ttl_ms {
         check_expiry(draft)?;
+        if draft.stack.data.expires_at.is_none() {
+            draft.stack.data.expiring_since = draft.state.index;
+        }
         draft.stack.data.expires_at = Some(draft.moment.now_ms.saturating_add(ttl_ms));
     }
     if draft.stack.data.expires_at.is_some() {
         check_new_volumes(draft)?;
+        if options.ttl_ms.is_none() {
+            draft.warn(format!("stack {} keeps its time to live, and is then removed with its volumes", spec.name));
+        }
+        // As by `down -v`, a volume stays that the file has since marked as external.
+        for name in spec.volumes.values().filter(|volume| volume.external).map(|volume| &volume.name) {
+            if draft.volume(name).is_some_and(|volume| volume.stack == spec.name) {
+                draft.volume_mut(name).stack.clear();
+            }
+        }
     }
     draft.stack.data.shares_binds |= options.share_binds;
     let exists = draft.state.stacks.contains_key(&spec.name);

@@ -239,6 +239,22 @@ impl State {
         Ok(true)
     }
 
+    /// Why a volume with `x-replicate` would not fail over now; `None` = it would, or needs no replica.
+    pub fn replica_problem(&self, volume: &Volume) -> Option<String> {
+        let replication = volume.replication.filter(|_| self.is_cluster() && self.check_at_rest(volume).is_ok())?;
+        let from = volume.pinned.as_ref().filter(|node| self.node_state(node) == NodeState::Ready)?;
+        let (group, taken) =
+            (self.group(&volume.name), volume.replica.as_ref().map_or(volume.created_at, |it| it.taken_time));
+        let why = if !self.nodes.keys().any(|node| node != from && self.may_have_replica(&group, node)) {
+            "no other node is ready, has this version of orch, can run its services and is free of other copies"
+        } else if self.time.saturating_sub(taken) > replication.max_loss_ms {
+            "none was completed within `max_loss`; the log of the leader names failures"
+        } else {
+            return None;
+        };
+        Some(format!("volume {} has no usable replica: {why}", volume.name))
+    }
+
     /// The way out by its replica, for a volume whose tasks wait.
     pub(crate) fn replica_way_out(&self, volume: &Volume) -> Option<String> {
         let node = self.hostname(&volume.replica.as_ref()?.node);
@@ -289,7 +305,7 @@ impl State {
         for volume in self.volumes.values_mut() {
             volume.replica = volume.replica.take().filter(|it| it.id != replica.id);
             if names.contains(&volume.name) {
-                volume.take_copy_of(&to, moment.nonce);
+                volume.take_copy_of(&to, moment);
                 (volume.last_failover, volume.changed) = (Some(failover.clone()), self.index);
             } else if joined.contains(&volume.name) {
                 volume.pin(&to, false);

@@ -17,7 +17,7 @@ use crate::settle::Settling;
 use crate::state::{
     Exchange, Initiator, RestoreKind, Restoring, SnapshotPart, SnapshotPhase, StackSnapshot, State, Task, Volume,
 };
-use crate::volume_data::new_id;
+use crate::volume_data::successor_id;
 
 /// What a restore would do.
 #[derive(Debug, Clone)]
@@ -41,11 +41,16 @@ struct Prepared {
 
 impl Volume {
     /// Makes the copy that a node has, or is about to get, its data. All others are set aside.
-    pub(super) fn take_copy_of(&mut self, node: &NodeId, nonce: u64) {
+    pub(super) fn take_copy_of(&mut self, node: &NodeId, moment: Moment) {
+        self.set_aside_for(node);
+        self.data = Some(Expected::new(successor_id(self.data.as_ref(), moment), Claim::Chosen));
+    }
+
+    /// Pins it to a node, and sets the copy on its former node aside.
+    pub(crate) fn set_aside_for(&mut self, node: &NodeId) {
         self.retired.remove(node);
         self.retired.extend(self.pinned.clone().filter(|former| former != node).map(|former| (former, Phase::Aside)));
         self.pin(node, false);
-        self.data = Some(Expected::new(new_id(nonce), Claim::Chosen));
     }
 }
 
@@ -271,6 +276,7 @@ impl State {
         if !users.is_empty() {
             return Err(Refusal::InUse { kind: "volume", name: name.clone(), users });
         }
+        self.check_reachable(part)?;
         let is_there = self.local_copy(&part.node, name).and_then(LocalCopy::stamp).is_some();
         let elsewhere = volume.pinned.clone().filter(|node| *node != part.node && !is_per_node);
         if elsewhere.is_some() && is_there {
@@ -280,7 +286,7 @@ impl State {
         }
         let former = elsewhere.or(is_there.then(|| part.node.clone()));
         if !is_per_node && volume.pinned.as_ref() != Some(&part.node) {
-            volume.take_copy_of(&part.node, moment.nonce);
+            volume.take_copy_of(&part.node, moment);
         }
         records.volumes.insert(name.clone(), volume);
         Ok(Some((name.clone(), former)))
@@ -334,7 +340,7 @@ impl State {
                 self.volumes.get_mut(&exchange.volume).filter(|it| it.pinned.as_ref() == Some(&exchange.node))
             {
                 // New data: no former copy may pass for an older state of it.
-                volume.data = Some(Expected::new(new_id(moment.nonce), Claim::Chosen));
+                volume.data = Some(Expected::new(successor_id(volume.data.as_ref(), moment), Claim::Chosen));
                 volume.changed = index;
             }
         }

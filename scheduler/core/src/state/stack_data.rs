@@ -21,6 +21,8 @@ pub struct StackData {
     pub shares_binds: bool,
     /// When it is removed with its volumes, milliseconds since the epoch.
     pub expires_at: Option<u64>,
+    /// Index of the entry that has created it with a time to live.
+    pub expiring_since: u64,
     /// Full names of the volumes that snapshots leave out.
     pub excluded: BTreeSet<String>,
     /// Its `x-snapshots`.

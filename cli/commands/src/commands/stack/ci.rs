@@ -80,7 +80,8 @@ pub(crate) async fn run(settings: &Settings, args: Ci) -> Result<Exit> {
         return Err(exists(stack).into());
     }
     let mut signals = Signals::new()?;
-    let renewing = tokio::spawn(renew(client.clone(), stack.clone()));
+    let renewal = RenewRequest { ttl_ms: TTL_MS, since: Some(response.index).filter(|index| *index > 0) };
+    let renewing = tokio::spawn(renew(client.clone(), stack.clone(), renewal.clone()));
     let (timeout, plan, since) =
         (args.wait_timeout.map(Duration::from_secs), Some(&response.plan), Some(response.index));
     let what = Follow { stack, services, desired: DesiredState::Ready, timeout, show_logs: true, plan, since };
@@ -104,7 +105,14 @@ pub(crate) async fn run(settings: &Settings, args: Ci) -> Result<Exit> {
             printer::message(&format!("warning: no report was written: {error:#}"));
         }
         renewing.abort();
-        remove(settings, &client, stack, args.common.timeout).await
+        match client.call(&routes::RENEW_STACK, [stack], &renewal).await {
+            Ok(_) => remove(settings, &client, stack, args.common.timeout).await,
+            // It is gone. A stack that has its name now is not this command's.
+            Err(ClientError::Refused(refusal)) if matches!(refusal.code, ErrorCode::NotFound | ErrorCode::Conflict) => {
+                Ok(())
+            }
+            Err(error) => Err(error.into()),
+        }
     };
     let removed = tokio::select! {
         removed = end => removed,
@@ -142,14 +150,10 @@ async fn wait_for_predecessor(client: &Client, stack: &str) -> Result<()> {
     Ok(())
 }
 
-async fn renew(client: Client, stack: String) {
+async fn renew(client: Client, stack: String, renewal: RenewRequest) {
     loop {
         // The next attempt may succeed; a stack that is gone shows in the command's own failure.
-        let _ = tokio::time::timeout(
-            RENEWAL_INTERVAL * 2,
-            client.call(&routes::RENEW_STACK, [&stack], &RenewRequest { ttl_ms: TTL_MS }),
-        )
-        .await;
+        let _ = tokio::time::timeout(RENEWAL_INTERVAL * 2, client.call(&routes::RENEW_STACK, [&stack], &renewal)).await;
         sleep(RENEWAL_INTERVAL).await;
     }
 }

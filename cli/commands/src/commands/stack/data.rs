@@ -1,8 +1,7 @@
-//! The part of `up` that concerns data: `--snapshot`, `--from`, `--ttl` and copies.
+//! The part of `up` that concerns data: `--snapshot`, `--from` and `--ttl`.
 
 use std::collections::BTreeSet;
 
-use anyhow::Result;
 use orch_api::client::{Client, ClientError};
 use orch_api::control::{ApplyRequest, ApplyResponse, StackView};
 use orch_api::error::{ErrorCode, ErrorDetail};
@@ -10,15 +9,14 @@ use orch_api::query::ImageQuery;
 use orch_api::routes;
 use orch_api::snapshot::{SnapshotAction, SnapshotQuery};
 use orch_spec::assignment::anonymous_volume;
-use orch_spec::model::{MountSource, StackSpec};
+use orch_spec::model::MountSource;
 
 use crate::args::UpData;
 use crate::commands::snapshot_work::{self, show};
 use crate::commands::volume_copies::Copies;
-use crate::exit::{Exit, Failure};
+use crate::printer;
 use crate::settings::Settings;
 use crate::units::size;
-use crate::{connect, printer, stack_file};
 
 /// A stack; `None` = there is none.
 pub(crate) async fn find(client: &Client, stack: &str) -> Result<Option<StackView>, ClientError> {
@@ -73,6 +71,7 @@ pub(super) async fn apply(
             };
             show(settings, &format!("volume {name}"), &word);
         }
+        snapshot_work::warn_of_skipped(source);
         if result.filled.is_empty() && !source.volumes.is_empty() {
             printer::message(&format!(
                 "note: --from {from} fills no volume: only new volumes with a key of the snapshot get data"
@@ -173,41 +172,4 @@ async fn check_anonymous_volumes(client: &Client, request: &ApplyRequest) -> Res
     Err(ErrorDetail::new(ErrorCode::Conflict, text)
         .with_hint("`--copy NAME` runs a second stack with volumes of its own")
         .into())
-}
-
-/// Says where the services of a copy answer.
-pub(super) fn print_addresses(settings: &Settings, spec: &StackSpec, view: &StackView) {
-    let Some(copy) = spec.copy.as_ref().filter(|_| !settings.quiet) else { return };
-    let mut places = BTreeSet::new();
-    for task in view.tasks.iter().filter(|task| !task.one_off) {
-        places.extend(
-            super::list::published_ports(view, task)
-                .iter()
-                .map(|port| format!("{} at {}:{}", task.service, port.host_ip, port.published)),
-        );
-    }
-    let places = if places.is_empty() { "no published ports".to_owned() } else { Vec::from_iter(places).join(", ") };
-    printer::message(&format!("Copy {} of {}: {places}", copy.name, copy.original));
-}
-
-/// Refuses to act on a stack as a copy that only has the name of one.
-pub(crate) async fn check_copy(settings: &Settings) -> Result<()> {
-    if !stack_file::copy_of(settings, "any").is_ok_and(|copy| copy.is_some()) {
-        return Ok(());
-    }
-    let (stack, Some(copy)) = stack_file::name_and_copy(settings)? else { return Ok(()) };
-    let Some(client) = connect::connect_existing(settings)? else { return Ok(()) };
-    let volumes = client.call(&routes::VOLUMES, [], &()).await?;
-    if volumes.iter().any(|it| it.stack == stack && it.copy.as_ref() != Some(&copy.name))
-        || client
-            .call(&routes::STACKS, [], &())
-            .await?
-            .iter()
-            .any(|it| it.name == stack && !it.removing && it.copy.as_ref() != Some(&copy.name))
-    {
-        let text =
-            format!("stack {stack} or its volumes exist, and it is not the copy {} of {}", copy.name, copy.original);
-        return Err(Failure::new(Exit::Failed, text).hint(format!("`-p {stack}` without --copy selects it")).into());
-    }
-    Ok(())
 }

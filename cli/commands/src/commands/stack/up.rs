@@ -253,6 +253,13 @@ pub(super) async fn follow_and_report(
     what: &Follow<'_>,
 ) -> Result<ObservedStack> {
     let result = follow(client, settings, what).await;
+    if loaded.spec.volumes.values().any(|volume| volume.replication().is_some()) {
+        let volumes = client.call(&routes::VOLUMES, [], &()).await.unwrap_or_default();
+        volumes
+            .iter()
+            .filter(|it| it.stack == what.stack)
+            .for_each(|it| printer::warnings(it.replica_problem.as_slice()));
+    }
     if loaded.spec.copy.is_none() && !crate::github::is_enabled() {
         return result;
     }
@@ -262,7 +269,7 @@ pub(super) async fn follow_and_report(
     let view = data::find(client, what.stack).await.ok().flatten().unwrap_or_default();
     let failure = result.as_ref().err().and_then(|error| error.downcast_ref::<Failure>());
     if result.is_ok() {
-        data::print_addresses(settings, &loaded.spec, &view);
+        super::copy::print_addresses(settings, &loaded.spec, &view);
     }
     if crate::github::is_enabled() {
         let mut failed = failure.map(|failure| failure.services.to_vec()).unwrap_or_default();

@@ -33,8 +33,9 @@ impl Row {
     }
 }
 
-/// States what a failover has lost.
+/// States what a failover has lost, and why a further one is not possible.
 pub(super) fn warn_of_failover(record: &Record) {
+    printer::warnings(record.replica_problem.as_slice());
     if let Some(FailoverView { from, to, at, lost_seconds }) = &record.last_failover {
         let (name, from) = (&record.name, if from.is_empty() { "a removed node" } else { from });
         printer::message(&format!(

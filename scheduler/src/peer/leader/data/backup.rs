@@ -139,10 +139,12 @@ impl Repository<'_> {
             Err(error) if dry_run && error.code == ErrorCode::NotFound => Vec::new(),
             present => present?,
         };
-        if present.iter().any(|backup| backup.time == snapshot.created_at) && !force {
-            return Ok(result(&snapshot, true));
-        }
-        if !present.is_empty() && !force {
+        if let Some(same) = present.iter().find(|backup| backup.time == snapshot.created_at && !force) {
+            self.here("checking the backup", RepositoryAction::Verify { backup: same.id.clone() }).await?;
+            if self.damage.is_empty() {
+                return Ok(result(&snapshot, true));
+            }
+        } else if !present.is_empty() && !force {
             let text = format!("{} has another snapshot {name} of stack {stack}", self.access.repo);
             return Err(ErrorDetail::new(ErrorCode::Conflict, text).with_hint("--force replaces it"));
         }
