@@ -29,6 +29,7 @@ pub(crate) fn snapshot(snapshot: &StackSnapshot) -> SnapshotView {
             SkipReason::Bind => "bind",
             SkipReason::FileSystem => "file_system",
             SkipReason::Excluded => "excluded",
+            SkipReason::Unreachable => "unreachable",
         };
         SkippedMount { source: source.clone(), reason: reason.to_owned() }
     };

@@ -35,6 +35,11 @@ pub(crate) fn timestamp(millis: Option<u64>) -> String {
         .unwrap_or_default()
 }
 
+/// A time in RFC 3339 as milliseconds since the epoch.
+pub(crate) fn milliseconds(time: &str) -> Option<u64> {
+    u64::try_from(time.parse::<jiff::Timestamp>().ok()?.as_millisecond()).ok()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -45,9 +50,4 @@ mod tests {
         assert_eq!(times[1], "1970-01-01T00:00:01.100Z");
         assert!(times.is_sorted(), "{times:?}");
     }
-}
-
-/// A time in RFC 3339 as milliseconds since the epoch.
-pub(crate) fn milliseconds(time: &str) -> Option<u64> {
-    u64::try_from(time.parse::<jiff::Timestamp>().ok()?.as_millisecond()).ok()
 }

@@ -170,7 +170,7 @@ fn check_dry_run(command: &Command) -> Result<(), Failure> {
         | Command::Rm(_)
         | Command::Snapshot { .. }
         | Command::Undo(_)
-        | Command::Env
+        | Command::Ci(_) | Command::Env
         | Command::Plan(_)
         | Command::Config(Config { command: None, .. })
         | Command::Ps(_)
@@ -188,7 +188,7 @@ fn check_dry_run(command: &Command) -> Result<(), Failure> {
         | Command::Cluster(ClusterCommand::Rebalance { .. } | ClusterCommand::Restore(_))
         | Command::Version { .. } => Ok(()),
         _ => Err(Failure::usage("this command does not support --dry-run; nothing was changed").hint(
-            "use it with up, create, down, start, stop, restart, kill, pause, unpause, rm, snapshot, undo, node drain, cluster rebalance or cluster restore; \
+            "use it with up, create, down, start, stop, restart, kill, pause, unpause, rm, snapshot, undo, ci, node drain, cluster rebalance or cluster restore; \
              `orch plan` shows what `up` would change, also with `--scale`",
         )),
     }

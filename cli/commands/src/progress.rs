@@ -104,12 +104,12 @@ impl ObservedStack {
                 let known = self.networks.get(&network.name).is_some_and(|old| old.removing == network.removing);
                 if known {
                     // Only its endpoints changed.
-                    self.networks.insert(network.name.clone(), network);
+                    self.networks.insert(network.name.clone(), *network);
                     return Vec::new();
                 }
                 let word = if network.removing { "Removing" } else { "Created" };
                 let step = Step { settled: !network.removing, ..done(format!("network {}", network.name), word) };
-                self.networks.insert(network.name.clone(), network);
+                self.networks.insert(network.name.clone(), *network);
                 vec![step]
             }
             StackChange::NetworkRemoved { name, kept, .. } => {
@@ -120,7 +120,7 @@ impl ObservedStack {
                 let same = |old: &VolumeView| old.removing == volume.removing && old.error == volume.error;
                 if self.volumes.get(&volume.name).is_some_and(same) {
                     // Only its users changed.
-                    self.volumes.insert(volume.name.clone(), volume);
+                    self.volumes.insert(volume.name.clone(), *volume);
                     return Vec::new();
                 }
                 let word = if volume.removing { "Removing" } else { "Created" };
@@ -128,7 +128,7 @@ impl ObservedStack {
                 let word = if failed { format!("Error: {}", volume.error) } else { word.to_owned() };
                 let resource = format!("volume {}", volume.name);
                 let step = Step { resource, word, settled: !volume.removing || failed, failed };
-                self.volumes.insert(volume.name.clone(), volume);
+                self.volumes.insert(volume.name.clone(), *volume);
                 vec![step]
             }
             StackChange::VolumeRemoved { name, kept, .. } => {

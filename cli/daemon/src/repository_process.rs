@@ -28,7 +28,7 @@ pub fn main() -> ExitCode {
     };
     let ((sender, result), done) = (mpsc::channel(), Arc::new(AtomicU64::new(0)));
     let counted = done.clone();
-    std::thread::spawn(move || sender.send(run(job, &|bytes| _ = counted.fetch_add(bytes, Ordering::Relaxed))));
+    std::thread::spawn(move || _ = sender.send(run(job, &|bytes| _ = counted.fetch_add(bytes, Ordering::Relaxed))));
     loop {
         let report = match result.recv_timeout(REPORT_INTERVAL) {
             Ok(Ok(answer)) => StepReport::Done(serde_json::json!(answer)),

@@ -302,7 +302,7 @@ impl Rule {
     }
 
     /// Matches if the IPv4 destination is the address of a copy of a stack: one of 127.128.0.0/9.
-    pub(crate) fn to_copy(self) -> Rule {
+    pub(crate) fn for_copy(self) -> Rule {
         self.family(super::Family::Ipv4).destination4(0).mask(0, &[0xff, 0x80, 0, 0]).equal(0, &[127, 128, 0, 0])
     }
 

@@ -449,7 +449,7 @@ fn marks() -> Vec<Rule> {
 /// netd's own sockets listen on all published ports only to reserve them. Packets that reach them had no backend.
 fn refusals() -> Vec<Rule> {
     let unbalanced = [
-        Rule::new().to_copy().meta(Meta::Transport, 0).destination_port(1).map("pub4any", 0, 0),
+        Rule::new().for_copy().meta(Meta::Transport, 0).destination_port(1).map("pub4any", 0, 0),
         Rule::new().family(Family::Ipv4).meta(Meta::Transport, 0).destination_port(1).lookup("meshports", 0, false),
         Rule::new().family(Family::Ipv4).destination4(0).meta(Meta::Transport, 1).destination_port(2).lookup(
             "meshportsat",
@@ -490,7 +490,7 @@ fn destinations() -> Vec<Rule> {
     ];
     rules.extend(slots::COUNTS.map(|slots| mesh_destination(slots, true)));
     rules.extend([
-        Rule::new().to_copy().verdict(Verdict::Return),
+        Rule::new().for_copy().verdict(Verdict::Return),
         any(Family::Ipv4, "pub4any"),
         any(Family::Ipv6, "pub6any"),
     ]);

@@ -543,7 +543,7 @@ pub enum StackChange {
         /// Index of the state.
         index: u64,
         /// The network.
-        network: NetworkView,
+        network: Box<NetworkView>,
     },
     /// A network is gone.
     NetworkRemoved {
@@ -560,7 +560,7 @@ pub enum StackChange {
         /// Index of the state.
         index: u64,
         /// The volume.
-        volume: VolumeView,
+        volume: Box<VolumeView>,
     },
     /// A volume is gone.
     VolumeRemoved {

@@ -56,7 +56,7 @@ pub struct SnapshotVolume {
 pub struct SkippedMount {
     /// The path of the host, or the name of the volume.
     pub source: String,
-    /// `bind`, `file_system` or `excluded`.
+    /// `bind`, `file_system`, `excluded` or `unreachable`.
     pub reason: String,
 }
 
@@ -118,7 +118,7 @@ pub struct SnapshotRequest {
 #[serde(rename_all = "snake_case")]
 #[allow(missing_docs, reason = "the comments of the variants describe the fields")]
 pub enum SnapshotAction {
-    /// Take one. `before_up`: it is for `undo`. `further_volumes`: names of volumes of the stack that no service mounts now.
+    /// Take one. `before_up`: it is for `undo`.
     Create {
         name: Option<String>,
         #[serde(default)]
@@ -126,8 +126,6 @@ pub enum SnapshotAction {
         max_pause_ms: Option<u64>,
         #[serde(default)]
         before_up: bool,
-        #[serde(default)]
-        further_volumes: std::collections::BTreeSet<String>,
     },
     /// Remove snapshots, here or in a repository.
     Remove { names: Vec<String>, repository: Option<RepositoryAccess> },

@@ -77,7 +77,7 @@ impl State {
             matches!(it.cause, Cause::Up | Cause::Restore) && !it.is_imported && it.taker() == stack
         };
         let mut found: Vec<_> = self.snapshots.values().filter(|it| it.is_listed()).filter(is_wanted).collect();
-        found.sort_by_key(|snapshot| snapshot.named);
+        found.sort_by_key(|snapshot| (snapshot.named, snapshot.created_at));
         found
     }
 
@@ -85,7 +85,9 @@ impl State {
     pub(crate) fn newest_snapshot(&self, stack: &str) -> Option<&StackSnapshot> {
         self.snapshots
             .values()
-            .filter(|it| it.is_listed() && !it.is_imported && it.taker() == stack)
+            .filter(|it| {
+                it.is_listed() && !it.is_imported && !it.content.spec.services.is_empty() && it.taker() == stack
+            })
             .max_by_key(|it| it.named)
     }
 
@@ -249,14 +251,12 @@ impl State {
         }
         self.check_not_restoring(stack)?;
         let mut snapshot = self.new_snapshot(stack, naming.map(|it| it.cause), now_ms);
-        snapshot.parts = self.parts_of(record, naming.iter().flat_map(|naming| &naming.further_volumes));
+        snapshot.parts = self.parts_of(record);
         for part in &snapshot.parts {
             self.check_reachable(part)?;
             self.volumes.get(&part.name).into_iter().try_for_each(|volume| self.check_at_rest(volume))?;
-            if let Some(why) = self.volumes.get(&part.name).and_then(|volume| self.volume_problem(volume)) {
-                return Err(DataFault::Volume { volume: part.name.clone(), why }.into());
-            }
         }
+        self.check_has_data(record)?;
         snapshot.nodes = snapshot.parts.iter().map(|part| part.node.clone()).collect();
         if let Some(Naming { name: Some(name), force, .. }) = naming {
             orch_spec::snapshot::check_name(name).map_err(SpecFault::Options)?;
@@ -271,11 +271,7 @@ impl State {
     /// Whether the stack is still as a snapshot has recorded it.
     pub fn is_as_recorded(&self, snapshot: &StackSnapshot) -> bool {
         let is_same = |now: StackSnapshot| now.content == snapshot.content && now.parts == snapshot.parts;
-        let naming = Naming {
-            further_volumes: snapshot.parts.iter().map(|part| part.name.clone()).collect(),
-            ..Naming::default()
-        };
-        self.plan_snapshot(&snapshot.taker(), Some(&naming), 0).is_ok_and(is_same)
+        self.plan_snapshot(&snapshot.taker(), None, 0).is_ok_and(is_same)
     }
 
     /// A record without volumes. With a cause it has a free name.
@@ -318,7 +314,15 @@ impl State {
         let (taker, cause) = (snapshot.taker(), [("cause", snapshot.cause.as_str().to_owned())]);
         self.event(moment, "snapshot", "create", &snapshot.id, &snapshot.name, &taker, &cause);
         self.snapshots.insert(snapshot.id.clone(), snapshot);
-        let old = self.undo_snapshots(&taker).into_iter().rev().skip(KEPT_FOR_UNDO).map(|it| it.id.clone());
+        let mut all = self.undo_snapshots(&taker);
+        // Retries of a failed upgrade must not push out the version before it.
+        if let [oldest, next, later @ ..] = &all[..]
+            && oldest.content != next.content
+            && later.iter().chain([next]).all(|it| it.cause == Cause::Up && it.content == next.content)
+        {
+            all.swap(0, 1);
+        }
+        let old = all.into_iter().rev().skip(KEPT_FOR_UNDO).map(|it| it.id.clone());
         old.collect::<Vec<_>>().iter().for_each(|id| self.remove_snapshot(moment, id));
         Ok(())
     }

@@ -122,9 +122,9 @@ impl Snapshots {
             SnapshotAction::Create { max_pause_ms: Some(ms), .. } if !(1..=MAX_PAUSE_MS).contains(&ms) => {
                 Err(ErrorDetail::new(ErrorCode::Invalid, "the longest pause is a time from 1ms to 1h"))
             }
-            SnapshotAction::Create { name, force, max_pause_ms, before_up, further_volumes } => {
+            SnapshotAction::Create { name, force, max_pause_ms, before_up } => {
                 let cause = if before_up { Cause::Up } else { Cause::Manual };
-                data.create(job, stack, Naming { name, cause, force, further_volumes }, max_pause_ms, dry_run).await
+                data.create(job, stack, Naming { name, cause, force }, max_pause_ms, dry_run).await
             }
             SnapshotAction::Remove { names, repository } => {
                 let names: Vec<_> = names

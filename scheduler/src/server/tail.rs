@@ -54,10 +54,13 @@ impl StackTail {
                 lines.extend(tasks.map(|task| StackChange::Task { index, task: Box::new(view::task(state, task)) }));
                 let networks = networks.iter().filter(|network| network.changed > since);
                 lines.extend(
-                    networks.map(|network| StackChange::Network { index, network: view::network(state, network) }),
+                    networks
+                        .map(|network| StackChange::Network { index, network: view::network(state, network).into() }),
                 );
                 let volumes = volumes.iter().filter(|volume| volume.changed > since);
-                lines.extend(volumes.map(|volume| StackChange::Volume { index, volume: view::volume(state, volume) }));
+                lines.extend(
+                    volumes.map(|volume| StackChange::Volume { index, volume: view::volume(state, volume).into() }),
+                );
             }
             // The stack's services or files have changed: send all of it, which also shows what was removed.
             _ => lines.extend(view::stack(state, name).map(|stack| StackChange::Stack { stack: Box::new(stack) })),

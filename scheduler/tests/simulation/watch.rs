@@ -176,12 +176,12 @@ fn take(copy: &mut Option<StackView>, change: StackChange) {
         StackChange::TaskRemoved { id, .. } => stack.tasks.retain(|task| task.id != id),
         StackChange::Network { network, .. } => {
             stack.networks.retain(|other| other.name != network.name);
-            stack.networks.push(network);
+            stack.networks.push(*network);
         }
         StackChange::NetworkRemoved { name, .. } => stack.networks.retain(|network| network.name != name),
         StackChange::Volume { volume, .. } => {
             stack.volumes.retain(|other| other.name != volume.name);
-            stack.volumes.push(volume);
+            stack.volumes.push(*volume);
         }
         StackChange::VolumeRemoved { name, .. } => stack.volumes.retain(|volume| volume.name != name),
         StackChange::Removed { .. } => *copy = None,

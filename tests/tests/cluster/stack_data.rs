@@ -171,3 +171,26 @@ fn restore_of_the_cluster_does_not_take_back_a_failover() {
     });
     assert_eq!(exec(host, "db", "cat /data/rows"), "later");
 }
+
+#[test]
+fn global_service_has_its_volumes_of_all_nodes_in_snapshots() {
+    let hosts = Hosts::cluster(&["worker"]);
+    hosts.load("busybox");
+    let host = hosts.host(1);
+    host.stack("name: shop
+services: {db: {image: busybox, init: true, command: [sleep, infinity], volumes: ['data:/data'], deploy: {mode: global}}}
+volumes: {data: {}}");
+    host.up();
+    let files = [1, 2].map(|number| hosts.host(number).data().join("engine/volumes/shop_data/data/f"));
+    let write = |text| files.iter().for_each(|file| std::fs::write(file, text).expect("the volume is there"));
+    let read = || files.each_ref().map(|file| std::fs::read_to_string(file).expect("the file is there"));
+    write("old");
+    host.orch(&["snapshot", "create", "old"]).ok();
+    write("new");
+    host.orch(&["snapshot", "restore", "old"]).ok();
+    assert_eq!(read(), ["old"; 2]);
+    host.orch(&["undo"]).ok();
+    assert_eq!(read(), ["new"; 2]);
+    host.orch(&["node", "drain", "host2"]).ok();
+    host.orch(&["snapshot", "create"]).ok().says(&["2 volumes"]);
+}

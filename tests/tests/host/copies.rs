@@ -174,6 +174,7 @@ fn ci_runs_a_command_and_reports_only_a_failure() {
         read("report/ps.json").contains("\"web\"")
             && !(read("report/ps.json") + &read("report/events.json")).contains("hunter2")
     );
+    host.orch(&["ci", "--dry-run", "--", "false"]).ok().prints(&["create container front"]);
     host.orch(&["ci", "--", "no-such-program"]).code(127);
 
     let on_github =

@@ -268,6 +268,7 @@ fn undo_gives_each_volume_its_own_data_back() {
     host.orch(&["undo"]).ok();
     assert_eq!(read("shop_data"), "new");
 
+    up(SHOP);
     up(&SHOP.replace("data: {}", "data: {name: other}"));
     host.exec("db", "echo other >/data/f");
     host.orch(&["snapshot", "restore", "old"]).ok();
@@ -304,4 +305,27 @@ fn snapshots_follow_the_disk_after_a_restore_of_the_cluster() {
     host.orch(&["snapshot", "restore", "later"]).ok().says(&["only the data"]);
     assert_eq!(host.exec("db", "cat /data/f"), "later");
     host.orch(&["down", "-v", "-t", "0"]).ok();
+}
+
+#[test]
+fn snapshot_has_the_volumes_of_run_and_outlasts_retries_of_an_upgrade() {
+    let host = Host::with_busybox();
+    let tool = "  tool: {image: busybox, profiles: [tools], volumes: ['notes:/notes']}\nvolumes: {notes: {}, ";
+    host.stack(&SHOP.replace("\nvolumes: {", &format!("\n{tool}")));
+    host.up();
+    host.orch(&["run", "--rm", "tool", "sh", "-c", "echo kept >/notes/f"]).ok();
+    let upgrade = || {
+        host.invoke(&["up", "-d", "--snapshot", "--force-recreate", "--scale", "db=2"]).env("MODE", "two").run().ok()
+    };
+    upgrade();
+    let good = names(&host);
+    (0..6).for_each(|_| drop(upgrade()));
+    assert_eq!(names(&host).split(' ').count(), 5);
+    host.orch(&["snapshot", "restore", "--dry-run", &good]).ok().says(&["anonymous volume db.2:/anonymous"]);
+    host.orch(&["--profile", "*", "down", "-v", "-t", "0"]).ok();
+    host.orch(&["snapshot", "restore", &good]).ok();
+    assert_eq!(host.exec("db", "echo $MODE"), "one");
+    host.orch(&["run", "--rm", "tool", "cat", "/notes/f"]).ok().prints(&["kept"]);
+    host.orch(&["--profile", "*", "down", "-v", "-t", "0"]).ok();
+    remove_all(host);
 }

@@ -87,13 +87,7 @@ async fn local(client: &Client, stack: Option<String>) -> Result<Vec<SnapshotVie
 pub(crate) async fn run(settings: &Settings, command: SnapshotCommand) -> Result<Exit> {
     match command {
         SnapshotCommand::Create { force, max_pause, name } => {
-            let action = SnapshotAction::Create {
-                name,
-                force,
-                max_pause_ms: max_pause,
-                before_up: false,
-                further_volumes: Default::default(),
-            };
+            let action = SnapshotAction::Create { name, force, max_pause_ms: max_pause, before_up: false };
             for snapshot in Selected::new(settings, None)?.run(action).await?.snapshots {
                 snapshot_work::show_created(settings, &snapshot);
                 printer::line(&snapshot.name);
@@ -197,7 +191,7 @@ pub(crate) async fn restore(settings: &Settings, name: Option<String>, data_only
             // The second refusal names what is still missing.
             if let Err(error) = pull(settings, client, missing.subjects.iter().map(image).collect(), false)
                 .await
-                .and_then(|it| Ok(it.check(settings)?))
+                .and_then(|it| it.check(settings))
             {
                 printer::failure(&error, settings.color_stderr);
             }

@@ -57,8 +57,6 @@ pub struct Naming {
     pub cause: Cause,
     /// It may replace a snapshot of this name.
     pub force: bool,
-    /// Names of volumes of the stack that it has although no service mounts them.
-    pub further_volumes: BTreeSet<String>,
 }
 
 /// See [`DataCommand::Restore`].

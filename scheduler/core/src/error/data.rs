@@ -46,7 +46,9 @@ impl Hint for DataFault {
             Self::Restoring { .. } => {
                 "wait until that is over; a node that is lost for good needs `orch node rm --force`".to_owned()
             }
-            Self::Node { .. } => "`orch node ls` shows the nodes".to_owned(),
+            Self::Node { .. } => {
+                "`orch node ls` shows the nodes; `orch snapshot rm` and `pull` fetch a backup to another one".to_owned()
+            }
             Self::Volume { .. } => return None,
             Self::NoSpecification { .. } => "`orch up --from NAME` starts the stack with that data".to_owned(),
             Self::IsCopy { original, copy, .. } => format!("select it with `-p {original} --copy {copy}`"),

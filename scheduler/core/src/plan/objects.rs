@@ -349,7 +349,10 @@ fn check_supported(state: &State, name: &str, spec: &VolumeSpec) -> Result<(), R
     Ok(())
 }
 
-fn add_volume(draft: &mut Draft<'_>, key: &str, name: &str, spec: &VolumeSpec) {
+pub(super) fn add_volume(draft: &mut Draft<'_>, key: &str, name: &str, spec: &VolumeSpec) {
+    if spec.is_excluded() && draft.state.keeps_stack_data() {
+        draft.stack.data.excluded.insert(name.to_owned());
+    }
     let volume = Volume {
         name: name.to_owned(),
         stack: draft.stack.name.clone(),

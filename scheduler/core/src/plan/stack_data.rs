@@ -48,7 +48,7 @@ pub(super) fn record_copy(draft: &mut Draft<'_>, spec: &StackSpec) -> Result<(),
     Ok(())
 }
 
-/// Removes what a restore does not recreate, and records the external volumes that it brings to a new host.
+/// Removes what a restore does not recreate, and records the volumes that it brings back, also external ones and those that no service mounts.
 pub(super) fn begin_restore(draft: &mut Draft<'_>, spec: &StackSpec, restored: &Restored<'_>) {
     let state = draft.state;
     draft.restored_images = Some(restored.images.clone());
@@ -63,10 +63,13 @@ pub(super) fn begin_restore(draft: &mut Draft<'_>, spec: &StackSpec, restored: &
     }
     draft.stack.services.retain(|name, _| !runs.contains(name));
     draft.stack.services.values_mut().for_each(|service| service.rollout = None);
-    for (_, volume) in
-        spec.volumes.iter().filter(|(key, volume)| volume.external && restored.keys.contains(key.as_str()))
-    {
-        if draft.volume(&volume.name).is_none() {
+    for (key, volume) in spec.volumes.iter().filter(|(key, _)| restored.keys.contains(key.as_str())) {
+        if draft.volume(&volume.name).is_some() {
+            continue;
+        }
+        if !volume.external && volume.driver_opts.is_empty() && super::objects::is_name(&volume.name) {
+            super::objects::add_volume(draft, key, &volume.name, volume);
+        } else if volume.external {
             let (name, driver, created_at) = (volume.name.clone(), "local".to_owned(), draft.moment.now_ms);
             let record = Volume { name: name.clone(), key: name.clone(), driver, created_at, ..Volume::default() };
             draft.records.volumes.insert(name, record);

@@ -21,6 +21,13 @@ impl Task {
     }
 }
 
+impl Volume {
+    /// The nodes that have its data.
+    fn places(&self) -> impl Iterator<Item = &NodeId> {
+        self.pinned.iter().chain(self.nodes.iter().filter(|_| self.pinned.is_none()))
+    }
+}
+
 impl Stack {
     /// Why snapshots leave out a volume; `None` = they have it.
     pub(crate) fn skips(&self, volume: &Volume) -> Option<SkipReason> {
@@ -73,6 +80,33 @@ impl State {
         services.into_iter().map(|(name, service)| (name, service, &**self.revision(service.revision)))
     }
 
+    /// By key, the named volumes that a stack mounts, and its others: those of `run`, of profiles that are off, and of former services.
+    fn volumes_of<'s>(&'s self, stack: &'s Stack) -> BTreeMap<&'s String, &'s Volume> {
+        let mounted = self.file_services(stack).flat_map(|(_, _, revision)| &revision.volumes);
+        let mut volumes: BTreeMap<_, _> =
+            mounted.filter_map(|(key, name)| Some((key, self.volumes.get(name)?))).collect();
+        let names: BTreeSet<&String> = volumes.values().map(|volume| &volume.name).collect();
+        for volume in
+            self.volumes.values().filter(|it| it.stack == stack.name && !it.removing && !names.contains(&it.name))
+        {
+            volumes.entry(if volumes.contains_key(&volume.key) { &volume.name } else { &volume.key }).or_insert(volume);
+        }
+        volumes
+    }
+
+    /// Whether a snapshot goes without the files on a node: they cannot be read, and no service needs them.
+    fn is_out_of_reach(&self, stack: &Stack, volume: &Volume, node: &NodeId) -> bool {
+        let is_needed = || match volume.pinned {
+            Some(_) => self.file_services(stack).any(|(_, _, it)| it.volumes.values().any(|name| *name == volume.name)),
+            None => volume
+                .users
+                .iter()
+                .filter_map(|id| self.tasks.get(id))
+                .any(|it| it.is_replica() && it.node.as_ref() == Some(node)),
+        };
+        (self.node_state(node) == NodeState::Down || self.volume_problem(volume).is_some()) && !is_needed()
+    }
+
     /// The stack as it is deployed.
     pub fn content_of(&self, stack: &Stack) -> SnapshotContent {
         let mut content = SnapshotContent { files: stack.files.clone(), ..SnapshotContent::default() };
@@ -88,11 +122,6 @@ impl State {
             spec.networks.extend(
                 networks.filter_map(|(key, name)| Some((key.clone(), network_spec(stack, self.networks.get(name)?)))),
             );
-            for (key, volume) in revision.volumes.iter().filter_map(|(key, name)| Some((key, self.volumes.get(name)?)))
-            {
-                spec.volumes.insert(key.clone(), volume_spec(stack, volume));
-                content.skipped.extend(stack.skips(volume).map(|reason| (volume.name.clone(), reason)));
-            }
             // One file per grant, secrets first.
             for (grant, file) in own.secrets.iter().chain(&own.configs).zip(&revision.files) {
                 let (name, bytes) = (file.name.clone(), Some((*file.content).clone()));
@@ -104,6 +133,13 @@ impl State {
             content.replicas.insert(name.clone(), service.replicas);
             content.images.insert(name.clone(), service.image_id.clone());
             spec.services.insert(name.clone(), own);
+        }
+        for (key, volume) in self.volumes_of(stack) {
+            spec.volumes.insert(key.clone(), volume_spec(stack, volume));
+            content.skipped.extend(stack.skips(volume).map(|reason| (volume.name.clone(), reason)));
+            for node in volume.places().filter(|node| self.is_out_of_reach(stack, volume, node)) {
+                content.skipped.insert(format!("{}@{}", volume.name, self.hostname(node)), SkipReason::Unreachable);
+            }
         }
         SnapshotContent { spec: Arc::new(spec), ..content }
     }
@@ -117,42 +153,32 @@ impl State {
         SnapshotPart { key, name: name.to_owned(), node: node.clone(), hostname, data, size: None }
     }
 
+    /// Refuses a snapshot of a stack that has lost the data of a mounted volume.
+    pub(super) fn check_has_data(&self, stack: &Stack) -> Result<(), DataFault> {
+        let mounted = self.file_services(stack).flat_map(|(_, _, revision)| revision.volumes.values());
+        let mut wanted =
+            mounted.filter_map(|name| self.volumes.get(name)).filter(|volume| stack.skips(volume).is_none());
+        wanted
+            .find_map(|it| Some(DataFault::Volume { volume: it.name.clone(), why: self.volume_problem(it)? }))
+            .map_or(Ok(()), Err)
+    }
+
     /// The volumes that a snapshot of a stack has, by key.
-    pub(super) fn parts_of<'n>(&self, stack: &Stack, further: impl Iterator<Item = &'n String>) -> Vec<SnapshotPart> {
+    pub(super) fn parts_of(&self, stack: &Stack) -> Vec<SnapshotPart> {
         let mut parts = BTreeMap::new();
-        for (service, _, revision) in self.file_services(stack) {
-            let tasks = || self.service_tasks(&stack.name, service).filter(|task| task.is_replica());
-            for (key, name) in &revision.volumes {
-                let Some(volume) = self.volumes.get(name).filter(|volume| stack.skips(volume).is_none()) else {
-                    continue;
-                };
-                match &volume.pinned {
-                    Some(node) => drop(parts.insert(key.clone(), (name.clone(), node))),
-                    // Each task of a global service has its own.
-                    None => {
-                        let nodes: BTreeSet<&NodeId> = tasks().filter_map(|task| task.node.as_ref()).collect();
-                        parts.extend(
-                            nodes
-                                .into_iter()
-                                .map(|node| (format!("{key}@{}", self.hostname(node)), (name.clone(), node))),
-                        );
-                    }
-                }
+        for (key, volume) in self.volumes_of(stack).into_iter().filter(|(_, volume)| stack.skips(volume).is_none()) {
+            for node in volume.places().filter(|node| !self.is_out_of_reach(stack, volume, node)) {
+                // Each task of a global service has its own.
+                let key = if volume.pinned.is_some() { key.clone() } else { format!("{key}@{}", self.hostname(node)) };
+                parts.insert(key, (volume.name.clone(), node));
             }
-            for task in tasks() {
+        }
+        for (service, ..) in self.file_services(stack) {
+            for task in self.service_tasks(&stack.name, service).filter(|task| task.is_replica()) {
                 let Some(node) = &task.node else { continue };
                 for path in &task.status.anonymous_volumes {
                     parts.insert(format!("{service}.{}:{path}", task.slot), (task.anonymous_volume(path), node));
                 }
-            }
-        }
-        for volume in further.filter_map(|name| self.volumes.get(name)) {
-            let is_wanted = volume.stack == stack.name && stack.skips(volume).is_none() && !volume.removing;
-            if let Some(node) =
-                volume.pinned.as_ref().filter(|_| is_wanted && !parts.values().any(|(name, _)| *name == volume.name))
-            {
-                let key = if parts.contains_key(&volume.key) { &volume.name } else { &volume.key };
-                parts.entry(key.clone()).or_insert((volume.name.clone(), node));
             }
         }
         parts.into_iter().map(|(key, (name, node))| self.part(key, &name, node)).collect()

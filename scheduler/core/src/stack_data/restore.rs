@@ -185,8 +185,17 @@ impl State {
             if !is_copied {
                 return Err(DataFault::Changed { what: format!("stack {}", request.spec.name) }.into());
             }
-            former.extend(present.filter(|_| !is_fill).map(|node| self.part(part.key.clone(), &volume, &node)));
+            former.extend((!is_fill).then(|| self.part(part.key.clone(), &volume, &present)));
             exchanges.push(Exchange { key: part.key.clone(), volume, node: part.node.clone() });
+        }
+        let present = self.stacks.get(&request.spec.name).filter(|_| !is_fill).map(|stack| self.parts_of(stack));
+        for part in present.iter().flatten().filter(|part| !former.iter().any(|it| it.key == part.key)) {
+            if part
+                .anonymous()
+                .is_some_and(|(service, slot, _)| request.options.scale.get(service).is_none_or(|count| slot > *count))
+            {
+                answer.warnings.push(format!("the anonymous volume {} loses its container and is in no new snapshot; it stays until `volume prune`", part.key));
+            }
         }
         let name = |service: &String| request.spec.services.get(service).map(|it| it.image.clone()).unwrap_or_default();
         let used = images
@@ -232,7 +241,7 @@ impl State {
         part: &SnapshotPart,
         (service, slot, path): (&str, u32, &str),
         is_fill: bool,
-    ) -> Option<(String, Option<NodeId>)> {
+    ) -> Option<(String, NodeId)> {
         let stack = records.stack.as_ref()?;
         let id: TaskId = stack.tasks.get(service)?.of_slot(slot).next_back()?.clone();
         let before = self.slot_tasks(&stack.name, service, slot).rfind(|task| task.is_replica());
@@ -245,10 +254,7 @@ impl State {
         if self.is_cluster() {
             task.bound = Some(part.node.clone());
         }
-        Some((
-            task.anonymous_volume(path),
-            Some(before.and_then(|task| task.node.clone()).unwrap_or(part.node.clone())),
-        ))
+        Some((task.anonymous_volume(path), before.and_then(|task| task.node.clone()).unwrap_or(part.node.clone())))
     }
 
     /// The same for a named volume, which it pins to that node.
@@ -259,7 +265,7 @@ impl State {
         part: &SnapshotPart,
         is_fill: bool,
         moment: Moment,
-    ) -> Result<Option<(String, Option<NodeId>)>, Refusal> {
+    ) -> Result<Option<(String, NodeId)>, Refusal> {
         let Some(stack) = &records.stack else { return Ok(None) };
         let (is_per_node, present) = (part.key.contains('@'), self.volumes.get(name));
         let Some(mut volume) = records.volumes.get(name).or(present).cloned() else { return Ok(None) };
@@ -284,7 +290,8 @@ impl State {
             let why = format!("{host} has a second copy of it; `orch volume rm --node {host} {name}` removes that");
             return Err(DataFault::Volume { volume: name.clone(), why }.into());
         }
-        let former = elsewhere.or(is_there.then(|| part.node.clone()));
+        // Reports lag: only the exchange shows whether the node had data.
+        let former = elsewhere.unwrap_or(part.node.clone());
         if !is_per_node && volume.pinned.as_ref() != Some(&part.node) {
             volume.take_copy_of(&part.node, moment);
         }
@@ -357,7 +364,7 @@ impl State {
                 part.size.is_some() || !is_exchanged
             });
             // There was neither a stack nor data, so there is nothing to return to.
-            if snapshot.named == 0 && snapshot.parts.is_empty() {
+            if snapshot.named == 0 && snapshot.parts.iter().all(|part| part.size.is_some_and(|size| size.files == 0)) {
                 snapshot.name.clear();
             }
             (snapshot.phase, snapshot.named) = (SnapshotPhase::Collecting, index);

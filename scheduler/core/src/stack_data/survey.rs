@@ -61,6 +61,9 @@ impl State {
 
     /// The record for a label, with a free name.
     fn without_parts(&self, label: &StackSnapshot) -> StackSnapshot {
+        // Its index is one of a log that is gone.
+        let earlier =
+            self.snapshots.values().filter(|it| it.is_listed() && !it.is_imported && it.created_at <= label.created_at);
         let spec = Arc::new(StackSpec { name: label.taker(), ..StackSpec::default() });
         StackSnapshot {
             name: self.free_name(&label.stack, &label.name),
@@ -68,7 +71,7 @@ impl State {
             content: Arc::new(SnapshotContent { spec, ..SnapshotContent::default() }),
             parts: Vec::new(),
             nodes: BTreeSet::new(),
-            is_imported: true,
+            named: earlier.map(|it| it.named).max().unwrap_or(0),
             ..label.clone()
         }
     }

@@ -71,7 +71,7 @@ pub struct StackSnapshot {
     pub parts: Vec<SnapshotPart>,
     /// The nodes that may have its folder.
     pub nodes: BTreeSet<NodeId>,
-    /// It comes from a repository, or was found on a disk. Only a person restores or removes it.
+    /// It comes from a repository. Only a person restores or removes it.
     pub is_imported: bool,
     /// The record comes from a backup of the cluster.
     pub may_be_gone: bool,
@@ -128,6 +128,8 @@ pub enum SkipReason {
     FileSystem,
     /// `x-snapshot: false`.
     Excluded,
+    /// A volume that no service uses, and that cannot be read.
+    Unreachable,
 }
 
 /// One volume of a snapshot.

@@ -487,6 +487,7 @@ fn no_order_of_snapshots_restores_and_failovers_loses_data() {
     run_seeds(Play::Snapshots, &["snapshot", "restored snapshot", "failover", "arrival"]);
 }
 
+#[expect(clippy::print_stdout, reason = "the harness of the tests shows it on request")]
 fn run_seeds(play: Play, reached: &[&str]) {
     let wish = std::env::var("ORCH_DATA_SEEDS").unwrap_or_else(|_| "0+100".to_owned());
     let (first, count) = wish.split_once('+').expect("FIRST+COUNT");

@@ -72,6 +72,13 @@ pub(crate) async fn run(settings: &Settings, args: Ci) -> Result<Exit> {
     host_check::check(settings, &client, &loaded, services.as_ref()).await?;
     wait_for_predecessor(&client, stack).await?;
     let data = UpData { from: args.from.clone(), ..UpData::default() };
+    if settings.dry_run {
+        if data.from.is_some() {
+            super::data::apply(settings, &client, &request, &data).await?;
+        }
+        up::print_plan(&up::planned(&client, &loaded, &request, &images).await?, false)?;
+        return Ok(Exit::Done);
+    }
     let response = apply_with_data(settings, &client, &loaded, &request, &images, &data).await?;
     if !response.plan.operations.iter().any(|operation| operation.action == "create")
         && !loaded.spec.services.is_empty()

@@ -113,7 +113,6 @@ pub(super) async fn take_snapshot(
         force: false,
         max_pause_ms: request.spec.snapshot_policy().max_pause_ms,
         before_up: true,
-        further_volumes: written.iter().map(|volume| volume.name.clone()).collect(),
     };
     for snapshot in snapshot_work::run(settings, client, stack, action).await?.snapshots {
         snapshot_work::show_created(settings, &snapshot);

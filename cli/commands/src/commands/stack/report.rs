@@ -10,6 +10,7 @@ use orch_api::control::TaskView;
 use orch_api::node::LogQuery;
 use orch_api::query::ClusterEventQuery;
 use orch_api::routes;
+use serde_json::Value;
 
 use crate::connect::connect;
 use crate::exit::Exit;
@@ -27,6 +28,7 @@ pub(super) async fn write(client: &Client, stack: &str, folder: &Path) -> Result
     let logs = folder.join("logs");
     std::fs::create_dir_all(&logs).with_context(|| format!("create {}", logs.display()))?;
     let save = |name: &str, text: String| {
+        let text: String = text.lines().map(without_hook_arguments).collect();
         std::fs::write(folder.join(name), text).with_context(|| format!("write {name} in {}", folder.display()))
     };
     save("ps.json", super::list::json_lines(client, &view).await?)?;
@@ -58,4 +60,36 @@ async fn write_log(client: &Client, task: &TaskView, path: &Path) -> Result<()> 
         writeln!(file, "{} {}", line.time, line.log.trim_end_matches('\n'))?;
     }
     Ok(file.flush()?)
+}
+
+/// Takes a line of JSON. The error of a hook quotes its command, which may have passwords.
+fn without_hook_arguments(line: &str) -> String {
+    fn strip(value: &mut Value) {
+        match value {
+            Value::Object(fields) => fields.values_mut().for_each(strip),
+            Value::String(text) => {
+                let hook = ["pre_start", "post_start", "pre_stop"].iter().filter_map(|hook| text.find(hook)).min();
+                let start = hook.and_then(|hook| Some(hook + text[hook..].find('`')? + 1));
+                if let Some((start, end)) = start.zip(text.rfind('`')) {
+                    text.replace_range(start..if end < start { text.len() } else { end }, "…");
+                }
+            }
+            _ => {}
+        }
+    }
+    let mut value = serde_json::from_str(line).unwrap_or_default();
+    strip(&mut value);
+    format!("{value}\n")
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn command_of_a_hook_is_left_out() {
+        let line = r#"{"a":{"error":"post_start `sh -c `x` hunter2` failed"},"b":"run `orch ps`"}"#;
+        assert_eq!(
+            super::without_hook_arguments(line).trim(),
+            r#"{"a":{"error":"post_start `…` failed"},"b":"run `orch ps`"}"#
+        );
+    }
 }

@@ -33,7 +33,7 @@ use crate::settings::Settings;
 use crate::stack_file::{self, Loaded};
 
 /// Gets the plan without changing anything.
-async fn planned(
+pub(super) async fn planned(
     client: &Client,
     loaded: &Loaded,
     request: &ApplyRequest,
@@ -76,7 +76,7 @@ fn is_empty(plan: &PlanView) -> bool {
     plan.operations.is_empty() && plan.settings.is_empty()
 }
 
-fn print_plan(response: &ApplyResponse, as_json: bool) -> Result<()> {
+pub(super) fn print_plan(response: &ApplyResponse, as_json: bool) -> Result<()> {
     if as_json {
         return printer::json(&response.plan);
     }

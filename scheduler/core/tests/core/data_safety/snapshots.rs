@@ -26,6 +26,7 @@ volumes: {data: {x-replicate: {every: 10s, max_loss: 1h}}, log: {x-replicate: {e
 const SILENCE_MS: u64 = 60_000;
 const SIZE: CopiedFiles = CopiedFiles { files: 1, bytes: 1 };
 
+type Folders = Vec<(String, Option<Content>)>;
 type Contents = BTreeMap<String, Option<Content>>;
 
 /// The next step of a command that the leader carries out.
@@ -49,7 +50,7 @@ pub(super) struct Work {
 #[derive(Debug, Default)]
 pub(super) struct Expectations {
     /// The cause and the folders of each listed snapshot.
-    listed: BTreeMap<String, (Cause, Vec<(String, Option<Content>)>)>,
+    listed: BTreeMap<String, (Cause, Folders)>,
     /// The tasks before the last restore, and the contents that it has brought.
     restored: Option<(BTreeSet<TaskId>, Contents)>,
     /// When each replica had all writes.
@@ -286,7 +287,7 @@ impl World {
         self.expected.restored = None;
     }
 
-    fn folders_of(&self, snapshot: &StackSnapshot) -> Vec<(String, Option<Content>)> {
+    fn folders_of(&self, snapshot: &StackSnapshot) -> Folders {
         let folder = |node: &NodeId, key: &String| {
             let host = self.hosts.iter().find(|host| host.id == *node)?;
             host.snapshots.get(&(snapshot.id.clone(), key.clone())).cloned()

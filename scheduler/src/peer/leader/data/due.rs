@@ -147,17 +147,12 @@ impl Data {
                 DataCommand::Collected { size: self.collect(job, &id, &key).await?, id, key }
             }
             Work::Step(Due::Remove { id, node }) => {
-                match self.read(|state| state.nodes.contains_key(&node)) {
-                    // A version without snapshots has made no folder.
-                    true => {
-                        self.step(job, &node, &Step::Remove { id: id.clone() }).await.or_else(|error| {
-                            match error.code {
-                                ErrorCode::Conflict => Ok(()),
-                                _ => Err(error),
-                            }
-                        })?
+                if self.read(|state| state.nodes.contains_key(&node)) {
+                    match self.step(job, &node, &Step::Remove { id: id.clone() }).await {
+                        // A version without snapshots has made no folder.
+                        Err(error) if error.code == ErrorCode::Conflict => {}
+                        removed => removed?,
                     }
-                    false => {}
                 }
                 DataCommand::Forget { id, node }
             }

@@ -19,13 +19,16 @@ const ANSWER_DELAY: Duration = Duration::from_millis(500);
 /// How long the result of a job is kept: its client asks again at once, unless it is suspended.
 const RESULT_LIFETIME: Duration = Duration::from_secs(120);
 
+/// By node, the bytes that are done and all bytes.
+type Amounts = BTreeMap<NodeId, (u64, u64)>;
+
 /// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct Job {
     /// Also the id of the folder that it fills.
     pub(crate) id: String,
     stack: String,
-    step: Mutex<(String, BTreeMap<NodeId, (u64, u64)>)>,
+    step: Mutex<(String, Amounts)>,
     result: watch::Sender<Option<Result<WorkResult, ErrorDetail>>>,
 }
 

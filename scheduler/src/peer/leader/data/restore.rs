@@ -103,6 +103,7 @@ impl Data {
         }
         result.applied =
             Some(ApplyResponse { index, plan: crate::plan_view::plan(&answer.plan), warnings: answer.warnings });
+        source.parts.retain(|part| replaced.is_none() || result.filled.contains_key(&part.key));
         Ok(WorkResult { snapshots: vec![snapshot_view::snapshot(&source)], ..result })
     }
 
