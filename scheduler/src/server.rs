@@ -209,9 +209,9 @@ async fn apply(Inject(server): Injected, Path(name): Path<String>, body: Body<Ap
     let (command, missing) = up_command(&server, &name, request).await?;
     image::refuse_missing(&missing)?;
     let shared =
-        crate::shared_binds::shared_folder(&server.control, &command.spec).filter(|_| !command.options.share_binds);
+        crate::shared_binds::shared_path(&server.control, &command.spec, true).filter(|_| !command.options.share_binds);
     let (index, mut answer) = propose(&server, Command::ApplyStack(command)).await?;
-    answer.warnings.extend(shared.map(|(path, copy)| format!("the copy {copy} writes to the folder {path}, too")));
+    answer.warnings.extend(shared.map(|(path, other)| format!("stack {other} can write to {path}, too")));
     Ok(Json(response(index, answer)))
 }
 
@@ -268,6 +268,8 @@ async fn scale(Inject(server): Injected, Path(name): Path<String>, body: Body<Sc
 async fn run(Inject(server): Injected, Path(name): Path<String>, body: Body<RunRequest>) -> Reply<RunResponse> {
     let Json(request) = body?;
     wait_until_plannable(&server.control, &name).await;
+    let copy = request.stack.as_ref().and_then(|spec| spec.copy.clone());
+    crate::shared_binds::check_service(&server.control, &name, copy, &request.spec)?;
     let mut services = vec![(request.service.as_str(), &*request.spec)];
     if let Some(spec) = &request.stack {
         stack_data::check(&server.control, spec, false, false).await?;

@@ -8,7 +8,8 @@ pub(crate) fn find(state: &State, name: &str) -> Result<Option<(String, String)>
     let all =
         || state.stacks.values().flat_map(|stack| stack.services.keys().map(move |service| (&stack.name, service)));
     let full = all().find(|(stack, service)| format!("{stack}_{service}") == name);
-    let mut alone = all().filter(|(_, service)| *service == name);
+    // A copy does not make the names of its original ambiguous.
+    let mut alone = all().filter(|(stack, service)| *service == name && state.original_of(stack) == *stack);
     match (full, alone.next(), alone.next()) {
         (Some((stack, service)), _, _) | (None, Some((stack, service)), None) => {
             Ok(Some((stack.clone(), service.clone())))

@@ -4,25 +4,40 @@ use std::path::{Path, PathBuf};
 
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_core::stack_data::writable_binds;
-use orch_spec::model::StackSpec;
+use orch_spec::model::{CopyOf, ServiceSpec, StackSpec};
 
 use crate::control::Control;
 
 /// Refuses a copy that would write to a folder of its original or of another copy.
 pub(crate) fn check_binds(control: &Control, spec: &StackSpec) -> Result<(), ErrorDetail> {
-    let Some((path, other)) = spec.copy.as_ref().and_then(|_| shared_folder(control, spec)) else { return Ok(()) };
+    let Some((path, other)) = spec.copy.as_ref().and_then(|_| shared_path(control, spec, false)) else { return Ok(()) };
     let text = format!("stack {} would write to the folder {path}, as {other} does", spec.name);
     Err(ErrorDetail::new(ErrorCode::Conflict, text)
         .with_hint("mount it read-only, make it a volume, or allow it with `up --share-binds`"))
 }
 
-/// A folder that a stack shares with its original or a copy without consent, and that stack.
-pub(crate) fn shared_folder(control: &Control, spec: &StackSpec) -> Option<(String, String)> {
+/// The same for one container of a stack: that of `run`, or of a rollback.
+pub(crate) fn check_service(
+    control: &Control,
+    stack: &str,
+    copy: Option<CopyOf>,
+    service: &ServiceSpec,
+) -> Result<(), ErrorDetail> {
+    let Some(copy) = copy.or_else(|| control.read(|state| state.stacks.get(stack)?.data.copy.clone())) else {
+        return Ok(());
+    };
+    let services = [(String::new(), service.clone())].into();
+    check_binds(control, &StackSpec { name: stack.to_owned(), copy: Some(copy), services, ..StackSpec::default() })
+}
+
+/// A folder, or also a file, that a stack shares with its original or a copy without consent, and that stack.
+pub(crate) fn shared_path(control: &Control, spec: &StackSpec, with_files: bool) -> Option<(String, String)> {
     let reserved = control.read(|state| state.reserved_binds(spec));
     let reserved: Vec<_> = reserved.into_iter().map(|(path, stack)| (resolve(path.as_ref()), stack)).collect();
     spec.services.values().flat_map(writable_binds).filter(|_| !reserved.is_empty()).find_map(|path| {
-        // A path that is missing becomes a folder. Sockets and single files are no data of a stack.
-        let own = Some(resolve(path.as_ref())).filter(|own| own.is_dir() || !own.exists())?;
+        // A path that is missing becomes a folder. Sockets are no data of a stack.
+        let own =
+            Some(resolve(path.as_ref())).filter(|own| own.is_dir() || !own.exists() || with_files && own.is_file())?;
         let (_, stack) = reserved.iter().find(|(other, _)| own.starts_with(other) || other.starts_with(&own))?;
         Some((path.clone(), stack.clone()))
     })

@@ -277,6 +277,22 @@ async fn dispatch(command: Command, settings: &Settings) -> Result<Exit> {
     if changes_existing_stack(&command) {
         stack::copy::check_copy(settings).await?;
     }
+    let is_of_host = matches!(
+        command,
+        Command::Container(_)
+            | Command::Image(_)
+            | Command::Volume(_)
+            | Command::Network(_)
+            | Command::Secret(_)
+            | Command::System(_)
+            | Command::Node(_)
+            | Command::Cluster(_)
+    );
+    if is_of_host && settings.copy.as_ref().is_some_and(|copy| !copy.is_empty()) {
+        printer::message(
+            "warning: --copy has no effect: this command takes the full names of objects, whichever stack has them",
+        );
+    }
     let starts = matches!(command, Command::Up(_) | Command::Create(_) | Command::Run(_) | Command::Ci(_));
     let reads_file = matches!(
         command,

@@ -113,7 +113,7 @@ impl Error {
             }
             Self::Storage { source, .. } => match source.kind() {
                 ErrorKind::StorageFull | ErrorKind::QuotaExceeded => {
-                    "free space where the repository is, or remove backups from it"
+                    "free space where the repository is; removing backups from it needs a few megabytes, too"
                 }
                 ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem => {
                     "check the permissions; for S3 also AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_DEFAULT_REGION"

@@ -12,8 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use orch_spec::assignment::{NodeId, PortAssignment, TaskId};
 use orch_spec::model::ServiceSpec;
 
-pub(crate) use obstacle::check_constraints;
 pub use obstacle::{Explanation, Obstacle};
+pub(crate) use obstacle::{check_constraints, holds};
 use spread::Candidate;
 pub(crate) use spread::domains;
 

@@ -157,7 +157,7 @@ fn image_names(tree: &Node, copy: &CopyOf) -> BTreeMap<String, String> {
 }
 
 fn untagged(image: &str) -> &str {
-    image.strip_suffix(":latest").unwrap_or(image)
+    image.trim_start_matches("docker.io/").trim_start_matches("library/").trim_end_matches(":latest")
 }
 
 fn rewrite_image(service: &mut Node, own: &str, images: &BTreeMap<String, String>) {

@@ -197,6 +197,8 @@ pub fn selected_copy(request: &LoadRequest, source: &dyn Source, original: &str)
 
 /// One load.
 struct Loader<'a> {
+    /// An environment file with a mistake, which may select a copy.
+    unread_copy: Option<String>,
     request: &'a LoadRequest,
     source: &'a dyn Source,
     files: Files,
@@ -227,7 +229,18 @@ struct Scope {
 impl<'a> Loader<'a> {
     fn new(request: &'a LoadRequest, source: &'a dyn Source) -> Self {
         let (files, report, extended, bases) = Default::default();
-        Self { request, source, files, report, extended, scopes: 0, extended_nodes: 0, expanded: 0, bases }
+        Self {
+            request,
+            source,
+            files,
+            report,
+            extended,
+            scopes: 0,
+            extended_nodes: 0,
+            expanded: 0,
+            unread_copy: None,
+            bases,
+        }
     }
 
     fn run(&mut self) -> Option<(Option<StackSpec>, Node, discover::Project)> {

@@ -201,6 +201,11 @@ impl VolumeSpec {
 pub(crate) fn check(report: &mut Report, tree: &mut Node, folder: &str) {
     let error = |text: String, node: &Node| Problem::error(code::BAD_VALUE, text).at(node.span, "");
     for (key, entry) in tree.get("volumes").into_iter().flat_map(Node::entries) {
+        for (wrong, right) in [(KEY, VOLUME_KEY), ("x-replicas", "x-replicate"), ("x-replica", "x-replicate")] {
+            let Some(node) = entry.node.get(wrong) else { continue };
+            let text = format!("volume `{key}`: `{wrong}` has no effect; orch's key is `{right}`");
+            report.add(Problem::warning(code::NOT_CARRIED_OUT, text).at(node.span, ""));
+        }
         if let Some(node) = entry.node.get(VOLUME_KEY).filter(|node| boolean(&bind::data(node)).is_none()) {
             report.add(error(format!("volume `{key}`: `{VOLUME_KEY}` is `true` or `false`"), node));
         }

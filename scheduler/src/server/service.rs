@@ -130,6 +130,10 @@ fn changed(applied: &ServiceSpec, request: &ServiceUpdate) -> Result<ServiceSpec
 
 pub(super) async fn rollback(Inject(server): Injected, Path(name): Path<String>) -> Reply<ApplyResponse> {
     let (stack, service) = server.control.read(|state| find(state, &name))?;
+    let former = server.control.read(|state| {
+        Some(state.revision(state.stacks.get(&stack)?.services.get(&service)?.history.last()?.revision).spec.clone())
+    });
+    former.iter().try_for_each(|former| crate::shared_binds::check_service(&server.control, &stack, None, former))?;
     let (index, answer) = propose(&server, Command::RollbackService { stack, service }).await?;
     Ok(Json(response(index, answer)))
 }

@@ -194,3 +194,24 @@ volumes: {data: {}}");
     host.orch(&["node", "drain", "host2"]).ok();
     host.orch(&["snapshot", "create"]).ok().says(&["2 volumes"]);
 }
+
+#[test]
+fn backup_of_a_lost_node_is_pulled_to_one_that_can_run_its_service() {
+    let hosts = Hosts::cluster(&["worker", "worker"]);
+    hosts.load("busybox");
+    let host = hosts.host(1);
+    host.stack(&REPLICATED.replace("x-replicate", "x-unused"));
+    host.up();
+    exec(host, "db", "echo saved >/data/rows");
+    let snapshot =
+        |words: &[&str]| host.invoke(&[&["snapshot"], words].concat()).env("ORCH_PASSPHRASE", "word").run().ok();
+    snapshot(&["create", "one"]);
+    snapshot(&["push", "one", "--repo", "repo"]);
+    snapshot(&["rm", "one"]);
+    let lost = number(&volume(host, "shop_data")["node"]);
+    hosts.partition(&[lost], &[1, 5 - lost]);
+    until(WAIT_TIMEOUT, "the node is down", || hosts.states(1)[&format!("host{lost}")] == "down");
+    snapshot(&["pull", "one", "--repo", "repo"]);
+    snapshot(&["restore", "one"]);
+    assert_eq!(exec(host, "db", "cat /data/rows"), "saved");
+}

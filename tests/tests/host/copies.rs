@@ -130,6 +130,11 @@ networks: {shared: {external: true}}",
     host.orch(&["-p", "shop-a", "up", "-d"]).code(1).says(&["--copy a"]);
     host.orch(&["--copy", "a", "snapshot", "restore", "a"]).code(1).says(&["uploads"]);
     host.orch(&["snapshot", "rm", "a"]).ok();
+    host.invoke(&["--copy", "a", "run", "-v", "./uploads:/w", "web", "true"])
+        .env("FOLDER", "own")
+        .run()
+        .fails()
+        .says(&["--share-binds"]);
     std::os::unix::fs::symlink("uploads", host.folder().join("link")).expect("a link can be created");
     host.invoke(&["--copy", "a", "up", "-d"]).env("FOLDER", "link/below").run().code(1).says(&["--share-binds"]);
     for stack in ["shop-real", "shop-a", "shop"] {
@@ -234,6 +239,13 @@ networks: {shared: {external: true}}");
     host.orch(&["--copy", "a", "up", "-d", "--wait"]).ok();
     assert_eq!(["", "a"].map(answers), ["shop", "shop-a"]);
 
+    host.orch(&["--copy", "absent", "service", "rm", "db"]).code(1);
+    for (copy, stack) in [("", "\"shop_db\""), ("a", "\"shop-a_db\"")] {
+        host.orch(&["--copy", copy, "service", "inspect", "db"]).ok().prints(&[stack]);
+    }
+    host.write(".env", "ORCH_COPY=a\nTOKEN=${UNSET:?}\n");
+    host.orch(&["-p", "shop", "down", "-v"]).code(2).says(&["which copy"]);
+    host.write(".env", "");
     host.orch(&["-p", "shop-a", "build"]).ok();
     host.orch(&["-p", "shop-a", "up", "-d", "--build"]).code(1).says(&["--copy a"]);
     host.orch(&["plan"]).ok().prints(&["nothing to do"]);

@@ -245,7 +245,9 @@ fn copies_of_public_files_run_at_once() {
     let wanted = std::env::var("ORCH_TESTS_COPIES").ok().map(|count| count.parse::<usize>().expect("a number"));
     let files = &COPIED[..wanted.map_or(2, |_| COPIED.len())];
     let copies: Vec<String> = (0..wanted.unwrap_or(2)).map(|number| format!("c{number}")).collect();
-    let host = Host::new();
+    let mut host = Host::new();
+    // The agent deletes the files of all copies behind its answers.
+    host.cleanup_timeout = FIRST_START;
     let hub = Registry::docker_hub(&host);
     hub.is_docker_hub();
     write_site(&host);

@@ -23,7 +23,14 @@ use crate::settings::Settings;
 const RUN_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Runs a `job` command.
-pub(super) async fn run(settings: &Settings, command: JobCommand) -> Result<Exit> {
+pub(super) async fn run(settings: &Settings, mut command: JobCommand) -> Result<Exit> {
+    let names = match &mut command {
+        JobCommand::Ls { job, .. } => job.as_mut_slice(),
+        JobCommand::Run(JobRun { job, .. }) | JobCommand::Logs { job, .. } | JobCommand::Rm { job, .. } => {
+            std::slice::from_mut(job)
+        }
+    };
+    super::stack::copy::qualify(settings, names).await?;
     let client = connect(settings)?;
     match command {
         JobCommand::Ls { list, job: None } => ls(settings, &client, &list.format).await?,

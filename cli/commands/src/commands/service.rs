@@ -25,7 +25,17 @@ use crate::progress::DesiredState;
 use crate::settings::Settings;
 
 /// Runs a `service` command.
-pub(super) async fn run(settings: &Settings, command: ServiceCommand) -> Result<Exit> {
+pub(super) async fn run(settings: &Settings, mut command: ServiceCommand) -> Result<Exit> {
+    use ServiceCommand::{Explain, Inspect, Ls, Ps, Rm, Rollback, Scale, Update};
+    let names = match &mut command {
+        Ls(_) => &mut [],
+        Ps { services, .. } | Inspect { services, .. } | Scale { services, .. } | Rm { services } => &mut services[..],
+        ServiceCommand::Logs { service, .. } | Rollback { service, .. } | Explain { service, .. } => {
+            std::slice::from_mut(service)
+        }
+        Update(args) => std::slice::from_mut(&mut args.service),
+    };
+    super::stack::copy::qualify(settings, names).await?;
     let client = connect(settings)?;
     match command {
         ServiceCommand::Ls(list) => ls(settings, &client, &list.format).await?,

@@ -191,7 +191,7 @@ fn architecture(name: &str) -> &str {
 }
 
 /// Whether a node meets a constraint. As in Swarm, values are compared case-insensitively, and a missing label is empty.
-pub(super) fn holds(constraint: &Constraint, id: &NodeId, node: &Node) -> bool {
+pub(crate) fn holds(constraint: &Constraint, id: &NodeId, node: &Node) -> bool {
     let property = property(&constraint.key, id, node);
     let found = property.as_deref().unwrap_or_default();
     let is = |wanted: &String| match (&node.facts.address, wanted.parse::<ipnet::IpNet>()) {

@@ -31,6 +31,15 @@ pub struct ReplicaGroup {
     pub every_ms: u64,
 }
 
+impl Volume {
+    /// Its replica, unless a restore or a person has replaced its data since. An outdated one only shortens the next transfer.
+    pub fn current_replica(&self) -> Option<&Replica> {
+        self.replica
+            .as_ref()
+            .filter(|_| !self.removing && self.replicated.as_ref() == self.data.as_ref().map(|data| &data.id))
+    }
+}
+
 impl State {
     /// The volumes with files of their own that move with this one.
     fn group(&self, name: &str) -> Vec<&Volume> {
@@ -91,6 +100,8 @@ impl State {
         // A short silence is no reason to send everything to another node.
         let is_silent = |node: &NodeId| self.nodes.get(node).is_some_and(|it| it.state == NodeState::Suspect);
         let to = present.filter(|node| is_silent(node) || self.may_have_replica(group, node)).or_else(|| {
+            // Only tasks tell which nodes can run the services.
+            self.users(group).next()?;
             let replicas = |node: &NodeId| {
                 self.volumes.values().filter(|it| it.replica.as_ref().is_some_and(|it| it.node == *node)).count()
             };
@@ -140,7 +151,8 @@ impl State {
         snapshot.phase = SnapshotPhase::Replica;
         for volume in self.volumes.values_mut().filter(|volume| volumes.contains_key(&volume.name)) {
             // The loss that was measured for an older state is an upper bound for this one, too.
-            let loss = volume.replica.take().and_then(|former| former.loss);
+            let loss = volume.current_replica().and_then(|former| former.loss);
+            volume.replicated = volumes.get(&volume.name).cloned();
             (volume.replica, volume.changed) = (Some(Replica { loss, ..replica.clone() }), self.index);
         }
         changes.objects = true;
@@ -188,7 +200,7 @@ impl State {
     /// The one replica of all of these volumes, if its node can take over.
     fn usable_replica<'v>(&self, group: &[&'v Volume]) -> Option<&'v Replica> {
         let replica = group.first()?.replica.as_ref()?;
-        let is_shared = group.iter().all(|volume| volume.replica.as_ref().is_some_and(|it| it.id == replica.id));
+        let is_shared = group.iter().all(|volume| volume.current_replica().is_some_and(|it| it.id == replica.id));
         (is_shared && self.may_have_replica(group, &replica.node)).then_some(replica)
     }
 
@@ -240,14 +252,14 @@ impl State {
     }
 
     /// Why a volume with `x-replicate` would not fail over now; `None` = it would, or needs no replica.
-    pub fn replica_problem(&self, volume: &Volume) -> Option<String> {
+    pub fn replica_problem(&self, volume: &Volume, now_ms: u64) -> Option<String> {
         let replication = volume.replication.filter(|_| self.is_cluster() && self.check_at_rest(volume).is_ok())?;
         let from = volume.pinned.as_ref().filter(|node| self.node_state(node) == NodeState::Ready)?;
         let (group, taken) =
-            (self.group(&volume.name), volume.replica.as_ref().map_or(volume.created_at, |it| it.taken_time));
+            (self.group(&volume.name), volume.replica.as_ref().map_or(volume.created_at, |it| it.taken_at));
         let why = if !self.nodes.keys().any(|node| node != from && self.may_have_replica(&group, node)) {
             "no other node is ready, has this version of orch, can run its services and is free of other copies"
-        } else if self.time.saturating_sub(taken) > replication.max_loss_ms {
+        } else if now_ms.saturating_sub(taken) > replication.max_loss_ms {
             "none was completed within `max_loss`; the log of the leader names failures"
         } else {
             return None;
@@ -257,7 +269,7 @@ impl State {
 
     /// The way out by its replica, for a volume whose tasks wait.
     pub(crate) fn replica_way_out(&self, volume: &Volume) -> Option<String> {
-        let node = self.hostname(&volume.replica.as_ref()?.node);
+        let node = self.hostname(&volume.current_replica()?.node);
         let loss = self.loss_ms(volume).map(|loss| format!(" and loses up to {} s of writes", loss.div_ceil(1000)));
         Some(format!("`orch volume pin {} {node}` uses its replica{}", volume.name, loss.unwrap_or_default()))
     }

@@ -142,7 +142,10 @@ impl State {
         }
         let (mut exchanges, mut former) = (Vec::new(), Vec::new());
         let is_fill = images.is_none();
-        for part in &source.parts {
+        let mut parts: Vec<&SnapshotPart> = source.parts.iter().collect();
+        // A node may have pulled the volumes of a global service for several hosts. Its own comes first.
+        parts.sort_by_key(|part| part.key.split_once('@').is_some_and(|(_, host)| host != part.hostname));
+        for part in parts {
             let is_copied = copied.is_none_or(|copied| copied.contains(&part.key));
             let found = match part.anonymous() {
                 _ if is_fill && !is_copied => continue,

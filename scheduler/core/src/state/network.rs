@@ -247,6 +247,9 @@ pub struct Volume {
     /// Its replica on another node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replica: Option<super::Replica>,
+    /// The id of the data that the replica was made of.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replicated: Option<String>,
     /// The last change to its replica.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_failover: Option<super::Failover>,

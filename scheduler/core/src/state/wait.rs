@@ -58,7 +58,11 @@ impl Wait {
 
     /// Waits for the files of a snapshot or a replica.
     pub(crate) fn restore() -> Self {
-        Self::new("restore", "", "its volumes to get their data".to_owned())
+        Self::new(
+            "restore",
+            "",
+            "its volumes to get their data (if that fails, as on a full disk, the leader logs why)".to_owned(),
+        )
     }
 
     /// A node with room for it. `reason`: why there is none yet; may be empty.

@@ -531,3 +531,10 @@ fn properties_find_wrong_designs() {
         println!("{flaw:?}: {}", found.unwrap_or_else(|| panic!("{property} does not find {flaw:?}")));
     }
 }
+
+#[test]
+fn replica_of_replaced_or_removed_data_does_not_take_over() {
+    for seed in [138, 144, 170, 868] {
+        assert_eq!(run(seed, Play::Snapshots, None).err(), None);
+    }
+}

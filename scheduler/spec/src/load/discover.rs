@@ -138,6 +138,9 @@ impl Loader<'_> {
         match dotenv::parse(&text, format, lookup, earlier) {
             Ok(list) => list.into_iter().map(|assignment| (assignment.clone(), span(&assignment.range))).collect(),
             Err(error) => {
+                if text.contains(copy::VARIABLE) {
+                    self.unread_copy = Some(path.to_owned());
+                }
                 self.report.add(
                     Problem::error(
                         code::ENV_FILE_SYNTAX,
@@ -252,6 +255,12 @@ impl Loader<'_> {
     /// The copy of the project that the command line or the environment selects.
     pub(super) fn copy(&self, project: &Project) -> Result<Option<CopyOf>, String> {
         let given = self.request.copy.as_deref().or_else(|| project.environment.get(copy::VARIABLE));
+        if let (None, Some(path)) = (given, &self.unread_copy) {
+            return Err(format!(
+                "cannot tell which copy is meant: {path} has a mistake, and names {}; mend it, or use --copy",
+                copy::VARIABLE
+            ));
+        }
         let given = given.filter(|name| !name.is_empty() && !project.name.is_empty());
         given.map(|name| CopyOf::new(&project.name, name, &self.request.hostname, &project.folder)).transpose()
     }

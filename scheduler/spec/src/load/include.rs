@@ -150,6 +150,11 @@ impl Loader<'_> {
         let inner = Scope { id, folder, environment, chain };
         let mut model = self.model(parsed, &inner)?;
         self.finish_model(&mut model, &inner);
+        if let Some(node) = model.get(crate::snapshot::KEY) {
+            let text = format!("`{}` has no effect in an included file", crate::snapshot::KEY);
+            self.report
+                .add(Problem::warning(code::NOT_CARRIED_OUT, text).at(node.span, "").hint("move it to the main file"));
+        }
         if let Value::Map(map) = &mut model.value {
             *map = std::mem::take(map).into_iter().filter(|(key, _)| SECTIONS.contains(&&**key)).collect::<Map>();
         }

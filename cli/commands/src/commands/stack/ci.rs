@@ -116,6 +116,9 @@ pub(crate) async fn run(settings: &Settings, args: Ci) -> Result<Exit> {
             Ok(_) => remove(settings, &client, stack, args.common.timeout).await,
             // It is gone. A stack that has its name now is not this command's.
             Err(ClientError::Refused(refusal)) if matches!(refusal.code, ErrorCode::NotFound | ErrorCode::Conflict) => {
+                printer::message(&format!(
+                    "warning: stack {stack} was removed meanwhile; a later one of that name, and kept volumes, stay"
+                ));
                 Ok(())
             }
             Err(error) => Err(error.into()),

@@ -98,3 +98,14 @@ pub(crate) fn confine(mut service: ServiceSpec, stack: &StackSpec) -> Result<Ser
     }
     Ok(service)
 }
+
+/// With a copy selected, makes names of services mean those of the copy. `service` and `job` look in all stacks otherwise.
+pub(crate) async fn qualify(settings: &Settings, names: &mut [String]) -> Result<()> {
+    if names.is_empty() || stack_file::copy_of(settings, "any")?.is_none() {
+        return Ok(());
+    }
+    check_copy(settings).await?;
+    let prefix = stack_file::name_to_change(settings)? + "_";
+    names.iter_mut().filter(|name| !name.starts_with(&prefix)).for_each(|name| name.insert_str(0, &prefix));
+    Ok(())
+}

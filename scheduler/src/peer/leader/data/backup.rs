@@ -7,7 +7,7 @@ use futures_util::future::try_join_all;
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::snapshot::step::{RepositoryAction, RepositoryAnswer, RepositoryJob, Sizes, Step, StoredBackup};
 use orch_api::snapshot::{RepositoryAccess, WorkResult};
-use orch_core::{CopiedFiles, DataCommand, NodeState, StackSnapshot};
+use orch_core::{CopiedFiles, DataCommand, StackSnapshot};
 use orch_spec::assignment::NodeId;
 
 use super::job::Job;
@@ -172,18 +172,7 @@ impl Repository<'_> {
         let mut snapshot = StackSnapshot { id: self.job.id.clone(), ..document::decode(&backup)? };
         let own = self.data.own_node();
         self.data.control().wait_until(std::time::Duration::from_secs(5), |state| state.nodes.contains_key(own)).await;
-        self.data.read(|state| {
-            let ready = || state.nodes.iter().filter(|(_, node)| node.state == NodeState::Ready);
-            for part in &mut snapshot.parts {
-                // Its former node; else the one that has the volume now; else this one.
-                let home = state.volumes.get(&part.name).and_then(|volume| volume.pinned.as_ref());
-                let found = ready()
-                    .find(|(_, node)| node.facts.hostname == part.hostname)
-                    .or(ready().find(|(id, _)| Some(*id) == home));
-                part.node = found.map_or(own, |(id, _)| id).clone();
-                part.hostname = state.nodes.get(&part.node).map(|node| node.facts.hostname.clone()).unwrap_or_default();
-            }
-        });
+        self.data.read(|state| state.place_pulled(&mut snapshot, own));
         if dry_run {
             return Ok(result(&snapshot, false));
         }

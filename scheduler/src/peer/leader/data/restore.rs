@@ -103,6 +103,9 @@ impl Data {
         }
         result.applied =
             Some(ApplyResponse { index, plan: crate::plan_view::plan(&answer.plan), warnings: answer.warnings });
+        std::sync::Arc::make_mut(&mut source.content)
+            .skipped
+            .retain(|name, _| !result.filled.values().any(|it| it == name));
         source.parts.retain(|part| replaced.is_none() || result.filled.contains_key(&part.key));
         Ok(WorkResult { snapshots: vec![snapshot_view::snapshot(&source)], ..result })
     }

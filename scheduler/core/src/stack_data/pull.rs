@@ -1,0 +1,36 @@
+//! Chooses the nodes that fetch the volumes of a backup.
+
+use orch_spec::assignment::NodeId;
+use orch_spec::model::MountSource;
+
+use crate::place::holds;
+use crate::state::{Availability, NodeState, SnapshotPart, StackSnapshot, State};
+
+impl State {
+    /// Gives each volume a node that can run its services: its former one, else the one that has the volume now, else `own`, else any.
+    /// Volumes that were on one node stay together, because a service may mount several.
+    pub fn place_pulled(&self, snapshot: &mut StackSnapshot, own: &NodeId) {
+        let (former, spec) = (snapshot.parts.clone(), &snapshot.content.spec);
+        let constraints = |part: &SnapshotPart| {
+            let is_it = |source: &MountSource| matches!(source, MountSource::Volume { name: Some(key), .. } if *key == part.key);
+            let users = spec.services.iter().filter(|(name, service)| {
+                part.anonymous().is_some_and(|(of, ..)| of == *name)
+                    || service.volumes.iter().any(|it| is_it(&it.source))
+            });
+            users.flat_map(|(_, service)| &service.deploy.placement.constraints).collect::<Vec<_>>()
+        };
+        for part in &mut snapshot.parts {
+            let together = || former.iter().filter(|other| other.hostname == part.hostname);
+            let wanted: Vec<_> = together().flat_map(constraints).collect();
+            let home = together().find_map(|it| self.volumes.get(&it.name)?.pinned.as_ref());
+            let best = self.nodes.iter().filter(|(_, node)| node.state == NodeState::Ready).max_by_key(|(id, node)| {
+                let is_former = node.facts.hostname == part.hostname;
+                let fits = node.availability == Availability::Active && wanted.iter().all(|it| holds(it, id, node));
+                // That of a global service belongs to its node in any case.
+                (is_former && part.key.contains('@'), fits, is_former, Some(*id) == home, *id == own)
+            });
+            part.node = best.map_or(own, |(id, _)| id).clone();
+            part.hostname = self.hostname(&part.node).to_owned();
+        }
+    }
+}
