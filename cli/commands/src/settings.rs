@@ -144,7 +144,10 @@ impl Settings {
                 .clone()
                 .map(|host| ("ORCH_HOST", host))
                 .or(global.context.clone().map(|name| ("ORCH_CONTEXT", name))),
-            project_directory: global.project_directory.clone(),
+            project_directory: global
+                .project_directory
+                .clone()
+                .or(std::env::var_os("ORCH_PROJECT_DIRECTORY").filter(|it| !it.is_empty()).map(PathBuf::from)),
             profiles: or(&global.profiles, list("COMPOSE_PROFILES", ',')),
             typed_env_files: global.env_files.clone(),
             env_files: or(&global.env_files, list("COMPOSE_ENV_FILES", ',')),

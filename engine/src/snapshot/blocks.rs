@@ -82,6 +82,10 @@ pub(super) fn copy(from: &File, to: &File, size: u64, step: &mut dyn FnMut(u64) 
                 Ok(0) => return to.set_len(size),
                 Ok(count) => {
                     offset += count as u64;
+                    // The disk works while the rest is copied, so the final sync is short.
+                    if offset < data.end {
+                        crate::sys::file::begin_write_back(to);
+                    }
                     step(count as u64)?;
                 }
                 Err(Errno::EXDEV | Errno::EINVAL | Errno::EOPNOTSUPP | Errno::ENOSYS) => {

@@ -17,3 +17,9 @@ pub(crate) fn write_back(file: impl AsFd) -> io::Result<()> {
     let result = unsafe { libc::sync_file_range(file.as_fd().as_raw_fd(), 0, 0, flags) };
     if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
+
+/// `sync_file_range(2)` of the whole file: begins to write its dirty pages. A later sync reports the errors.
+pub(crate) fn begin_write_back(file: impl AsFd) {
+    // SAFETY: the call takes no pointer; the descriptor is open for as long as it is borrowed.
+    unsafe { libc::sync_file_range(file.as_fd().as_raw_fd(), 0, 0, libc::SYNC_FILE_RANGE_WRITE) };
+}

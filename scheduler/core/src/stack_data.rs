@@ -92,6 +92,23 @@ impl State {
             .max_by_key(|it| it.named)
     }
 
+    /// Refuses to give up a node with snapshots that only a person may remove.
+    ///
+    /// # Errors
+    /// Names them.
+    pub fn check_has_no_snapshots(&self, node: &NodeId) -> Result<(), Refusal> {
+        let kept =
+            self.listed_snapshots(None).into_iter().filter(|it| matches!(it.cause, Cause::Manual | Cause::Failover));
+        let names: Vec<String> = kept
+            .filter(|it| it.parts.iter().any(|part| part.node == *node))
+            .map(|it| format!("{}/{}", it.stack, it.name))
+            .collect();
+        if names.is_empty() {
+            return Ok(());
+        }
+        Err(DataFault::OnNode { node: self.hostname(node).to_owned(), names: names.join(", ") }.into())
+    }
+
     /// The original of a stack, which has its snapshots: the stack itself unless it is a copy.
     pub fn original_of<'s>(&'s self, stack: &'s str) -> &'s str {
         match self.stacks.get(stack) {

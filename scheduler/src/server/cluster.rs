@@ -196,6 +196,9 @@ async fn leave(Inject(manager): Injected, body: Body<LeaveRequest>) -> Reply<()>
     if !force && others > 0 && !only.is_empty() && !host.peers.is_removed() {
         return Err(Refusal::OnlyCopy { node: hostname, volumes: only }.into());
     }
+    if !force && others > 0 && !host.peers.is_removed() {
+        manager.leader.control.read(|state| state.check_has_no_snapshots(&node))?;
+    }
     // A manager that has just joined and received nothing yet knows the others from its admission.
     let is_unheard = others == 0 && host.peers.membership().borrow().as_ref().is_some_and(Membership::has_others);
     // A removed node need not notify the managers, and may learn of its removal only now.

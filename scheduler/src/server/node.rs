@@ -115,6 +115,9 @@ pub(super) async fn remove(
     if let Some(refusal) = refusal {
         return Err(refusal.into());
     }
+    if !query.force {
+        server.control.read(|state| state.check_has_no_snapshots(&node))?;
+    }
     if votes && !stays {
         server.control.remove_manager(&node).await?;
     }

@@ -215,3 +215,24 @@ fn backup_of_a_lost_node_is_pulled_to_one_that_can_run_its_service() {
     snapshot(&["restore", "one"]);
     assert_eq!(exec(host, "db", "cat /data/rows"), "saved");
 }
+
+#[test]
+fn snapshot_on_a_former_node_neither_splits_its_service_nor_leaves_unnoticed() {
+    let hosts = Hosts::cluster(&["worker"]);
+    hosts.load("busybox");
+    let host = hosts.host(1);
+    host.stack(
+        "name: shop
+services: {db: {image: busybox, init: true, command: [sleep, infinity], volumes: ['data:/data', 'cache:/cache']}}
+volumes: {data: {}, cache: {x-snapshot: false}}",
+    );
+    host.orch(&["node", "update", "--availability", "pause", "host1"]).ok();
+    host.up();
+    host.orch(&["node", "update", "--availability", "active", "host1"]).ok();
+    host.orch(&["snapshot", "create", "there"]).ok();
+    host.orch(&["volume", "mv", "shop_data", "host1"]).ok();
+    until(WAIT_TIMEOUT, "the way out is named", || {
+        host.orch(&["snapshot", "restore", "there"]).code(1).transcript().contains("orch volume mv shop_cache host2")
+    });
+    hosts.host(2).orch(&["cluster", "leave"]).code(1).says(&["shop/there", "--force"]);
+}

@@ -150,6 +150,9 @@ fn schedule_removes_only_what_its_own_keep_gives_up() {
     assert_eq!(list(&host, &["--repo", &repo])[..3], sent);
     other.orch(&["down", "-v", "-t", "0"]).ok();
     other.orch(&["ci", "--", "true"]).ok().says(&["no effect in a stack with a time to live"]);
+    host.stack(SHOP);
+    host.orch(&["up", "-d", "db"]).ok().says(&["nothing to do"]);
+    host.orch(&["up", "-d"]).ok().says(&["scheduled snapshots of stack shop end", "applied: change x-snapshots"]);
     host.orch(&["down", "-v", "-t", "0"]).ok();
 }
 

@@ -82,7 +82,9 @@ fn copy_starts_with_data_and_goes_its_own_way() {
     host.orch(&["--copy", "a", "up", "-d", "--from", "seed"]).ok().says(&["Filled from seed"]);
     host.orch(&["--copy", "b", "up", "-d", "--from", "now"]).ok().says(&["Filled from fixed-data"]);
     exec(&host, "a", "echo a >>/www/rows");
-    host.orch(&["--copy", "a", "up", "-d", "--from", "seed"]).ok().says(&["fills no volume"]);
+    host.orch(&["--copy", "a", "up", "-d", "--from", "seed"])
+        .ok()
+        .says(&["not filled from seed: data, web.1:/anonymous"]);
     let rows = || ["", "a", "b"].map(|copy| exec(&host, copy, "echo $(cat /www/rows /anonymous/rows)"));
     assert_eq!(rows(), ["seed later seed", "seed a seed", "seed later seed"]);
 

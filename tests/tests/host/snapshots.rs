@@ -36,7 +36,7 @@ fn folders(host: &Host) -> usize {
 }
 
 fn remove_all(host: Host) {
-    host.orch(&["down", "-v", "-t", "0"]).ok();
+    host.orch(&["--profile", "*", "down", "-v", "-t", "0"]).ok();
     for name in host.orch(&["-q", "snapshot", "ls"]).ok().lines() {
         host.orch(&["snapshot", "rm", name]).ok();
     }
@@ -326,6 +326,19 @@ fn snapshot_has_the_volumes_of_run_and_outlasts_retries_of_an_upgrade() {
     host.orch(&["snapshot", "restore", &good]).ok();
     assert_eq!(host.exec("db", "echo $MODE"), "one");
     host.orch(&["run", "--rm", "tool", "cat", "/notes/f"]).ok().prints(&["kept"]);
-    host.orch(&["--profile", "*", "down", "-v", "-t", "0"]).ok();
+    remove_all(host);
+}
+
+#[test]
+fn run_takes_the_snapshot_of_before_up_and_undo_repeats_no_finished_tool() {
+    let host = Host::with_busybox();
+    let tool = "\n  reset: {image: busybox, profiles: [tools], depends_on: [db], volumes: ['data:/data'], command: [rm, -f, /data/f]}\nvolumes:";
+    host.stack(&format!("x-snapshots: {{before_up: true}}{}", SHOP.replace("\nvolumes:", tool)));
+    host.orch(&["up", "-d", "reset"]).ok();
+    host.orch(&["wait", "reset"]).ok();
+    host.exec("db", "echo kept >/data/f");
+    host.invoke(&["run", "--rm", "reset"]).env("MODE", "two").run().ok().says(&["orch undo"]);
+    host.orch(&["undo"]).ok();
+    assert_eq!(host.exec("db", "echo $MODE $(cat /data/f)"), "one kept");
     remove_all(host);
 }

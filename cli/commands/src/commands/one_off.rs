@@ -147,7 +147,11 @@ pub(super) async fn run(settings: &Settings, args: Run) -> Result<Exit> {
     if !args.no_deps && !dependencies.is_empty() {
         let options = ApplyOptions { services: dependencies.clone(), ..ApplyOptions::default() };
         let request = ApplyRequest { spec: loaded.spec.clone(), files: loaded.files.clone(), options };
-        images.provide(settings, &client, async || client.call(&routes::APPLY_STACK, [&stack], &request).await).await?;
+        images
+            .provide(settings, &client, async || {
+                super::stack::data::apply(settings, &client, &request, &Default::default()).await
+            })
+            .await?;
         let services = Some(dependencies.into_iter().collect());
         let what = Follow {
             stack: &stack,

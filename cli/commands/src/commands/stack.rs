@@ -7,7 +7,7 @@ pub(super) mod ci;
 pub(super) mod collector;
 pub(super) mod config;
 pub(super) mod copy;
-mod data;
+pub(super) mod data;
 pub(super) mod down;
 pub(super) mod environment;
 pub(super) mod existing_volumes;

@@ -133,7 +133,7 @@ fn users(shared: &Shared, name: &str) -> Vec<String> {
     let id = image.id.to_string();
     let containers = shared.engine.list().into_iter().filter(|c| c.config.image_id == id);
     let users: Vec<String> = containers.map(|c| format!("container {}", c.config.name)).collect();
-    if users.is_empty() { vec!["a deployed service, or its rollback".to_owned()] } else { users }
+    if users.is_empty() { vec!["a deployed service, its rollback, or a snapshot".to_owned()] } else { users }
 }
 
 pub(super) async fn tag(State(shared): State<Arc<Shared>>, Query(query): Query<TagQuery>) -> Answer<()> {

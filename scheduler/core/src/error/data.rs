@@ -28,6 +28,8 @@ pub enum DataFault {
     Address { stack: String, other: String, address: std::net::Ipv4Addr },
     #[error("{what}, and a time to live would remove data that was meant to stay")]
     Lasting { what: String },
+    #[error("node {node} has the files of the snapshots {names}")]
+    OnNode { node: String, names: String },
 }
 
 impl Hint for DataFault {
@@ -48,6 +50,9 @@ impl Hint for DataFault {
             }
             Self::Node { .. } => {
                 "`orch node ls` shows the nodes; `orch snapshot rm` and `pull` fetch a backup to another one".to_owned()
+            }
+            Self::OnNode { .. } => {
+                "`orch snapshot push` saves them, and `orch snapshot rm` or --force gives them up".to_owned()
             }
             Self::Volume { .. } => return None,
             Self::NoSpecification { .. } => "`orch up --from NAME` starts the stack with that data".to_owned(),

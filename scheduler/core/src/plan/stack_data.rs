@@ -131,7 +131,8 @@ pub(super) fn record_settings(
     }
     // An older `keep` would remove newer backups, and an older passphrase would fail.
     let newest = restored.and_then(|_| draft.state.newest_snapshot(&spec.name));
-    if restored.is_some() && exists {
+    let is_partial = !options.services.is_empty() && !spec.extensions.contains_key(snapshot::KEY);
+    if (restored.is_some() || is_partial) && exists {
         Ok(())
     } else {
         record_policy(draft, newest.map_or(spec, |it| &it.content.spec), exists)
@@ -165,6 +166,13 @@ fn record_policy(draft: &mut Draft<'_>, spec: &StackSpec, exists: bool) -> Resul
     }
     if policy.schedule.is_some() && data.expires_at.is_some() {
         draft.warn(format!("`{}.schedule` has no effect in a stack with a time to live", snapshot::KEY));
+    }
+    if former.schedule.is_some() && policy.schedule.is_none() {
+        draft.warn(format!(
+            "the scheduled snapshots of stack {} end: its file has no `{}.schedule`",
+            spec.name,
+            snapshot::KEY
+        ));
     }
     if exists && former != policy {
         draft.plan.settings.push(format!("change {}", snapshot::KEY));

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use orch_spec::assignment::{NodeId, anonymous_volume};
+use orch_spec::assignment::{DesiredTask, NodeId, TaskState, anonymous_volume};
 use orch_spec::model::{Data, FileObjectSpec, IpamSpec, NetworkSpec, StackSpec, VolumeSpec};
 use orch_spec::{replicate, snapshot};
 use orch_stamp::Claim;
@@ -107,16 +107,42 @@ impl State {
         (self.node_state(node) == NodeState::Down || self.volume_problem(volume).is_some()) && !is_needed()
     }
 
+    /// Whether a service of a profile has run to its end. A plain `up` would not run it again, so a restore must not: it may reset data.
+    fn is_finished_tool(&self, stack: &Stack, name: &str, revision: &Revision) -> bool {
+        let is_needed = || {
+            self.file_services(stack)
+                .any(|(other, _, it)| it.spec.depends_on.contains_key(name) && !self.has_ended(stack, other, it))
+        };
+        self.has_ended(stack, name, revision) && !is_needed()
+    }
+
+    fn has_ended(&self, stack: &Stack, name: &str, revision: &Revision) -> bool {
+        let mut tasks = self.service_tasks(&stack.name, name).filter(|task| task.is_replica());
+        let has_ended = |task: &Task| {
+            task.desired == DesiredTask::Running
+                && task.status.state == TaskState::Exited
+                && task.status.exit_code == Some(0)
+        };
+        !revision.spec.profiles.is_empty() && revision.spec.schedule().is_none() && tasks.all(has_ended)
+    }
+
     /// The stack as it is deployed.
     pub fn content_of(&self, stack: &Stack) -> SnapshotContent {
         let mut content = SnapshotContent { files: stack.files.clone(), ..SnapshotContent::default() };
         let mut spec = StackSpec { name: stack.name.clone(), copy: stack.data.copy.clone(), ..StackSpec::default() };
         spec.extensions.extend(stack.data.policy.clone().map(|policy| (snapshot::KEY.to_owned(), policy)));
         spec.secrets.clone_from(&stack.data.secrets);
-        for (name, service, revision) in self.file_services(stack) {
+        for (name, service, revision) in
+            self.file_services(stack).filter(|(name, _, it)| !self.is_finished_tool(stack, name, it))
+        {
             let mut own = (*revision.spec).clone();
             // `up --no-deps` has not deployed them.
-            own.depends_on.retain(|needed, _| stack.services.contains_key(needed));
+            own.depends_on.retain(|needed, _| {
+                stack
+                    .services
+                    .get(needed)
+                    .is_some_and(|it| !self.is_finished_tool(stack, needed, self.revision(it.revision)))
+            });
             let networks =
                 revision.networks.iter().filter(|_| own.network_mode == orch_spec::model::NetworkMode::Stack);
             spec.networks.extend(

@@ -153,7 +153,9 @@ impl State {
                 None => {
                     let key = part.key.split('@').next().unwrap_or_default();
                     let by_name = || request.spec.volumes.values().find(|it| it.name == part.name);
-                    let declared = by_name().or(request.spec.volumes.get(key)).filter(|it| !it.is_excluded());
+                    let declared = by_name()
+                        .or(request.spec.volumes.get(key))
+                        .filter(|it| !it.is_excluded() || source.cause == Cause::Failover);
                     // Each volume gets back what it had, also one that no service mounted at that time.
                     let is_own = |name: &&String| {
                         by_name().is_some()
@@ -191,6 +193,7 @@ impl State {
             former.extend((!is_fill).then(|| self.part(part.key.clone(), &volume, &present)));
             exchanges.push(Exchange { key: part.key.clone(), volume, node: part.node.clone() });
         }
+        self.check_together(&records)?;
         let present = self.stacks.get(&request.spec.name).filter(|_| !is_fill).map(|stack| self.parts_of(stack));
         for part in present.iter().flatten().filter(|part| !former.iter().any(|it| it.key == part.key)) {
             if part
@@ -207,6 +210,28 @@ impl State {
             .filter(|(service, id)| !id.is_empty() && request.options.scale.get(*service) != Some(&0));
         let images = used.map(|(service, id)| (id.clone(), name(service))).collect();
         Ok(Prepared { plan: RestorePlan { answer, exchanges, images }, request, records, former })
+    }
+
+    /// Refuses to put the volumes of one service on two nodes. Those that the snapshot lacks stay where they are.
+    fn check_together(&self, records: &Records) -> Result<(), DataFault> {
+        for task in records.tasks.values().filter(|task| !self.tasks.contains_key(&task.id)) {
+            let revision = records.revisions.get(&task.revision).unwrap_or_else(|| self.revision(task.revision));
+            let home = |name| Some((name, records.volumes.get(name).or(self.volumes.get(name))?.pinned.as_ref()?));
+            let homes: Vec<_> =
+                revision.volumes.values().filter(|_| !revision.spec.deploy.mode.is_global()).filter_map(home).collect();
+            let moved = homes
+                .iter()
+                .find(|(name, node)| self.volumes.get(*name).and_then(|it| it.pinned.as_ref()) != Some(node));
+            let Some(to) = task.bound.as_ref().or(moved.map(|(_, node)| *node)) else { continue };
+            if let Some((name, node)) = homes.iter().find(|(_, node)| *node != to) {
+                let (node, to, service) = (self.hostname(node), self.hostname(to), &task.service);
+                let why = format!(
+                    "it is on {node}, and the snapshot has the other data of service {service} on {to}; run `orch volume mv {name} {to}` first"
+                );
+                return Err(DataFault::Volume { volume: (*name).clone(), why });
+            }
+        }
+        Ok(())
     }
 
     /// Refuses to tie new tasks to a node that cannot run them. Room and ports do not count: the former tasks still hold them.

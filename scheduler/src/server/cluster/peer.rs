@@ -51,6 +51,9 @@ pub(super) async fn departure(
     if !force && !volumes.is_empty() {
         return Err(Refusal::OnlyCopy { node: hostname, volumes }.into());
     }
+    if !force {
+        manager.leader.control.read(|state| state.check_has_no_snapshots(&node))?;
+    }
     manager.leader.propose(Command::Security(SecurityCommand::Remove { node })).await?;
     Ok(Json(()))
 }

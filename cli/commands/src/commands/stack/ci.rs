@@ -193,6 +193,9 @@ async fn run_command(
     for (name, values) in [("COMPOSE_PROFILES", &settings.profiles), ("COMPOSE_ENV_FILES", &env_files)] {
         command.envs((!values.is_empty()).then(|| (name, values.join(","))));
     }
+    if let Some(folder) = &settings.project_directory {
+        command.env("ORCH_PROJECT_DIRECTORY", std::path::absolute(folder)?);
+    }
     if let Some((name, value)) = &settings.target_variable {
         command.env_remove("ORCH_HOST").env_remove("ORCH_CONTEXT").env(name, value);
     }

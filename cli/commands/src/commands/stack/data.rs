@@ -27,7 +27,7 @@ pub(crate) async fn find(client: &Client, stack: &str) -> Result<Option<StackVie
 }
 
 /// Sends the request of an `up`.
-pub(super) async fn apply(
+pub(crate) async fn apply(
     settings: &Settings,
     client: &Client,
     request: &ApplyRequest,
@@ -44,7 +44,12 @@ pub(super) async fn apply(
     if request.options.ttl_ms.is_some() && find(client, stack).await?.is_none() {
         check_anonymous_volumes(client, request).await?;
     }
-    if data.snapshot {
+    // `run`, `create`, `scale` and `watch` apply the changes of the file, too.
+    let recreates = async || {
+        let plan = client.call(&routes::PLAN_STACK, [stack], request).await?.plan;
+        Ok::<_, ClientError>(plan.operations.iter().any(|operation| operation.action == "recreate"))
+    };
+    if data.snapshot || request.spec.snapshot_policy().before_up && recreates().await? {
         take_snapshot(settings, client, request).await?;
     }
     let Some(from) = &data.from else { return client.call(&routes::APPLY_STACK, [stack], request).await };
@@ -72,9 +77,12 @@ pub(super) async fn apply(
             show(settings, &format!("volume {name}"), &word);
         }
         snapshot_work::warn_of_skipped(source);
-        if result.filled.is_empty() && !source.volumes.is_empty() {
+        let others: Vec<&str> =
+            source.volumes.iter().map(|it| it.key.as_str()).filter(|key| !result.filled.contains_key(*key)).collect();
+        if !others.is_empty() {
             printer::message(&format!(
-                "note: --from {from} fills no volume: only new volumes with a key of the snapshot get data"
+                "note: not filled from {from}: {}; only the volumes that this command creates get data",
+                others.join(", ")
             ));
         }
     }

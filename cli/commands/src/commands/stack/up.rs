@@ -201,7 +201,9 @@ pub(crate) async fn up(settings: &Settings, mut args: Up) -> Result<Exit> {
     let before = if attached_only { started_before(&client, &loaded.spec.name).await? } else { BTreeMap::new() };
     let response = apply_with_data(settings, &client, &loaded, &request, &images, &args.data).await?;
     images.report_stale(settings, &client).await;
-    if response.plan.operations.is_empty() {
+    if response.plan.operations.is_empty() && !response.plan.settings.is_empty() {
+        response.plan.settings.iter().for_each(|setting| printer::message(&format!("applied: {setting}")));
+    } else if response.plan.operations.is_empty() {
         printer::message(&format!("stack {} is up to date: nothing to do", loaded.spec.name));
     } else {
         host_check::print_host_warnings(&client).await;

@@ -105,7 +105,7 @@ impl Data {
             Some(ApplyResponse { index, plan: crate::plan_view::plan(&answer.plan), warnings: answer.warnings });
         std::sync::Arc::make_mut(&mut source.content)
             .skipped
-            .retain(|name, _| !result.filled.values().any(|it| it == name));
+            .retain(|name, _| !source.parts.iter().any(|it| it.name == *name));
         source.parts.retain(|part| replaced.is_none() || result.filled.contains_key(&part.key));
         Ok(WorkResult { snapshots: vec![snapshot_view::snapshot(&source)], ..result })
     }
