@@ -103,7 +103,7 @@ fn index_cannot_make_a_tree_contain_itself_or_ask_for_gigabytes() -> Result<()> 
     assert!(forger.restore(&nodes, 0, &[])?.contains(&format!("{index}: it lists a blob that is too large")));
 
     vault.add(Kind::Snapshot, &" ".repeat(17 << 20))?;
-    assert!(forger.repository.backups().is_err_and(|error| error.to_string().contains("too large")));
+    assert!(forger.repository.damaged_backups()?.iter().any(|error| error.to_string().contains("too large")));
     Ok(())
 }
 
