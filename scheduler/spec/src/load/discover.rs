@@ -257,7 +257,7 @@ impl Loader<'_> {
         let given = self.request.copy.as_deref().or_else(|| project.environment.get(copy::VARIABLE));
         if let (None, Some(path)) = (given, &self.unread_copy) {
             return Err(format!(
-                "cannot tell which copy is meant: {path} has a mistake, and names {}; mend it, or use --copy",
+                "cannot tell which copy is meant: {path} has a mistake, and names {}; fix it, or use --copy",
                 copy::VARIABLE
             ));
         }
