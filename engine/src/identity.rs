@@ -35,7 +35,8 @@ pub(crate) struct StatLine(String);
 impl StatLine {
     /// `None` when there is no such process.
     pub(crate) fn of(pid: i32) -> Option<Self> {
-        std::fs::read_to_string(format!("/proc/{pid}/stat")).ok().map(Self)
+        // A process can give itself a name that is not UTF-8.
+        std::fs::read(format!("/proc/{pid}/stat")).ok().map(|line| Self(String::from_utf8_lossy(&line).into_owned()))
     }
 
     /// The command's name. It may contain blanks and parentheses; the last parenthesis ends it.

@@ -8,22 +8,19 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use super::group::Cgroup;
+use crate::identity::{StatLine, start_time};
 
 /// A process stops within microseconds, unless it waits for the disk.
 const POLL_INTERVAL: Duration = Duration::from_micros(100);
-/// Places in `/proc/PID/stat`, counted from behind the name.
-const STATE_FIELD: usize = 0;
-const START_TIME_FIELD: usize = 19;
-
-fn stat_field(folder: &std::path::Path, field: usize) -> Option<String> {
-    let stat = std::fs::read(folder.join("stat")).ok()?;
-    String::from_utf8_lossy(&stat).rsplit_once(") ")?.1.split(' ').nth(field).map(str::to_owned)
-}
+/// The field of `/proc/PID/stat` with the state.
+const STATE_FIELD: usize = 3;
 
 /// Whether each thread of a process is stopped or has exited.
 fn is_still(pid: i32) -> bool {
-    let mut threads = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
-    threads.all(|thread| stat_field(&thread.path(), STATE_FIELD).is_none_or(|state| "TtZX".contains(&state)))
+    let threads = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    let mut states =
+        threads.filter_map(|it| StatLine::of(it.file_name().to_str()?.parse().ok()?)?.field::<char>(STATE_FIELD));
+    states.all(|state| "TtZX".contains(state))
 }
 
 /// Stops all processes of a group that run, and adds them to `stopped`. `guard` gets each id before its signal.
@@ -43,9 +40,7 @@ pub(crate) fn stop_all(
             return Err(io::Error::other("it shares the PID namespace of the host"));
         }
         // Parents first: a shell must not see its job stop, and the parent of a vfork(2) waits for its child.
-        new.sort_by_cached_key(|pid| {
-            stat_field(format!("/proc/{pid}").as_ref(), START_TIME_FIELD)?.parse::<u64>().ok()
-        });
+        new.sort_by_cached_key(|pid| start_time(*pid));
         seen.extend(&new);
         for pid in new.into_iter().filter(|pid| !is_still(*pid)) {
             guard.write_all(&pid.to_ne_bytes())?;

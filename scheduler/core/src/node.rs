@@ -250,8 +250,7 @@ impl State {
             return Err(Refusal::MayRun { node, container: task.container_name.clone() });
         }
         // The refusal without `force` has named these volumes. Between other copies and an empty one, a person has to choose.
-        let has_replica =
-            |name: &String| self.volumes.get(name).is_some_and(|volume| volume.current_replica().is_some());
+        let has_replica = |name: &String| self.volumes.get(name).is_some_and(|volume| volume.replica.is_some());
         let has_others = |name: &String| has_replica(name) || self.stamps(name).any(|(other, _)| other != id);
         let given_up: Vec<String> =
             self.only_copies(id).into_iter().filter(|name| force && !has_others(name)).collect();

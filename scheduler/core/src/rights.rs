@@ -106,7 +106,7 @@ impl Bound {
     }
 
     /// A folder as repository is a file of the host, and an external secret is not the stack's.
-    fn check_policy(&self, state: &State, spec: &StackSpec) -> Result<(), Forbidden> {
+    pub(crate) fn check_policy(&self, state: &State, spec: &StackSpec) -> Result<(), Forbidden> {
         let (policy, of) = (spec.snapshot_policy(), || format!("stack {}", spec.name));
         if policy.repo.as_deref().is_some_and(orch_spec::snapshot::is_folder) {
             return Err(self.setting(of(), "a folder as x-snapshots.repo"));

@@ -304,3 +304,29 @@ fn events_and_updates_name_who_asked_for_them() {
     admin.orch(&["events", "--no-follow", "--since-index", "0"]).ok().prints(&[&format!("by client:{name}")]);
     admin.orch(&["service", "explain", "blog_db"]).ok().prints(&[&name]);
 }
+
+#[test]
+fn bound_client_restores_only_its_own_snapshots_and_settings() {
+    let hosts = cluster();
+    let admin = hosts.host(ADMIN);
+    admin.stack(BLOG);
+    admin.up();
+    admin.orch(&["snapshot", "create", "theirs"]).ok();
+    let (alice, _) = client(&hosts, "alice", &["--role", "deploy", "--stack", "shop"]);
+    let alice = |arguments: &[&str]| call(&hosts, &alice, arguments);
+    hosts.host(LAPTOP).stack(&shop(VOLUME));
+    alice(&["up", "-d", "--wait"]).ok();
+    alice(&["snapshot", "create", "own"]).ok();
+    alice(&["snapshot", "restore", "own"]).ok();
+    for verb in ["create", "inspect", "restore", "rm"] {
+        alice(&["-p", "blog", "snapshot", verb, "theirs"]).fails();
+    }
+    admin.orch(&["snapshot", "inspect", "theirs"]).ok();
+
+    std::fs::write(admin.folder().join("words"), "a passphrase").expect("the folder is writable");
+    admin.stack(&(shop(VOLUME) + "x-snapshots: {repo: ./backups, passphrase: words}\nsecrets: {words: {file: words}}"));
+    admin.up();
+    admin.orch(&["snapshot", "create", "newest"]).ok();
+    admin.orch(&["down", "-t", "0"]).ok();
+    alice(&["snapshot", "restore", "own"]).fails().says(&["a folder as x-snapshots.repo"]);
+}

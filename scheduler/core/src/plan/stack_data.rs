@@ -113,7 +113,10 @@ pub(super) fn record_settings(
         let mut is_changed =
             if volume.is_excluded() { excluded.insert(volume.name.clone()) } else { excluded.remove(&volume.name) };
         let replication = volume.replication();
+        // As with `x-snapshots`, a restore takes no protection away.
+        let is_kept = restored.is_some() && draft.state.volumes.contains_key(&volume.name);
         if !volume.external
+            && !is_kept
             && draft.volume(&volume.name).is_some_and(|it| it.stack == spec.name && it.replication != replication)
         {
             let record = draft.volume_mut(&volume.name);

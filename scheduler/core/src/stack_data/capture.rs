@@ -123,7 +123,11 @@ impl State {
                 && task.status.state == TaskState::Exited
                 && task.status.exit_code == Some(0)
         };
-        !revision.spec.profiles.is_empty() && revision.spec.schedule().is_none() && tasks.all(has_ended)
+        let is_scaled_down = stack.services.get(name).is_some_and(|service| service.replicas == 0);
+        !is_scaled_down
+            && !revision.spec.profiles.is_empty()
+            && revision.spec.schedule().is_none()
+            && tasks.all(has_ended)
     }
 
     /// The stack as it is deployed.

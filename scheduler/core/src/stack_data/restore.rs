@@ -97,20 +97,17 @@ impl State {
         Ok(self.prepare(source, target, None, bound.as_ref(), Moment::default())?.plan)
     }
 
-    fn prepare(
+    /// The `up` of a restore, with the image of each service unless it only fills new volumes.
+    fn restore_request(
         &self,
         source: &StackSnapshot,
         target: &RestoreTarget,
-        copied: Option<&BTreeSet<String>>,
-        bound: Option<&Bound>,
-        moment: Moment,
-    ) -> Result<Prepared, Refusal> {
-        let is_whole = target.takes_specification(source);
-        let (request, images) = match target {
+    ) -> Result<(ApplyStack, Option<BTreeMap<String, String>>), Refusal> {
+        Ok(match target {
             RestoreTarget::Up(request) => ((**request).clone(), None),
             RestoreTarget::Stack { name, equal_images, .. } => {
                 let mut content = match self.stacks.get(name) {
-                    _ if is_whole => (*source.content).clone(),
+                    _ if target.takes_specification(source) => (*source.content).clone(),
                     Some(stack) => self.content_of(stack),
                     None => return Err(DataFault::NoSpecification { stack: name.clone() }.into()),
                 };
@@ -128,10 +125,26 @@ impl State {
                     Some(content.images),
                 )
             }
-        };
+        })
+    }
+
+    fn prepare(
+        &self,
+        source: &StackSnapshot,
+        target: &RestoreTarget,
+        copied: Option<&BTreeSet<String>>,
+        bound: Option<&Bound>,
+        moment: Moment,
+    ) -> Result<Prepared, Refusal> {
+        let is_whole = target.takes_specification(source);
+        let (request, images) = self.restore_request(source, target)?;
         if let Some(bound) = bound {
             bound.require_stack(&source.stack)?;
             bound.check_apply(self, &request)?;
+            // A stack that is down gets the `x-snapshots` of its newest snapshot.
+            let is_revived = images.is_some() && !self.stacks.contains_key(&request.spec.name);
+            let newest = self.newest_snapshot(&request.spec.name).filter(|_| is_revived);
+            newest.into_iter().try_for_each(|it| bound.check_policy(self, &it.content.spec))?;
         }
         let keys = source.parts.iter().map(|part| part.key.as_str()).collect();
         let restored = images.as_ref().map(|images| Restored { images, keys });

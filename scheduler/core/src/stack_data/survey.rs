@@ -8,7 +8,7 @@ use std::sync::Arc;
 use orch_spec::assignment::NodeId;
 use orch_spec::model::StackSpec;
 
-use crate::state::{NodeState, SnapshotContent, SnapshotPart, SnapshotPhase, StackSnapshot, State};
+use crate::state::{NodeRole, NodeState, SnapshotContent, SnapshotPart, SnapshotPhase, StackSnapshot, State};
 
 impl StackSnapshot {
     /// What a node keeps of this record; `None` = nothing.
@@ -44,8 +44,11 @@ impl State {
                 }
             }
         }
+        let is_worker = self.nodes.get(node).is_none_or(|node| node.role == NodeRole::Worker);
         for label in found {
             let mut snapshot = self.snapshots.get(&label.id).cloned().unwrap_or_else(|| self.without_parts(label));
+            // A worker can write any label. Its data must not get into `undo`, nor push out other snapshots.
+            snapshot.is_imported |= is_worker;
             for part in &label.parts {
                 // The disk of a lost node may be in another one now.
                 snapshot.parts.retain(|it| it.key != part.key || self.node_state(&it.node) != NodeState::Down);
@@ -73,6 +76,27 @@ impl State {
             nodes: BTreeSet::new(),
             named: earlier.map(|it| it.named).max().unwrap_or(0),
             ..label.clone()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use orch_spec::snapshot::Cause;
+
+    use super::*;
+    use crate::state::Node;
+
+    #[test]
+    fn undo_does_not_take_a_snapshot_that_only_a_worker_knows() {
+        for (role, count) in [(NodeRole::Manager, 1), (NodeRole::Worker, 0)] {
+            let (mut state, node) = (State::default(), NodeId::from("n"));
+            state.nodes.insert(node.clone(), Node { role, ..Node::default() });
+            let parts = vec![state.part("data".into(), "shop_data", &node)];
+            let label =
+                StackSnapshot { name: "a".into(), stack: "shop".into(), cause: Cause::Up, parts, ..Default::default() };
+            state.record_survey(&node, &BTreeSet::new(), &[label]);
+            assert_eq!((state.listed_snapshots(None).len(), state.undo_snapshots("shop").len()), (1, count));
         }
     }
 }

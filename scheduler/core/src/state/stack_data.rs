@@ -71,7 +71,7 @@ pub struct StackSnapshot {
     pub parts: Vec<SnapshotPart>,
     /// The nodes that may have its folder.
     pub nodes: BTreeSet<NodeId>,
-    /// It comes from a repository. Only a person restores or removes it.
+    /// It comes from a repository, or from a label on a worker's disk. Only a person restores or removes it.
     pub is_imported: bool,
     /// The record comes from a backup of the cluster.
     pub may_be_gone: bool,
