@@ -6,13 +6,14 @@
 
 use std::process::ExitCode;
 
-use orch_daemon::{agent, docker_process, host_check, relay_process, repository_process};
+use orch_daemon::{agent, docker_process, host_check, ingress_process, relay_process, repository_process};
 use orch_launch::Daemon;
 
 fn main() -> ExitCode {
     let mut arguments = std::env::args_os().skip(1);
     match arguments.next().filter(|_| !orch_commands::is_called_docker()) {
         Some(first) if first == "shim" => orch_engine::shim::main(&arguments.collect::<Vec<_>>()),
+        Some(first) if first == ingress_process::COMMAND => ingress_process::main(&arguments.collect::<Vec<_>>()),
         Some(first) if first == docker_process::COMMAND => docker_process::main(&arguments.collect::<Vec<_>>()),
         Some(first) if first == relay_process::COMMAND => relay_process::main(&arguments.collect::<Vec<_>>()),
         Some(first) if first == repository_process::COMMAND => repository_process::main(),

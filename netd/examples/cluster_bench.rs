@@ -326,7 +326,7 @@ fn mesh(hosts: &[Host; 2], wire: &Namespace, desired: &dyn Fn(usize, u64) -> Des
                 let backend = MeshBackend { address: nth(target as u32), target: target_port, weight: 1, node };
                 MeshPort { protocol: Protocol::Tcp, host_ip: None, port, backends: vec![backend] }
             };
-            let mesh = Some(Mesh { vni: 9, ports: vec![port(8080, 5001), port(8081, 5002)] });
+            let mesh = Some(Mesh { vni: 9, containers: Vec::new(), ports: vec![port(8080, 5001), port(8081, 5002)] });
             host.apply(&DesiredCluster { mesh, ..desired(n, 4 + target as u64) });
         }
         let door = |port: u16| SocketAddr::new(hosts[0].address.into(), port);

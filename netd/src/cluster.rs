@@ -124,6 +124,9 @@ pub struct Mesh {
     pub vni: u32,
     /// The ports.
     pub ports: Vec<MeshPort>,
+    /// Further containers to which programs of this host connect, each with the address of its node.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub containers: Vec<(Ipv4Addr, IpAddr)>,
 }
 
 /// A port that every node publishes.

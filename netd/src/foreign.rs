@@ -227,6 +227,26 @@ pub fn obstacles() -> Result<Vec<Obstacle>, NetdError> {
     Ok(found)
 }
 
+/// The chains that drop incoming packets by default. Published ports do not pass them, but listening sockets do.
+///
+/// # Errors
+/// When the chains cannot be listed.
+pub fn closed_input_chains() -> Result<BTreeSet<String>, NetdError> {
+    let mut socket =
+        NetlinkSocket::open(libc::NETLINK_NETFILTER).map_err(NetdError::system("open an nf_tables socket"))?;
+    let mut closed = BTreeSet::new();
+    for family in [Family::Inet, Family::Ipv4, Family::Ipv6] {
+        let chains = nft::chains(&mut socket, family).map_err(NetdError::link("list nftables chains"))?;
+        for chain in chains.iter().filter(|chain| chain.hook == Some(hook::INPUT)) {
+            let rules = nft::rules(&mut socket, family, &chain.table, Some(&chain.name)).unwrap_or_default();
+            if chain.policy == Some(0) || rules.iter().any(nft::ObservedRule::refuses_all) {
+                closed.insert(format!("chain {} of table {}", chain.name, chain.table));
+            }
+        }
+    }
+    Ok(closed)
+}
+
 /// The chains that need our rules: where forwarded packets are dropped by default, the chain for users if there is one, otherwise the
 /// forward chain itself.
 fn chains_to_change(chains: &[ObservedChain]) -> BTreeSet<(String, String)> {

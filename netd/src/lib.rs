@@ -35,6 +35,7 @@ pub mod foreign;
 mod hash;
 mod held_port;
 mod host;
+pub mod idle;
 mod ingress;
 mod lan;
 mod link;

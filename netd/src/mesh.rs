@@ -168,15 +168,14 @@ pub(crate) fn add_tunnel(
     let containers = RouteRule { preference: last, mark: None, action: RouteAction::Table(FIRST_ROUTE_TABLE) };
     setup.rules.extend([skip, containers]);
     let ports = previous.into_iter().chain([mesh]).flat_map(|mesh| &mesh.ports);
-    for backend in ports.flat_map(|port| reachable(port, desired)) {
-        let Some((node, number)) = remote_node(backend, desired).and_then(|node| Some((node, numbers.get(&node)?)))
-        else {
-            continue;
-        };
+    let of_ports =
+        ports.flat_map(|port| reachable(port, desired)).filter_map(|it| Some((it.address, remote_node(it, desired)?)));
+    for (container, node) in of_ports.chain(mesh.containers.iter().copied()) {
+        let Some(number) = numbers.get(&node) else { continue };
         let node = next_hop(node, *number);
         // If two backends have the same address, the later one counts.
-        setup.routes.retain(|route| route.to != Some(backend.address));
-        setup.routes.insert(Route { table: FIRST_ROUTE_TABLE, to: Some(backend.address), node, link: link.clone() });
+        setup.routes.retain(|route| route.to != Some(container));
+        setup.routes.insert(Route { table: FIRST_ROUTE_TABLE, to: Some(container), node, link: link.clone() });
     }
 }
 

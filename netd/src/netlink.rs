@@ -225,6 +225,12 @@ fn messages(mut bytes: &[u8]) -> impl Iterator<Item = Message<'_>> {
     })
 }
 
+impl AsFd for NetlinkSocket {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        (*self.socket).as_fd()
+    }
+}
+
 impl NetlinkSocket {
     /// Opens one of the given protocol (`NETLINK_ROUTE`, `NETLINK_NETFILTER`).
     pub(crate) fn open(protocol: i32) -> io::Result<NetlinkSocket> {
@@ -339,6 +345,18 @@ impl NetlinkSocket {
             Err(error) => return Err(error),
         }
         Ok(true)
+    }
+
+    /// Passes the notifications that have arrived to `each`, those of `most` datagrams. Lost ones are not reported.
+    pub(crate) fn drain(&mut self, most: usize, mut each: impl FnMut(&Message<'_>)) {
+        for _ in 0..most {
+            self.answer.clear();
+            match self.socket.recv(&mut self.answer, libc::MSG_DONTWAIT) {
+                Ok(_) => messages(&self.answer).for_each(|message| each(&message)),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
+                Err(_) => {}
+            }
+        }
     }
 
     fn receive(&mut self) -> io::Result<()> {

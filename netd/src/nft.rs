@@ -430,6 +430,15 @@ impl ObservedRule {
         refuses
     }
 
+    /// The packets that its counter has seen.
+    pub(crate) fn packets(&self) -> Option<u64> {
+        let inside =
+            |bytes, wanted| netlink::attributes(bytes).find(|(kind, _)| *kind == wanted).map(|(_, value)| value);
+        let (_, counter) =
+            netlink::attributes(&self.expressions).find(|(_, it)| inside(it, 1) == Some(b"counter\0"))?;
+        inside(inside(counter, 2)?, 2)?.try_into().ok().map(u64::from_be_bytes)
+    }
+
     /// Whether it contains interface names with this prefix.
     pub(crate) fn mentions(&self, prefix: &str) -> bool {
         self.expressions.windows(prefix.len()).any(|bytes| bytes == prefix.as_bytes())

@@ -146,6 +146,18 @@ pub(crate) fn reserve(request: &PortRequest, forwards4: bool) -> Result<Reservat
     try_reserve(request, Holder::Agent { forwards4 }).map_err(|(port, errno)| explain(request, port, errno))
 }
 
+/// Listens on a TCP port of all addresses, in the calling thread's namespace. The sockets do not block.
+///
+/// # Errors
+/// Names the owner of a port that is in use.
+pub fn listeners(port: u16) -> Result<Vec<TcpListener>, PortError> {
+    let request = PortRequest { host_ip: None, host_ports: (port, port), target: port, protocol: Protocol::Tcp };
+    let sockets = reserve(&request, false)?.sockets.into_iter();
+    Ok(sockets
+        .filter_map(|socket| if let HeldSocket::Tcp(listener) = socket { Some(listener) } else { None })
+        .collect())
+}
+
 /// Like [`reserve`]; fails with the port and the kernel's answer.
 pub(crate) fn try_reserve(request: &PortRequest, holder: Holder) -> Result<Reservation, (u16, Errno)> {
     let (first, last) = request.host_ports;
@@ -286,11 +298,12 @@ pub struct UsedPort {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-struct ListedSocket {
-    local: SocketAddr,
+pub(crate) struct ListedSocket {
+    pub(crate) local: SocketAddr,
+    pub(crate) remote: SocketAddr,
     /// 10 = listening; for UDP, 7 = unconnected.
-    state: u8,
-    inode: u64,
+    pub(crate) state: u8,
+    pub(crate) inode: u64,
 }
 
 /// Ports on which the calling thread's namespace receives.
@@ -306,7 +319,7 @@ pub fn used() -> Vec<UsedPort> {
     used.into_iter().collect()
 }
 
-fn list_sockets(protocol: Protocol) -> Vec<ListedSocket> {
+pub(crate) fn list_sockets(protocol: Protocol) -> Vec<ListedSocket> {
     let mut sockets = Vec::new();
     for suffix in ["", "6"] {
         // `/proc/net` would show the namespace of the process's main thread.
@@ -320,21 +333,23 @@ fn list_sockets(protocol: Protocol) -> Vec<ListedSocket> {
 /// One line: `sl local_address rem_address st tx:rx tr:when retrnsmt uid timeout inode …`.
 fn parse_socket(line: &str) -> Option<ListedSocket> {
     let mut fields = line.split_ascii_whitespace();
-    let local = fields.nth(1)?;
-    let state = u8::from_str_radix(fields.nth(1)?, 16).ok()?;
-    let inode = fields.nth(5)?.parse().ok()?;
-    let (address, port) = local.split_once(':')?;
+    let (local, remote) = (parse_address(fields.nth(1)?)?, parse_address(fields.next()?)?);
+    let state = u8::from_str_radix(fields.next()?, 16).ok()?;
+    Some(ListedSocket { local, remote, state, inode: fields.nth(5)?.parse().ok()? })
+}
+
+fn parse_address(text: &str) -> Option<SocketAddr> {
+    let (address, port) = text.split_once(':')?;
     let port = u16::from_str_radix(port, 16).ok()?;
     // Words of four bytes, each printed as a number in host byte order.
     let mut bytes = Vec::with_capacity(16);
     for at in (0..address.len()).step_by(8) {
         bytes.extend_from_slice(&u32::from_str_radix(address.get(at..at + 8)?, 16).ok()?.to_ne_bytes());
     }
-    let local = match <[u8; 4]>::try_from(&bytes[..]) {
+    Some(match <[u8; 4]>::try_from(&bytes[..]) {
         Ok(v4) => SocketAddrV4::new(v4.into(), port).into(),
         Err(_) => SocketAddrV6::new(<[u8; 16]>::try_from(&bytes[..]).ok()?.into(), port, 0, 0).into(),
-    };
-    Some(ListedSocket { local, state, inode })
+    })
 }
 
 /// The owner of a port.

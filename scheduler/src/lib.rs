@@ -7,6 +7,7 @@
 
 mod applier;
 pub mod arrival;
+pub mod certificates;
 pub mod control;
 pub mod disk;
 mod driver;

@@ -4,6 +4,7 @@ pub mod authority;
 mod backup;
 pub mod cluster;
 mod image;
+mod ingress;
 mod node;
 mod object;
 mod placement;
@@ -53,6 +54,8 @@ const DOWN_TIMEOUT: Duration = Duration::from_secs(30);
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to wait until the nodes have applied the service routes: as long as a task that is to be stopped waits for its drain.
 const ROUTES_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long `start` waits for the processes of sleeping containers.
+const WAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The default network, created for the first standalone container that needs it.
 const DEFAULT_NETWORK: &str = "bridge";
 
@@ -119,6 +122,7 @@ pub fn routes(control: Control, images: Arc<dyn ImageResolver>) -> Router {
         .serve(&routes::UPDATE_SERVICE, service::update)
         .serve(&routes::ROLL_BACK_SERVICE, service::rollback)
         .serve(&routes::RUN_JOB, service::start_run)
+        .merge(ingress::routes())
         .merge(object::routes())
         .merge(placement::routes())
         .layer(DefaultBodyLimit::max(MAX_JSON_BYTES))
@@ -166,6 +170,7 @@ async fn up_command(
     wait_until_plannable(&server.control, name).await;
     let options = request.options;
     stack_data::check(&server.control, &request.spec, options.ttl_ms.is_some(), options.share_binds).await?;
+    ingress::check(&server.control, &request.spec).await?;
     let mut services = affected_services(server, &request.spec, &options.services, options.no_deps)?;
     services.retain(|(service, _)| options.scale.get(*service) != Some(&0));
     let Resolved { images, missing } = image::resolve(server, services.into_iter()).await;
@@ -244,7 +249,7 @@ fn action(action: ApiAction) -> Action {
 async fn act(Inject(server): Injected, Path(name): Path<String>, body: Body<ActRequest>) -> Reply<ApplyResponse> {
     let Json(request) = body?;
     let command = Act {
-        stack: name,
+        stack: name.clone(),
         services: request.services,
         tasks: request.tasks.into_iter().map(TaskId::from).collect(),
         action: action(request.action),
@@ -255,6 +260,10 @@ async fn act(Inject(server): Injected, Path(name): Path<String>, body: Body<ActR
         stop: request.stop,
     };
     let (index, answer) = propose(&server, Command::Act(command)).await?;
+    // A sleeping task counts as running, so the client of `start` cannot tell when it is done.
+    let is_waking =
+        |task: &Task| task.status.sleeping && task.changed == index && matches!(request.action, ApiAction::Start);
+    server.control.wait_until(WAKE_TIMEOUT, |state| !state.stack_tasks(&name).any(is_waking)).await;
     Ok(Json(response(index, answer)))
 }
 
@@ -273,6 +282,7 @@ async fn run(Inject(server): Injected, Path(name): Path<String>, body: Body<RunR
     let mut services = vec![(request.service.as_str(), &*request.spec)];
     if let Some(spec) = &request.stack {
         stack_data::check(&server.control, spec, false, false).await?;
+        ingress::check(&server.control, spec).await?;
         let others = affected_services(&server, spec, std::slice::from_ref(&request.service), request.no_deps)?;
         services.extend(others.into_iter().filter(|(service, _)| *service != request.service));
     }
@@ -353,10 +363,13 @@ async fn reachable(Inject(server): Injected, Path(name): Path<String>) -> Reply<
     let wanted = server.control.read(there).ok_or_else(|| not_found("stack", &name))?;
     server.control.wait_until(ROUTES_TIMEOUT, |state| state.behind(&wanted).next().is_none()).await;
     let hostname = |node: &orch_core::Node| node.facts.hostname.clone();
-    Ok(Json(server.control.read(|state| Reachability {
+    let mut answer = server.control.read(|state| Reachability {
         behind: state.behind(&wanted).map(hostname).collect(),
         unpublished: view::unpublished_ports(state, &name),
-    })))
+        ..Reachability::default()
+    });
+    ingress::complete(&server.control, &name, &mut answer).await;
+    Ok(Json(answer))
 }
 
 async fn tasks(Inject(server): Injected, query: Asked<TaskQuery>) -> Reply<Vec<TaskView>> {

@@ -18,6 +18,7 @@ pub mod host;
 pub mod host_kind;
 pub mod http;
 pub mod image;
+pub mod ingress;
 pub mod machine;
 pub mod nameserver;
 pub mod output;

@@ -6,6 +6,7 @@ mod cluster;
 mod container_change;
 mod docker;
 mod image_build;
+mod ingress;
 mod job;
 mod listing;
 mod objects;
@@ -28,6 +29,7 @@ pub(crate) use cluster::{
 pub(crate) use container_change::{Commit, ContainerCommit, ContainerExport, ContainerUpdate, Export};
 pub(crate) use docker::{Docker, DockerCommand, DockerImages, DockerList, DockerPrune, DockerPs, DockerStop};
 pub(crate) use image_build::ImageBuild;
+pub(crate) use ingress::{IngressCommand, IngressUpdate};
 pub(crate) use job::{JobCommand, JobRun};
 pub(crate) use listing::{CONTAINER_STATES, Config, Events, Graph, Images, Logs, Ls, Port, Ps, Stats};
 pub(crate) use objects::{
@@ -264,6 +266,9 @@ pub(crate) enum Command {
     /// Manage cluster nodes
     #[command(subcommand)]
     Node(NodeCommand),
+    /// Show routes, certificates and requests, and configure the ingress
+    #[command(subcommand)]
+    Ingress(IngressCommand),
     /// Manage services
     #[command(subcommand)]
     Service(ServiceCommand),

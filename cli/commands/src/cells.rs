@@ -13,6 +13,11 @@ pub(crate) fn short(id: &str, full: bool) -> String {
     if full { id.to_owned() } else { digits.chars().take(12).collect() }
 }
 
+/// The word for the state of a container. The API counts a sleeping one as running.
+pub(crate) fn shown_state(state: TaskState, is_sleeping: bool) -> String {
+    if is_sleeping && state == TaskState::Running { "sleeping".to_owned() } else { state_name(state) }
+}
+
 /// `2 minutes ago`, from milliseconds since the epoch.
 pub(crate) fn ago(then: Option<u64>) -> String {
     let Some(then) = then else { return String::new() };

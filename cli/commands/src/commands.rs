@@ -17,6 +17,7 @@ mod each;
 mod events;
 mod from_docker;
 mod image;
+mod ingress;
 mod job;
 mod login;
 mod logs;
@@ -356,6 +357,7 @@ async fn dispatch(command: Command, settings: &Settings) -> Result<Exit> {
         Command::Cluster(command) => cluster::run(settings, command).await,
         Command::Node(command) => node::run(settings, command).await,
         Command::Service(command) => service::run(settings, command).await,
+        Command::Ingress(command) => ingress::run(settings, command).await,
         Command::Job(command) => job::run(settings, command).await,
         Command::Task(command) => service::task(settings, command).await,
         Command::System(command) => system::run(settings, command).await,

@@ -164,6 +164,11 @@ fn host_network() -> Vec<Finding> {
         Ok(obstacles) => list.extend(obstacles.iter().map(|it| failed(name, it.to_string(), &it.remedy))),
         Err(error) => list.push(passed(name, format!("unknown: {error}"))),
     }
+    if let Some(chain) = orch_netd::foreign::closed_input_chains().unwrap_or_default().first() {
+        let found =
+            format!("{chain} drops by default; unlike published ports, the ingress needs TCP 80 and 443 opened there");
+        list.push(passed("input firewall", found));
+    }
     if let Some(table) = orch_netd::neighbours::observe() {
         list.push(Finding {
             check: "neighbour table",

@@ -7,6 +7,7 @@
 pub mod agent;
 pub mod docker_process;
 pub mod host_check;
+pub mod ingress_process;
 pub mod relay_process;
 pub mod repository_process;
 mod rootless;

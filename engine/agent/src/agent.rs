@@ -153,6 +153,7 @@ impl Agent {
             return;
         }
         self.shared.engine.retire();
+        orch_ingress::Proxy::dismiss(&self.shared.config.ingress_dir());
         if let Err(e) = self.shared.netd.teardown() {
             tracing::warn!(error = chain(&e), "failed to remove the networks");
         }

@@ -50,3 +50,10 @@ pub struct AgentConfig {
     /// The relay, if the agent belongs to an ordinary user.
     pub relay: Option<orch_netd::rootless::RelayConfig>,
 }
+
+impl AgentConfig {
+    /// The folder of the proxy.
+    pub(crate) fn ingress_dir(&self) -> PathBuf {
+        self.run_dir.join("ingress")
+    }
+}

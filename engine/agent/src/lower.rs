@@ -137,7 +137,9 @@ pub fn lower(task: &TaskAssignment, context: &LowerContext<'_>) -> Result<Contai
     let spec = &*task.spec;
     let hostname = hostname(task, context);
     let merged = merged(task, context)?;
-    let caller = CallerData { healthcheck: merged.healthcheck.clone(), ready: spec.ready(), created_at: context.now };
+    let has_probe = merged.healthcheck.as_ref().and_then(|check| check.test.first()).is_some_and(|kind| kind != "NONE");
+    let ready = spec.ready().or((!has_probe && !task.route_ports.is_empty()).then_some(Ready::Routes));
+    let caller = CallerData { healthcheck: merged.healthcheck.clone(), ready, created_at: context.now };
     let network_owner = context.network_owner.as_ref().map(|(_, container)| container.clone());
     Ok(ContainerConfig {
         id: context.id.clone(),

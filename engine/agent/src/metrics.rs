@@ -5,6 +5,7 @@ mod agent;
 mod container;
 mod disk;
 mod host;
+mod ingress;
 mod network;
 mod whole_host;
 
@@ -20,6 +21,7 @@ pub(crate) use network::Interface;
 pub(crate) fn write(shared: &Arc<Shared>, out: &mut Exposition) {
     container::write(shared, out);
     host::write(out);
+    ingress::write(&shared.config.ingress_dir(), out);
     network::write(out);
     disk::write(&shared.config, out);
     agent::write(out);

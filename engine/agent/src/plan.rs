@@ -15,7 +15,7 @@ use orch_stamp::LocalCopy;
 
 use crate::copy_reports::Copies;
 use crate::task::{
-    ContainerState, ObservedTask, ObservedTasks, Restart, TaskRecord, after_exit, restarts_for_health, retry,
+    ContainerState, ObservedTask, ObservedTasks, Restart, TaskRecord, after_exit, restarts_for_health, retry, sleep_of,
 };
 
 /// One operation on this host.
@@ -72,6 +72,8 @@ pub enum StartCause {
     Requested,
     /// Its restart policy.
     Policy,
+    /// It sleeps, and is needed.
+    Wake,
 }
 
 impl Operation {
@@ -112,6 +114,7 @@ impl fmt::Display for Operation {
                     StartCause::Desired => "desired",
                     StartCause::Requested => "restart requested",
                     StartCause::Policy => "restart policy",
+                    StartCause::Wake => "wake",
                 };
                 write!(f, "start container of {task}: {why}")
             }
@@ -395,6 +398,18 @@ fn task_operation(
         return;
     };
     let runs = matches!(container.state, ContainerState::Running | ContainerState::Paused);
+    if let Some(sleep) = sleep_of(task, seen).filter(|_| seen.is_asleep()) {
+        // After a reboot no sandbox holds its connections.
+        let can_sleep = seen.sandbox && task.idle_ms.is_some() && task.desired == DesiredTask::Running;
+        if runs {
+            out.operations.push(Operation::StopContainer { task: id(), by_request: false });
+        } else if can_sleep && !seen.is_called && task.wakes == sleep.wakes {
+            change_networks(task, seen, observed, out);
+        } else if can_start(task, observed) {
+            out.operations.push(Operation::StartContainer { task: id(), cause: StartCause::Wake });
+        }
+        return;
+    }
     match (task.desired, container.state) {
         (DesiredTask::Stopped, _) if runs => {
             out.operations.push(Operation::StopContainer { task: id(), by_request: true });
@@ -500,7 +515,8 @@ fn release(
                 .and_then(|seen| seen.container.as_ref())
                 .is_some_and(|c| matches!(c.state, ContainerState::Running | ContainerState::Paused))
     });
-    if seen.sandbox && !is_joined {
+    // The watcher of `x-idle` first refuses the connections that it holds.
+    if seen.sandbox && !is_joined && !seen.is_watched {
         out.operations.push(Operation::RemoveSandbox(task.id.clone()));
     }
 }

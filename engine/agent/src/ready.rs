@@ -45,11 +45,22 @@ fn check(shared: &Arc<Shared>, run: &Run, ready: &Ready) -> io::Result<bool> {
         Ready::Tcp(ports) => wait_for_servers(shared, run, |servers| {
             ports.iter().all(|port| servers.iter().any(|server| server.port() == *port))
         }),
+        Ready::Routes => wait_for_servers(shared, run, |servers| {
+            route_ports(shared, run)
+                .is_some_and(|ports| ports.iter().all(|port| servers.iter().any(|server| server.port() == *port)))
+        }),
         Ready::Http { port, path } => wait_for_servers(shared, run, |servers| {
             let server = servers.iter().find(|server| port.is_none_or(|port| server.port() == port));
             server.is_some_and(|server| responds(*server, path).unwrap_or(false))
         }),
     }
+}
+
+/// The ports of a container's routes, which can change while it runs; `None` until that of its image is known.
+fn route_ports(shared: &Shared, run: &Run) -> Option<Vec<u16>> {
+    let state = shared.lock();
+    let of_image = || orch_spec::ingress::image_port(state.observed.tasks.get(&run.task)?.image_ports.as_ref()?).ok();
+    state.task(&run.task)?.route_ports.iter().map(|port| port.or_else(of_image)).collect()
 }
 
 /// Waits until `is_ready` accepts the addresses on which the container listens for others. The thread stays in the container's network

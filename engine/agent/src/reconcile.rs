@@ -19,7 +19,7 @@ use crate::network::{cluster, names, underlay};
 use crate::observe::{checks, refresh, refresh_all};
 use crate::plan::Operation;
 use crate::task::{ContainerState, ProbeResult};
-use crate::{Shared, execute, lease, now_ms, ready, report};
+use crate::{Shared, execute, ingress, lease, now_ms, ready, report, sleep};
 
 /// A burst of changes is over after this time without a change; free memory is then returned to the kernel.
 const MEMORY_RELEASE_DELAY: Duration = Duration::from_secs(2);
@@ -122,6 +122,7 @@ pub(crate) fn spawn(shared: &Arc<Shared>, link: NodeLink) {
         .unwrap_or_else(
             |e| tracing::error!(error = %e, "failed to start the engine event thread; changes are only found by sweeps"),
         );
+    tokio::spawn(ingress::supervise(shared.clone(), reports.clone()));
     tokio::spawn(report::report_devices(shared.clone(), reports.clone()));
     tokio::spawn(report::report_changes(shared.clone(), reports));
     tokio::spawn(lease::renew(shared.clone(), leases));
@@ -149,6 +150,7 @@ async fn run(shared: Arc<Shared>) {
     let stops = Arc::new(Semaphore::new(MAX_CONCURRENT_STOPS));
     let probes = Arc::new(Semaphore::new(health::MAX_CONCURRENT_PROBES));
     let mut watched: BTreeMap<TaskId, (ContainerId, Option<u64>, tokio::task::JoinHandle<()>)> = BTreeMap::new();
+    let mut sleepers = sleep::Watchers::new();
     let mut wake_at: Option<u64> = None;
     let mut next_plan = Instant::now();
     loop {
@@ -200,6 +202,7 @@ async fn run(shared: Arc<Shared>) {
                 shared.touch();
             });
         }
+        sleep::follow(&shared, &mut sleepers);
         watch_health(&shared, &probes, &mut watched);
         shared.plan_times.observe(began.elapsed());
         next_plan = next_plan.max(began) + began.elapsed() * PLAN_PAUSE_FACTOR;
@@ -239,6 +242,7 @@ fn watch_health(
                 .observed
                 .tasks
                 .get(id)
+                .filter(|t| t.record.sleep.is_none())
                 .and_then(|t| t.container.as_ref())
                 .is_some_and(|c| c.id == *container && c.started_at == started && c.state != ContainerState::Exited)
         };
@@ -252,6 +256,7 @@ fn watch_health(
         for (id, seen) in &state.observed.tasks {
             if let Some(c) = seen.container.as_ref().filter(|c| c.state == ContainerState::Running)
                 && !watched.contains_key(id)
+                && seen.record.sleep.is_none()
             {
                 fresh.push((id.clone(), c.id.clone(), c.started_at));
             }

@@ -5,6 +5,7 @@ mod changes;
 mod container;
 mod event;
 mod image;
+mod ingress;
 mod log;
 mod network;
 mod registry;
@@ -103,6 +104,7 @@ pub fn routes(shared: Arc<Shared>) -> Router {
         .serve(&routes::LOAD_IMAGES, image::load)
         .serve(&routes::SAVE_IMAGES, image::save)
         .serve(&routes::NODE_EVENTS, event::events)
+        .serve(&routes::INGRESS_REQUESTS, ingress::requests)
         .serve(&routes::NODE_VOLUMES, volume::list)
         .serve(&routes::CREATE_NODE_VOLUME, volume::create)
         .serve(&routes::NODE_VOLUME, volume::inspect)

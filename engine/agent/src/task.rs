@@ -94,6 +94,24 @@ pub struct TaskRecord {
     pub pre_started: bool,
     /// The last probe result. The next agent starts with it, so that an agent restart does not make the task unavailable.
     pub health: Option<KnownHealth>,
+    /// Set from the decision to stop it for `x-idle` until its next run takes connections.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sleep: Option<Sleep>,
+    /// How often it has fallen asleep.
+    pub sleeps: u64,
+}
+
+/// A container as it was when it fell asleep.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Sleep {
+    /// The run that ends; see [`ObservedContainer::started_at`].
+    pub run: Option<u64>,
+    /// Its health, which it keeps.
+    pub health: Health,
+    /// The ports on which it listened.
+    pub ports: BTreeSet<u16>,
+    /// [`TaskAssignment::wakes`].
+    pub wakes: u64,
 }
 
 /// The last probe result of one run of a container.
@@ -145,6 +163,16 @@ pub struct ObservedTask {
     pub hook_output: VecDeque<(i64, String)>,
     /// The control plane that had it created; empty for a standalone container.
     pub cluster: String,
+    /// The TCP ports that its image exposes, once a route needs them.
+    pub image_ports: Option<Vec<u16>>,
+    /// A watcher of `x-idle` runs for it.
+    pub is_watched: bool,
+    /// A connection or a session has come since that watcher last looked.
+    pub is_called: bool,
+    /// Open sessions of `exec` and `attach`.
+    pub sessions: usize,
+    /// Why it cannot sleep.
+    pub sleep_problem: String,
     /// Its current record.
     pub record: TaskRecord,
     /// The record as last written to its file; the default if there is no file.
@@ -171,7 +199,27 @@ impl ProbeResult {
     }
 }
 
+/// The sleep of a task that counts as running because of it: it is being stopped, sleeps, or wakes.
+pub(crate) fn sleep_of<'s>(task: &TaskAssignment, seen: &'s ObservedTask) -> Option<&'s Sleep> {
+    seen.record.sleep.as_ref().filter(|_| {
+        matches!(task.desired, DesiredTask::Running | DesiredTask::Paused)
+            && seen.record.restart_generation >= task.restart_generation
+            && seen.record.error.is_none()
+            && (seen.is_asleep() || seen.container.as_ref().is_some_and(|it| it.state == ContainerState::Running))
+    })
+}
+
 impl ObservedTask {
+    /// Whether its last run is the one that has fallen asleep.
+    pub(crate) fn is_asleep(&self) -> bool {
+        self.record.sleep.as_ref().zip(self.container.as_ref()).is_some_and(|(sleep, it)| sleep.run == it.started_at)
+    }
+
+    /// Whether it may fall asleep. It counts as ready then, so it must be.
+    pub(crate) fn may_sleep(&self) -> bool {
+        self.sessions == 0 && self.activity.is_none() && matches!(self.health, Health::None | Health::Healthy)
+    }
+
     /// The last probe, if it failed.
     pub fn failed_probe(&self) -> Option<&ProbeResult> {
         self.health_log.back().filter(|probe| !probe.success())
@@ -324,27 +372,31 @@ pub fn status(desired: &TaskAssignment, seen: Option<&ObservedTask>, now: u64) -
     let error = record.error.as_ref();
     let state = state(desired, seen, now);
     let wanted = desired.desired == DesiredTask::Running;
+    let sleep = sleep_of(desired, seen);
     TaskStatus {
         task: desired.id.clone(),
         state,
         container: container.map(|c| c.id.0.clone()).unwrap_or_default(),
         pid: container.and_then(|c| c.pid).filter(|_| running),
         image_id: container.map(|c| c.image_id.clone()).unwrap_or_default(),
-        exit_code: container.filter(|_| !running).and_then(|c| c.exit_code),
+        exit_code: container.filter(|_| !running && sleep.is_none()).and_then(|c| c.exit_code),
         oom_killed: container.is_some_and(|c| c.oom_killed),
-        health: if running { seen.health } else { Health::None },
+        health: sleep.map_or(if running { seen.health } else { Health::None }, |sleep| sleep.health),
+        sleeping: sleep.is_some() && !running,
+        sleeps: record.sleeps.saturating_sub((running && seen.is_asleep()).into()),
+        image_ports: seen.image_ports.clone(),
         health_output: seen.failed_probe().map(|probe| probe.output.clone()).unwrap_or_default(),
         restarts: record.restarts,
         restart_generation: record.restart_generation,
         error: error.map(|e| e.message.clone()).unwrap_or_default(),
         error_code: error.map(|e| e.code),
         again: wanted && state == TaskState::Failed && retry(desired, record) != Restart::Never,
-        note: String::new(),
+        note: seen.sleep_problem.clone(),
         created_at: container.map(|c| c.created_at),
         // It does not count as started while its `post_start` hooks run.
         started_at: container.and_then(|c| c.started_at).filter(|_| state != TaskState::Created),
         finished_at: container.and_then(|c| c.finished_at),
-        ports: if running { record.ports.clone() } else { Vec::new() },
+        ports: if running || sleep.is_some() { record.ports.clone() } else { Vec::new() },
         anonymous_volumes: container.map(|c| c.anonymous_volumes.clone()).unwrap_or_default(),
     }
 }
@@ -355,6 +407,9 @@ pub(crate) fn has_start_hooks(task: &TaskAssignment) -> bool {
 }
 
 pub(crate) fn state(desired: &TaskAssignment, seen: &ObservedTask, now: u64) -> TaskState {
+    if sleep_of(desired, seen).is_some() {
+        return TaskState::Running;
+    }
     let is_wanted = matches!(desired.desired, DesiredTask::Running | DesiredTask::Paused);
     match (seen.activity, seen.container.as_ref().map(|container| container.state)) {
         (Some(Activity::Creating), _) => return TaskState::Preparing,

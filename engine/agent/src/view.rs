@@ -59,6 +59,7 @@ pub(crate) fn one(shared: &Arc<Shared>, info: &ContainerInfo) -> ContainerView {
         slot: text(label::SLOT).parse().unwrap_or(0),
         tty: info.config.process.tty,
         state: status.state,
+        sleeping: status.sleeping,
         health: status.health,
         exit_code: status.exit_code,
         oom_killed: status.oom_killed,

@@ -198,6 +198,16 @@ impl Rule {
         })
     }
 
+    /// Matches TCP packets that open a connection: SYN without ACK.
+    pub(crate) fn when_syn(self) -> Rule {
+        self.payload(2, 13, 1, 0).mask(0, &[0x12]).equal(0, &[0x02])
+    }
+
+    /// Copies the packet to the socket of this group of nfnetlink_log.
+    pub(crate) fn log(self, group: u16) -> Rule {
+        self.expression("log", |b| attribute(b, 1, &group.to_be_bytes()))
+    }
+
     /// Matches replies.
     pub(crate) fn when_reply(self) -> Rule {
         self.ct(Conntrack::Direction, 0).equal(0, &[1])

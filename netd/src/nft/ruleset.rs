@@ -515,7 +515,7 @@ fn sources() -> Vec<Rule> {
     let as_this_node = |rule: Rule| rule.meta(Meta::OutputName, 0).map("meshsrc", 0, 0).snat_address(Family::Ipv4, 0);
     let of_pair = |set: &str| into_mesh().family(Family::Ipv4).source4(0).destination4(1).lookup(set, 0, false);
     vec![
-        as_this_node(into_mesh().family(Family::Ipv4).when_dnat().when_local(Fib::Source)),
+        as_this_node(into_mesh().family(Family::Ipv4).when_local(Fib::Source)),
         as_this_node(of_pair("hair4")),
         as_this_node(of_pair("meshown")),
         into_mesh().verdict(Verdict::Accept),

@@ -41,7 +41,7 @@ fn ports(cluster: &Cluster, n: usize, backends: &[(usize, u16)]) -> Vec<MeshPort
 
 fn desired(cluster: &Cluster, n: usize, version: u64, backends: &[(usize, u16)]) -> DesiredCluster {
     let all: Vec<(Ipv4Addr, usize)> = (0..cluster.hosts.len()).map(|n| (nth(n), n)).chain([(nth(9), 0)]).collect();
-    let mesh = Some(Mesh { vni: 4096, ports: ports(cluster, n, backends) });
+    let mesh = Some(Mesh { vni: 4096, containers: Vec::new(), ports: ports(cluster, n, backends) });
     DesiredCluster { mesh, ..cluster.desired(n, version, &[("a", 7, &all)]) }
 }
 

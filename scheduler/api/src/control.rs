@@ -510,6 +510,12 @@ pub struct Reachability {
     /// Services whose port some node does not publish, because another program uses it there: one sentence each.
     #[serde(default)]
     pub unpublished: Vec<String>,
+    /// Its routes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub routes: Vec<crate::ingress::RouteView>,
+    /// The only host cannot serve a port of those routes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_unserved: bool,
 }
 
 /// One line of `GET /v1/stacks/{name}/watch`. The first is always `stack`, whole, or `removed` when there is no such stack.

@@ -27,7 +27,7 @@ const BUCKET_BOUNDS: [f64; 19] = [
 ];
 
 /// Counts durations without a lock.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, serde::Serialize, serde::Deserialize)]
 pub struct Histogram {
     /// Durations above the previous bound, up to the bucket's own.
     counts: [AtomicU64; BUCKET_BOUNDS.len()],

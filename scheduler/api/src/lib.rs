@@ -17,6 +17,7 @@ pub mod error;
 pub mod exposition;
 pub mod histogram;
 pub mod image;
+pub mod ingress;
 pub mod inspect;
 pub mod job;
 pub mod lease;

@@ -54,6 +54,9 @@ pub struct Created {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ContainerView {
+    /// It counts as running, but has no process until its next connection (`x-idle`).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub sleeping: bool,
     /// 64 hex digits.
     pub id: String,
     /// Name.

@@ -52,6 +52,7 @@ mod container;
 #[cfg(test)]
 mod document;
 mod image;
+mod ingress;
 mod node;
 mod object;
 mod peer;
@@ -60,6 +61,7 @@ mod stack;
 pub use self::cluster::*;
 pub use self::container::*;
 pub use self::image::*;
+pub use self::ingress::*;
 pub use self::node::*;
 pub use self::object::*;
 pub use self::peer::*;
@@ -70,8 +72,16 @@ pub const OPENAPI_DOCUMENT: &str = include_str!("../openapi.json");
 
 /// All routes.
 pub fn all() -> impl Iterator<Item = &'static Rule> {
-    const PARTS: &[&[&Rule]] =
-        &[cluster::RULES, peer::RULES, stack::RULES, object::RULES, node::RULES, container::RULES, image::RULES];
+    const PARTS: &[&[&Rule]] = &[
+        cluster::RULES,
+        peer::RULES,
+        stack::RULES,
+        object::RULES,
+        node::RULES,
+        container::RULES,
+        image::RULES,
+        ingress::RULES,
+    ];
     PARTS.iter().copied().flatten().copied()
 }
 

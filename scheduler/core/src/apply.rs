@@ -100,6 +100,11 @@ impl State {
                 self.form_cluster(moment, settings, changes);
                 return Ok(Answer::default());
             }
+            Command::Ingress(command) => {
+                self.change_ingress(moment, command)?;
+                changes.objects = true;
+                return Ok(Answer::default());
+            }
             Command::Backups(command) => {
                 self.change_backups(moment, command);
                 return Ok(Answer::default());
@@ -316,8 +321,9 @@ impl State {
         stack.tasks.retain(|_, ids| !ids.is_empty());
         let name = stack.name.clone();
         let service_keys = plan::service_keys(&stack);
+        let had_routes = self.stack_routes(&name).next().is_some();
         self.stacks.insert(name.clone(), stack);
-        if other_ports {
+        if other_ports || !same && (had_routes || self.stack_routes(&name).next().is_some()) {
             self.mesh_changed = self.index;
         }
         if fewer {

@@ -16,7 +16,7 @@ use crate::endpoint::{self, Endpoints};
 use crate::operation::Changes;
 use crate::settle::is_leaving;
 use crate::state::{Network, Serving, State, Task, Volume};
-use crate::{pre_start, restart};
+use crate::{ingress, pre_start, restart};
 
 /// The assignments of all nodes, cached by stack: a change in one stack costs nothing in the others.
 #[derive(Debug, Clone, Default)]
@@ -31,6 +31,7 @@ struct Part {
     tasks: BTreeMap<NodeId, Vec<(u64, TaskAssignment)>>,
     names: Names,
     endpoints: Endpoints,
+    ingress: ingress::Part,
 }
 
 /// Network → name → addresses.
@@ -96,6 +97,7 @@ impl Assignments {
             services: endpoint::services(self.endpoints(), &staying),
             mesh_ports: endpoint::ports(self.endpoints()),
             mesh: endpoint::mesh(state, node),
+            ingress: ingress::assignment(state, self.parts.values().map(|part| &part.ingress)),
             endpoints_version: endpoint::version(state, &staying),
             networks: staying
                 .into_iter()
@@ -148,7 +150,12 @@ impl Assignments {
 }
 
 fn part(state: &State, stack: &str) -> Part {
-    let mut made = Part { names: names(state, stack), endpoints: endpoint::of_stack(state, stack), ..Part::default() };
+    let mut made = Part {
+        names: names(state, stack),
+        endpoints: endpoint::of_stack(state, stack),
+        ingress: ingress::of_stack(state, stack),
+        ..Part::default()
+    };
     let awaited = restart::awaited(state, stack);
     let files = std::sync::Arc::new(state.stacks.get(stack).map(|stack| stack.files.clone()).unwrap_or_default());
     for task in state.stack_tasks(stack).filter(|task| !task.cleared) {
@@ -201,6 +208,9 @@ fn task_assignment(state: &State, task: &Task, assigned: DesiredTask) -> TaskAss
         in_cluster: state.is_cluster(),
         needs_devices: revision.needs_devices,
         lease_ms: revision.lease_ms.filter(|_| !task.one_off),
+        route_ports: state.route_ports(task),
+        idle_ms: revision.idle_ms.filter(|_| !task.one_off && !revision.spec.deploy.mode.is_job()),
+        wakes: task.wakes.unwrap_or(0),
         pre_start: pre_start::steps(state, task),
         ..TaskAssignment::default()
     }

@@ -102,6 +102,7 @@ impl State {
             backups,
             snapshots,
             restores,
+            ingress,
             requests,
             events,
         } = self;
@@ -129,6 +130,7 @@ impl State {
         sum.add_items(platforms);
         sum.add_single(security);
         sum.add_single(removed_nodes);
+        sum.add_single(ingress);
         sum.add_single(unplaced);
         sum.add_single(draining_tasks);
         sum.add_single(timers);

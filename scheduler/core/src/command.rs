@@ -151,6 +151,8 @@ pub enum Command {
         /// The service.
         service: String,
     },
+    /// Change the settings or certificates of the ingress.
+    Ingress(crate::state::IngressCommand),
     /// Change the scheduled backups.
     Backups(BackupCommand),
     /// Change the snapshots, the replicas or the time to live of a stack.

@@ -17,10 +17,14 @@ use crate::state::{Network, Node, NodeState, Reservation, Serving, State, Task, 
 
 /// How long a task waits at most for nodes to drain it, milliseconds: 1.5 times the time until an unreachable node becomes suspect, after
 /// which it no longer counts.
-pub(crate) const DRAIN_CONFIRMATION_LIMIT_MS: u64 = 3_000;
+const DRAIN_CONFIRMATION_LIMIT_MS: u64 = 3_000;
 /// How long a drained task keeps running, milliseconds, to answer the last requests that were sent to it. Longer requests are up to the
 /// program's own shutdown.
 pub(crate) const DRAIN_GRACE_MS: u64 = 200;
+/// The grace period of a service without `stop_grace_period`, milliseconds.
+const DEFAULT_STOP_GRACE_MS: u64 = 10_000;
+/// How long requests may delay a stop whose grace period has no limit, milliseconds.
+const MAX_REQUEST_WAIT_MS: u64 = 3_600_000;
 /// First VXLAN number: lower ones are common in manual configurations.
 const FIRST_VNI: u32 = 4096;
 /// Number of VXLAN numbers per cluster. The range of a cluster depends on its id, so that two clusters on one link do not collide.
@@ -46,7 +50,21 @@ fn is_healthy(task: &Task) -> bool {
 
 /// Whether a task must be drained before it is stopped.
 pub(crate) fn must_drain(state: &State, task: &Task) -> bool {
-    state.is_cluster() && !task.unordered && !task.endpoints().is_empty() && task.has_process()
+    !task.unordered
+        && !task.endpoints().is_empty()
+        && task.has_process()
+        && (state.is_cluster() || state.is_routed(task))
+}
+
+/// How long a task waits at most for nodes to drain it, milliseconds. Requests of the ingress get its grace period.
+pub(crate) fn drain_limit(state: &State, task: &Task) -> u64 {
+    if !state.is_routed(task) {
+        return DRAIN_CONFIRMATION_LIMIT_MS;
+    }
+    let of_file = state.revision(task.revision).spec.stop_grace_period.map(|time| time.as_millis());
+    let grace = task.stop_timeout.map(|seconds| seconds.saturating_mul(1000)).or(of_file);
+    let grace = grace.map_or(DEFAULT_STOP_GRACE_MS, |ms| u64::try_from(ms).unwrap_or(MAX_REQUEST_WAIT_MS));
+    if state.is_cluster() { grace.max(DRAIN_CONFIRMATION_LIMIT_MS) } else { grace }
 }
 
 /// Whether a task may be stopped: all nodes confirmed its draining a moment ago, or the time limit has passed.
@@ -57,6 +75,14 @@ pub(crate) fn is_drained(state: &State, task: &Task) -> bool {
 /// Whether all nodes that could send connections to a task have removed it from load balancing.
 pub(crate) fn is_drain_confirmed(state: &State, task: &Task) -> bool {
     let Some(draining) = task.draining else { return false };
+    let has_requests =
+        |node: &Node| !node.serves(draining.index) || node.ingress.iter().any(|it| it.busy.contains(&task.id));
+    if task.serving != Serving::No && state.is_routed(task) && state.proxy_nodes().any(has_requests) {
+        return false;
+    }
+    if !state.is_cluster() {
+        return true;
+    }
     let meshed = uses_mesh(state, task);
     let networks: Vec<&Network> = task.networks().filter_map(|name| state.networks.get(name)).collect();
     state.nodes.iter().all(|(id, node)| {
@@ -67,10 +93,10 @@ pub(crate) fn is_drain_confirmed(state: &State, task: &Task) -> bool {
     })
 }
 
-/// Whether a task is a backend of ports that every node publishes.
+/// Whether a task is a backend of ports that every node publishes, or of routes.
 fn uses_mesh(state: &State, task: &Task) -> bool {
     let service = state.stacks.get(&task.stack).and_then(|stack| stack.services.get(&task.service));
-    !task.one_off && service.is_some_and(|service| !service.mesh_ports.is_empty())
+    !task.one_off && service.is_some_and(|service| !service.mesh_ports.is_empty()) || state.is_routed(task)
 }
 
 /// The key of a service's virtual addresses.

@@ -265,6 +265,9 @@ pub enum SpecFault {
 /// Something that does not exist.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Missing {
+    /// A host whose certificate orch provides.
+    #[error("no route has the host {0} and `tls: auto`")]
+    Host(String),
     /// No such stack.
     #[error("no such stack: {0}")]
     Stack(String),
@@ -341,6 +344,18 @@ pub enum Missing {
 /// A conflict with something that exists.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Clash {
+    /// Host and path belong to another service.
+    #[error("{route} is a route of service {service} of stack {stack}")]
+    #[allow(missing_docs, reason = "the message describes the fields")]
+    Route { route: String, stack: String, service: String },
+    /// A host has one source of certificates.
+    #[error("all routes of {host} need the same `tls`, and service {service} of stack {stack} has another")]
+    #[allow(missing_docs, reason = "the message describes the fields")]
+    Tls { host: String, stack: String, service: String },
+    /// A service publishes a port of the ingress.
+    #[error("port {port}/tcp is needed by the ingress and by service {service} of stack {stack}")]
+    #[allow(missing_docs, reason = "the message describes the fields")]
+    IngressPort { port: u16, stack: String, service: String },
     /// A port that is already published on the host.
     #[error("port {port}/{protocol} of {wants} is already published by {has}")]
     Port {
@@ -621,6 +636,7 @@ impl VolumeFault {
 impl Missing {
     fn hint(&self) -> Option<String> {
         Some(match self {
+            Self::Host(_) => "`orch ingress ls` lists the routes".to_owned(),
             Self::Object { kind, .. } => format!("`orch {kind} ls` lists the {kind}s that exist"),
             Self::External { kind: kind @ ("secret" | "config"), name, .. } => {
                 format!(
@@ -648,6 +664,11 @@ impl Clash {
     fn hint(&self) -> Option<String> {
         Some(match self {
             Self::Port { .. } => "publish another port, or a range such as `8080-8089:80`".to_owned(),
+            Self::Route { .. } => {
+                "choose another host or path; `up --remove-orphans` frees those of a renamed service".to_owned()
+            }
+            Self::Tls { .. } => "`orch ingress ls` shows the source of each certificate".to_owned(),
+            Self::IngressPort { .. } => "publish another port, or see `orch ingress update --help`".to_owned(),
             Self::PortRange { .. } => "widen the range, or omit the host port to use any free one".to_owned(),
             Self::Exhausted { .. } => {
                 "give the network a larger subnet (`ipam: config: - subnet: 10.20.0.0/16`)".to_owned()

@@ -29,6 +29,7 @@ mod faulty;
 mod file_object;
 mod gate;
 mod identity;
+mod ingress;
 mod initiator;
 mod job;
 mod job_run;
@@ -66,9 +67,11 @@ pub use command::{
 };
 pub use command::{DataCommand, Naming, RestoreStack, RestoreTarget};
 pub use error::{Clash, DataFault, Forbidden, Hint, Missing, Refusal, SpecFault, VolumeFault};
+pub use ingress::ServedRoute;
 pub use operation::{Answer, Changes, Plan};
 pub use place::{Explanation, Obstacle};
 pub use state::security;
+pub use state::{AcmeAccount, HostCertificate, Ingress, IngressCommand, IngressSettings, IssuedCertificate};
 pub use state::{
     AuthorityCommand, Availability, BackupCommand, BackupFailure, BackupSchedule, Backups, ClusterSettings,
     CopiedFiles, Draining, Event, EventRing, FileObject, Former, HandOver, Initiator, JobRun, MadeBackup, Member,

@@ -185,6 +185,16 @@ impl<'s> NodeCheck<'s> {
         if self.revision.needs_devices && self.revision.spec.cdi_devices(&node.facts.cdi_devices()).is_err() {
             return Some(Obstacle::Devices);
         }
+        let keys = [
+            (orch_spec::ingress::KEY, !self.revision.routes.is_empty()),
+            (orch_spec::idle::KEY, self.revision.idle_ms.is_some()),
+        ];
+        if let Some((key, _)) = keys
+            .into_iter()
+            .find(|(key, is_used)| *is_used && !node.facts.lists(orch_spec::assignment::NodeFacts::ABILITIES, key))
+        {
+            return Some(Obstacle::Version(key));
+        }
         if let Some(controller) = obstacle::missing_controller(self.state, &self.revision.spec, node) {
             return Some(Obstacle::Controller(controller));
         }

@@ -21,6 +21,7 @@ mod publish;
 mod replacement;
 mod replicas;
 mod revision;
+mod routes;
 mod run;
 mod scale;
 mod stack_data;

@@ -39,6 +39,12 @@ impl State {
             NodeReport::VolumesRemoved(names) => self.record_removed_volumes(moment, node, names, changes),
             NodeReport::Volumes { all, copies } => self.record_copies(moment, node, *all, copies, changes),
             NodeReport::Applied { version } => self.record_applied(moment, node, *version, changes),
+            NodeReport::Ingress(report) => {
+                self.nodes.get_mut(node).into_iter().for_each(|node| node.ingress = Some(report.clone()));
+                let mut settling = Settling::new(self, moment, changes);
+                settling.mark_draining();
+                settling.run();
+            }
             NodeReport::Underlay(failures) => self.record_underlay(moment, node, failures, changes),
         }
     }
@@ -67,6 +73,9 @@ impl State {
             let changes_use = job::has_stopped(status) != job::has_stopped(&former);
             frees_resources |= changes_use && self.tasks.get(&status.task).is_some_and(|task| job::is_task(self, task));
             self.refresh_availability(&status.task);
+            if status.image_ports != former.image_ports {
+                self.touch_endpoints(&status.task);
+            }
             if self.note_failure(moment, &status.task, &former) {
                 failing.extend(self.tasks.get(&status.task).map(|task| task.stack.clone()));
             }
@@ -102,7 +111,11 @@ impl State {
             emit("create", &[("container", new.container.clone()), ("image", new.image_id.clone())]);
         }
         let code = [("exit_code", new.exit_code.map_or_else(String::new, |code| code.to_string()))];
-        let ended = new.finished_at.is_some() && new.finished_at != old.finished_at;
+        let has_slept = new.sleeps > old.sleeps;
+        if has_slept {
+            emit("sleep", &[]);
+        }
+        let ended = new.finished_at.is_some() && new.finished_at != old.finished_at && !has_slept;
         if ended {
             if new.oom_killed {
                 emit("oom", &[]);
@@ -110,7 +123,17 @@ impl State {
             emit("die", &code);
         }
         if new.started_at.is_some() && new.started_at != old.started_at {
-            emit(if old.started_at.is_some() { "restart" } else { "start" }, &[]);
+            let is_woken = (old.sleeping || has_slept) && new.restart_generation == old.restart_generation;
+            emit(
+                if is_woken {
+                    "wake"
+                } else if old.started_at.is_some() {
+                    "restart"
+                } else {
+                    "start"
+                },
+                &[],
+            );
         }
         if new.health != old.health && new.health != Health::None {
             let health = match new.health {

@@ -224,6 +224,7 @@ impl Bound {
             | Command::UpdateNode(_)
             | Command::PlaceVolume(_)
             | Command::MoveTask(_)
+            | Command::Ingress(_)
             | Command::Backups(_)
             | Command::RemoveNode { .. } => self.require_stack(""),
         }
@@ -254,7 +255,14 @@ impl Bound {
     /// Checks what the names in the new specifications refer to.
     pub(crate) fn check_planned(&self, state: &State, records: &Records) -> Result<(), Forbidden> {
         let Some(stack) = records.stack.as_ref().map(|stack| stack.name.as_str()) else { return Ok(()) };
+        let foreign = state.foreign_hosts(|other| !self.stacks.contains(other));
+        let present: BTreeSet<_> = state.stack_routes(stack).map(|it| it.route.place()).collect();
         for revision in records.revisions.values() {
+            if let Some(route) =
+                revision.routes.iter().find(|it| foreign(it).is_some() && !present.contains(&it.place()))
+            {
+                return Err(self.object("host", &route.host));
+            }
             for name in revision.networks.values() {
                 let network = state.networks.get(name).or_else(|| records.networks.get(name));
                 self.check_network(state, stack, name, network.map(|network| network.stack.as_str()))?;
@@ -280,9 +288,14 @@ impl Bound {
                     return Err(self.object("volume", name));
                 }
             }
-            for file in revision.files.iter().filter(|file| file.external) {
+            for file in revision.all_files().filter(|file| file.external) {
                 let is_same = |used: &FileAssignment| used.name == file.name && used.secret == file.secret;
-                if !present_revisions(state, stack).any(|present| present.files.iter().any(is_same)) {
+                // A key that others gave to a route does not get into a container.
+                let is_mounted = revision.files.iter().any(is_same);
+                let has = |present: &Revision| {
+                    present.files.iter().any(is_same) || !is_mounted && present.route_secrets.values().any(is_same)
+                };
+                if !present_revisions(state, stack).any(has) {
                     return Err(self.object(if file.secret { "secret" } else { "config" }, &file.name));
                 }
             }

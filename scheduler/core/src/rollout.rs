@@ -202,6 +202,7 @@ fn start_rollback(
     message: String,
     rollout: &mut Rollout,
 ) -> bool {
+    state.drop_taken_routes(stack, name, former.revision);
     let Some(service) = state.stacks.get_mut(stack).and_then(|stack| stack.services.get_mut(name)) else {
         return false;
     };

@@ -71,6 +71,9 @@ pub(crate) const OWN_NAMES: u32 = 26;
 /// - Unused networks and volumes can be created. On a single host, services may join the namespaces of standalone containers.
 pub(crate) const AS_COMPOSE: u32 = 26;
 
+/// `x-ingress` and `x-idle` take effect, and their change recreates no container. Until then the API refuses them.
+pub(crate) const ROUTES_AND_SLEEP: u32 = 26;
+
 /// An explicit `platform` also fits nodes that emulate it, and a task needs a node that can enforce its limits.
 pub(crate) const NODE_ABILITIES: u32 = 26;
 

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use orch_spec::assignment::{DesiredTask, NetworkName, NodeId, TaskId};
 
-use crate::endpoint::{DRAIN_CONFIRMATION_LIMIT_MS, DRAIN_GRACE_MS, is_drain_confirmed};
+use crate::endpoint::{DRAIN_GRACE_MS, drain_limit, is_drain_confirmed};
 use crate::gate::{self, Cache, Gate};
 use crate::operation::{Changes, Moment};
 use crate::state::{Draining, Network, NetworkPhase, NodeState, Service, State, Timer, leave_network};
@@ -305,11 +305,12 @@ impl<'s> Settling<'s> {
     /// Starts to drain a task, or returns it to load balancing if it is to run after all.
     fn drain(&mut self, id: &TaskId, wanted: bool) {
         let (index, time) = (self.state.index, self.state.time);
+        let limit = self.state.tasks.get(id).map_or(0, |task| drain_limit(self.state, task));
         let Some(task) = self.state.tasks.get_mut(id) else { return };
         if wanted {
             let service = (task.stack.clone(), task.service.clone());
             if task.draining.is_none() {
-                let deadline = time.saturating_add(DRAIN_CONFIRMATION_LIMIT_MS);
+                let deadline = time.saturating_add(limit);
                 task.draining = Some(Draining { index, deadline });
                 self.state.set_timer(deadline, Timer::Task(id.clone()));
                 self.services.insert(service);
@@ -329,7 +330,8 @@ impl<'s> Settling<'s> {
 
     /// Brings the stop of a drained task forward, once all nodes have confirmed.
     fn shorten_drain(&mut self, id: &TaskId) {
-        let deadline = self.state.time.saturating_add(DRAIN_GRACE_MS);
+        // On a single host only the proxy drains, and it knows when its last request has ended.
+        let deadline = self.state.time.saturating_add(if self.state.is_cluster() { DRAIN_GRACE_MS } else { 0 });
         let Some(task) = self.state.tasks.get(id) else { return };
         if task.draining.is_none_or(|draining| draining.deadline <= deadline) || !is_drain_confirmed(self.state, task) {
             return;

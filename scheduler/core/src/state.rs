@@ -4,6 +4,7 @@ mod authority;
 mod backup;
 mod event;
 mod file_object;
+mod ingress;
 mod initiator;
 mod job_run;
 mod member;
@@ -33,6 +34,7 @@ pub use authority::{AuthorityCommand, Predecessor};
 pub use backup::{BackupCommand, BackupFailure, BackupSchedule, Backups, MadeBackup};
 pub use event::{Event, EventRing};
 pub use file_object::{FileObject, ObjectKind};
+pub use ingress::{AcmeAccount, HostCertificate, Ingress, IngressCommand, IngressSettings, IssuedCertificate};
 pub use initiator::Initiator;
 pub use job_run::JobRun;
 pub use member::{Member, MemberChange, MemberRefusal, MemberRole, Members};
@@ -117,7 +119,7 @@ pub struct State {
     /// The network number (VNI) assigned last. Numbers are assigned in turn, so that one is reused as late as possible.
     #[serde(default)]
     pub vni_cursor: u32,
-    /// Index of the last change of the backends of published ports.
+    /// Index of the last change of the backends of published ports, or of the ingress.
     #[serde(default)]
     pub mesh_changed: u64,
     /// The highest time of any entry, in milliseconds since the epoch. Clocks of leaders differ, but this time never goes backwards.
@@ -135,6 +137,9 @@ pub struct State {
     /// The restores in progress, by the id of the snapshot whose folders they use.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub restores: BTreeMap<String, Restoring>,
+    /// Settings and certificates of the ingress.
+    #[serde(default, skip_serializing_if = "Ingress::is_default")]
+    pub ingress: Ingress,
     /// Recent requests, for deduplication.
     #[serde(default)]
     pub requests: Requests,

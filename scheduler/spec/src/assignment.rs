@@ -7,6 +7,7 @@
 
 mod anonymous;
 mod cluster;
+mod ingress;
 mod options;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,6 +22,7 @@ pub use cluster::{
     Backend, MeshAssignment, MeshPeer, MeshPortAssignment, OverlayAssignment, OverlayPeer, RemoteEndpoint,
     ServiceAssignment,
 };
+pub use ingress::{IngressAssignment, IngressReport, KeyedChain, RouteAssignment, RouteBackend};
 pub use options::StandaloneOptions;
 
 use crate::lan::Lan;
@@ -118,6 +120,9 @@ pub struct Assignment {
     /// How such ports reach other nodes; `None` on a host that is alone.
     #[serde(default)]
     pub mesh: Option<MeshAssignment>,
+    /// The routes that it serves; `None` = nothing listens.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ingress: Option<Arc<IngressAssignment>>,
     /// Index of the last change of `names`, `services`, `mesh_ports` and of the networks' remote endpoints on this node; 0 on a host that
     /// is alone. The agent answers [`NodeReport::Applied`] with it as soon as name server, load balancer and forwarding have it: a task is
     /// stopped only after every node has removed it from load balancing.
@@ -295,6 +300,15 @@ pub struct TaskAssignment {
     /// How long its container runs without contact to the leader, milliseconds; `None` = it is not stopped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lease_ms: Option<u64>,
+    /// The ports on which it gets requests of the ingress; `None` = that of its image.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub route_ports: BTreeSet<Option<u16>>,
+    /// How long it is unused before it sleeps, milliseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub idle_ms: Option<u64>,
+    /// Grows with each `start` that finds it asleep.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub wakes: u64,
     /// The init containers that run before its first start.
     #[serde(default, skip_serializing_if = "PreStart::is_none")]
     pub pre_start: PreStart,
@@ -433,6 +447,8 @@ pub fn device_labels(names: &[String]) -> BTreeMap<String, String> {
 impl NodeFacts {
     /// The label that lists the architectures which the node emulates, separated by commas.
     pub const EMULATED: &str = "orch.emulated";
+    /// The label that lists the keys of services which the node carries out, and an older one would ignore.
+    pub const ABILITIES: &str = "orch.abilities";
     /// The label that lists the cgroup controllers which the node lacks.
     pub const MISSING_CONTROLLERS: &str = "orch.missing-controllers";
 
@@ -562,6 +578,15 @@ pub struct TaskStatus {
     /// Where its container mounts anonymous volumes, also those that only its image declares.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub anonymous_volumes: Vec<String>,
+    /// The TCP ports that its image exposes, if a route needs them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub image_ports: Option<Vec<u16>>,
+    /// It counts as running, but has had no process since `finished_at`: the next connection starts it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub sleeping: bool,
+    /// How often it has fallen asleep.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub sleeps: u64,
 }
 
 /// A port as it is published.
@@ -637,6 +662,8 @@ pub enum NodeReport {
         /// The version.
         version: u64,
     },
+    /// The state of its proxy, while it has routes.
+    Ingress(IngressReport),
     /// Nodes that packets of containers do not reach properly, and why; always the complete list. The entry of the reporting node itself
     /// names the ports that it does not publish because another program uses them, separated by [`UNPUBLISHED_SEPARATOR`]: managers of the
     /// first release know no other report for it.

@@ -62,6 +62,7 @@ pub(crate) fn rewrite(report: &mut Report, tree: &mut Node, copy: &CopyOf) {
     let stack = copy.stack();
     let (containers, images) = (container_names(tree, copy), image_names(tree, copy));
     let written = written_volumes(tree);
+    crate::ingress::file::rewrite_for_copy(tree, &copy.name);
     if let Some(snapshots) = tree.get_mut(crate::snapshot::KEY) {
         remove(snapshots, "schedule");
     }

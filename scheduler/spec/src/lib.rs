@@ -23,6 +23,8 @@ mod environment;
 mod impossible;
 mod interpolate;
 pub use interpolate::{Variable, variables};
+pub mod idle;
+pub mod ingress;
 pub mod job;
 #[cfg(test)]
 mod json_schema;

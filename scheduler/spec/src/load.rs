@@ -327,6 +327,10 @@ impl<'a> Loader<'a> {
             self.bases.extend(spec.services.remove_entry(name));
             tree.get_mut("services").and_then(Node::as_map_mut).map(|services| services.shift_remove(name.as_str()));
         }
+        if !self.request.skip.consistency && !self.request.skip.interpolation {
+            crate::ingress::file::check(&mut self.report, &tree, &spec);
+            crate::idle::check(&mut self.report, &tree, &spec);
+        }
         spec.copy.clone_from(&project.copy);
         spec.inactive_services = inactive.keys().cloned().collect();
         // A volume whose name is a variable is used as well.

@@ -27,7 +27,7 @@ pub use deploy::{
 pub use derived::{DEFAULT_STOP_TIMEOUT, EffectiveRestart, Resources};
 pub use develop::{WatchAction, WatchRule};
 pub use device_choice::{DevicePlace, NoDevice};
-pub use digest::ServiceDigest;
+pub use digest::{LIVE_KEYS, ServiceDigest};
 pub use mount::{FileObjectOrigin, FileObjectSpec, MountSource, MountSpec, TmpfsSpec, VolumeSpec, VolumesFrom};
 pub use network::{
     IpamPool, IpamSpec, NetworkAttachment, NetworkMode, NetworkSpec, PortRange, PortSpec, Protocol, PublishMode,

@@ -28,6 +28,8 @@ pub enum Ready {
     },
     /// A line of its log contains this.
     Log(String),
+    /// It listens on the ports that its routes have at the moment. No file says this: it is the default with `x-ingress`.
+    Routes,
 }
 
 impl Ready {

@@ -138,6 +138,8 @@ pub struct Outbox {
     statuses: BTreeMap<TaskId, TaskStatus>,
     /// The node's copies of volumes, once it has reported them.
     copies: Option<BTreeMap<String, LocalCopy>>,
+    /// The last report of its proxy. A restored state has an older one.
+    ingress: Option<NodeReport>,
     /// Sent on this connection and not acknowledged yet.
     waiting: VecDeque<NodeMessage>,
     number: u64,
@@ -148,6 +150,7 @@ impl Outbox {
     pub fn put(&mut self, report: NodeReport) -> NodeMessage {
         match &report {
             NodeReport::Facts(_) => self.facts = Some(report.clone()),
+            NodeReport::Ingress(_) => self.ingress = Some(report.clone()),
             NodeReport::Tasks(statuses) => {
                 self.statuses.extend(statuses.iter().map(|status| (status.task.clone(), status.clone())));
             }
@@ -190,9 +193,12 @@ impl Outbox {
         }
         // The lists above have all copies and statuses.
         let rest = |report: &NodeReport| {
-            !matches!(report, NodeReport::Facts(_) | NodeReport::Tasks(_) | NodeReport::Volumes { .. })
+            !matches!(
+                report,
+                NodeReport::Facts(_) | NodeReport::Tasks(_) | NodeReport::Volumes { .. } | NodeReport::Ingress(_)
+            )
         };
-        reports.extend(unsaid.into_iter().filter(rest));
+        reports.extend(unsaid.into_iter().filter(rest).chain(self.ingress.clone()));
         reports.into_iter().map(|report| self.put(report)).collect()
     }
 }

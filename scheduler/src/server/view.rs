@@ -1,5 +1,6 @@
 //! Converts the state into the views of the API.
 
+pub(super) mod ingress;
 mod job;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -11,13 +11,14 @@ mod grpc;
 mod image;
 mod input;
 mod log_file;
+mod request;
 mod scratch;
 mod seccomp;
 mod tar_seeds;
 mod template;
 mod variables;
 
-// These two private modules import nothing from their crates. Compiled here, they stay private, and no test waits for `orch-commands`.
+// These modules import nothing from their crates. Compiled here, they stay private, and no test waits for `orch-commands`.
 #[path = "../../../cli/commands/src"]
 mod commands {
     pub(crate) mod template;
@@ -26,6 +27,10 @@ mod commands {
 #[allow(unreachable_pub, unused_imports, reason = "the engine exports and uses more of it")]
 mod engine {
     pub(crate) mod tar_reader;
+}
+#[path = "../../../netd/src/idle"]
+mod idle {
+    pub(crate) mod syn;
 }
 
 /// A parser under test.
@@ -45,6 +50,8 @@ const TARGETS: &[Target] = &[
     Target { name: "layers", run: image::layers, seeds: image::layer_seeds },
     Target { name: "image_archive", run: image::archive, seeds: image::archive_seeds },
     Target { name: "grpc", run: grpc::run, seeds: grpc::seeds },
+    Target { name: "request", run: request::head, seeds: request::head_seeds },
+    Target { name: "syn", run: request::syn, seeds: request::syn_seeds },
     Target { name: "template", run: template::run, seeds: template::seeds },
     Target { name: "seccomp", run: seccomp::run, seeds: seccomp::seeds },
     Target { name: "interpolation", run: variables::interpolation, seeds: variables::interpolation_seeds },

@@ -159,3 +159,13 @@ fn dockerfiles_survive_mutations() {
 fn ignore_files_survive_mutations() {
     check("ignore_file", 20_000);
 }
+
+#[test]
+fn requests_survive_mutations() {
+    check("request", 50_000);
+}
+
+#[test]
+fn held_packets_survive_mutations() {
+    check("syn", 20_000);
+}

@@ -8,6 +8,7 @@ mod cluster_builds;
 mod completion;
 mod docker_api;
 mod images;
+mod ingress;
 mod leases;
 mod membership;
 mod mesh;

@@ -330,3 +330,24 @@ fn bound_client_restores_only_its_own_snapshots_and_settings() {
     admin.orch(&["down", "-t", "0"]).ok();
     alice(&["snapshot", "restore", "own"]).fails().says(&["a folder as x-snapshots.repo"]);
 }
+
+#[test]
+fn bound_client_takes_no_request_from_another_stack() {
+    let hosts = cluster();
+    let admin = hosts.host(ADMIN);
+    admin.stack(&BLOG.replace("privileged: true", "x-ingress: [blog.test, '*.blog.test']"));
+    admin.orch(&["up", "-d"]).ok();
+    admin.invoke(&["secret", "create", "theirs", "-"]).stdin("a:b").run().ok();
+    let (alice, _) = client(&hosts, "alice", &["--role", "deploy", "--stack", "shop"]);
+    let up = |route: &str| {
+        hosts.host(LAPTOP).stack(&(shop(&format!("x-ingress: {route}")) + "secrets: {theirs: {external: true}}"));
+        call(&hosts, &alice, &["up", "-d"])
+    };
+    up("{host: blog.test, path: /login}").fails().says(&["host blog.test"]);
+    up("www.blog.test").fails().says(&["host www.blog.test"]);
+    up("{host: shop.test, basic_auth: theirs}").fails().says(&["secret theirs"]);
+    up("shop.test").ok();
+    assert_eq!(call(&hosts, &alice, &["ingress", "ls", "-q"]).ok().text(), "https://shop.test/");
+    call(&hosts, &alice, &["ingress", "update", "--trusted-proxy", "0.0.0.0/0"]).fails();
+    call(&hosts, &alice, &["ingress", "logs"]).fails();
+}

@@ -8,13 +8,14 @@ use super::ObjectCommand;
 use super::options::{ListFormat, LogSelection};
 
 /// Container states, as `ps` prints them.
-pub(crate) const CONTAINER_STATES: [&str; 12] = [
+pub(crate) const CONTAINER_STATES: [&str; 13] = [
     "pending",
     "assigned",
     "preparing",
     "created",
     "starting",
     "running",
+    "sleeping",
     "paused",
     "restarting",
     "stopping",

@@ -17,7 +17,7 @@ use super::lookup::container_view;
 use super::port_text::{Port, port_text};
 use super::{copy, docker, each, logs, one_off, statistics};
 use crate::args::{ContainerCommand, ContainerLs, ContainerRm, ContainerStop};
-use crate::cells::{ago, short, state_name};
+use crate::cells::{ago, short, shown_state};
 use crate::connect::connect;
 use crate::exit::{Exit, Failure};
 use crate::printer::{self, Format};
@@ -125,7 +125,7 @@ async fn ls(settings: &Settings, args: ContainerLs) -> Result<Exit> {
     let client = connect(settings)?;
     let views = client.call(&routes::CONTAINERS, [], &ContainerListQuery { all: args.all }).await?;
     let cells = |v: &ContainerView| {
-        let mut status = state_name(v.state);
+        let mut status = shown_state(v.state, v.sleeping);
         if matches!(v.state, TaskState::Exited | TaskState::Restarting) {
             status.push_str(&format!(" ({})", v.exit_code.unwrap_or(0)));
         }

@@ -8,7 +8,7 @@ use orch_spec::assignment::TaskState;
 use serde::Serialize;
 
 use super::port_text::{Port, port_text};
-use crate::cells::{ago, state_name, timestamp};
+use crate::cells::{ago, shown_state, state_name, timestamp};
 use crate::units::{memory_size, size};
 
 /// A published port.
@@ -91,7 +91,7 @@ impl Container {
             service: task.service.clone(),
             created_at: timestamp(created),
             running_for: ago(created),
-            state: state_name(status.state),
+            state: shown_state(status.state, status.sleeping),
             status: status_text(task, health),
             health: health.to_owned(),
             exit_code: status.exit_code.unwrap_or(0),
@@ -135,6 +135,7 @@ fn status_text(task: &TaskView, health: &str) -> String {
     let why = [&task.blocked, &status.error, &status.note].into_iter().find(|text| !text.is_empty()).cloned();
     let waits = || task.waiting_on.iter().map(|waits| waits.text.as_str()).collect::<Vec<_>>().join(", ");
     match status.state {
+        TaskState::Running if status.sleeping => format!("Sleeping {}", since(status.finished_at)),
         TaskState::Running | TaskState::Paused => {
             let mut text = format!("Up {}", since(status.started_at));
             match (health, status.state) {

@@ -17,7 +17,7 @@ use super::transfer::provision::Images;
 use super::volume_copies;
 use super::{each, logs};
 use crate::args::{Logs, ServiceCommand, ServiceUpdateArgs, ServiceWait, TaskCommand};
-use crate::cells::{ago, state_name};
+use crate::cells::{ago, shown_state};
 use crate::connect::connect;
 use crate::exit::{Exit, Failure};
 use crate::printer::{self, Format};
@@ -212,7 +212,7 @@ pub(super) async fn print_tasks(settings: &Settings, client: &Client, format: &s
             image: task.image.clone(),
             node: hosts.get(task.node.as_str()).map_or(task.node.as_str(), |host| host).to_owned(),
             desired: desired.unwrap_or_default(),
-            state: state_name(status.state),
+            state: shown_state(status.state, status.sleeping),
             since: status.finished_at.or(status.started_at).or(status.created_at).or(Some(task.created_at)),
             error,
             waiting_on: match status.note.is_empty() {

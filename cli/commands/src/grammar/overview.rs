@@ -11,7 +11,7 @@ const GROUPS: [(&str, &str); 7] = [
     ("Data and CI", "snapshot undo ci env report"),
     ("Registries", "pull push outdated search login logout"),
     ("Objects of this host", "container image volume network secret system"),
-    ("Cluster", "cluster node service task job context"),
+    ("Cluster", "cluster node service task job ingress context"),
     ("The program", "agent explain completion man version help"),
 ];
 

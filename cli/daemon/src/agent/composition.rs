@@ -143,6 +143,7 @@ async fn manager(args: &AgentOptions, host: Host, sockets: mpsc::Receiver<TcpLis
     let pulse = LastHeartbeats::default();
     tokio::spawn(steward::run(leader.clone(), pulse.clone()));
     tokio::spawn(orch_scheduler::schedule::run(control.clone()));
+    tokio::spawn(orch_scheduler::certificates::run(control.clone()));
     tokio::spawn(volume_moves::run(leader.clone()));
     tokio::spawn(discovery::run_on_manager(leader.clone()));
     tokio::spawn(backups::run(leader.clone(), args.data_dir.clone()));

@@ -40,6 +40,11 @@ pub(super) fn create_container(shared: &Arc<Shared>, task: &TaskAssignment) -> R
         }
         found => found.map_err(|e| TaskFailure::new(&e))?,
     };
+    if task.route_ports.contains(&None) {
+        let ports = crate::ingress::exposed_ports(&image.config);
+        orch_spec::ingress::image_port(&ports).map_err(|e| TaskFailure::new(&e))?;
+        shared.lock().observed.tasks.entry(task.id.clone()).and_modify(|seen| seen.image_ports = Some(ports));
+    }
     crate::image::fetch::fetch_further(shared, task);
     let id = if task.stack.is_empty() { task.id.to_string() } else { random_id().map_err(|e| TaskFailure::new(&e))? };
     let id = ContainerId(id);
@@ -104,8 +109,9 @@ fn count_start(shared: &Arc<Shared>, task: &TaskAssignment, cause: StartCause) {
     record.error = None;
     match cause {
         StartCause::Policy => record.note_attempt(now_ms()),
-        StartCause::Requested | StartCause::Desired => record.note_request(),
+        StartCause::Requested | StartCause::Desired | StartCause::Wake => record.note_request(),
     }
+    record.sleep.take_if(|_| cause != StartCause::Wake);
     record.restart_generation = task.restart_generation;
     seen.health = Health::None;
     seen.health_log.clear();
@@ -126,6 +132,9 @@ pub(super) fn stop_container(shared: &Arc<Shared>, id: &TaskId, by_request: bool
             if task.as_ref().is_some_and(|task| task.desired != DesiredTask::Removed) {
                 shared.save_task(id);
             }
+        } else {
+            // The next agent must know if this is a sleep.
+            shared.save_task(id);
         }
         hooks::pre_stop(shared, id, &container);
         // Signal and timeout may have changed while the hooks ran, for example to a kill.

@@ -61,6 +61,10 @@ pub(crate) fn lower(
     }
     let nodes = addresses(assignment, &overlays);
     let peers: BTreeSet<IpAddr> = nodes.iter().filter(|(node, _)| **node != own).map(|(_, address)| *address).collect();
+    let remote = |container: &orch_spec::assignment::Backend| match container.address {
+        IpAddr::V4(address) if container.node != *own => Some((address, *nodes.get(&container.node)?)),
+        _ => None,
+    };
     DesiredCluster {
         version: assignment.endpoints_version,
         underlay,
@@ -70,6 +74,7 @@ pub(crate) fn lower(
         // Without an address of its own, this node has no tunnels and publishes no ports for other nodes.
         mesh: underlay.and(assignment.mesh.as_ref()).map(|mesh| Mesh {
             vni: mesh.vni,
+            containers: assignment.ingress.iter().flat_map(|it| &it.containers).filter_map(remote).collect(),
             ports: assignment.mesh_ports.iter().filter_map(|port| lower_port(port, own, &nodes)).collect(),
         }),
     }

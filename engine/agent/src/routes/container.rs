@@ -128,6 +128,7 @@ pub(super) async fn attach(
 ) -> Result<Response<Body>, Refusal> {
     let (request, on) = upgrade::<AttachRequest>(request).await?;
     let container = find(&shared, &id)?;
+    let awake = crate::sleep::Session::begin(&shared, &container).await;
     let (inner, of) = (shared.clone(), container.clone());
     let session = blocking(move || attach_session(&inner, &of, request.stdin, request.size)).await?;
     if request.start {
@@ -138,6 +139,7 @@ pub(super) async fn attach(
         if let Ok(upgraded) = on.await {
             pump_attach(shared, TokioIo::new(upgraded), container, session, true).await;
         }
+        drop(awake);
     });
     Ok(switching())
 }

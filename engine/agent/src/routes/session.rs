@@ -75,6 +75,7 @@ pub(super) async fn exec(
         return Err(ErrorDetail::new(ErrorCode::Invalid, "no command to run").into());
     }
     let detach = request.detach;
+    let awake = crate::sleep::Session::begin(&shared, &container).await;
     let session = blocking(move || {
         let process = ProcessConfig {
             args: request.command,
@@ -101,6 +102,9 @@ pub(super) async fn exec(
         let mut connection = TokioIo::new(upgraded);
         if detach {
             let _ = write_frame(&mut connection, &Frame::exit(0)).await;
+            if let Some(awake) = awake.filter(crate::sleep::Session::is_watched) {
+                std::thread::spawn(move || (session.wait(None), drop(awake)));
+            }
             return;
         }
         pump_exec(connection, session).await;

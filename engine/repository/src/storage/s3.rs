@@ -1,7 +1,6 @@
 //! A repository in a bucket, by path-style requests.
 
 mod connection;
-mod resolver;
 
 use std::collections::HashSet;
 use std::io::{self, ErrorKind};

@@ -123,6 +123,7 @@ fn operations() -> impl Iterator<Item = &'static Operation> {
         node::OPERATIONS,
         container::OPERATIONS,
         image::OPERATIONS,
+        super::ingress::OPERATIONS,
     ]
     .into_iter()
     .flatten()

@@ -29,6 +29,8 @@ pub enum Obstacle {
     Platform(String),
     /// It lacks this cgroup controller, which a limit needs.
     Controller(&'static str),
+    /// Its orch does not know this key.
+    Version(&'static str),
     /// The image is for another platform.
     Image(String),
     /// Another task publishes the port there.
@@ -68,7 +70,7 @@ impl Obstacle {
             Self::Resource(_) | Self::Controller(_) => "resources",
             Self::Constraint(_) => "constraint",
             Self::Devices => "devices",
-            Self::Platform(_) | Self::Image(_) => "platform",
+            Self::Platform(_) | Self::Image(_) | Self::Version(_) => "platform",
             Self::Port(_) => "port",
             Self::MaxReplicas(_) => "max_replicas_per_node",
             Self::Volume(_) | Self::Moving(_) | Self::Unreported(_) | Self::Source(_) => "volume",
@@ -93,6 +95,7 @@ impl Obstacle {
             Self::Devices => format!("{does} not have the requested devices"),
             Self::Platform(platform) => format!("{does} not run {platform}"),
             Self::Image(platform) => format!("{does} not run {platform}, the platform of the image"),
+            Self::Version(key) => format!("{has} a version of orch without `{key}`"),
             Self::Port(port) => format!("{has} port {port} in use"),
             Self::MaxReplicas(most) => format!("{has} the maximum of {most} replicas (max_replicas_per_node)"),
             Self::Volume(volume) => format!("{does} not have volume {volume}"),

@@ -126,6 +126,11 @@ fn start(draft: &mut Draft<'_>, request: &Act, mut tasks: Vec<TaskId>) -> Result
         if !named.contains(&id) && service.is_some_and(|service| service.is_former_run(&task.service)) {
             continue;
         }
+        if task.status.sleeping && task.desired == DesiredTask::Running {
+            *draft.task_mut(&id).wakes.get_or_insert(0) += 1;
+            draft.task_operation(Verb::Start, &id, "it sleeps");
+            continue;
+        }
         let spec = &draft.revision(task.revision).spec;
         // A completed job runs again only when it is named.
         let is_asked = named.contains(&id) || draft.state.follows(rules::START_EXITED) && !spec.deploy.mode.is_job();

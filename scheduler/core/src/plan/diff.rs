@@ -28,8 +28,11 @@ pub fn explain_changes(old: &Revision, new: &Revision) -> Vec<String> {
 }
 
 /// The changed keys that take effect without a new container.
-pub(crate) fn changed_settings(old: &ServiceSpec, new: &ServiceSpec) -> Vec<&'static str> {
+pub(crate) fn changed_settings(former: &Revision, planned: &Revision) -> Vec<&'static str> {
+    let (old, new) = (&former.spec, &planned.spec);
     let changes = [
+        (orch_spec::ingress::KEY, former.routes != planned.routes || former.route_secrets != planned.route_secrets),
+        (orch_spec::idle::KEY, former.idle_ms != planned.idle_ms),
         ("update_config", old.deploy.update_config != new.deploy.update_config),
         ("rollback_config", old.deploy.rollback_config != new.deploy.rollback_config),
         ("placement", old.deploy.placement != new.deploy.placement),
@@ -60,6 +63,7 @@ fn reduced(spec: &ServiceSpec) -> Value {
     spec.profiles.clear();
     spec.develop = None;
     spec.attach = None;
+    spec.extensions.retain(|key, _| !orch_spec::model::LIVE_KEYS.contains(&key.as_str()));
     serde_json::to_value(&spec).unwrap_or(Value::Null)
 }
 

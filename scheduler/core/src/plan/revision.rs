@@ -28,20 +28,40 @@ pub(crate) fn resolve(
 ) -> Result<Revision, Refusal> {
     let needs_devices = state.follows(rules::DEVICES) && spec.wants_cdi_devices();
     let lease_ms = state.new_lease_ms(spec);
-    Ok(Revision {
-        hash: hash(spec, stack, needs_devices, lease_ms.is_some()),
+    let revision = Revision {
+        hash: hash(state, spec, stack, needs_devices, lease_ms.is_some()),
         needs_devices,
         lease_ms,
         networks: networks(stack, service, spec)?,
         volumes: volumes(stack, service, spec)?,
         files: files(stack, service, spec)?,
         spec: Arc::new(spec.clone()),
-    })
+        ..Revision::default()
+    };
+    let grant = |key: &String| GrantSpec { source: key.clone(), ..GrantSpec::default() };
+    with_live_keys(state, service, revision, |key| file(&stack.name, service, &grant(key), &stack.secrets, true))
+}
+
+/// Fills in `x-ingress` and `x-idle`. `secret` finds a secret by its key.
+pub(crate) fn with_live_keys(
+    state: &State,
+    service: &str,
+    revision: Revision,
+    secret: impl Fn(&String) -> Result<FileAssignment, Refusal>,
+) -> Result<Revision, Refusal> {
+    if !state.serves_routes() {
+        return Ok(revision);
+    }
+    let invalid = |why: &dyn std::fmt::Display| SpecFault::Options(format!("service {service}: {why}"));
+    let routes = revision.spec.routes().map_err(|why| invalid(&why))?;
+    let secrets = routes.iter().flat_map(|route| route.secrets()).map(|key| Ok((key.clone(), secret(key)?)));
+    let route_secrets = secrets.collect::<Result<_, Refusal>>()?;
+    Ok(Revision { routes, route_secrets, idle_ms: revision.spec.idle_ms().map_err(|why| invalid(&why))?, ..revision })
 }
 
 /// Digest of everything whose change requires new containers, including whether they get their devices and have a lease.
-fn hash(spec: &ServiceSpec, stack: &StackSpec, needs_devices: bool, has_lease: bool) -> String {
-    let digest = spec.digest(stack).0;
+fn hash(state: &State, spec: &ServiceSpec, stack: &StackSpec, needs_devices: bool, has_lease: bool) -> String {
+    let digest = if state.serves_routes() { spec.digest(stack).0 } else { spec.digest_without(&[], stack).0 };
     let further = match (needs_devices, has_lease) {
         (false, false) => return digest,
         (true, false) => "with devices",
@@ -57,7 +77,7 @@ pub(crate) fn with_service(state: &State, applied: &Revision, spec: &Arc<Service
     // Without the stack's objects, which are unchanged.
     let digest = |spec: &ServiceSpec| {
         let lease_ms = if *spec == *applied.spec { applied.lease_ms } else { lease_ms };
-        hash(spec, &StackSpec::default(), applied.needs_devices, lease_ms.is_some())
+        hash(state, spec, &StackSpec::default(), applied.needs_devices, lease_ms.is_some())
     };
     let (former, now) = (digest(&applied.spec), digest(spec));
     let (hash, lease_ms) = if former == now { (applied.hash.clone(), applied.lease_ms) } else { (now, lease_ms) };
@@ -182,13 +202,16 @@ pub(crate) fn fill_external(state: &State, spec: &Arc<StackSpec>) -> Arc<StackSp
 
 /// Updates the secrets and configs of a specification. Its digest equals that of an `up` with the same file.
 pub(crate) fn refresh_files(state: &State, applied: &Revision) -> Revision {
-    let mut files = applied.files.clone();
-    for file in files.iter_mut().filter(|file| file.external) {
+    let (mut files, mut route_secrets) = (applied.files.clone(), applied.route_secrets.clone());
+    for file in files.iter_mut().chain(route_secrets.values_mut()).filter(|file| file.external) {
         let kind = if file.secret { ObjectKind::Secret } else { ObjectKind::Config };
         if let Some(object) = state.objects(kind).get(&file.name) {
             file.content = Arc::clone(&object.content);
             file.digest.clone_from(&object.digest);
         }
+    }
+    if files == applied.files && route_secrets != applied.route_secrets {
+        return Revision { route_secrets, ..applied.clone() };
     }
     let mut stack = StackSpec::default();
     let spec = &applied.spec;
@@ -200,5 +223,10 @@ pub(crate) fn refresh_files(state: &State, applied: &Revision) -> Revision {
         let objects = if secret { &mut stack.secrets } else { &mut stack.configs };
         objects.insert(grant.source.clone(), object);
     }
-    Revision { hash: hash(spec, &stack, applied.needs_devices, applied.lease_ms.is_some()), files, ..applied.clone() }
+    Revision {
+        hash: hash(state, spec, &stack, applied.needs_devices, applied.lease_ms.is_some()),
+        files,
+        route_secrets,
+        ..applied.clone()
+    }
 }

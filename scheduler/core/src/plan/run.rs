@@ -40,6 +40,7 @@ pub(crate) fn plan(state: &State, request: &RunOneOff, moment: Moment) -> Result
         up::orphans(&mut draft, &spec, request.remove_orphans);
     }
     let id = add(&mut draft, &spec, request)?;
+    super::routes::check(&draft)?;
     task::check_ports(&mut draft)?;
     let mut planned = draft.finish();
     planned.answer.task = Some(id);
@@ -69,7 +70,10 @@ fn add(draft: &mut Draft<'_>, spec: &StackSpec, request: &RunOneOff) -> Result<o
             crate::state::Revision { spec: Arc::clone(&request.one_off), ..(**applied).clone() }
         }
         _ => {
-            let resolved = revision::resolve(draft.state, spec, &request.service, &request.one_off)?;
+            // It gets no requests, and may have other ports than its service.
+            let mut own = (*request.one_off).clone();
+            own.extensions.retain(|key, _| key != orch_spec::ingress::KEY || !draft.state.serves_routes());
+            let resolved = revision::resolve(draft.state, spec, &request.service, &own)?;
             objects::ensure_networks(draft, spec, &resolved.networks, &std::collections::BTreeMap::new())?;
             objects::ensure_volumes(draft, spec, &resolved.volumes)?;
             resolved

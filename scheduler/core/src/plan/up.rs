@@ -11,7 +11,7 @@ use super::desired::DesiredService;
 use super::draft::Draft;
 use super::replicas::{self, Cascade};
 use super::stack_data::Restored;
-use super::{Moment, Planned, Verb, diff, left_behind, objects, order, publish, revision, stack_data, task};
+use super::{Moment, Planned, Verb, diff, left_behind, objects, order, publish, revision, routes, stack_data, task};
 use crate::command::{ApplyStack, UpOptions, UpdateService};
 use crate::dependency::{self, namespace_services};
 use crate::error::{Clash, Missing, Refusal, SpecFault};
@@ -50,6 +50,7 @@ pub(crate) fn plan_up_or_restore(
     bring_up(&mut draft, &spec, &request.images, &request.options, &selection)?;
     orphans(&mut draft, &spec, request.options.remove_orphans);
     stack_data::record_settings(&mut draft, &spec, &request.options, restored)?;
+    routes::check(&draft)?;
     task::check_ports(&mut draft)?;
     Ok(draft.finish())
 }
@@ -257,7 +258,7 @@ fn enter(draft: &mut Draft<'_>, name: &str, resolved: Revision, replicas: u32, i
     let present = draft.stack.services.get(name);
     let present_image = present.map(|service| service.image_id.clone()).unwrap_or_default();
     let former = present.filter(|service| !service.orphan).map(|service| draft.revision(service.revision));
-    let settings = former.map(|former| diff::changed_settings(&former.spec, &resolved.spec)).unwrap_or_default();
+    let settings = former.map(|former| diff::changed_settings(former, &resolved)).unwrap_or_default();
     let revision = draft.intern(resolved, present.map(|service| service.revision));
     if !settings.is_empty() {
         draft.plan.settings.push(format!("change settings of service {name}: {}", settings.join(", ")));
@@ -303,6 +304,12 @@ pub(crate) fn plan_service(state: &State, request: &UpdateService, moment: Momen
     let applied = state.revision(present.revision);
     let replicas = request.replicas.unwrap_or(present.replicas);
     let revision = revision::with_service(state, applied, &request.spec);
+    let revision =
+        revision::with_live_keys(state, name, revision, |key| {
+            applied.route_secrets.get(key).cloned().ok_or_else(|| {
+                SpecFault::Undefined { service: name.to_owned(), kind: "secret", key: key.clone() }.into()
+            })
+        })?;
     check_placement(&draft, name, &revision.spec)?;
     let image_id = if request.image_id.is_empty() && request.spec.image == applied.spec.image {
         present.image_id.clone()
@@ -310,6 +317,7 @@ pub(crate) fn plan_service(state: &State, request: &UpdateService, moment: Momen
         request.image_id.clone()
     };
     replan(&mut draft, name, revision, replicas, &image_id, request.force)?;
+    routes::check(&draft)?;
     Ok(draft.finish())
 }
 

@@ -153,11 +153,12 @@ impl State {
                 networks.filter_map(|(key, name)| Some((key.clone(), network_spec(stack, self.networks.get(name)?)))),
             );
             // One file per grant, secrets first.
-            for (grant, file) in own.secrets.iter().chain(&own.configs).zip(&revision.files) {
+            let granted = own.secrets.iter().chain(&own.configs).map(|grant| &grant.source).zip(&revision.files);
+            for (key, file) in granted.chain(&revision.route_secrets) {
                 let (name, bytes) = (file.name.clone(), Some((*file.content).clone()));
                 let object =
                     FileObjectSpec { name, external: file.external, content: bytes, ..FileObjectSpec::default() };
-                if file.secret { &mut spec.secrets } else { &mut spec.configs }.insert(grant.source.clone(), object);
+                if file.secret { &mut spec.secrets } else { &mut spec.configs }.insert(key.clone(), object);
             }
             content.skipped.extend(super::writable_binds(&own).map(|path| (path.clone(), SkipReason::Bind)));
             content.replicas.insert(name.clone(), service.replicas);

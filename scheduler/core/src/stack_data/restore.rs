@@ -264,6 +264,7 @@ impl State {
                 | Obstacle::Constraint(_)
                 | Obstacle::Devices
                 | Obstacle::Platform(_)
+                | Obstacle::Version(_)
                 | Obstacle::Image(_)
                 | Obstacle::Controller(_)),
             ) = obstacle

@@ -77,7 +77,7 @@ impl State {
             stack.services.iter().map(move |(service, record)| (&stack.name, service, record.revision))
         });
         let users = services.filter(|(_, _, revision)| {
-            let mut files = self.revisions.get(revision).into_iter().flat_map(|revision| &revision.files);
+            let mut files = self.revisions.get(revision).into_iter().flat_map(|revision| revision.all_files());
             files.any(|file| file.external && file.name == name && file.secret == (kind == ObjectKind::Secret))
         });
         users.map(|(stack, service, _)| (stack.clone(), service.clone())).collect()

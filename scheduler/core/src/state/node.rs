@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use orch_spec::assignment::{NodeFacts, NodeId, TaskId};
+use orch_spec::assignment::{IngressReport, NodeFacts, NodeId, TaskId};
 use orch_stamp::LocalCopy;
 use serde::{Deserialize, Serialize};
 
@@ -76,6 +76,9 @@ pub struct Node {
     /// A restore or a recovery has dropped its report of volumes, and it has not sent another.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub owes_volumes: bool,
+    /// The last report of its proxy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ingress: Option<IngressReport>,
     /// Tasks placed on it.
     pub tasks: BTreeSet<TaskId>,
     /// Resources reserved by its tasks.
@@ -227,6 +230,11 @@ impl Node {
             pids: self.facts.pids,
             generic: generic.iter().map(|(kind, count)| (kind.clone(), u64::try_from(*count).unwrap_or(0))).collect(),
         }
+    }
+
+    /// Whether its proxy has the changes up to this index.
+    pub fn serves(&self, version: u64) -> bool {
+        self.ingress.as_ref().is_some_and(|report| report.version >= version)
     }
 
     /// Whether it accepts new tasks now.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use orch_spec::assignment::{FileAssignment, NetworkName};
+use orch_spec::ingress::Route;
 use orch_spec::model::ServiceSpec;
 use serde::{Deserialize, Serialize};
 
@@ -25,6 +26,15 @@ pub struct Revision {
     pub volumes: BTreeMap<String, String>,
     /// Its secrets and configs.
     pub files: Vec<FileAssignment>,
+    /// Its routes. Empty for services that were applied when `x-ingress` had no effect.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub routes: Vec<Route>,
+    /// Their secrets by key. No container gets them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub route_secrets: BTreeMap<String, FileAssignment>,
+    /// How long its containers are unused before they sleep, milliseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub idle_ms: Option<u64>,
     /// It needs GPUs or CDI devices. Unset for services that were applied when such requests had no effect; they continue without.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub needs_devices: bool,
@@ -34,6 +44,11 @@ pub struct Revision {
 }
 
 impl Revision {
+    /// The secrets and configs of its containers and of its routes.
+    pub fn all_files(&self) -> impl Iterator<Item = &FileAssignment> {
+        self.files.iter().chain(self.route_secrets.values())
+    }
+
     /// Its hash as answers and labels show it. That of a service with secrets leaves their content out: it could be guessed otherwise.
     pub fn public_hash(&self) -> String {
         if self.files.iter().any(|file| file.secret) {

@@ -54,6 +54,9 @@ pub struct Task {
     /// The `desired_generation` assigned to its node.
     #[serde(rename = "told_generation")]
     pub assigned_generation: u64,
+    /// Grows with each `start` that finds it asleep.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub wakes: Option<u64>,
     /// Its dependencies have allowed its start. Holds until a user stops it.
     pub released: bool,
     /// It does not wait for its dependencies (`--no-deps`).

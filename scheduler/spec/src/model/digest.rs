@@ -9,6 +9,9 @@ use std::fmt;
 /// Says how the digest is made; a change of the rules must change it.
 const DIGEST_VERSION: &[u8] = b"orch-service-digest-1\n";
 
+/// The extensions of a service whose change takes effect without new containers.
+pub const LIVE_KEYS: [&str; 2] = ["x-ingress", "x-idle"];
+
 /// `sha256` in lower-case hexadecimal of what makes a service's containers what they are.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
@@ -27,7 +30,13 @@ impl ServiceSpec {
     /// `deploy.replicas`, `depends_on`, `profiles`; and what only steers orch: placement, the update and rollback configuration.
     /// Keys equal to their default do not count, so that a key added to orch later leaves all digests as they were.
     pub fn digest(&self, stack: &StackSpec) -> ServiceDigest {
+        self.digest_without(&LIVE_KEYS, stack)
+    }
+
+    /// The digest that leaves out only these extensions.
+    pub fn digest_without(&self, extensions: &[&str], stack: &StackSpec) -> ServiceDigest {
         let mut reduced = self.clone();
+        reduced.extensions.retain(|key, _| !extensions.contains(&key.as_str()));
         reduced.build = None;
         reduced.pull_policy = None;
         reduced.scale = None;

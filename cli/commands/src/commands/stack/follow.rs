@@ -11,6 +11,7 @@ use orch_api::routes;
 use tokio::time::Instant;
 
 use super::last_lines::{self, LAST_LINES_MAX, LastLines};
+use crate::commands::ingress;
 use crate::connect::connect;
 use crate::exit::{Exit, Failure};
 use crate::printer;
@@ -79,7 +80,7 @@ pub(crate) async fn follow(client: &Client, settings: &Settings, what: &Follow<'
                 if observed.is_known()
                     && verdict(&observed, what.services.as_ref(), what.desired, now_ms()) == Verdict::Reached
                 {
-                    return Ok(reached(client, what, observed, progress).await);
+                    return reached(client, what, observed, progress).await;
                 }
             }
         };
@@ -94,7 +95,7 @@ pub(crate) async fn follow(client: &Client, settings: &Settings, what: &Follow<'
         }
         match verdict(&observed, what.services.as_ref(), what.desired, now_ms()) {
             Verdict::Waiting(list) => missing = list,
-            Verdict::Reached => return Ok(reached(client, what, observed, progress).await),
+            Verdict::Reached => return reached(client, what, observed, progress).await,
             Verdict::Failed(failures) => {
                 progress.finish();
                 last_lines.print(&observed, what.stack, what.since.filter(|_| what.show_logs)).await;
@@ -118,20 +119,27 @@ async fn reached(
     what: &Follow<'_>,
     observed: ObservedStack,
     mut progress: ProgressWriter,
-) -> ObservedStack {
+) -> Result<ObservedStack> {
     if matches!(what.desired, DesiredState::Started | DesiredState::Ready) {
         // The desired state is reached even if the agent is lost now.
         let answer = client.call(&routes::STACK_REACHABILITY, [what.stack], &()).await;
         progress.finish();
-        let Reachability { behind, unpublished } = answer.unwrap_or_default();
+        let Reachability { behind, unpublished, mut routes, is_unserved } = answer.unwrap_or_default();
         for hostname in behind {
             printer::message(&format!("warning: node {hostname} has not applied the new service routes yet"));
         }
         unpublished.iter().for_each(|why| printer::message(&format!("warning: {why}")));
+        routes.retain(|route| what.services.as_ref().is_none_or(|services| services.contains(&route.service)));
+        if is_unserved && !routes.is_empty() {
+            let hint =
+                "the containers run; `orch ingress update --http-port 8080 --https-port 8443` chooses other ports";
+            return Err(Failure::new(Exit::Failed, ingress::problems(&routes).join("; ")).hint(hint).into());
+        }
+        ingress::report(client, what.stack, routes, what.desired == DesiredState::Ready).await;
     } else {
         progress.finish();
     }
-    observed
+    Ok(observed)
 }
 
 /// Changes of a stack, also across a restart of the agent, which continues the requested changes from its log.

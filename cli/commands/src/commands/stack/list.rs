@@ -12,7 +12,7 @@ use orch_spec::assignment::{Health, TaskState};
 use serde::Serialize;
 
 use crate::args::{CONTAINER_STATES, Images, Ls, Port, Ps};
-use crate::cells::{ago, short, state_name, timestamp};
+use crate::cells::{ago, short, shown_state, timestamp};
 use crate::commands::docker_names::{self, PublishedPort};
 use crate::connect::{self, connect};
 use crate::exit::{Exit, Failure};
@@ -32,7 +32,7 @@ struct PsRow {
     slot: u32,
     image: String,
     node: String,
-    state: TaskState,
+    state: String,
     health: String,
     exit_code: Option<i32>,
     pid: Option<i32>,
@@ -114,7 +114,7 @@ fn row(view: &StackView, task: &TaskView, containers: &[ContainerView]) -> PsRow
         slot: task.slot,
         image: task.image.clone(),
         node: task.node.clone(),
-        state: status.state,
+        state: shown_state(status.state, status.sleeping),
         health: health(status.health).to_owned(),
         exit_code: status.exit_code,
         pid: status.pid,
@@ -194,7 +194,7 @@ pub(crate) async fn ps(settings: &Settings, args: Ps) -> Result<Exit> {
                 || (alive(t.status.state) && !t.one_off)
                 || t.status.state == TaskState::Running
         })
-        .filter(|t| states.is_empty() || states.contains(&state_name(t.status.state)))
+        .filter(|t| states.is_empty() || states.contains(&shown_state(t.status.state, t.status.sleeping)))
         .map(|task| row(&view, task, &containers))
         .collect();
     if args.only_services {
@@ -216,7 +216,7 @@ pub(crate) async fn ps(settings: &Settings, args: Ps) -> Result<Exit> {
         let (status, ports) = (r.docker.status.clone(), r.docker.ports.clone());
         let middle = match is_compose {
             true => [printer::inert(&r.docker.command), r.service.clone(), ago(r.created)],
-            false => [r.service.clone(), ago(r.created), state_name(r.state)],
+            false => [r.service.clone(), ago(r.created), r.state.clone()],
         };
         [r.name.clone(), r.image.clone()].into_iter().chain(middle).chain([status, ports]).collect()
     };
@@ -239,8 +239,7 @@ pub(crate) async fn ps(settings: &Settings, args: Ps) -> Result<Exit> {
     } else {
         printer::listing(&format, settings.quiet, &rows, &titles, cells, |r| r.id.clone())?;
     }
-    let waits =
-        |row: &PsRow| matches!(row.state, TaskState::Pending | TaskState::Preparing) || !row.waiting_on.is_empty();
+    let waits = |row: &PsRow| matches!(&*row.state, "pending" | "preparing") || !row.waiting_on.is_empty();
     if matches!(format, Format::Table) && rows.iter().any(waits) {
         let volumes = client.call(&routes::VOLUMES, [], &()).await.unwrap_or_default();
         for volume in volumes.iter().filter(|volume| !volume.problem.is_empty()) {

@@ -1,18 +1,16 @@
 //! Blocking requests to one S3 server, with timeouts and retries. A URL holds a signature, so no error shows one.
 
 use std::io::{self, ErrorKind};
-use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use reqwest::{Body, Client, Method, StatusCode, Url, redirect};
-use rustls::{ClientConfig, RootCertStore};
+use reqwest::{Body, Client, Method, StatusCode, Url};
+use rustls::RootCertStore;
 use tokio::runtime::Runtime;
 use tokio::time::{timeout, timeout_at};
 
-use super::resolver::SystemResolver;
 use crate::cipher::random;
 
 /// With delays that double, the attempts span about 10 s: enough for a server's restart.
@@ -62,29 +60,7 @@ pub(super) struct Connection {
 
 impl Connection {
     pub(super) fn new(endpoint: &Url, silence: Duration) -> io::Result<Self> {
-        let mut roots = RootCertStore::empty();
-        if endpoint.scheme() == "https" {
-            roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        }
-        if roots.is_empty() {
-            roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned());
-        }
-        let tls = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-            .with_safe_default_protocol_versions()
-            .expect("ring has the cipher suites of TLS 1.2 and 1.3")
-            .with_root_certificates(roots)
-            .with_no_client_auth();
-        let mut builder = Client::builder()
-            .tls_backend_preconfigured(tls)
-            .dns_resolver(Arc::new(SystemResolver))
-            .http1_only()
-            .redirect(redirect::Policy::none())
-            .retry(reqwest::retry::never())
-            .user_agent(concat!("orch/", env!("CARGO_PKG_VERSION")));
-        let host = endpoint.host_str().unwrap_or_default().trim_matches(['[', ']']);
-        if host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback()) {
-            builder = builder.no_proxy();
-        }
+        let builder = orch_https::client(endpoint, RootCertStore::empty());
         // One thread moves the bytes of all connections; the callers' threads hash and encrypt.
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
         let client = builder.build().map_err(|error| io::Error::other(deepest(error)))?;

@@ -9,7 +9,7 @@ use hickory_resolver::system_conf::parse_resolv_conf;
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 
 /// Asks `/etc/hosts` and the servers of `/etc/resolv.conf`. That of reqwest asks public servers if the file has none.
-pub(super) struct SystemResolver;
+pub struct SystemResolver;
 
 impl Resolve for SystemResolver {
     fn resolve(&self, name: Name) -> Resolving {

@@ -1,0 +1,36 @@
+//! An HTTP client with the roots and the name servers of this host, for a static program. Registries have a stricter one of their own.
+#![forbid(unsafe_code)]
+
+mod resolver;
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use reqwest::{Client, ClientBuilder, Url, redirect};
+pub use resolver::SystemResolver;
+use rustls::{ClientConfig, RootCertStore};
+
+/// A client for one server, which follows no redirect and repeats nothing. Without `roots` it trusts those of the host, else Mozilla's.
+pub fn client(server: &Url, mut roots: RootCertStore) -> ClientBuilder {
+    if roots.is_empty() && server.scheme() == "https" {
+        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    }
+    if roots.is_empty() {
+        roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned());
+    }
+    let tls = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+        .with_safe_default_protocol_versions()
+        .expect("ring has the cipher suites of TLS 1.2 and 1.3")
+        .with_root_certificates(roots)
+        .with_no_client_auth();
+    let builder = Client::builder()
+        .tls_backend_preconfigured(tls)
+        .dns_resolver(Arc::new(SystemResolver))
+        .http1_only()
+        .redirect(redirect::Policy::none())
+        .retry(reqwest::retry::never())
+        .user_agent(concat!("orch/", env!("CARGO_PKG_VERSION")));
+    let host = server.host_str().unwrap_or_default().trim_matches(['[', ']']);
+    let is_loopback = host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback());
+    if is_loopback { builder.no_proxy() } else { builder }
+}

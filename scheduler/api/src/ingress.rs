@@ -1,0 +1,146 @@
+//! The ingress: its routes, settings and requests.
+
+use serde::{Deserialize, Serialize};
+
+/// A route.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct RouteView {
+    /// A name, or `*.` and one.
+    pub host: String,
+    /// The prefix of its paths.
+    pub path: String,
+    /// Where it answers.
+    pub url: String,
+    /// Its stack.
+    pub stack: String,
+    /// Its service.
+    pub service: String,
+    /// The port of the containers; `None` for a redirect, and until a node has read it from the image.
+    pub port: Option<u16>,
+    /// The host to which it sends clients.
+    pub redirect: Option<String>,
+    /// Containers that get requests.
+    pub ready: usize,
+    /// Replicas of the service.
+    pub total: usize,
+    /// That of its host.
+    pub certificate: CertificateView,
+    /// Why it does not work, apart from its certificate.
+    pub problems: Vec<String>,
+}
+
+/// The certificate of a host.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct CertificateView {
+    /// `acme`, `local`, `secret` or `none`.
+    pub source: String,
+    /// Whether it is served.
+    pub state: CertificateState,
+    /// The end of its validity, RFC 3339; empty if there is none.
+    pub not_after: String,
+    /// Why it cannot be used, or why the last order has failed, also that of a renewal.
+    pub error: String,
+    /// The time of the next order, RFC 3339; empty if there is none, or it is in progress.
+    pub next_attempt: String,
+}
+
+/// Whether a host has a certificate.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum CertificateState {
+    /// It has a valid one.
+    Ready,
+    /// It has none yet, and an order is in progress.
+    Pending,
+    /// It has no valid one.
+    Failed,
+    /// It needs none.
+    #[default]
+    None,
+}
+
+/// The settings of all nodes' proxies.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct IngressView {
+    /// The port of HTTP.
+    pub http_port: u16,
+    /// The port of HTTPS.
+    pub https_port: u16,
+    /// The URL of the ACME authority.
+    pub acme_directory: String,
+    /// The roots for its HTTPS, PEM; empty = those of the host.
+    pub acme_ca: String,
+    /// The contact of the account.
+    pub acme_email: String,
+    /// Subnets whose forwarding headers count.
+    pub trusted_proxies: Vec<String>,
+    /// The certificate of the local authority, PEM; empty until it is needed.
+    pub local_authority: String,
+    /// The nodes that do not serve a port, with the reason.
+    pub problems: Vec<String>,
+}
+
+/// A change of the fields of an [`IngressView`]. Missing ones stay, and an empty text sets the default.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default, deny_unknown_fields)]
+#[allow(missing_docs, reason = "see the view")]
+pub struct IngressUpdate {
+    pub http_port: Option<u16>,
+    pub https_port: Option<u16>,
+    pub acme_directory: Option<String>,
+    pub acme_ca: Option<String>,
+    pub acme_email: Option<String>,
+    pub trusted_proxies: Option<Vec<String>>,
+}
+
+/// Selects the requests of a node.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct RequestQuery {
+    /// The `last` of an earlier answer.
+    pub after: u64,
+    /// Only those for this name or wildcard.
+    pub host: Option<String>,
+}
+
+/// The latest requests of a node.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct Requests {
+    /// Where the next query continues.
+    pub last: u64,
+    /// The oldest first.
+    pub requests: Vec<RequestLine>,
+}
+
+/// A request that has ended.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct RequestLine {
+    /// Its end, RFC 3339 with six digits.
+    pub time: String,
+    /// The host name of the node that has received it.
+    pub node: String,
+    /// The address of the client.
+    pub client: String,
+    /// The name that it has asked for.
+    pub host: String,
+    /// Its method.
+    pub method: String,
+    /// The first 256 bytes of its path, without the query.
+    pub path: String,
+    /// The status of the answer; 499 = the client has left before it.
+    pub status: u16,
+    /// The size of the answer's body.
+    pub bytes: u64,
+    /// From its head to the end of the answer.
+    pub duration_ms: f64,
+    /// The container that was asked; empty if the proxy has answered.
+    pub container: String,
+}

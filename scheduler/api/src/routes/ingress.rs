@@ -1,0 +1,21 @@
+//! The ingress.
+
+use crate::ingress::{CertificateView, IngressUpdate, IngressView, RequestQuery, Requests, RouteView};
+use crate::route::{Json, Query};
+
+routes! {
+    /// The settings of the ingress.
+    INGRESS: GET "/v1/ingress", () => IngressView, Read, Free, ControlPlane;
+    /// Changes the settings of the ingress.
+    UPDATE_INGRESS: POST "/v1/ingress", Json<IngressUpdate> => IngressView, Admin, Closed, ControlPlane;
+    /// Creates the local authority, unless it exists.
+    CREATE_LOCAL_AUTHORITY: POST "/v1/ingress/authority", () => IngressView, Deploy, Closed, ControlPlane;
+    /// The routes of all stacks.
+    INGRESS_ROUTES: GET "/v1/ingress/routes", () => Vec<RouteView>, Read, Listed("/stack"), ControlPlane;
+    /// The routes of a stack, when each host has had its first order, or after 30 seconds.
+    STACK_ROUTES: GET "/v1/stacks/{name}/routes", () => Vec<RouteView>, Read, Stack, ControlPlane;
+    /// Orders the certificate of a host now, and waits up to 30 seconds for the outcome.
+    RENEW_CERTIFICATE: POST "/v1/ingress/certificates/{name}", () => CertificateView, Deploy, Closed, ControlPlane;
+    /// The latest requests of this node's proxy.
+    INGRESS_REQUESTS: GET "/v1/node/requests", Query<RequestQuery> => Requests, Read, Closed, NamedNode;
+}

@@ -1,0 +1,293 @@
+//! The ingress: the containers behind each route, its certificates, and which nodes serve them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use orch_spec::assignment::{
+    Backend, DesiredTask, IngressAssignment, KeyedChain, NodeFacts, RouteAssignment, RouteBackend, TaskState,
+};
+use orch_spec::ingress::{Route, Tls, host, image_port};
+
+use crate::error::{Clash, Missing, Refusal};
+use crate::operation::Moment;
+use crate::rules;
+use crate::state::{
+    IngressCommand, IngressSettings, Network, Node, NodeState, Revision, RevisionId, Serving, Stack, State, Task,
+};
+
+/// A route with its service.
+#[derive(Debug, Clone, Copy)]
+pub struct ServedRoute<'s> {
+    /// Its stack.
+    pub stack: &'s str,
+    /// Its service.
+    pub service: &'s str,
+    /// The specification of that service.
+    pub revision: &'s Revision,
+    /// The route.
+    pub route: &'s Route,
+}
+
+impl ServedRoute<'_> {
+    /// The certificate from its secrets.
+    pub fn own_certificate(&self) -> Option<KeyedChain> {
+        let Tls::Own { certificate, key } = &self.route.tls else { return None };
+        let content = |key| Some(Arc::clone(&self.revision.route_secrets.get(key)?.content));
+        Some(KeyedChain { chain: content(certificate)?, key: content(key)? })
+    }
+}
+
+/// The routes of a stack, whose specifications may be planned ones.
+pub(crate) fn routes_of<'s>(
+    stack: &'s Stack,
+    revision: impl Fn(RevisionId) -> &'s Revision,
+) -> impl Iterator<Item = ServedRoute<'s>> {
+    // The run of a `pre_start` step has the specification of its service.
+    stack.services.iter().filter(|(name, it)| it.job(name).is_none()).flat_map(move |(service, record)| {
+        let revision = revision(record.revision);
+        revision.routes.iter().map(move |route| ServedRoute { stack: &stack.name, service, revision, route })
+    })
+}
+
+/// Whether the proxies of all nodes reach containers on a network.
+pub(crate) fn is_open(network: &Network) -> bool {
+    !network.definition.internal && network.lan.is_none() && network.pool4.is_some()
+}
+
+/// Refuses a service that publishes a port of the ingress.
+pub(crate) fn check_ports(
+    settings: &IngressSettings,
+    stack: &Stack,
+    service: &str,
+    revision: &Revision,
+) -> Result<(), Clash> {
+    let tcp = revision
+        .spec
+        .ports
+        .iter()
+        .filter(|port| port.protocol == orch_spec::model::Protocol::Tcp && stack.data.copy.is_none());
+    let mut fixed =
+        tcp.filter_map(|port| port.published).filter(|range| range.start == range.end).map(|range| range.start);
+    let taken = fixed.find(|port| [settings.http_port, settings.https_port].contains(port));
+    taken
+        .map_or(Ok(()), |port| Err(Clash::IngressPort { port, stack: stack.name.clone(), service: service.to_owned() }))
+}
+
+/// The part of one stack in the assignment.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Part {
+    routes: Vec<RouteAssignment>,
+    containers: Vec<Backend>,
+    certificates: BTreeMap<String, KeyedChain>,
+}
+
+pub(crate) fn of_stack(state: &State, stack: &str) -> Part {
+    let container = |task: &Task| {
+        let node = task.node.clone()?;
+        Some(Backend { address: state.routed_address(task)?, ready: state.node_state(&node) == NodeState::Ready, node })
+    };
+    let running = state.stack_tasks(stack).filter(|task| task.serving != Serving::No && state.is_routed(task));
+    Part {
+        routes: state.stack_routes(stack).map(|served| state.route_assignment(&served)).collect(),
+        containers: running.filter_map(container).collect(),
+        certificates: state
+            .stack_routes(stack)
+            .filter_map(|it| Some((it.route.host.clone(), it.own_certificate()?)))
+            .collect(),
+    }
+}
+
+/// What every node serves; `None` = nothing.
+pub(crate) fn assignment<'p>(state: &State, parts: impl Iterator<Item = &'p Part>) -> Option<Arc<IngressAssignment>> {
+    let settings = &state.ingress.settings;
+    let mut all = IngressAssignment {
+        version: state.mesh_changed,
+        http_port: settings.http_port,
+        https_port: settings.https_port,
+        trusted_proxies: settings.trusted_proxies.clone(),
+        thumbprint: state.ingress.account.as_ref().map(|account| account.thumbprint.clone()),
+        ..IngressAssignment::default()
+    };
+    for part in parts {
+        all.routes.extend_from_slice(&part.routes);
+        all.containers.extend_from_slice(&part.containers);
+        all.certificates.extend(part.certificates.clone());
+    }
+    let issued =
+        |host: &String| Some((host.clone(), state.ingress.certificates.get(host)?.issued.as_ref()?.pair.clone()));
+    all.certificates
+        .extend(all.routes.iter().filter(|it| it.route.tls == Tls::Auto).filter_map(|it| issued(&it.route.host)));
+    (!all.routes.is_empty() || !all.containers.is_empty()).then(|| Arc::new(all))
+}
+
+impl State {
+    /// Whether all managers know `x-ingress` and `x-idle`.
+    pub fn serves_routes(&self) -> bool {
+        self.follows(rules::ROUTES_AND_SLEEP)
+    }
+
+    /// The routes of all stacks.
+    pub fn routes(&self) -> impl Iterator<Item = ServedRoute<'_>> {
+        self.stacks.values().flat_map(|stack| routes_of(stack, |id| self.revision(id)))
+    }
+
+    /// The routes of one stack.
+    pub fn stack_routes(&self, stack: &str) -> impl Iterator<Item = ServedRoute<'_>> + use<'_> {
+        self.stacks.get(stack).into_iter().flat_map(|stack| routes_of(stack, |id| self.revision(id)))
+    }
+
+    /// The hosts whose certificates the leader provides.
+    pub fn certified_hosts(&self) -> BTreeSet<&str> {
+        self.routes().filter(|it| it.route.tls == Tls::Auto).map(|it| it.route.host.as_str()).collect()
+    }
+
+    fn present_routes(&self, task: &Task) -> Option<&[Route]> {
+        let service = self.stacks.get(&task.stack).and_then(|stack| stack.services.get(&task.service));
+        let is_served = !task.one_off && service.is_none_or(|it| it.job(&task.service).is_none());
+        is_served.then(|| service.and_then(|it| self.revisions.get(&it.revision)).map_or(&[][..], |it| &it.routes))
+    }
+
+    /// Whether a task may have requests of the ingress.
+    pub(crate) fn is_routed(&self, task: &Task) -> bool {
+        self.present_routes(task)
+            .is_some_and(|routes| !routes.is_empty() || !self.revision(task.revision).routes.is_empty())
+    }
+
+    /// A route as a task serves it. An update may change port and protocol, and the tasks that it has yet to replace keep theirs.
+    fn as_served_by<'s>(&'s self, task: &Task, route: &'s Route) -> &'s Route {
+        let own = &self.revision(task.revision).routes;
+        own.iter().find(|own| own.place() == route.place() && own.redirect.is_none()).unwrap_or(route)
+    }
+
+    /// The ports on which a task gets requests; `None` = that of its image.
+    pub(crate) fn route_ports(&self, task: &Task) -> BTreeSet<Option<u16>> {
+        let forwarded = self.present_routes(task).into_iter().flatten().filter(|route| route.redirect.is_none());
+        forwarded.map(|route| self.as_served_by(task, route).port).collect()
+    }
+
+    fn routed_address(&self, task: &Task) -> Option<IpAddr> {
+        task.endpoints().iter().find(|it| self.networks.get(&it.network).is_some_and(is_open))?.ipv4.map(IpAddr::V4)
+    }
+
+    /// A route with its containers.
+    pub fn route_assignment(&self, served: &ServedRoute<'_>) -> RouteAssignment {
+        let ServedRoute { stack, service, revision, route } = *served;
+        let tasks = || self.service_tasks(stack, service).filter(|task| !task.one_off && route.redirect.is_none());
+        // As for published ports, healthy tasks on suspect nodes are better than none.
+        let best = if tasks().any(|task| task.serving == Serving::Ready) { Serving::Ready } else { Serving::Unready };
+        let backend = |task: &Task| {
+            let own = self.as_served_by(task, route);
+            let port = own.port.or_else(|| image_port(task.status.image_ports.as_ref()?).ok())?;
+            Some(RouteBackend {
+                task: task.id.clone(),
+                container: task.container_name.clone(),
+                address: (self.routed_address(task)?, port).into(),
+                node: task.node.clone()?,
+                h2c: own.h2c,
+                sleeps: self.revision(task.revision).idle_ms.is_some(),
+            })
+        };
+        let is_expected = |task: &Task| {
+            let has_ended = matches!(task.status.state, TaskState::Exited | TaskState::Failed) && !task.status.again;
+            matches!(task.desired, DesiredTask::Running | DesiredTask::Paused)
+                && (!has_ended || task.desired_generation > task.status.restart_generation)
+        };
+        let is_rolling =
+            self.stacks.get(stack).and_then(|it| it.services.get(service)).is_some_and(|it| it.is_rolling());
+        let ready =
+            tasks().filter(|task| task.serving == best && task.status.state == TaskState::Running && task.is_ready());
+        RouteAssignment {
+            route: route.clone(),
+            stack: stack.to_owned(),
+            service: service.to_owned(),
+            users: route
+                .basic_auth
+                .as_ref()
+                .and_then(|key| revision.route_secrets.get(key))
+                .map(|it| Arc::clone(&it.content)),
+            waits: is_rolling || tasks().any(is_expected),
+            backends: ready.filter_map(backend).collect(),
+        }
+    }
+
+    /// The nodes whose proxies the control plane waits for.
+    pub fn proxy_nodes(&self) -> impl Iterator<Item = &Node> {
+        self.nodes.values().filter(|node| {
+            node.state == NodeState::Ready && node.facts.lists(NodeFacts::ABILITIES, orch_spec::ingress::KEY)
+        })
+    }
+
+    /// Whether a route would take requests from a host of a stack that `is_other` selects.
+    pub(crate) fn foreign_hosts<'s>(&'s self, is_other: impl Fn(&str) -> bool) -> impl Fn(&Route) -> Option<&'s str> {
+        let owners: BTreeMap<&str, &str> =
+            self.routes().filter(|it| is_other(it.stack)).map(|it| (&*it.route.host, it.stack)).collect();
+        move |route| owners.get(&*route.host).or_else(|| owners.get(&*host::wildcard(&route.host)?)).copied()
+    }
+
+    /// Prepares a rollback: it does not bring back a route that has since gone to another service, or whose host another stack has.
+    pub(crate) fn drop_taken_routes(&mut self, stack: &str, service: &str, former: RevisionId) {
+        let mut routes = self.revision(former).routes.clone();
+        if routes.is_empty() && self.stack_routes(stack).next().is_none() {
+            return;
+        }
+        let owners: BTreeMap<_, _> = self.stack_routes(stack).map(|it| (it.route.place(), it.service)).collect();
+        let foreign = self.foreign_hosts(|other| other != stack);
+        routes.retain(|route| owners.get(&route.place()).map_or(foreign(route).is_none(), |owner| *owner == service));
+        drop(foreign);
+        if let Some(revision) = self.revisions.get_mut(&former) {
+            Arc::make_mut(revision).routes = routes;
+        }
+        self.mesh_changed = self.index;
+    }
+
+    pub(crate) fn change_ingress(&mut self, moment: Moment, command: &IngressCommand) -> Result<(), Refusal> {
+        match command {
+            IngressCommand::Configure(settings) => self.configure_ingress(settings)?,
+            IngressCommand::Account(account) => _ = self.ingress.account.get_or_insert_with(|| account.clone()),
+            IngressCommand::Authority(pair) => _ = self.ingress.authority.get_or_insert_with(|| pair.clone()),
+            IngressCommand::Renew(host) if !self.certified_hosts().contains(&**host) => {
+                return Err(Missing::Host(host.clone()).into());
+            }
+            IngressCommand::Renew(host) => {
+                self.ingress.certificates.entry(host.clone()).or_default().is_requested = true
+            }
+            IngressCommand::Ordered(host, outcome) => {
+                let wanted: BTreeSet<String> = self.certified_hosts().into_iter().map(str::to_owned).collect();
+                let (all, now) = (&mut self.ingress.certificates, moment.now_ms);
+                let is_costly = |name: &str, until| !host::is_local(name) && until > now;
+                all.retain(|name, it| {
+                    wanted.contains(name) || is_costly(name, it.issued.as_ref().map_or(it.retry_at, |it| it.not_after))
+                });
+                all.entry(host.clone()).or_default().record(outcome, now);
+                let stack =
+                    self.routes().find(|it| it.route.host == *host).map(|it| it.stack.to_owned()).unwrap_or_default();
+                match outcome {
+                    Ok(_) => self.event(moment, "certificate", "issue", host, host, &stack, &[]),
+                    Err(why) => {
+                        self.event(moment, "certificate", "fail", host, host, &stack, &[("error", why.clone())])
+                    }
+                }
+            }
+        }
+        self.mesh_changed = self.index;
+        Ok(())
+    }
+
+    fn configure_ingress(&mut self, settings: &IngressSettings) -> Result<(), Clash> {
+        if self.routes().next().is_some() {
+            for stack in self.stacks.values() {
+                stack
+                    .services
+                    .iter()
+                    .try_for_each(|(name, it)| check_ports(settings, stack, name, self.revision(it.revision)))?;
+            }
+        }
+        if self.ingress.settings != *settings {
+            self.ingress.settings = settings.clone();
+            // The change may have removed the cause.
+            self.ingress.certificates.values_mut().for_each(|it| it.is_requested |= it.failures > 0);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,166 @@
+//! The settings and certificates of the ingress. Its routes are part of the services.
+
+use std::collections::BTreeMap;
+
+use orch_spec::assignment::KeyedChain;
+use orch_spec::ingress::{IpNet, host};
+use orch_spec::model::ContentBytes;
+use serde::{Deserialize, Serialize};
+
+/// Minutes between failed orders. Let's Encrypt allows five failures an hour for each name.
+const RETRY_MINUTES: [u64; 5] = [1, 5, 15, 30, 60];
+
+/// See the module.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Ingress {
+    /// What `ingress update` sets.
+    pub settings: IngressSettings,
+    /// The account. Its key serves at every authority.
+    pub account: Option<AcmeAccount>,
+    /// The local authority.
+    pub authority: Option<KeyedChain>,
+    /// By host. They outlive their routes until they expire: authorities limit repeated orders.
+    pub certificates: BTreeMap<String, HostCertificate>,
+}
+
+/// The settings of all nodes' proxies.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct IngressSettings {
+    /// The port of HTTP.
+    pub http_port: u16,
+    /// The port of HTTPS.
+    pub https_port: u16,
+    /// Clients whose forwarding headers count.
+    pub trusted_proxies: Vec<IpNet>,
+    /// The URL of the ACME authority.
+    pub acme_directory: String,
+    /// The roots for its HTTPS, PEM; empty = those of the host.
+    pub acme_ca: String,
+    /// The contact of the account; may be empty.
+    pub acme_email: String,
+}
+
+impl Default for IngressSettings {
+    fn default() -> Self {
+        Self {
+            http_port: 80,
+            https_port: 443,
+            trusted_proxies: Vec::new(),
+            acme_directory: "https://acme-v02.api.letsencrypt.org/directory".to_owned(),
+            acme_ca: String::new(),
+            acme_email: String::new(),
+        }
+    }
+}
+
+/// The key of an account at an ACME authority.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct AcmeAccount {
+    /// PKCS #8.
+    pub key: ContentBytes,
+    /// Of its public half, as in RFC 7638.
+    pub thumbprint: String,
+}
+
+/// The certificate of a host, and the orders for the next one.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct HostCertificate {
+    /// The latest one.
+    pub issued: Option<IssuedCertificate>,
+    /// Why the last order has failed.
+    pub error: String,
+    /// Failed orders in a row.
+    pub failures: usize,
+    /// The time of the next order after a failure, milliseconds since the epoch.
+    pub retry_at: u64,
+    /// A person has asked for an order.
+    pub is_requested: bool,
+}
+
+/// A certificate. Times are milliseconds since the epoch.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct IssuedCertificate {
+    /// Chain and key.
+    pub pair: KeyedChain,
+    /// When it arrived. Authorities backdate their own time.
+    pub issued_at: u64,
+    /// The end of its validity.
+    pub not_after: u64,
+    /// The ACME directory at that time.
+    pub directory: String,
+}
+
+/// A change of the [`Ingress`].
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum IngressCommand {
+    /// Replaces the settings.
+    Configure(IngressSettings),
+    /// Records the account, unless there is one.
+    Account(AcmeAccount),
+    /// Records the local authority, unless there is one.
+    Authority(KeyedChain),
+    /// Asks for an order for this host.
+    Renew(String),
+    /// Records the outcome of an order for this host.
+    Ordered(String, Result<IssuedCertificate, String>),
+}
+
+impl HostCertificate {
+    pub(crate) fn record(&mut self, outcome: &Result<IssuedCertificate, String>, now: u64) {
+        *self = match outcome {
+            Ok(issued) => Self { issued: Some(issued.clone()), ..Self::default() },
+            Err(error) => Self {
+                issued: self.issued.take(),
+                error: error.clone(),
+                failures: self.failures + 1,
+                retry_at: now + RETRY_MINUTES[self.failures.min(RETRY_MINUTES.len() - 1)] * 60_000,
+                is_requested: false,
+            },
+        };
+    }
+}
+
+impl Ingress {
+    pub(crate) fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// The time of the next order for a host, milliseconds since the epoch: when a third of its certificate's life is left.
+    pub fn next_order(&self, name: &str) -> u64 {
+        let Some(known) = self.certificates.get(name).filter(|known| !known.is_requested) else { return 0 };
+        let usable =
+            known.issued.as_ref().filter(|it| host::is_local(name) || it.directory == self.settings.acme_directory);
+        match usable {
+            Some(it) if known.failures == 0 => it.not_after - it.not_after.saturating_sub(it.issued_at) / 3,
+            _ => known.retry_at,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+
+    #[test]
+    fn orders_back_off_and_renew_with_a_third_left() {
+        const HOST: &str = "shop.example.com";
+        let mut ingress = Ingress::default();
+        let directory = ingress.settings.acme_directory.clone();
+        let mut after = |outcome| {
+            ingress.certificates.entry(HOST.to_owned()).or_default().record(&outcome, 0);
+            ingress.next_order(HOST)
+        };
+        assert_eq!([(); 6].map(|()| after(Err("no".to_owned())) / 60_000), [1, 5, 15, 30, 60, 60]);
+        let empty = Arc::new(ContentBytes(Vec::new()));
+        let pair = KeyedChain { chain: empty.clone(), key: empty };
+        assert_eq!(after(Ok(IssuedCertificate { pair, issued_at: 100, not_after: 1000, directory })), 700);
+        ingress.settings.acme_directory.push('2');
+        assert_eq!(ingress.next_order(HOST), 0, "a certificate of a staging authority is replaced");
+    }
+}

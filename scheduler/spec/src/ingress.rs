@@ -1,0 +1,288 @@
+//! `x-ingress`: the host names and paths by which requests reach a service.
+
+pub(crate) mod file;
+pub mod host;
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+pub use ipnet::IpNet;
+use serde::{Deserialize, Serialize};
+
+use crate::model::{Data, NetworkMode, Protocol, ServiceSpec};
+use crate::suggest::suggest;
+
+/// The key of a service.
+pub const KEY: &str = crate::model::LIVE_KEYS[0];
+/// The port of a route if neither the file nor the image names one.
+const DEFAULT_PORT: u16 = 80;
+/// Routes of one service. Every node gets all routes and their certificates with each assignment.
+const MAX_ROUTES: usize = 1000;
+/// Far more than the prefix of an application needs.
+const MAX_PATH_BYTES: usize = 1024;
+const KEYS: [&str; 9] = ["host", "path", "strip_path", "port", "protocol", "tls", "redirect", "allow", "basic_auth"];
+
+/// One route.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Route {
+    /// A name in lower case, or `*.` and one.
+    pub host: String,
+    /// A prefix of whole segments: `/`, or a path without a final slash.
+    pub path: String,
+    /// The service gets the path without this prefix.
+    pub strip_path: bool,
+    /// The port of the containers; `None` = see [`image_port`].
+    pub port: Option<u16>,
+    /// The containers speak HTTP/2 without TLS.
+    pub h2c: bool,
+    /// The source of the host's certificate.
+    pub tls: Tls,
+    /// The host to which clients are sent instead.
+    pub redirect: Option<String>,
+    /// The only clients that are served; `None` = all.
+    pub allow: Option<Vec<IpNet>>,
+    /// The key of the secret with its users.
+    pub basic_auth: Option<String>,
+}
+
+/// The source of a certificate.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Tls {
+    /// The local authority for local names, ACME for all others.
+    #[default]
+    Auto,
+    /// The host is served by HTTP only.
+    None,
+    /// Two secrets, by their keys.
+    Own {
+        /// The chain, PEM.
+        certificate: String,
+        /// Its private key, PEM.
+        key: String,
+    },
+}
+
+/// A mistake in a route.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("`{KEY}`: {text}")]
+pub struct Mistake {
+    /// The key of the route that has it; empty for the whole route.
+    key: String,
+    text: String,
+}
+
+fn mistake(key: &str, text: impl Into<String>) -> Mistake {
+    Mistake { key: key.to_owned(), text: text.into() }
+}
+
+/// Reads a subnet, or an address as the subnet of itself.
+///
+/// # Errors
+/// Names the text.
+pub fn subnet(text: &str) -> Result<IpNet, String> {
+    let parsed = text.parse::<IpNet>().ok().or_else(|| text.parse::<IpAddr>().ok().map(IpNet::from));
+    parsed.map(|it| it.trunc()).ok_or_else(|| format!("{text:?} is no address and no subnet such as 10.0.0.0/8"))
+}
+
+/// The port of a route that has none, from the TCP ports that the image exposes.
+///
+/// # Errors
+/// When there are several.
+pub fn image_port(exposed: &[u16]) -> Result<u16, Mistake> {
+    match exposed {
+        [] => Ok(DEFAULT_PORT),
+        [port] => Ok(*port),
+        [one, other, ..] => {
+            Err(mistake("", format!("the image exposes ports {one} and {other}; choose one with `port`")))
+        }
+    }
+}
+
+/// The lines `user:password` of a secret.
+///
+/// # Errors
+/// Names the first wrong line by its number.
+pub fn users(secret: &[u8]) -> Result<Vec<&str>, String> {
+    const HASHES: [&str; 8] = ["$2a$", "$2b$", "$2y$", "$apr1$", "$1$", "$5$", "$6$", "{SHA}"];
+    let text = std::str::from_utf8(secret).map_err(|_| "it is not UTF-8")?.trim_start_matches('\u{feff}');
+    let lines = (1..).zip(text.lines()).filter(|(_, line)| !line.trim().is_empty() && !line.starts_with('#'));
+    let users = lines.map(|(number, line)| match line.split_once(':') {
+        None | Some(("", _) | (_, "")) => Err(format!("line {number} is not `user:password`")),
+        Some((_, password)) if HASHES.iter().any(|hash| password.starts_with(hash)) => {
+            Err(format!("line {number} has a hash; write the password itself"))
+        }
+        Some(_) => Ok(line),
+    });
+    Some(users.collect::<Result<Vec<_>, _>>()?).filter(|all| !all.is_empty()).ok_or_else(|| "it has no user".to_owned())
+}
+
+fn path(text: &str) -> Result<String, String> {
+    let segments: Vec<&str> = text.split('/').filter(|segment| !segment.is_empty()).collect();
+    let is_plain = |letter: char| !letter.is_control() && !"?#%;*\\ ".contains(letter);
+    if !text.starts_with('/') || !text.chars().all(is_plain) || segments.iter().any(|it| matches!(*it, "." | "..")) {
+        return Err("`path` is a plain prefix such as `/api`, without patterns, escapes or a query".to_owned());
+    }
+    if text.len() > MAX_PATH_BYTES {
+        return Err(format!("`path` has more than {MAX_PATH_BYTES} bytes"));
+    }
+    Ok(format!("/{}", segments.join("/")))
+}
+
+fn items(value: &Data) -> &[Data] {
+    match value {
+        Data::List(list) => list,
+        one => std::slice::from_ref(one),
+    }
+}
+
+/// A scalar as text: the value of a variable is one, too.
+fn text(value: &Data) -> String {
+    match value {
+        Data::Text(text) => text.clone(),
+        Data::Int(number) => number.to_string(),
+        Data::Bool(flag) => flag.to_string(),
+        _ => String::new(),
+    }
+}
+
+impl Route {
+    /// `ports`: the TCP ports that the service names elsewhere.
+    fn parse(value: &Data, ports: &BTreeSet<u16>) -> Result<Self, Mistake> {
+        let mut route = Self { path: "/".to_owned(), ..Self::default() };
+        match value {
+            Data::Text(name) => route.host = host::parse(name).map_err(|why| mistake("", why))?,
+            Data::Map(map) => {
+                map.iter().try_for_each(|(key, it)| route.set(key, it).map_err(|why| mistake(key, why)))?
+            }
+            _ => {
+                return Err(mistake(
+                    "",
+                    "write a host name, a route such as `{host: NAME, path: /api}`, or a list of both",
+                ));
+            }
+        }
+        if route.host.is_empty() {
+            return Err(mistake("", "`host` is missing"));
+        }
+        if route.tls == Tls::Auto && !host::is_local(&route.host) && !host::is_public(&route.host) {
+            let text = format!(
+                "{} gets no certificate by ACME; write `tls: {{certificate: SECRET, key: SECRET}}` or `tls: none`",
+                route.host
+            );
+            return Err(mistake("host", text));
+        }
+        if let Some(target) = &route.redirect {
+            if *target == route.host || target.starts_with('*') {
+                return Err(mistake("redirect", "`redirect` names one other host"));
+            }
+            let unused = ["port", "protocol", "strip_path"].into_iter().find(|key| value.get(key).is_some());
+            return unused.map_or(Ok(route), |key| Err(mistake(key, format!("`{key}` has no effect with `redirect`"))));
+        }
+        if route.port.is_none() && ports.len() > 1 {
+            return Err(mistake("", "the service has several ports; choose one with `{host: NAME, port: PORT}`"));
+        }
+        route.port = route.port.or(ports.first().copied());
+        Ok(route)
+    }
+
+    fn set(&mut self, key: &str, value: &Data) -> Result<(), String> {
+        let word = text(value);
+        let secret = |value: Option<&Data>| value.map(text).filter(|name| !name.is_empty());
+        match (key, word.as_str()) {
+            ("host", name) => self.host = host::parse(name)?,
+            ("redirect", name) => self.redirect = Some(host::parse(name)?),
+            ("path", prefix) => self.path = path(prefix)?,
+            ("strip_path", flag) => self.strip_path = flag.parse().map_err(|_| "`strip_path` is `true` or `false`")?,
+            ("port", port) => {
+                self.port = Some(port.parse().ok().filter(|it| *it > 0).ok_or("`port` is a number from 1 to 65535")?)
+            }
+            ("protocol", "http" | "h2c") => self.h2c = word == "h2c",
+            ("protocol", _) => return Err("`protocol` is `http`, or `h2c` for gRPC".to_owned()),
+            ("tls", "auto") => self.tls = Tls::Auto,
+            ("tls", "none") => self.tls = Tls::None,
+            ("tls", _) => match (value, secret(value.get("certificate")), secret(value.get("key"))) {
+                (Data::Map(map), Some(certificate), Some(key)) if map.len() == 2 => {
+                    self.tls = Tls::Own { certificate, key }
+                }
+                _ => return Err("`tls` is `auto`, `none` or `{certificate: SECRET, key: SECRET}`".to_owned()),
+            },
+            ("allow", _) => {
+                self.allow = Some(items(value).iter().map(|it| subnet(&text(it))).collect::<Result<_, _>>()?)
+            }
+            ("basic_auth", _) => self.basic_auth = Some(secret(Some(value)).ok_or("`basic_auth` names a secret")?),
+            _ => {
+                let help =
+                    suggest(key, KEYS.into_iter()).unwrap_or_else(|| format!("the keys are {}", KEYS.join(", ")));
+                return Err(format!("unknown key `{key}`; {help}"));
+            }
+        }
+        Ok(())
+    }
+
+    /// The keys of the secrets that it needs.
+    pub fn secrets(&self) -> impl Iterator<Item = &String> {
+        let own = if let Tls::Own { certificate, key } = &self.tls { Some([certificate, key]) } else { None };
+        own.into_iter().flatten().chain(&self.basic_auth)
+    }
+
+    /// Host and path, which identify it.
+    pub fn place(&self) -> (&str, &str) {
+        (&self.host, &self.path)
+    }
+}
+
+impl ServiceSpec {
+    /// Its routes.
+    ///
+    /// # Errors
+    /// The first mistake.
+    pub fn routes(&self) -> Result<Vec<Route>, Mistake> {
+        self.each_route().collect()
+    }
+
+    fn each_route(&self) -> impl Iterator<Item = Result<Route, Mistake>> {
+        let values = self.extensions.get(KEY).map_or(&[][..], items);
+        let ports = if values.is_empty() { BTreeSet::new() } else { self.tcp_ports() };
+        values.iter().take(MAX_ROUTES + 1).enumerate().map(move |(index, value)| match () {
+            () if index == MAX_ROUTES => Err(mistake("", format!("a service has at most {MAX_ROUTES} routes"))),
+            () if self.network_mode != NetworkMode::Stack => {
+                Err(mistake("", "it cannot be combined with `network_mode`"))
+            }
+            () if self.deploy.mode.is_job() => Err(mistake("", "a job has no routes")),
+            () => Route::parse(value, &ports),
+        })
+    }
+
+    /// The TCP ports of its containers in `ports` and `expose`; of a range, the first and the last.
+    pub fn tcp_ports(&self) -> BTreeSet<u16> {
+        let published = self.ports.iter().filter(|port| port.protocol == Protocol::Tcp).map(|port| port.target);
+        let exposed = self.expose.iter().filter(|port| port.protocol == Protocol::Tcp);
+        published.chain(exposed.flat_map(|port| [port.start, port.end])).collect()
+    }
+
+    /// The keys of the secrets of its routes.
+    pub(crate) fn route_secrets(&self) -> Vec<String> {
+        self.each_route().flatten().flat_map(|route| route.secrets().cloned().collect::<Vec<_>>()).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn users_are_read_as_editors_save_them_and_hashes_refused() {
+        assert_eq!(users(b"\xef\xbb\xbfann:a:b\r\n\r\n# gone:x\nbo:c"), Ok(vec!["ann:a:b", "bo:c"]));
+        for wrong in [&b""[..], b"ann", b"ann:", b":x", b"ann:$apr1$abc", b"\xff\xfea\0:\0b\0"] {
+            assert!(users(wrong).is_err(), "{wrong:?}");
+        }
+    }
+
+    #[test]
+    fn paths_have_one_form() {
+        assert_eq!(["/", "/a/", "//a//b"].map(|it| path(it).unwrap()), ["/", "/a", "/a/b"]);
+        assert!(["", "a", "/a/*", "/a?b", "/a/..", "/a%2f"].iter().all(|it| path(it).is_err()));
+    }
+}

@@ -1,0 +1,94 @@
+//! The routes of a stack file: their mistakes with places, and their names in a copy.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{KEY, Route, host, users};
+use crate::code;
+use crate::lan::is_lan_driver;
+use crate::model::{NetworkSpec, ServiceSpec, StackSpec};
+use crate::node::{Node, Value};
+use crate::problem::{Problem, Report};
+
+/// Reports the mistakes in the routes of all services.
+pub(crate) fn check(report: &mut Report, tree: &Node, spec: &StackSpec) {
+    let (mut places, mut sources) = (BTreeMap::new(), BTreeMap::new());
+    for (name, service) in &spec.services {
+        let Some(all) = tree.get("services").and_then(|it| it.get(name)?.get(KEY)) else { continue };
+        for (node, route) in all.as_list().unwrap_or(std::slice::from_ref(all)).iter().zip(service.each_route()) {
+            let error = |key: &str, text: &str| {
+                let span = if node.get(key).is_some() { node.key_span(key) } else { node.span };
+                Problem::error(code::BAD_VALUE, format!("service `{name}`: `{KEY}`: {text}")).at(span, "")
+            };
+            let route = match route {
+                Ok(route) => route,
+                Err(mistake) => {
+                    report.add(error(&mistake.key, &mistake.text));
+                    continue;
+                }
+            };
+            if let Some((key, text)) = missing_part(spec, service, &route) {
+                report.add(error(key, &text));
+            }
+            if let Some(first) = places.insert((route.host.clone(), route.path.clone()), node.span) {
+                report
+                    .add(error("", &format!("{}{} has two routes", route.host, route.path)).at(first, "the other one"));
+            }
+            let (tls, first) = sources.entry(route.host.clone()).or_insert((route.tls.clone(), node.span));
+            if *tls != route.tls {
+                report.add(
+                    error("tls", &format!("all routes of {} need the same `tls`", route.host))
+                        .at(*first, "this one differs"),
+                );
+            }
+        }
+    }
+}
+
+/// What a route needs from the rest of the file and does not find, with its key.
+fn missing_part(spec: &StackSpec, service: &ServiceSpec, route: &Route) -> Option<(&'static str, String)> {
+    let is_closed = |it: &NetworkSpec| {
+        it.internal || it.enable_ipv4 == Some(false) || it.driver.as_deref().is_some_and(is_lan_driver)
+    };
+    if !service.networks.is_empty() && service.networks.keys().all(|key| spec.networks.get(key).is_some_and(is_closed))
+    {
+        return Some((
+            "",
+            "the service needs a network with IPv4 that is not `internal`, macvlan or ipvlan".to_owned(),
+        ));
+    }
+    if let Some(secret) = route.secrets().find(|key| !spec.secrets.contains_key(*key)) {
+        let key = if route.basic_auth.as_ref() == Some(secret) { "basic_auth" } else { "tls" };
+        return Some((key, format!("the file defines no secret `{secret}`")));
+    }
+    let (key, secret) = spec.secrets.get_key_value(route.basic_auth.as_ref()?)?;
+    users(&secret.content.as_ref()?.0).err().map(|why| ("basic_auth", format!("secret `{key}`: {why}")))
+}
+
+fn routes(tree: &mut Node) -> impl Iterator<Item = &mut Node> {
+    let services = tree.get_mut("services").and_then(Node::as_map_mut).into_iter().flatten();
+    services.filter_map(|(_, entry)| entry.node.get_mut(KEY)).flat_map(|all| match all {
+        Node { value: Value::List(list), .. } => list.as_mut_slice(),
+        one => std::slice::from_mut(one),
+    })
+}
+
+/// Gives all routes the names of a copy.
+pub(crate) fn rewrite_for_copy(tree: &mut Node, copy: &str) {
+    let name = |node: &Node| host::parse(node.as_text()?).ok();
+    let own: BTreeSet<String> = routes(tree).filter_map(|route| name(route.get("host").unwrap_or(route))).collect();
+    let rename = |node: &mut Node| {
+        if let Some(host) = name(node).filter(|host| own.contains(host)) {
+            *node = Node::text(host::in_copy(&host, copy), node.span);
+        }
+    };
+    for route in routes(tree) {
+        rename(route);
+        for key in ["host", "redirect"] {
+            route.get_mut(key).into_iter().for_each(rename);
+        }
+        // The only client is the host itself, and an own certificate lacks the new name.
+        if let Some(map) = route.as_map_mut() {
+            map.retain(|key, entry| &**key != "allow" && (&**key != "tls" || entry.node.as_map().is_none()));
+        }
+    }
+}

@@ -1,0 +1,175 @@
+//! The routes of the API for the ingress, and the checks of an `up` that the state machine cannot make.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::{Path, State as Inject};
+use axum::{Json, Router};
+use orch_api::control::Reachability;
+use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_api::ingress::{CertificateState, CertificateView, IngressUpdate, IngressView, RouteView};
+use orch_api::router::Serve;
+use orch_api::routes;
+use orch_certificate::{Certificate, acme};
+use orch_core::{Command, IngressCommand, IngressSettings, State};
+use orch_spec::assignment::KeyedChain;
+use orch_spec::ingress::{self, Tls, host};
+use orch_spec::model::{LIVE_KEYS, StackSpec};
+
+use super::view::ingress as view;
+use super::{Body, Injected, Reply, Server, not_found, propose};
+use crate::certificates::{local_authority, wait_for_nodes};
+use crate::control::Control;
+
+/// How long a new agent may take to put its rules in force.
+const RULES_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a command waits for an order. With the wait for the nodes, it returns within 30 s.
+const ORDER_TIMEOUT: Duration = Duration::from_secs(27);
+/// The roots are part of the state. Those of a whole distribution have 200 kB.
+const MAX_ROOTS_BYTES: usize = 1 << 20;
+
+pub(super) fn routes() -> Router<Arc<Server>> {
+    Router::new()
+        .serve(&routes::INGRESS, inspect)
+        .serve(&routes::UPDATE_INGRESS, update)
+        .serve(&routes::CREATE_LOCAL_AUTHORITY, create_authority)
+        .serve(&routes::INGRESS_ROUTES, list)
+        .serve(&routes::STACK_ROUTES, of_stack)
+        .serve(&routes::RENEW_CERTIFICATE, renew)
+}
+
+fn invalid(text: impl Into<String>) -> ErrorDetail {
+    ErrorDetail::new(ErrorCode::Invalid, text)
+}
+
+async fn require_support(control: &Control) -> Result<(), ErrorDetail> {
+    if control.wait_until(RULES_TIMEOUT, State::serves_routes).await {
+        return Ok(());
+    }
+    let text = "a manager of an older version knows neither `x-ingress` nor `x-idle`";
+    Err(ErrorDetail::new(ErrorCode::Conflict, text)
+        .with_hint("upgrade all managers first; `orch node ls` shows their versions"))
+}
+
+/// Refuses keys that a manager would ignore, and secrets that no proxy could use.
+pub(super) async fn check(control: &Control, spec: &StackSpec) -> Result<(), ErrorDetail> {
+    let content = |key: &String| {
+        let secret = spec.secrets.get(key)?;
+        secret
+            .content
+            .clone()
+            .map(Arc::new)
+            .or_else(|| control.read(|state| Some(state.secrets.get(&secret.name)?.content.clone())))
+    };
+    for (name, service) in
+        spec.services.iter().filter(|(_, it)| LIVE_KEYS.iter().any(|key| it.extensions.contains_key(*key)))
+    {
+        require_support(control).await?;
+        for route in service.routes().unwrap_or_default() {
+            let wrong = |key: &str, why: String| invalid(format!("service {name}: `{key}` of {}: {why}", route.host));
+            if let Tls::Own { certificate, key } = &route.tls
+                && let Some((chain, key)) = content(certificate).zip(content(key))
+            {
+                Certificate::read(&KeyedChain { chain, key }).map_err(|why| wrong("tls", why))?;
+            }
+            if let Some(users) = route.basic_auth.as_ref().and_then(content) {
+                ingress::users(&users.0).map_err(|why| wrong("basic_auth", why))?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Waits for the first orders of the selected hosts of a stack, and then for the nodes. Returns those that are behind.
+async fn settle(control: &Control, stack: &str, is_awaited: fn(&str) -> bool) -> Vec<String> {
+    let is_ordered = |state: &State| {
+        let mut awaited =
+            state.stack_routes(stack).filter(|it| it.route.tls == Tls::Auto && is_awaited(&it.route.host));
+        awaited.all(|it| view::certificate(state, &it).state != CertificateState::Pending)
+    };
+    control.wait_until(ORDER_TIMEOUT, is_ordered).await;
+    wait_for_nodes(control).await
+}
+
+/// Adds the routes of a stack, once the nodes serve them with their local certificates.
+pub(super) async fn complete(control: &Control, stack: &str, answer: &mut Reachability) {
+    answer.behind.extend(settle(control, stack, host::is_local).await);
+    answer.behind.sort();
+    answer.behind.dedup();
+    control.read(|state| {
+        answer.routes = view::routes(state, state.stack_routes(stack));
+        answer.is_unserved = !answer.routes.is_empty() && !state.is_cluster() && !view::node_problems(state).is_empty();
+    });
+}
+
+async fn inspect(Inject(server): Injected) -> Json<IngressView> {
+    Json(server.control.read(view::settings))
+}
+
+async fn list(Inject(server): Injected) -> Json<Vec<RouteView>> {
+    Json(server.control.read(|state| view::routes(state, state.routes())))
+}
+
+async fn of_stack(Inject(server): Injected, Path(name): Path<String>) -> Reply<Vec<RouteView>> {
+    settle(&server.control, &name, |_| true).await;
+    let found =
+        |state: &State| state.stacks.contains_key(&name).then(|| view::routes(state, state.stack_routes(&name)));
+    server.control.read(found).map(Json).ok_or_else(|| not_found("stack", &name))
+}
+
+fn changed(former: IngressSettings, update: IngressUpdate) -> Result<IngressSettings, String> {
+    let subnets =
+        update.trusted_proxies.map(|all| all.iter().map(|text| ingress::subnet(text)).collect()).transpose()?;
+    let directory =
+        update.acme_directory.map(|url| if url.is_empty() { IngressSettings::default().acme_directory } else { url });
+    let new = IngressSettings {
+        http_port: update.http_port.unwrap_or(former.http_port),
+        https_port: update.https_port.unwrap_or(former.https_port),
+        trusted_proxies: subnets.unwrap_or(former.trusted_proxies),
+        acme_directory: directory.unwrap_or(former.acme_directory),
+        acme_ca: update.acme_ca.unwrap_or(former.acme_ca),
+        acme_email: update.acme_email.unwrap_or(former.acme_email),
+    };
+    if new.http_port == new.https_port || new.http_port == 0 || new.https_port == 0 {
+        return Err("HTTP and HTTPS need two different ports from 1 to 65535".to_owned());
+    }
+    let is_address =
+        |(user, domain): (&str, &str)| !user.is_empty() && !user.contains([' ', ',']) && host::parse(domain).is_ok();
+    if !new.acme_email.is_empty() && !new.acme_email.split_once('@').is_some_and(is_address) {
+        return Err(format!("{:?} is no e-mail address", new.acme_email));
+    }
+    // Every client may read them.
+    if new.acme_ca.len() > MAX_ROOTS_BYTES || new.acme_ca.contains("PRIVATE KEY") {
+        return Err(
+            "the roots of the ACME directory are at most 1 MiB of certificates, without a private key".to_owned()
+        );
+    }
+    acme::Directory::new(&new.acme_directory, &new.acme_ca).map(|_| new)
+}
+
+async fn update(Inject(server): Injected, body: Body<IngressUpdate>) -> Reply<IngressView> {
+    let Json(request) = body?;
+    require_support(&server.control).await?;
+    let settings = changed(server.control.read(|state| state.ingress.settings.clone()), request).map_err(invalid)?;
+    propose(&server, Command::Ingress(IngressCommand::Configure(settings))).await?;
+    wait_for_nodes(&server.control).await;
+    Ok(inspect(Inject(server)).await)
+}
+
+async fn create_authority(Inject(server): Injected) -> Reply<IngressView> {
+    require_support(&server.control).await?;
+    local_authority(&server.control).await.map_err(|why| ErrorDetail::new(ErrorCode::Failed, why))?;
+    Ok(inspect(Inject(server)).await)
+}
+
+async fn renew(Inject(server): Injected, Path(name): Path<String>) -> Reply<CertificateView> {
+    let (control, name) = (&server.control, host::parse(&name).map_err(invalid)?);
+    require_support(control).await?;
+    propose(&server, Command::Ingress(IngressCommand::Renew(name.clone()))).await?;
+    control
+        .wait_until(ORDER_TIMEOUT, |state| state.ingress.certificates.get(&name).is_none_or(|it| !it.is_requested))
+        .await;
+    wait_for_nodes(control).await;
+    let found = |state: &State| state.routes().find(|it| it.route.host == name).map(|it| view::certificate(state, &it));
+    control.read(found).map(Json).ok_or_else(|| not_found("host", &name))
+}
