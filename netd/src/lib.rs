@@ -7,7 +7,7 @@
 //! one nftables table, which is owned by our socket and persists when it closes. Small records of the requests are in the run directory.
 //! [`Netd::open`] takes over all of it; [`Netd::sync`] reconciles it with the desired state.
 //!
-//! The state has three owners with locks of their own. Calls go in one direction: `sandboxes` (networks and sandboxes) → `ingress`
+//! The state has three owners with locks of their own. Calls go in one direction: `sandboxes` (networks and sandboxes) → `fabric`
 //! (tunnels, services, cluster-wide ports) → `host` (links, nftables table, connection tracking).
 //!
 //! Threads: the callers', for the short time of a call; one to create each new namespace; one that watches nf_tables for changes by other
@@ -31,12 +31,12 @@ pub mod config;
 mod conntrack;
 pub mod dns;
 pub mod error;
+mod fabric;
 pub mod foreign;
 mod hash;
 mod held_port;
 mod host;
 pub mod idle;
-mod ingress;
 mod lan;
 mod link;
 mod lock;

@@ -224,7 +224,7 @@ impl Netd {
 
     /// Whether this node belongs to a cluster.
     pub fn is_clustered(&self) -> bool {
-        !self.sandboxes.ingress.is_standalone()
+        !self.sandboxes.fabric.is_standalone()
     }
 
     /// MTU of the link that has this address, which a node reports to its cluster.
@@ -242,17 +242,17 @@ impl Netd {
     /// # Errors
     /// When there is no tunnel to the peer from here.
     pub fn probe_underlay(&self, peer: IpAddr) -> Result<UnderlayVerdict, NetdError> {
-        self.sandboxes.ingress.probe_underlay(peer)
+        self.sandboxes.fabric.probe_underlay(peer)
     }
 
     /// Whether this is the state that [`Netd::apply_cluster`] last got.
     pub fn is_wanted(&self, desired: &DesiredCluster) -> bool {
-        *self.sandboxes.ingress.desired() == *desired
+        *self.sandboxes.fabric.desired() == *desired
     }
 
     /// The state that [`Netd::apply_cluster`] last got, also in an earlier netd.
     pub fn cluster(&self) -> DesiredCluster {
-        DesiredCluster::clone(&self.sandboxes.ingress.desired())
+        DesiredCluster::clone(&self.sandboxes.fabric.desired())
     }
 
     /// Prefixes that the host routes or has addresses in, outside our own bridges. Address pools must avoid them.

@@ -89,7 +89,7 @@ impl Sandboxes {
         if config.lan.is_some() {
             return Ok((config.mtu, None));
         }
-        let Some((smallest, underlay)) = self.ingress.overlay_underlay(&config.id) else {
+        let Some((smallest, underlay)) = self.fabric.overlay_underlay(&config.id) else {
             if config.mtu > 0 {
                 return Ok((config.mtu, None));
             }
@@ -97,7 +97,7 @@ impl Sandboxes {
             return Ok((ETHERNET_MTU, Some(outward).filter(|mtu| *mtu < ETHERNET_MTU)));
         };
         let others = Some(smallest).filter(|mtu| *mtu > 0).map(|mtu| mtu.saturating_sub(overhead(underlay.address)));
-        let own = self.ingress.tunnel_mtu(underlay.local())?;
+        let own = self.fabric.tunnel_mtu(underlay.local())?;
         let configured = Some(config.mtu).filter(|mtu| *mtu > 0);
         Ok(([others, configured].into_iter().flatten().fold(own, u32::min), None))
     }
@@ -144,7 +144,7 @@ impl Sandboxes {
         self.state().networks.insert(record.config.id.clone(), new.clone());
         networks.insert(record.config.id.clone(), new);
         self.refresh_foreign();
-        self.ingress.connect_network(&record.config.id, &networks)
+        self.fabric.connect_network(&record.config.id, &networks)
     }
 
     /// Creates or repairs the bridge and returns its index.
@@ -222,7 +222,7 @@ impl Sandboxes {
         errors.record(self.host.table().apply(Change { remove, add: Vec::new() }));
         let mut links: Vec<String> = records.iter().map(|record| record.bridge.clone()).collect();
         links.extend(self.unused_parents(records));
-        links.extend(self.ingress.disconnect_networks(records.iter().map(|record| &record.config.id)));
+        links.extend(self.fabric.disconnect_networks(records.iter().map(|record| &record.config.id)));
         errors.record(self.host.delete_links(&links));
         for record in records {
             self.state().networks.remove(&record.config.id);

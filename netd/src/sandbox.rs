@@ -163,7 +163,7 @@ impl Sandboxes {
                 self.host.flows.wait_for(&publish::forwards(&record.ports, &targets));
                 Ok(self.host.table().apply(Change { remove: Vec::new(), add })?)
             })
-            .and_then(|()| self.ingress.services.update_sandbox(&record, false))
+            .and_then(|()| self.fabric.services.update_sandbox(&record, false))
             .and_then(|()| {
                 record.complete = true;
                 record::write(&self.host.run_dir.sandbox(&id.0), &record)
@@ -306,7 +306,7 @@ impl Sandboxes {
             let _ = record::write(&self.host.run_dir.sandbox(&id.0), &before);
             return Err(error);
         }
-        self.ingress.services.update_sandbox(&record, false)?;
+        self.fabric.services.update_sandbox(&record, false)?;
         self.change_sandbox(id, |sandbox| sandbox.record = record);
         Ok(endpoint)
     }
@@ -365,7 +365,7 @@ impl Sandboxes {
             update_default_routes(&mut inside, &before, &record, &networks)
         };
         namespace.run(work).map_err(NetdError::system("enter a sandbox's network namespace"))??;
-        self.ingress.services.update_sandbox(&record, false)
+        self.fabric.services.update_sandbox(&record, false)
     }
 
     /// Forwards the ports to the sandbox's current addresses.
@@ -441,7 +441,7 @@ impl Sandboxes {
         }
         // Fails for links that do not exist, which is fine.
         let _ = self.host.links().send(batch);
-        self.ingress.services.remove_sandboxes(records.iter().map(|record| &record.config.id));
+        self.fabric.services.remove_sandboxes(records.iter().map(|record| &record.config.id));
         self.state().removed_links.extend(links);
         self.remove_files(records, &networks, errors);
         // Last, because everything that waits for RCU, such as unmounting, also waits while the kernel walks its flows.

@@ -1,4 +1,4 @@
-//! The owner of this host's networks and sandboxes. It works on [`Ingress`] and [`Host`], never the other way round, and its locks are
+//! The owner of this host's networks and sandboxes. It works on [`Fabric`] and [`Host`], never the other way round, and its locks are
 //! taken before theirs.
 
 use std::collections::BTreeSet;
@@ -9,8 +9,8 @@ use crate::address::Prefix;
 use crate::cluster::{ClusterReport, DesiredCluster};
 use crate::config::{Sandbox, SandboxId};
 use crate::error::{NetdError, NetdErrors};
+use crate::fabric::Fabric;
 use crate::host::{Host, Outside};
-use crate::ingress::Ingress;
 use crate::link::LinkSocket;
 use crate::lock::lock;
 use crate::name::{BRIDGE_PREFIX, TUNNEL_PREFIX};
@@ -27,7 +27,7 @@ const LINK_CLEANUP_TIMEOUT: Duration = Duration::from_millis(400);
 #[derive(Debug)]
 pub(crate) struct Sandboxes {
     pub(crate) host: Arc<Host>,
-    pub(crate) ingress: Ingress,
+    pub(crate) fabric: Fabric,
     state: Mutex<State>,
     /// Serialises changes of networks and of the cluster. It is locked before `state`.
     network_changes: Mutex<()>,
@@ -50,10 +50,10 @@ impl Drop for Claim<'_> {
 impl Sandboxes {
     pub(crate) fn new(host: Host) -> Result<Sandboxes, NetdError> {
         let host = Arc::new(host);
-        let ingress = Ingress::new(Arc::clone(&host))?;
+        let fabric = Fabric::new(Arc::clone(&host))?;
         Ok(Sandboxes {
             host,
-            ingress,
+            fabric,
             state: Mutex::default(),
             network_changes: Mutex::default(),
             vacated: Mutex::default(),
@@ -113,7 +113,7 @@ impl Sandboxes {
             bridges.map(pattern).collect()
         };
         // Packets that enter or leave through the mesh's tunnel are forwarded too.
-        patterns.extend(self.ingress.desired().mesh.is_some().then(|| format!("{TUNNEL_PREFIX}+")));
+        patterns.extend(self.fabric.desired().mesh.is_some().then(|| format!("{TUNNEL_PREFIX}+")));
         self.host.refresh_foreign(&patterns);
     }
 
@@ -121,7 +121,7 @@ impl Sandboxes {
     /// sandbox can be created while the state is locked.
     pub(crate) fn clean_up_if_unused(&self, errors: &mut NetdErrors) {
         self.refresh_foreign();
-        let standalone = self.ingress.is_standalone();
+        let standalone = self.fabric.is_standalone();
         let links = self.host.links_for_forwarding();
         let state = self.state();
         if standalone && state.networks.is_empty() && state.sandboxes.is_empty() && state.busy.is_empty() {
@@ -143,7 +143,7 @@ impl Sandboxes {
         let _serialised = self.lock_networks();
         crate::check::cluster(desired)?;
         let mut report = ClusterReport { version: desired.version, ..ClusterReport::default() };
-        let before = self.ingress.apply_tunnels_and_ports(desired, &self.networks(), &mut report)?;
+        let before = self.fabric.apply_tunnels_and_ports(desired, &self.networks(), &mut report)?;
         report.refused = std::mem::take(&mut report.refused).into_iter().map(|error| self.name_owner(error)).collect();
         if *desired != DesiredCluster::default() {
             self.end_refusals();
@@ -151,7 +151,7 @@ impl Sandboxes {
         if before.mesh.is_some() != desired.mesh.is_some() {
             self.refresh_foreign();
         }
-        self.ingress.apply_services(&before, desired, &mut report);
+        self.fabric.apply_services(&before, desired, &mut report);
         if *desired == DesiredCluster::default() && report.is_applied() {
             record::remove(&self.host.run_dir.cluster())?;
             let mut errors = NetdErrors::default();

@@ -243,7 +243,7 @@ impl Sandboxes {
         };
         let clustered: Option<ClusterRecord> = record::read(&self.host.run_dir.cluster());
         if let Some(record) = &clustered {
-            self.ingress.adopt(record);
+            self.fabric.adopt(record);
         }
         let mut broken = Vec::new();
         {
@@ -269,7 +269,7 @@ impl Sandboxes {
             }
         }
         let mut content = all_elements(&self.state());
-        content.extend(self.ingress.elements());
+        content.extend(self.fabric.elements());
         let forwarding = self.host.load_forwarding();
         if !content.is_empty() {
             content.extend(forwarding);
@@ -285,8 +285,8 @@ impl Sandboxes {
         self.reserve_all_ports(&records);
         self.repair_tunnels();
         match &clustered {
-            Some(cluster) => self.ingress.services.adopt(&cluster.desired.services, &records),
-            None => self.ingress.services.adopt_without_services(&records),
+            Some(cluster) => self.fabric.services.adopt(&cluster.desired.services, &records),
+            None => self.fabric.services.adopt_without_services(&records),
         }
         self.refresh_foreign();
         Ok(())
@@ -331,7 +331,7 @@ impl Sandboxes {
     fn repair_tunnels(&self) -> ClusterReport {
         let _serialised = self.lock_networks();
         let mut report = ClusterReport::default();
-        self.ingress.update_tunnels(&self.networks(), true, &mut report);
+        self.fabric.update_tunnels(&self.networks(), true, &mut report);
         for operation in &report.done {
             tracing::info!(%operation, "repaired a tunnel to other nodes");
         }

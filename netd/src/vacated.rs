@@ -36,7 +36,7 @@ impl Sandboxes {
     /// Refuses the addresses of endpoints whose links are down. They still own their addresses, so no new sandbox can have them.
     pub(crate) fn vacate<'e>(&self, endpoints: impl Iterator<Item = &'e Endpoint>) {
         let mut vacated = lock(&self.vacated);
-        if !self.ingress.is_standalone() {
+        if !self.fabric.is_standalone() {
             return;
         }
         let (mut new, mut empty) = (Vec::new(), Vec::new());

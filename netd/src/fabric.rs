@@ -30,7 +30,7 @@ use install::Installed;
 
 /// Tunnels, services and cluster-wide ports. Its locks are taken before the host's.
 #[derive(Debug)]
-pub(crate) struct Ingress {
+pub(crate) struct Fabric {
     host: Arc<Host>,
     cluster: Mutex<ClusterState>,
     ports: Mutex<MeshPorts>,
@@ -66,10 +66,10 @@ fn tunnel_elements(desired: &DesiredCluster) -> Vec<(Set, Element)> {
     peers.chain([(Set::TunnelPorts, ruleset::port(underlay.port))]).collect()
 }
 
-impl Ingress {
-    pub(crate) fn new(host: Arc<Host>) -> Result<Ingress, NetdError> {
+impl Fabric {
+    pub(crate) fn new(host: Arc<Host>) -> Result<Fabric, NetdError> {
         let services = Balancer::start(Arc::clone(&host)).map_err(NetdError::system("start a thread"))?;
-        Ok(Ingress { host, cluster: Mutex::default(), ports: Mutex::default(), services })
+        Ok(Fabric { host, cluster: Mutex::default(), ports: Mutex::default(), services })
     }
 
     fn cluster(&self) -> MutexGuard<'_, ClusterState> {
@@ -108,7 +108,7 @@ impl Ingress {
         Ok(self.host.mtu_at(underlay)?.saturating_sub(overhead(underlay)))
     }
 
-    /// Applies tunnels and ports, and returns the previous desired state. [`Ingress::apply_services`] does the rest.
+    /// Applies tunnels and ports, and returns the previous desired state. [`Fabric::apply_services`] does the rest.
     pub(crate) fn apply_tunnels_and_ports(
         &self,
         desired: &DesiredCluster,
