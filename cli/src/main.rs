@@ -6,7 +6,9 @@
 
 use std::process::ExitCode;
 
-use orch_daemon::{agent, docker_process, host_check, ingress_process, relay_process, repository_process};
+use orch_daemon::{
+    agent, docker_process, host_check, ingress_process, relay_process, repository_process, tunnel_process,
+};
 use orch_launch::Daemon;
 
 fn main() -> ExitCode {
@@ -17,6 +19,7 @@ fn main() -> ExitCode {
         Some(first) if first == docker_process::COMMAND => docker_process::main(&arguments.collect::<Vec<_>>()),
         Some(first) if first == relay_process::COMMAND => relay_process::main(&arguments.collect::<Vec<_>>()),
         Some(first) if first == repository_process::COMMAND => repository_process::main(),
+        Some(first) if first == tunnel_process::COMMAND => tunnel_process::main(&arguments.collect::<Vec<_>>()),
         _ => orch_commands::main(Daemon { run_agent: agent::run, check_host: host_check::findings }),
     }
 }

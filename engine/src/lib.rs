@@ -49,12 +49,14 @@ pub mod storage;
 mod storage_kind;
 mod sys;
 mod sys_descriptor;
+mod sys_tun;
 mod tar_reader;
 pub mod volume;
 mod whiteout;
 
 pub use io_error::IoError;
 pub use sys::clock::ClockDiscipline;
+pub use sys_tun::open_persistent as open_tun;
 
 /// An error with its causes on one line, as `message: cause: cause of that`.
 pub fn chain(error: &dyn std::error::Error) -> String {

@@ -93,6 +93,7 @@ impl Host {
             endpoints: vec![EndpointConfig::new("a", address)],
             ports: Vec::new(),
             sysctls: Vec::new(),
+            egress: None,
         };
         Namespace::open(&self.netd().create_sandbox(&config).unwrap().netns).unwrap()
     }
@@ -231,6 +232,7 @@ fn measure() {
         }],
         services: Vec::new(),
         mesh: None,
+        encryption: None,
     };
     let network = NetworkConfig::new("a", "10.1.0.0/16".parse().unwrap(), Ipv4Addr::new(10, 1, 0, 1));
     for (n, host) in hosts.iter().enumerate() {

@@ -110,6 +110,12 @@ pub(crate) fn octets(address: IpAddr) -> Vec<u8> {
     }
 }
 
+/// The reverse of [`octets`].
+pub(crate) fn address_in(value: &[u8]) -> Option<IpAddr> {
+    let four = <[u8; 4]>::try_from(value).ok().map(IpAddr::from);
+    four.or_else(|| <[u8; 16]>::try_from(value).ok().map(IpAddr::from))
+}
+
 /// A MAC address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Mac(pub [u8; 6]);

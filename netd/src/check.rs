@@ -9,6 +9,7 @@ use crate::error::NetdError;
 use crate::mesh::MAX_PEERS;
 use crate::state::State;
 use crate::sysctl;
+use crate::tunnel::MAX_INNER_NUMBER;
 
 /// Ports of a Linux bridge (`BR_MAX_PORTS`, 10 bits); number 0 is not used.
 pub(crate) const MAX_BRIDGE_PORTS: usize = 1023;
@@ -97,6 +98,14 @@ pub(crate) fn cluster(desired: &DesiredCluster) -> Result<(), NetdError> {
     if desired.peers.len() > usize::from(MAX_PEERS) {
         let why = format!("{} other nodes are too many: the maximum is {MAX_PEERS}", desired.peers.len());
         return Err(NetdError::invalid("the cluster", why));
+    }
+    let mut nodes =
+        desired.encryption.iter().flat_map(|it| it.peers.values().map(|peer| peer.number).chain([it.number]));
+    if nodes.any(|number| number > MAX_INNER_NUMBER) {
+        return Err(NetdError::invalid(
+            "the cluster",
+            format_args!("encryption takes at most {MAX_INNER_NUMBER} nodes"),
+        ));
     }
     let Some(underlay) = desired.underlay else { return Ok(()) };
     if underlay.port == 0 {

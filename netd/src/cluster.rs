@@ -2,13 +2,16 @@
 //! passes it as a whole, with a version; [`crate::Netd::apply_cluster`] returns when the kernel matches it, so that the version can be
 //! acknowledged.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
 use crate::address::Mac;
 use crate::config::{NetworkId, Protocol};
 use crate::error::NetdError;
+use crate::key::Key;
 use crate::port::PortError;
 
 /// The cluster as one node needs it. The default value: no cluster.
@@ -27,6 +30,9 @@ pub struct DesiredCluster {
     pub services: Vec<Service>,
     /// Ports that every node publishes.
     pub mesh: Option<Mesh>,
+    /// WireGuard below the tunnels.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub encryption: Option<Encryption>,
 }
 
 /// The network below the tunnels, as seen from this node.
@@ -50,6 +56,52 @@ impl Underlay {
     pub fn local(&self) -> IpAddr {
         self.translated.unwrap_or(self.address)
     }
+}
+
+/// WireGuard below the tunnels. They accept its packets at every step.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Encryption {
+    /// Which packets are still clear.
+    pub clear: Clear,
+    /// The nodes test the way that they do not send on.
+    pub is_testing: bool,
+    /// UDP port of WireGuard, the same on every node.
+    pub port: u16,
+    /// This node's number in the cluster, which gives its inner address.
+    pub number: u16,
+    /// The folder of this node's [`KeyFiles`](crate::key::KeyFiles).
+    pub key_folder: PathBuf,
+    /// The public key of the private one there, so that a new key is a change.
+    pub key: Option<Key>,
+    /// Some node runs WireGuard in user space, which takes no jumbo frames.
+    pub has_user_space: bool,
+    /// The other nodes, by their addresses.
+    pub peers: BTreeMap<IpAddr, EncryptedPeer>,
+}
+
+/// The use of tunnels in clear beside WireGuard.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Clear {
+    /// This node sends in clear.
+    Sent,
+    /// It only accepts clear packets.
+    Accepted,
+    /// It drops them.
+    Dropped,
+}
+
+/// Another node of a cluster that encrypts.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EncryptedPeer {
+    /// See [`Encryption::number`].
+    pub number: u16,
+    /// Its public key. Without one, packets to it are dropped.
+    pub key: Option<Key>,
+    /// It is changing to that key, and begins the handshake.
+    pub is_changing: bool,
+    /// The key that it is about to change to.
+    pub next_key: Option<Key>,
 }
 
 /// A network that spans nodes.

@@ -169,6 +169,32 @@ pub struct SandboxConfig {
     pub ports: Vec<PortRequest>,
     /// Settings below `/proc/sys/net` of the namespace, as sysctl names (`net.core.somaxconn`), in order.
     pub sysctls: Vec<(String, String)>,
+    /// The only destinations outside its networks; `None`: no limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub egress: Option<Vec<Destination>>,
+}
+
+/// A destination that a sandbox may connect to.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Destination {
+    /// The hosts.
+    pub hosts: Hosts,
+    /// The port, for TCP and UDP; `None`: all ports and protocols.
+    pub port: Option<u16>,
+}
+
+/// The hosts of a [`Destination`]. Names are in lower case, without a final dot.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Hosts {
+    /// All names and addresses.
+    All,
+    /// One name.
+    Name(String),
+    /// Every name below this one.
+    Below(String),
+    /// These addresses.
+    Subnet(Prefix),
 }
 
 /// An interface in a sandbox, on one network.

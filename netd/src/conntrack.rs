@@ -264,6 +264,13 @@ impl Conntrack {
         self.delete(flows)
     }
 
+    /// Flows that these addresses have opened or accepted.
+    pub(crate) fn flows_of(&mut self, addresses: &[IpAddr]) -> Result<Vec<Flow>, NetlinkError> {
+        let matches =
+            |flow: &Flow| [flow.original.source, flow.reply.source].iter().flatten().any(|it| addresses.contains(it));
+        self.list(libc::AF_UNSPEC, |_| {}, matches)
+    }
+
     /// Flows whose original destination is one of these addresses.
     pub(crate) fn flows_to(&mut self, destinations: &BTreeSet<IpAddr>) -> Result<Vec<Flow>, NetlinkError> {
         let matches = |flow: &Flow| flow.original_destination().is_some_and(|first| destinations.contains(&first));

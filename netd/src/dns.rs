@@ -11,6 +11,7 @@
 //! Not implemented by design: SOA records in our own negative answers (clients should not cache them), zones, recursion, DNSSEC validation,
 //! serving stale data.
 
+mod addresses;
 mod answer;
 mod cache;
 mod datagram;
@@ -46,6 +47,7 @@ pub use nat::NatError;
 pub use table::{DnsTable, Lookup, NameError, NameRecord, NetworkRecords, RecordKind, SandboxDns, Wanted};
 
 use crate::config::{NetworkId, SandboxId};
+use crate::egress::Guard;
 use crate::lock::lock;
 use datagram::{Datagrams, Serving};
 use host::HostServers;
@@ -215,6 +217,16 @@ impl Dns {
     /// # Errors
     /// When the namespace cannot be entered, its port is in use, or the kernel refuses the rules. Then the sandbox is not served.
     pub fn attach(&self, sandbox: SandboxId, namespace: &Path) -> Result<(), AttachError> {
+        self.attach_guarded(sandbox, namespace, None)
+    }
+
+    /// Like [`attach`](Self::attach). With a guard, only the names of its list are forwarded, and their addresses are allowed.
+    pub fn attach_guarded(
+        &self,
+        sandbox: SandboxId,
+        namespace: &Path,
+        guard: Option<Arc<Guard>>,
+    ) -> Result<(), AttachError> {
         let open = |path| crate::namespace::Namespace::open(path);
         let replaced = {
             let mut attached = self.attached();
@@ -228,7 +240,7 @@ impl Dns {
             self.release(old);
         }
         // Without the lock, so that many sandboxes can start concurrently.
-        let Sockets { client, udp, tcp } = listener::open(&sandbox, namespace)?;
+        let Sockets { client, udp, tcp } = listener::open(&sandbox, namespace, guard)?;
         let serving = self
             .datagrams()
             .add(udp, client.clone())

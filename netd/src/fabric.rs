@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use crate::cluster::{ClusterReport, DesiredCluster, Mesh, Overlay, Underlay};
+use crate::cluster::{Clear, ClusterReport, DesiredCluster, Mesh, Overlay, Underlay};
 use crate::config::NetworkId;
 use crate::error::NetdError;
 use crate::host::Host;
@@ -26,6 +26,7 @@ use crate::record::{self, ClusterRecord, NewClusterRecord, NodeNumbers};
 use crate::service::Balancer;
 use crate::state::Networks;
 use crate::tunnel::{self, Tunnel, TunnelSetup, overhead};
+use crate::wireguard::Wireguard;
 use install::Installed;
 
 /// Tunnels, services and cluster-wide ports. Its locks are taken before the host's.
@@ -34,6 +35,7 @@ pub(crate) struct Fabric {
     host: Arc<Host>,
     cluster: Mutex<ClusterState>,
     ports: Mutex<MeshPorts>,
+    wireguard: Mutex<Wireguard>,
     pub(crate) services: Balancer,
 }
 
@@ -44,7 +46,7 @@ struct ClusterState {
     numbers: NodeNumbers,
     /// The mesh that is being replaced. Its containers stay reachable until no rule sends packets to them.
     previous_mesh: Option<Mesh>,
-    /// MTU inside tunnels from an address of this node, as last read.
+    /// MTU of the link with an address of this node, as last read.
     mtu: Option<(IpAddr, u32)>,
     /// What the kernel has; `None` when it must be read again.
     installed: Option<Installed>,
@@ -59,21 +61,36 @@ impl ClusterState {
 /// The elements of the nftables table that protect the tunnels.
 fn tunnel_elements(desired: &DesiredCluster) -> Vec<(Set, Element)> {
     let Some(underlay) = desired.underlay else { return Vec::new() };
-    let peers = desired.peers.iter().map(|peer| {
+    let encryption = desired.encryption.as_ref();
+    let clear = desired.peers.iter().copied().filter(|_| encryption.is_none_or(|it| it.clear != Clear::Dropped));
+    let inner = encryption.into_iter().flat_map(|it| it.peers.keys().map(|peer| it.inner_of(*peer)));
+    let peers = clear.chain(inner).map(|peer| {
         let set = if peer.is_ipv4() { Set::Peers4 } else { Set::Peers6 };
-        (set, ruleset::address(*peer))
+        (set, ruleset::address(peer))
     });
-    peers.chain([(Set::TunnelPorts, ruleset::port(underlay.port))]).collect()
+    let wireguard = encryption.map(|it| (Set::WireguardPorts, ruleset::port(it.port)));
+    peers.chain([(Set::TunnelPorts, ruleset::port(underlay.port))]).chain(wireguard).collect()
+}
+
+/// MTU inside tunnels over a link with this address and MTU. It falls before the first packet is encrypted: the mesh's tunnel would lose
+/// larger ones silently.
+fn mtu_inside(desired: &DesiredCluster, underlay: IpAddr, mtu: u32) -> u32 {
+    desired.encryption.as_ref().map_or(mtu, |it| it.link_mtu(underlay, mtu)).saturating_sub(overhead(underlay))
 }
 
 impl Fabric {
     pub(crate) fn new(host: Arc<Host>) -> Result<Fabric, NetdError> {
         let services = Balancer::start(Arc::clone(&host)).map_err(NetdError::system("start a thread"))?;
-        Ok(Fabric { host, cluster: Mutex::default(), ports: Mutex::default(), services })
+        let wireguard = Mutex::new(Wireguard::new(Arc::clone(&host)));
+        Ok(Fabric { host, wireguard, cluster: Mutex::default(), ports: Mutex::default(), services })
     }
 
     fn cluster(&self) -> MutexGuard<'_, ClusterState> {
         lock(&self.cluster)
+    }
+
+    pub(crate) fn wireguard(&self) -> MutexGuard<'_, Wireguard> {
+        lock(&self.wireguard)
     }
 
     /// The desired state that was last applied.
@@ -93,6 +110,7 @@ impl Fabric {
             cluster.desired = Arc::new(desired.clone());
             cluster.numbers = mesh::assign_numbers(&desired.peers, numbers);
         }
+        self.wireguard().adopt();
         lock(&self.ports).adopt(&self.host, desired);
     }
 
@@ -103,9 +121,10 @@ impl Fabric {
         cluster.overlay(network).map(|overlay| overlay.underlay_mtu).zip(cluster.desired.underlay)
     }
 
-    /// MTU inside tunnels from this address.
-    pub(crate) fn tunnel_mtu(&self, underlay: IpAddr) -> Result<u32, NetdError> {
-        Ok(self.host.mtu_at(underlay)?.saturating_sub(overhead(underlay)))
+    /// MTU inside tunnels from this address. `limit`: the MTU of another node's link; 0 = unknown.
+    pub(crate) fn tunnel_mtu(&self, underlay: IpAddr, limit: u32) -> Result<u32, NetdError> {
+        let own = self.host.mtu_at(underlay)?;
+        Ok(mtu_inside(&self.desired(), underlay, if limit > 0 { own.min(limit) } else { own }))
     }
 
     /// Applies tunnels and ports, and returns the previous desired state. [`Fabric::apply_services`] does the rest.
@@ -117,6 +136,8 @@ impl Fabric {
     ) -> Result<Arc<DesiredCluster>, NetdError> {
         let old: BTreeSet<(Set, Element)> = self.elements().into_iter().collect();
         let before = self.save(desired)?;
+        // Inner addresses are confined to their link before the filter admits them.
+        report.failed.extend(self.wireguard().apply(desired, false).err());
         // The filter for tunnel packets exists before any tunnel does.
         self.change_table(Vec::new(), tunnel_elements(desired), report);
         // Rules that send packets to a container are added after the route to it, and removed before that.
@@ -132,6 +153,9 @@ impl Fabric {
         self.change_table(removed, added, report);
         if self.cluster().previous_mesh.take().is_some() {
             self.update_tunnels(networks, false, report);
+        }
+        if report.is_applied() {
+            report.failed.extend(self.wireguard().remove_if_unused().err());
         }
         self.host.flows.delete_forwarded(mesh::removed_forwards(&before, desired));
         Ok(before)
@@ -212,9 +236,10 @@ impl Fabric {
         if desired.mesh.is_some() {
             let mtu = match cluster.mtu.filter(|(address, _)| *address == underlay.local()) {
                 Some((_, mtu)) => mtu,
-                None => self.tunnel_mtu(underlay.local())?,
+                None => self.host.mtu_at(underlay.local())?,
             };
             cluster.mtu = Some((underlay.local(), mtu));
+            let mtu = mtu_inside(desired, underlay.address, mtu);
             mesh::add_tunnel(&mut setup, desired, cluster.previous_mesh.as_ref(), &cluster.numbers, names, mtu);
         }
         for overlay in &desired.overlays {
@@ -238,6 +263,9 @@ impl Fabric {
                 up: true,
             };
             setup.tunnels.insert(name, tunnel);
+        }
+        if let Some(encryption) = &desired.encryption {
+            encryption.divert(&mut setup);
         }
         Ok(setup)
     }
@@ -321,6 +349,13 @@ impl Fabric {
             let why = "there is no tunnel to it: it is not a peer, or the mesh is not up";
             return Err(NetdError::invalid(format_args!("node {peer}"), why));
         };
-        probe::run(&self.host, peer, underlay, number)
+        let encrypted = self.desired().encryption.as_ref().filter(|it| it.clear != Clear::Sent).map(|it| it.port);
+        let verdict = probe::run(&self.host, peer, underlay, number, self.tunnel_mtu(underlay.address, 0)?)?;
+        Ok(match (verdict, encrypted) {
+            (UnderlayVerdict::Filtered { port: inner }, Some(port)) => {
+                UnderlayVerdict::FilteredEncrypted { port, inner }
+            }
+            _ => verdict,
+        })
     }
 }

@@ -30,13 +30,16 @@ pub mod cluster;
 pub mod config;
 mod conntrack;
 pub mod dns;
+pub mod egress;
 pub mod error;
 mod fabric;
 pub mod foreign;
+mod generic_netlink;
 mod hash;
 mod held_port;
 mod host;
 pub mod idle;
+pub mod key;
 mod lan;
 mod link;
 mod lock;
@@ -66,6 +69,7 @@ mod sysctl;
 mod tunnel;
 mod vacated;
 mod watch;
+pub mod wireguard;
 
 pub use address::{Mac, Prefix};
 pub use cluster::{

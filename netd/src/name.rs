@@ -10,13 +10,15 @@ pub const BRIDGE_PREFIX: &str = "orb-";
 pub const VETH_PREFIX: &str = "orv-";
 /// Prefix of all tunnels.
 pub(crate) const TUNNEL_PREFIX: &str = "orx-";
+/// Prefix of all WireGuard links.
+const WIREGUARD_PREFIX: &str = "orw-";
 /// Digits and letters, without those that are easily confused.
 const DIGITS: &[u8; 32] = b"0123456789abcdefghjkmnpqrstvwxyz";
 
 /// Whether a link belongs to any instance of orch, by its name.
 #[must_use]
 pub fn is_orch_link(name: &str) -> bool {
-    [BRIDGE_PREFIX, VETH_PREFIX, TUNNEL_PREFIX].iter().any(|prefix| name.starts_with(prefix))
+    [BRIDGE_PREFIX, VETH_PREFIX, TUNNEL_PREFIX, WIREGUARD_PREFIX].iter().any(|prefix| name.starts_with(prefix))
 }
 
 /// The names of one instance.
@@ -57,6 +59,21 @@ impl Names {
         format!("{}mesh", self.tunnel_prefix())
     }
 
+    /// The WireGuard link below all tunnels.
+    pub(crate) fn wireguard(&self) -> String {
+        format!("{WIREGUARD_PREFIX}{}", self.mark)
+    }
+
+    /// The nftables table that exists with that link.
+    pub(crate) fn wireguard_table(&self) -> String {
+        format!("{}_wireguard", self.table())
+    }
+
+    /// The nftables tables that exist while a sandbox has a list of destinations.
+    pub(crate) fn egress_table(&self) -> String {
+        format!("{}_egress", self.table())
+    }
+
     /// Prefix of this instance's tunnels.
     pub(crate) fn tunnel_prefix(&self) -> String {
         format!("{TUNNEL_PREFIX}{}", self.mark)
@@ -74,7 +91,9 @@ impl Names {
 
     /// Whether a link belongs to this instance, by its name.
     pub(crate) fn is_own_link(&self, name: &str) -> bool {
-        [self.bridge_prefix(), self.veth_prefix(), self.tunnel_prefix()].iter().any(|prefix| name.starts_with(prefix))
+        [self.bridge_prefix(), self.veth_prefix(), self.tunnel_prefix(), self.wireguard()]
+            .iter()
+            .any(|prefix| name.starts_with(prefix))
     }
 }
 

@@ -10,6 +10,7 @@ use crate::config::{
     DesiredNetworking, Endpoint, EndpointConfig, NetdConfig, NetworkConfig, NetworkId, PortRequest, PublishedPort,
     Sandbox, SandboxConfig, SandboxId,
 };
+use crate::egress::Guard;
 use crate::error::{NetdError, NetdErrors};
 use crate::host::{Host, Outside};
 use crate::namespace::Namespace;
@@ -20,6 +21,7 @@ use crate::rootless::{self, RelayConfig};
 use crate::sandboxes::Sandboxes;
 use crate::sync::SyncReport;
 use crate::watch::{Changes, Watch};
+use crate::wireguard::EncryptionStatus;
 
 /// How long [`Netd::teardown`] waits for the links of removed sandboxes.
 const TEARDOWN_SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -90,17 +92,21 @@ impl Netd {
             outside.relay.withdraw_unknown().map_err(NetdError::system("reach the relay of published ports"))?;
         }
         let host = &sandboxes.host;
-        let (own_port, table) = (host.table().socket().port(), host.names.table());
+        let own_port = host.table().socket().port();
+        let tables = vec![host.names.table(), host.names.wireguard_table(), host.names.egress_table()];
         let watched = Arc::clone(&sandboxes);
         let changed = move |changes: Changes| {
             if changes.own_table {
+                // First those that restrict: the main table lets containers out.
+                watched.guards.restore();
+                watched.fabric.wireguard().restore_table();
                 watched.host.restore_table();
             }
             if changes.other_tables {
                 watched.refresh_foreign();
             }
         };
-        let watch = Watch::start(Arc::clone(&host.notifications), notifications, own_port, table, changed)?;
+        let watch = Watch::start(Arc::clone(&host.notifications), notifications, own_port, tables, changed)?;
         Ok(Netd { _watch: watch, sandboxes })
     }
 
@@ -243,6 +249,17 @@ impl Netd {
     /// When there is no tunnel to the peer from here.
     pub fn probe_underlay(&self, peer: IpAddr) -> Result<UnderlayVerdict, NetdError> {
         self.sandboxes.fabric.probe_underlay(peer)
+    }
+
+    /// The state of the encryption; `None` if the cluster has none. It repairs the WireGuard link, starts missing handshakes and sends
+    /// the packets of a test, so call it about every second.
+    pub fn check_encryption(&self) -> Option<EncryptionStatus> {
+        self.sandboxes.fabric.wireguard().check()
+    }
+
+    /// The guard of a sandbox that has a list of destinations.
+    pub fn guard(&self, id: &SandboxId) -> Option<Arc<Guard>> {
+        self.sandboxes.guards.get(id)
     }
 
     /// Whether this is the state that [`Netd::apply_cluster`] last got.

@@ -14,7 +14,6 @@ use crate::record::{self, NetworkRecord};
 use crate::sandboxes::Sandboxes;
 use crate::state::NetworkState;
 use crate::sysctl::{self, SysctlError};
-use crate::tunnel::overhead;
 
 /// A network's elements of the nftables table.
 pub(crate) fn elements(record: &NetworkRecord) -> Vec<(Set, Element)> {
@@ -96,10 +95,8 @@ impl Sandboxes {
             let outward = self.host.egress_mtu()?;
             return Ok((ETHERNET_MTU, Some(outward).filter(|mtu| *mtu < ETHERNET_MTU)));
         };
-        let others = Some(smallest).filter(|mtu| *mtu > 0).map(|mtu| mtu.saturating_sub(overhead(underlay.address)));
-        let own = self.fabric.tunnel_mtu(underlay.local())?;
-        let configured = Some(config.mtu).filter(|mtu| *mtu > 0);
-        Ok(([others, configured].into_iter().flatten().fold(own, u32::min), None))
+        let fits = self.fabric.tunnel_mtu(underlay.local(), smallest)?;
+        Ok((if config.mtu > 0 { fits.min(config.mtu) } else { fits }, None))
     }
 
     /// Refuses a configured bridge name that another program's link already has.

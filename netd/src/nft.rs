@@ -4,11 +4,14 @@
 //! what this crate's rules need is implemented. [`table`] manages one table and its content; [`ruleset`] defines it.
 
 pub(crate) mod diversions;
+pub(crate) mod egress;
 pub(crate) mod expression;
 pub(crate) mod features;
 pub(crate) mod relayed;
 pub(crate) mod ruleset;
+pub(crate) mod side_table;
 pub(crate) mod table;
+pub(crate) mod wireguard;
 
 use crate::netlink::{self, ACK, Batch, CREATE, NetlinkError, NetlinkSocket, attribute, nest, number, text};
 pub(crate) use expression::Rule;
@@ -26,10 +29,13 @@ mod message {
     pub(super) const NEW_TABLE: u16 = 0;
     pub(super) const DELETE_TABLE: u16 = 2;
     pub(super) const NEW_CHAIN: u16 = 3;
+    pub(super) const DELETE_CHAIN: u16 = 5;
     pub(super) const NEW_RULE: u16 = 6;
     pub(super) const GET_RULE: u16 = 7;
     pub(super) const DELETE_RULE: u16 = 8;
     pub(super) const NEW_SET: u16 = 9;
+    pub(super) const DELETE_SET: u16 = 11;
+    pub(super) const GET_SET_ELEMENT: u16 = 13;
     pub(super) const NEW_SET_ELEMENT: u16 = 12;
     pub(super) const DELETE_SET_ELEMENT: u16 = 14;
     pub(super) const GET_CHAIN: u16 = 4;
@@ -58,6 +64,8 @@ pub(crate) const TABLE_PERSIST: u32 = 4;
 pub(crate) mod set_flag {
     pub(crate) const INTERVAL: u32 = 4;
     pub(crate) const MAP: u32 = 8;
+    pub(crate) const TIMEOUT: u32 = 0x10;
+    pub(crate) const EVAL: u32 = 0x20;
     pub(crate) const CONCAT: u32 = 0x80;
 }
 

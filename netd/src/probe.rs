@@ -22,7 +22,6 @@ use crate::cluster::Underlay;
 use crate::error::NetdError;
 use crate::host::Host;
 use crate::nft::ruleset::MARK_SHIFT;
-use crate::tunnel::overhead;
 
 /// Timeout for an answer: the longest round trip on earth takes some 300 ms.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(400);
@@ -52,6 +51,13 @@ pub enum UnderlayVerdict {
         /// UDP port of the tunnels.
         port: u16,
     },
+    /// The same in a cluster that encrypts.
+    FilteredEncrypted {
+        /// UDP port of WireGuard.
+        port: u16,
+        /// UDP port of the tunnels inside it.
+        inner: u16,
+    },
     /// Only small packets arrive.
     TooSmall {
         /// MTU inside the tunnel according to the link here.
@@ -74,6 +80,11 @@ impl fmt::Display for UnderlayVerdict {
                 f,
                 "the node answers, but not through a tunnel: let UDP port {port} pass between the nodes (firewall, security \
                  group), or choose another port for the cluster; or the node has no tunnel to us yet"
+            ),
+            UnderlayVerdict::FilteredEncrypted { port, inner } => write!(
+                f,
+                "the node answers, but not through a tunnel: let UDP port {port} pass between the nodes, and port {inner} on the links \
+                 orw-* in the node's own firewall; `orch cluster encryption` shows the handshakes"
             ),
             UnderlayVerdict::TooSmall { mtu, fits, overhead } => write!(
                 f,
@@ -106,13 +117,18 @@ struct Path {
     mark: u32,
 }
 
-/// Probes the tunnel to a peer with this number in marks.
-pub(crate) fn run(host: &Host, peer: IpAddr, underlay: Underlay, number: u16) -> Result<UnderlayVerdict, NetdError> {
+/// Probes the tunnel to a peer with this number in marks. `mtu`: inside the tunnel.
+pub(crate) fn run(
+    host: &Host,
+    peer: IpAddr,
+    underlay: Underlay,
+    number: u16,
+    mtu: u32,
+) -> Result<UnderlayVerdict, NetdError> {
     let (IpAddr::V4(from), IpAddr::V4(to)) = (underlay.address, peer) else {
         return Err(NetdError::invalid(format_args!("node {peer}"), "only nodes with an IPv4 address can be probed"));
     };
-    let overhead = overhead(underlay.address);
-    let mtu = host.mtu_at(underlay.address)?.saturating_sub(overhead);
+    let overhead = host.mtu_at(underlay.address)?.saturating_sub(mtu);
     let path = Path { from, to, mark: u32::from(number) << MARK_SHIFT };
     let judged = host.run(|| judge(path, mtu, underlay.port, overhead))?;
     judged.map_err(NetdError::system(format!("probe the underlay to node {peer}")))

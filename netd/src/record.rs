@@ -102,6 +102,11 @@ impl RunDir {
         self.root.join("cluster.json")
     }
 
+    /// The socket of WireGuard in user space.
+    pub(crate) fn tunnel_socket(&self) -> PathBuf {
+        self.root.join("tunnel.sock")
+    }
+
     /// The changes of the host's forwarding.
     pub(crate) fn forwarding(&self) -> PathBuf {
         self.root.join("forwarding.json")

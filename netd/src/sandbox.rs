@@ -157,7 +157,9 @@ impl Sandboxes {
         record::write(&self.host.run_dir.sandbox(&id.0), &record)?;
         let add = sandbox_elements(&record, networks);
         let created = self
-            .create_namespace(&record, networks)
+            .guards
+            .set(&record, networks)
+            .and_then(|()| self.create_namespace(&record, networks))
             .and_then(|()| {
                 // Pending deletions of flows to an earlier owner of the address must not hit new flows.
                 self.host.flows.wait_for(&publish::forwards(&record.ports, &targets));
@@ -297,11 +299,13 @@ impl Sandboxes {
         record::write(&self.host.run_dir.sandbox(&id.0), &record)?;
         self.set_address_owner(id, std::slice::from_ref(&endpoint), true);
         self.occupy(std::slice::from_ref(&endpoint));
-        let outcome = self.attach(&before, &record, &endpoint, &networks);
+        let outcome =
+            self.guards.set(&record, &networks).and_then(|()| self.attach(&before, &record, &endpoint, &networks));
         let outcome = outcome.and_then(|()| self.move_ports(&before, &record, &networks));
         if let Err(error) = outcome {
             let _ = self.host.delete_links(std::slice::from_ref(&endpoint.host_interface));
             self.delete_lan_interfaces(id, std::slice::from_ref(&endpoint), &networks);
+            let _ = self.guards.set(&before, &networks);
             self.set_address_owner(id, std::slice::from_ref(&endpoint), false);
             let _ = record::write(&self.host.run_dir.sandbox(&id.0), &before);
             return Err(error);
@@ -355,6 +359,7 @@ impl Sandboxes {
         // The kernel removes routes through the link; another endpoint may have to give the default route instead.
         self.host.delete_links(std::slice::from_ref(&endpoint.host_interface))?;
         self.delete_lan_interfaces(id, std::slice::from_ref(&endpoint), &networks);
+        self.guards.set(&record, &networks)?;
         record::write(&self.host.run_dir.sandbox(&id.0), &record)?;
         self.change_sandbox(id, |sandbox| sandbox.record = record.clone());
         self.vacate(std::iter::once(&endpoint));
@@ -441,6 +446,7 @@ impl Sandboxes {
         }
         // Fails for links that do not exist, which is fine.
         let _ = self.host.links().send(batch);
+        errors.record(self.guards.remove(records));
         self.fabric.services.remove_sandboxes(records.iter().map(|record| &record.config.id));
         self.state().removed_links.extend(links);
         self.remove_files(records, &networks, errors);

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use crate::address::Prefix;
 use crate::cluster::{ClusterReport, DesiredCluster};
 use crate::config::{Sandbox, SandboxId};
+use crate::egress::Guards;
 use crate::error::{NetdError, NetdErrors};
 use crate::fabric::Fabric;
 use crate::host::{Host, Outside};
@@ -28,6 +29,7 @@ const LINK_CLEANUP_TIMEOUT: Duration = Duration::from_millis(400);
 pub(crate) struct Sandboxes {
     pub(crate) host: Arc<Host>,
     pub(crate) fabric: Fabric,
+    pub(crate) guards: Guards,
     state: Mutex<State>,
     /// Serialises changes of networks and of the cluster. It is locked before `state`.
     network_changes: Mutex<()>,
@@ -52,6 +54,7 @@ impl Sandboxes {
         let host = Arc::new(host);
         let fabric = Fabric::new(Arc::clone(&host))?;
         Ok(Sandboxes {
+            guards: Guards::new(Arc::clone(&host)),
             host,
             fabric,
             state: Mutex::default(),

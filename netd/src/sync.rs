@@ -275,6 +275,16 @@ impl Sandboxes {
             content.extend(forwarding);
         }
         self.adopt_table(content)?;
+        let guarded: Vec<SandboxRecord> = self
+            .state()
+            .sandboxes
+            .values()
+            .map(|it| &it.record)
+            .chain(&broken)
+            .filter(|it| it.config.egress.is_some())
+            .cloned()
+            .collect();
+        self.guards.adopt(&guarded, &self.networks());
         let mut errors = NetdErrors::default();
         self.uninstall_sandboxes(&broken.iter().collect::<Vec<_>>(), &mut errors);
         for error in errors.0 {
@@ -331,7 +341,12 @@ impl Sandboxes {
     fn repair_tunnels(&self) -> ClusterReport {
         let _serialised = self.lock_networks();
         let mut report = ClusterReport::default();
+        let desired = self.fabric.desired();
+        report.failed.extend(self.fabric.wireguard().apply(&desired, true).err());
         self.fabric.update_tunnels(&self.networks(), true, &mut report);
+        if report.is_applied() {
+            report.failed.extend(self.fabric.wireguard().remove_if_unused().err());
+        }
         for operation in &report.done {
             tracing::info!(%operation, "repaired a tunnel to other nodes");
         }

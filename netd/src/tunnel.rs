@@ -7,9 +7,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use crate::address::Mac;
+use crate::address::{Mac, Prefix};
 
 /// Bytes that a tunnel adds to a frame: Ethernet 14, VXLAN 8, UDP 8, and the outer IP header.
 const OVERHEAD4: u32 = 14 + 8 + 8 + 20;
@@ -20,11 +20,25 @@ pub(crate) fn overhead(underlay: IpAddr) -> u32 {
     if underlay.is_ipv4() { OVERHEAD4 } else { OVERHEAD6 }
 }
 
+/// The highest number of a node that has an inner address; the next one is the broadcast address.
+pub(crate) const MAX_INNER_NUMBER: u16 = 4094;
+
+/// A node's address inside WireGuard, with the range of all nodes, in the family of `underlay`. The internet routes neither range. The
+/// nodes' own addresses cannot serve: behind NAT they are not the host's.
+pub(crate) fn inner(underlay: IpAddr, number: u16) -> Prefix {
+    let [high, low] = number.to_be_bytes();
+    match underlay {
+        IpAddr::V4(_) => Prefix::new(Ipv4Addr::new(240, 0, high, low).into(), 20),
+        // "orchw" in ASCII.
+        IpAddr::V6(_) => Prefix::new(Ipv6Addr::new(0xfd6f, 0x7263, 0x6877, 0, 0, 0, 0, number).into(), 116),
+    }
+}
+
 /// A VXLAN link.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Tunnel {
     pub(crate) vni: u32,
-    /// This node's underlay address.
+    /// This node's underlay address, or its [`inner`] one.
     pub(crate) local: IpAddr,
     /// UDP port, the same on all nodes.
     pub(crate) port: u16,
@@ -39,8 +53,12 @@ pub(crate) struct Tunnel {
 impl Tunnel {
     /// Whether the link can be changed to match `other` without being recreated.
     fn can_become(&self, other: &Tunnel) -> bool {
-        let fixed = |tunnel: &Tunnel| (tunnel.vni, tunnel.local, tunnel.port);
-        fixed(self) == fixed(other)
+        let fixed = |tunnel: &Tunnel| (tunnel.vni, tunnel.local.is_ipv4(), tunnel.port);
+        // The kernel caches the source with each entry. A switch of the encryption replaces all of those.
+        let is_inner = |tunnel: &Tunnel| inner(tunnel.local, 0).contains(tunnel.local);
+        // Setting a MAC, even the same one, drops all neighbours of the link.
+        let keeps_mac = other.mac.is_none() || self.mac == other.mac;
+        fixed(self) == fixed(other) && keeps_mac && (self.local == other.local || is_inner(self) != is_inner(other))
     }
 }
 
@@ -96,7 +114,7 @@ pub(crate) enum TunnelOp {
     RemoveFdbEntry(String, Mac, IpAddr),
     RemoveTunnel(String),
     AddTunnel(String, Tunnel),
-    /// Changes MTU, bridge or state.
+    /// Changes source, MTU, bridge or state.
     SetTunnel(String, Tunnel),
     /// The flag: also in the bridge.
     SetFdbEntry(String, Mac, IpAddr, bool),

@@ -44,7 +44,7 @@ pub(crate) struct Notifications {
 /// What changed since the last notification.
 #[derive(Debug, Default)]
 pub(crate) struct Changes {
-    /// Another program changed our table.
+    /// Another program changed one of our tables.
     pub(crate) own_table: bool,
     /// Another program created or removed tables, chains or rules of its own.
     pub(crate) other_tables: bool,
@@ -85,16 +85,16 @@ impl NotificationGroup {
 }
 
 impl Watch {
-    /// Calls `changed` for every change that does not come from `own_port`, the netlink port of the socket that writes `table`.
+    /// Calls `changed` for every change that does not come from `own_port`, the netlink port of the socket that writes `tables`.
     pub(crate) fn start(
         group: Arc<NotificationGroup>,
         notifications: Notifications,
         own_port: u32,
-        table: String,
+        tables: Vec<String>,
         changed: impl Fn(Changes) + Send + 'static,
     ) -> Result<Watch, NetdError> {
         let watch = move || {
-            if let Err(error) = run(notifications, own_port, &table, changed) {
+            if let Err(error) = run(notifications, own_port, &tables, changed) {
                 tracing::error!(%error, "no longer watching nf_tables for changes by other programs");
             }
         };
@@ -113,11 +113,11 @@ impl Drop for Watch {
     }
 }
 
-fn run(notifications: Notifications, own_port: u32, table: &str, changed: impl Fn(Changes)) -> io::Result<()> {
+fn run(notifications: Notifications, own_port: u32, tables: &[String], changed: impl Fn(Changes)) -> io::Result<()> {
     let Notifications { mut socket, mut woken } = notifications;
     loop {
         let mut changes = Changes::default();
-        if !socket.listen(woken.as_fd(), |message| changes.record(message, own_port, table))? {
+        if !socket.listen(woken.as_fd(), |message| changes.record(message, own_port, tables))? {
             if woken.read(&mut [0; 64])? == 0 {
                 return Ok(());
             }
@@ -128,7 +128,7 @@ fn run(notifications: Notifications, own_port: u32, table: &str, changed: impl F
 }
 
 impl Changes {
-    fn record(&mut self, message: &Message<'_>, own_port: u32, table: &str) {
+    fn record(&mut self, message: &Message<'_>, own_port: u32, tables: &[String]) {
         /// `NFT_MSG_NEWGEN`: sent once with every transaction, and carries nothing else.
         const NEW_GENERATION: u16 = 15;
         /// Messages about set elements: those of other firewalls do not concern netd.
@@ -143,7 +143,8 @@ impl Changes {
         }
         // In all of these the first attribute is the table's name.
         let name = netlink::attributes(message.body.get(4..).unwrap_or(&[])).next().map(|(_, name)| name);
-        let is_own = name.is_some_and(|name| name.strip_suffix(&[0]).unwrap_or(name) == table.as_bytes());
+        let is_own = name
+            .is_some_and(|name| tables.iter().any(|table| name.strip_suffix(&[0]).unwrap_or(name) == table.as_bytes()));
         self.own_table |= is_own;
         self.other_tables |= !is_own && !ELEMENTS.contains(&kind);
     }

@@ -91,6 +91,8 @@ pub struct Host {
     pub data_dir: PathBuf,
     /// Version of orch.
     pub version: String,
+    /// Finds the WireGuard that this host would use, or why it has none.
+    pub wireguard: fn() -> Result<orch_api::encryption::Implementation, String>,
     /// Receives the sockets on which other nodes connect.
     pub listeners: mpsc::Sender<TcpListener>,
     /// Wakes the supervisor, which restarts the process.

@@ -3,6 +3,7 @@
 pub mod authority;
 mod backup;
 pub mod cluster;
+mod encryption;
 mod image;
 mod ingress;
 mod node;
@@ -112,6 +113,8 @@ pub fn routes(control: Control, images: Arc<dyn ImageResolver>) -> Router {
         .serve(&routes::VOLUME, volume)
         .serve(&routes::REMOVE_VOLUME, remove_volume)
         .serve(&routes::EXPLAIN_TASK, service::why)
+        .serve(&routes::ENCRYPTION, encryption::show)
+        .serve(&routes::CHANGE_ENCRYPTION, encryption::change)
         .serve(&routes::NODES, nodes)
         .serve(&routes::NODE, node::node)
         .serve(&routes::UPDATE_NODE, node::update)
@@ -130,6 +133,7 @@ pub fn routes(control: Control, images: Arc<dyn ImageResolver>) -> Router {
 }
 
 async fn propose(server: &Server, command: Command) -> Result<(u64, Answer), Refused> {
+    encryption::check_managers(&server.control, &command).await?;
     Ok(server.control.propose(command).await?)
 }
 

@@ -152,6 +152,13 @@ impl Host {
         read(self.log_path()) + &read(self.path(format!("{RUN}/agent.log")))
     }
 
+    /// The process with WireGuard in user space.
+    #[must_use]
+    pub fn tunnel(&self) -> Option<Identity> {
+        let processes = self.processes();
+        processes.identity(processes.all().into_iter().find(|pid| processes.command(*pid).starts_with("orch tunnel"))?)
+    }
+
     /// The running shims.
     #[must_use]
     pub fn shims(&self) -> Vec<Identity> {

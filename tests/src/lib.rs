@@ -11,6 +11,7 @@
 pub mod agent;
 pub mod backup;
 pub mod binary;
+pub mod capture;
 pub mod client;
 pub mod cluster;
 pub mod history;

@@ -1,8 +1,8 @@
 //! The upstream DNS server in a machine's resolv.conf: it runs on the neighbour and knows one name.
 
 use std::net::{Ipv4Addr, UdpSocket};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use crate::host::Host;
@@ -17,6 +17,7 @@ pub const OUTSIDE_ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 80);
 #[derive(Debug)]
 pub struct NameServer {
     over: Arc<AtomicBool>,
+    queries: Arc<Mutex<String>>,
 }
 
 impl NameServer {
@@ -30,17 +31,25 @@ impl NameServer {
             .inside(Place::Neighbour, || UdpSocket::bind((NEIGHBOUR, 53)).expect("port 53 of the neighbour is free"));
         socket.set_read_timeout(Some(Duration::from_millis(100))).expect("a socket has a timeout");
         let over = Arc::new(AtomicBool::new(false));
-        let shared = over.clone();
+        let queries = Arc::new(Mutex::new(String::new()));
+        let (shared, log) = (over.clone(), queries.clone());
         std::thread::spawn(move || {
             let mut query = [0; 512];
             while !shared.load(Ordering::Relaxed) {
                 let Ok((n, from)) = socket.recv_from(&mut query) else { continue };
+                log.lock().expect("no thread panics").push_str(&String::from_utf8_lossy(&query[..n]).to_lowercase());
                 if let Some(answer) = answer(&query[..n]) {
                     let _ = socket.send_to(&answer, from);
                 }
             }
         });
-        Self { over }
+        Self { over, queries }
+    }
+
+    /// Whether a query had this label.
+    #[must_use]
+    pub fn was_asked(&self, label: &str) -> bool {
+        self.queries.lock().is_ok_and(|queries| queries.contains(label))
     }
 }
 

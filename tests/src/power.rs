@@ -30,7 +30,7 @@ impl Host {
     /// When a process does not exit.
     #[track_caller]
     pub fn lose_power(&self) {
-        let ours = self.agents().into_iter().chain(self.shims()).map(|process| process.pid);
+        let ours = self.agents().into_iter().chain(self.shims()).chain(self.tunnel()).map(|process| process.pid);
         // All pids are collected first, so that the processes die at the same moment.
         let mut all: Vec<i32> = ours.filter_map(|pid| self.outer(pid)).collect();
         for group in traces::groups(self.instance()) {

@@ -86,8 +86,13 @@ impl Segment {
         self.ip(&["link", "set", &format!("port{port}"), "master", "switch"])
     }
 
+    /// The file of the switch's network namespace.
+    pub(crate) fn namespace(&self) -> String {
+        format!("/proc/{}/ns/net", self.switch.id())
+    }
+
     fn ip(&self, arguments: &[&str]) -> Result<()> {
-        let network = format!("--net=/proc/{}/ns/net", self.switch.id());
+        let network = format!("--net={}", self.namespace());
         run("nsenter", &[&[network.as_str(), "ip"], arguments].concat())
     }
 }

@@ -5,6 +5,7 @@ mod build;
 mod cluster;
 mod container_change;
 mod docker;
+mod egress;
 mod image_build;
 mod ingress;
 mod job;
@@ -28,6 +29,7 @@ pub(crate) use cluster::{
 };
 pub(crate) use container_change::{Commit, ContainerCommit, ContainerExport, ContainerUpdate, Export};
 pub(crate) use docker::{Docker, DockerCommand, DockerImages, DockerList, DockerPrune, DockerPs, DockerStop};
+pub(crate) use egress::EgressCommand;
 pub(crate) use image_build::ImageBuild;
 pub(crate) use ingress::{IngressCommand, IngressUpdate};
 pub(crate) use job::{JobCommand, JobRun};
@@ -192,6 +194,9 @@ pub(crate) enum Command {
     Top(Services),
     /// Show the resource usage of the stack's containers
     Stats(Stats),
+    /// Show where containers connect to
+    #[command(subcommand)]
+    Egress(EgressCommand),
     /// Stream events of the stack's containers
     Events(Events),
     /// Copy files between a container and the local file system

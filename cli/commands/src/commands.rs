@@ -14,6 +14,7 @@ pub(crate) mod docker;
 mod docker_names;
 mod download;
 mod each;
+mod egress;
 mod events;
 mod from_docker;
 mod image;
@@ -184,6 +185,7 @@ fn check_dry_run(command: &Command) -> Result<(), Failure> {
         | Command::Graph(_)
         | Command::Top(_)
         | Command::Stats(_)
+        | Command::Egress(_)
         | Command::Events(_)
         | Command::Node(NodeCommand::Drain { .. })
         | Command::Cluster(ClusterCommand::Rebalance { .. } | ClusterCommand::Restore(_))
@@ -345,6 +347,7 @@ async fn dispatch(command: Command, settings: &Settings) -> Result<Exit> {
         Command::Attach(args) => one_off::attach(settings, args).await,
         Command::Run(args) => one_off::run(settings, args).await,
         Command::Top(args) => statistics::top(settings, args).await,
+        Command::Egress(command) => egress::run(settings, command).await,
         Command::Stats(args) => statistics::stack(settings, args).await,
         Command::Cp(args) => copy::stack(settings, args).await,
         Command::Container(command) => container::run(settings, *command).await,

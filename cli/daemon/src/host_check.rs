@@ -12,6 +12,7 @@ use orch_engine::privilege::Privilege;
 use orch_engine::probe::Probe;
 use orch_engine::storage::{StorageKind, overlay_obstacle};
 use orch_launch::Finding;
+use orch_netd::wireguard::Implementation;
 
 use crate::rootless::{self, WAYS_TO_MORE_IDS};
 
@@ -169,6 +170,14 @@ fn host_network() -> Vec<Finding> {
             format!("{chain} drops by default; unlike published ports, the ingress needs TCP 80 and 443 opened there");
         list.push(passed("input firewall", found));
     }
+    let wireguard = match orch_netd::wireguard::implementation() {
+        Ok(Implementation::Kernel) => "in the kernel".to_owned(),
+        Ok(Implementation::User) => {
+            "not in this kernel; a cluster that encrypts uses the slower one in user space".to_owned()
+        }
+        Err(why) => format!("this host cannot be in a cluster that encrypts: {why}"),
+    };
+    list.push(passed("WireGuard", wireguard));
     if let Some(table) = orch_netd::neighbours::observe() {
         list.push(Finding {
             check: "neighbour table",

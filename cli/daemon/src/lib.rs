@@ -11,4 +11,5 @@ pub mod ingress_process;
 pub mod relay_process;
 pub mod repository_process;
 mod rootless;
+pub mod tunnel_process;
 mod unix_socket;

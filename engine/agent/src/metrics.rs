@@ -4,6 +4,7 @@
 mod agent;
 mod container;
 mod disk;
+mod egress;
 mod host;
 mod ingress;
 mod network;
@@ -23,6 +24,7 @@ pub(crate) fn write(shared: &Arc<Shared>, out: &mut Exposition) {
     host::write(out);
     ingress::write(&shared.config.ingress_dir(), out);
     network::write(out);
+    egress::write(shared, out);
     disk::write(&shared.config, out);
     agent::write(out);
     out.histogram("orch_reconcile_duration_seconds", "Time of one planning round of the agent.", &shared.plan_times);

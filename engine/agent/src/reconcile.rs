@@ -123,6 +123,7 @@ pub(crate) fn spawn(shared: &Arc<Shared>, link: NodeLink) {
             |e| tracing::error!(error = %e, "failed to start the engine event thread; changes are only found by sweeps"),
         );
     tokio::spawn(ingress::supervise(shared.clone(), reports.clone()));
+    tokio::spawn(crate::network::encryption::watch(shared.clone(), reports.clone()));
     tokio::spawn(report::report_devices(shared.clone(), reports.clone()));
     tokio::spawn(report::report_changes(shared.clone(), reports));
     tokio::spawn(lease::renew(shared.clone(), leases));

@@ -3,6 +3,7 @@
 mod build;
 mod changes;
 mod container;
+mod egress;
 mod event;
 mod image;
 mod ingress;
@@ -82,6 +83,7 @@ pub fn routes(shared: Arc<Shared>) -> Router {
         .serve(&routes::CONTAINER_LOGS, log::logs)
         .serve(&routes::CONTAINER_STATS, usage::stats)
         .serve(&routes::CONTAINER_TOP, usage::top)
+        .serve(&routes::CONTAINER_EGRESS, egress::list)
         .serve(&routes::READ_ARCHIVE, container::archive_out)
         .serve(&routes::WRITE_ARCHIVE, container::archive_in)
         .serve(&routes::IS_DIRECTORY, container::is_directory)

@@ -23,7 +23,7 @@ use crate::task::ObservedTask;
 use crate::{AgentConfig, chain, journal, lock, removed_logs};
 pub(crate) use builds::Builds;
 pub(crate) use images::Images;
-pub(crate) use networking::{Networking, ServedNames};
+pub(crate) use networking::{Encrypting, Networking, ServedNames};
 pub(crate) use underlays::Path;
 
 /// State and services that all parts of the agent share.

@@ -11,7 +11,7 @@ use tokio::task::{Id, JoinSet};
 use super::cache::Question;
 use super::exchange::Exchange;
 use super::reply::UpstreamReply;
-use super::serve::{Counters, Forward, Shared};
+use super::serve::{Counters, Forward, Shared, render};
 
 /// Queries waiting for the forwarder. It takes them as they arrive, so a full queue means overload.
 pub(crate) const FORWARD_QUEUE_LENGTH: usize = 4096;
@@ -63,7 +63,7 @@ impl Forwarder {
         // The answer may have arrived since the caller searched the cache.
         let now = Instant::now();
         if let Some(reply) = self.shared.cache.get(&forward.question, now) {
-            let answer = reply.render(&forward.query, now);
+            let answer = render(&reply, &forward.query, forward.permit.as_ref(), now);
             return forward.reply.send(answer, &self.shared.counters);
         }
         if self.waiting.len() >= MAX_UPSTREAM_QUESTIONS || forward.question.upstreams.servers.is_empty() {
@@ -85,7 +85,7 @@ impl Forwarder {
         self.shared.cache.put(&question, &reply);
         let now = Instant::now();
         for forward in waiting {
-            let answer = reply.render(&forward.query, now);
+            let answer = render(&reply, &forward.query, forward.permit.as_ref(), now);
             forward.reply.send(answer, &self.shared.counters);
         }
     }

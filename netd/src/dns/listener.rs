@@ -13,6 +13,7 @@ use nix::sys::socket::{
 use super::nat::{self, NatError};
 use super::{DNS_ADDRESS, DNS_LISTEN_PORT};
 use crate::config::SandboxId;
+use crate::egress::Guard;
 use crate::namespace::Namespace;
 
 /// Pending TCP connections; DNS over TCP is rare.
@@ -71,6 +72,7 @@ pub enum AttachError {
 pub(crate) struct DnsClient {
     pub(crate) sandbox: SandboxId,
     pub(crate) namespace: Arc<Namespace>,
+    pub(crate) guard: Option<Arc<Guard>>,
     in_flight: Arc<AtomicUsize>,
     connections: Arc<AtomicUsize>,
 }
@@ -115,13 +117,14 @@ pub(crate) struct Sockets {
 }
 
 /// Creates the sockets and the rules inside the namespace.
-pub(crate) fn open(sandbox: &SandboxId, path: &Path) -> Result<Sockets, AttachError> {
+pub(crate) fn open(sandbox: &SandboxId, path: &Path, guard: Option<Arc<Guard>>) -> Result<Sockets, AttachError> {
     let enter = |source| AttachError::Namespace { path: path.to_owned(), source };
     let namespace = Namespace::open(path).map_err(enter)?;
     let (udp, tcp) = namespace.run(|| open_here(sandbox)).map_err(enter)??;
     let client = DnsClient {
         sandbox: sandbox.clone(),
         namespace: Arc::new(namespace),
+        guard,
         in_flight: Arc::default(),
         connections: Arc::default(),
     };

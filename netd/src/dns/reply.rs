@@ -3,6 +3,8 @@
 //! Records are passed on as received, so that unknown types stay intact. Only what is needed is parsed: that it answers our question, how
 //! long it is valid, and the positions of its TTLs and its OPT record.
 
+use std::net::IpAddr;
+use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use hickory_proto::op::ResponseCode;
@@ -92,12 +94,19 @@ pub(crate) struct UpstreamReply {
     question_end: usize,
     /// Positions of the records' TTLs.
     ttls: Vec<u16>,
+    /// Parsed for the first guarded client.
+    addresses: OnceLock<Vec<IpAddr>>,
     received: Instant,
     /// How long it may be cached; zero: not at all.
     pub(crate) lifetime: Duration,
 }
 
 impl UpstreamReply {
+    /// The addresses of the question's name.
+    pub(crate) fn addresses(&self) -> &[IpAddr] {
+        self.addresses.get_or_init(|| super::addresses::of_question(&self.wire))
+    }
+
     /// Parses the answer to `query`.
     pub(crate) fn read(packet: &[u8], query: &UpstreamQuery) -> Result<UpstreamReply, NoReply> {
         let asked = &query.bytes;
@@ -136,7 +145,14 @@ impl UpstreamReply {
     }
 
     fn without_records(wire: Vec<u8>, question_end: usize) -> UpstreamReply {
-        UpstreamReply { wire, question_end, ttls: Vec::new(), received: Instant::now(), lifetime: Duration::ZERO }
+        UpstreamReply {
+            wire,
+            question_end,
+            ttls: Vec::new(),
+            addresses: OnceLock::new(),
+            received: Instant::now(),
+            lifetime: Duration::ZERO,
+        }
     }
 
     /// Visits each record. Every step advances at least eleven bytes, so the packet's size limits the work.

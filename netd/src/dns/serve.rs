@@ -13,9 +13,11 @@ use super::answer::{self, Verdict};
 use super::cache::{Cache, Question, Upstreams};
 use super::host::HostServers;
 use super::listener::{DnsClient, Slot};
-use super::query::{ClientQuery, Reject, Transport, wire_name};
+use super::query::{ClientQuery, Reject, Transport, table_name, wire_name};
 use super::random::Shuffle;
+use super::reply::UpstreamReply;
 use super::table::DnsTable;
+use crate::egress::Guard;
 use crate::namespace::Namespace;
 
 /// State shared by all threads.
@@ -57,11 +59,26 @@ impl Counters {
 pub(crate) struct Forward {
     pub(crate) question: Question,
     pub(crate) query: ClientQuery,
+    pub(crate) permit: Option<Permit>,
     /// The namespace from which servers on the client's own networks are queried.
     pub(crate) namespace: Option<Arc<Namespace>>,
     /// Counts against the sandbox's limit while the query is pending.
     pub(crate) _slot: Slot,
     pub(crate) reply: ReplyTo,
+}
+
+/// The guard of a client, and the name that it has permitted.
+pub(crate) type Permit = (Arc<Guard>, String);
+
+/// The answer for a client. A guarded one gets it only when it can connect to the addresses.
+pub(crate) fn render(reply: &UpstreamReply, query: &ClientQuery, permit: Option<&Permit>, now: Instant) -> Vec<u8> {
+    if let Some((guard, name)) = permit
+        && let Err(error) = guard.admit(name, reply.addresses(), now)
+    {
+        tracing::debug!(name, %error, "failed to answer a container with x-egress");
+        return query.failure(ResponseCode::ServFail);
+    }
+    reply.render(query, now)
 }
 
 /// The destination of an answer.
@@ -151,6 +168,14 @@ impl Shared {
         upstreams: Arc<Upstreams>,
         reply: impl FnOnce() -> ReplyTo,
     ) -> Option<Vec<u8>> {
+        // No entry but `*` matches the stand-in for a name with unusual bytes.
+        let name =
+            || table_name(&query.question.name).filter(|name| !name.is_empty()).unwrap_or_else(|| "?".to_owned());
+        let permit = client.guard.clone().map(|guard| (guard, name()));
+        // The query itself could carry data.
+        if permit.as_ref().is_some_and(|(guard, name)| !guard.permits(name)) {
+            return Some(answer::no_such_name(&query));
+        }
         let question = Question {
             name: wire_name(&query.question.name).to_ascii_lowercase().into(),
             kind: query.question.query_type.into(),
@@ -161,14 +186,14 @@ impl Shared {
         let now = Instant::now();
         if let Some(cached) = self.cache.get(&question, now) {
             Counters::count(&self.counters.cached);
-            return Some(cached.render(&query, now));
+            return Some(render(&cached, &query, permit.as_ref(), now));
         }
         let Some(slot) = client.forward() else {
             Counters::count(&self.counters.refused);
             return Some(query.failure(ResponseCode::Refused));
         };
         let namespace = question.upstreams.sandbox.is_some().then(|| client.namespace.clone());
-        let forward = Forward { question, query, namespace, _slot: slot, reply: reply() };
+        let forward = Forward { question, query, permit, namespace, _slot: slot, reply: reply() };
         match self.forwarder.try_send(forward) {
             Ok(()) => Counters::count(&self.counters.forwarded),
             // Overloaded or shutting down. The answer goes through `reply`, where both UDP and TCP clients wait.

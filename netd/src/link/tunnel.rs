@@ -13,7 +13,7 @@ use rtnetlink::packet_route::link::{
 use rtnetlink::{LinkMessageBuilder, LinkUnspec, packet_route::RouteNetlinkMessage};
 
 use super::{LinkBatch, LinkSocket, ObservedLink, observed_link};
-use crate::address::{Mac, octets};
+use crate::address::{Mac, Prefix, address_in, octets};
 use crate::netlink::{Batch, CREATE, DUMP, EXCL, NetlinkError, REPLACE, attribute, attributes, consistent};
 use crate::tunnel::{Route, RouteAction, RouteRule, Tunnel, TunnelSetup};
 
@@ -51,11 +51,6 @@ fn family(address: &IpAddr) -> u8 {
 
 fn word(bytes: &[u8], at: usize) -> Option<u32> {
     Some(u32::from_ne_bytes(bytes.get(at..at + 4)?.try_into().ok()?))
-}
-
-fn address_in(value: &[u8]) -> Option<IpAddr> {
-    let four = <[u8; 4]>::try_from(value).ok().map(IpAddr::from);
-    four.or_else(|| <[u8; 16]>::try_from(value).ok().map(IpAddr::from))
 }
 
 /// `struct ndmsg`.
@@ -99,12 +94,35 @@ impl LinkBatch {
         }
     }
 
+    /// Creates a link of the kernel's WireGuard.
+    pub(crate) fn add_wireguard(&mut self, name: &str) {
+        let message = LinkMessageBuilder::<LinkUnspec>::new_with_info_kind(InfoKind::Wireguard).name(name);
+        self.push(&RouteNetlinkMessage::NewLink(message.build()), CREATE | EXCL);
+    }
+
+    /// Adds or deletes the route that refuses a range while no link has it. Without it, the default route would apply.
+    pub(crate) fn set_unreachable(&mut self, range: Prefix, exists: bool) {
+        /// Above those of the routes that come with an address: 0 and 256.
+        const METRIC: u32 = 4096;
+        let (kind, flags) = if exists { (NEW_ROUTE, CREATE | REPLACE) } else { (DELETE_ROUTE, 0) };
+        self.batch.push(kind, flags, |b| {
+            b.extend_from_slice(&[family(&range.address), range.length, 0, 0]);
+            b.extend_from_slice(&[libc::RT_TABLE_MAIN, PROTOCOL, 0, libc::RTN_UNREACHABLE, 0, 0, 0, 0]);
+            attribute(b, 1, &octets(range.first()));
+            attribute(b, 6, &METRIC.to_ne_bytes());
+        });
+    }
+
     /// Changes an existing tunnel to match.
     pub(crate) fn set_tunnel(&mut self, name: &str, tunnel: &Tunnel, bridge: u32) {
-        let mut message = LinkMessageBuilder::<LinkUnspec>::new().name(name).mtu(tunnel.mtu).up().controller(bridge);
-        if let Some(mac) = tunnel.mac {
-            message = message.address(mac.0.to_vec());
-        }
+        let local = match tunnel.local {
+            IpAddr::V4(v4) => InfoVxlan::Local(v4),
+            IpAddr::V6(v6) => InfoVxlan::Local6(v6),
+        };
+        // A request of its own: the driver refuses one that also has an MTU.
+        let source = LinkMessageBuilder::<LinkUnspec>::new_with_info_kind(InfoKind::Vxlan).name(name);
+        self.push(&RouteNetlinkMessage::NewLink(source.set_info_data(InfoData::Vxlan(vec![local])).build()), 0);
+        let message = LinkMessageBuilder::<LinkUnspec>::new().name(name).mtu(tunnel.mtu).up().controller(bridge);
         self.push(&RouteNetlinkMessage::SetLink(message.build()), 0);
         if bridge != 0 {
             self.set_tunnel_port(name);

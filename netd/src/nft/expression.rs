@@ -3,6 +3,7 @@
 //! Registers are the kernel's sixteen four-byte ones, counted from 0 here. A sixteen-byte value (interface name, IPv6 address) takes four
 //! consecutive ones.
 
+use crate::address::{Prefix, octets};
 use crate::netlink::{attribute, nest, number, text};
 
 /// `NFT_REG32_00`: the kernel's number of register 0.
@@ -59,7 +60,7 @@ pub(crate) mod state {
 /// `IPS_DST_NAT`: the destination was rewritten.
 pub(crate) const STATUS_DNAT: u32 = 1 << 5;
 
-/// Which address of the packet a `fib` look-up is for.
+/// One of the two addresses of a packet.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Fib {
     Source = 1,
@@ -174,6 +175,60 @@ impl Rule {
         self.payload(2, 0, 2, register)
     }
 
+    /// Loads an address into register 0. The rule must have matched its family.
+    pub(crate) fn address(self, which: Fib, is_ipv4: bool) -> Rule {
+        match (which, is_ipv4) {
+            (Fib::Source, true) => self.source4(0),
+            (Fib::Source, false) => self.source6(0),
+            (Fib::Destination, true) => self.destination4(0),
+            (Fib::Destination, false) => self.destination6(0),
+        }
+    }
+
+    /// Matches if an address is in a subnet. The rule must have matched its family.
+    pub(crate) fn within(self, which: Fib, subnet: Prefix) -> Rule {
+        let (first, last) = (octets(subnet.first()), octets(subnet.last()));
+        let mask: Vec<u8> = first.iter().zip(last).map(|(first, last)| !(first ^ last)).collect();
+        self.address(which, subnet.address.is_ipv4()).mask(0, &mask).equal(0, &first)
+    }
+
+    /// Matches IPv4 or IPv6.
+    pub(crate) fn ip(self, is_ipv4: bool) -> Rule {
+        self.family(if is_ipv4 { super::Family::Ipv4 } else { super::Family::Ipv6 })
+    }
+
+    /// Matches a transport protocol (`IPPROTO_*`).
+    pub(crate) fn transport(self, protocol: u8) -> Rule {
+        self.meta(Meta::Transport, 0).equal(0, &[protocol])
+    }
+
+    /// Matches bytes of the transport's header.
+    pub(crate) fn transport_bytes(self, offset: u32, value: &[u8]) -> Rule {
+        self.payload(2, offset, value.len() as u32, 0).equal(0, value)
+    }
+
+    /// Takes the verdict that a map has for register 0.
+    pub(crate) fn verdict_map(self, map: &str) -> Rule {
+        self.expression("lookup", |b| {
+            text(b, 1, map);
+            number(b, 2, FIRST_REGISTER);
+            number(b, 3, VERDICT_REGISTER);
+        })
+    }
+
+    /// Adds register 0 and those after it to a set, or renews that element. The rule ends here if the set is full.
+    pub(crate) fn update(self, set: &str, counts: bool) -> Rule {
+        self.expression("dynset", |b| {
+            text(b, 1, set);
+            // NFT_DYNSET_OP_UPDATE.
+            number(b, 3, 1);
+            number(b, 4, FIRST_REGISTER);
+            if counts {
+                nest(b, 7, |b| text(b, 1, "counter"));
+            }
+        })
+    }
+
     /// The sender's MAC.
     pub(crate) fn ether_source(self, register: u32) -> Rule {
         self.payload(0, 6, 6, register)
@@ -221,14 +276,11 @@ impl Rule {
     /// Hands TCP and UDP of this address's family to the transparent socket there, with the destination unchanged; matches if it exists.
     pub(crate) fn tproxy(self, address: std::net::IpAddr, port: u16) -> Rule {
         let family = if address.is_ipv4() { super::Family::Ipv4 } else { super::Family::Ipv6 };
-        self.family(family).load(0, &crate::address::octets(address)).load(4, &port.to_be_bytes()).expression(
-            "tproxy",
-            |b| {
-                number(b, 1, family as u32);
-                number(b, 2, FIRST_REGISTER);
-                number(b, 3, 4 + FIRST_REGISTER);
-            },
-        )
+        self.family(family).load(0, &octets(address)).load(4, &port.to_be_bytes()).expression("tproxy", |b| {
+            number(b, 1, family as u32);
+            number(b, 2, FIRST_REGISTER);
+            number(b, 3, 4 + FIRST_REGISTER);
+        })
     }
 
     /// Loads these bits of the connection's mark; matches if any is set.
@@ -353,13 +405,17 @@ impl Rule {
 
     /// Matches if the address is one of this host's own (`RTN_LOCAL`).
     pub(crate) fn when_local(self, which: Fib) -> Rule {
+        self.address_type(which).equal(0, &u32::from(libc::RTN_LOCAL).to_ne_bytes())
+    }
+
+    /// Loads what the address is to this host, `RTN_*`.
+    pub(crate) fn address_type(self, which: Fib) -> Rule {
         self.expression("fib", |b| {
             number(b, 1, FIRST_REGISTER);
             // NFT_FIB_RESULT_ADDRTYPE.
             number(b, 2, 3);
             number(b, 3, which as u32);
         })
-        .equal(0, &2u32.to_ne_bytes())
     }
 
     /// Rewrites the destination to the address and port in these registers.

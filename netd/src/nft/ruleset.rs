@@ -8,6 +8,7 @@
 //!   udp dport @tunnel iifname @br drop            # containers cannot send to any tunnel
 //!   udp dport @tunnel fib daddr type local ip saddr != @peers4 drop
 //!   udp dport @tunnel notrack
+//!   udp dport @wireguard iifname @br drop
 //!   iifname "lo" accept
 //!   ip daddr 127.0.0.0/8 drop                     # ports published on loopback are not reachable from outside
 //!   iifname @mesh ct original zone set ether saddr map @zones    # see `mesh`
@@ -123,6 +124,8 @@ pub(crate) enum Set {
     MeshPortsAt,
     /// UDP ports of tunnels between nodes.
     TunnelPorts,
+    /// The UDP port of WireGuard between nodes.
+    WireguardPorts,
     /// The other nodes.
     Peers4,
     /// The other nodes.
@@ -151,7 +154,7 @@ pub(crate) const MARK_SHIFT: u32 = 20;
 
 impl Set {
     /// All sets, in the order of their creation.
-    pub(crate) const ALL: [Set; 35] = [
+    pub(crate) const ALL: [Set; 36] = [
         Set::Bridges,
         Set::Internal,
         Set::Same,
@@ -181,6 +184,7 @@ impl Set {
         Set::MeshAt840,
         Set::MeshPortsAt,
         Set::TunnelPorts,
+        Set::WireguardPorts,
         Set::Peers4,
         Set::Peers6,
         Set::Closed4,
@@ -233,6 +237,7 @@ impl Set {
             Set::MeshAt840 => map("meshat840", MESH_KEY_AT, &[Ipv4, Service]),
             Set::MeshPortsAt => set("meshportsat", &[Ipv4, Field::Protocol, Service], false),
             Set::TunnelPorts => set("tunnel", &[Service], false),
+            Set::WireguardPorts => set("wireguard", &[Service], false),
             Set::Peers4 => set("peers4", &[Ipv4], false),
             Set::Peers6 => set("peers6", &[Ipv6], false),
             Set::Closed4 => set("closed4", &[Interface], false),
@@ -248,7 +253,7 @@ impl Set {
 }
 
 /// An interface name in the kernel's binary form.
-fn interface_key(name: &str) -> [u8; 16] {
+pub(super) fn interface_key(name: &str) -> [u8; 16] {
     let mut key = [0; 16];
     let length = name.len().min(15);
     key[..length].copy_from_slice(&name.as_bytes()[..length]);
@@ -312,7 +317,7 @@ pub(crate) fn port(port: u16) -> Element {
 }
 
 /// Fields that are smaller than a register are padded at the end.
-fn padded(port: u16) -> Vec<u8> {
+pub(super) fn padded(port: u16) -> Vec<u8> {
     [port.to_be_bytes(), [0, 0]].concat()
 }
 
@@ -395,6 +400,13 @@ fn tunnels() -> Vec<Rule> {
         local().family(Family::Ipv6).source6(0).lookup("peers6", 0, true).verdict(Verdict::Drop),
         // Tracking would only cost: each inner connection has an outer source port of its own.
         to_tunnel().notrack(),
+        Rule::new()
+            .transport(Protocol::Udp.number())
+            .destination_port(0)
+            .lookup("wireguard", 0, false)
+            .meta(Meta::InputName, 0)
+            .lookup("br", 0, false)
+            .verdict(Verdict::Drop),
     ]
 }
 
@@ -425,7 +437,7 @@ fn to_vacated() -> Vec<Rule> {
 }
 
 /// Answers the packets that a rule matches like a closed port.
-fn refused(matches: Rule) -> [Rule; 2] {
+pub(super) fn refused(matches: Rule) -> [Rule; 2] {
     let tcp = matches.clone().meta(Meta::Transport, 0).equal(0, &[Protocol::Tcp.number()]);
     [tcp.reject(Reject::TcpReset), matches.reject(Reject::PortUnreachable)]
 }

@@ -214,6 +214,7 @@ pub(crate) fn sandbox(id: &str, endpoints: &[(&str, Ipv4Addr)], ports: &[PortReq
         endpoints: endpoints.iter().map(|(network, address)| EndpointConfig::new(network, *address)).collect(),
         ports: ports.to_vec(),
         sysctls: Vec::new(),
+        egress: None,
     }
 }
 

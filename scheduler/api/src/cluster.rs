@@ -22,6 +22,9 @@ pub struct ClusterView {
     pub id: String,
     /// Whether others can join.
     pub open: bool,
+    /// The containers' traffic between nodes is encrypted; `None` on a worker, and from versions without encryption.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub encrypted: Option<bool>,
     /// The node that answers.
     pub node: String,
     /// What that node is: `manager` or `worker`.
@@ -145,6 +148,9 @@ pub struct InitRequest {
     pub listen: String,
     /// Life of node certificates in seconds; 0 = a week.
     pub certificate_life: u64,
+    /// Encrypt the containers' traffic between nodes; `None` = if this host's kernel has WireGuard.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub encryption: Option<bool>,
 }
 
 /// Join another host's cluster. A node of that cluster only learns where the managers are.

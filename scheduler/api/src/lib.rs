@@ -13,6 +13,8 @@ pub mod clock;
 pub mod cluster;
 pub mod control;
 pub mod docker;
+pub mod egress;
+pub mod encryption;
 pub mod error;
 pub mod exposition;
 pub mod histogram;

@@ -23,6 +23,9 @@ impl State {
             return Outcome { result: Ok(answer), changes };
         }
         let result = self.dispatch(moment, entry, &mut changes);
+        if result.is_ok() {
+            self.advance_encryption(moment, &mut changes);
+        }
         self.name_initiator(entry);
         if let (Some(request), Ok(answer)) = (entry.request, &result) {
             self.requests.note(request, self.time, answer);
@@ -50,6 +53,7 @@ impl State {
             Command::ReserveAddress(request) => plan::plan_reservation(self, request, moment)?,
             Command::AttachTask(request) => {
                 let Planned { answer, records } = plan::plan_attach(self, request, moment)?;
+                plan::check_egress(self, &records)?;
                 self.execute(moment, command, records, changes);
                 self.touch_endpoints(&request.task);
                 return Ok(answer);
@@ -94,6 +98,10 @@ impl State {
             Command::Security(request) => {
                 self.change_security(moment, request, changes)?;
                 self.apply_membership(moment, request, changes);
+                return Ok(Answer::default());
+            }
+            Command::Encryption(command) => {
+                self.change_encryption(*command, changes)?;
                 return Ok(Answer::default());
             }
             Command::FormCluster(settings) => {
@@ -162,6 +170,12 @@ impl State {
         };
         let Planned { answer, records } = planned;
         bound.iter().try_for_each(|bound| bound.check_planned(self, &records))?;
+        if matches!(
+            command,
+            Command::ApplyStack(_) | Command::RunOneOff(_) | Command::UpdateService(_) | Command::CreateNetwork(_)
+        ) {
+            plan::check_protection(self, &records)?;
+        }
         self.execute(moment, command, records, changes);
         Ok(answer)
     }
@@ -193,6 +207,8 @@ impl State {
     fn tick(&mut self, moment: Moment, changes: &mut Changes) {
         for timer in self.due_timers() {
             match timer {
+                // Every entry advances it.
+                Timer::Encryption => {}
                 Timer::Node(node) => self.recheck_node(moment, &node, changes),
                 Timer::Task(id) => {
                     let Some(task) = self.tasks.get(&id) else { continue };

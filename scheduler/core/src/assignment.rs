@@ -82,9 +82,11 @@ impl Assignments {
             let is_confirmed = volume.data.as_ref().is_some_and(|data| data.claim == orch_stamp::Claim::Confirmed);
             is_confirmed && !volume.removing && volume.pinned.as_ref() == Some(node)
         };
+        let has_tunnels = !state.nodes.get(node).is_some_and(|node| state.is_cut_off(node));
         Assignment {
             kept_volumes: unassigned.map(|volume| volume.name.clone()).collect(),
             volumes_with_data: state.volumes.values().filter(has_data).map(|volume| volume.name.clone()).collect(),
+            encryption: state.encryption_of(node),
             retired_volumes: state.volumes.values().filter_map(retired).collect(),
             volume_reports: match copies {
                 _ if !state.follows_stamps() => VolumeReports::None,
@@ -96,13 +98,13 @@ impl Assignments {
             names: self.names(&staying),
             services: endpoint::services(self.endpoints(), &staying),
             mesh_ports: endpoint::ports(self.endpoints()),
-            mesh: endpoint::mesh(state, node),
+            mesh: endpoint::mesh(state, node).filter(|_| has_tunnels),
             ingress: ingress::assignment(state, self.parts.values().map(|part| &part.ingress)),
             endpoints_version: endpoint::version(state, &staying),
             networks: staying
                 .into_iter()
                 .map(|one| NetworkAssignment {
-                    overlay: endpoint::overlay(state, self.endpoints(), one, node),
+                    overlay: endpoint::overlay(state, self.endpoints(), one, node).filter(|_| has_tunnels),
                     ..network(one)
                 })
                 .collect(),
@@ -180,7 +182,7 @@ fn task_assignment(state: &State, task: &Task, assigned: DesiredTask) -> TaskAss
         spec_hash: revision.public_hash(),
         image_id: task.image_id.clone(),
         // Until it is replaced, it must not start on whatever its node has under the volume's name.
-        desired: if assigned != DesiredTask::Removed && state.has_data_elsewhere(task) {
+        desired: if assigned != DesiredTask::Removed && (state.has_data_elsewhere(task) || is_unguarded(state, task)) {
             DesiredTask::Stopped
         } else {
             assigned
@@ -214,6 +216,12 @@ fn task_assignment(state: &State, task: &Task, assigned: DesiredTask) -> TaskAss
         pre_start: pre_start::steps(state, task),
         ..TaskAssignment::default()
     }
+}
+
+/// Whether the node of a task with `x-egress` has returned to a version that ignores the key.
+fn is_unguarded(state: &State, task: &Task) -> bool {
+    let node = || state.nodes.get(task.node.as_ref()?);
+    state.revision(task.revision).is_guarded && node().is_some_and(|node| !node.has_ability(orch_spec::egress::KEY))
 }
 
 /// Whether a task belongs to a copy, and this network does not.

@@ -92,6 +92,7 @@ impl State {
             security,
             removed_nodes,
             cluster_settings,
+            encryption,
             platforms,
             unplaced,
             draining_tasks,
@@ -129,6 +130,7 @@ impl State {
         sum.add_items(nodes);
         sum.add_items(platforms);
         sum.add_single(security);
+        sum.add_single(encryption);
         sum.add_single(removed_nodes);
         sum.add_single(ingress);
         sum.add_single(unplaced);

@@ -110,6 +110,8 @@ pub enum Command {
     Security(SecurityCommand),
     /// ReportOrder a single host into a cluster, or change the cluster's settings.
     FormCluster(ClusterSettings),
+    /// Change the encryption between nodes.
+    Encryption(crate::state::EncryptionCommand),
     /// The leader observes the state of a node.
     ObserveNode {
         /// The node.

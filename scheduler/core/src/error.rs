@@ -1,8 +1,10 @@
 //! Why a command is refused. A refused command changes nothing.
 
 mod data;
+mod protection;
 
 pub use self::data::DataFault;
+pub use self::protection::ProtectionFault;
 use std::net::IpAddr;
 
 use orch_spec::assignment::NetworkName;
@@ -36,6 +38,9 @@ pub enum Refusal {
     /// The security command is not possible.
     #[error(transparent)]
     Security(#[from] SecurityFault),
+    /// Traffic would lack its protection.
+    #[error(transparent)]
+    Protection(#[from] ProtectionFault),
     /// The volume cannot be moved.
     #[error(transparent)]
     Volume(#[from] VolumeFault),
@@ -507,6 +512,7 @@ impl Hint for Refusal {
     fn code(&self) -> &'static str {
         match self {
             Self::Spec(_) => "invalid",
+            Self::Protection(fault) => fault.code(),
             Self::Missing(_) => "not_found",
             Self::Clash(_) | Self::Volume(_) => "conflict",
             Self::Security(fault) => fault.code(),
@@ -523,6 +529,7 @@ impl Hint for Refusal {
     fn hint(&self) -> Option<String> {
         match self {
             Self::Spec(fault) => fault.hint(),
+            Self::Protection(fault) => fault.hint(),
             Self::Missing(missing) => missing.hint(),
             Self::Clash(clash) => clash.hint(),
             Self::Volume(fault) => fault.hint(),

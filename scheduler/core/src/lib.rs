@@ -23,6 +23,7 @@ mod checksum;
 mod command;
 mod dependency;
 pub mod drain;
+mod encryption;
 mod endpoint;
 mod error;
 mod faulty;
@@ -66,6 +67,7 @@ pub use command::{
     UpdateNode, UpdateService, VolumeStep,
 };
 pub use command::{DataCommand, Naming, RestoreStack, RestoreTarget};
+pub use error::ProtectionFault;
 pub use error::{Clash, DataFault, Forbidden, Hint, Missing, Refusal, SpecFault, VolumeFault};
 pub use ingress::ServedRoute;
 pub use operation::{Answer, Changes, Plan};
@@ -80,6 +82,7 @@ pub use state::{
     Rollout, RolloutRules, RolloutState, Security, SecurityCommand, SecurityFault, Service, Serving, SlotReplacement,
     Stack, State, Task, TaskIndex, Tasks, Timer, Usage, Vip, Volume, VolumeMove, VolumeMoveEnd, Wait, state_word,
 };
+pub use state::{Encryption, EncryptionCommand, KeyStep};
 pub use state::{
     Exchange, Failover, Replica, RestoreKind, Restoring, SkipReason, SnapshotContent, SnapshotPart, SnapshotPhase,
     StackData, StackSnapshot,

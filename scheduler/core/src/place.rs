@@ -182,6 +182,12 @@ impl<'s> NodeCheck<'s> {
         if let Some(unmet) = placement.constraints.iter().find(|constraint| !obstacle::holds(constraint, id, node)) {
             return Some(Obstacle::Constraint(unmet.to_string()));
         }
+        if self.revision.is_guarded && !node.has_ability(orch_spec::egress::KEY) {
+            return Some(Obstacle::Version(orch_spec::egress::KEY));
+        }
+        if self.state.is_cut_off(node) {
+            return Some(Obstacle::Version("encryption"));
+        }
         if self.revision.needs_devices && self.revision.spec.cdi_devices(&node.facts.cdi_devices()).is_err() {
             return Some(Obstacle::Devices);
         }

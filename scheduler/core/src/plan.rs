@@ -17,6 +17,7 @@ mod left_behind;
 mod misplaced;
 mod objects;
 mod order;
+mod protection;
 mod publish;
 mod replacement;
 mod replicas;
@@ -34,6 +35,7 @@ use orch_spec::model::StackSpec;
 
 pub use diff::explain_changes;
 pub(crate) use draft::Records;
+pub(crate) use protection::{check_egress, check_protection};
 pub(crate) use publish::service_keys;
 pub(crate) use replacement::{Relocation, can_overlap, plan_relocations, plan_slots, replaces_beside};
 pub(crate) use replicas::completes;

@@ -38,6 +38,7 @@ impl State {
             NodeReport::NetworksRemoved(names) => self.record_removed_networks(moment, node, names, changes),
             NodeReport::VolumesRemoved(names) => self.record_removed_volumes(moment, node, names, changes),
             NodeReport::Volumes { all, copies } => self.record_copies(moment, node, *all, copies, changes),
+            NodeReport::Encryption(report) => self.record_encryption(node, report, changes),
             NodeReport::Applied { version } => self.record_applied(moment, node, *version, changes),
             NodeReport::Ingress(report) => {
                 self.nodes.get_mut(node).into_iter().for_each(|node| node.ingress = Some(report.clone()));

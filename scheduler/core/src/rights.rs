@@ -221,6 +221,7 @@ impl Bound {
             | Command::Member(_)
             | Command::Security(_)
             | Command::FormCluster(_)
+            | Command::Encryption(_)
             | Command::UpdateNode(_)
             | Command::PlaceVolume(_)
             | Command::MoveTask(_)
@@ -363,6 +364,7 @@ impl State {
             answer.warnings.push("the contents of secrets are not compared for the role `read`".to_owned());
         }
         bound.iter().try_for_each(|bound| bound.check_planned(self, &records))?;
+        plan::check_protection(self, &records)?;
         Ok(answer)
     }
 

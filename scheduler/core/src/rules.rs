@@ -74,6 +74,10 @@ pub(crate) const AS_COMPOSE: u32 = 26;
 /// `x-ingress` and `x-idle` take effect, and their change recreates no container. Until then the API refuses them.
 pub(crate) const ROUTES_AND_SLEEP: u32 = 26;
 
+/// Traffic between nodes can be encrypted, and networks with the option `encrypted` need that.
+pub(crate) const ENCRYPTION: u32 = 26;
+/// Services with `x-egress` run only where the list is enforced. Until then the API refuses the key.
+pub(crate) const EGRESS: u32 = 26;
 /// An explicit `platform` also fits nodes that emulate it, and a task needs a node that can enforce its limits.
 pub(crate) const NODE_ABILITIES: u32 = 26;
 

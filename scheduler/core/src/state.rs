@@ -2,6 +2,7 @@
 
 mod authority;
 mod backup;
+mod encryption;
 mod event;
 mod file_object;
 mod ingress;
@@ -32,6 +33,7 @@ use serde::{Deserialize, Serialize};
 
 pub use authority::{AuthorityCommand, Predecessor};
 pub use backup::{BackupCommand, BackupFailure, BackupSchedule, Backups, MadeBackup};
+pub use encryption::{Encryption, EncryptionCommand, KeyStep};
 pub use event::{Event, EventRing};
 pub use file_object::{FileObject, ObjectKind};
 pub use ingress::{AcmeAccount, HostCertificate, Ingress, IngressCommand, IngressSettings, IssuedCertificate};
@@ -110,6 +112,9 @@ pub struct State {
     /// Settings shared by all nodes; `None` = a single host, which is not a cluster.
     #[serde(default)]
     pub cluster_settings: Option<ClusterSettings>,
+    /// Encryption between nodes.
+    #[serde(default, skip_serializing_if = "Encryption::is_unused")]
+    pub encryption: Encryption,
     /// Tasks without a node, except those that are being removed.
     #[serde(default)]
     pub unplaced: BTreeSet<TaskId>,

@@ -22,6 +22,8 @@ mod leases;
 mod oracle;
 #[path = "core/properties.rs"]
 mod properties;
+#[path = "core/protection.rs"]
+mod protection;
 #[path = "core/restart.rs"]
 mod restart;
 #[path = "core/scripts.rs"]

@@ -7,6 +7,7 @@
 
 mod anonymous;
 mod cluster;
+mod encryption;
 mod ingress;
 mod options;
 
@@ -22,6 +23,7 @@ pub use cluster::{
     Backend, MeshAssignment, MeshPeer, MeshPortAssignment, OverlayAssignment, OverlayPeer, RemoteEndpoint,
     ServiceAssignment,
 };
+pub use encryption::{ENCRYPTION_PORT, EncryptionAssignment, EncryptionReport, EncryptionStep, NodeKeys};
 pub use ingress::{IngressAssignment, IngressReport, KeyedChain, RouteAssignment, RouteBackend};
 pub use options::StandaloneOptions;
 
@@ -107,6 +109,9 @@ pub struct Assignment {
     /// The [`NodeReport::Volumes`] that the control plane wants.
     #[serde(default)]
     pub volume_reports: VolumeReports,
+    /// Encryption between nodes; `None` = it is off.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub encryption: Option<EncryptionAssignment>,
     /// Tasks, in the order in which they were made.
     pub tasks: Vec<TaskAssignment>,
     /// Name → addresses for the embedded DNS, per network.
@@ -449,6 +454,8 @@ impl NodeFacts {
     pub const EMULATED: &str = "orch.emulated";
     /// The label that lists the keys of services which the node carries out, and an older one would ignore.
     pub const ABILITIES: &str = "orch.abilities";
+    /// In that list: the node can encrypt its tunnels.
+    pub const ENCRYPTION: &str = "encryption";
     /// The label that lists the cgroup controllers which the node lacks.
     pub const MISSING_CONTROLLERS: &str = "orch.missing-controllers";
 
@@ -664,6 +671,8 @@ pub enum NodeReport {
     },
     /// The state of its proxy, while it has routes.
     Ingress(IngressReport),
+    /// The state of its encryption. Sent only for an [`Assignment::encryption`], so older managers never get it.
+    Encryption(EncryptionReport),
     /// Nodes that packets of containers do not reach properly, and why; always the complete list. The entry of the reporting node itself
     /// names the ports that it does not publish because another program uses them, separated by [`UNPUBLISHED_SEPARATOR`]: managers of the
     /// first release know no other report for it.

@@ -181,6 +181,7 @@ impl<'a> Consistency<'a> {
             self.image(name, service, entry.key);
             self.build(name, service);
             self.network(name, service);
+            crate::egress::check(self.report, stack, name, service);
             self.references(name, service);
             self.depends_on(name, service);
             self.healthcheck(name, service);

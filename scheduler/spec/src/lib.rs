@@ -19,6 +19,7 @@ pub mod copy;
 mod cron;
 mod dotenv;
 mod effect;
+pub mod egress;
 mod environment;
 mod impossible;
 mod interpolate;

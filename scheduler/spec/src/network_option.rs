@@ -13,6 +13,8 @@ pub const ICC: &str = "com.docker.network.bridge.enable_icc";
 pub const MASQUERADE: &str = "com.docker.network.bridge.enable_ip_masquerade";
 /// The host's address for published ports that name none.
 pub const HOST_BINDING: &str = "com.docker.network.bridge.host_binding_ipv4";
+/// Its traffic between nodes must be encrypted.
+pub const ENCRYPTED: &str = "encrypted";
 
 /// Why an option of a network with this driver has no effect; `None` if orch carries it out.
 pub fn without_effect(driver: &str, key: &str, value: &str) -> Option<&'static str> {
@@ -26,7 +28,7 @@ pub fn without_effect(driver: &str, key: &str, value: &str) -> Option<&'static s
         "parent" => unless(is_lan, "only the drivers `macvlan` and `ipvlan` have a parent"),
         "macvlan_mode" => unless(driver == "macvlan", "it is for the driver `macvlan`"),
         "ipvlan_mode" | "ipvlan_flag" => unless(driver == "ipvlan", "it is for the driver `ipvlan`"),
-        "encrypted" => unless(value == "false", "traffic between nodes is not encrypted"),
+        ENCRYPTED => unless(!is_lan || value == "false", "traffic on a LAN passes no tunnel, and is not encrypted"),
         "com.docker.network.bridge.gateway_mode_ipv4" | "com.docker.network.bridge.gateway_mode_ipv6" => {
             unless(value == "nat", "orch has only the mode `nat`")
         }
@@ -43,6 +45,11 @@ pub fn warnings(driver: &str, options: &BTreeMap<String, String>) -> Vec<String>
     options.iter().filter_map(warning).collect()
 }
 
+/// Whether a network asks for encryption between nodes.
+pub fn is_encrypted(driver: &str, options: &BTreeMap<String, String>) -> bool {
+    options.get(ENCRYPTED).is_some_and(|value| value != "false") && !crate::lan::is_lan_driver(driver)
+}
+
 /// The address of [`HOST_BINDING`], unless it stands for all.
 pub fn host_binding(options: &BTreeMap<String, String>) -> Option<Ipv4Addr> {
     options.get(HOST_BINDING)?.parse().ok().filter(|address: &Ipv4Addr| !address.is_unspecified())
@@ -57,7 +64,7 @@ mod tests {
         let carried_out = [("", MTU, "1400"), ("bridge", ICC, "false"), ("macvlan", "parent", "eth0")];
         assert!(carried_out.iter().all(|(driver, key, value)| without_effect(driver, key, value).is_none()));
         let named =
-            [("", MTU, "big"), ("", ICC, "no"), ("", "parent", "eth0"), ("overlay", "encrypted", ""), ("", "a", "")];
+            [("", MTU, "big"), ("", ICC, "no"), ("", "parent", "eth0"), ("macvlan", ENCRYPTED, ""), ("", "a", "")];
         assert!(named.iter().all(|(driver, key, value)| without_effect(driver, key, value).is_some()));
     }
 }

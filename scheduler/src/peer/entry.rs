@@ -14,11 +14,12 @@ use orch_api::clock::{self, now_ms};
 use orch_api::cluster::{
     Admission, AdmissionRequest, InitRequest, JoinRequest, Joined, PORT, Readmission, ReadmissionRequest,
 };
+use orch_api::encryption::Implementation;
 use orch_api::error::{ErrorCode, ErrorDetail, chain};
 use orch_api::routes;
 use orch_api::tls::{CLOCK_SKEW, MANAGER_NAME, Trust, client_config, node_name};
 use orch_core::security::Candidate;
-use orch_core::{Command, SecurityCommand, State};
+use orch_core::{Command, EncryptionCommand, SecurityCommand, State};
 use orch_spec::role::Role;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::client::TlsStream;
@@ -115,6 +116,7 @@ pub async fn init(host: &Host, control: &Control, request: &InitRequest) -> Resu
         place(&request.advertise, "--advertise-addr")?
     };
     let (listener, listen) = listen(advertise, &request.listen).await?;
+    let encrypts = chooses_encryption(host, control, request)?;
     let cluster = control.read(|state| state.cluster.clone());
     let node = host.peers.node().clone();
     // An earlier attempt may have been interrupted after this step.
@@ -129,6 +131,10 @@ pub async fn init(host: &Host, control: &Control, request: &InitRequest) -> Resu
             first: Candidate { node: node.clone(), key, address: advertise.to_string() },
         };
         propose(control, Command::Security(open)).await?;
+    }
+    if encrypts != control.read(|state| state.encryption.is_wanted) {
+        let command = if encrypts { EncryptionCommand::On } else { EncryptionCommand::Off };
+        propose(control, Command::Encryption(command)).await?;
     }
     renew_here(control, &host.peers).map_err(|e| failed("issue this node's certificate", &e))?;
     let address = advertise.to_string();
@@ -146,6 +152,18 @@ pub async fn init(host: &Host, control: &Control, request: &InitRequest) -> Resu
     host.peers.set_membership(membership).map_err(|e| failed("remember the cluster", &e))?;
     let _ = host.listeners.send(listener).await;
     Ok(())
+}
+
+/// Whether a new cluster encrypts. WireGuard in user space is too slow to be a default.
+fn chooses_encryption(host: &Host, control: &Control, request: &InitRequest) -> Result<bool, ErrorDetail> {
+    let encrypts = request.encryption.unwrap_or_else(|| (host.wireguard)() == Ok(Implementation::Kernel));
+    if encrypts {
+        (host.wireguard)()
+            .map_err(|why| ErrorDetail::new(ErrorCode::Conflict, format!("this host cannot encrypt: {why}")))?;
+    } else if let Err(fault) = control.read(State::check_needs_no_encryption) {
+        return Err(ErrorDetail::new(ErrorCode::Conflict, fault.to_string()).with_hint("use `--encryption on`"));
+    }
+    Ok(encrypts)
 }
 
 async fn propose(control: &Control, command: Command) -> Result<(), ErrorDetail> {

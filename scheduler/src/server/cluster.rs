@@ -129,6 +129,7 @@ async fn view(Inject(manager): Injected) -> Json<ClusterView> {
         ClusterView {
             id: state.cluster.clone(),
             open: state.security.is_open(),
+            encrypted: Some(state.encryption.is_on()),
             node: peers.node().0.clone(),
             role: Role::Manager.to_string(),
             address,

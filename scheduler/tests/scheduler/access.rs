@@ -51,6 +51,7 @@ async fn every_manager_and_worker_route_has_an_access_rule() {
     let control = Control::start_on(Box::new(SimulatedDisk::default())).await.expect("it starts");
     let peers = Peers::open("node".into(), Identity::at(dir.path().join("identity"))).expect("nothing is there yet");
     let host = Host {
+        wireguard: || Err("no links in this test".to_owned()),
         peers: peers.clone(),
         data_dir: dir.path().to_owned(),
         version: "0.1.0".to_owned(),

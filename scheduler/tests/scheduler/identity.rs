@@ -50,6 +50,7 @@ fn host(name: &str, version: &str) -> (Host, tokio::sync::mpsc::Receiver<tokio::
     let peers = Peers::open(name.into(), Identity::at(dir.path().join("identity"))).expect("nothing is there yet");
     let (listeners, sockets) = tokio::sync::mpsc::channel(1);
     let host = Host {
+        wireguard: || Err("no links in this test".to_owned()),
         peers,
         data_dir: dir.path().to_owned(),
         version: version.to_owned(),
@@ -75,7 +76,7 @@ impl Cluster {
         let control = Control::start_on(Box::new(SimulatedDisk::default())).await.expect("it starts");
         let (host, mut sockets, dir) = host("node", "0.1.0");
         let address = free_address();
-        let request = InitRequest { advertise: address.clone(), listen: address.clone(), certificate_life: 0 };
+        let request = InitRequest { advertise: address.clone(), listen: address.clone(), ..InitRequest::default() };
         entry::init(&host, &control, &request).await.expect("it opens");
         let leader = Leader { control: control.clone(), peers: host.peers.clone() };
         let manager = Manager { leader, host: host.clone(), pulse: LastHeartbeats::default() };

@@ -50,7 +50,14 @@ impl Place {
         let peers = Peers::open(name.into(), Identity::at(dir.path().join("identity"))).expect("nothing is there yet");
         let (listeners, sockets) = mpsc::channel(1);
         let (data_dir, version) = (dir.path().to_owned(), "0.1.0".to_owned());
-        let host = Host { peers, data_dir, version, listeners, restart: Arc::default() };
+        let host = Host {
+            wireguard: || Err("no links in this test".to_owned()),
+            peers,
+            data_dir,
+            version,
+            listeners,
+            restart: Arc::default(),
+        };
         let free = std::net::TcpListener::bind("127.0.0.1:0").expect("a port is free");
         let address = free.local_addr().expect("it is bound").to_string();
         Self { host, sockets, address, _dir: dir }
@@ -95,7 +102,7 @@ impl Place {
         let runtime = runtime();
         let control = self.control(&runtime).await.expect("it starts");
         let (advertise, listen) = (self.address.clone(), self.address.clone());
-        let request = InitRequest { advertise, listen, certificate_life: 0 };
+        let request = InitRequest { advertise, listen, ..InitRequest::default() };
         entry::init(&self.host, &control, &request).await.expect("it opens");
         let socket = self.sockets.recv().await.expect("init has bound it");
         self.listen(runtime, control, socket)

@@ -30,6 +30,7 @@ pub const ARROWS: &[(&str, &[&str])] = &[
     ("orch-certificate", &["orch-https", "orch-spec"]),
     ("orch-ingress", &["orch-api", "orch-certificate", "orch-spec"]),
     ("orch-netd", &[]),
+    ("orch-tunnel", &["orch-netd"]),
     (
         "orch-agent",
         &[
@@ -73,6 +74,7 @@ pub const ARROWS: &[(&str, &[&str])] = &[
             "orch-repository",
             "orch-scheduler",
             "orch-spec",
+            "orch-tunnel",
         ],
     ),
     ("orch", &["orch-commands", "orch-daemon", "orch-engine", "orch-launch"]),

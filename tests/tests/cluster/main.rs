@@ -7,6 +7,8 @@ mod clocks;
 mod cluster_builds;
 mod completion;
 mod docker_api;
+mod egress;
+mod encryption;
 mod images;
 mod ingress;
 mod leases;

@@ -72,6 +72,15 @@ fn set_ipv6(host: &Host, former: Option<&str>, address: &str) {
 
 #[test]
 fn cluster_works_over_ipv6_and_follows_changed_addresses() {
+    change_ipv6_addresses("off");
+}
+
+#[test]
+fn encryption_works_over_ipv6_and_follows_changed_addresses() {
+    change_ipv6_addresses("on");
+}
+
+fn change_ipv6_addresses(encryption: &str) {
     let hosts = Hosts::new(3);
     let ip = |number: usize| format!("2001:db8::{number}");
     for (number, host) in (1..).zip(&hosts.hosts) {
@@ -90,6 +99,7 @@ fn cluster_works_over_ipv6_and_follows_changed_addresses() {
     host.stack(WEB);
     host.up();
     (1..=3).for_each(|number| reaches_all(&hosts, number));
+    host.orch(&["cluster", "encryption", encryption]).ok();
     for number in 2..=3 {
         set_ipv6(hosts.host(number), Some(&ip(number)), &ip(number + 10));
     }
@@ -149,6 +159,10 @@ fn nodes_behind_address_translation_are_reached_by_their_announced_address() {
     host.stack(WEB);
     host.up();
     (1..=3).for_each(|number| reaches_all(&hosts, number));
+    for change in ["on", "rotate", "off"] {
+        host.orch(&["cluster", "encryption", change]).ok();
+        reaches_all(&hosts, 3);
+    }
 }
 
 #[test]
@@ -156,6 +170,8 @@ fn dropped_tunnel_packets_are_reported_until_fixed() {
     let hosts = Hosts::cluster(&["worker"]);
     hosts.wait_for_nodes(1);
     let (first, second) = (hosts.host(1), hosts.host(2));
+    // The default depends on the kernel.
+    first.orch(&["cluster", "encryption", "off"]).ok();
     // A firewall that drops only the tunnel packets between the hosts.
     second.sh(
         Place::Host,

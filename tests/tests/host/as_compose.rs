@@ -126,9 +126,9 @@ fn service_joins_the_namespaces_of_a_standalone_container() {
 
 #[test]
 fn options_of_networks_are_carried_out_or_named() {
-    let options = "{encrypted: 'true', com.docker.network.bridge.host_binding_ipv4: 127.0.0.1}";
+    let options = "{parent: eth0, com.docker.network.bridge.host_binding_ipv4: 127.0.0.1}";
     let host = host_with(&[("a", "ports: ['8080:80']")], &format!("networks: {{default: {{driver_opts: {options}}}}}"));
-    host.orch(&["up", "-d"]).ok().says(&["`driver_opts.encrypted` of network `default` has no effect"]);
+    host.orch(&["up", "-d"]).ok().says(&["`driver_opts.parent` of network `default` has no effect"]);
     assert_eq!(host.orch(&["port", "a", "80"]).ok().text(), "127.0.0.1:8080");
 }
 

@@ -17,6 +17,7 @@ mod docker_api_answers;
 mod docker_build;
 mod docker_command;
 mod docker_settings;
+mod egress;
 mod examples;
 mod exec_attach_cp;
 mod from_docker;

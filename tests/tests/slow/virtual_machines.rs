@@ -46,3 +46,8 @@ fn kernel_of_debian_12_has_all_features() {
 fn containers_join_a_lan_by_ipvlan_and_vlans() {
     passes(&["lan"]);
 }
+
+#[test]
+fn kernel_of_debian_12_encrypts_and_limits_egress() {
+    passes(&["protection"]);
+}

@@ -40,6 +40,14 @@ pub(crate) enum ClusterCommand {
     Ls(ListFormat),
     /// Show the certificate authority and what still depends on a former one
     Ca(ClusterCa),
+    /// Show or switch the encryption of the containers' traffic between nodes
+    Encryption {
+        /// `on` or `off` switches it, `rotate` replaces all keys; nothing is interrupted
+        #[arg(value_parser = ["on", "off", "rotate"])]
+        change: Option<String>,
+        #[command(flatten)]
+        list: ListFormat,
+    },
     /// Move tasks from full to empty nodes, one after the other and without an interruption; --dry-run shows the moves
     Rebalance {
         /// Move at most this many tasks
@@ -62,6 +70,9 @@ pub(crate) struct ClusterInit {
     /// Validity of node certificates, which are renewed automatically (168h)
     #[arg(long, value_name = "TIME")]
     pub cert_expiry: Option<String>,
+    /// Encrypt the containers' traffic between nodes; default: `on` if the kernel has WireGuard
+    #[arg(long, value_name = "on|off", value_parser = ["on", "off"])]
+    pub encryption: Option<String>,
 }
 
 #[derive(Debug, Args)]

@@ -2,6 +2,7 @@
 
 pub(super) mod authority;
 mod backup;
+mod encryption;
 mod forecast;
 mod quorum;
 mod rebalance;
@@ -54,6 +55,7 @@ pub(super) async fn run(settings: &Settings, command: ClusterCommand) -> Result<
             let titles = ["NODE", "ROLE", "ADDRESS", "LEADER"];
             printer::listing(&format, settings.quiet, &peers, &titles, cells, |peer| peer.node.clone())?;
         }
+        ClusterCommand::Encryption { change, list } => encryption::run(settings, change.as_deref(), &list).await?,
         ClusterCommand::Ca(args) => authority::run(settings, args).await?,
         ClusterCommand::Rebalance { max } => return rebalance::run(settings, max).await,
         ClusterCommand::Client(command) => return clients(settings, command).await,
@@ -81,12 +83,17 @@ async fn init(settings: &Settings, args: ClusterInit) -> Result<()> {
         advertise: args.advertise_addr.unwrap_or_default(),
         listen: args.listen_addr.unwrap_or_default(),
         certificate_life: args.cert_expiry.as_deref().map(parse_duration).transpose()?.unwrap_or(0),
+        encryption: args.encryption.map(|word| word == "on"),
     };
+    if request.encryption == Some(true) {
+        versions::require_protections(&client, "encryption").await?;
+    }
     let view = client.call(&routes::INIT_CLUSTER, [], &request).await?;
     printer::message(&format!(
         "cluster {} initialized; this node {} is its manager at {}",
         view.id, view.node, view.address
     ));
+    encryption::describe_new(&view, request.encryption.is_none());
     let token = TokenRequest { role: Role::Worker, rotate: false, life: None, once: false };
     let token = client.call(&routes::CREATE_TOKEN, [], &token).await?;
     printer::message("to add a worker, run this on the other host within 24 hours:");

@@ -2,7 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use orch_api::client::{Client, ClientError};
 use orch_api::cluster::{ClusterView, VersionView};
+use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_api::routes;
+use orch_spec::model::{ServiceSpec, StackSpec};
 
 /// Names the version of each node, and the managers for whose upgrade new behaviour waits. Empty on a worker, which does not know them.
 pub(super) fn lines(view: &ClusterView) -> Vec<String> {
@@ -43,6 +47,28 @@ pub(super) fn outdated<'n>(nodes: impl Iterator<Item = (&'n str, u32)> + Clone) 
     let mut outdated: Vec<&str> = nodes.filter(|(_, rules)| *rules < newest).map(|(hostname, _)| hostname).collect();
     outdated.sort_unstable();
     outdated
+}
+
+/// Refuses an agent of a version that would ignore encryption and `x-egress` without a word.
+pub(super) async fn require_protections(client: &Client, what: &str) -> Result<(), ClientError> {
+    let view = client.call(&routes::CLUSTER, [], &()).await?;
+    // A worker refuses the change itself, and names the managers.
+    if view.encrypted.is_some() || view.role == "worker" {
+        return Ok(());
+    }
+    let text = format!("the agent runs an older orch without {what}");
+    Err(ErrorDetail::new(ErrorCode::Conflict, text).with_hint("upgrade or restart the agent first").into())
+}
+
+/// The same, if a stack asks for one of them.
+pub(super) async fn require_protections_of(client: &Client, spec: &StackSpec) -> Result<(), ClientError> {
+    let mut networks = spec.networks.values().map(|it| (it.driver.as_deref().unwrap_or_default(), &it.driver_opts));
+    if spec.services.values().any(ServiceSpec::limits_egress) {
+        require_protections(client, orch_spec::egress::KEY).await?;
+    } else if networks.any(|(driver, options)| orch_spec::network_option::is_encrypted(driver, options)) {
+        require_protections(client, "encryption").await?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

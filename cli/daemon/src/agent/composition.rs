@@ -69,6 +69,7 @@ impl Composition {
             // `black_box` lets the tests patch the version in the binary.
             version: std::hint::black_box(env!("CARGO_PKG_VERSION")).to_owned(),
             listeners,
+            wireguard: crate::tunnel_process::implementation,
             restart: Arc::default(),
         };
         let membership = peers.membership().borrow().clone();

@@ -75,6 +75,7 @@ impl Networks {
             endpoints: vec![endpoint],
             ports: Vec::new(),
             sysctls: Vec::new(),
+            egress: None,
         });
         let made = made.map_err(|error| failed(chain(&error)))?;
         let dns = SandboxDns { networks: vec![NetworkId(network.to_owned())], ..SandboxDns::default() };

@@ -4,8 +4,10 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use orch_netd::config::{Destination, Hosts};
 use orch_netd::{EndpointConfig, NetworkId, PortRequest, Protocol, SandboxConfig, SandboxId};
 use orch_spec::assignment::{EndpointAssignment, NetworkName, PortAssignment, PublishedPort, TaskAssignment, TaskId};
+use orch_spec::egress;
 
 use super::outcome::TaskFailure;
 use crate::Shared;
@@ -29,13 +31,20 @@ pub(super) fn sandbox(
 ) -> Result<PathBuf, TaskFailure> {
     let id = SandboxId(task.id.to_string());
     let default_address = if ports.is_empty() { None } else { host_binding(shared, endpoints) };
+    let egress = task.spec.egress().map_err(|message| TaskFailure { message, code: 125 })?;
     let sandbox = match shared.netd.sandbox(&id) {
+        Some(sandbox) if egress.is_some() && sandbox.config.egress.is_none() => {
+            let message =
+                "an older orch has created this container without its `x-egress`; `orch up` recreates it".to_owned();
+            return Err(TaskFailure { message, code: 125 });
+        }
         Some(sandbox) => sandbox,
         None => shared.netd.create_sandbox(&SandboxConfig {
             id: id.clone(),
             endpoints: endpoints.iter().map(lower_endpoint).collect::<Result<_, _>>()?,
             ports: ports.iter().map(|port| lower_port(port, default_address)).collect::<Result<_, _>>()?,
             sysctls: orch_engine::runtime::default_network_sysctls(),
+            egress: egress.map(|list| list.into_iter().map(lower_destination).collect()),
         })?,
     };
     let published = sandbox
@@ -55,7 +64,8 @@ pub(super) fn sandbox(
         seen.record.ports = published;
     }
     shared.dns.set_sandbox(id.clone(), names::sandbox(task));
-    shared.dns.attach(id, &sandbox.netns).map_err(|e| TaskFailure::new(&e))?;
+    let guard = shared.netd.guard(&id);
+    shared.dns.attach_guarded(id, &sandbox.netns, guard).map_err(|e| TaskFailure::new(&e))?;
     names::add_starting(shared, task);
     Ok(sandbox.netns)
 }
@@ -73,6 +83,16 @@ pub(super) fn lower_endpoint(endpoint: &EndpointAssignment) -> Result<EndpointCo
         gateway_priority: endpoint.gw_priority,
         link_local: endpoint.link_local.clone(),
     })
+}
+
+fn lower_destination(egress::Destination { hosts, port }: egress::Destination) -> Destination {
+    let hosts = match hosts {
+        egress::Hosts::All => Hosts::All,
+        egress::Hosts::Name(name) => Hosts::Name(name),
+        egress::Hosts::Below(name) => Hosts::Below(name),
+        egress::Hosts::Subnet(address, length) => Hosts::Subnet(orch_netd::Prefix::new(address, length)),
+    };
+    Destination { hosts, port }
 }
 
 /// The address that one of these networks names for ports without one.

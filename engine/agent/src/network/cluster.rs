@@ -15,7 +15,7 @@ use orch_netd::{
 };
 use orch_spec::assignment::{Assignment, MeshPortAssignment, NodeId, OverlayAssignment, ServiceAssignment};
 
-use super::underlay;
+use super::{encryption, underlay};
 use crate::{Shared, chain, lock};
 
 /// Longest pause after applying, during which changes are collected.
@@ -69,6 +69,7 @@ pub(crate) fn lower(
         version: assignment.endpoints_version,
         underlay,
         peers: peers.into_iter().collect(),
+        encryption: None,
         overlays: overlays.iter().map(|(network, overlay)| lower_overlay(network, overlay)).collect(),
         services: assignment.services.iter().flat_map(lower_service).collect(),
         // Without an address of its own, this node has no tunnels and publishes no ports for other nodes.
@@ -235,10 +236,15 @@ pub(crate) fn apply(shared: &Arc<Shared>) -> bool {
     if let Some(underlay) = desired.underlay.as_mut().filter(|_| shared.config.translated.load(Relaxed)) {
         underlay.translated = source_towards(underlay.address);
     }
+    let encrypting = encryption::add(shared, &assignment, &mut desired);
     let done = *complete == Some(desired.version) && shared.netd.is_wanted(&desired);
-    if !done {
+    let applied = (!done).then(|| shared.netd.apply_cluster(&desired));
+    if !matches!(applied, Some(Err(_))) {
+        encryption::note_applied(shared, encrypting);
+    }
+    if let Some(applied) = applied {
         *complete = None;
-        match shared.netd.apply_cluster(&desired) {
+        match applied {
             Ok(report) => {
                 note_refused(shared, report.refused.iter().map(|error| chain(error)).collect());
                 shared.network.applying.log(report.failed.iter().map(|error| chain(error)).collect());

@@ -184,7 +184,9 @@ pub(crate) fn attach_all(shared: &Arc<Shared>) {
             ..SandboxDns::default()
         };
         shared.dns.set_sandbox(sandbox.config.id.clone(), dns);
-        if let Err(e) = shared.dns.attach(sandbox.config.id.clone(), &sandbox.netns) {
+        if let Err(e) =
+            shared.dns.attach_guarded(sandbox.config.id.clone(), &sandbox.netns, shared.netd.guard(&sandbox.config.id))
+        {
             tracing::warn!(sandbox = %sandbox.config.id, error = chain(&e), "failed to start the name server in a network namespace");
         }
     }

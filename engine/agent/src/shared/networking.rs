@@ -1,12 +1,13 @@
 //! The network configuration as it was last applied to netd and the name server.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
+use orch_netd::key::Key;
 use orch_netd::{NetworkId, Underlay};
-use orch_spec::assignment::{NetworkName, TaskId};
-use tokio::sync::Notify;
+use orch_spec::assignment::{EncryptionAssignment, MeshPeer, NetworkName, TaskId};
+use tokio::sync::{Notify, watch};
 
 use super::removals::Removals;
 use super::underlays::Underlays;
@@ -20,6 +21,8 @@ pub(crate) struct Networking {
     pub(crate) applying: Applying,
     pub(crate) underlays: Mutex<Underlays>,
     pub(crate) removals: Removals,
+    /// The encryption that netd has got.
+    pub(crate) encryption: watch::Sender<Option<Arc<Encrypting>>>,
 }
 
 impl Networking {
@@ -27,6 +30,15 @@ impl Networking {
     pub(crate) fn new(former: Option<Underlay>) -> Self {
         Self { underlays: Mutex::new(Underlays::new(former)), ..Self::default() }
     }
+}
+
+/// An assigned encryption, and what this node has made of it.
+#[derive(Debug, PartialEq)]
+pub(crate) struct Encrypting {
+    pub(crate) assigned: EncryptionAssignment,
+    pub(crate) peers: Vec<MeshPeer>,
+    /// Its present and next key, or why it has none.
+    pub(crate) keys: Result<(Key, Option<Key>), String>,
 }
 
 /// The records that were last sent to the name server.

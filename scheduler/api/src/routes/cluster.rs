@@ -6,6 +6,7 @@ use crate::cluster::{
     JoinRequest, Joined, LeaveRequest, TokenRequest, TokenText, TokenView,
 };
 use crate::control::{IndexResponse, NodeView};
+use crate::encryption::{EncryptionChange, EncryptionView};
 use crate::placement::{DrainedTaskView, TaskMoveView};
 use crate::query::{ForceQuery, RoleQuery};
 use crate::quorum::{RecoveryRequest, RecoveryView};
@@ -51,6 +52,10 @@ routes! {
     DROP_FORMER_AUTHORITY: DELETE "/v1/cluster/authority", () => (), Admin, Closed, CalledNode;
     /// Renews the caller's own client certificate after a replacement of the authority.
     RENEW_CLIENT: POST "/v1/cluster/certificate", Json<CertificateRequest> => CertificateAnswer, Read, Free, CalledNode;
+    /// The encryption between nodes.
+    ENCRYPTION: GET "/v1/cluster/encryption", () => EncryptionView, Read, Closed, ControlPlane;
+    /// Begins to switch the encryption, or to replace the keys.
+    CHANGE_ENCRYPTION: POST "/v1/cluster/encryption", Json<EncryptionChange> => EncryptionView, Admin, Closed, ControlPlane;
     /// Moves of tasks that make their distribution even.
     REBALANCE_PLAN: GET "/v1/cluster/rebalance", () => Vec<TaskMoveView>, Read, Closed, ControlPlane;
     /// Nodes.

@@ -1,6 +1,7 @@
 //! Containers. A manager relays a request about a task's container to the node of that task.
 
 use crate::control::NetworkConnect;
+use crate::egress::EgressView;
 use crate::inspect::ContainerDetails;
 use crate::node::{
     AttachRequest, CommitRequest, ContainerRequest, ContainerUpdate, ContainerView, Created, ExecRequest, ImageView,
@@ -61,6 +62,8 @@ routes! {
     CONTAINER_STATS: GET "/v1/containers/{id}/stats", Query<DetailQuery> => Stats, Read, Look, CalledNode;
     /// The processes of a container.
     CONTAINER_TOP: GET "/v1/containers/{id}/top", Query<DetailQuery> => Top, Read, Look, CalledNode;
+    /// The destinations that a container with `x-egress` has asked for.
+    CONTAINER_EGRESS: GET "/v1/containers/{id}/egress", () => Vec<EgressView>, Read, Look, CalledNode;
     /// Files of a container.
     READ_ARCHIVE: GET "/v1/containers/{id}/archive", Query<PathQuery> => Tar, Deploy, Enter, CalledNode;
     /// Unpacks files into a container.

@@ -150,6 +150,7 @@ impl State {
         let restored = images.as_ref().map(|images| Restored { images, keys });
         let Planned { mut answer, mut records } = plan::plan_up_or_restore(self, &request, restored.as_ref(), moment)?;
         bound.iter().try_for_each(|bound| bound.check_planned(self, &records))?;
+        crate::plan::check_protection(self, &records)?;
         if source.content.spec.services.is_empty() && matches!(target, RestoreTarget::Stack { data_only: false, .. }) {
             answer.warnings.push("only the data is restored: the snapshot has no specification".to_owned());
         }

@@ -115,6 +115,11 @@ pub struct Network {
 }
 
 impl Network {
+    /// Whether it asks for encryption between nodes.
+    pub(crate) fn is_encrypted(&self) -> bool {
+        orch_spec::network_option::is_encrypted(&self.definition.driver, &self.definition.driver_opts)
+    }
+
     /// The pools of both families.
     pub fn pools(&self) -> impl Iterator<Item = &Pool> {
         self.pool4.iter().chain(&self.pool6)

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use orch_spec::assignment::{IngressReport, NodeFacts, NodeId, TaskId};
+use orch_spec::assignment::{EncryptionReport, IngressReport, NodeFacts, NodeId, TaskId};
 use orch_stamp::LocalCopy;
 use serde::{Deserialize, Serialize};
 
@@ -58,6 +58,9 @@ pub struct Node {
     pub last_report: ReportOrder,
     /// Nodes that its overlay traffic does not reach properly, and why.
     pub underlay: BTreeMap<NodeId, String>,
+    /// The state of its encryption; `None` = that is off, or it has not reported yet.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub encryption: Option<EncryptionReport>,
     /// Services whose tasks keep failing on it (`stack/service`), and until when that counts, by the log's time.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub faulty: BTreeMap<String, u64>,
@@ -235,6 +238,11 @@ impl Node {
     /// Whether its proxy has the changes up to this index.
     pub fn serves(&self, version: u64) -> bool {
         self.ingress.as_ref().is_some_and(|report| report.version >= version)
+    }
+
+    /// Whether its version has one of [`NodeFacts::ABILITIES`].
+    pub fn has_ability(&self, ability: &str) -> bool {
+        self.facts.lists(NodeFacts::ABILITIES, ability)
     }
 
     /// Whether it accepts new tasks now.

@@ -20,6 +20,8 @@ pub enum Timer {
     },
     /// A node that is held back because its state keeps changing.
     Node(NodeId),
+    /// A switch of the encryption.
+    Encryption,
     /// The run of a job that has a deadline.
     Job {
         /// The stack.

@@ -65,6 +65,7 @@ async fn view(Inject(worker): Inject<Arc<Worker>>) -> Json<ClusterView> {
     Json(ClusterView {
         id: membership.cluster,
         open: true,
+        encrypted: None,
         node: peers.node().0.clone(),
         role: membership.role.to_string(),
         address: membership.advertise,

@@ -49,6 +49,11 @@ pub(super) fn effects(backup: &Backup, present: &ClusterView, stacks: &[String],
             if present.open || !stacks.is_empty() { "its service waits" } else { "with --force it starts empty" };
         effects.push(format!("this host has no data of volume {}: {fate}", volume.name));
     }
+    if present.encrypted == Some(true) && !state.encryption.is_wanted {
+        effects.push(
+            "encryption between nodes ends: it began later; `orch cluster encryption on` starts it again".to_owned(),
+        );
+    }
     if present.backups.is_some() && state.backups.is_none() {
         effects.push(
             "scheduled backups end: they began later; `orch cluster backup --every` starts them again".to_owned(),

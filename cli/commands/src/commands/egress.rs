@@ -1,0 +1,69 @@
+//! `egress ls`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::Result;
+use orch_api::egress::EgressView;
+use orch_api::routes;
+use serde::Serialize;
+
+use super::stack::act;
+use crate::args::EgressCommand;
+use crate::cells::{ago, timestamp};
+use crate::connect::connect;
+use crate::exit::Exit;
+use crate::printer::{self, Format};
+use crate::settings::Settings;
+use crate::stack_file;
+
+/// One destination of all containers of a service. Its fields are part of the interface.
+#[derive(Debug, Serialize)]
+struct Row {
+    service: String,
+    destination: String,
+    allowed: bool,
+    count: u64,
+    last: String,
+    #[serde(skip)]
+    last_ms: u64,
+}
+
+pub(super) async fn run(settings: &Settings, EgressCommand::Ls { list, services }: EgressCommand) -> Result<Exit> {
+    let format = Format::parse(&list.format)?;
+    let stack = stack_file::name(settings)?;
+    let client = connect(settings)?;
+    let mut sums: BTreeMap<(String, String, bool), (u64, u64)> = BTreeMap::new();
+    let mut exit = Exit::Done;
+    for task in act::running(&client, &stack, &services).await? {
+        let asked =
+            client.call(&routes::CONTAINER_EGRESS, [&task.status.container], &()).await.unwrap_or_else(|error| {
+                printer::message(&format!("warning: the list lacks container {}: {error}", task.container_name));
+                exit = Exit::Failed;
+                Vec::new()
+            });
+        for EgressView { destination, allowed, count, last } in asked {
+            let sum = sums.entry((task.service.clone(), destination, allowed)).or_default();
+            *sum = (sum.0 + count, sum.1.max(last));
+        }
+    }
+    let row = |((service, destination, allowed), (count, last_ms))| Row {
+        service,
+        destination,
+        allowed,
+        count,
+        last: timestamp(Some(last_ms)),
+        last_ms,
+    };
+    let mut rows: Vec<Row> = sums.into_iter().map(row).collect();
+    if settings.quiet {
+        let mut seen = BTreeSet::new();
+        rows.retain(|row| seen.insert(row.destination.clone()));
+    }
+    let cells = |row: &Row| {
+        let allowed = if row.allowed { "yes" } else { "no" }.to_owned();
+        vec![row.service.clone(), row.destination.clone(), allowed, row.count.to_string(), ago(Some(row.last_ms))]
+    };
+    let titles = ["SERVICE", "DESTINATION", "ALLOWED", "COUNT", "LAST"];
+    printer::listing(&format, settings.quiet, &rows, &titles, cells, |row| row.destination.clone())?;
+    Ok(exit)
+}

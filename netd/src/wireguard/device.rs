@@ -1,0 +1,111 @@
+//! The keys and peers of a WireGuard link as values, for the kernel and for user space. The plan is their difference.
+//!
+//! `orch tunnel` exchanges these types with agents of other versions, as JSON.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::Encryption;
+use crate::key::{Key, PrivateKey};
+use crate::tunnel::inner;
+
+/// Between two packets to an idle peer, in seconds. They keep the way through NAT and firewalls open, and the handshakes recent.
+pub const KEEPALIVE_SECONDS: u16 = 25;
+/// A session lasts 180 seconds, and the next keepalive renews it.
+const MAX_HANDSHAKE_AGE_SECONDS: u64 = 180 + KEEPALIVE_SECONDS as u64 + 10;
+
+/// A link as observed.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct Device {
+    /// Its public key.
+    pub key: Option<Key>,
+    /// Its UDP port.
+    pub port: u16,
+    /// Its peers, each with the seconds since its last handshake.
+    pub peers: Vec<(Peer, Option<u64>)>,
+}
+
+/// A peer of a link.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Peer {
+    /// Its public key.
+    pub key: Key,
+    /// The only address inside the link that it has.
+    pub address: Option<IpAddr>,
+    /// Where its packets go. In a [`Change`], `None` keeps what WireGuard has learnt.
+    pub endpoint: Option<SocketAddr>,
+    /// It gets a packet every [`KEEPALIVE_SECONDS`].
+    pub keeps_alive: bool,
+}
+
+/// A change of a link.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct Change {
+    /// A new key and port.
+    pub identity: Option<(PrivateKey, u16)>,
+    /// Peers to remove.
+    pub remove: Vec<Key>,
+    /// Peers to add or change.
+    pub set: Vec<Peer>,
+}
+
+pub(super) fn is_recent(handshake: Option<u64>) -> bool {
+    handshake.is_some_and(|age| age <= MAX_HANDSHAKE_AGE_SECONDS)
+}
+
+/// The peers that a link must have.
+pub(super) fn peers(encryption: &Encryption) -> BTreeMap<Key, Peer> {
+    let of_nodes = encryption.peers.iter().flat_map(|(node, peer)| {
+        let passive = |key| Peer { key, address: None, endpoint: None, keeps_alive: false };
+        // Handshakes that cross cancel each other for five seconds, so only the node with the new key begins one.
+        let endpoint = (!peer.is_changing).then_some(SocketAddr::new(*node, encryption.port));
+        let address = Some(inner(*node, peer.number).address);
+        let active = |key| Peer { key, address, endpoint, keeps_alive: endpoint.is_some() };
+        [peer.next_key.map(passive), peer.key.map(active)]
+    });
+    of_nodes.flatten().map(|peer| (peer.key, peer)).collect()
+}
+
+/// The change of peers that turns `observed` into `desired`. `former`: what was desired at the last change.
+pub(super) fn plan(desired: &BTreeMap<Key, Peer>, former: &BTreeMap<Key, Peer>, observed: &Device) -> Change {
+    let present: BTreeMap<Key, _> = observed.peers.iter().map(|found| (found.0.key, found)).collect();
+    let set = desired.values().filter_map(|peer| {
+        let Some((is, handshake)) = present.get(&peer.key) else { return Some(*peer) };
+        let has_moved =
+            former.get(&peer.key).is_some_and(|former| former.endpoint.is_some() && former.endpoint != peer.endpoint);
+        // Behind NAT, a working peer may have another port than the advertised one.
+        let endpoint = peer.endpoint.filter(|_| is.endpoint != peer.endpoint && (has_moved || !is_recent(*handshake)));
+        let differs = endpoint.is_some() || (is.address, is.keeps_alive) != (peer.address, peer.keeps_alive);
+        differs.then_some(Peer { endpoint, ..*peer })
+    });
+    let remove = present.keys().filter(|key| !desired.contains_key(key)).copied().collect();
+    Change { identity: None, remove, set: set.collect() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(endpoint: &str) -> Peer {
+        Peer {
+            key: Key([1; 32]),
+            address: "240.0.0.1".parse().ok(),
+            endpoint: endpoint.parse().ok(),
+            keeps_alive: true,
+        }
+    }
+
+    #[test]
+    fn learnt_endpoint_stays_until_the_peer_moves_or_is_silent() {
+        let (advertised, moved) = (at("192.0.2.1:14790"), at("192.0.2.9:14790"));
+        let only = |peer: Peer| BTreeMap::from([(peer.key, peer)]);
+        let observed = |age| Device { peers: vec![(at("192.0.2.1:50000"), Some(age))], ..Device::default() };
+        assert_eq!(plan(&only(advertised), &only(advertised), &observed(5)).set, []);
+        assert_eq!(plan(&only(advertised), &BTreeMap::new(), &observed(5)).set, []);
+        assert_eq!(plan(&only(moved), &only(advertised), &observed(5)).set, [moved]);
+        assert_eq!(plan(&only(advertised), &only(advertised), &observed(900)).set, [advertised]);
+        assert_eq!(plan(&BTreeMap::new(), &only(advertised), &observed(5)).remove, [advertised.key]);
+    }
+}

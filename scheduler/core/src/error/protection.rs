@@ -1,0 +1,42 @@
+//! Why a command is refused that concerns encryption or `x-egress`.
+
+use orch_spec::assignment::NetworkName;
+
+use super::Hint;
+
+/// See the module.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum ProtectionFault {
+    #[error("this host is in no cluster")]
+    NoCluster,
+    #[error("a manager runs an older orch without {what}")]
+    OldManager { what: &'static str },
+    #[error("node {node} runs an older orch without encryption")]
+    OldNode { node: String },
+    #[error("there are no keys to replace: encryption is not on")]
+    NoKeys,
+    #[error("network {network} has the option `encrypted`, but this cluster does not encrypt")]
+    Unencrypted { network: NetworkName },
+    #[error("encryption cannot be off: network {network} has the option `encrypted`")]
+    Needed { network: NetworkName },
+    #[error("service {service}: {why}")]
+    Egress { service: String, why: String },
+}
+
+impl Hint for ProtectionFault {
+    fn code(&self) -> &'static str {
+        if matches!(self, Self::Egress { .. }) { "invalid" } else { "conflict" }
+    }
+
+    fn hint(&self) -> Option<String> {
+        let hint = match self {
+            Self::NoCluster => "`orch cluster init --encryption on` creates one",
+            Self::OldManager { .. } | Self::OldNode { .. } => "upgrade it first; `orch node ls` shows the versions",
+            Self::NoKeys | Self::Unencrypted { .. } => "run `orch cluster encryption on` first",
+            Self::Needed { .. } => "remove the option or the network first",
+            Self::Egress { .. } => return None,
+        };
+        Some(hint.to_owned())
+    }
+}
