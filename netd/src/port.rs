@@ -393,7 +393,8 @@ mod tests {
             "   0: 0100007F:1F90 00000000:0000 0A 00000000:00000000 00:00000000 00000000     0        0 4242 1 0 100";
         let socket = parse_socket(line).unwrap();
         assert_eq!((socket.local.to_string(), socket.state, socket.inode), ("127.0.0.1:8080".into(), 10, 4242));
-        let line = "   0: 00000000000000000000000001000000:0050 0:0 0A 0:0 00:0 0 0 0 7 1";
+        let line =
+            "   0: 00000000000000000000000001000000:0050 00000000000000000000000000000000:0000 0A 0:0 00:0 0 0 0 7 1";
         assert_eq!(parse_socket(line).unwrap().local.to_string(), "[::1]:80");
         assert_eq!(parse_socket("garbage"), None);
         let listed = |local: &str, state: &str| {

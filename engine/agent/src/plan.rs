@@ -516,7 +516,7 @@ fn release(
                 .is_some_and(|c| matches!(c.state, ContainerState::Running | ContainerState::Paused))
     });
     // The watcher of `x-idle` first refuses the connections that it holds.
-    if seen.sandbox && !is_joined && !seen.is_watched {
+    if seen.sandbox && (!is_joined || task.idle_ms.is_some()) && !seen.is_watched {
         out.operations.push(Operation::RemoveSandbox(task.id.clone()));
     }
 }

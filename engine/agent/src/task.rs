@@ -437,6 +437,12 @@ pub(crate) fn state(desired: &TaskAssignment, seen: &ObservedTask, now: u64) -> 
         ContainerState::Paused => TaskState::Paused,
         ContainerState::Created if seen.record.error.is_some() => TaskState::Failed,
         ContainerState::Created => TaskState::Created,
+        // Its sandbox may still hold connections.
+        ContainerState::Exited
+            if desired.desired == DesiredTask::Stopped && desired.idle_ms.is_some() && seen.sandbox =>
+        {
+            TaskState::Stopping
+        }
         ContainerState::Exited => {
             if desired.desired == DesiredTask::Running {
                 let behind = seen.record.restart_generation < desired.restart_generation;

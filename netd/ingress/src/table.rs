@@ -105,9 +105,16 @@ impl Host {
     /// The route of a path, and the rest of the path.
     pub(crate) fn entry<'p>(&self, path: &'p str) -> Option<(&Entry, &'p str)> {
         // Many frameworks take `/ADMIN` for `/admin`.
-        self.entries
+        let mut matching = self
+            .entries
             .iter()
-            .find_map(|entry| Some((entry, target::strip_prefix(path, &entry.route.path, entry.is_guarded())?)))
+            .filter_map(|entry| Some((entry, target::strip_prefix(path, &entry.route.path, entry.is_guarded())?)));
+        let (longest, rest) = matching.next()?;
+        if longest.is_guarded() || path.strip_suffix(rest) == Some(longest.route.path.as_str()) {
+            return Some((longest, rest));
+        }
+        // A strict server does not take `/api/;x/public` for `/api/public`, so the guard of `/api` holds.
+        matching.find(|(entry, _)| entry.is_guarded()).or(Some((longest, rest)))
     }
 }
 

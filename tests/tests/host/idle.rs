@@ -44,6 +44,8 @@ fn connection_wakes_the_same_container_and_keeps_it_awake() {
     let before = host.container("web");
     host.up();
     host.orch(&["ps"]).ok().prints(&["Sleeping "]);
+    host.orch(&["top", "web"]).ok();
+    host.orch(&["stats", "--no-stream", "web"]).ok();
     // Only the held SYN can be answered: every repetition of it is dropped.
     let once = "table inet t { set seen { type inet_service; flags dynamic; }; chain c { type filter hook output priority 0; tcp flags == syn tcp sport @seen drop; add @seen { tcp sport }; }; }";
     host.sh(Place::Neighbour, &format!("nft '{once}'"));
@@ -87,7 +89,7 @@ fn connection_waits_for_the_next_agent() {
 fn stop_a_failed_start_and_the_file_end_the_sleep() {
     let host = asleep();
     host.orch(&["stop", "web"]).ok();
-    until(WAIT_TIMEOUT, "connections are refused", || get(&host).contains("curl: (7)"));
+    has(&get(&host), &["curl: (7)"]);
     host.up();
     let before = sleeps(&host, "web");
     host.stack(&STACK.replace("x-idle: 1s", ""));

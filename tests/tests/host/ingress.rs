@@ -103,7 +103,7 @@ fn guards_hold_for_every_spelling_and_believe_only_trusted_proxies() {
     host.invoke(&["secret", "create", "users", "-"]).stdin("ann:one\r\n").run().ok();
     host.echo_stack(&format!(
         "  web: {{{ECHO}, x-ingress: [{{host: shop.test, tls: none}}, {{host: shop.test, tls: none, path: /admin, allow: [10.0.0.0/8]}},
-    {{host: shop.test, tls: none, path: /staff, basic_auth: users}}]}}
+    {{host: shop.test, tls: none, path: /staff, basic_auth: users}}, {{host: shop.test, tls: none, path: /staff/open}}, app.localhost]}}
 secrets: {{users: {{external: true}}}}"
     ));
     host.up();
@@ -115,11 +115,19 @@ secrets: {{users: {{external: true}}}}"
     host.orch(&["ingress", "update", "--trusted-proxy", &NEIGHBOUR.to_string()]).ok();
     assert_eq!(["10.0.0.1", "10.0.0.1, 192.0.2.9"].map(|client| as_client(client, "/admin")), ["200", "403"]);
 
+    assert_eq!(status("-H 'X-Forwarded-For: 127.0.0.1' http://app.localhost/"), "404");
+    assert_eq!(
+        ["/staff/open", "/staff/;x/open", "/staff/open;x"].map(|path| as_client("192.0.2.9", path)),
+        ["200", "401", "401"]
+    );
+    host.orch(&["service", "update", "--env-add", "A=b", "shop_web"]).ok();
     let logins = || ["", "-u ann:one", "-u ann:two"].map(|user| status(&format!("{user} http://shop.test/staff")));
     assert_eq!(logins(), ["401", "200", "401"]);
     let before = host.running();
     host.invoke(&["secret", "update", "users", "-"]).stdin("ann:two").run().ok();
     assert_eq!((logins(), host.running()), (["401", "401", "200"].map(str::to_owned), before));
+    host.orch(&["service", "rollback", "shop_web"]).ok();
+    assert_eq!(logins(), ["401", "401", "200"]);
     host.orch(&["secret", "rm", "users"]).fails().says(&["shop_web"]);
     assert_eq!(host.exec("web", "test -e /run/secrets/users || echo none"), "none");
 }

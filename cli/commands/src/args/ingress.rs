@@ -38,7 +38,7 @@ pub(crate) enum IngressCommand {
         #[arg(long)]
         format: Option<String>,
     },
-    /// Change the settings of the ingress on all nodes; an empty value sets the default
+    /// Change the settings of the ingress on all nodes; an empty value resets any but a port
     Update(IngressUpdate),
 }
 

@@ -27,7 +27,8 @@ const STATS_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) async fn top(settings: &Settings, args: Services) -> Result<Exit> {
     let stack = stack_file::name(settings)?;
     let client = connect(settings)?;
-    let tasks = act::running(&client, &stack, &args.services).await?;
+    let mut tasks = act::running(&client, &stack, &args.services).await?;
+    tasks.retain(|task| !task.status.sleeping);
     if !printer::is_called_compose() {
         for task in tasks {
             show_top(&client, &task.status.container).await?;
@@ -62,7 +63,8 @@ pub(super) async fn show_top(client: &Client, container: &str) -> Result<()> {
 pub(super) async fn stack(settings: &Settings, args: Stats) -> Result<Exit> {
     let stack = stack_file::name(settings)?;
     let client = connect(settings)?;
-    let tasks = act::running(&client, &stack, &args.services).await?;
+    let mut tasks = act::running(&client, &stack, &args.services).await?;
+    tasks.retain(|task| !task.status.sleeping);
     let containers: Vec<String> = tasks.into_iter().map(|t| t.status.container).collect();
     let mut stopped = Vec::new();
     if args.all {
@@ -130,7 +132,7 @@ async fn show_all(
             rows.push(row(before.get(&sample.id), &sample));
             before.insert(sample.id.clone(), sample);
         }
-        if first && !containers.is_empty() {
+        if first && !rows.is_empty() {
             // The CPU percentage needs two samples.
             tokio::time::sleep(if stream { STATS_INTERVAL } else { STATS_INTERVAL / 2 }).await;
             continue;

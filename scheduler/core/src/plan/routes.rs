@@ -21,8 +21,7 @@ pub(super) fn check(draft: &Draft<'_>) -> Result<(), Refusal> {
         }
         let ServedRoute { service, revision, route, .. } = served;
         if let Some(owner) = owner {
-            // Of two services of this stack, name the one that the file no longer has.
-            let owner = if own.services[service].orphan { served } else { owner };
+            let owner = state.routes().find(|it| it.route.place() == route.place()).unwrap_or(owner);
             let route = format!("{}{}", route.host, route.path);
             return Err(Clash::Route { route, stack: owner.stack.to_owned(), service: owner.service.to_owned() }.into());
         }
