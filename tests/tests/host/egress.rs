@@ -18,7 +18,7 @@ fn host_with(kind: HostKind, stack: &str) -> (Host, NameServer) {
     let host = Host::of_kind(kind);
     host.sh(Place::Neighbour, &format!("ip address add {OUTSIDE_ADDRESS}/32 dev lan0"));
     for (place, port) in [(Place::Neighbour, 81), (Place::Neighbour, 82), (Place::Host, 81)] {
-        let listener = host.inside(place, || TcpListener::bind(("::", port)).unwrap());
+        let listener = host.inside(place, || TcpListener::bind(("::", port)).expect("the scenario has set it up"));
         std::thread::spawn(move || {
             for mut stream in listener.incoming().flatten() {
                 let _ = std::io::Write::write_all(&mut stream, b"hello\n");
@@ -62,7 +62,7 @@ networks: {apart: {}}
     calls(&host, "wide", &[("192.0.2.80 81", "refused"), ("outside.example 82", "hello")]);
     calls(&host, "wide", &[("$(ip route | awk '/default/ {print $3}') 81", "refused")]);
     assert_eq!(host.exec("app", "wget -qO- http://wide/"), "page");
-    assert_eq!(host.page(Place::Neighbour, ADDRESS, 8080, "/").unwrap().trim(), "page");
+    assert_eq!(host.page(Place::Neighbour, ADDRESS, 8080, "/").expect("the scenario has set it up").trim(), "page");
 
     calls(&host, "learner", &[("outside.example 81", "hello"), ("198.51.100.2 81", "hello")]);
     assert_eq!(host.orch(&["egress", "ls", "-q", "learner"]).ok().lines(), ["198.51.100.2:81", "outside.example"]);
@@ -71,7 +71,8 @@ networks: {apart: {}}
     {
         assert!(rows.iter().any(|row| row["destination"] == destination && row["allowed"] == allowed), "{rows:?}");
     }
-    let metrics = orch_tests::http::get_at_socket(&host.path("/run/orch/orch.sock"), "/metrics").unwrap();
+    let metrics = orch_tests::http::get_at_socket(&host.path("/run/orch/orch.sock"), "/metrics")
+        .expect("the scenario has set it up");
     let is_count = |line: &str| {
         line.starts_with("orch_egress_refused_total{") && line.contains("\"app\"") && line.ends_with("\"packet\"} 4")
     };
