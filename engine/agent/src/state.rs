@@ -329,6 +329,7 @@ impl State {
     /// Whether nothing is assigned to this node and nothing runs on it.
     pub fn is_idle(&self) -> bool {
         self.assignment.tasks.is_empty()
+            && self.assignment.ingress.is_none()
             && self.locals.is_empty()
             && self.observed.tasks.values().all(|t| t.container.is_none() && t.activity.is_none())
             && self.assignment.networks.iter().all(|n| n.stack.is_empty())
