@@ -236,3 +236,19 @@ volumes: {data: {}, cache: {x-snapshot: false}}",
     });
     hosts.host(2).orch(&["cluster", "leave"]).code(1).says(&["shop/there", "--force"]);
 }
+
+#[test]
+fn restore_of_a_snapshot_from_before_the_replication_keeps_it() {
+    let hosts = Hosts::cluster(&["worker", "worker"]);
+    hosts.load("busybox");
+    let host = hosts.host(1);
+    host.stack(&REPLICATED.replace("x-replicate", "x-later"));
+    host.up();
+    host.orch(&["snapshot", "create", "alone"]).ok();
+    replicated(&hosts, "5m");
+    host.orch(&["snapshot", "restore", "alone"]).ok();
+    let before = volume(host, "shop_data")["replica"].clone();
+    until(WAIT_TIMEOUT, "a newer replica", || {
+        ![&before, &Value::Null].contains(&&volume(host, "shop_data")["replica"])
+    });
+}

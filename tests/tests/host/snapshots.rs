@@ -342,3 +342,14 @@ fn run_takes_the_snapshot_of_before_up_and_undo_repeats_no_finished_tool() {
     assert_eq!(host.exec("db", "echo $MODE $(cat /data/f)"), "one kept");
     remove_all(host);
 }
+
+#[test]
+fn restore_keeps_the_service_of_a_profile_that_is_scaled_to_zero() {
+    let host = Host::with_busybox();
+    host.stack(&SHOP.replace("\nvolumes:", "\n  extra: {image: busybox, profiles: [more], scale: 0}\nvolumes:"));
+    host.orch(&["--profile", "more", "up", "-d"]).ok();
+    host.orch(&["snapshot", "create", "a"]).ok();
+    host.orch(&["snapshot", "restore", "a"]).ok();
+    host.orch(&["service", "ls"]).ok().prints(&["shop_extra"]);
+    remove_all(host);
+}

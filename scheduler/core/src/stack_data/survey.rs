@@ -49,7 +49,12 @@ impl State {
             let mut snapshot = self.snapshots.get(&label.id).cloned().unwrap_or_else(|| self.without_parts(label));
             // A worker can write any label. Its data must not get into `undo`, nor push out other snapshots.
             snapshot.is_imported |= is_worker;
+            // Unless the state was restored, the record of a snapshot that the cluster has taken names all its volumes.
+            let is_complete = is_worker && !snapshot.may_be_gone && !snapshot.content.spec.services.is_empty();
             for part in &label.parts {
+                if is_complete && snapshot.parts.iter().all(|it| it.key != part.key) {
+                    continue;
+                }
                 // The disk of a lost node may be in another one now.
                 snapshot.parts.retain(|it| it.key != part.key || self.node_state(&it.node) != NodeState::Down);
                 if snapshot.is_listed() && !snapshot.parts.iter().any(|it| it.key == part.key) {
@@ -86,6 +91,18 @@ mod tests {
 
     use super::*;
     use crate::state::Node;
+
+    #[test]
+    fn worker_adds_no_volume_to_a_recorded_snapshot() {
+        let (mut state, node) = (State::default(), NodeId::from("n"));
+        let spec = Arc::new(StackSpec { services: [Default::default()].into(), ..StackSpec::default() });
+        let content = Arc::new(SnapshotContent { spec, ..SnapshotContent::default() });
+        let known = StackSnapshot { name: "a".into(), phase: SnapshotPhase::Ready, content, ..Default::default() };
+        state.snapshots.insert(known.id.clone(), known.clone());
+        let label = StackSnapshot { parts: vec![state.part("more".into(), "shop_more", &node)], ..known.clone() };
+        state.record_survey(&node, &BTreeSet::new(), &[label]);
+        assert_eq!(state.listed_snapshots(None), [&known]);
+    }
 
     #[test]
     fn undo_does_not_take_a_snapshot_that_only_a_worker_knows() {
