@@ -49,7 +49,7 @@ const LISTENING: u8 = 10;
 
 /// The way into one sandbox. Dropping it changes nothing: held connections stay held.
 #[derive(Debug)]
-pub struct Gate {
+pub struct SynFilter {
     namespace: Namespace,
     rules: NetlinkSocket,
     log: NetlinkSocket,
@@ -77,12 +77,12 @@ fn send(syn: &Syn) -> nix::Result<usize> {
 }
 
 #[allow(clippy::missing_errors_doc, reason = "all errors are the kernel's")]
-impl Gate {
+impl SynFilter {
     /// Writes the table in a sandbox, unless it exists. `served`: ports that are known to have servers.
     pub fn new(sandbox: &Path, served: BTreeSet<u16>) -> io::Result<Self> {
         let namespace = Namespace::open(sandbox)?;
         let [rules, log] = namespace.run(|| [libc::NETLINK_NETFILTER; 2].map(NetlinkSocket::open))?;
-        let mut gate = Self { namespace, rules: rules?, log: log?, held: VecDeque::new(), attempts: 0, served };
+        let mut filter = Self { namespace, rules: rules?, log: log?, held: VecDeque::new(), attempts: 0, served };
         let mut bind = Batch::new();
         bind.push(LOG_CONFIGURE, 0, |bytes| {
             bytes.extend([[0, 0], LOG_GROUP.to_be_bytes()].concat());
@@ -91,8 +91,8 @@ impl Gate {
             attribute(bytes, 2, &[&MAX_SYN_BYTES.to_be_bytes()[..], &[2, 0]].concat());
             number(bytes, 5, 1);
         });
-        gate.log.send(bind).map_err(|mut errors| io::Error::other(errors.swap_remove(0)))?;
-        if gate.count_attempts().is_err() {
+        filter.log.send(bind).map_err(|mut errors| io::Error::other(errors.swap_remove(0)))?;
+        if filter.count_attempts().is_err() {
             let opening = Rule::new()
                 .meta(Meta::Transport, 0)
                 .equal(0, &[TCP])
@@ -115,9 +115,9 @@ impl Gate {
                 Some(Hook { kind: "filter", number: hook::INPUT, priority: 0 }),
             );
             transaction.rule(Family::Inet, TABLE, CHAIN, &rule);
-            transaction.commit(&mut gate.rules).map_err(io::Error::other)?;
+            transaction.commit(&mut filter.rules).map_err(io::Error::other)?;
         }
-        Ok(gate)
+        Ok(filter)
     }
 
     fn count_attempts(&mut self) -> io::Result<u64> {
@@ -199,7 +199,7 @@ impl Gate {
 }
 
 /// It is readable when a connection arrives that is held.
-impl AsFd for Gate {
+impl AsFd for SynFilter {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.log.as_fd()
     }

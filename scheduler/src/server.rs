@@ -9,6 +9,7 @@ mod ingress;
 mod node;
 mod object;
 mod placement;
+mod rules;
 mod service;
 pub mod snapshot;
 mod stack_data;

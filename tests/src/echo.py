@@ -28,6 +28,9 @@ class Echo(BaseHTTPRequestHandler):
         if self.headers["Upgrade"] or self.path == "/hang-up":
             self.close_connection = True
             return
+        if self.path == "/events":
+            self.wfile.write(b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n\r\n")
+            return
         while self.path == "/held" and not os.path.exists("/tmp/go"):
             time.sleep(0.02)
         text = f"who={os.environ.get('WHO')}\n{self.command} {self.path}\nbody={digest}\n{self.headers}".encode()

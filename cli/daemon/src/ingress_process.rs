@@ -13,7 +13,8 @@ pub fn main(arguments: &[OsString]) -> ExitCode {
     let _ = nix::sys::prctl::set_name(c"orch-ingress");
     let _ = nix::unistd::setsid();
     let folder = arguments.first().map_or(Path::new(""), Path::new);
-    let Err(error) = orch_ingress::serve(folder, orch_engine::memory::release_free_memory) else {
+    let Err(error) = orch_ingress::serve(|| crate::confine::confine(folder), orch_engine::memory::release_free_memory)
+    else {
         return ExitCode::SUCCESS;
     };
     // Only now: no stranger can make the libraries fill the agent's log.

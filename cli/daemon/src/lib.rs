@@ -5,6 +5,7 @@
 #![forbid(unsafe_code)]
 
 pub mod agent;
+mod confine;
 pub mod docker_process;
 pub mod host_check;
 pub mod ingress_process;

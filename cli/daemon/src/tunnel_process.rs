@@ -6,14 +6,12 @@ use std::os::fd::AsFd;
 use std::process::ExitCode;
 
 use nix::sys::prctl;
-use nix::unistd::{Gid, Uid, setgid, setgroups, setuid};
 use orch_api::encryption::Implementation;
-use orch_engine::privilege::Privilege;
 pub use orch_netd::wireguard::process::COMMAND;
 use orch_netd::wireguard::{self, process};
 
-/// The user and group that own nothing.
-const UNPRIVILEGED_ID: u32 = 65_534;
+/// The process needs no files, and this folder has none but its own.
+const ROOT: &str = "/proc/self/fdinfo";
 
 /// Runs the process. Its argument is the name of the link.
 pub fn main(arguments: &[OsString]) -> ExitCode {
@@ -34,22 +32,8 @@ fn serve(name: &str) -> io::Result<()> {
     let _ = prctl::set_name(c"orch-tunnel");
     let _ = nix::unistd::setsid();
     let program = process::program();
-    let link = orch_engine::open_tun(name).and_then(|link| drop_privileges().map(|()| link));
+    let link = orch_engine::open_tun(name).and_then(|link| crate::confine::confine(ROOT.as_ref()).map(|()| link));
     orch_tunnel::serve(listener, link, program)
-}
-
-/// The process reads packets of strangers.
-fn drop_privileges() -> io::Result<()> {
-    let may_lack_id = Privilege::current().is_in_user_namespace;
-    let dropped = setgroups(&[])
-        .and_then(|()| setgid(Gid::from_raw(UNPRIVILEGED_ID)))
-        .and_then(|()| setuid(Uid::from_raw(UNPRIVILEGED_ID)));
-    if !may_lack_id {
-        dropped?;
-    }
-    // Other processes of that user must not read the key.
-    prctl::set_dumpable(false)?;
-    Ok(prctl::set_no_new_privs()?)
 }
 
 /// The WireGuard that this host would use, or why it has none.

@@ -149,7 +149,9 @@ impl Agent {
 
     /// Releases what is only kept for the next container: idle shims, the default network, firewall rules.
     pub fn release(&self) {
-        if !self.is_idle() {
+        // Before its first assignment, it cannot tell whether the node answers for containers of others.
+        let is_assigned = self.shared.lock().assigned;
+        if !is_assigned || !self.is_idle() {
             return;
         }
         self.shared.engine.retire();

@@ -403,7 +403,7 @@ fn task_operation(
         let can_sleep = seen.sandbox && task.idle_ms.is_some() && task.desired == DesiredTask::Running;
         if runs {
             out.operations.push(Operation::StopContainer { task: id(), by_request: false });
-        } else if can_sleep && !seen.is_called && task.wakes == sleep.wakes {
+        } else if can_sleep && !seen.must_wake && task.wakes == sleep.wakes {
             change_networks(task, seen, observed, out);
         } else if can_start(task, observed) {
             out.operations.push(Operation::StartContainer { task: id(), cause: StartCause::Wake });

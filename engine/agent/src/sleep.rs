@@ -1,6 +1,6 @@
 //! `x-idle`: watches whether a container is used, and holds its connections while it sleeps and wakes.
 //!
-//! One async task for each such container sets [`Sleep`] and `is_called`; the planner stops and starts it. The [`Phase`] follows from the
+//! One async task for each such container sets [`Sleep`] and `must_wake`; the planner stops and starts it. The [`Phase`] follows from the
 //! task's record and container, so the next agent continues at any point.
 
 use std::collections::BTreeMap;
@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use orch_engine::config::ContainerId;
 use orch_netd::SandboxId;
-use orch_netd::idle::Gate;
+use orch_netd::idle::SynFilter;
 use orch_spec::assignment::{DesiredTask, Health, TaskAssignment, TaskId};
 use orch_spec::ready::Ready;
 use tokio::net::unix::pipe::Receiver;
@@ -84,20 +84,20 @@ struct Watcher {
     changed: Arc<Notify>,
 }
 
-/// A [`Gate`] for async code.
-struct AsyncGate {
-    gate: Arc<Mutex<Gate>>,
-    /// Only tells when the gate is readable.
+/// A [`SynFilter`] for async code.
+struct AsyncFilter {
+    filter: Arc<Mutex<SynFilter>>,
+    /// Only tells when the filter is readable.
     arrivals: Receiver,
 }
 
-impl AsyncGate {
+impl AsyncFilter {
     async fn call<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&mut Gate) -> io::Result<T> + Send + 'static,
+        work: impl FnOnce(&mut SynFilter) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
-        let gate = self.gate.clone();
-        tokio::task::spawn_blocking(move || work(&mut lock(&gate))).await?
+        let filter = self.filter.clone();
+        tokio::task::spawn_blocking(move || work(&mut lock(&filter))).await?
     }
 }
 
@@ -131,7 +131,7 @@ impl Watcher {
                 if seen.sleep_problem != problem {
                     tracing::warn!(container = task.container_name, error = problem, "a container stays awake");
                 }
-                (seen.sleep_problem, seen.is_called) = (problem, true);
+                (seen.sleep_problem, seen.must_wake) = (problem, true);
                 if !seen.is_asleep() {
                     seen.record.sleep = None;
                 }
@@ -151,33 +151,33 @@ impl Watcher {
     async fn watch(&self) -> io::Result<()> {
         let (netd, id) = (self.shared.netd.clone(), SandboxId(self.id.to_string()));
         let ports = self.with(|task, _| task.spec.tcp_ports()).unwrap_or_default();
-        let open = move || Gate::new(&netd.sandbox(&id).ok_or(io::ErrorKind::NotFound)?.netns, ports);
-        let gate = tokio::task::spawn_blocking(open).await??;
-        let gate = AsyncGate {
-            arrivals: Receiver::from_owned_fd_unchecked(gate.as_fd().try_clone_to_owned()?)?,
-            gate: Arc::new(Mutex::new(gate)),
+        let open = move || SynFilter::new(&netd.sandbox(&id).ok_or(io::ErrorKind::NotFound)?.netns, ports);
+        let filter = tokio::task::spawn_blocking(open).await??;
+        let filter = AsyncFilter {
+            arrivals: Receiver::from_owned_fd_unchecked(filter.as_fd().try_clone_to_owned()?)?,
+            filter: Arc::new(Mutex::new(filter)),
         };
         self.with(|_, seen| seen.sleep_problem.clear());
         loop {
             match self.phase() {
-                Phase::Off => return gate.call(Gate::open).await,
-                Phase::Awake(idle) => self.stay_awake(&gate, idle).await?,
-                Phase::Asleep => self.sleep(&gate).await?,
-                Phase::Waking => self.wake(&gate).await?,
+                Phase::Off => return filter.call(SynFilter::open).await,
+                Phase::Awake(idle) => self.stay_awake(&filter, idle).await?,
+                Phase::Asleep => self.sleep(&filter).await?,
+                Phase::Waking => self.wake(&filter).await?,
             }
         }
     }
 
-    async fn stay_awake(&self, gate: &AsyncGate, idle: Duration) -> io::Result<()> {
-        gate.call(Gate::open).await?;
+    async fn stay_awake(&self, filter: &AsyncFilter, idle: Duration) -> io::Result<()> {
+        filter.call(SynFilter::open).await?;
         let (mut used_at, mut was_used) = (Instant::now(), false);
         while self.phase() == Phase::Awake(idle) {
-            let is_used = gate.call(Gate::is_used).await? | self.is_needed();
+            let is_used = filter.call(SynFilter::is_used).await? | self.is_needed();
             // The use has ended at some time since the last look.
             if std::mem::replace(&mut was_used, is_used) || is_used {
                 used_at = Instant::now();
             } else if used_at.elapsed() >= idle {
-                return self.fall_asleep(gate).await;
+                return self.fall_asleep(filter).await;
             }
             if timeout((idle / 10).min(MAX_LOOK_INTERVAL), self.changed.notified()).await.is_ok() {
                 used_at = Instant::now();
@@ -190,15 +190,15 @@ impl Watcher {
     fn is_needed(&self) -> bool {
         let is_joined =
             self.shared.lock().locals.values().any(|local| owners(&local.task).any(|owner| *owner == self.id));
-        self.with(|_, seen| std::mem::take(&mut seen.is_called) || !seen.may_sleep()).unwrap_or(true) || is_joined
+        self.with(|_, seen| std::mem::take(&mut seen.must_wake) || !seen.may_sleep()).unwrap_or(true) || is_joined
     }
 
-    async fn fall_asleep(&self, gate: &AsyncGate) -> io::Result<()> {
-        // A client may have come just before the gate closed.
+    async fn fall_asleep(&self, filter: &AsyncFilter) -> io::Result<()> {
+        // A client may have come just before the filter closed.
         let (ports, is_used) =
-            gate.call(|gate| gate.close().and_then(|()| Ok((gate.listening()?, gate.is_used()?)))).await?;
+            filter.call(|filter| filter.close().and_then(|()| Ok((filter.listening()?, filter.is_used()?)))).await?;
         self.with(|task, seen| {
-            if !is_used && !seen.is_called && seen.may_sleep() && matches!(phase(task, seen), Phase::Awake(_)) {
+            if !is_used && !seen.must_wake && seen.may_sleep() && matches!(phase(task, seen), Phase::Awake(_)) {
                 let run = seen.container.as_ref().and_then(|it| it.started_at);
                 seen.record.sleep = Some(Sleep { run, health: seen.health, ports, wakes: task.wakes });
                 seen.record.sleeps += 1;
@@ -209,24 +209,24 @@ impl Watcher {
         Ok(())
     }
 
-    async fn sleep(&self, gate: &AsyncGate) -> io::Result<()> {
-        if gate.call(|gate| gate.close().map(|()| gate.has_waiting())).await? {
-            self.with(|_, seen| seen.is_called = true);
+    async fn sleep(&self, filter: &AsyncFilter) -> io::Result<()> {
+        if filter.call(|filter| filter.close().map(|()| filter.has_waiting())).await? {
+            self.with(|_, seen| seen.must_wake = true);
             self.shared.touch();
             self.changed.notified().await;
             return Ok(());
         }
         tokio::select! {
             () = self.changed.notified() => {}
-            ready = gate.arrivals.readable() => ready?,
+            ready = filter.arrivals.readable() => ready?,
         }
         // Forgets the readiness: the next call reads all that has arrived.
-        let _ = gate.arrivals.try_io(|| Err::<(), _>(io::ErrorKind::WouldBlock.into()));
+        let _ = filter.arrivals.try_io(|| Err::<(), _>(io::ErrorKind::WouldBlock.into()));
         Ok(())
     }
 
     /// Lets each connection pass when its port listens. The container is awake when all of its former ports do.
-    async fn wake(&self, gate: &AsyncGate) -> io::Result<()> {
+    async fn wake(&self, filter: &AsyncFilter) -> io::Result<()> {
         let known =
             self.with(|task, seen| Some((task.spec.ready(), seen.container.clone()?, seen.record.sleep.clone()?)));
         let Some((condition, container, sleep)): Option<(Option<Ready>, _, _)> = known.flatten() else { return Ok(()) };
@@ -250,16 +250,16 @@ impl Watcher {
                 known: Health::Starting,
             };
             let is_ready = timeout_at(began + WAKE_LIMIT, ready::wait(&self.shared, &run, condition)).await == Ok(true);
-            gate.call(Gate::open).await?;
+            filter.call(SynFilter::open).await?;
             finish(is_ready).await;
             return Ok(());
         }
         while began.elapsed() < WAKE_LIMIT && self.phase() != Phase::Off {
-            let pass = |gate: &mut Gate| {
-                let open = gate.listening()?;
-                gate.pass(|port| open.contains(&port)).map(|()| (open, gate.has_waiting()))
+            let pass = |filter: &mut SynFilter| {
+                let open = filter.listening()?;
+                filter.pass(|port| open.contains(&port)).map(|()| (open, filter.has_waiting()))
             };
-            let (open, has_waiting) = gate.call(pass).await?;
+            let (open, has_waiting) = filter.call(pass).await?;
             // Not the same ones: a program may choose some at random.
             if open.len() >= sleep.ports.len() {
                 if self.phase() == Phase::Waking {
@@ -287,7 +287,7 @@ impl Session {
             let state = &mut *shared.lock();
             let id = state.task_of(container).filter(|id| !state.locals.contains_key(*id))?.clone();
             let seen = state.observed.tasks.get_mut(&id)?;
-            (seen.sessions, seen.is_called) = (seen.sessions + 1, true);
+            (seen.sessions, seen.must_wake) = (seen.sessions + 1, true);
             (Self(shared.clone(), id), seen.record.sleep.is_some() && seen.sandbox)
         };
         if sleeps {

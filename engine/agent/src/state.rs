@@ -326,10 +326,17 @@ impl State {
             .map(|(id, _)| id)
     }
 
-    /// Whether nothing is assigned to this node and nothing runs on it.
+    /// Whether a container is stopped by `x-idle`.
+    pub fn sleeps(&self, container: &ContainerId) -> bool {
+        let seen = self.task_of(container).and_then(|id| self.observed.tasks.get(id));
+        seen.is_some_and(|seen| seen.record.sleep.is_some()) && !self.runs(container)
+    }
+
+    /// Whether nothing is assigned to this node, not even the routes and ports of others, and nothing runs on it.
     pub fn is_idle(&self) -> bool {
         self.assignment.tasks.is_empty()
             && self.assignment.ingress.is_none()
+            && self.assignment.mesh_ports.is_empty()
             && self.locals.is_empty()
             && self.observed.tasks.values().all(|t| t.container.is_none() && t.activity.is_none())
             && self.assignment.networks.iter().all(|n| n.stack.is_empty())

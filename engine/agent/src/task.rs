@@ -168,7 +168,7 @@ pub struct ObservedTask {
     /// A watcher of `x-idle` runs for it.
     pub is_watched: bool,
     /// A connection or a session has come since that watcher last looked.
-    pub is_called: bool,
+    pub must_wake: bool,
     /// Open sessions of `exec` and `attach`.
     pub sessions: usize,
     /// Why it cannot sleep.

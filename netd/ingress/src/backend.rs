@@ -18,6 +18,7 @@ use tokio::net::TcpStream;
 
 use crate::body::Upload;
 use crate::lock::lock;
+use crate::workers::{self, MAX_THREADS};
 
 /// What a connection buffers in each direction. It also limits the head of an answer.
 pub(crate) const BUFFER_BYTES: usize = 64 << 10;
@@ -65,8 +66,8 @@ pub(crate) struct Backend {
     is_listed: AtomicBool,
     requests: AtomicUsize,
     failed_at: Mutex<Option<Instant>>,
-    /// The latest last.
-    unused: Mutex<Vec<(Instant, Sender)>>,
+    /// Of each thread; the latest last.
+    unused: [Mutex<Vec<(Instant, Sender)>>; MAX_THREADS],
 }
 
 /// All containers that get requests or have some.
@@ -85,7 +86,7 @@ impl Backends {
                 is_listed: AtomicBool::default(),
                 requests: AtomicUsize::default(),
                 failed_at: Mutex::default(),
-                unused: Mutex::default(),
+                unused: Default::default(),
             })
         });
         backend.is_listed.store(true, SeqCst);
@@ -107,7 +108,9 @@ impl Backends {
     pub(crate) fn sweep(&self) {
         lock(&self.0).retain(|_, backend| {
             let is_listed = backend.is_listed.load(SeqCst);
-            lock(&backend.unused).retain(|(since, _)| is_listed && since.elapsed() < REUSE_LIMIT);
+            for unused in &backend.unused {
+                lock(unused).retain(|(since, _)| is_listed && since.elapsed() < REUSE_LIMIT);
+            }
             lock(&backend.failed_at).take_if(|at| at.elapsed() > FAILURE_MEMORY);
             is_listed || backend.requests.load(SeqCst) > 0
         });
@@ -122,7 +125,7 @@ impl Backend {
 
     pub(crate) fn note_failure(&self) {
         *lock(&self.failed_at) = Some(Instant::now());
-        lock(&self.unused).clear();
+        self.unused.iter().for_each(|unused| lock(unused).clear());
     }
 
     /// Counts a request; `None` if the container has just been removed.
@@ -134,7 +137,7 @@ impl Backend {
 
     fn keep(&self, sender: Sender) {
         if self.is_listed.load(SeqCst) {
-            lock(&self.unused).push((Instant::now(), sender));
+            lock(&self.unused[workers::index()]).push((Instant::now(), sender));
         }
     }
 
@@ -166,7 +169,7 @@ pub(crate) struct Claim {
 impl Claim {
     /// Takes an unused connection, if there is one.
     pub(crate) fn reuse(&mut self) -> bool {
-        let mut unused = lock(&self.backend.unused);
+        let mut unused = lock(&self.backend.unused[workers::index()]);
         let found =
             std::iter::from_fn(|| unused.pop()).find(|(since, it)| it.is_ready() && since.elapsed() < REUSE_LIMIT);
         self.sender = found.map(|(_, sender)| sender);
@@ -180,13 +183,13 @@ impl Claim {
 
     pub(crate) async fn send(
         &mut self,
-        request: Request<Upload>,
+        request: Box<Request<Upload>>,
     ) -> Result<Response<Incoming>, TrySendError<Request<Upload>>> {
         // A connection is used again only after an answer.
         let mut sender = self.sender.take().expect("a request is sent after `reuse` or `connect`");
         let response = match &mut sender {
-            Sender::Http1(sender) => sender.try_send_request(request).await?,
-            Sender::Http2(sender) => sender.try_send_request(request).await?,
+            Sender::Http1(sender) => sender.try_send_request(*request).await?,
+            Sender::Http2(sender) => sender.try_send_request(*request).await?,
         };
         self.sender = Some(sender);
         Ok(response)

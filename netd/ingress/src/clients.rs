@@ -62,8 +62,10 @@ pub(crate) struct Watch {
 }
 
 pub(crate) struct Activity {
-    /// Open requests. No time runs while there are some.
+    /// Open requests. No time runs while one of them waits for its container.
     pub(crate) requests: usize,
+    /// Those whose answer waits for the client, by the flow control of HTTP/2.
+    sending: usize,
     pub(crate) phase: Phase,
     pub(crate) since: Instant,
     /// The head that is being read has a `Content-Length`.
@@ -101,6 +103,7 @@ pub(crate) struct Open {
     /// See [`Activity::has_length`].
     pub(crate) had_length: bool,
     pub(crate) is_answered: bool,
+    is_sending: bool,
 }
 
 /// One customer of a provider has a whole /64.
@@ -152,6 +155,7 @@ impl Clients {
     pub(crate) fn admit(&'static self, peer: IpAddr, local: IpAddr, is_tls: bool) -> Arc<Connection> {
         let activity = Activity {
             requests: 0,
+            sending: 0,
             phase: Phase::Head,
             since: Instant::now(),
             has_length: false,
@@ -196,12 +200,13 @@ impl Clients {
     }
 
     /// Closes the connections whose time is up.
-    pub(crate) fn sweep(&self) {
-        let (now, is_retired) = (Instant::now(), self.is_retired());
+    pub(crate) fn sweep(&self, now: Instant) {
+        let is_retired = self.is_retired();
         for watch in lock(&self.registry).clients.values().flat_map(|client| client.connections.values()) {
             let activity = lock(&watch.activity);
-            let unused = if activity.requests == 0 { now - activity.since } else { Duration::ZERO };
+            let unused = if activity.requests == activity.sending { now - activity.since } else { Duration::ZERO };
             let limit = match activity.phase {
+                _ if activity.sending > 0 => IDLE_TIMEOUT,
                 Phase::Head => HEAD_TIMEOUT,
                 Phase::Idle if is_retired => RETIRED_IDLE_TIMEOUT,
                 Phase::Idle | Phase::Sending => IDLE_TIMEOUT,
@@ -233,7 +238,7 @@ impl Connection {
         let had_length = std::mem::take(&mut activity.has_length);
         drop(activity);
         let is_surplus = all >= limit || all >= limit / 2 && own >= limit / CLIENT_SHARE && !is_trusted;
-        Open { connection: self, is_surplus, had_length, is_answered: false }
+        Open { connection: self, is_surplus, had_length, is_answered: false, is_sending: false }
     }
 }
 
@@ -243,12 +248,24 @@ impl Drop for Connection {
     }
 }
 
+impl Open {
+    /// Notes whether the answer now waits for the client, which has taken all of it so far.
+    pub(crate) fn set_sending(&mut self, is_sending: bool) {
+        if is_sending || self.is_sending {
+            let mut activity = lock(&self.connection.watch.activity);
+            activity.sending = activity.sending + usize::from(is_sending) - usize::from(self.is_sending);
+            (activity.since, self.is_sending) = (Instant::now(), is_sending);
+        }
+    }
+}
+
 impl Drop for Open {
     fn drop(&mut self) {
         self.connection.clients.requests.fetch_sub(1, Relaxed);
         self.connection.client_requests.fetch_sub(1, Relaxed);
         let mut activity = lock(&self.connection.watch.activity);
         (activity.requests, activity.phase, activity.since) = (activity.requests - 1, Phase::Idle, Instant::now());
+        activity.sending -= usize::from(self.is_sending);
         activity.cancelled =
             if self.is_answered { activity.cancelled.saturating_sub(1) } else { activity.cancelled + 1 };
         if activity.cancelled > MAX_CANCELLED {
@@ -260,6 +277,21 @@ impl Drop for Open {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn connection_ends_when_its_client_holds_back_all_answers() {
+        let clients = &*Box::leak(Box::new(Clients::new(64)));
+        let connection = clients.admit(Ipv6Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into(), false);
+        let (sender, receiver) = tokio::sync::oneshot::channel::<()>();
+        connection.spawn(receiver);
+        let mut requests = [false, true].map(|is_last| (Arc::clone(&connection).open(false), is_last));
+        for (request, is_last) in &mut requests {
+            request.set_sending(true);
+            clients.sweep(Instant::now() + IDLE_TIMEOUT);
+            tokio::task::yield_now().await;
+            assert_eq!(sender.is_closed(), *is_last);
+        }
+    }
 
     #[test]
     fn flood_of_one_client_takes_nothing_from_another() {

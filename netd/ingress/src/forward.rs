@@ -32,7 +32,7 @@ pub(crate) async fn send(
     server: &Server,
     entry: &Entry,
     host: &HeaderValue,
-    mut request: Request<Upload>,
+    mut request: Box<Request<Upload>>,
     container: &mut Option<Arc<str>>,
 ) -> Result<(Response<Incoming>, Claim), Refusal> {
     let is_repeatable = request.body().is_end_stream() && request.method().is_idempotent();
@@ -60,14 +60,14 @@ pub(crate) async fn send(
             Err(error) => error.and_then(|mut error| error.take_message()),
         };
         backend.note_failure();
-        request = match unsent {
+        request = Box::new(match unsent {
             Some(request) => request,
             None => {
                 let mut again = Request::default();
                 (*again.method_mut(), *again.uri_mut(), *again.headers_mut()) = spare.take().ok_or(BROKEN)?;
                 again
             }
-        };
+        });
     }
     Err(BROKEN)
 }

@@ -62,6 +62,10 @@ pub(crate) fn upgrade(headers: &HeaderMap) -> Option<HeaderValue> {
     (!["h2", "http/", "tls/"].iter().any(|word| text.contains(word))).then(|| wanted.clone())
 }
 
+pub(crate) fn is_event_stream(media_type: Option<&HeaderValue>) -> bool {
+    media_type.is_some_and(|it| it.as_bytes().starts_with(b"text/event-stream"))
+}
+
 pub(crate) fn announce_upgrade(headers: &mut HeaderMap, protocol: HeaderValue) {
     headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
     headers.insert(UPGRADE, protocol);

@@ -22,6 +22,8 @@ use crate::protocol::{Call, SOCKET_FILE, Statistics, program, receive, send};
 
 /// A thread of the proxy does nothing but answer, so one that is silent for this long is stopped or broken.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+/// Requests come and go in batches, for which the seven free blocks that a thread keeps of each size are too few.
+const ALLOCATOR: &str = "glibc.malloc.tcache_count=128";
 
 /// A running proxy.
 #[derive(Debug)]
@@ -50,7 +52,7 @@ impl Proxy {
         std::fs::set_permissions(folder, Permissions::from_mode(0o711))?;
         let proxy = Self::connect(folder)?;
         let mut command = Command::new("/proc/self/exe");
-        command.arg0("orch").arg(Self::COMMAND).arg(folder).env_clear();
+        command.arg0("orch").arg(Self::COMMAND).arg(folder).env_clear().env("GLIBC_TUNABLES", ALLOCATOR);
         let mut process = command.stdin(OwnedFd::from(socket)).stdout(Stdio::null()).spawn()?;
         std::thread::Builder::new().name("ingress-proxy".into()).spawn(move || process.wait())?;
         Ok(proxy)

@@ -1,6 +1,5 @@
 //! Accepts connections, and speaks TLS and HTTP on them.
 
-use std::convert::Infallible;
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
@@ -44,7 +43,10 @@ pub(crate) async fn accept(server: &'static Server, listener: TcpListener, is_tl
             continue;
         };
         // The address of a copy never answers from the original.
-        if let Some(local) = stream.local_addr().ok().filter(|local| !orch_spec::copy::is_copy_address(local.ip())) {
+        if let Some(local) = stream.local_addr().ok().filter(|local| !orch_spec::copy::is_copy_address(local.ip()))
+            && let Ok(stream) = stream.into_std()
+        {
+            let _inside = server.workers.next().enter();
             let connection = server.clients.admit(peer.ip(), local.ip(), is_tls);
             connection.spawn(greet(server, Arc::clone(&connection), stream));
         }
@@ -52,8 +54,8 @@ pub(crate) async fn accept(server: &'static Server, listener: TcpListener, is_tl
 }
 
 /// The later steps are boxed, so that a silent connection takes little memory.
-async fn greet(server: &'static Server, connection: Arc<Connection>, stream: TcpStream) -> io::Result<()> {
-    let mut first = [0; 3];
+async fn greet(server: &'static Server, connection: Arc<Connection>, stream: std::net::TcpStream) -> io::Result<()> {
+    let (stream, mut first) = (TcpStream::from_std(stream)?, [0; 3]);
     stream.peek(&mut first).await?;
     if connection.is_tls {
         let stream = Box::pin(server.tls.accept(stream)).await.map(Box::new)?;
@@ -72,10 +74,8 @@ async fn speak(
     is_http2: bool,
 ) -> hyper::Result<()> {
     let own = Arc::clone(&connection);
-    let service = service_fn(move |request| {
-        let connection = Arc::clone(&own);
-        async move { Ok::<_, Infallible>(request::answer(server, connection, request).await) }
-    });
+    // Boxed, since hyper and each step would copy them.
+    let service = service_fn(move |request| Box::pin(request::answer(server, Arc::clone(&own), Box::new(request))));
     if !is_http2 {
         let mut http = http1::Builder::new();
         http.header_read_timeout(None)

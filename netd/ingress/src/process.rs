@@ -9,22 +9,15 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use nix::errno::Errno;
 use nix::sys::resource::{Resource, getrlimit};
-use nix::unistd::{Gid, Uid, chroot, setgid, setgroups, setuid};
-use rustix::thread::{CapabilitySet, CapabilitySets};
-use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
 use crate::listener;
 use crate::lock::lock;
 use crate::protocol::{Call, SOCKET_FILE, program, receive, send};
 use crate::server::Server;
+use crate::workers::Workers;
 
-/// The user and group that own no file.
-const UNPRIVILEGED_ID: u32 = 65_534;
-/// More threads would mostly contend for the same containers.
-const MAX_THREADS: usize = 16;
 /// The host's memory for each connection that is allowed. One that fills all buffers takes about a quarter of it.
 const MEMORY_PER_CONNECTION: u64 = 512 << 10;
 /// Its own, that of a request, and an unused one to a container.
@@ -39,28 +32,27 @@ const RETIREMENT_LIMIT: Duration = Duration::from_secs(3600);
 
 struct Process {
     server: &'static Server,
-    runtime: Handle,
     program: (u64, u64),
     /// The listening sockets, and the tasks that accept on copies of them.
     listening: Mutex<(Vec<TcpListener>, JoinSet<()>)>,
 }
 
-/// Runs the proxy until it has retired. Standard input is the socket that listens in `folder`. The process must have one thread.
+/// Runs the proxy until it has retired. Standard input is the socket that listens in its folder.
+/// `confine` enters that folder and gives up all rights, before there is a second thread.
 /// `release_memory` returns free memory to the kernel, when many connections have ended.
 ///
 /// # Errors
 /// When it cannot give up its rights.
-pub fn serve(folder: &Path, release_memory: fn()) -> io::Result<()> {
+pub fn serve(confine: impl FnOnce() -> io::Result<()>, release_memory: fn()) -> io::Result<()> {
     let agents = UnixListener::from(io::stdin().as_fd().try_clone_to_owned()?);
-    let threads = std::thread::available_parallelism().map_or(1, usize::from).min(MAX_THREADS);
+    let threads = std::thread::available_parallelism().map_or(1, usize::from);
     let by_memory = nix::sys::sysinfo::sysinfo()?.ram_total() / MEMORY_PER_CONNECTION;
     let limit = by_memory.min(getrlimit(Resource::RLIMIT_NOFILE)?.0 / DESCRIPTORS_PER_CONNECTION).min(MAX_CONNECTIONS);
     let program = program()?;
-    confine(folder)?;
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build()?;
+    confine()?;
     // It lives as long as the process, and a reference costs a request no shared counter.
-    let server = &*Box::leak(Box::new(Server::new(limit as usize)));
-    let process = Arc::new(Process { server, runtime: runtime.handle().clone(), program, listening: Mutex::default() });
+    let server = &*Box::leak(Box::new(Server::new(limit as usize, Workers::start(threads)?)));
+    let process = Arc::new(Process { server, program, listening: Mutex::default() });
     let inode = || Path::new(SOCKET_FILE).metadata().map(|file| file.ino()).ok();
     let (own, answering) = (inode(), Arc::clone(&process));
     std::thread::Builder::new().spawn(move || {
@@ -88,20 +80,6 @@ pub fn serve(folder: &Path, release_memory: fn()) -> io::Result<()> {
     Ok(())
 }
 
-fn confine(folder: &Path) -> io::Result<()> {
-    std::env::set_current_dir(folder)?;
-    chroot(".")?;
-    // A user namespace may forbid the first, and lack the id. Its root is no root of the host then.
-    setgroups(&[]).or_else(|errno| if errno == Errno::EPERM { Ok(()) } else { Err(errno) })?;
-    let changed = setgid(Gid::from_raw(UNPRIVILEGED_ID)).and_then(|()| setuid(Uid::from_raw(UNPRIVILEGED_ID)));
-    changed.or_else(|errno| if errno == Errno::EINVAL { Ok(()) } else { Err(errno) })?;
-    let none = CapabilitySet::empty();
-    rustix::thread::set_capabilities(None, CapabilitySets { effective: none, permitted: none, inheritable: none })?;
-    // Other processes of that user must not read its keys.
-    nix::sys::prctl::set_dumpable(false)?;
-    Ok(nix::sys::prctl::set_no_new_privs()?)
-}
-
 impl Process {
     fn answer(&self, agent: &UnixStream) -> io::Result<()> {
         let (call, listeners) = receive(agent)?;
@@ -123,8 +101,9 @@ impl Process {
     fn listen(&self, mut listeners: Vec<TcpListener>, https_port: u16) -> io::Result<()> {
         let mut listening = lock(&self.listening);
         listeners.retain(|_| !self.server.clients.is_retired());
-        self.runtime.block_on(listening.1.shutdown());
-        let _inside = self.runtime.enter();
+        let runtime = self.server.workers.next();
+        runtime.block_on(listening.1.shutdown());
+        let _inside = runtime.enter();
         for socket in &listeners {
             let is_tls = socket.local_addr()?.port() == https_port;
             listening.1.spawn(listener::accept(self.server, listener::prepare(socket)?, is_tls));

@@ -1,5 +1,6 @@
-//! One request, from its head to the end of its answer: checks, route, guards, and the proxy's own answers.
+//! One request, from its head to the end of its answer: checks, route, restrictions, and the proxy's own answers.
 
+use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -8,8 +9,8 @@ use std::time::Instant;
 use bytes::Bytes;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use hyper::header::{
-    AUTHORIZATION, CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, HOST, HeaderValue, LOCATION, TRANSFER_ENCODING, UPGRADE,
-    WWW_AUTHENTICATE,
+    ACCEPT, AUTHORIZATION, CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, HOST, HeaderValue, LOCATION, TRANSFER_ENCODING,
+    UPGRADE, WWW_AUTHENTICATE,
 };
 use hyper::upgrade::OnUpgrade;
 use hyper::{Method, Request, Response, StatusCode, Version};
@@ -43,31 +44,33 @@ pub(crate) struct Exchange {
     record: Record,
     counter: Arc<Counter>,
     content: Content,
+    is_http1: bool,
 }
 
 enum Content {
     Own(Option<Bytes>),
     /// The container has the request until its answer has passed.
-    Relayed(Incoming, #[expect(dead_code, reason = "it counts until it is dropped")] Claim),
+    Relayed(Incoming, #[expect(dead_code, reason = "it counts until it is dropped")] Option<Claim>),
 }
 
 pub(crate) async fn answer(
     server: &'static Server,
     connection: Arc<Connection>,
-    request: Request<Incoming>,
-) -> Response<Exchange> {
+    request: Box<Request<Incoming>>,
+) -> Result<Response<Box<Exchange>>, Infallible> {
     let table = server.table();
     let origin = Origin::new(connection.peer, connection.is_tls, request.headers(), &table.trusted_proxies);
     let (path, is_http1) = (request.uri().path(), request.version() != Version::HTTP_2);
     let path = path[..path.floor_char_boundary(LOGGED_PATH_BYTES)].to_owned();
-    let mut exchange = Exchange {
+    let mut exchange = Box::new(Exchange {
         server,
         open: connection.open(origin.is_trusted),
         began: Instant::now(),
         record: Record { client: origin.client, path, status: CLIENT_LEFT, ..Record::default() },
         counter: Arc::clone(&table.unrouted),
         content: Content::Own(None),
-    };
+        is_http1,
+    });
     let mut response = match exchange.serve(&table, origin, request).await {
         Ok(response) => response,
         Err((status, why)) => exchange.text(status, format!("{status}: {why}\n")),
@@ -78,7 +81,8 @@ pub(crate) async fn answer(
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     }
     (exchange.record.status, exchange.open.is_answered) = (status.as_u16(), true);
-    response.map(|()| exchange)
+    exchange.open.set_sending(!is_http1);
+    Ok(response.map(|()| exchange))
 }
 
 fn bad(why: &'static str) -> Refusal {
@@ -135,7 +139,7 @@ impl Exchange {
         &mut self,
         table: &Table,
         origin: Origin,
-        mut request: Request<Incoming>,
+        mut request: Box<Request<Incoming>>,
     ) -> Result<Response<()>, Refusal> {
         let header = self.check(&request)?;
         let (name, uri, local) = (&self.record.host, request.uri(), self.open.connection.local);
@@ -198,7 +202,7 @@ impl Exchange {
         entry: &Entry,
         origin: Origin,
         host: &HeaderValue,
-        mut request: Request<Incoming>,
+        mut request: Box<Request<Incoming>>,
     ) -> Result<Response<()>, Refusal> {
         let (route, protocol) = (&entry.route, headers::upgrade(request.headers()));
         headers::forward(request.headers_mut(), origin, &self.open.connection.peer_header, host);
@@ -209,9 +213,11 @@ impl Exchange {
         }
         let upgrade = protocol.map(|protocol| {
             headers::announce_upgrade(request.headers_mut(), protocol);
-            hyper::upgrade::on(&mut request)
+            hyper::upgrade::on(&mut *request)
         });
-        let request = request.map(|body| Upload::new(body, route.h2c));
+        let is_subscription =
+            request.method() == Method::GET && headers::is_event_stream(request.headers().get(ACCEPT));
+        let request = Box::new(request.map(|body| Upload::new(body, route.h2c)));
         let (mut response, claim) =
             forward::send(self.server, entry, host, request, &mut self.record.container).await?;
         let switch =
@@ -229,7 +235,9 @@ impl Exchange {
             let open = Arc::clone(&self.open.connection).open(origin.is_trusted);
             self.open.connection.spawn(tunnel(open, client, hyper::upgrade::on(&mut response)));
         }
-        Ok(response.map(|body| self.content = Content::Relayed(body, claim)))
+        // As a WebSocket, it has no end that a stop could wait for, and its client connects again.
+        let is_endless = is_subscription && headers::is_event_stream(response.headers().get(CONTENT_TYPE));
+        Ok(response.map(|body| self.content = Content::Relayed(body, (!is_endless).then_some(claim))))
     }
 
     fn text(&mut self, status: StatusCode, text: String) -> Response<()> {
@@ -261,9 +269,13 @@ impl Body for Exchange {
 
     fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
         let frame = match &mut self.content {
-            Content::Own(text) => text.take().map(Frame::data),
-            Content::Relayed(body, _) => ready!(Pin::new(body).poll_frame(context)?),
+            Content::Own(text) => Poll::Ready(text.take().map(Frame::data)),
+            Content::Relayed(body, _) => Pin::new(body).poll_frame(context)?,
         };
+        if !self.is_http1 {
+            self.open.set_sending(frame.is_ready());
+        }
+        let frame = ready!(frame);
         self.record.bytes += frame.as_ref().and_then(Frame::data_ref).map_or(0, |data| data.len() as u64);
         Poll::Ready(frame.map(Ok))
     }

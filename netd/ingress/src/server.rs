@@ -14,6 +14,7 @@ use crate::clients::Clients;
 use crate::history::History;
 use crate::protocol::Statistics;
 use crate::table::Table;
+use crate::workers::Workers;
 
 pub(crate) struct Server {
     pub(crate) table: watch::Sender<Arc<Table>>,
@@ -21,6 +22,7 @@ pub(crate) struct Server {
     pub(crate) backends: Backends,
     pub(crate) clients: Clients,
     pub(crate) history: History,
+    pub(crate) workers: Workers,
 }
 
 #[derive(Debug)]
@@ -34,7 +36,7 @@ impl ResolvesServerCert for Certificates {
 
 impl Server {
     /// `limit`: of connections, and of open requests.
-    pub(crate) fn new(limit: usize) -> Self {
+    pub(crate) fn new(limit: usize, workers: Workers) -> Self {
         let (table, tables) = watch::channel(Arc::default());
         let mut tls = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
             .with_safe_default_protocol_versions()
@@ -51,6 +53,7 @@ impl Server {
             backends: Backends::default(),
             clients: Clients::new(limit),
             history: History::default(),
+            workers,
         }
     }
 
@@ -66,7 +69,7 @@ impl Server {
 
     /// Ends what has been unused for too long.
     pub(crate) fn sweep(&self) {
-        self.clients.sweep();
+        self.clients.sweep(std::time::Instant::now());
         self.backends.sweep();
     }
 

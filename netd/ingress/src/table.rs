@@ -79,7 +79,7 @@ impl Table {
             });
         }
         for (name, host) in &mut table.hosts {
-            host.entries.sort_by_key(|entry| std::cmp::Reverse((entry.route.path.len(), entry.is_guarded())));
+            host.entries.sort_by_key(|entry| std::cmp::Reverse((entry.route.path.len(), entry.route.is_restricted())));
             let Some(pair) = assigned.certificates.get(name) else { continue };
             let known = former.hosts.get(name).and_then(|host| host.certificate.as_ref());
             // Certificate and key are two secrets, which do not fit between their updates.
@@ -94,7 +94,7 @@ impl Table {
         self.hosts.get(name).or_else(|| self.hosts.get(&host::wildcard(name)?))
     }
 
-    /// A route of an earlier table, if this one has the same guards for it.
+    /// A route of an earlier table, if this one has the same restrictions for it.
     pub(crate) fn successor(&self, route: &Route) -> Option<&Entry> {
         let same = self.hosts.get(&route.host)?.entries.iter().find(|entry| entry.route.path == route.path);
         same.filter(|entry| (&entry.route.allow, &entry.route.basic_auth) == (&route.allow, &route.basic_auth))
@@ -105,24 +105,19 @@ impl Host {
     /// The route of a path, and the rest of the path.
     pub(crate) fn entry<'p>(&self, path: &'p str) -> Option<(&Entry, &'p str)> {
         // Many frameworks take `/ADMIN` for `/admin`.
-        let mut matching = self
-            .entries
-            .iter()
-            .filter_map(|entry| Some((entry, target::strip_prefix(path, &entry.route.path, entry.is_guarded())?)));
+        let mut matching = self.entries.iter().filter_map(|entry| {
+            Some((entry, target::strip_prefix(path, &entry.route.path, entry.route.is_restricted())?))
+        });
         let (longest, rest) = matching.next()?;
-        if longest.is_guarded() || path.strip_suffix(rest) == Some(longest.route.path.as_str()) {
+        if longest.route.is_restricted() || path.strip_suffix(rest) == Some(longest.route.path.as_str()) {
             return Some((longest, rest));
         }
-        // A strict server does not take `/api/;x/public` for `/api/public`, so the guard of `/api` holds.
-        matching.find(|(entry, _)| entry.is_guarded()).or(Some((longest, rest)))
+        // A strict server does not take `/api/;x/public` for `/api/public`, so the restriction of `/api` holds.
+        matching.find(|(entry, _)| entry.route.is_restricted()).or(Some((longest, rest)))
     }
 }
 
 impl Entry {
-    fn is_guarded(&self) -> bool {
-        self.route.allow.is_some() || self.route.basic_auth.is_some()
-    }
-
     /// Whether the value of `Authorization` names one of its users.
     pub(crate) fn knows(&self, authorization: &str) -> bool {
         let encoded = authorization.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"));

@@ -157,11 +157,11 @@ impl State {
                 return Ok(Answer::default());
             }
             Command::RollbackService { stack, service } => {
-                rollout::request_rollback(self, moment, stack, service, changes)?;
+                let warnings = rollout::request_rollback(self, moment, stack, service, changes)?;
                 let mut settling = Settling::new(self, moment, changes);
                 settling.mark_stack(stack);
                 settling.run();
-                return Ok(Answer::default());
+                return Ok(Answer { warnings, ..Answer::default() });
             }
             Command::Tick => {
                 self.tick(moment, changes);

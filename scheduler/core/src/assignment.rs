@@ -221,7 +221,7 @@ fn task_assignment(state: &State, task: &Task, assigned: DesiredTask) -> TaskAss
 /// Whether the node of a task with `x-egress` has returned to a version that ignores the key.
 fn is_unguarded(state: &State, task: &Task) -> bool {
     let node = || state.nodes.get(task.node.as_ref()?);
-    state.revision(task.revision).is_guarded && node().is_some_and(|node| !node.has_ability(orch_spec::egress::KEY))
+    state.revision(task.revision).limits_egress && node().is_some_and(|node| !node.has_ability(orch_spec::egress::KEY))
 }
 
 /// Whether a task belongs to a copy, and this network does not.

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use orch_spec::assignment::{
-    Backend, DesiredTask, IngressAssignment, KeyedChain, NodeFacts, RouteAssignment, RouteBackend, TaskState,
+    Backend, DesiredTask, IngressAssignment, KeyedChain, RouteAssignment, RouteBackend, TaskState,
 };
 use orch_spec::ingress::{Route, Tls, host, image_port};
 
@@ -213,9 +213,7 @@ impl State {
 
     /// The nodes whose proxies the control plane waits for.
     pub fn proxy_nodes(&self) -> impl Iterator<Item = &Node> {
-        self.nodes.values().filter(|node| {
-            node.state == NodeState::Ready && node.facts.lists(NodeFacts::ABILITIES, orch_spec::ingress::KEY)
-        })
+        self.nodes.values().filter(|node| node.state == NodeState::Ready && node.has_ability(orch_spec::ingress::KEY))
     }
 
     /// Whether a route would take requests from a host of a stack that `is_other` selects.
@@ -223,50 +221,6 @@ impl State {
         let owners: BTreeMap<&str, &str> =
             self.routes().filter(|it| is_other(it.stack)).map(|it| (&*it.route.host, it.stack)).collect();
         move |route| owners.get(&*route.host).or_else(|| owners.get(&*host::wildcard(&route.host)?)).copied()
-    }
-
-    /// A rollback neither lifts a guard nor brings back a password. If it would, the present routes stay, with the former ports.
-    fn keep_guards(&mut self, stack: &str, service: &str, former: RevisionId) {
-        let Some(now) = self.stack_routes(stack).find(|it| it.service == service).map(|it| it.revision.clone()) else {
-            return;
-        };
-        let Some(then) = self.revisions.get_mut(&former) else { return };
-        let guards = |of: &Revision| {
-            let users = |route: &Route| Some(of.route_secrets.get(route.basic_auth.as_ref()?)?.digest.clone());
-            let guarded = of.routes.iter().filter(|it| it.allow.is_some() || it.basic_auth.is_some());
-            guarded.map(|it| (it.host.clone(), it.path.clone(), it.allow.clone(), users(it))).collect::<BTreeSet<_>>()
-        };
-        if guards(&now).is_subset(&guards(then)) {
-            return;
-        }
-        let (then, key) = (Arc::make_mut(then), orch_spec::ingress::KEY);
-        let with_former_port =
-            |route: Route| match then.routes.iter().find(|it| it.place() == route.place() && it.redirect.is_none()) {
-                Some(former) => Route { port: former.port, h2c: former.h2c, ..route },
-                None => route,
-            };
-        then.routes = now.routes.into_iter().map(with_former_port).collect();
-        then.route_secrets = now.route_secrets;
-        Arc::make_mut(&mut then.spec)
-            .extensions
-            .extend(now.spec.extensions.get(key).map(|it| (key.to_owned(), it.clone())));
-    }
-
-    /// Prepares a rollback: it does not bring back a route that has since gone to another service, or whose host another stack has.
-    pub(crate) fn drop_taken_routes(&mut self, stack: &str, service: &str, former: RevisionId) {
-        self.keep_guards(stack, service, former);
-        let mut routes = self.revision(former).routes.clone();
-        if routes.is_empty() && self.stack_routes(stack).next().is_none() {
-            return;
-        }
-        let owners: BTreeMap<_, _> = self.stack_routes(stack).map(|it| (it.route.place(), it.service)).collect();
-        let foreign = self.foreign_hosts(|other| other != stack);
-        routes.retain(|route| owners.get(&route.place()).map_or(foreign(route).is_none(), |owner| *owner == service));
-        drop(foreign);
-        if let Some(revision) = self.revisions.get_mut(&former) {
-            Arc::make_mut(revision).routes = routes;
-        }
-        self.mesh_changed = self.index;
     }
 
     pub(crate) fn change_ingress(&mut self, moment: Moment, command: &IngressCommand) -> Result<(), Refusal> {

@@ -45,6 +45,7 @@ pub mod rebalance;
 mod relocate;
 mod report;
 mod restart;
+mod revert;
 mod rights;
 mod rollout;
 pub mod rules;

@@ -182,9 +182,6 @@ impl<'s> NodeCheck<'s> {
         if let Some(unmet) = placement.constraints.iter().find(|constraint| !obstacle::holds(constraint, id, node)) {
             return Some(Obstacle::Constraint(unmet.to_string()));
         }
-        if self.revision.is_guarded && !node.has_ability(orch_spec::egress::KEY) {
-            return Some(Obstacle::Version(orch_spec::egress::KEY));
-        }
         if self.state.is_cut_off(node) {
             return Some(Obstacle::Version("encryption"));
         }
@@ -192,13 +189,11 @@ impl<'s> NodeCheck<'s> {
             return Some(Obstacle::Devices);
         }
         let keys = [
+            (orch_spec::egress::KEY, self.revision.limits_egress),
             (orch_spec::ingress::KEY, !self.revision.routes.is_empty()),
             (orch_spec::idle::KEY, self.revision.idle_ms.is_some()),
         ];
-        if let Some((key, _)) = keys
-            .into_iter()
-            .find(|(key, is_used)| *is_used && !node.facts.lists(orch_spec::assignment::NodeFacts::ABILITIES, key))
-        {
+        if let Some((key, _)) = keys.into_iter().find(|(key, is_used)| *is_used && !node.has_ability(key)) {
             return Some(Obstacle::Version(key));
         }
         if let Some(controller) = obstacle::missing_controller(self.state, &self.revision.spec, node) {

@@ -202,7 +202,7 @@ fn start_rollback(
     message: String,
     rollout: &mut Rollout,
 ) -> bool {
-    state.drop_taken_routes(stack, name, former.revision);
+    state.revert_routes(stack, name, former.revision);
     let Some(service) = state.stacks.get_mut(stack).and_then(|stack| stack.services.get_mut(name)) else {
         return false;
     };
@@ -422,7 +422,7 @@ pub(crate) fn request_rollback(
     stack: &str,
     name: &str,
     changes: &mut Changes,
-) -> Result<(), crate::error::Refusal> {
+) -> Result<Vec<String>, crate::error::Refusal> {
     use crate::error::Missing;
     let Some(record) = state.stacks.get(stack) else { return Err(Missing::Stack(stack.to_owned()).into()) };
     let missing = || Missing::Service {
@@ -434,9 +434,10 @@ pub(crate) fn request_rollback(
     let Some(former) = service.history.last().cloned() else {
         return Err(Missing::Version { stack: stack.to_owned(), service: name.to_owned() }.into());
     };
+    let warnings = state.check_rollback(record, name, former.revision)?;
     let mut rollout = Rollout::default();
     start_rollback(state, moment, stack, name, &former, "requested".to_owned(), &mut rollout);
     rollout.asked = true;
     enter(state, moment, stack, name, rollout, changes);
-    Ok(())
+    Ok(warnings)
 }

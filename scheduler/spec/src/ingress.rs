@@ -227,6 +227,35 @@ impl Route {
         own.into_iter().flatten().chain(&self.basic_auth)
     }
 
+    /// Whether it refuses some clients.
+    pub fn is_restricted(&self) -> bool {
+        self.allow.is_some() || self.basic_auth.is_some()
+    }
+
+    /// The route as a file has it.
+    fn to_data(&self) -> Data {
+        let text = |value: &dyn ToString| Data::Text(value.to_string());
+        let tls = match &self.tls {
+            Tls::Auto => None,
+            Tls::None => Some(text(&"none")),
+            Tls::Own { certificate, key } => {
+                Some(Data::Map([("certificate".into(), text(certificate)), ("key".into(), text(key))].into()))
+            }
+        };
+        let values: [_; KEYS.len()] = [
+            Some(text(&self.host)),
+            Some(text(&self.path)),
+            self.strip_path.then_some(Data::Bool(true)),
+            self.port.map(|port| Data::Int(port.into())),
+            self.h2c.then(|| text(&"h2c")),
+            tls,
+            self.redirect.clone().map(Data::Text),
+            self.allow.as_ref().map(|all| Data::List(all.iter().map(|it| text(it)).collect())),
+            self.basic_auth.clone().map(Data::Text),
+        ];
+        Data::Map(KEYS.into_iter().zip(values).filter_map(|(key, value)| Some((key.to_owned(), value?))).collect())
+    }
+
     /// Host and path, which identify it.
     pub fn place(&self) -> (&str, &str) {
         (&self.host, &self.path)
@@ -240,6 +269,11 @@ impl ServiceSpec {
     /// The first mistake.
     pub fn routes(&self) -> Result<Vec<Route>, Mistake> {
         self.each_route().collect()
+    }
+
+    /// Replaces its routes.
+    pub fn set_routes(&mut self, routes: &[Route]) {
+        self.extensions.insert(KEY.to_owned(), Data::List(routes.iter().map(Route::to_data).collect()));
     }
 
     fn each_route(&self) -> impl Iterator<Item = Result<Route, Mistake>> {
@@ -271,6 +305,19 @@ impl ServiceSpec {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn routes_are_read_as_they_were_set() {
+        let plain = Route { host: "a.test".into(), path: "/a".into(), ..Route::default() };
+        let (tls, allow) = (Tls::Own { certificate: "c".into(), key: "k".into() }, Some(vec![subnet("::1").unwrap()]));
+        let routes = [
+            Route { redirect: Some("b.test".into()), tls: Tls::None, ..plain.clone() },
+            Route { strip_path: true, port: Some(81), h2c: true, tls, allow, basic_auth: Some("u".into()), ..plain },
+        ];
+        let mut spec = ServiceSpec::default();
+        spec.set_routes(&routes);
+        assert_eq!(spec.routes().unwrap(), routes);
+    }
 
     #[test]
     fn users_are_read_as_editors_save_them_and_hashes_refused() {

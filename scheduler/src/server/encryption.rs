@@ -1,7 +1,5 @@
 //! The routes of the encryption between nodes, and the check that all managers know the protections of traffic.
 
-use std::time::Duration;
-
 use axum::Json;
 use axum::extract::State as Inject;
 use orch_api::encryption::{EncryptionChange, EncryptionState, EncryptionView, Implementation, NodeEncryption};
@@ -13,13 +11,11 @@ use orch_spec::network_option::is_encrypted;
 use super::{Body, Injected, Refused, Reply};
 use crate::control::Control;
 
-/// How long a new agent may take to put its rules in force.
-const RULES_TIMEOUT: Duration = Duration::from_secs(2);
 /// Bytes that VXLAN adds over IPv4 and over IPv6.
 const VXLAN_BYTES: (u32, u32) = (50, 70);
 
 async fn require_rule(control: &Control, what: &'static str) -> Result<(), Refusal> {
-    let is_known = control.wait_until(RULES_TIMEOUT, State::protects_traffic).await;
+    let is_known = super::rules::is_in_force(control, State::protects_traffic).await;
     if is_known { Ok(()) } else { Err(ProtectionFault::OldManager { what }.into()) }
 }
 

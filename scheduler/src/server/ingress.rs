@@ -21,8 +21,6 @@ use super::{Body, Injected, Reply, Server, not_found, propose};
 use crate::certificates::{local_authority, wait_for_nodes};
 use crate::control::Control;
 
-/// How long a new agent may take to put its rules in force.
-const RULES_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a command waits for an order. With the wait for the nodes, it returns within 30 s.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(27);
 /// The roots are part of the state. Those of a whole distribution have 200 kB.
@@ -43,12 +41,7 @@ fn invalid(text: impl Into<String>) -> ErrorDetail {
 }
 
 async fn require_support(control: &Control) -> Result<(), ErrorDetail> {
-    if control.wait_until(RULES_TIMEOUT, State::serves_routes).await {
-        return Ok(());
-    }
-    let text = "a manager of an older version knows neither `x-ingress` nor `x-idle`";
-    Err(ErrorDetail::new(ErrorCode::Conflict, text)
-        .with_hint("upgrade all managers first; `orch node ls` shows their versions"))
+    super::rules::require(control, State::serves_routes, "neither `x-ingress` nor `x-idle`").await
 }
 
 /// Refuses keys that a manager would ignore, and secrets that no proxy could use.
@@ -150,9 +143,18 @@ fn changed(former: IngressSettings, update: IngressUpdate) -> Result<IngressSett
 async fn update(Inject(server): Injected, body: Body<IngressUpdate>) -> Reply<IngressView> {
     let Json(request) = body?;
     require_support(&server.control).await?;
-    let settings = changed(server.control.read(|state| state.ingress.settings.clone()), request).map_err(invalid)?;
-    propose(&server, Command::Ingress(IngressCommand::Configure(settings))).await?;
-    wait_for_nodes(&server.control).await;
+    let (former, known) = server.control.read(|state| (state.ingress.settings.clone(), view::node_problems(state)));
+    let settings = changed(former.clone(), request).map_err(invalid)?;
+    let configure = async |settings| {
+        propose(&server, Command::Ingress(IngressCommand::Configure(settings))).await?;
+        wait_for_nodes(&server.control).await;
+        Ok::<_, super::Refused>(server.control.read(view::node_problems))
+    };
+    // Only the nodes know whether a port is free.
+    if let Some(problem) = configure(settings).await?.into_iter().find(|it| !known.contains(it)) {
+        configure(former).await?;
+        return Err(ErrorDetail::new(ErrorCode::Conflict, format!("{problem}; the former settings stay")).into());
+    }
     Ok(inspect(Inject(server)).await)
 }
 

@@ -1,25 +1,16 @@
 //! The checks of an `up` that the state machine cannot make: the versions of the managers, and the folders of this host.
 
-use std::time::Duration;
-
-use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_api::error::ErrorDetail;
 use orch_core::State;
 use orch_spec::model::StackSpec;
 
 use crate::control::Control;
 use crate::shared_binds::check_binds;
 
-/// How long a new agent may take to put its rules in force.
-const RULES_TIMEOUT: Duration = Duration::from_secs(2);
-
 /// Refuses what a manager of an older version would drop.
 pub(super) async fn require_support(control: &Control) -> Result<(), ErrorDetail> {
-    if control.wait_until(RULES_TIMEOUT, State::keeps_stack_data).await {
-        return Ok(());
-    }
-    let text = "a manager of an older version knows neither snapshots, copies, replicas nor a time to live";
-    Err(ErrorDetail::new(ErrorCode::Conflict, text)
-        .with_hint("upgrade all managers first; `orch node ls` shows their versions"))
+    super::rules::require(control, State::keeps_stack_data, "neither snapshots, copies, replicas nor a time to live")
+        .await
 }
 
 /// Checks a specification that is about to be applied.

@@ -120,14 +120,17 @@ secrets: {{users: {{external: true}}}}"
         ["/staff/open", "/staff/;x/open", "/staff/open;x"].map(|path| as_client("192.0.2.9", path)),
         ["200", "401", "401"]
     );
+    host.orch(&["snapshot", "create", "old"]).ok();
     host.orch(&["service", "update", "--env-add", "A=b", "shop_web"]).ok();
     let logins = || ["", "-u ann:one", "-u ann:two"].map(|user| status(&format!("{user} http://shop.test/staff")));
     assert_eq!(logins(), ["401", "200", "401"]);
     let before = host.running();
     host.invoke(&["secret", "update", "users", "-"]).stdin("ann:two").run().ok();
     assert_eq!((logins(), host.running()), (["401", "401", "200"].map(str::to_owned), before));
-    host.orch(&["service", "rollback", "shop_web"]).ok();
-    assert_eq!(logins(), ["401", "401", "200"]);
+    for back in [["service", "rollback", "shop_web"], ["snapshot", "restore", "old"]] {
+        host.orch(&back).ok().says(&["keeps its present routes"]);
+        assert_eq!(logins(), ["401", "401", "200"]);
+    }
     host.orch(&["secret", "rm", "users"]).fails().says(&["shop_web"]);
     assert_eq!(host.exec("web", "test -e /run/secrets/users || echo none"), "none");
 }
@@ -167,6 +170,9 @@ fn ambiguous_and_slow_requests_reach_no_container() {
 fn update_of_the_only_container_fails_no_request() {
     let host = host();
     deploy(&host, &format!("environment: [WHO=one], stop_grace_period: 1m, {PLAIN}"));
+    let mut events = connect(&host);
+    let subscription = "GET /events HTTP/1.1\r\nHost: shop.test\r\nAccept: text/event-stream\r\n\r\n";
+    has(&events.ask(subscription).expect("it answers"), &["text/event-stream"]);
     let answers = host.under_load("POST", &[ADDRESS; 3], || {
         let mut held = connect(&host);
         held.0.get_mut().write_all(b"POST /held HTTP/1.1\r\nHost: shop.test\r\n\r\n").expect("it is open");
@@ -225,6 +231,8 @@ fn route_belongs_to_one_stack_and_a_copy_gets_its_own() {
     host.orch(&["up", "-d", "--wait"]).fails().says(&["port 80/tcp is in use"]);
     drop(taken);
     until(WAIT_TIMEOUT, "it takes the port", || get(&host, "http://shop.test/").contains("who=original"));
+    let _taken = host.inside(Place::Host, || TcpListener::bind("0.0.0.0:81")).expect("the port is free");
+    host.orch(&["ingress", "update", "--http-port", "81"]).code(1).says(&["port 81/tcp is in use", "settings stay"]);
     host.orch(&["-p", "second", "up", "-d"]).code(1).says(&["shop.test/ is a route of service web of stack shop"]);
     host.orch(&["up", "-d", "--wait", "--copy", "fix"]).ok().says(&["http://shop.test.fix.localhost/"]);
     has(&host.curl(Place::Host, Ipv4Addr::LOCALHOST, "http://shop.test.fix.localhost/"), &["who=fix"]);
@@ -305,4 +313,26 @@ fn mistakes_are_named_with_their_place() {
         ));
         host.orch(&["config"]).code(2).says(&["stack.yaml:3", text]);
     }
+}
+
+#[test]
+fn going_back_keeps_restrictions_and_warns_of_lost_egress_limits() {
+    let host = host();
+    deploy(&host, PLAIN);
+    host.orch(&["snapshot", "create", "open"]).ok();
+    for back in [["service", "rollback", "shop_web"], ["snapshot", "restore", "open"]] {
+        deploy(
+            &host,
+            &format!(
+                "environment: [PORT=81], x-egress: [], x-ingress: {{host: shop.test, tls: none, port: 81, allow: {NEIGHBOUR}}}"
+            ),
+        );
+        host.orch(&back).ok().says(&["loses `x-egress`", "keeps its present routes"]);
+        host.orch(&["service", "update", "--env-add", "WHO=former", "shop_web"]).ok();
+        has(&get(&host, "http://shop.test/"), &["who=former"]);
+        has(&host.curl(Place::Host, ADDRESS, "http://shop.test/"), &["\n403"]);
+    }
+    deploy(&host, "ports: ['80:80']");
+    deploy(&host, "x-ingress: {host: shop.test, tls: none, allow: []}");
+    host.orch(&["service", "rollback", "shop_web"]).fails().says(&["80/tcp is needed by the ingress"]);
 }

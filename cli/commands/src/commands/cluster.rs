@@ -86,7 +86,7 @@ async fn init(settings: &Settings, args: ClusterInit) -> Result<()> {
         encryption: args.encryption.map(|word| word == "on"),
     };
     if request.encryption == Some(true) {
-        versions::require_protections(&client, "encryption").await?;
+        versions::require_agent_with(&client, "encryption").await?;
     }
     let view = client.call(&routes::INIT_CLUSTER, [], &request).await?;
     printer::message(&format!(

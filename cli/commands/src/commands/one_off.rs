@@ -181,7 +181,7 @@ pub(super) async fn run(settings: &Settings, args: Run) -> Result<Exit> {
         use_aliases: args.use_aliases,
         remove_ended: args.rm,
     };
-    super::versions::require_protections_of(&client, &loaded.spec).await?;
+    super::versions::require_agent_for(&client, &loaded.spec).await?;
     let made: RunResponse =
         images.provide(settings, &client, async || client.call(&routes::RUN_ONE_OFF, [&stack], &request).await).await?;
     super::stack::apply::warn(&loaded, &made.warnings);

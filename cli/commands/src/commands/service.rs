@@ -294,6 +294,7 @@ async fn update(settings: &Settings, client: &Client, args: ServiceUpdateArgs) -
 async fn rollback(settings: &Settings, client: &Client, wait: ServiceWait, service: &str) -> Result<()> {
     let found = get(client, service).await?.service;
     let done = client.call(&routes::ROLL_BACK_SERVICE, [&found.id], &()).await?;
+    done.warnings.iter().for_each(|warning| printer::message(&format!("warning: {warning}")));
     wait_for_update(settings, client, wait, &found.stack, BTreeSet::from([found.name]), done.index).await
 }
 

@@ -6,7 +6,7 @@ use orch_api::client::{Client, ClientError};
 use orch_api::cluster::{ClusterView, VersionView};
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::routes;
-use orch_spec::model::{ServiceSpec, StackSpec};
+use orch_spec::model::{LIVE_KEYS, StackSpec};
 
 /// Names the version of each node, and the managers for whose upgrade new behaviour waits. Empty on a worker, which does not know them.
 pub(super) fn lines(view: &ClusterView) -> Vec<String> {
@@ -49,8 +49,8 @@ pub(super) fn outdated<'n>(nodes: impl Iterator<Item = (&'n str, u32)> + Clone) 
     outdated
 }
 
-/// Refuses an agent of a version that would ignore encryption and `x-egress` without a word.
-pub(super) async fn require_protections(client: &Client, what: &str) -> Result<(), ClientError> {
+/// Refuses an agent of a version that would ignore encryption, `x-egress` and the [`LIVE_KEYS`] without a word.
+pub(super) async fn require_agent_with(client: &Client, what: &str) -> Result<(), ClientError> {
     let view = client.call(&routes::CLUSTER, [], &()).await?;
     // A worker refuses the change itself, and names the managers.
     if view.encrypted.is_some() || view.role == "worker" {
@@ -61,12 +61,13 @@ pub(super) async fn require_protections(client: &Client, what: &str) -> Result<(
 }
 
 /// The same, if a stack asks for one of them.
-pub(super) async fn require_protections_of(client: &Client, spec: &StackSpec) -> Result<(), ClientError> {
+pub(super) async fn require_agent_for(client: &Client, spec: &StackSpec) -> Result<(), ClientError> {
     let mut networks = spec.networks.values().map(|it| (it.driver.as_deref().unwrap_or_default(), &it.driver_opts));
-    if spec.services.values().any(ServiceSpec::limits_egress) {
-        require_protections(client, orch_spec::egress::KEY).await?;
+    let is_used = |key: &&str| spec.services.values().any(|it| it.extensions.contains_key(*key));
+    if let Some(key) = LIVE_KEYS.into_iter().chain([orch_spec::egress::KEY]).find(is_used) {
+        require_agent_with(client, key).await?;
     } else if networks.any(|(driver, options)| orch_spec::network_option::is_encrypted(driver, options)) {
-        require_protections(client, "encryption").await?;
+        require_agent_with(client, "encryption").await?;
     }
     Ok(())
 }

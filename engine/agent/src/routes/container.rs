@@ -298,6 +298,13 @@ pub(super) async fn kill(
     signal(&request)?;
     let number = request.signal.as_deref().and_then(parse_signal).unwrap_or(nix::libc::SIGKILL);
     let container = find(&shared, &id)?;
+    if shared.lock().sleeps(&container) {
+        return Err(ErrorDetail::new(
+            ErrorCode::Conflict,
+            format!("container {id} sleeps, and has no process to signal"),
+        )
+        .into());
+    }
     if number != nix::libc::SIGKILL {
         blocking(move || {
             // Before the signal, since the container may exit at once.

@@ -114,10 +114,11 @@ pub(super) async fn top(
     let columns = [COLUMNS, if extent.all { MORE_COLUMNS } else { &[] }].concat();
     blocking(move || {
         let row = |process: &ProcessInfo| columns.iter().map(|(_, text)| text(process)).collect();
+        let sleeps = shared.lock().sleeps(&container);
         Ok(Json(Top {
             name: shared.engine.inspect(&container)?.config.name.clone(),
             titles: columns.iter().map(|(title, _)| (*title).to_owned()).collect(),
-            processes: shared.engine.top(&container)?.iter().map(row).collect(),
+            processes: if sleeps { Vec::new() } else { shared.engine.top(&container)?.iter().map(row).collect() },
             id: container.0,
         }))
     })

@@ -37,7 +37,7 @@ pub(crate) fn check_egress(state: &State, records: &Records) -> Result<(), Prote
     let tasks = records.tasks.values().filter(|task| !task.is_retiring());
     for (service, id, task) in services.chain(tasks.map(|task| (&task.service, task.revision, Some(task)))) {
         let revision = revision(state, records, id);
-        if !revision.is_guarded {
+        if !revision.limits_egress {
             continue;
         }
         let fault = |why| ProtectionFault::Egress { service: service.clone(), why };

@@ -28,10 +28,10 @@ pub(crate) fn resolve(
 ) -> Result<Revision, Refusal> {
     let needs_devices = state.follows(rules::DEVICES) && spec.wants_cdi_devices();
     let lease_ms = state.new_lease_ms(spec);
-    let is_guarded = state.follows(rules::EGRESS) && spec.limits_egress();
+    let limits_egress = state.follows(rules::EGRESS) && spec.limits_egress();
     let revision = Revision {
-        hash: guarded(hash(state, spec, stack, needs_devices, lease_ms.is_some()), is_guarded),
-        is_guarded,
+        hash: with_egress(hash(state, spec, stack, needs_devices, lease_ms.is_some()), limits_egress),
+        limits_egress,
         needs_devices,
         lease_ms,
         networks: networks(stack, service, spec)?,
@@ -74,8 +74,8 @@ fn hash(state: &State, spec: &ServiceSpec, stack: &StackSpec, needs_devices: boo
 }
 
 /// The digest of containers whose `x-egress` is enforced differs from that of containers which only have the key.
-fn guarded(hash: String, is_guarded: bool) -> String {
-    if is_guarded { identity::sha256_hex(format!("{hash} guarded").as_bytes()) } else { hash }
+fn with_egress(hash: String, limits_egress: bool) -> String {
+    if limits_egress { identity::sha256_hex(format!("{hash} guarded").as_bytes()) } else { hash }
 }
 
 /// Replaces the service in a specification; resolved names and files stay.
@@ -86,10 +86,11 @@ pub(crate) fn with_service(state: &State, applied: &Revision, spec: &Arc<Service
         let lease_ms = if *spec == *applied.spec { applied.lease_ms } else { lease_ms };
         hash(state, spec, &StackSpec::default(), applied.needs_devices, lease_ms.is_some())
     };
-    let is_guarded = state.follows(rules::EGRESS) && spec.limits_egress();
-    let (former, now) = (guarded(digest(&applied.spec), applied.is_guarded), guarded(digest(spec), is_guarded));
+    let limits_egress = state.follows(rules::EGRESS) && spec.limits_egress();
+    let (former, now) =
+        (with_egress(digest(&applied.spec), applied.limits_egress), with_egress(digest(spec), limits_egress));
     let (hash, lease_ms) = if former == now { (applied.hash.clone(), applied.lease_ms) } else { (now, lease_ms) };
-    Revision { spec: Arc::clone(spec), hash, lease_ms, is_guarded, ..applied.clone() }
+    Revision { spec: Arc::clone(spec), hash, lease_ms, limits_egress, ..applied.clone() }
 }
 
 /// The definition of a network of the stack; the default network may be implicit.
@@ -232,5 +233,5 @@ pub(crate) fn refresh_files(state: &State, applied: &Revision) -> Revision {
         objects.insert(grant.source.clone(), object);
     }
     let hash = hash(state, spec, &stack, applied.needs_devices, applied.lease_ms.is_some());
-    Revision { hash: guarded(hash, applied.is_guarded), files, route_secrets, ..applied.clone() }
+    Revision { hash: with_egress(hash, applied.limits_egress), files, route_secrets, ..applied.clone() }
 }

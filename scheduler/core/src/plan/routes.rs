@@ -53,3 +53,13 @@ pub(super) fn check(draft: &Draft<'_>) -> Result<(), Refusal> {
     }
     Ok(())
 }
+
+/// For a restore that removes a service: another one may then get the requests that its routes have refused.
+pub(super) fn warn_of_lost_restrictions(draft: &mut Draft<'_>) {
+    for ServedRoute { service, route, .. } in draft.state.stack_routes(&draft.stack.name) {
+        if route.is_restricted() && !draft.stack.services.contains_key(service) {
+            draft
+                .warn(format!("{}{} loses its `allow` or `basic_auth` with service {service}", route.host, route.path));
+        }
+    }
+}

@@ -51,6 +51,9 @@ pub(crate) fn plan_up_or_restore(
     orphans(&mut draft, &spec, request.options.remove_orphans);
     stack_data::record_settings(&mut draft, &spec, &request.options, restored)?;
     routes::check(&draft)?;
+    if restored.is_some() {
+        routes::warn_of_lost_restrictions(&mut draft);
+    }
     task::check_ports(&mut draft)?;
     Ok(draft.finish())
 }
@@ -207,7 +210,10 @@ pub(crate) fn bring_up(
             return Err(SpecFault::Options(format!("service {name} has neither image nor build")).into());
         }
         check_placement(draft, name, service)?;
-        let revision = revision::resolve(draft.state, spec, name, service)?;
+        let mut revision = revision::resolve(draft.state, spec, name, service)?;
+        if let Some(present) = draft.stack.services.get(name).filter(|_| draft.restored_images.is_some()) {
+            revision.revert_from(name, draft.revision(present.revision)).into_iter().for_each(|text| draft.warn(text));
+        }
         objects::ensure_networks(draft, spec, &revision.networks, &endpoints)?;
         objects::ensure_volumes(draft, spec, &revision.volumes)?;
         resolved.insert(name, revision);

@@ -40,7 +40,7 @@ pub struct Revision {
     pub needs_devices: bool,
     /// Its `x-egress` is enforced. Unset for services that were applied when the key had no effect: the next `up` recreates them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_guarded: bool,
+    pub limits_egress: bool,
     /// How long its tasks run without contact to the leader, milliseconds. Unset for services that were applied when this had no effect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lease_ms: Option<u64>,

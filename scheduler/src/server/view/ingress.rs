@@ -4,7 +4,6 @@ use orch_api::clock::now_ms;
 use orch_api::ingress::{CertificateState, CertificateView, IngressView, RouteView};
 use orch_certificate::Certificate;
 use orch_core::{HostCertificate, NodeState, ServedRoute, State};
-use orch_spec::assignment::NodeFacts;
 use orch_spec::ingress::{KEY, Tls, host, image_port, users};
 
 fn time(milliseconds: u64) -> String {
@@ -29,7 +28,7 @@ pub(crate) fn settings(state: &State) -> IngressView {
 pub(crate) fn node_problems(state: &State) -> Vec<String> {
     let mut problems = Vec::new();
     for node in state.nodes.values().filter(|node| node.state == NodeState::Ready && state.routes().next().is_some()) {
-        let is_old = !node.facts.lists(NodeFacts::ABILITIES, KEY);
+        let is_old = !node.has_ability(KEY);
         let reported = node.ingress.iter().flat_map(|report| &report.problems).map(String::as_str);
         let all = reported.chain(is_old.then_some("its version of orch has none"));
         problems.extend(all.map(|why| format!("ingress on {}: {why}", node.facts.hostname)));

@@ -41,7 +41,7 @@ pub(crate) async fn apply(
             .await
             .map_err(snapshot_work::explain_old_agent)?;
     }
-    crate::commands::versions::require_protections_of(client, &request.spec).await?;
+    crate::commands::versions::require_agent_for(client, &request.spec).await?;
     if request.options.ttl_ms.is_some() && find(client, stack).await?.is_none() {
         check_anonymous_volumes(client, request).await?;
     }

@@ -1,0 +1,24 @@
+//! Refuses what a manager of an older version would drop.
+
+use std::time::Duration;
+
+use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_core::State;
+
+use crate::control::Control;
+
+/// How long a new agent may take to put its rules in force.
+const RULES_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(super) async fn is_in_force(control: &Control, rule: fn(&State) -> bool) -> bool {
+    control.wait_until(RULES_TIMEOUT, rule).await
+}
+
+/// `unknown` continues "a manager of an older version knows".
+pub(super) async fn require(control: &Control, rule: fn(&State) -> bool, unknown: &str) -> Result<(), ErrorDetail> {
+    if is_in_force(control, rule).await {
+        return Ok(());
+    }
+    Err(ErrorDetail::new(ErrorCode::Conflict, format!("a manager of an older version knows {unknown}"))
+        .with_hint("upgrade all managers first; `orch node ls` shows their versions"))
+}
