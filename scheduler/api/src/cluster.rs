@@ -320,6 +320,9 @@ pub struct AdmissionRequest {
     /// The newest rule of the replicated state that it knows; the first release knows none.
     #[serde(default)]
     pub rules: u32,
+    /// Why it has no WireGuard.
+    #[serde(default)]
+    pub cannot_encrypt: Option<String>,
     /// Its clock, milliseconds since the epoch.
     pub now_ms: u64,
 }

@@ -30,6 +30,14 @@ impl State {
         self.encryption.step >= EncryptionStep::Sending && !node.has_ability(NodeFacts::ENCRYPTION)
     }
 
+    /// Checks that no network has the addresses of the tunnels.
+    ///
+    /// # Errors
+    /// Names one.
+    pub fn check_can_encrypt(&self) -> Result<(), ProtectionFault> {
+        self.networks.values().try_for_each(crate::plan::check_inner_ranges)
+    }
+
     /// Checks that encryption may be off.
     ///
     /// # Errors
@@ -54,6 +62,7 @@ impl State {
                 if let Some(old) = self.nodes.values().find(|node| !node.has_ability(NodeFacts::ENCRYPTION)) {
                     return Err(ProtectionFault::OldNode { node: old.facts.hostname.clone() });
                 }
+                self.check_can_encrypt()?;
                 // A node without peers has no traffic to keep, and one that joins must never send in clear.
                 if self.nodes.len() <= 1 {
                     self.encryption.step = EncryptionStep::On;

@@ -35,7 +35,7 @@ use orch_spec::model::StackSpec;
 
 pub use diff::explain_changes;
 pub(crate) use draft::Records;
-pub(crate) use protection::{check_egress, check_protection};
+pub(crate) use protection::{check_egress, check_inner_ranges, check_protection};
 pub(crate) use publish::service_keys;
 pub(crate) use replacement::{Relocation, can_overlap, plan_relocations, plan_slots, replaces_beside};
 pub(crate) use replicas::completes;

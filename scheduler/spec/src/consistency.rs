@@ -182,6 +182,7 @@ impl<'a> Consistency<'a> {
             self.build(name, service);
             self.network(name, service);
             crate::egress::check(self.report, stack, name, service);
+            crate::misplaced::check(self.report, name, service);
             self.references(name, service);
             self.depends_on(name, service);
             self.healthcheck(name, service);

@@ -149,6 +149,11 @@ pub(crate) fn check(report: &mut Report, stack: &Node, name: &str, service: &Nod
         }
     }
 
+    if let Some(all) = list.items().iter().find(|it| it.as_text() == Some("*")).filter(|_| list.items().len() > 1) {
+        let text = format!("service `{name}`: `*` in `{KEY}` allows everything, so the other entries have no effect");
+        report.add(Problem::warning(code::NOT_CARRIED_OUT, text).at(all.span, ""));
+    }
+
     let mut exclude = |what: &str, span, why: &str| {
         let text = format!("service `{name}`: `{KEY}` cannot be combined with {what}");
         report.add(Problem::error(code::EXCLUSIVE_KEYS, text).at(key, "").at(span, why));

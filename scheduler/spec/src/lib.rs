@@ -33,6 +33,7 @@ pub mod lan;
 pub mod lease;
 pub mod load;
 mod merge;
+mod misplaced;
 pub mod model;
 pub mod name;
 pub mod network_option;

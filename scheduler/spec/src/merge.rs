@@ -81,7 +81,14 @@ pub(crate) fn merge(check: &mut Check<'_>, base: Node, over: Node, kind: &'stati
             let merged = maps(check, base, over, |_| Some((item, Merge::ByKind)));
             if hosts { without_repeats(merged) } else { merged }
         }
-        Kind::Table(table) => maps(check, base, over, |key| table.field(key).map(|field| (&field.kind, field.merge))),
+        Kind::Table(table) => {
+            // `[]` allows nothing, also on top of a list.
+            let closes = over.get(crate::egress::KEY).and_then(Node::as_list).is_some_and(<[Node]>::is_empty);
+            maps(check, base, over, |key| match key {
+                crate::egress::KEY if closes => Some((&Kind::Any, Merge::Replace)),
+                _ => table.field(key).map(|field| (&field.kind, field.merge)),
+            })
+        }
         _ => scalar(check, base, over),
     }
 }

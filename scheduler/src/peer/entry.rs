@@ -156,9 +156,12 @@ pub async fn init(host: &Host, control: &Control, request: &InitRequest) -> Resu
 
 /// Whether a new cluster encrypts. WireGuard in user space is too slow to be a default.
 fn chooses_encryption(host: &Host, control: &Control, request: &InitRequest) -> Result<bool, ErrorDetail> {
-    let encrypts = request.encryption.unwrap_or_else(|| (host.wireguard)() == Ok(Implementation::Kernel));
+    let allowed = control.read(State::check_can_encrypt);
+    let encrypts =
+        request.encryption.unwrap_or_else(|| allowed.is_ok() && (host.wireguard)() == Ok(Implementation::Kernel));
     if encrypts {
         (host.wireguard)()
+            .and(allowed.map_err(|fault| fault.to_string()))
             .map_err(|why| ErrorDetail::new(ErrorCode::Conflict, format!("this host cannot encrypt: {why}")))?;
     } else if let Err(fault) = control.read(State::check_needs_no_encryption) {
         return Err(ErrorDetail::new(ErrorCode::Conflict, fault.to_string()).with_hint("use `--encryption on`"));
@@ -219,6 +222,7 @@ pub async fn join(host: &Host, control: Option<&Control>, request: &JoinRequest)
         address: advertise.to_string(),
         version: host.version.clone(),
         rules: orch_core::rules::NEWEST,
+        cannot_encrypt: (host.wireguard)().err(),
         now_ms: now_ms(),
     };
     let admission = match tokio::time::timeout(JOIN_TIMEOUT, call(stream, routes::PEER_ADMISSION.with([], &asked)))

@@ -51,6 +51,9 @@ fn older_agent_is_refused_and_its_containers_get_their_guard_by_the_next_up() {
     host.orch(&["up", "-d"]).code(1).says(&["older orch without x-egress"]);
     host.stop_agent();
     host.start_agent();
+    host.orch(&["plan"]).code(10);
+    host.orch(&["restart"]).fails().says(&["run `orch up`"]);
+    host.orch(&["egress", "ls"]).fails().says(&["run `orch up`"]);
     host.up();
     assert_eq!(ping(), "1");
 }

@@ -293,3 +293,24 @@ fn route_wakes_a_guarded_service_through_the_encrypted_tunnel() {
     });
     assert!(host.exec("web", "nc 192.0.2.1 80 2>&1; true").contains("refused"));
 }
+
+#[test]
+fn encryption_excludes_networks_in_its_ranges_and_hosts_without_wireguard() {
+    let hosts = Hosts::new(2);
+    let (host, other) = (hosts.host(1), hosts.host(2));
+    let create = |subnet| host.orch(&["network", "create", "--ipv6", "--subnet", subnet, "inner"]);
+    host.orch(&["cluster", "init", "--advertise-addr", "192.0.2.1", "--encryption", "off"]).ok();
+    create("240.0.0.0/16").ok();
+    change(&hosts, "on").code(1).says(&["inner overlaps with 240.0.0.0/20"]);
+    host.orch(&["network", "rm", "inner"]).ok();
+    until(WAIT_TIMEOUT, "the network is gone", || !change(&hosts, "on").transcript().contains("overlaps"));
+    for subnet in ["240.0.1.0/24", "fd6f:7263:6877::/64"] {
+        create(subnet).code(1).says(&["overlaps"]);
+    }
+    if host.orch(&["cluster", "encryption"]).ok().text().contains("kernel") {
+        return orch_test_needs::skip("a kernel without WireGuard");
+    }
+    other.sh(Place::Host, "mount -t tmpfs none /dev/net");
+    let token = host.orch(&["-q", "cluster", "token", "worker"]).ok();
+    other.orch(&["cluster", "join", "--token", token.text(), "192.0.2.1"]).code(1).says(&["this host cannot"]);
+}

@@ -212,3 +212,33 @@ fn mistakes_in_the_egress_list_are_errors_with_their_place() {
         host.orch(&["config", "-q"]).code(2).says(&["stack.yaml:4", "x-egress"]);
     }
 }
+
+#[test]
+fn list_that_would_limit_nothing_gets_a_warning_and_an_empty_one_replaces_it() {
+    let host = Host::new();
+    for keys in ["x-egres: []", "deploy: {x-egress: []}", "x-egress: ['*', a.example]"] {
+        host.stack(&format!("services: {{app: {{image: busybox, {keys}}}}}"));
+        host.orch(&["config"]).ok().says(&["stack.yaml:1", "no effect"]);
+    }
+    host.write("strict.yaml", "services: {app: {x-egress: []}}");
+    host.orch(&["-f", "stack.yaml", "-f", "strict.yaml", "config"]).ok().prints(&["x-egress: []"]);
+}
+
+#[test]
+fn container_from_inspect_on_the_docker_socket_keeps_the_list() {
+    let host = Host::with_busybox();
+    host.stack(
+        "name: s\nservices: {app: {image: busybox, init: true, command: sleep infinity, x-egress: [a.example]}}",
+    );
+    host.up();
+    host.orch(&["system", "docker-socket", "on"]).ok();
+    let curl = format!("curl -fsS --unix-socket {}/docker.sock http://d/containers", orch_tests::host::RUN);
+    let found: serde_json::Value =
+        serde_json::from_str(&host.sh(Place::Host, &format!("{curl}/s-app-1/json"))).unwrap();
+    let mut request = found["Config"].clone();
+    request["HostConfig"] = found["HostConfig"].clone();
+    host.sh(Place::Host, &format!("{curl}/create?name=clone --json '{request}' && {curl}/clone/start -X POST"));
+    host.orch(&["container", "exec", "clone", "ping", "-c1", "-W1", "198.51.100.2"])
+        .fails()
+        .prints(&["100% packet loss"]);
+}

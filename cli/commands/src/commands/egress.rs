@@ -35,12 +35,18 @@ pub(super) async fn run(settings: &Settings, EgressCommand::Ls { list, services 
     let mut sums: BTreeMap<(String, String, bool), (u64, u64)> = BTreeMap::new();
     let mut exit = Exit::Done;
     for task in act::running(&client, &stack, &services).await? {
-        let asked =
-            client.call(&routes::CONTAINER_EGRESS, [&task.status.container], &()).await.unwrap_or_else(|error| {
-                printer::message(&format!("warning: the list lacks container {}: {error}", task.container_name));
-                exit = Exit::Failed;
-                Vec::new()
-            });
+        let asked = match client.call(&routes::CONTAINER_EGRESS, [&task.status.container], &()).await {
+            Ok(asked) => asked,
+            Err(error) => {
+                // A node of an older version does not know the question.
+                let service = client.call(&routes::SERVICE, [&format!("{stack}_{}", task.service)], &()).await;
+                if service.ok().is_none_or(|it| it.spec.limits_egress()) {
+                    printer::message(&format!("warning: the list lacks container {}: {error}", task.container_name));
+                    exit = Exit::Failed;
+                }
+                continue;
+            }
+        };
         for EgressView { destination, allowed, count, last } in asked {
             let sum = sums.entry((task.service.clone(), destination, allowed)).or_default();
             *sum = (sum.0 + count, sum.1.max(last));
@@ -57,7 +63,9 @@ pub(super) async fn run(settings: &Settings, EgressCommand::Ls { list, services 
     let mut rows: Vec<Row> = sums.into_iter().map(row).collect();
     if settings.quiet {
         let mut seen = BTreeSet::new();
-        rows.retain(|row| seen.insert(row.destination.clone()));
+        rows.retain(|row| {
+            row.destination.parse::<orch_spec::egress::Destination>().is_ok() && seen.insert(row.destination.clone())
+        });
     }
     let cells = |row: &Row| {
         let allowed = if row.allowed { "yes" } else { "no" }.to_owned();

@@ -137,7 +137,7 @@ fn document(
         "HostConfig": host_config(view, details, live),
         "GraphDriver": { "Name": "overlay2", "Data": null },
         "Mounts": details.mounts(),
-        "Config": config(view, details),
+        "Config": config(view, details, live),
         "NetworkSettings": network_settings(docker, view, details, networks),
     })
 }
@@ -165,7 +165,7 @@ fn health_status(view: &ContainerView, live: &ContainerDetails) -> Value {
     json!({ "Status": status, "FailingStreak": failures, "Log": log.collect::<Vec<_>>() })
 }
 
-fn config(view: &ContainerView, details: &Details) -> Value {
+fn config(view: &ContainerView, details: &Details, live: &ContainerDetails) -> Value {
     let engine = &details.engine;
     let mut config = json!({
         "Hostname": engine.hostname,
@@ -186,6 +186,9 @@ fn config(view: &ContainerView, details: &Details) -> Value {
         "OnBuild": null,
         "Labels": own_labels(&view.labels),
     });
+    if let Some(list) = live.spec.as_deref().and_then(super::egress::label) {
+        config["Labels"][super::egress::LABEL] = list.into();
+    }
     if let Some(check) = healthcheck(details) {
         config["Healthcheck"] = check.clone();
     }

@@ -16,11 +16,17 @@ use crate::{Shared, now_ms};
 pub(super) async fn list(State(shared): State<Arc<Shared>>, Path(id): Path<String>) -> Answer<Vec<EgressView>> {
     let container = find(&shared, &id)?;
     blocking(move || {
-        let sandbox =
-            shared.lock().observed.tasks.iter().find_map(|(task, seen)| {
-                (seen.container.as_ref()?.id == container).then(|| SandboxId(task.to_string()))
-            });
-        let Some(guard) = sandbox.and_then(|id| shared.netd.guard(&id)) else { return Ok(Json(Vec::new())) };
+        let sandbox = shared.lock().task_of(&container).map(|task| SandboxId(task.to_string()));
+        let Some(guard) = sandbox.and_then(|id| shared.netd.guard(&id)) else {
+            let state = shared.lock();
+            if state.task_of(&container).and_then(|id| state.task(id)).is_some_and(|task| task.spec.limits_egress())
+                && state.runs(&container)
+            {
+                let text = "an older orch has created it without its `x-egress`; run `orch up`";
+                return Err(ErrorDetail::new(ErrorCode::Conflict, text).into());
+            }
+            return Ok(Json(Vec::new()));
+        };
         let asked = guard.asked().map_err(|error| ErrorDetail::new(ErrorCode::Failed, error.to_string()))?;
         let view = |Asked { destination, allowed, count, age }| EgressView {
             destination,

@@ -20,6 +20,8 @@ pub enum ProtectionFault {
     Unencrypted { network: NetworkName },
     #[error("encryption cannot be off: network {network} has the option `encrypted`")]
     Needed { network: NetworkName },
+    #[error("network {network} overlaps with {range}, which the encryption between hosts needs")]
+    InnerRange { network: NetworkName, range: ipnet::IpNet },
     #[error("service {service}: {why}")]
     Egress { service: String, why: String },
 }
@@ -35,6 +37,7 @@ impl Hint for ProtectionFault {
             Self::OldManager { .. } | Self::OldNode { .. } => "upgrade it first; `orch node ls` shows the versions",
             Self::NoKeys | Self::Unencrypted { .. } => "run `orch cluster encryption on` first",
             Self::Needed { .. } => "remove the option or the network first",
+            Self::InnerRange { .. } => "give the network another subnet",
             Self::Egress { .. } => return None,
         };
         Some(hint.to_owned())

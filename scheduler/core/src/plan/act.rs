@@ -28,6 +28,9 @@ pub(crate) fn plan(state: &State, request: &Act, moment: Moment) -> Result<Plann
     if request.action == Action::Pause && state.follows(rules::NODE_ABILITIES) {
         check_freezers(&draft, request, &tasks)?;
     }
+    for task in tasks.iter().filter_map(|id| state.tasks.get(id)).filter(|_| request.action == Action::Restart) {
+        super::protection::check_restartable(state, task)?;
+    }
     match request.action {
         Action::Start => start(&mut draft, request, tasks)?,
         Action::Restart => restart(&mut draft, request, tasks)?,

@@ -1,11 +1,15 @@
 //! Refuses plans whose containers would lack a protection that their file asks for: `encrypted` networks and `x-egress`.
 
-use orch_spec::assignment::NetworkName;
+use ipnet::IpNet;
+use orch_spec::assignment::{EncryptionStep, NetworkName};
 
 use super::draft::Records;
 use crate::error::ProtectionFault;
 use crate::rules;
-use crate::state::{Network, Revision, RevisionId, State};
+use crate::state::{Network, Revision, RevisionId, State, Task};
+
+/// The addresses that netd gives nodes inside WireGuard.
+const INNER_RANGES: [&str; 2] = ["240.0.0.0/20", "fd6f:7263:6877::/116"];
 
 fn network<'s>(state: &'s State, records: &'s Records, name: &NetworkName) -> Option<&'s Network> {
     records.networks.get(name).or_else(|| state.networks.get(name)).map(Network::planned)
@@ -28,7 +32,28 @@ pub(crate) fn check_protection(state: &State, records: &Records) -> Result<(), P
             return Err(ProtectionFault::Unencrypted { network: found.name.clone() });
         }
     }
+    if state.encryption.is_wanted || state.encryption.step != EncryptionStep::Off {
+        records.networks.values().try_for_each(check_inner_ranges)?;
+    }
     check_egress(state, records)
+}
+
+/// Refuses a network whose route would take the traffic of all tunnels.
+pub(crate) fn check_inner_ranges(network: &Network) -> Result<(), ProtectionFault> {
+    let subnets = || network.pools().chain(network.planned().pools()).map(|pool| pool.subnet);
+    let mut ranges = INNER_RANGES.iter().filter_map(|text| text.parse::<IpNet>().ok());
+    let taken = ranges.find(|range| subnets().any(|subnet| subnet.contains(range) || range.contains(&subnet)));
+    taken.map_or(Ok(()), |range| Err(ProtectionFault::InnerRange { network: network.name.clone(), range }))
+}
+
+/// Refuses to restart a container that its node would not start again: an older version has created it without its `x-egress`.
+pub(super) fn check_restartable(state: &State, task: &Task) -> Result<(), ProtectionFault> {
+    let revision = state.revision(task.revision);
+    if state.follows(rules::EGRESS) && revision.spec.limits_egress() && !revision.limits_egress {
+        let why = "an older orch has created its containers without their `x-egress`; run `orch up`".to_owned();
+        return Err(ProtectionFault::Egress { service: task.service.clone(), why });
+    }
+    Ok(())
 }
 
 /// Checks the services and tasks of a plan that have `x-egress`.

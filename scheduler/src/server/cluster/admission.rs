@@ -54,6 +54,12 @@ pub(super) async fn admit(Inject(manager): Injected, body: Body<AdmissionRequest
     let digest = secret_digest(&request.secret);
     let refused = manager.leader.control.read(|state| {
         let role = state.security.tokens.get(&request.token).filter(|token| token.digest == digest)?.role;
+        if let Some(why) = request.cannot_encrypt.as_ref().filter(|_| state.encryption.is_wanted) {
+            return Some(ErrorDetail::new(
+                ErrorCode::Conflict,
+                format!("the cluster encrypts, and this host cannot: {why}"),
+            ));
+        }
         (role == Role::Manager)
             .then(|| address_conflict(state, &candidate).or_else(|| outdated(state, request.rules)))
             .flatten()
