@@ -34,13 +34,7 @@ type Session = Arc<Mutex<Option<(IngressSettings, acme::Account)>>>;
 
 /// Runs until the control plane stops.
 pub async fn run(control: Control) {
-    let mut leadership = control.leadership();
-    while leadership.wait_for(|it| it.is_leader).await.is_ok() {
-        tokio::select! {
-            () = lead(&control) => return,
-            _ = leadership.wait_for(|it| !it.is_leader) => {}
-        }
-    }
+    control.while_leading(|| lead(&control)).await;
 }
 
 async fn lead(control: &Control) {

@@ -149,6 +149,17 @@ impl Control {
         self.ask(|reply| Message::Propose { data, durable, reply, _permit: permit }).await?
     }
 
+    /// Starts `work` whenever this manager becomes the leader, and drops it when that ends. Returns with it, or with the control plane.
+    pub(crate) async fn while_leading<F: Future<Output = ()>>(&self, work: impl Fn() -> F) {
+        let mut leadership = self.leadership();
+        while leadership.wait_for(|it| it.is_leader).await.is_ok() {
+            tokio::select! {
+                () = work() => return,
+                _ = leadership.wait_for(|it| !it.is_leader) => {}
+            }
+        }
+    }
+
     /// The log's time now, by which timers are measured, milliseconds.
     pub fn log_time(&self) -> u64 {
         self.shared.time.read(now_ms())

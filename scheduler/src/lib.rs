@@ -7,6 +7,7 @@
 
 mod applier;
 pub mod arrival;
+pub mod auto_update;
 pub mod certificates;
 pub mod control;
 pub mod disk;
@@ -38,6 +39,7 @@ mod snapshot_view;
 pub mod start;
 pub mod steward;
 mod stopwatch;
+mod stored_login;
 mod threads;
 pub mod transport;
 pub mod urgency;

@@ -19,6 +19,9 @@ const SERVICES: &[Column<ServiceView>] = &[
     gauge("orch_service_tasks_desired", "Replicas that the service should have.", |s| Some(f64::from(s.desired))),
     gauge("orch_service_tasks_running", "Replicas that run.", |s| Some(f64::from(s.running))),
     gauge("orch_service_tasks_ready", "Replicas that run and are not unhealthy.", |s| Some(f64::from(s.ready))),
+    gauge("orch_auto_update_failed", "Whether the last automatic update has failed.", |s| {
+        s.auto_update.then(|| flag(s.auto_update_error.is_some()))
+    }),
 ];
 
 fn flag(value: bool) -> f64 {

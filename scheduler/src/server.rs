@@ -15,6 +15,7 @@ pub mod snapshot;
 mod stack_data;
 mod stream;
 pub mod tail;
+mod trust;
 mod unpublished;
 pub(crate) mod view;
 
@@ -126,6 +127,9 @@ pub fn routes(control: Control, images: Arc<dyn ImageResolver>) -> Router {
         .serve(&routes::UPDATE_SERVICE, service::update)
         .serve(&routes::ROLL_BACK_SERVICE, service::rollback)
         .serve(&routes::RUN_JOB, service::start_run)
+        .serve(&routes::TRUST_RULES, trust::list)
+        .serve(&routes::ADD_TRUST_RULE, trust::add)
+        .serve(&routes::REMOVE_TRUST_RULES, trust::remove)
         .merge(ingress::routes())
         .merge(object::routes())
         .merge(placement::routes())

@@ -40,7 +40,9 @@ pub(crate) use objects::{
 };
 use options::PULL_POLICIES;
 pub(crate) use options::{AttachOptions, ExecOptions, InspectFormat, ListFormat, LogSelection, ServiceWait};
-pub(crate) use registry::{ImagePull, ImagePush, ImageSearch, Login, Logout, Outdated, StackPull, StackPush};
+pub(crate) use registry::{
+    ImagePull, ImagePush, ImageSearch, Lock, Login, Logout, Outdated, StackPull, StackPush, TrustCommand,
+};
 pub(crate) use run::{ContainerRun, name_and_command};
 pub(crate) use service::{
     AvailabilityArg, NodeCommand, NodeUpdateArgs, RoleArg, ServiceCommand, ServiceUpdateArgs, TaskCommand,
@@ -123,6 +125,9 @@ pub(crate) struct Global {
     /// Also create networks, volumes, secrets and configs that no service uses
     #[arg(long, global = true, help_heading = STACK_OPTIONS)]
     pub all_resources: bool,
+    /// Refuse images without an entry in orch.lock
+    #[arg(long, global = true, help_heading = STACK_OPTIONS)]
+    pub locked: bool,
     /// Accepted for Compose compatibility, no effect: container names are always joined by `-`
     #[arg(long, global = true, hide = true)]
     pub compatibility: bool,
@@ -227,6 +232,8 @@ pub(crate) enum Command {
     Search(ImageSearch),
     /// List images with a newer version in their registry; without a stack file, checks all local images
     Outdated(Outdated),
+    /// Pin the stack's images to their digests in orch.lock
+    Lock(Lock),
     /// Print the stack's dependency graph
     Graph(Graph),
     /// Manage snapshots and backups of the stack's data

@@ -180,6 +180,7 @@ fn check_dry_run(command: &Command) -> Result<(), Failure> {
         | Command::Images(_)
         | Command::Volumes(_)
         | Command::Outdated(_)
+        | Command::Lock(_)
         | Command::Port(_)
         | Command::Logs(_)
         | Command::Graph(_)
@@ -336,6 +337,7 @@ async fn dispatch(command: Command, settings: &Settings) -> Result<Exit> {
         Command::Watch(args) => watch::run(settings, args).await,
         Command::Pull(args) => pull::stack(settings, args).await,
         Command::Push(args) => push::stack(settings, args).await,
+        Command::Lock(args) => transfer::lock::run(settings, args).await,
         Command::Outdated(args) => outdated::run(settings, args).await,
         Command::Search(args) => outdated::search(settings, &connect(settings)?, args).await,
         Command::Login(args) => login::login(settings, args).await,

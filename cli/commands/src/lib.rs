@@ -17,6 +17,7 @@ mod exit;
 mod flag_values;
 mod github;
 mod grammar;
+mod lock_file;
 mod notation;
 mod output_file;
 mod printer;

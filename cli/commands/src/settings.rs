@@ -80,6 +80,8 @@ pub(crate) struct Settings {
     pub dry_run: bool,
     /// Include resources that no service uses.
     pub all_resources: bool,
+    /// Every image needs an entry in the lock file.
+    pub locked: bool,
     /// `down` with service names also removes containers of services that are no longer in the file.
     pub remove_orphans: bool,
 }
@@ -167,6 +169,7 @@ impl Settings {
             verbose: global.verbose,
             dry_run: global.dry_run,
             all_resources: global.all_resources,
+            locked: global.locked,
             remove_orphans: yes("COMPOSE_REMOVE_ORPHANS"),
         })
     }

@@ -1,5 +1,7 @@
 //! Loads the stack file with the file system and environment of this process, and prints its problems.
 
+mod locked;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 use std::os::unix::fs::MetadataExt;
@@ -257,7 +259,8 @@ fn request(settings: &Settings) -> Result<LoadRequest> {
 /// # Errors
 /// [`Exit::Usage`] after all problems are printed.
 pub(crate) fn load(settings: &Settings, services: &[String]) -> Result<Loaded> {
-    load_request(settings, LoadRequest { enabled: services.to_vec(), ..request(settings)? }, News::Only)
+    load_request(settings, LoadRequest { enabled: services.to_vec(), ..request(settings)? }, News::Only)?
+        .locked(settings)
 }
 
 /// As [`load`], for commands that create no containers: files of secrets and configs need not exist.
@@ -269,7 +272,17 @@ pub(crate) fn load_images(settings: &Settings, services: &[String]) -> Result<Lo
         settings,
         LoadRequest { enabled: services.to_vec(), read_contents: false, ..request(settings)? },
         News::Only,
-    )
+    )?
+    .locked(settings)
+}
+
+/// For `lock`: the services of all profiles, with their images as they are written.
+///
+/// # Errors
+/// As [`load`].
+pub(crate) fn load_unlocked(settings: &Settings) -> Result<Loaded> {
+    let (skip, profiles) = (Skip { consistency: true, env_files: true, ..Skip::default() }, vec!["*".to_owned()]);
+    load_request(settings, LoadRequest { read_contents: false, skip, profiles, ..request(settings)? }, News::Only)
 }
 
 /// For `config`: loads only these services and skips some stages. Files of secrets and configs need to exist only if `read_contents` is
@@ -279,7 +292,7 @@ pub(crate) fn load_images(settings: &Settings, services: &[String]) -> Result<Lo
 /// As [`load`].
 pub(crate) fn load_with(settings: &Settings, services: &[String], skip: Skip, read_contents: bool) -> Result<Loaded> {
     let request = LoadRequest { services: services.to_vec(), skip, read_contents, ..request(settings)? };
-    load_request(settings, request, News::All)
+    load_request(settings, request, News::All)?.locked(settings)
 }
 
 /// The stack file, if there is one that has `x-snapshots`.

@@ -1,5 +1,7 @@
 //! Starts an agent, and is the handle that the rest of the process holds.
 
+mod image_source;
+
 use std::sync::{Arc, Mutex};
 
 use orch_api::control::NodeLink;

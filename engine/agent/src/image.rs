@@ -2,7 +2,9 @@
 
 pub(crate) mod disk_space;
 pub(crate) mod download;
+pub(crate) mod failure;
 pub(crate) mod fetch;
 pub(crate) mod logins;
 pub(crate) mod pull;
 pub(crate) mod push;
+pub(crate) mod trust;

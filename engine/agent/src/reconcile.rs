@@ -73,6 +73,7 @@ pub(crate) fn spawn(shared: &Arc<Shared>, link: NodeLink) {
             if assignment.version > 0 {
                 // Before planning: a container may resolve its dependencies as its first act.
                 names::apply(&to, &assignment);
+                crate::image::trust::remember(&to, &assignment);
                 let (current, to_kill) = {
                     let mut state = to.lock();
                     if !state.assigned || assignment.version >= state.assignment.version {

@@ -36,6 +36,7 @@ mod retry;
 mod search;
 mod session;
 mod sign_in;
+mod signature;
 mod source;
 mod stamp;
 mod tag;

@@ -56,10 +56,10 @@ impl RemoteImage {
 }
 
 /// A document with the digest of its bytes.
-struct Fetched {
+pub(crate) struct Fetched {
     digest: Digest,
     content_type: Option<String>,
-    body: Bytes,
+    pub(crate) body: Bytes,
 }
 
 #[derive(Deserialize)]
@@ -292,7 +292,7 @@ impl Source {
 }
 
 /// A manifest by tag or digest.
-async fn fetch_manifest(session: &Session, name: &str) -> Result<Fetched, Failure> {
+pub(crate) async fn fetch_manifest(session: &Session, name: &str) -> Result<Fetched, Failure> {
     let digest = Digest::parse(name).ok();
     let headers = HeaderMap::from_iter([(ACCEPT, HeaderValue::from_static(manifest::ACCEPT))]);
     let what = if digest.is_some() { format!("the manifest {name}") } else { format!("the tag {name}") };
@@ -301,7 +301,7 @@ async fn fetch_manifest(session: &Session, name: &str) -> Result<Fetched, Failur
 }
 
 /// Reads a document and compares its digest, which a mirror cannot forge.
-async fn checked(
+pub(crate) async fn checked(
     session: &Session,
     response: Response,
     what: &str,

@@ -41,5 +41,6 @@ pub mod session;
 pub mod snapshot;
 pub mod stream;
 pub mod tls;
+pub mod trust;
 pub mod unenforced;
 mod word;

@@ -10,6 +10,9 @@ use crate::error::ErrorDetail;
 use crate::image::{BlobStream, Holder, Holders, ImageOffer};
 use crate::node::ImageView;
 
+/// All rules for signatures.
+pub type TrustRules = std::sync::Arc<BTreeSet<orch_spec::trust::TrustRule>>;
+
 /// The control plane as its own node's agent sees it.
 pub trait ControlPlane: Send + Sync + 'static {
     /// An address on a network for a container of no stack. The network `bridge` is made when it is not there yet.
@@ -27,6 +30,9 @@ pub trait ControlPlane: Send + Sync + 'static {
 
     /// Ids and names of the images that services may need later: for a start, a run, a step or a rollback. A worker asks a manager.
     fn needed_images(&self) -> BoxFuture<'_, Result<BTreeSet<String>, ErrorDetail>>;
+
+    /// The rules for signatures, with one that was added a moment ago; `None` on a worker to which no manager tells them.
+    fn trust_rules(&self) -> BoxFuture<'_, Option<TrustRules>>;
 
     /// The host name of the other node that has this volume's data; a worker knows none.
     fn volume_elsewhere(&self, name: &str) -> Option<String>;

@@ -36,6 +36,26 @@ impl fmt::Debug for RegistryLogin {
     }
 }
 
+/// The leader's node, as automatic updates use it.
+pub trait ImageSource: Clone + Send + Sync + 'static {
+    /// The digest that a tag means now.
+    fn resolve_tag(
+        &self,
+        name: &str,
+        logins: Vec<RegistryLogin>,
+    ) -> impl Future<Output = Result<String, ErrorDetail>> + Send;
+
+    /// Pulls an image, and returns its id.
+    fn pull(
+        &self,
+        image: PullImage,
+        logins: Vec<RegistryLogin>,
+    ) -> impl Future<Output = Result<String, ErrorDetail>> + Send;
+
+    /// Gives a name to the image that was pulled by this digest.
+    fn move_tag(&self, name: String, digest: String) -> impl Future<Output = Result<(), ErrorDetail>> + Send;
+}
+
 /// When an image is pulled although it is there.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]

@@ -57,6 +57,7 @@ mod node;
 mod object;
 mod peer;
 mod stack;
+mod trust;
 
 pub use self::cluster::*;
 pub use self::container::*;
@@ -66,6 +67,7 @@ pub use self::node::*;
 pub use self::object::*;
 pub use self::peer::*;
 pub use self::stack::*;
+pub use self::trust::*;
 
 /// The OpenAPI 3.1 document of all routes but those between nodes. `UPDATE_EXPECT=1 cargo test -p orch-api --lib` rewrites it.
 pub const OPENAPI_DOCUMENT: &str = include_str!("../openapi.json");
@@ -81,6 +83,7 @@ pub fn all() -> impl Iterator<Item = &'static Rule> {
         container::RULES,
         image::RULES,
         ingress::RULES,
+        trust::RULES,
     ];
     PARTS.iter().copied().flatten().copied()
 }

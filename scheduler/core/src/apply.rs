@@ -113,6 +113,14 @@ impl State {
                 changes.objects = true;
                 return Ok(Answer::default());
             }
+            Command::AutoUpdate(request) => {
+                return self.auto_update(moment, request, changes).map(|()| Answer::default());
+            }
+            Command::Trust(command) => {
+                self.change_trust(moment, command);
+                changes.objects = true;
+                return Ok(Answer::default());
+            }
             Command::Backups(command) => {
                 self.change_backups(moment, command);
                 return Ok(Answer::default());

@@ -100,6 +100,7 @@ impl Assignments {
             mesh_ports: endpoint::ports(self.endpoints()),
             mesh: endpoint::mesh(state, node).filter(|_| has_tunnels),
             ingress: ingress::assignment(state, self.parts.values().map(|part| &part.ingress)),
+            trust: state.trust.clone(),
             endpoints_version: endpoint::version(state, &staying),
             networks: staying
                 .into_iter()

@@ -104,6 +104,7 @@ impl State {
             snapshots,
             restores,
             ingress,
+            trust,
             requests,
             events,
         } = self;
@@ -133,6 +134,7 @@ impl State {
         sum.add_single(encryption);
         sum.add_single(removed_nodes);
         sum.add_single(ingress);
+        sum.add_single(trust);
         sum.add_single(unplaced);
         sum.add_single(draining_tasks);
         sum.add_single(timers);

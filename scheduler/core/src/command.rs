@@ -155,6 +155,10 @@ pub enum Command {
     },
     /// Change the settings or certificates of the ingress.
     Ingress(crate::state::IngressCommand),
+    /// Records a check of `x-auto-update`, and starts the update that it calls for.
+    AutoUpdate(crate::state::AutoUpdateCommand),
+    /// Changes the rules for signatures.
+    Trust(crate::TrustCommand),
     /// Change the scheduled backups.
     Backups(BackupCommand),
     /// Change the snapshots, the replicas or the time to live of a stack.

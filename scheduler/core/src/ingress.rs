@@ -33,7 +33,7 @@ impl ServedRoute<'_> {
     /// The certificate from its secrets.
     pub fn own_certificate(&self) -> Option<KeyedChain> {
         let Tls::Own { certificate, key } = &self.route.tls else { return None };
-        let content = |key| Some(Arc::clone(&self.revision.route_secrets.get(key)?.content));
+        let content = |key| Some(Arc::clone(&self.revision.unmounted_secrets.get(key)?.content));
         Some(KeyedChain { chain: content(certificate)?, key: content(key)? })
     }
 }
@@ -204,7 +204,7 @@ impl State {
             users: route
                 .basic_auth
                 .as_ref()
-                .and_then(|key| revision.route_secrets.get(key))
+                .and_then(|key| revision.unmounted_secrets.get(key))
                 .map(|it| Arc::clone(&it.content)),
             waits: is_rolling || tasks().any(is_expected),
             backends: ready.filter_map(backend).collect(),

@@ -16,6 +16,7 @@ impl State {
                 let name = self.nodes.get(node).map_or(node.as_str(), |known| known.facts.hostname.as_str());
                 (None, format!("node:{name}"))
             }
+            Command::AutoUpdate(_) => (Some(crate::auto_update::INITIATOR.to_owned()), String::new()),
             _ => (entry.initiator.as_ref().map(ToString::to_string), String::new()),
         };
         let index = self.index;

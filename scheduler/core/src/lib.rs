@@ -18,6 +18,7 @@
 mod address;
 mod apply;
 mod assignment;
+mod auto_update;
 mod availability;
 mod checksum;
 mod command;
@@ -55,6 +56,7 @@ pub mod stack_data;
 mod start_run;
 mod state;
 mod suggest;
+mod trust;
 mod volume;
 mod volume_data;
 pub mod volume_move;
@@ -83,8 +85,10 @@ pub use state::{
     Rollout, RolloutRules, RolloutState, Security, SecurityCommand, SecurityFault, Service, Serving, SlotReplacement,
     Stack, State, Task, TaskIndex, Tasks, Timer, Usage, Vip, Volume, VolumeMove, VolumeMoveEnd, Wait, state_word,
 };
+pub use state::{AutoUpdateCommand, AutoUpdateStep, AutoUpdates, TaggedImage};
 pub use state::{Encryption, EncryptionCommand, KeyStep};
 pub use state::{
     Exchange, Failover, Replica, RestoreKind, Restoring, SkipReason, SnapshotContent, SnapshotPart, SnapshotPhase,
     StackData, StackSnapshot,
 };
+pub use trust::TrustCommand;

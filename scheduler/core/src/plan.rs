@@ -7,12 +7,14 @@
 mod act;
 mod allocate;
 mod attach;
+mod auto_update;
 mod desired;
 mod diff;
 mod down;
 mod draft;
 mod global;
 mod job_run;
+mod kept_image;
 mod left_behind;
 mod misplaced;
 mod objects;
@@ -33,6 +35,7 @@ use std::collections::BTreeSet;
 
 use orch_spec::model::StackSpec;
 
+pub(crate) use auto_update::plan_auto_update;
 pub use diff::explain_changes;
 pub(crate) use draft::Records;
 pub(crate) use protection::{check_egress, check_inner_ranges, check_protection};

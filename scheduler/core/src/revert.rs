@@ -15,7 +15,7 @@ impl Revision {
     /// Takes the routes of `present`, with its own ports, if its own would lift a restriction or bring back a password.
     pub(crate) fn keep_restrictions(&mut self, present: &Self) -> bool {
         let restrictions = |of: &Self| {
-            let users = |route: &Route| Some(of.route_secrets.get(route.basic_auth.as_ref()?)?.digest.clone());
+            let users = |route: &Route| Some(of.unmounted_secrets.get(route.basic_auth.as_ref()?)?.digest.clone());
             let restricted = of.routes.iter().filter(|it| it.is_restricted());
             restricted
                 .map(|it| (it.host.clone(), it.path.clone(), it.allow.clone(), users(it)))
@@ -30,7 +30,9 @@ impl Revision {
             Route { port: own.port, h2c: own.h2c, ..route.clone() }
         };
         self.set_routes(present.routes.iter().map(with_own_port).collect());
-        self.route_secrets.clone_from(&present.route_secrets);
+        self.unmounted_secrets.extend(present.unmounted_secrets.clone());
+        let used = self.spec.unmounted_secrets();
+        self.unmounted_secrets.retain(|key, _| used.contains(key));
         true
     }
 

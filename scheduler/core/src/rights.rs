@@ -226,6 +226,8 @@ impl Bound {
             | Command::PlaceVolume(_)
             | Command::MoveTask(_)
             | Command::Ingress(_)
+            | Command::AutoUpdate(_)
+            | Command::Trust(_)
             | Command::Backups(_)
             | Command::RemoveNode { .. } => self.require_stack(""),
         }
@@ -294,7 +296,7 @@ impl Bound {
                 // A key that others gave to a route does not get into a container.
                 let is_mounted = revision.files.iter().any(is_same);
                 let has = |present: &Revision| {
-                    present.files.iter().any(is_same) || !is_mounted && present.route_secrets.values().any(is_same)
+                    present.files.iter().any(is_same) || !is_mounted && present.unmounted_secrets.values().any(is_same)
                 };
                 if !present_revisions(state, stack).any(has) {
                     return Err(self.object(if file.secret { "secret" } else { "config" }, &file.name));

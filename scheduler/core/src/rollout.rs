@@ -206,6 +206,7 @@ fn start_rollback(
     let Some(service) = state.stacks.get_mut(stack).and_then(|stack| stack.services.get_mut(name)) else {
         return false;
     };
+    service.reject_image_for(&former.image_id);
     service.revision = former.revision;
     service.image_id.clone_from(&former.image_id);
     service.generation += 1;

@@ -84,6 +84,9 @@ pub(crate) const NODE_ABILITIES: u32 = 26;
 /// Stacks have snapshots, copies, a time to live and replicated volumes. Until then the API refuses them: an older manager would drop them.
 pub(crate) const STACK_DATA: u32 = 26;
 
+/// Pulls check signatures. Until then the API refuses rules for them.
+pub(crate) const SIGNATURES: u32 = 26;
+
 /// The newest rule of this version. The first release has none.
 pub const NEWEST: u32 = VOLUME_STAMPS;
 

@@ -1,6 +1,7 @@
 //! Everything that managers agree on.
 
 mod authority;
+mod auto_update;
 mod backup;
 mod encryption;
 mod event;
@@ -32,6 +33,7 @@ use orch_spec::assignment::{NetworkName, NodeId, TaskId};
 use serde::{Deserialize, Serialize};
 
 pub use authority::{AuthorityCommand, Predecessor};
+pub use auto_update::{AutoUpdateCommand, AutoUpdateStep, AutoUpdates, TaggedImage};
 pub use backup::{BackupCommand, BackupFailure, BackupSchedule, Backups, MadeBackup};
 pub use encryption::{Encryption, EncryptionCommand, KeyStep};
 pub use event::{Event, EventRing};
@@ -145,6 +147,9 @@ pub struct State {
     /// Settings and certificates of the ingress.
     #[serde(default, skip_serializing_if = "Ingress::is_default")]
     pub ingress: Ingress,
+    /// Who must have signed which images.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub trust: Arc<BTreeSet<orch_spec::trust::TrustRule>>,
     /// Recent requests, for deduplication.
     #[serde(default)]
     pub requests: Requests,

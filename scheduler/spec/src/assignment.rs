@@ -128,6 +128,9 @@ pub struct Assignment {
     /// The routes that it serves; `None` = nothing listens.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ingress: Option<Arc<IngressAssignment>>,
+    /// The rules for pulls while no manager answers.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub trust: Arc<BTreeSet<crate::trust::TrustRule>>,
     /// Index of the last change of `names`, `services`, `mesh_ports` and of the networks' remote endpoints on this node; 0 on a host that
     /// is alone. The agent answers [`NodeReport::Applied`] with it as soon as name server, load balancer and forwarding have it: a task is
     /// stopped only after every node has removed it from load balancing.

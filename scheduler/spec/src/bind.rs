@@ -50,8 +50,8 @@ impl Binder<'_> {
             spec.services.iter().filter(|(name, _)| is_selected(name)).map(|(_, it)| it).collect();
         let policy = spec.snapshot_policy();
         let granted = selected.iter().flat_map(|it| &it.secrets).map(|grant| grant.source.as_str());
-        let of_routes: Vec<String> = selected.iter().flat_map(|it| it.route_secrets()).collect();
-        let granted = granted.chain(of_routes.iter().map(String::as_str));
+        let unmounted: Vec<String> = selected.iter().flat_map(|it| it.unmounted_secrets()).collect();
+        let granted = granted.chain(unmounted.iter().map(String::as_str));
         // Without a schedule, only `snapshot push` and `pull` read them.
         let secrets: BTreeSet<&str> = granted.chain(policy.secrets().filter(|_| policy.schedule.is_some())).collect();
         let configs: BTreeSet<&str> =

@@ -31,7 +31,7 @@ impl ServiceSpec {
         }
     }
 
-    fn joins(&self, owner: &str) -> bool {
+    pub(crate) fn joins(&self, owner: &str) -> bool {
         matches!(&self.network_mode, NetworkMode::Service(name) if name == owner)
             || [&self.pid, &self.ipc]
                 .into_iter()

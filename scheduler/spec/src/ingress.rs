@@ -296,9 +296,14 @@ impl ServiceSpec {
         published.chain(exposed.flat_map(|port| [port.start, port.end])).collect()
     }
 
-    /// The keys of the secrets of its routes.
-    pub(crate) fn route_secrets(&self) -> Vec<String> {
-        self.each_route().flatten().flat_map(|route| route.secrets().cloned().collect::<Vec<_>>()).collect()
+    /// The keys of the secrets that orch uses for it: those of its routes and of its automatic updates.
+    pub fn unmounted_secrets(&self) -> Vec<String> {
+        let login = self.auto_update().ok().flatten().and_then(|it| it.login);
+        self.each_route()
+            .flatten()
+            .flat_map(|route| route.secrets().cloned().collect::<Vec<_>>())
+            .chain(login)
+            .collect()
     }
 }
 

@@ -11,6 +11,7 @@
 #![forbid(unsafe_code)]
 
 pub mod assignment;
+pub mod auto_update;
 mod bind;
 mod check;
 pub mod code;
@@ -23,6 +24,7 @@ pub mod egress;
 mod environment;
 mod impossible;
 mod interpolate;
+pub mod trust;
 pub use interpolate::{Variable, variables};
 pub mod idle;
 pub mod ingress;

@@ -329,6 +329,7 @@ impl<'a> Loader<'a> {
         }
         if !self.request.skip.consistency && !self.request.skip.interpolation {
             crate::ingress::file::check(&mut self.report, &tree, &spec);
+            crate::auto_update::check(&mut self.report, &tree, &spec);
             crate::idle::check(&mut self.report, &tree, &spec);
         }
         spec.copy.clone_from(&project.copy);

@@ -2,10 +2,10 @@
 
 use crate::node::Node;
 use crate::problem::{Problem, Report};
-use crate::{code, egress, idle, ingress, ready};
+use crate::{auto_update, code, egress, idle, ingress, ready};
 
 /// orch's keys directly below a service.
-const KEYS: [&str; 4] = [egress::KEY, idle::KEY, ingress::KEY, ready::KEY];
+const KEYS: [&str; 5] = [auto_update::KEY, egress::KEY, idle::KEY, ingress::KEY, ready::KEY];
 
 pub(crate) fn check(report: &mut Report, name: &str, service: &Node) {
     for (node, is_right_place) in [(Some(service), true), (service.get("deploy"), false)] {

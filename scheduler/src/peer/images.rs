@@ -20,6 +20,7 @@ use orch_api::client::Client;
 use orch_api::error::{ErrorCode, ErrorDetail, chain};
 use orch_api::image::{Holder, Holders, NamedImage};
 use orch_api::node::ImageView;
+use orch_api::plane::TrustRules;
 use orch_api::query::{BlobQuery, ImageListQuery, ImageQuery, ImagesQuery, SourceQuery};
 use orch_api::route::RawCall;
 use orch_api::router::Serve;
@@ -177,6 +178,7 @@ pub fn routes(leader: Leader) -> Router {
     Router::new()
         .serve(&routes::PEER_RESOLVE_IMAGE, named)
         .serve(&routes::PEER_NEEDED_IMAGES, needed)
+        .serve(&routes::PEER_TRUST_RULES, trust)
         .serve(&routes::PEER_IMAGE_HOLDERS, who)
         .serve(&routes::PEER_IMAGE_OFFER, offer)
         .serve(&routes::PEER_IMAGE_BLOB, blob)
@@ -266,6 +268,17 @@ async fn named(
 
 async fn needed(Inject(asked): Injected) -> Json<BTreeSet<String>> {
     Json(asked.leader.control.read(State::needed_images))
+}
+
+/// The rules for signatures: the leader's if it answers, else the last that this manager knows.
+pub async fn trust_rules(leader: &Leader) -> TrustRules {
+    const LEADER_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);
+    leader.control.catch_up(LEADER_TIMEOUT).await;
+    leader.control.read(|state| state.trust.clone())
+}
+
+async fn trust(Inject(asked): Injected) -> Json<TrustRules> {
+    Json(trust_rules(&asked.leader).await)
 }
 
 async fn who(

@@ -41,10 +41,10 @@ fn invalid(text: impl Into<String>) -> ErrorDetail {
 }
 
 async fn require_support(control: &Control) -> Result<(), ErrorDetail> {
-    super::rules::require(control, State::serves_routes, "neither `x-ingress` nor `x-idle`").await
+    super::rules::require(control, State::serves_routes, "neither `x-ingress`, `x-idle` nor `x-auto-update`").await
 }
 
-/// Refuses keys that a manager would ignore, and secrets that no proxy could use.
+/// Refuses keys that a manager would ignore, and secrets that orch could not use.
 pub(super) async fn check(control: &Control, spec: &StackSpec) -> Result<(), ErrorDetail> {
     let content = |key: &String| {
         let secret = spec.secrets.get(key)?;
@@ -58,6 +58,9 @@ pub(super) async fn check(control: &Control, spec: &StackSpec) -> Result<(), Err
         spec.services.iter().filter(|(_, it)| LIVE_KEYS.iter().any(|key| it.extensions.contains_key(*key)))
     {
         require_support(control).await?;
+        if let Some(secret) = service.auto_update().ok().flatten().and_then(|it| content(&it.login?)) {
+            crate::stored_login::read(&secret.0).map_err(|why| invalid(format!("service {name}: {why}")))?;
+        }
         for route in service.routes().unwrap_or_default() {
             let wrong = |key: &str, why: String| invalid(format!("service {name}: `{key}` of {}: {why}", route.host));
             if let Tls::Own { certificate, key } = &route.tls

@@ -55,3 +55,14 @@ pub fn shared(path: &str) -> Option<PathBuf> {
     }
     found
 }
+
+/// The path of a program that tests/setup keeps in its cache, else its name. Fails the test without both.
+#[track_caller]
+pub fn cached_program(name: &str) -> String {
+    let cache = std::env::var("ORCH_CACHE").unwrap_or_else(|_| "/var/cache/orch-images".to_owned());
+    let found = Some(format!("{cache}/{name}"))
+        .filter(|path| std::path::Path::new(path).exists())
+        .unwrap_or_else(|| name.to_owned());
+    program(&found);
+    found
+}

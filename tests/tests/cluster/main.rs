@@ -30,4 +30,5 @@ mod secrets;
 mod security;
 mod stack_data;
 mod swarm_rules;
+mod trusted_images;
 mod underlay;

@@ -228,6 +228,14 @@ pub(crate) enum ImageCommand {
     Push(ImagePush),
     /// Search a registry for images
     Search(ImageSearch),
+    /// Manage the rules that say who must have signed an image
+    #[command(subcommand)]
+    Trust(super::TrustCommand),
+    /// Check the signatures of an image in its registry
+    Verify {
+        /// Image name
+        image: String,
+    },
     /// Create an image from a tar of a root file system
     Import {
         /// Apply a Dockerfile instruction: CMD, ENTRYPOINT, ENV, WORKDIR, USER, EXPOSE, LABEL, VOLUME, STOPSIGNAL; repeatable

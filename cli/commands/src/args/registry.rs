@@ -104,3 +104,46 @@ pub(crate) struct Outdated {
     /// Only these services
     pub services: Vec<String>,
 }
+
+#[derive(Debug, Args)]
+pub(crate) struct Lock {
+    /// Resolve the tags again
+    #[arg(long)]
+    pub update: bool,
+    /// Only the tags of these services
+    #[arg(requires = "update")]
+    pub services: Vec<String>,
+}
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum TrustCommand {
+    /// Pull the images of a pattern only with a signature of this key or identity
+    Add {
+        /// A repository, or its beginning and `*`
+        pattern: String,
+        /// Public key, such as cosign.pub
+        #[arg(long, value_name = "FILE", required_unless_present = "identity", conflicts_with_all = ["identity", "issuer", "trusted_root"])]
+        key: Option<std::path::PathBuf>,
+        /// Address or URL in the signer's certificate, or its beginning and `*`
+        #[arg(long, requires = "issuer")]
+        identity: Option<String>,
+        /// OpenID provider of that identity
+        #[arg(long, value_name = "URL")]
+        issuer: Option<String>,
+        /// Sigstore's trusted_root.json, in place of the built-in one
+        #[arg(long, value_name = "FILE")]
+        trusted_root: Option<std::path::PathBuf>,
+    },
+    /// List the rules
+    #[command(alias = "list")]
+    Ls(ListFormat),
+    /// Remove the rules of a pattern
+    #[command(alias = "remove")]
+    Rm {
+        /// The pattern
+        pattern: String,
+        /// Only this signer, as `ls` shows it
+        #[arg(long)]
+        signer: Option<String>,
+    },
+}

@@ -3,6 +3,7 @@
 mod archive;
 mod build;
 mod output;
+mod trust;
 
 use std::path::PathBuf;
 
@@ -59,6 +60,8 @@ pub(super) async fn run(settings: &Settings, command: ImageCommand) -> Result<Ex
         ImageCommand::Build(args) => return build::run(settings, &client, *args).await,
         ImageCommand::Pull(args) => return pull::images(settings, &client, args).await,
         ImageCommand::Push(args) => return push::images(settings, &client, args).await,
+        ImageCommand::Trust(command) => return trust::run(settings, &client, command).await,
+        ImageCommand::Verify { image } => return trust::verify(&client, image).await,
         ImageCommand::Search(args) => return outdated::search(settings, &client, args).await,
         ImageCommand::Import { change, message, platform, file, reference } => {
             let is_url = file.starts_with("http://") || file.starts_with("https://");

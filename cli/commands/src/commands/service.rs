@@ -121,6 +121,8 @@ struct Row {
     /// Nodes that do not publish one of the ports, and why.
     unpublished: Vec<String>,
     update_status: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    auto_update_error: Option<String>,
 }
 
 async fn ls(settings: &Settings, client: &Client, format: &str) -> Result<()> {
@@ -142,6 +144,7 @@ async fn ls(settings: &Settings, client: &Client, format: &str) -> Result<()> {
             job: service.job,
             image: service.image,
             unpublished: service.unpublished,
+            auto_update_error: service.auto_update_error,
             update_status: service.update_status.to_string(),
         })
         .collect();
@@ -157,6 +160,9 @@ async fn ls(settings: &Settings, client: &Client, format: &str) -> Result<()> {
     };
     let titles = ["ID", "MODE", "REPLICAS", "IMAGE", "PORTS", "UPDATE"];
     printer::listing(&Format::parse(format)?, settings.quiet, &rows, &titles, cells, |row| row.id.clone())?;
+    for (row, why) in rows.iter().filter_map(|row| Some((row, row.auto_update_error.as_ref()?))) {
+        printer::message(&format!("warning: service {}: auto-update failed: {why}", row.id));
+    }
     for (row, why) in rows.iter().flat_map(|row| row.unpublished.iter().map(move |why| (row, why))) {
         printer::message(&format!("warning: service {}: {why}", row.id));
     }

@@ -1,5 +1,6 @@
 //! Requests that transfer images: prints their progress and explains failures.
 
+pub(super) mod lock;
 pub(super) mod outdated;
 pub(super) mod provision;
 pub(super) mod pull;

@@ -152,6 +152,7 @@ async fn manager(args: &AgentOptions, host: Host, sockets: mpsc::Receiver<TcpLis
     let own = Manager { leader: leader.clone(), host: host.clone(), pulse };
     let node_routes = agent.routes();
     let data = data::Data::start(leader.clone(), node_routes.clone());
+    tokio::spawn(orch_scheduler::auto_update::run(data.clone(), agent.clone()));
     let of_leader = orch_scheduler::server::routes(control.clone(), finder.clone())
         .merge(orch_scheduler::server::snapshot::routes(data, finder));
     let router = to_leader(of_leader, leader.clone())

@@ -169,6 +169,16 @@ impl ControlPlane for ControlPlaneClient {
         })
     }
 
+    fn trust_rules(&self) -> BoxFuture<'_, Option<orch_api::plane::TrustRules>> {
+        Box::pin(async move {
+            if let Some(leader) = &self.leader {
+                return Some(images::trust_rules(leader).await);
+            }
+            let ask = |manager: Client| async move { manager.call(&routes::PEER_TRUST_RULES, [], &()).await };
+            tokio::time::timeout(ANSWER_TIMEOUT, self.ask_managers(is_unavailable, ask)).await.ok()?.ok()
+        })
+    }
+
     fn volume_elsewhere(&self, name: &str) -> Option<String> {
         self.leader.as_ref()?.control.read(|state| {
             let home = state.volumes.get(name).filter(|volume| volume.data.is_some())?.pinned.as_ref()?;

@@ -200,8 +200,8 @@ impl Host for BuildHost {
     fn remote_image(&self, name: &str, platform: &Platform) -> Result<Box<dyn RemoteImage>, Failure> {
         let reference = Reference::parse(name).map_err(|error| Failure::new(error.to_string()))?;
         let registries = self.shared.images.registries.clone();
-        let image = self.wait(registries.image(&reference, platform, &self.logins))?;
-        let image = image.map_err(|error| Failure::new(chain(&error)))?;
+        let image = self.wait(crate::image::trust::image(&self.shared, &reference, platform, &self.logins))?;
+        let image = image.map_err(|error| Failure::new(error.message))?;
         Ok(Box::new(FoundImage { registries, image, runtime: self.runtime.clone(), cancel: self.cancel.clone() }))
     }
 

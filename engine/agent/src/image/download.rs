@@ -9,10 +9,11 @@ use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::registry::{TransferEvent, TransferStage};
 use orch_engine::image::{Descriptor, MissingContent, Naming, Offer, Platform, Reference, TransferError};
-use orch_registry::{BlobStatus, Failure, Logins, PullError, RemoteImage};
+use orch_registry::{BlobStatus, Logins, PullError, RemoteImage};
 use tokio::sync::{mpsc, watch};
 
 use super::disk_space;
+use super::failure::detail;
 use crate::body::{MAX_QUEUED_LAYER_CHUNKS, reader};
 use crate::{Shared, chain, now_ms};
 
@@ -172,8 +173,7 @@ pub(crate) async fn pull_by_id(shared: &Arc<Shared>, name: &str, id: &str) -> Re
     let logins = Logins::default();
     let (progress, _) = watch::channel(TransferEvent::default());
     let download = Download { shared, image: name, progress: &progress };
-    let remote = shared.images.registries.image(&reference, &Platform::host(), &logins).await;
-    let remote = remote.map_err(|error| detail(&error))?;
+    let remote = super::trust::image(shared, &reference, &Platform::host(), &logins).await?;
     if remote.id.to_string() != id {
         let text = format!("{name} now refers to another image in its registry");
         return Err(ErrorDetail::new(ErrorCode::Failed, text).with_hint("`orch up` updates the service"));
@@ -193,23 +193,6 @@ pub(crate) fn offer(reference: &Reference, remote: &RemoteImage) -> Offer {
         // The registry client has chosen by platform.
         any_platform: true,
     }
-}
-
-/// The API's error code for a registry failure.
-pub(crate) fn code(failure: &Failure) -> ErrorCode {
-    match failure {
-        Failure::AfterMirrors { failure, .. } => code(failure),
-        Failure::Missing { .. } => ErrorCode::NotFound,
-        Failure::Login { .. } => ErrorCode::Unauthenticated,
-        Failure::Configuration(_) | Failure::Platform { .. } => ErrorCode::Invalid,
-        failure if failure.is_transient() => ErrorCode::Unavailable,
-        _ => ErrorCode::Failed,
-    }
-}
-
-/// Converts a registry's error to the API's type.
-pub(crate) fn detail(error: &PullError) -> ErrorDetail {
-    ErrorDetail::new(code(&error.failure), chain(error)).with_hint(error.hint().unwrap_or_default())
 }
 
 pub(crate) fn refused(error: &TransferError) -> ErrorDetail {

@@ -12,7 +12,8 @@ use orch_engine::image::{Digest, Offer, Platform, Reference};
 use orch_registry::Logins;
 use tokio::sync::watch;
 
-use super::download::{Download, detail, failed, offer, refused};
+use super::download::{Download, failed, offer, refused};
+use super::failure::detail;
 use super::fetch;
 use crate::{Shared, lock, now_ms};
 
@@ -118,9 +119,9 @@ impl Transfer<'_> {
                 return Ok(Pulled { id, digest: local.and_then(|(_, digest)| digest), transferred: false });
             }
         }
-        let remote = orch_registry::with_notes(registries.image(&reference, &platform, self.logins), note)
-            .await
-            .map_err(|error| detail(&error))?;
+        let remote =
+            orch_registry::with_notes(super::trust::image(self.shared, &reference, &platform, self.logins), note)
+                .await?;
         self.progress.send_modify(|event| {
             event.from.clone_from(&remote.from);
             event.warnings.clone_from(&remote.warnings);

@@ -9,7 +9,7 @@ use orch_engine::image::{PushCompression, Reference};
 use orch_registry::{Logins, PushProgress, Pushed};
 use tokio::sync::watch;
 
-use super::download;
+use super::failure;
 use crate::{Shared, chain, now_ms};
 
 /// Between two updates of a push's progress.
@@ -78,7 +78,7 @@ async fn transfer(
         packing.await.map_err(|error| failed(&error))?.map_err(|error| crate::refusal::image_detail(&error))?;
     let packed: Vec<_> = packed.into_iter().map(Arc::new).collect();
     let pushed = shared.images.registries.push_variants(&target, &packed, logins, progress).await;
-    let pushed = pushed.map_err(|error| ErrorDetail::new(download::code(&error.failure), chain(&error)))?;
+    let pushed = pushed.map_err(|error| ErrorDetail::new(failure::code(&error.failure), chain(&error)))?;
     let (inner, name, digest) = (shared.clone(), image.to_owned(), pushed.digest);
     let noting = tokio::task::spawn_blocking(move || inner.engine.images().confirm(&name, digest, now_ms()));
     if let Ok(Err(error)) = noting.await {

@@ -17,6 +17,7 @@ use orch_api::registry::{
 };
 use orch_api::router::Serve;
 use orch_api::routes;
+use orch_api::trust::VerifiedImage;
 use orch_engine::image::Reference;
 use orch_registry::{Found, Logins};
 use tokio::sync::{mpsc, watch};
@@ -24,7 +25,7 @@ use tokio::sync::{mpsc, watch};
 use super::{Answer, Refusal};
 use crate::image::logins::{logins, registry_login};
 use crate::image::pull::{self, is_final};
-use crate::image::{download, push};
+use crate::image::{failure, push, trust};
 use crate::{Shared, chain};
 
 /// Between two progress events of one image: readable for people.
@@ -48,6 +49,7 @@ pub(super) fn routes() -> Router<Arc<Shared>> {
         .serve(&routes::REGISTRY_SEARCH, search)
         .serve(&routes::REGISTRY_TAGS, tags)
         .serve(&routes::REGISTRY_MANIFEST, manifest)
+        .serve(&routes::VERIFY_IMAGE, verify)
         .layer(DefaultBodyLimit::max(MAX_REQUEST_BYTES))
 }
 
@@ -129,14 +131,14 @@ async fn push(State(shared): State<Arc<Shared>>, Json(request): Json<PushRequest
 
 async fn login(State(shared): State<Arc<Shared>>, Json(request): Json<LoginRequest>) -> Answer<LoginResponse> {
     let accepted = shared.images.registries.login(&registry_login(request.login)).await;
-    let accepted = accepted.map_err(|error| ErrorDetail::new(download::code(&error.failure), chain(&error)))?;
+    let accepted = accepted.map_err(|error| ErrorDetail::new(failure::code(&error.failure), chain(&error)))?;
     Ok(Json(LoginResponse { identity_token: accepted.identity_token.unwrap_or_default() }))
 }
 
 async fn search(State(shared): State<Arc<Shared>>, Json(request): Json<SearchRequest>) -> Answer<Vec<FoundRepository>> {
     let limit = if request.limit == 0 { DEFAULT_SEARCH_LIMIT } else { request.limit as usize };
     let found = shared.images.registries.search(&request.term, limit, &logins(request.logins)).await;
-    let found = found.map_err(|error| ErrorDetail::new(download::code(&error.failure), chain(&error)))?;
+    let found = found.map_err(|error| ErrorDetail::new(failure::code(&error.failure), chain(&error)))?;
     let repository = |found: Found| FoundRepository {
         name: found.name,
         description: found.description,
@@ -154,19 +156,30 @@ fn lookup(request: LookupRequest) -> Result<(Reference, Logins), Refusal> {
 
 async fn tags(State(shared): State<Arc<Shared>>, Json(request): Json<LookupRequest>) -> Answer<Vec<String>> {
     let (reference, logins) = lookup(request)?;
-    Ok(Json(shared.images.registries.tags(&reference, &logins).await.map_err(|error| download::detail(&error))?))
+    Ok(Json(shared.images.registries.tags(&reference, &logins).await.map_err(|error| failure::detail(&error))?))
 }
 
 async fn manifest(State(shared): State<Arc<Shared>>, Json(request): Json<LookupRequest>) -> Answer<RemoteManifest> {
     let (reference, logins) = lookup(request)?;
     let described = shared.images.registries.describe(&reference, &logins).await;
-    let (descriptor, platforms) = described.map_err(|error| download::detail(&error))?;
+    let (descriptor, platforms) = described.map_err(|error| failure::detail(&error))?;
     Ok(Json(RemoteManifest {
         media_type: descriptor.media_type,
         digest: descriptor.digest.to_string(),
         size: descriptor.size,
         platforms: platforms.iter().map(ToString::to_string).collect(),
     }))
+}
+
+async fn verify(State(shared): State<Arc<Shared>>, Json(request): Json<LookupRequest>) -> Answer<VerifiedImage> {
+    let (reference, logins) = lookup(request)?;
+    let digest =
+        shared.images.registries.resolve(&reference, &logins).await.map_err(|error| failure::detail(&error))?;
+    let pattern = trust::verify(&shared, &reference, digest, &logins).await?.ok_or_else(|| {
+        ErrorDetail::new(ErrorCode::Failed, format!("no rule says whose signature {reference} needs"))
+            .with_hint("add one with `orch image trust add`")
+    })?;
+    Ok(Json(VerifiedImage { digest: digest.to_string(), pattern }))
 }
 
 async fn outdated(State(shared): State<Arc<Shared>>, Json(request): Json<OutdatedRequest>) -> Answer<Vec<TagState>> {

@@ -3,7 +3,6 @@
 use std::collections::HashSet;
 use std::io::{BufRead, BufReader, ErrorKind};
 use std::net::TcpListener;
-use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc;
 use std::time::Duration;
@@ -28,9 +27,7 @@ impl Drop for Server {
 
 /// A site whose repository is reached through a proxy.
 fn start() -> Result<(Site, Proxy, Server)> {
-    let cache = std::env::var_os("ORCH_CACHE").map_or_else(|| "/var/cache/orch-images".into(), PathBuf::from);
-    let rclone = Some(cache.join("rclone")).filter(|path| path.exists()).unwrap_or_else(|| "rclone".into());
-    orch_test_needs::program(&rclone.to_string_lossy());
+    let rclone = orch_test_needs::cached_program("rclone");
     let mut site = Site::new()?;
     let mut command = Command::new(rclone);
     command.args(["serve", "s3", "--config", "", "--addr", "127.0.0.1:0", "--auth-key", &format!("key,{SECRET}")]);

@@ -41,6 +41,8 @@ rules! {
     PEER_RELEASE_ADDRESS: DELETE "/v1/peer/addresses/{name}", Query<HolderQuery> => (), Node, Closed, CalledNode;
     /// Resolves an image name on the other nodes.
     PEER_RESOLVE_IMAGE: GET "/v1/peer/images", Query<ImageQuery> => Option<NamedImage>, Node, Closed, CalledNode;
+    /// The present rules for signatures.
+    PEER_TRUST_RULES: GET "/v1/peer/trust", () => crate::plane::TrustRules, Node, Closed, CalledNode;
     /// Ids and names of the images that services may need later, which no node may remove.
     PEER_NEEDED_IMAGES: GET "/v1/peer/needed-images", () => std::collections::BTreeSet<String>, Node, Closed, CalledNode;
     /// The nodes that have an image.

@@ -30,8 +30,14 @@ pub fn explain_changes(old: &Revision, new: &Revision) -> Vec<String> {
 /// The changed keys that take effect without a new container.
 pub(crate) fn changed_settings(former: &Revision, planned: &Revision) -> Vec<&'static str> {
     let (old, new) = (&former.spec, &planned.spec);
+    let is_new = |key: &String| former.unmounted_secrets.get(key) != planned.unmounted_secrets.get(key);
+    let login = new.auto_update().ok().flatten().and_then(|it| it.login);
     let changes = [
-        (orch_spec::ingress::KEY, former.routes != planned.routes || former.route_secrets != planned.route_secrets),
+        (orch_spec::auto_update::KEY, old.auto_update() != new.auto_update() || login.iter().any(is_new)),
+        (
+            orch_spec::ingress::KEY,
+            former.routes != planned.routes || planned.routes.iter().flat_map(|it| it.secrets()).any(is_new),
+        ),
         (orch_spec::idle::KEY, former.idle_ms != planned.idle_ms),
         ("update_config", old.deploy.update_config != new.deploy.update_config),
         ("rollback_config", old.deploy.rollback_config != new.deploy.rollback_config),

@@ -52,6 +52,8 @@ pub(crate) struct Draft<'s> {
     pub(crate) recreates: bool,
     /// For a restore, which replaces all containers at once: image ids by service.
     pub(crate) restored_images: Option<BTreeMap<String, String>>,
+    /// No user watches this update, so it is monitored on a single host, too.
+    pub(crate) is_automatic: bool,
 }
 
 impl<'s> Draft<'s> {
@@ -84,6 +86,7 @@ impl<'s> Draft<'s> {
             timeout: None,
             recreates: false,
             restored_images: None,
+            is_automatic: false,
         }
     }
 

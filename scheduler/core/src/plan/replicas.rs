@@ -105,6 +105,7 @@ fn remove_own_tasks(draft: &mut Draft<'_>, desired: &DesiredService<'_>) -> Resu
 fn uses_rollout(draft: &Draft<'_>, desired: &DesiredService<'_>, spec: &ServiceSpec) -> bool {
     let has_steps = || spec.pre_start.iter().any(|step| !step.per_replica);
     (draft.state.is_cluster()
+        || draft.is_automatic
         || spec.deploy.update_config.is_some()
         || draft.state.follows(rules::STEPS_BEFORE_ANY_UPDATE) && has_steps())
         && desired.start
@@ -163,7 +164,7 @@ fn begin_rollout(
     }
     let former = record_former(draft, desired);
     let rules = match &draft.revision(desired.revision).spec.deploy.update_config {
-        None if !draft.state.is_cluster() => RolloutRules::at_once(),
+        None if !draft.state.is_cluster() && !draft.is_automatic => RolloutRules::at_once(),
         config => RolloutRules::new(config.as_ref()),
     };
     if rules.order == orch_spec::model::UpdateOrder::StartFirst {

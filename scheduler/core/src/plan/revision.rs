@@ -44,7 +44,7 @@ pub(crate) fn resolve(
     with_live_keys(state, service, revision, |key| file(&stack.name, service, &grant(key), &stack.secrets, true))
 }
 
-/// Fills in `x-ingress` and `x-idle`. `secret` finds a secret by its key.
+/// Fills in `x-ingress`, `x-idle` and `x-auto-update`. `secret` finds a secret by its key.
 pub(crate) fn with_live_keys(
     state: &State,
     service: &str,
@@ -56,9 +56,16 @@ pub(crate) fn with_live_keys(
     }
     let invalid = |why: &dyn std::fmt::Display| SpecFault::Options(format!("service {service}: {why}"));
     let routes = revision.spec.routes().map_err(|why| invalid(&why))?;
-    let secrets = routes.iter().flat_map(|route| route.secrets()).map(|key| Ok((key.clone(), secret(key)?)));
-    let route_secrets = secrets.collect::<Result<_, Refusal>>()?;
-    Ok(Revision { routes, route_secrets, idle_ms: revision.spec.idle_ms().map_err(|why| invalid(&why))?, ..revision })
+    let secrets = revision.spec.unmounted_secrets().into_iter().map(|key| Ok((key.clone(), secret(&key)?)));
+    let updates_itself = revision.spec.auto_update().map_err(|why| invalid(&why))?.is_some();
+    let unmounted_secrets = secrets.collect::<Result<_, Refusal>>()?;
+    Ok(Revision {
+        routes,
+        updates_itself,
+        unmounted_secrets,
+        idle_ms: revision.spec.idle_ms().map_err(|why| invalid(&why))?,
+        ..revision
+    })
 }
 
 /// Digest of everything whose change requires new containers, including whether they get their devices and have a lease.
@@ -211,16 +218,16 @@ pub(crate) fn fill_external(state: &State, spec: &Arc<StackSpec>) -> Arc<StackSp
 
 /// Updates the secrets and configs of a specification. Its digest equals that of an `up` with the same file.
 pub(crate) fn refresh_files(state: &State, applied: &Revision) -> Revision {
-    let (mut files, mut route_secrets) = (applied.files.clone(), applied.route_secrets.clone());
-    for file in files.iter_mut().chain(route_secrets.values_mut()).filter(|file| file.external) {
+    let (mut files, mut unmounted_secrets) = (applied.files.clone(), applied.unmounted_secrets.clone());
+    for file in files.iter_mut().chain(unmounted_secrets.values_mut()).filter(|file| file.external) {
         let kind = if file.secret { ObjectKind::Secret } else { ObjectKind::Config };
         if let Some(object) = state.objects(kind).get(&file.name) {
             file.content = Arc::clone(&object.content);
             file.digest.clone_from(&object.digest);
         }
     }
-    if files == applied.files && route_secrets != applied.route_secrets {
-        return Revision { route_secrets, ..applied.clone() };
+    if files == applied.files && unmounted_secrets != applied.unmounted_secrets {
+        return Revision { unmounted_secrets, ..applied.clone() };
     }
     let mut stack = StackSpec::default();
     let spec = &applied.spec;
@@ -233,5 +240,5 @@ pub(crate) fn refresh_files(state: &State, applied: &Revision) -> Revision {
         objects.insert(grant.source.clone(), object);
     }
     let hash = hash(state, spec, &stack, applied.needs_devices, applied.lease_ms.is_some());
-    Revision { hash: with_egress(hash, applied.limits_egress), files, route_secrets, ..applied.clone() }
+    Revision { hash: with_egress(hash, applied.limits_egress), files, unmounted_secrets, ..applied.clone() }
 }

@@ -234,6 +234,8 @@ pub(crate) fn bring_up(
         let is_chosen = selection.chosen.contains(name);
         let restored = draft.restored_images.as_ref().and_then(|images| images.get(name));
         let image_id = restored.or(images.get(&service.image)).cloned().unwrap_or_default();
+        let image_id =
+            super::kept_image::choose_image(draft, name, &revision, image_id, is_chosen && options.force_recreate);
         let revision_id = enter(draft, name, revision, replica_count(options, name, service), &image_id);
         let revision = draft.revision(revision_id).clone();
         publish::ensure(draft, name, &revision)?;
@@ -265,6 +267,7 @@ fn enter(draft: &mut Draft<'_>, name: &str, resolved: Revision, replicas: u32, i
     let present_image = present.map(|service| service.image_id.clone()).unwrap_or_default();
     let former = present.filter(|service| !service.orphan).map(|service| draft.revision(service.revision));
     let settings = former.map(|former| diff::changed_settings(former, &resolved)).unwrap_or_default();
+    let follows_same_tag = resolved.updates_itself && former.is_some_and(|it| it.spec.image == resolved.spec.image);
     let revision = draft.intern(resolved, present.map(|service| service.revision));
     if !settings.is_empty() {
         draft.plan.settings.push(format!("change settings of service {name}: {}", settings.join(", ")));
@@ -277,6 +280,7 @@ fn enter(draft: &mut Draft<'_>, name: &str, resolved: Revision, replicas: u32, i
         // Times before the change are not made up for.
         record.scheduled_until = record.scheduled_until.max(now);
     }
+    record.auto_updates.take_if(|_| !follows_same_tag);
     // Everything else, such as history and ports, is kept.
     (record.revision, record.replicas, record.image_id, record.orphan) = (revision, replicas, image_id, false);
     revision
@@ -312,7 +316,7 @@ pub(crate) fn plan_service(state: &State, request: &UpdateService, moment: Momen
     let revision = revision::with_service(state, applied, &request.spec);
     let revision =
         revision::with_live_keys(state, name, revision, |key| {
-            applied.route_secrets.get(key).cloned().ok_or_else(|| {
+            applied.unmounted_secrets.get(key).cloned().ok_or_else(|| {
                 SpecFault::Undefined { service: name.to_owned(), kind: "secret", key: key.clone() }.into()
             })
         })?;
@@ -344,7 +348,7 @@ pub(crate) fn plan_files(state: &State, stack: &str, name: &str, moment: Moment)
 }
 
 /// Plans the tasks of a service with a new specification.
-fn replan(
+pub(super) fn replan(
     draft: &mut Draft<'_>,
     name: &str,
     revision: Revision,

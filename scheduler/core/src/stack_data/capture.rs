@@ -154,7 +154,7 @@ impl State {
             );
             // One file per grant, secrets first.
             let granted = own.secrets.iter().chain(&own.configs).map(|grant| &grant.source).zip(&revision.files);
-            for (key, file) in granted.chain(&revision.route_secrets) {
+            for (key, file) in granted.chain(&revision.unmounted_secrets) {
                 let (name, bytes) = (file.name.clone(), Some((*file.content).clone()));
                 let object =
                     FileObjectSpec { name, external: file.external, content: bytes, ..FileObjectSpec::default() };

@@ -29,12 +29,15 @@ pub struct Revision {
     /// Its routes. Empty for services that were applied when `x-ingress` had no effect.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub routes: Vec<Route>,
-    /// Their secrets by key. No container gets them.
+    /// Their secrets and that of `x-auto-update`, by key. No container gets them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub route_secrets: BTreeMap<String, FileAssignment>,
+    pub unmounted_secrets: BTreeMap<String, FileAssignment>,
     /// How long its containers are unused before they sleep, milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub idle_ms: Option<u64>,
+    /// Its `x-auto-update` is carried out. Unset for services that were applied when the key had no effect.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub updates_itself: bool,
     /// It needs GPUs or CDI devices. Unset for services that were applied when such requests had no effect; they continue without.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub needs_devices: bool,
@@ -49,7 +52,7 @@ pub struct Revision {
 impl Revision {
     /// The secrets and configs of its containers and of its routes.
     pub fn all_files(&self) -> impl Iterator<Item = &FileAssignment> {
-        self.files.iter().chain(self.route_secrets.values())
+        self.files.iter().chain(self.unmounted_secrets.values())
     }
 
     /// Its hash as answers and labels show it. That of a service with secrets leaves their content out: it could be guessed otherwise.

@@ -87,6 +87,9 @@ pub struct Service {
     /// Scheduled times up to this one have had their run, or are not due. Milliseconds since the epoch.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub scheduled_until: u64,
+    /// What `x-auto-update` has found.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub auto_updates: Option<super::AutoUpdates>,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes references")]

@@ -175,8 +175,8 @@ pub(super) fn prune(spec: &mut StackSpec) {
     let networks: BTreeSet<&str> = services().flat_map(|service| service.networks.keys()).map(String::as_str).collect();
     let policy = spec.snapshot_policy();
     let granted = services().flat_map(|service| &service.secrets).map(|grant| grant.source.as_str());
-    let of_routes: Vec<String> = services().flat_map(|service| service.route_secrets()).collect();
-    let secrets: BTreeSet<&str> = granted.chain(of_routes.iter().map(String::as_str)).chain(policy.secrets()).collect();
+    let unmounted: Vec<String> = services().flat_map(|service| service.unmounted_secrets()).collect();
+    let secrets: BTreeSet<&str> = granted.chain(unmounted.iter().map(String::as_str)).chain(policy.secrets()).collect();
     let configs: BTreeSet<&str> =
         services().flat_map(|service| &service.configs).map(|grant| grant.source.as_str()).collect();
     let volumes: BTreeSet<&str> = services()

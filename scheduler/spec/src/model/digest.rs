@@ -10,7 +10,7 @@ use std::fmt;
 const DIGEST_VERSION: &[u8] = b"orch-service-digest-1\n";
 
 /// The extensions of a service whose change takes effect without new containers.
-pub const LIVE_KEYS: [&str; 2] = ["x-ingress", "x-idle"];
+pub const LIVE_KEYS: [&str; 3] = ["x-ingress", "x-idle", "x-auto-update"];
 
 /// `sha256` in lower-case hexadecimal of what makes a service's containers what they are.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

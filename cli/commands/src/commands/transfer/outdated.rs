@@ -1,6 +1,6 @@
 //! `outdated` and `image search`: queries to registries that transfer no image.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::Result;
@@ -17,6 +17,7 @@ use crate::cells::short;
 use crate::connect::connect;
 use crate::credentials::{self, Server};
 use crate::exit::Exit;
+use crate::lock_file::LockFile;
 use crate::printer::{self, Format};
 use crate::settings::Settings;
 use crate::stack_file;
@@ -32,18 +33,30 @@ pub(crate) async fn run(settings: &Settings, args: Outdated) -> Result<Exit> {
     let format = Format::parse(&args.list.format)?;
     let in_stack = !args.services.is_empty() || stack_file::name_if_any(settings)?.is_some();
     let client = connect(settings)?;
+    let mut lock = LockFile::default();
     let names: BTreeSet<String> = if in_stack {
         let loaded = stack_file::load_images(settings, &args.services)?;
+        lock = LockFile::read(&loaded.lock_path())?.unwrap_or_default();
         let services = loaded.chosen(&args.services, false)?;
         let needed = needed(chosen(&loaded.spec, services.as_ref()), Some(PullPolicy::Always), PullPolicy::Always);
         needed.images.into_iter().map(|image| image.name).collect()
     } else {
         local_image_names(&client).await.into_iter().collect()
     };
-    // The image of a digest never changes.
-    let has_tag = |name: &String| Reference::parse(name).is_ok_and(|reference| reference.digest().is_none());
-    let images: Vec<String> = names.into_iter().filter(has_tag).collect();
-    let states = states(&client, images).await?;
+    // The image of a digest never changes, but an entry of the lock file may.
+    let mut tags = BTreeMap::new();
+    for (name, reference) in names.iter().filter_map(|name| Some((name, Reference::parse(name).ok()?))) {
+        if reference.digest().is_none_or(|digest| lock.images.get(&reference.canonical()) == Some(&digest)) {
+            tags.insert(name.split('@').next().unwrap_or(name).to_owned(), reference.digest());
+        }
+    }
+    let mut states = states(&client, tags.keys().cloned().collect()).await?;
+    for state in &mut states {
+        if let Some(Some(locked)) = tags.get(&state.image) {
+            state.here = locked.to_string();
+            state.outdated = state.error.is_empty() && state.here != state.registry;
+        }
+    }
     let cells = |state: &TagState| {
         let digest = |digest: &str| if digest.is_empty() { "-".to_owned() } else { short(digest, args.list.no_trunc) };
         vec![state.image.clone(), state_text(state), digest(&state.here), digest(&state.registry)]

@@ -28,6 +28,17 @@ pub(super) fn next(state: &State, stack: &Stack) -> Option<u64> {
 }
 
 impl Data {
+    /// Takes the snapshot of `before_up` for an automatic update.
+    pub(crate) async fn snapshot_before_update(&self, stack: &str) -> Result<(), ErrorDetail> {
+        if self
+            .read(|state| state.stacks.get(stack)?.data.policy.as_ref().map(Policy::new))
+            .is_some_and(|it| it.before_up)
+        {
+            self.create(&self.fill().job, stack, Naming { cause: Cause::Up, ..Naming::default() }, None, false).await?;
+        }
+        Ok(())
+    }
+
     /// One run of the schedule.
     pub(super) async fn run_schedule(&self, stack: &str) -> Result<(), ErrorDetail> {
         let Some(settings) = self.read(|state| state.stacks.get(stack).map(|it| it.data.clone())) else {

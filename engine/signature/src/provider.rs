@@ -1,0 +1,62 @@
+//! ring as the cryptography of Sigstore's crates.
+
+use ring::{digest, signature};
+use sigstore_verify::crypto::{CryptoProvider, Error, HashContext, Result, SigningScheme, install_default_provider};
+use sigstore_verify::types::HashAlgorithm;
+
+#[derive(Debug)]
+struct Ring;
+
+struct Hash(digest::Context);
+
+/// Must precede any use of those crates.
+pub(crate) fn install() {
+    // It fails when it is installed already.
+    let _ = install_default_provider(&Ring);
+}
+
+pub(crate) fn algorithm(scheme: SigningScheme) -> Result<&'static dyn signature::VerificationAlgorithm> {
+    Ok(match scheme {
+        SigningScheme::EcdsaP256Sha256 => &signature::ECDSA_P256_SHA256_ASN1,
+        SigningScheme::EcdsaP256Sha384 => &signature::ECDSA_P256_SHA384_ASN1,
+        SigningScheme::EcdsaP384Sha256 => &signature::ECDSA_P384_SHA256_ASN1,
+        SigningScheme::EcdsaP384Sha384 => &signature::ECDSA_P384_SHA384_ASN1,
+        SigningScheme::Ed25519 => &signature::ED25519,
+        SigningScheme::RsaPssSha256 => &signature::RSA_PSS_2048_8192_SHA256,
+        SigningScheme::RsaPkcs1Sha256 => &signature::RSA_PKCS1_2048_8192_SHA256,
+        SigningScheme::RsaPkcs1Sha384 => &signature::RSA_PKCS1_2048_8192_SHA384,
+        SigningScheme::RsaPkcs1Sha512 => &signature::RSA_PKCS1_2048_8192_SHA512,
+        other => return Err(Error::UnsupportedAlgorithm(format!("{other:?}"))),
+    })
+}
+
+impl HashContext for Hash {
+    fn update(&mut self, data: &[u8]) {
+        self.0.update(data);
+    }
+
+    fn finalize(self: Box<Self>) -> Vec<u8> {
+        self.0.finish().as_ref().to_vec()
+    }
+}
+
+impl CryptoProvider for Ring {
+    fn hash(&self, algorithm: HashAlgorithm) -> Result<Box<dyn HashContext>> {
+        Ok(Box::new(Hash(digest::Context::new(match algorithm {
+            HashAlgorithm::Sha2256 => &digest::SHA256,
+            HashAlgorithm::Sha2384 => &digest::SHA384,
+            HashAlgorithm::Sha2512 => &digest::SHA512,
+            other => return Err(Error::UnsupportedAlgorithm(format!("{other:?}"))),
+        }))))
+    }
+
+    fn verify_raw(&self, scheme: SigningScheme, key: &[u8], data: &[u8], signed: &[u8]) -> Result<()> {
+        let key = signature::UnparsedPublicKey::new(algorithm(scheme)?, key);
+        key.verify(data, signed).map_err(|_| Error::SignatureInvalid { scheme })
+    }
+
+    /// Signatures of images come with their message.
+    fn verify_prehashed(&self, scheme: SigningScheme, _: &[u8], _: &[u8], _: &[u8]) -> Result<()> {
+        Err(Error::UnsupportedAlgorithm(format!("{scheme:?} of a digest")))
+    }
+}

@@ -1,0 +1,17 @@
+//! Signatures of images.
+
+use crate::control::IndexResponse;
+use crate::registry::LookupRequest;
+use crate::route::{Json, Query};
+use crate::trust::{TrustEntry, TrustQuery, VerifiedImage};
+
+routes! {
+    /// The rules for signatures.
+    TRUST_RULES: GET "/v1/trust", () => Vec<TrustEntry>, Read, Free, ControlPlane;
+    /// Adds a rule for signatures.
+    ADD_TRUST_RULE: POST "/v1/trust", Json<TrustEntry> => IndexResponse, Admin, Closed, ControlPlane;
+    /// Removes rules for signatures.
+    REMOVE_TRUST_RULES: DELETE "/v1/trust", Query<TrustQuery> => IndexResponse, Admin, Closed, ControlPlane;
+    /// Checks the signatures of an image in its registry.
+    VERIFY_IMAGE: POST "/v1/registry/verify", Json<LookupRequest> => VerifiedImage, Deploy, Free, CalledNode;
+}

@@ -1,0 +1,148 @@
+//! Leader-only: asks registries for the tags of services with `x-auto-update`, and pulls new images by their digests.
+//!
+//! The state machine decides what follows from an answer. A name moves only after a completed update, so no `up` finds a broken image.
+
+use std::collections::{BTreeMap, HashMap};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::sync::Arc;
+use std::time::Duration;
+
+use orch_api::clock::now_ms;
+use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_api::registry::{ImageSource, PullImage, PullWhen, RegistryLogin};
+use orch_core::{AutoUpdateCommand, AutoUpdateStep, Command, Revision, Service, State, TaggedImage};
+use tokio::task::JoinSet;
+
+use crate::peer::leader::data::{Data, refused};
+
+/// Longest sleep while there is a schedule: the clock may be set meanwhile.
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(30);
+/// Shortest time between two reads of all services, however often the state changes.
+const READ_INTERVAL: Duration = Duration::from_millis(250);
+/// After a name could not be moved.
+const RETRY_DELAY: Duration = Duration::from_secs(30);
+
+/// An image's name with the secret of its login. Services with the same share one question.
+type Tag = (String, Option<Vec<u8>>);
+
+/// A service as it was when its work became due.
+struct Due {
+    stack: String,
+    name: String,
+    service: Service,
+    revision: Arc<Revision>,
+}
+
+/// The services with a check in this span of time or a name to move, and the time of the next check.
+fn due(state: &State, after: u64, now: u64) -> (BTreeMap<Tag, Vec<Due>>, Option<u64>) {
+    let (mut due, mut next) = (BTreeMap::<_, Vec<_>>::new(), None);
+    for (stack, (name, service)) in state.stacks.values().flat_map(|of| of.services.iter().map(move |it| (of, it))) {
+        let revision = state.revision(service.revision);
+        let Some(Ok(Some(settings))) = revision.updates_itself.then(|| revision.spec.auto_update()) else { continue };
+        let jitter = BuildHasherDefault::<DefaultHasher>::new().hash_one((&state.cluster, &revision.spec.image));
+        next = next.into_iter().chain(settings.next(now, jitter)).min();
+        let is_time = settings.next(after, jitter).is_some_and(|at| at <= now);
+        if service.unnamed_image().is_some() || is_time && state.takes_auto_updates(stack, name, service) {
+            let login = settings.login.and_then(|key| Some(revision.unmounted_secrets.get(&key)?.content.0.clone()));
+            let (stack, name, service, revision) =
+                (stack.name.clone(), name.clone(), service.clone(), revision.clone());
+            due.entry((revision.spec.image.clone(), login)).or_default().push(Due { stack, name, service, revision });
+        }
+    }
+    (due, next)
+}
+
+/// Runs until the control plane stops.
+pub async fn run(data: Data, source: impl ImageSource) {
+    data.control().while_leading(|| lead(&data, &source)).await;
+}
+
+async fn lead(data: &Data, source: &impl ImageSource) {
+    let (mut applied, mut checks, mut last) = (data.control().watch(), JoinSet::new(), None);
+    let mut running: HashMap<tokio::task::Id, Tag> = HashMap::new();
+    loop {
+        applied.mark_unchanged();
+        let now = now_ms();
+        let (due, next) = data.control().read(|state| due(state, last.unwrap_or(now), now));
+        last = next.map(|_| now);
+        for (tag, services) in due {
+            if running.values().all(|other| *other != tag) {
+                running.insert(checks.spawn(check(data.clone(), source.clone(), tag.clone(), services)).id(), tag);
+            }
+        }
+        let pause = Duration::from_millis(next.unwrap_or(now) - now).min(CLOCK_CHECK_INTERVAL);
+        tokio::select! {
+            Some(ended) = checks.join_next_with_id() => drop(running.remove(&ended.map_or_else(|error| error.id(), |(id, ())| id))),
+            () = tokio::time::sleep(pause), if next.is_some() => {}
+            changed = async { tokio::time::sleep(READ_INTERVAL).await; applied.changed().await } => if changed.is_err() { return },
+        }
+    }
+}
+
+async fn check(data: Data, source: impl ImageSource, (name, login): Tag, services: Vec<Due>) {
+    let (logins, answer) =
+        (login.as_deref().map_or(Ok(Vec::new()), crate::stored_login::read), tokio::sync::OnceCell::new());
+    for due in services {
+        let unnamed = due.service.unnamed_image();
+        let work = async {
+            let logins = logins.clone().map_err(|why| ErrorDetail::new(ErrorCode::Invalid, why))?;
+            let Some(TaggedImage { digest, .. }) = unnamed else {
+                let digest = answer.get_or_init(|| source.resolve_tag(&name, logins.clone())).await.clone()?;
+                return due.update(&data, &source, digest, logins).await;
+            };
+            // Another leader may have pulled it.
+            source.pull(due.image(digest), logins).await?;
+            source.move_tag(name.clone(), digest.clone()).await?;
+            due.propose(&data, AutoUpdateStep::Named).await
+        };
+        let Err(ErrorDetail { message, .. }) = work.await else { continue };
+        if due.service.auto_update_failure().as_ref() != Some(&message) {
+            tracing::warn!(stack = due.stack, service = due.name, error = message, "an automatic update has failed");
+            // The next check repeats it.
+            let _ = due.propose(&data, AutoUpdateStep::Failed(message)).await;
+        }
+        if unnamed.is_some() {
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    }
+}
+
+impl Due {
+    fn image(&self, digest: &str) -> PullImage {
+        let spec = &self.revision.spec;
+        PullImage {
+            name: format!("{}@{digest}", spec.image),
+            platform: spec.platform.clone().unwrap_or_default(),
+            when: PullWhen::Missing,
+        }
+    }
+
+    async fn update(
+        &self,
+        data: &Data,
+        source: &impl ImageSource,
+        digest: String,
+        logins: Vec<RegistryLogin>,
+    ) -> Result<(), ErrorDetail> {
+        let updates = self.service.auto_updates.clone().unwrap_or_default();
+        let found = match updates.known(&digest) {
+            Some(known) if updates.latest.as_ref() == Some(known) && updates.error.is_none() => return Ok(()),
+            Some(known) => known.clone(),
+            None => TaggedImage { id: source.pull(self.image(&digest), logins).await?, digest },
+        };
+        if self.service.takes(&found) {
+            data.snapshot_before_update(&self.stack).await?;
+        }
+        self.propose(data, AutoUpdateStep::Found(found)).await
+    }
+
+    async fn propose(&self, data: &Data, step: AutoUpdateStep) -> Result<(), ErrorDetail> {
+        let command = AutoUpdateCommand {
+            stack: self.stack.clone(),
+            service: self.name.clone(),
+            version: self.service.version(),
+            step,
+        };
+        data.control().propose(Command::AutoUpdate(command)).await.map(drop).map_err(refused)
+    }
+}
