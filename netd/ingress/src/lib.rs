@@ -10,6 +10,7 @@
 #![forbid(unsafe_code)]
 
 mod backend;
+mod batch;
 mod body;
 mod clients;
 mod forward;

@@ -13,6 +13,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::backend::{BUFFER_BYTES, tune};
+use crate::batch::Batched;
 use crate::clients::Connection;
 use crate::request;
 use crate::server::Server;
@@ -89,7 +90,7 @@ async fn speak(
     // A browser that leaves a page resets all of its streams at once.
     http.max_pending_accept_reset_streams(MAX_STREAMS as usize);
     http.initial_stream_window_size(STREAM_WINDOW_BYTES).initial_connection_window_size(2 * STREAM_WINDOW_BYTES);
-    let mut serving = pin!(http.serve_connection(TokioIo::new(stream), service));
+    let mut serving = pin!(http.serve_connection(TokioIo::new(Batched::new(stream)), service));
     tokio::select! {
         biased;
         result = &mut serving => return result,
