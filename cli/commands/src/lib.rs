@@ -27,7 +27,6 @@ mod settings;
 mod shown_warnings;
 mod stack_file;
 mod table_width;
-mod template;
 mod terminal;
 mod units;
 mod unsupported;

@@ -5,11 +5,11 @@ use std::io::Write;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::Result;
+use orch_spec::template::{self, Form, Template};
 use serde::Serialize;
 
 use crate::exit::{Exit, Failure};
 pub(crate) use crate::program_name::is_called;
-use crate::template::{self, Form, Template};
 use orch_api::client::ClientError;
 use orch_api::error::{ErrorCode, chain};
 

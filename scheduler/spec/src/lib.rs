@@ -57,5 +57,6 @@ mod source;
 pub mod span;
 mod suggest;
 pub use suggest::suggest;
+pub mod template;
 mod words;
 mod yaml;

@@ -18,11 +18,7 @@ mod tar_seeds;
 mod template;
 mod variables;
 
-// These modules import nothing from their crates. Compiled here, they stay private, and no test waits for `orch-commands`.
-#[path = "../../../cli/commands/src"]
-mod commands {
-    pub(crate) mod template;
-}
+// This module imports nothing from its crate. Compiled here, it stays private.
 #[path = "../../../engine/src"]
 #[allow(unreachable_pub, unused_imports, reason = "the engine exports and uses more of it")]
 mod engine {

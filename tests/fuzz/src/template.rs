@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use orch_spec::template::{Form, Template};
 use serde_json::json;
 
-use crate::commands::template::{Form, Template};
 use crate::input::texts;
 
 /// Any template ends, with a text or an error. Text without an action is printed as it is, and so is a quoted one.

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use anyhow::Result;
 use jiff::Timestamp;
+use orch_spec::template::{Form, Template};
 use serde_json::{Map, Value};
 
 use super::USAGE;
 use crate::args::DockerList;
 use crate::exit::{Exit, Failure};
 use crate::printer;
-use crate::template::{Form, Template};
 
 /// Width of a column with the space after it.
 const MIN_COLUMN_WIDTH: usize = 10;

@@ -7,6 +7,7 @@ use axum::http::Method;
 use futures_util::StreamExt;
 use jiff::Timestamp;
 use orch_api::client::escape;
+use orch_spec::template::{Form, Template};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -14,7 +15,6 @@ use super::listing::{aligned, template};
 use super::{Engine, filters, is_missing, report};
 use crate::exit::{Exit, Failure};
 use crate::printer;
-use crate::template::{Form, Template};
 
 /// Width of a column of `top`, at least.
 const PROCESS_COLUMN_WIDTH: usize = 20;

@@ -1,4 +1,4 @@
-//! Templates of `--format`: the language of Go's text/template as scripts use it for Docker, filled from JSON.
+//! Templates of `--format` and of log tags: the language of Go's text/template as scripts use it for Docker, filled from JSON.
 //!
 //! [`parse`] makes the tree, [`function`] has the functions. Absent: templates within templates.
 
@@ -22,7 +22,7 @@ const STEP_BYTES: usize = 256;
 
 /// Whose rules hold where a row has no text of its own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Form {
+pub enum Form {
     /// Lists and objects are JSON, and nothing is an empty text.
     Json,
     /// Lists, maps and nothing are written as Go writes them.
@@ -31,7 +31,7 @@ pub(crate) enum Form {
 
 /// Why a template cannot be filled.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Error {
+pub enum Error {
     /// The row has no field of this name.
     Field(String),
     /// Anything else.
@@ -55,7 +55,7 @@ fn fail<T>(text: impl Into<String>) -> Result<T> {
 
 /// A parsed template.
 #[derive(Debug, Clone)]
-pub(crate) struct Template {
+pub struct Template {
     nodes: Vec<Node>,
 }
 
@@ -64,7 +64,7 @@ impl Template {
     ///
     /// # Errors
     /// When it is not one.
-    pub(crate) fn parse(text: &str) -> std::result::Result<Self, String> {
+    pub fn parse(text: &str) -> std::result::Result<Self, String> {
         // Shells pass these on as they were typed.
         let text = text.replace("\\t", "\t").replace("\\n", "\n");
         Ok(Self { nodes: parse::parse(&text)? })
@@ -74,7 +74,7 @@ impl Template {
     ///
     /// # Errors
     /// For a field that the row does not have, and for operations that its value does not allow.
-    pub(crate) fn fill(&self, row: &Value, labels: &BTreeMap<String, String>, form: Form) -> Result<String> {
+    pub fn fill(&self, row: &Value, labels: &BTreeMap<String, String>, form: Form) -> Result<String> {
         let mut run = Run { root: row, labels, form, variables: Vec::new(), text: String::new(), work: 0 };
         run.nodes(&self.nodes, &Item::Value(row.clone()))?;
         Ok(run.text)
