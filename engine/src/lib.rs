@@ -56,6 +56,7 @@ mod whiteout;
 
 pub use io_error::IoError;
 pub use sys::clock::ClockDiscipline;
+pub use sys::unacknowledged_bytes;
 pub use sys_tun::open_persistent as open_tun;
 
 /// An error with its causes on one line, as `message: cause: cause of that`.

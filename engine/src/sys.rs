@@ -50,6 +50,14 @@ pub(crate) fn overlay_of_single_layers() -> Result<Option<OwnedFd>, nix::errno::
     if reads_keys { context().map(Some) } else { Ok(None) }
 }
 
+/// The bytes written to a TCP socket that its peer has not acknowledged.
+pub fn unacknowledged_bytes(socket: BorrowedFd<'_>) -> io::Result<u32> {
+    let mut bytes: libc::c_int = 0;
+    // SAFETY: this request writes one int, and `bytes` is one that outlives the call.
+    let result = unsafe { libc::ioctl(socket.as_raw_fd(), libc::TIOCOUTQ, &raw mut bytes) };
+    if result < 0 { Err(io::Error::last_os_error()) } else { Ok(bytes.unsigned_abs()) }
+}
+
 /// A pidfd, closed on exec as all are.
 pub(crate) fn pidfd_open(pid: i32) -> io::Result<OwnedFd> {
     // SAFETY: integers only.

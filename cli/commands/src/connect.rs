@@ -25,13 +25,15 @@ const STARTUP_RACE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Variables that an auto-started agent inherits. All others belong to the user and may hold secrets of stack files, which anyone who can
 /// read the environment of the agent's process would see as long as it runs.
-const INHERITED_VARIABLES: [&str; 21] = [
+const INHERITED_VARIABLES: [&str; 23] = [
     "PATH",
     "LANG",
     "LC_ALL",
     "TZ",
     "RUST_BACKTRACE",
     "ORCH_LOG",
+    "ORCH_LOG_DRIVER",
+    "ORCH_LOG_OPTIONS",
     "ORCH_CLOCK_OFFSET",
     "ORCH_DEFAULT_PIDS_LIMIT",
     "ORCH_BUILD_CONTEXT_LIMIT",

@@ -147,6 +147,7 @@ async fn serve(args: &AgentOptions, lock: nix::fcntl::Flock<std::fs::File>, mut 
     if entry::has_left(&args.data_dir) || restore::replaces_cluster(&args.data_dir) {
         composition.evict().await;
     }
+    composition.agent.log_drivers().finish().await;
     let releasing = composition.agent.clone();
     let _ = tokio::task::spawn_blocking(move || releasing.release()).await;
     if let Some(control) = &composition.control {
@@ -214,7 +215,8 @@ async fn exit_reason(idle_exit: u64, composition: &Composition, activity: &Activ
                 let is_alone = composition.peers.membership().borrow().is_none();
                 let has_backups = |control: &Control| control.read(|state| state.backups.is_some() || state.has_data_work());
                 let makes_backups = composition.control.as_ref().is_some_and(has_backups);
-                if !is_alone || makes_backups || !composition.agent.is_idle() || activity.connections.load(Ordering::Relaxed) > 0 {
+                let is_idle = composition.agent.is_idle() && composition.agent.log_drivers().is_idle();
+                if !is_alone || makes_backups || !is_idle || activity.connections.load(Ordering::Relaxed) > 0 {
                     idle_since = Instant::now();
                 } else if idle_since.elapsed() >= Duration::from_secs(idle_exit) {
                     return "idle";

@@ -158,7 +158,7 @@ const INFO: &str = r#"{
   "DriverStatus": [],
   "Plugins": {
     "Volume": ["local"], "Network": ["bridge", "host", "ipvlan", "macvlan", "null", "overlay"], "Authorization": null,
-    "Log": ["json-file", "local", "none"]
+    "Log": ["fluentd", "gelf", "journald", "json-file", "local", "loki", "none", "otlp", "syslog"]
   },
   "OomKillDisable": false, "IPv4Forwarding": true, "Debug": false, "NFd": 0, "NGoroutines": 0,
   "NEventsListener": 0, "LoggingDriver": "json-file", "OperatingSystem": "orch",

@@ -62,6 +62,12 @@ pub struct AgentOptions {
     /// Process limit of containers that set none; 0 = unlimited [default: an eighth of the host's limit]
     #[arg(long, value_name = "N", env = "ORCH_DEFAULT_PIDS_LIMIT", allow_negative_numbers = true)]
     pub default_pids_limit: Option<i64>,
+    /// Log driver of containers that name none [default: json-file]
+    #[arg(long, value_name = "DRIVER", env = "ORCH_LOG_DRIVER")]
+    pub log_driver: Option<String>,
+    /// Options of that driver
+    #[arg(long, value_name = "KEY=VALUE,…", env = "ORCH_LOG_OPTIONS", hide_env_values = true)]
+    pub log_options: Option<String>,
     /// Size of a build context that a client sends, and of all that are kept [default: a tenth of the disk]
     #[arg(long, value_name = "SIZE", env = "ORCH_BUILD_CONTEXT_LIMIT")]
     pub build_context_limit: Option<ByteSize>,

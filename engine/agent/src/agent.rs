@@ -87,6 +87,7 @@ impl Agent {
             control,
             records,
             removed_logs: removed_logs::RemovedLogs::default(),
+            log_drivers: orch_logging::LogDrivers::default(),
             state: Mutex::new(state),
             observing: Mutex::default(),
             observing_volumes: Mutex::default(),
@@ -99,6 +100,7 @@ impl Agent {
         });
         names::attach_all(&shared);
         crate::copies::refresh_all(&shared);
+        crate::log_driver::adopt(&shared, &containers);
         reconcile::spawn(&shared, link);
         tokio::spawn(disk_space::watch(shared.clone()));
         build::clean(&shared);
@@ -138,6 +140,11 @@ impl Agent {
     /// Whether nothing runs, nothing is assigned and no operation is in progress.
     pub fn is_idle(&self) -> bool {
         self.shared.lock().is_idle()
+    }
+
+    /// Its log drivers, which outlive removed containers.
+    pub fn log_drivers(&self) -> &orch_logging::LogDrivers {
+        &self.shared.log_drivers
     }
 
     /// Stops all containers because the host shuts down; desired states stay, so they start again with the host. Blocks until the

@@ -24,6 +24,9 @@ pub(crate) fn details(shared: &Arc<Shared>, info: &ContainerInfo) -> Result<Cont
     config.files.iter_mut().filter(|file| file.secret).for_each(|file| file.digest.clear());
     config.masked_paths = Some(orch_engine::runtime::masked_paths(&config));
     config.read_only_paths = Some(orch_engine::runtime::read_only_paths(&config));
+    if let Some(logging) = crate::log_driver::stored(&config) {
+        config.caller[crate::log_driver::CALLER_FIELD] = convert(&logging.without_credentials())?;
+    }
     let config = convert(&config)?;
     let times = shared.engine.start_times(&info.config.id).ok().flatten();
     let id = TaskId::from(info.config.labels.get(label::TASK).unwrap_or(&view.id).as_str());
@@ -32,7 +35,7 @@ pub(crate) fn details(shared: &Arc<Shared>, info: &ContainerInfo) -> Result<Cont
     Ok(ContainerDetails {
         view: fields,
         config,
-        spec: task.map(|task| task.spec.clone()),
+        spec: task.map(|task| Arc::new(task.spec.without_log_credentials())),
         network_of: task.and_then(|task| match &task.network {
             TaskNetwork::Task(owner) => Some(state.observed.tasks.get(owner)?.container.as_ref()?.id.0.clone()),
             _ => None,

@@ -32,7 +32,11 @@ pub(crate) fn facts(shared: &Shared) -> NodeFacts {
             labels.insert(label.to_owned(), list.join(","));
         }
     }
-    let abilities = [&orch_spec::model::LIVE_KEYS[..], &[orch_spec::egress::KEY, NodeFacts::ENCRYPTION]].concat();
+    let abilities = [
+        &orch_spec::model::LIVE_KEYS[..],
+        &[orch_spec::egress::KEY, NodeFacts::ENCRYPTION, orch_spec::log_driver::ABILITY],
+    ]
+    .concat();
     labels.insert(NodeFacts::ABILITIES.to_owned(), abilities.join(","));
     let memory = std::fs::read_to_string("/proc/meminfo").ok().and_then(|text| {
         let line = text.lines().find(|l| l.starts_with("MemTotal:"))?;

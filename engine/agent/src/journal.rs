@@ -87,6 +87,12 @@ impl Journal {
         self.publish();
     }
 
+    /// Records that a log driver has dropped lines of a container, which may be gone.
+    pub(crate) fn record_dropped_logs(&self, id: &ContainerId, name: &str) {
+        self.record(id, None, now_ns(), "logs_dropped", |entry| name.clone_into(&mut entry.name));
+        self.publish();
+    }
+
     fn record(
         &self,
         id: &ContainerId,

@@ -28,6 +28,7 @@ mod journal;
 mod lease;
 mod local;
 mod lock;
+mod log_driver;
 pub mod lower;
 mod metrics;
 mod network;

@@ -12,7 +12,7 @@ use orch_engine::container::merge::{ContainerRequest, MergeError, Merged, merge}
 use orch_engine::image::{Healthcheck, ImageConfig};
 use orch_engine::volume::is_generated_name;
 use orch_spec::assignment::{TaskAssignment, TaskId, TaskNetwork};
-use orch_spec::model::{HealthTest, MountSource, NamespaceMode, NoDevice, SeccompProfile, ServiceSpec};
+use orch_spec::model::{HealthTest, LoggingSpec, MountSource, NamespaceMode, NoDevice, SeccompProfile, ServiceSpec};
 use orch_spec::ready::Ready;
 use serde::{Deserialize, Serialize};
 
@@ -127,6 +127,9 @@ pub struct CallerData {
     pub ready: Option<Ready>,
     /// Creation time, ns since the epoch.
     pub created_at: i64,
+    /// Its log driver, if that sends lines.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub log_driver: Option<LoggingSpec>,
 }
 
 /// The container for a task.
@@ -139,7 +142,8 @@ pub fn lower(task: &TaskAssignment, context: &LowerContext<'_>) -> Result<Contai
     let merged = merged(task, context)?;
     let has_probe = merged.healthcheck.as_ref().and_then(|check| check.test.first()).is_some_and(|kind| kind != "NONE");
     let ready = spec.ready().or((!has_probe && !task.route_ports.is_empty()).then_some(Ready::Routes));
-    let caller = CallerData { healthcheck: merged.healthcheck.clone(), ready, created_at: context.now };
+    let log_driver = spec.logging.clone().filter(|logging| task.sends_logs && logging.sends());
+    let caller = CallerData { healthcheck: merged.healthcheck.clone(), ready, log_driver, created_at: context.now };
     let network_owner = context.network_owner.as_ref().map(|(_, container)| container.clone());
     Ok(ContainerConfig {
         id: context.id.clone(),
@@ -552,6 +556,10 @@ fn logging(spec: &ServiceSpec) -> Logging {
     }
     if let Some(files) = from.options.get("max-file").and_then(|text| text.parse().ok()) {
         logging.max_file = std::cmp::max(files, 1);
+    }
+    // A single file is deleted as soon as it is full, before its last lines are sent.
+    if from.sends() && logging.max_file == 1 {
+        (logging.max_file, logging.max_size) = (2, logging.max_size.div_ceil(2));
     }
     logging
 }

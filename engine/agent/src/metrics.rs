@@ -25,6 +25,7 @@ pub(crate) fn write(shared: &Arc<Shared>, out: &mut Exposition) {
     ingress::write(&shared.config.ingress_dir(), out);
     network::write(out);
     egress::write(shared, out);
+    crate::log_driver::write_metrics(shared, out);
     disk::write(&shared.config, out);
     agent::write(out);
     out.histogram("orch_reconcile_duration_seconds", "Time of one planning round of the agent.", &shared.plan_times);

@@ -124,6 +124,7 @@ pub(crate) fn spawn(shared: &Arc<Shared>, link: NodeLink) {
         );
     tokio::spawn(ingress::supervise(shared.clone(), reports.clone()));
     tokio::spawn(crate::network::encryption::watch(shared.clone(), reports.clone()));
+    tokio::spawn(crate::log_driver::report_losses(shared.clone(), reports.clone()));
     tokio::spawn(report::report_devices(shared.clone(), reports.clone()));
     tokio::spawn(report::report_changes(shared.clone(), reports));
     tokio::spawn(lease::renew(shared.clone(), leases));

@@ -35,6 +35,7 @@ pub struct Shared {
     pub(crate) control: Arc<dyn ControlPlane>,
     pub(crate) records: Records,
     pub(crate) removed_logs: removed_logs::RemovedLogs,
+    pub(crate) log_drivers: orch_logging::LogDrivers,
     pub(crate) state: Mutex<State>,
     /// Held from reading a container's state in the engine until it is stored in `state`, so that an older reading never replaces a newer
     /// one.

@@ -10,12 +10,22 @@ use reqwest::{Client, ClientBuilder, Url, redirect};
 pub use resolver::SystemResolver;
 use rustls::{ClientConfig, RootCertStore};
 
-/// A client for one server, which follows no redirect and repeats nothing. Without `roots` it trusts those of the host, else Mozilla's.
+/// The roots of the host, else Mozilla's.
+pub fn host_roots() -> RootCertStore {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    if roots.is_empty() {
+        roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned());
+    }
+    roots
+}
+
+/// A client for one server, which follows no redirect and repeats nothing. Without `roots` it trusts [`host_roots`].
 pub fn client(server: &Url, mut roots: RootCertStore) -> ClientBuilder {
     if roots.is_empty() && server.scheme() == "https" {
-        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    }
-    if roots.is_empty() {
+        roots = host_roots();
+    } else if roots.is_empty() {
+        // For a proxy with TLS.
         roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned());
     }
     let tls = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))

@@ -25,7 +25,7 @@ const MAX_LOG_FILES: u32 = 1000;
 /// Size of one read: some hundred lines.
 const LOG_READ_BYTES: usize = 64 << 10;
 /// The writer limits an entry (16 KiB of text, each byte escaped to at most six); a longer one is invalid.
-const MAX_LOG_ENTRY_BYTES: usize = 1 << 20;
+pub const MAX_LOG_ENTRY_BYTES: usize = 1 << 20;
 /// How often a follower checks whether the container is still running when it gets no inotify event.
 const FOLLOW_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -406,13 +406,14 @@ fn gap_notice() -> LogLine {
     LogLine { time, stream: Stream::Stderr, text }
 }
 
-fn identity(file: &File) -> io::Result<(u64, u64)> {
+/// The device and inode of a file.
+pub fn identity(file: &File) -> io::Result<(u64, u64)> {
     file.metadata().map(|meta| (meta.dev(), meta.ino()))
 }
 
 /// Opens the files newer than `after`, or all, oldest first. During a rotation one name in the middle may be missing for a moment: two in
 /// a row mean the end. Returns true when `after` no longer exists: lines in between are lost.
-fn open_files(directory: &Path, after: Option<(u64, u64)>) -> io::Result<(VecDeque<File>, bool)> {
+pub fn open_files(directory: &Path, after: Option<(u64, u64)>) -> io::Result<(VecDeque<File>, bool)> {
     let mut files = VecDeque::new();
     let mut seen = Vec::new();
     let mut missing = 0;

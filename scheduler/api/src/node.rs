@@ -292,7 +292,7 @@ pub struct ContainerEvent {
     pub number: u64,
     /// Nanoseconds since the epoch.
     pub time: i64,
-    /// `create`, `start`, `die`, `oom`, `pause`, `unpause`, `health_status`, `rename`, `update`, `destroy`.
+    /// `create`, `start`, `die`, `oom`, `pause`, `unpause`, `health_status`, `rename`, `update`, `destroy`, `logs_dropped`.
     pub action: String,
     /// 64 hex digits.
     pub id: String,

@@ -209,6 +209,7 @@ fn task_assignment(state: &State, task: &Task, assigned: DesiredTask) -> TaskAss
         comes_back: state.is_cluster() && !task.one_off,
         in_cluster: state.is_cluster(),
         needs_devices: revision.needs_devices,
+        sends_logs: revision.sends_logs,
         lease_ms: revision.lease_ms.filter(|_| !task.one_off),
         route_ports: state.route_ports(task),
         idle_ms: revision.idle_ms.filter(|_| !task.one_off && !revision.spec.deploy.mode.is_job()),

@@ -190,6 +190,7 @@ impl<'s> NodeCheck<'s> {
         }
         let keys = [
             (orch_spec::egress::KEY, self.revision.limits_egress),
+            (orch_spec::log_driver::ABILITY, self.revision.sends_logs),
             (orch_spec::ingress::KEY, !self.revision.routes.is_empty()),
             (orch_spec::idle::KEY, self.revision.idle_ms.is_some()),
         ];

@@ -1,4 +1,5 @@
-//! Reports of nodes. A report describes the current status, so applying it twice changes nothing.
+//! Reports of nodes. A report describes the current status, so applying it twice changes nothing, but repeats an event
+//! of dropped log lines.
 
 use std::collections::BTreeSet;
 
@@ -39,6 +40,24 @@ impl State {
             NodeReport::VolumesRemoved(names) => self.record_removed_volumes(moment, node, names, changes),
             NodeReport::Volumes { all, copies } => self.record_copies(moment, node, *all, copies, changes),
             NodeReport::Encryption(report) => self.record_encryption(node, report, changes),
+            NodeReport::LogsDropped(dropped) => {
+                let attributes = [
+                    ("service", dropped.service.clone()),
+                    ("node", node.0.clone()),
+                    ("container", dropped.container.clone()),
+                    ("lines", dropped.lines.to_string()),
+                    ("reason", dropped.reason.clone()),
+                ];
+                self.event(
+                    moment,
+                    "container",
+                    "logs_dropped",
+                    &dropped.task,
+                    &dropped.name,
+                    &dropped.stack,
+                    &attributes,
+                );
+            }
             NodeReport::Applied { version } => self.record_applied(moment, node, *version, changes),
             NodeReport::Ingress(report) => {
                 self.nodes.get_mut(node).into_iter().for_each(|node| node.ingress = Some(report.clone()));

@@ -44,8 +44,8 @@ impl Bound {
         Forbidden::Object { kind, name: name.to_owned(), client: self.client.clone() }
     }
 
-    fn check_service(&self, name: &str, spec: &ServiceSpec) -> Result<(), Forbidden> {
-        match limits::beyond_container(spec) {
+    fn check_service(&self, name: &str, spec: &ServiceSpec, has_log_drivers: bool) -> Result<(), Forbidden> {
+        match limits::beyond_container(spec, has_log_drivers) {
             Some(setting) => Err(self.setting(format!("service {name}"), setting)),
             None => Ok(()),
         }
@@ -58,7 +58,9 @@ impl Bound {
             spec.copy.iter().try_for_each(|copy| self.require_stack(&copy.original))?;
             self.check_policy(state, spec)?;
         }
-        spec.services.iter().try_for_each(|(name, service)| self.check_service(name, service))?;
+        spec.services
+            .iter()
+            .try_for_each(|(name, service)| self.check_service(name, service, state.follows(rules::LOG_DRIVERS)))?;
         for (key, volume) in &spec.volumes {
             let full = if volume.name.is_empty() { format!("{}_{key}", spec.name) } else { volume.name.clone() };
             let is_present = state.volumes.get(&full).is_some_and(|present| present.driver_opts == volume.driver_opts);
@@ -91,7 +93,7 @@ impl Bound {
     }
 
     fn check_revision(&self, state: &State, service: &str, revision: &Revision) -> Result<(), Forbidden> {
-        self.check_service(service, &revision.spec)?;
+        self.check_service(service, &revision.spec, revision.sends_logs)?;
         for name in revision.volumes.values() {
             if state.volumes.get(name).is_some_and(|volume| is_of_host(&volume.driver_opts)) {
                 return Err(self.setting(format!("volume {name}"), "driver_opts"));
@@ -155,7 +157,7 @@ impl Bound {
         match command {
             Command::ApplyStack(request) => self.check_apply(state, request),
             Command::RunOneOff(request) => {
-                self.check_service(&request.service, &request.one_off)?;
+                self.check_service(&request.service, &request.one_off, state.follows(rules::LOG_DRIVERS))?;
                 if request.container_name.as_deref().is_some_and(limits::is_like_id) {
                     return Err(self.setting(format!("service {}", request.service), "container_name"));
                 }
@@ -167,7 +169,7 @@ impl Bound {
                     .try_for_each(|name| self.check_container_name(state, &request.stack, name))
             }
             Command::UpdateService(request) => {
-                self.check_service(&request.service, &request.spec)?;
+                self.check_service(&request.service, &request.spec, state.follows(rules::LOG_DRIVERS))?;
                 self.check_present(state, &request.stack)
             }
             Command::RemoveStack(request) => self.check_present(state, &request.stack),

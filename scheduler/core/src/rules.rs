@@ -78,6 +78,8 @@ pub(crate) const ROUTES_AND_SLEEP: u32 = 26;
 pub(crate) const ENCRYPTION: u32 = 26;
 /// Services with `x-egress` run only where the list is enforced. Until then the API refuses the key.
 pub(crate) const EGRESS: u32 = 26;
+/// Log drivers take effect, need a node that has them, and are closed to clients that are bound to stacks.
+pub(crate) const LOG_DRIVERS: u32 = 26;
 /// An explicit `platform` also fits nodes that emulate it, and a task needs a node that can enforce its limits.
 pub(crate) const NODE_ABILITIES: u32 = 26;
 

@@ -305,6 +305,9 @@ pub struct TaskAssignment {
     /// How long its container runs without contact to the leader, milliseconds; `None` = it is not stopped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lease_ms: Option<u64>,
+    /// Its log driver takes effect.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub sends_logs: bool,
     /// The ports on which it gets requests of the ingress; `None` = that of its image.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub route_ports: BTreeSet<Option<u16>>,
@@ -673,6 +676,8 @@ pub enum NodeReport {
     Ingress(IngressReport),
     /// The state of its encryption. Sent only for an [`Assignment::encryption`], so older managers never get it.
     Encryption(EncryptionReport),
+    /// A log driver has dropped lines. Sent only to managers that ask for reports of volumes: older ones cannot read it.
+    LogsDropped(crate::log_driver::DroppedLines),
     /// Nodes that packets of containers do not reach properly, and why; always the complete list. The entry of the reporting node itself
     /// names the ports that it does not publish because another program uses them, separated by [`UNPUBLISHED_SEPARATOR`]: managers of the
     /// first release know no other report for it.

@@ -145,6 +145,10 @@ pub(super) fn text_map(node: &Node, key: &str) -> BTreeMap<String, String> {
     section(node, key).map(|(key, entry)| (key.to_owned(), entry.node.scalar_text().unwrap_or_default())).collect()
 }
 
+pub(crate) fn logging(node: &Node) -> crate::model::LoggingSpec {
+    crate::model::LoggingSpec { driver: text(node, "driver"), options: text_map(node, "options") }
+}
+
 /// A mapping of texts in which "no value" is something else than the empty text.
 pub(super) fn optional_map(node: &Node, key: &str) -> BTreeMap<String, Option<String>> {
     section(node, key).map(|(key, entry)| (key.to_owned(), entry.node.scalar_text())).collect()

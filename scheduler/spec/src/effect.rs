@@ -2,6 +2,7 @@
 
 use crate::code;
 use crate::lan;
+use crate::log_driver::{CONTENT_OPTIONS, DRIVERS};
 use crate::node::{Node, Value};
 use crate::problem::{Problem, Report};
 use crate::span::Span;
@@ -104,21 +105,25 @@ impl Effects<'_> {
 
     fn logging(&mut self, service: &str, node: &Node) {
         let Some(logging) = node.some("logging") else { return };
-        if let Some((driver, span)) = text(logging, "driver")
+        let spec = crate::bind::logging(logging);
+        if let Some((driver, span)) = text(logging, "driver").filter(|_| !spec.sends())
             && !matches!(driver, "json-file" | "local" | "none")
         {
-            let what = format!("`logging.driver: {driver}` of service `{service}`");
-            self.none(
-                what,
-                span,
-                "orch keeps output itself: `orch logs` shows it; there are `json-file`, `local` and `none`",
-            );
+            let why = format!("`orch logs` shows the output; drivers that send it are `{}`", DRIVERS.join("`, `"));
+            self.none(format!("`logging.driver: {driver}` of service `{service}`"), span, &why);
             return;
         }
+        let unused = spec.log_driver().ok().flatten().map(|driver| driver.unused).unwrap_or_default();
         for (option, entry) in logging.get("options").into_iter().flat_map(Node::entries) {
-            if !LOG_OPTIONS.contains(&&**option) {
-                let what = format!("`logging.options.{option}` of service `{service}`");
-                self.none(what, entry.key, "there are `max-size` and `max-file`");
+            let why = if spec.sends() {
+                unused.iter().find(|(name, _)| **name == **option).map(|(_, why)| *why)
+            } else if spec.driver.is_none() && CONTENT_OPTIONS.contains(&&**option) {
+                Some("unless the host has a default log driver")
+            } else {
+                (!LOG_OPTIONS.contains(&&**option)).then_some("there are `max-size` and `max-file`")
+            };
+            if let Some(why) = why {
+                self.none(format!("`logging.options.{option}` of service `{service}`"), entry.key, why);
             }
         }
     }

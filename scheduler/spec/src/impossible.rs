@@ -4,6 +4,7 @@
 use std::net::IpAddr;
 
 use crate::code;
+use crate::log_driver::OptionError;
 use crate::model::{ByteSize, Duration};
 use crate::node::{Node, Value};
 use crate::problem::{Problem, Report};
@@ -230,6 +231,10 @@ impl Service<'_> {
 
     fn logging(&mut self) {
         let Some(logging) = self.node.some("logging") else { return };
+        if let Err(OptionError { option, why }) = crate::bind::logging(logging).log_driver() {
+            let span = logging.get("options").and_then(|options| options.get(&option)).unwrap_or(logging).span;
+            self.bad(&format!("`logging.options.{option}`"), &why, span, "docs/logging.md lists each driver's options");
+        }
         if text(logging, "driver").is_some_and(|(_, driver)| !matches!(driver, "json-file" | "local")) {
             return;
         }

@@ -32,6 +32,7 @@ mod json_schema;
 pub mod lan;
 pub mod lease;
 pub mod load;
+pub mod log_driver;
 mod merge;
 pub mod model;
 pub mod name;

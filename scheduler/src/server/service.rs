@@ -52,7 +52,7 @@ fn detail(state: &State, stack: &str, name: &str) -> Option<ServiceDetail> {
     }
     Some(ServiceDetail {
         service,
-        spec: Arc::clone(&revision.spec),
+        spec: Arc::new(revision.spec.without_log_credentials()),
         history: record.history.len(),
         vips,
         tasks: tasks.into_iter().map(|task| view::task(state, task)).collect(),

@@ -16,8 +16,8 @@ const EMPTY_NAMES: &[&str] = &["utils", "util", "common", "helpers", "helper", "
 const UNSAFE_CRATE: &str = "engine/src/";
 const UNSAFE_PLACE: &str = "engine/src/sys";
 
-/// The table of routes, and the client of registries, whose own API has paths that begin alike.
-const API_PATH_PLACES: &[&str] = &["scheduler/api/src/routes", "engine/registry/"];
+/// The table of routes, and the clients of registries and of OTLP, whose own APIs have paths that begin alike.
+const API_PATH_PLACES: &[&str] = &["scheduler/api/src/routes", "engine/registry/", "scheduler/spec/src/log_driver.rs"];
 
 /// Folders of pure crates: no order may depend on a hasher, no time or chance come from outside.
 const PURE_FOLDERS: &[&str] = &["scheduler/core/src/"];

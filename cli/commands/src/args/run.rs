@@ -237,7 +237,7 @@ pub(crate) struct ContainerRun {
     /// Annotation KEY=VALUE; repeatable
     #[arg(long, value_name = "KEY=VALUE")]
     pub annotation: Vec<String>,
-    /// Log driver: json-file or none
+    /// Log driver: json-file, none, syslog, journald, loki, otlp, fluentd or gelf
     #[arg(long, value_name = "DRIVER")]
     pub log_driver: Option<String>,
     /// Log option KEY=VALUE; repeatable

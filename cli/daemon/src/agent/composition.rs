@@ -236,6 +236,8 @@ async fn start_agent(
         shim_command: vec!["/proc/self/exe".into(), "shim".into()],
         repository_command: vec!["/proc/self/exe".into(), repository_process::COMMAND.into()],
         pids_limit: args.default_pids_limit,
+        logging: orch_logging::host_default(args.log_driver.as_deref(), args.log_options.as_deref())
+            .context("read ORCH_LOG_DRIVER and ORCH_LOG_OPTIONS")?,
         build_context_limit: args.build_context_limit.map(|size| size.limit().unwrap_or(u64::MAX)),
         cdi_folders: args.cdi_spec_dirs.clone(),
         storage: [StorageKind::Overlay, StorageKind::Copy]

@@ -51,6 +51,9 @@ pub(crate) async fn create(
     if let Some(fields) = host_config.as_object_mut() {
         fields.retain(|name, _| !unknown.contains(name) && !warnings.iter().any(|it| it.discards == Some(name)));
     }
+    if let Some(logging) = spec.logging.as_ref().filter(|logging| logging.sends()) {
+        host_config["LogConfig"]["Config"] = json!(logging.without_credentials().options);
+    }
     with_older_defaults(version, &request, &mut spec, &mut host_config)?;
     let (endpoints, awaited) = endpoints(&docker, &request, &mut spec).await.map_err(not_the_image)?;
     links(&docker, &name, &request, &mut spec).await?;

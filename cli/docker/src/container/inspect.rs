@@ -223,6 +223,10 @@ fn host_config(view: &ContainerView, details: &Details, live: &ContainerDetails)
             config[name] = value.clone();
         }
     }
+    // It may be the host's default.
+    if let Some(log) = engine.caller.as_ref().and_then(|caller| caller.other.get("log_driver")) {
+        config["LogConfig"] = json!({ "Type": log["driver"], "Config": log["options"] });
+    }
     if config["LogConfig"]["Type"].as_str().is_none_or(str::is_empty) {
         config["LogConfig"]["Type"] = json!("json-file");
     }

@@ -28,8 +28,8 @@ const ENDPOINT_OUTPUT: [&str; 9] = [
     "IPv6Gateway",
     "NetworkID",
 ];
-/// Log drivers that send the output elsewhere.
-const REMOTE_LOG_DRIVERS: [&str; 8] = ["awslogs", "fluentd", "gcplogs", "gelf", "journald", "loki", "splunk", "syslog"];
+/// Docker's log drivers that orch lacks.
+const MISSING_LOG_DRIVERS: [&str; 3] = ["awslogs", "gcplogs", "splunk"];
 /// Options of Docker's log drivers for files that orch has no use for.
 const UNUSED_LOG_OPTIONS: [&str; 6] = ["compress", "env-regex", "labels-regex", "max-buffer-size", "mode", "tag"];
 
@@ -219,7 +219,12 @@ fn of_host(host: &HostConfig) -> Answer<Vec<Warning>> {
 }
 
 fn of_log(LogConfig { kind, config }: &LogConfig) -> Answer<Vec<Warning>> {
-    if REMOTE_LOG_DRIVERS.contains(&kind.as_str()) {
+    let logging = orch_spec::model::LoggingSpec { driver: Some(kind.clone()), options: config.clone() };
+    if let Some(driver) = logging.log_driver().map_err(|error| Refusal::invalid(error.to_string()))? {
+        let warning = |(option, why)| Warning::new(format!("the log option {option} has no effect: {why}"));
+        return Ok(driver.unused.into_iter().map(warning).collect());
+    }
+    if MISSING_LOG_DRIVERS.contains(&kind.as_str()) {
         let text =
             format!("the log driver {kind} has no effect: orch keeps the output itself, and `orch logs` reads it");
         return Ok(vec![Warning { discards: Some("LogConfig"), text }]);

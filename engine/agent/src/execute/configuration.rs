@@ -81,6 +81,7 @@ pub(super) fn configuration(
 /// The task with the settings that depend on its node.
 fn on_this_node<'t>(shared: &Shared, task: &'t TaskAssignment) -> Result<Cow<'t, TaskAssignment>, TaskFailure> {
     let mut task = with_placeholders(shared, task);
+    crate::log_driver::apply_default(&shared.config.logging, &mut task);
     if let Some(network) = standalone_network(shared, &task)? {
         task.to_mut().network = network;
     }

@@ -67,6 +67,7 @@ pub(super) fn start_container(
         return Ok(());
     }
     count_start(shared, task, cause);
+    crate::log_driver::start(shared, &container).map_err(|e| TaskFailure::new(&e))?;
     require_resources(shared, task)?;
     let begun = Instant::now();
     let network = match standalone_network(shared, task)?.as_ref().unwrap_or(&task.network) {
@@ -175,8 +176,10 @@ pub(super) fn remove_container(shared: &Arc<Shared>, id: &TaskId) -> bool {
     let mut succeeded = remove_sandbox(shared, id);
     if let Some((container, targets)) = container {
         shared.removed_logs.keep(&shared.engine, &container, id);
+        shared.log_drivers.open_files(&container.0);
         match shared.engine.remove(&container, true, volumes) {
             Ok(()) | Err(EngineError::NotFound { .. }) => {
+                shared.log_drivers.note_removal(&container.0);
                 last.iter().for_each(|task| bequeath_volumes(shared, task, &targets));
                 if let Some(seen) = shared.lock().observed.tasks.get_mut(id) {
                     seen.container = None;

@@ -79,6 +79,8 @@ fn run_step(
     let mounts = inherited_mounts(&shared.engine.inspect(container)?.config.mounts, false).collect();
     let mut config = configuration(shared, &assignment, &id, &image, mounts)?;
     config.ephemeral = true;
+    // Its lines are appended to the log of the task, and sent from there.
+    config.caller[crate::log_driver::CALLER_FIELD].take();
     // Marked as busy: a container whose task is not assigned would be removed.
     shared.lock().observed.tasks.entry(assignment.id.clone()).or_default().activity = Some(Activity::Starting);
     let outcome = shared.engine.create(config).map_err(TaskFailure::from).and_then(|()| {

@@ -29,8 +29,10 @@ pub(crate) fn resolve(
     let needs_devices = state.follows(rules::DEVICES) && spec.wants_cdi_devices();
     let lease_ms = state.new_lease_ms(spec);
     let limits_egress = state.follows(rules::EGRESS) && spec.limits_egress();
+    let sends_logs = state.follows(rules::LOG_DRIVERS) && spec.sends_logs();
     let revision = Revision {
-        hash: with_egress(hash(state, spec, stack, needs_devices, lease_ms.is_some()), limits_egress),
+        hash: with_effects(hash(state, spec, stack, needs_devices, lease_ms.is_some()), limits_egress, sends_logs),
+        sends_logs,
         limits_egress,
         needs_devices,
         lease_ms,
@@ -73,9 +75,10 @@ fn hash(state: &State, spec: &ServiceSpec, stack: &StackSpec, needs_devices: boo
     identity::sha256_hex(format!("{digest} {further}").as_bytes())
 }
 
-/// The digest of containers whose `x-egress` is enforced differs from that of containers which only have the key.
-fn with_egress(hash: String, limits_egress: bool) -> String {
-    if limits_egress { identity::sha256_hex(format!("{hash} guarded").as_bytes()) } else { hash }
+/// The digest of containers whose `x-egress` or log driver takes effect differs from that of containers which only have the key.
+fn with_effects(hash: String, limits_egress: bool, sends_logs: bool) -> String {
+    let effects = [(limits_egress, "guarded"), (sends_logs, "sending logs")].into_iter().filter(|(has, _)| *has);
+    effects.fold(hash, |hash, (_, effect)| identity::sha256_hex(format!("{hash} {effect}").as_bytes()))
 }
 
 /// Replaces the service in a specification; resolved names and files stay.
@@ -87,8 +90,10 @@ pub(crate) fn with_service(state: &State, applied: &Revision, spec: &Arc<Service
         hash(state, spec, &StackSpec::default(), applied.needs_devices, lease_ms.is_some())
     };
     let limits_egress = state.follows(rules::EGRESS) && spec.limits_egress();
-    let (former, now) =
-        (with_egress(digest(&applied.spec), applied.limits_egress), with_egress(digest(spec), limits_egress));
+    let (former, now) = (
+        with_effects(digest(&applied.spec), applied.limits_egress, applied.sends_logs),
+        with_effects(digest(spec), limits_egress, applied.sends_logs),
+    );
     let (hash, lease_ms) = if former == now { (applied.hash.clone(), applied.lease_ms) } else { (now, lease_ms) };
     Revision { spec: Arc::clone(spec), hash, lease_ms, limits_egress, ..applied.clone() }
 }
@@ -233,5 +238,10 @@ pub(crate) fn refresh_files(state: &State, applied: &Revision) -> Revision {
         objects.insert(grant.source.clone(), object);
     }
     let hash = hash(state, spec, &stack, applied.needs_devices, applied.lease_ms.is_some());
-    Revision { hash: with_egress(hash, applied.limits_egress), files, route_secrets, ..applied.clone() }
+    Revision {
+        hash: with_effects(hash, applied.limits_egress, applied.sends_logs),
+        files,
+        route_secrets,
+        ..applied.clone()
+    }
 }

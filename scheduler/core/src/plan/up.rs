@@ -211,6 +211,9 @@ pub(crate) fn bring_up(
         }
         check_placement(draft, name, service)?;
         let mut revision = revision::resolve(draft.state, spec, name, service)?;
+        if service.sends_logs() && !revision.sends_logs {
+            draft.warn(format!("the log driver of service {name} has no effect until all managers are upgraded"));
+        }
         if let Some(present) = draft.stack.services.get(name).filter(|_| draft.restored_images.is_some()) {
             revision.revert_from(name, draft.revision(present.revision)).into_iter().for_each(|text| draft.warn(text));
         }

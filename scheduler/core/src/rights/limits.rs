@@ -24,7 +24,7 @@ const DEFAULT_CAPABILITIES: [&str; 14] = [
 ];
 
 /// The first setting that reaches beyond the container, as in the stack file.
-pub(super) fn beyond_container(spec: &ServiceSpec) -> Option<String> {
+pub(super) fn beyond_container(spec: &ServiceSpec, has_log_drivers: bool) -> Option<String> {
     // Without `..`, so that a new setting must be judged here.
     let ServiceSpec {
         privileged,
@@ -50,6 +50,7 @@ pub(super) fn beyond_container(spec: &ServiceSpec) -> Option<String> {
         post_start,
         pre_stop,
         deploy,
+        logging,
         // Within the container, or without effect.
         image: _,
         platform: _,
@@ -110,7 +111,6 @@ pub(super) fn beyond_container(spec: &ServiceSpec) -> Option<String> {
         sysctls: _,
         cap_drop: _,
         userns_mode: _,
-        logging: _,
         runtime: _,
         isolation: _,
         provider: _,
@@ -127,6 +127,8 @@ pub(super) fn beyond_container(spec: &ServiceSpec) -> Option<String> {
         (reserves_devices(deploy), "deploy.resources.reservations.devices"),
         (!external_links.is_empty(), "external_links"),
         (*use_api_socket, "use_api_socket"),
+        // The host makes the connection, to any address or socket.
+        (has_log_drivers && logging.as_ref().is_some_and(|logging| logging.sends()), "logging.driver"),
         (cgroup_parent.is_some(), "cgroup_parent"),
         // Commands of others with that id would reach this container.
         (container_name.as_deref().is_some_and(is_like_id), "container_name"),

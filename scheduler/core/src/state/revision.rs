@@ -41,6 +41,9 @@ pub struct Revision {
     /// Its `x-egress` is enforced. Unset for services that were applied when the key had no effect: the next `up` recreates them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub limits_egress: bool,
+    /// The same for its log driver, whose options and whose client's rights were not checked then.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub sends_logs: bool,
     /// How long its tasks run without contact to the leader, milliseconds. Unset for services that were applied when this had no effect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lease_ms: Option<u64>,

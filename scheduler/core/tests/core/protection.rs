@@ -1,10 +1,10 @@
 //! The steps of the encryption, and nodes whose version lacks a protection of traffic.
 
-use orch_core::{Command, EncryptionCommand, NodeState};
+use orch_core::{Command, EncryptionCommand, MemberChange, NodeState};
 use orch_spec::assignment::EncryptionStep::{Off, On, Prepared, Sending};
 use orch_spec::assignment::{DesiredTask, EncryptionReport, NodeFacts, NodeId, NodeReport};
 
-use crate::cluster::{counts, up};
+use crate::cluster::{counts, file, up};
 use crate::fleet::Fleet;
 
 fn set_abilities(fleet: &mut Fleet, node: &str, list: &str) {
@@ -114,4 +114,20 @@ fn guarded_service_runs_only_on_nodes_that_enforce_its_list() {
     set_abilities(&mut fleet, "n2", "");
     let tasks = fleet.assignments.of(&fleet.state, &"n2".into()).tasks;
     assert!(tasks.iter().all(|task| task.desired != DesiredTask::Running), "{tasks:?}");
+}
+
+#[test]
+fn ignored_log_driver_takes_effect_with_the_next_up_on_nodes_that_have_it() {
+    let stack = "services: {app: {image: app, logging: {driver: journald}, deploy: {replicas: 2}}}";
+    let sending = |fleet: &mut Fleet| {
+        fleet.assignments.of(&fleet.state, &"n2".into()).tasks.iter().filter(|task| task.sends_logs).count()
+    };
+    let mut fleet = Fleet::with_rules(2, 25);
+    assert!(fleet.up(&file(stack)).unwrap().warnings.concat().contains("log driver of service app has no effect"));
+    fleet.settle();
+    let _ = fleet.apply(Command::Member(MemberChange::Rules { newest: orch_core::rules::NEWEST }));
+    set_abilities(&mut fleet, "n2", orch_spec::log_driver::ABILITY);
+    assert_eq!(sending(&mut fleet), 0);
+    up(&mut fleet, stack);
+    assert_eq!(sending(&mut fleet), 2);
 }

@@ -97,9 +97,7 @@ fn process(spec: &mut ServiceSpec, node: &Node) {
     spec.stdin_open = flag(node, "stdin_open").unwrap_or_default();
     spec.init = flag(node, "init");
     spec.attach = flag(node, "attach");
-    spec.logging = node
-        .some("logging")
-        .map(|logging| LoggingSpec { driver: text(logging, "driver"), options: text_map(logging, "options") });
+    spec.logging = node.some("logging").map(super::logging);
 }
 
 fn networking(spec: &mut ServiceSpec, node: &Node) {

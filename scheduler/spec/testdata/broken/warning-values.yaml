@@ -10,7 +10,7 @@ services:
       - {type: npipe, source: other, target: /c}
   far:
     image: app
-    logging: {driver: syslog, options: {syslog-address: "udp://10.0.0.1"}}
+    logging: {driver: splunk, options: {splunk-url: "http://10.0.0.1"}}
     networks: [flat]
 networks:
   flat: {driver: macvlan, ipam: {driver: dhcp}}

@@ -286,7 +286,11 @@ fn structured_options(
     }
     if !args.log_opt.is_empty() || args.log_driver.is_some() {
         let options: BTreeMap<String, String> = notation::labels(&args.log_opt);
-        put("logging", json!({"driver": args.log_driver.as_deref().unwrap_or("json-file"), "options": options}));
+        let mut logging = json!({"options": options});
+        if let Some(driver) = &args.log_driver {
+            logging["driver"] = json!(driver);
+        }
+        put("logging", logging);
     }
     if let Some(gpus) = &args.gpus {
         put("gpus", json!([gpus::request(gpus)?]));

@@ -261,7 +261,7 @@ fn logging(config: &request::LogConfig) -> Option<LoggingSpec> {
     let driver = Some(config.kind.clone()).filter(|driver| !driver.is_empty());
     let is_own = matches!(config.kind.as_str(), "" | "json-file" | "local" | "none");
     let logging = LoggingSpec { driver, options: config.config.clone() };
-    (is_own && logging != LoggingSpec::default()).then_some(logging)
+    (logging.sends() || is_own && logging != LoggingSpec::default()).then_some(logging)
 }
 
 fn block_limits(host: &HostConfig) -> BlkioConfig {
@@ -516,12 +516,11 @@ mod tests {
     }
 
     #[test]
-    fn unknown_runtime_is_refused_and_a_remote_log_driver_is_named() {
+    fn unknown_runtime_is_refused_and_a_missing_log_driver_is_named() {
         let judged =
             |host| crate::container::support::judge(&serde_json::from_value(json!({ "HostConfig": host })).unwrap());
         assert!(judged(json!({ "Runtime": "kata" })).is_err());
-        let warnings =
-            judged(json!({ "LogConfig": { "Type": "syslog", "Config": { "syslog-address": "a" } } })).unwrap();
-        assert!(warnings[0].text.contains("log driver syslog"), "{warnings:?}");
+        let warnings = judged(json!({ "LogConfig": { "Type": "splunk", "Config": { "splunk-url": "a" } } })).unwrap();
+        assert!(warnings[0].text.contains("log driver splunk"), "{warnings:?}");
     }
 }

@@ -1,0 +1,64 @@
+//! Counts sent and dropped lines, for metrics and events.
+
+use std::sync::Mutex;
+
+use orch_spec::log_driver::{DroppedLines, Origin};
+use tokio::sync::Notify;
+
+use crate::lock;
+
+/// Losses that wait for their event while no manager answers. Further ones are only logged and counted.
+const MAX_UNREPORTED_LOSSES: usize = 1024;
+
+/// Numbers since the start of the agent.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Totals {
+    /// Lines that a server has taken.
+    pub sent: u64,
+    /// Lines that none will get.
+    pub dropped: u64,
+    /// Destinations whose last delivery has failed.
+    pub servers_down: u64,
+}
+
+/// The counters of all drivers.
+#[derive(Debug, Default)]
+pub struct Counters {
+    pub(crate) totals: Mutex<Totals>,
+    unreported: Mutex<Vec<DroppedLines>>,
+    dropped: Notify,
+}
+
+impl Counters {
+    /// The present numbers.
+    pub fn totals(&self) -> Totals {
+        *lock(&self.totals)
+    }
+
+    /// Waits for losses, and returns those since the last call, summed by container and reason.
+    pub async fn next_losses(&self) -> Vec<DroppedLines> {
+        self.dropped.notified().await;
+        std::mem::take(&mut lock(&self.unreported))
+    }
+
+    pub(crate) fn has_unreported(&self) -> bool {
+        !lock(&self.unreported).is_empty()
+    }
+
+    pub(crate) fn count_dropped(&self, origin: &Origin, reason: &str, lines: u64) {
+        if lines == 0 {
+            return;
+        }
+        lock(&self.totals).dropped += lines;
+        let mut unreported = lock(&self.unreported);
+        if let Some(known) = unreported.iter_mut().find(|it| it.container == origin.id && it.reason == reason) {
+            known.lines += lines;
+            return;
+        }
+        tracing::warn!(container = origin.name, reason, lines, "log lines were dropped");
+        let Origin { id: container, name, stack, service, task, .. } = origin.clone();
+        unreported.push(DroppedLines { container, name, stack, service, task, reason: reason.to_owned(), lines });
+        unreported.truncate(MAX_UNREPORTED_LOSSES);
+        self.dropped.notify_one();
+    }
+}
