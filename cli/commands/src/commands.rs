@@ -225,7 +225,13 @@ fn run(cli: Cli, settings: Settings, daemon: Daemon) -> Result<Exit> {
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let services = missing_stack::services(&command);
+    match &command {
+        Command::Up(_) => crate::trace::begin("up"),
+        Command::Build(_) | Command::Image(ImageCommand::Build(_)) => crate::trace::begin("build"),
+        _ => {}
+    }
     let mut result = runtime.block_on(dispatch(command, &settings));
+    runtime.block_on(crate::trace::send(!matches!(result, Ok(Exit::Done | Exit::Code(0)))));
     if let (Err(error), Some(services)) = (&result, services)
         && let Some(stack) = missing_stack::not_started(error, &settings, &services)
     {

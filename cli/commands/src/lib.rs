@@ -28,6 +28,7 @@ mod shown_warnings;
 mod stack_file;
 mod table_width;
 mod terminal;
+mod trace;
 mod units;
 mod unsupported;
 mod watch;

@@ -91,7 +91,7 @@ impl ObservedStack {
         match change {
             StackChange::Stack { stack } => self.replace(*stack),
             StackChange::Task { task, .. } => {
-                let step = task_step(&task);
+                let step = traced_step(&task);
                 self.restarts.entry(task.id.clone()).or_insert(task.status.restarts);
                 self.tasks.insert(task.id.clone(), *task);
                 vec![step]
@@ -156,8 +156,17 @@ impl ObservedStack {
         self.networks = stack.networks.into_iter().map(|n| (n.name.clone(), n)).collect();
         self.volumes = stack.volumes.into_iter().map(|v| (v.name.clone(), v)).collect();
         self.tasks = stack.tasks.into_iter().map(|t| (t.id.clone(), t)).collect();
-        self.tasks.values().map(task_step).collect()
+        self.tasks.values().map(traced_step).collect()
     }
+}
+
+/// The step of a task, which also extends the span of its service.
+fn traced_step(task: &TaskView) -> Step {
+    let step = task_step(task);
+    if task.desired == DesiredTask::Running {
+        crate::trace::note("service", &task.service, step.failed);
+    }
+    step
 }
 
 /// [`WaitView::kind`]: what a task waits for.

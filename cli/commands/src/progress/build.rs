@@ -210,6 +210,7 @@ impl BuildProgress {
 
     /// Prints an event of an announced build.
     pub(crate) fn show(&mut self, name: &str, event: &BuildEvent) {
+        crate::trace::note("build", name, matches!(event, BuildEvent::Failed { .. }));
         let Some(build) = self.builds.get_mut(name) else { return };
         if self.mode == Progress::Json {
             printer::formatted_message(&serde_json::json!({"id": name, "event": event}).to_string());
