@@ -29,6 +29,7 @@ mod ingress;
 mod jobs;
 mod lan;
 mod lifecycle;
+mod log_drivers;
 mod logs;
 mod names;
 mod objects;
