@@ -27,6 +27,7 @@ use crate::netlink::{self, Batch, NetlinkSocket, attribute, number};
 use crate::nft::expression::{Meta, Verdict};
 use crate::nft::{self, Element, Family, Field, Hook, Rule, SetLayout, Transaction, hook};
 use crate::port::{ListedSocket, list_sockets};
+use crate::tcp::{self, LISTENING};
 
 const TABLE: &str = "orch-idle";
 const CHAIN: &str = "input";
@@ -45,7 +46,6 @@ const MAX_HELD: usize = 1024;
 /// States in `/proc/net/tcp`.
 const ESTABLISHED: u8 = 1;
 const SYN_RECEIVED: u8 = 3;
-const LISTENING: u8 = 10;
 
 /// The way into one sandbox. Dropping it changes nothing: held connections stay held.
 #[derive(Debug)]
@@ -60,9 +60,8 @@ pub struct SynFilter {
     served: BTreeSet<u16>,
 }
 
-fn listening(sockets: &[ListedSocket]) -> BTreeSet<u16> {
-    let open = sockets.iter().filter(|it| it.state == LISTENING && !it.local.ip().to_canonical().is_loopback());
-    open.map(|it| it.local.port()).collect()
+fn reachable(listeners: &[SocketAddr]) -> BTreeSet<u16> {
+    listeners.iter().filter(|it| !it.ip().to_canonical().is_loopback()).map(SocketAddr::port).collect()
 }
 
 fn send(syn: &Syn) -> nix::Result<usize> {
@@ -128,19 +127,19 @@ impl SynFilter {
             .ok_or_else(|| io::Error::other(format!("the table {TABLE} was removed")))
     }
 
-    fn sockets(&self) -> io::Result<Vec<ListedSocket>> {
-        self.namespace.run(|| list_sockets(Protocol::Tcp))
-    }
-
     /// The TCP ports on which the container listens for others.
     pub fn listening(&self) -> io::Result<BTreeSet<u16>> {
-        Ok(listening(&self.sockets()?))
+        Ok(reachable(&self.namespace.run(tcp::listeners)?))
     }
 
     /// Whether a client from outside the sandbox is connected, or has tried since the last look.
     pub fn is_used(&mut self) -> io::Result<bool> {
-        let (sockets, attempts) = (self.sockets()?, self.count_attempts()?);
-        self.served.extend(listening(&sockets));
+        let (sockets, listeners) = self.namespace.run(|| {
+            let listeners = tcp::listeners();
+            (if tcp::count() == Some(listeners.len()) { Vec::new() } else { list_sockets(Protocol::Tcp) }, listeners)
+        })?;
+        let attempts = self.count_attempts()?;
+        self.served.extend(reachable(&listeners));
         let is_client = |it: &ListedSocket| {
             // A socket without an inode is not accepted yet, or closed by the server.
             let is_open = it.state != LISTENING && (it.inode != 0 || matches!(it.state, ESTABLISHED | SYN_RECEIVED));

@@ -66,6 +66,7 @@ mod slots;
 mod state;
 pub mod sync;
 mod sysctl;
+pub mod tcp;
 mod tunnel;
 mod vacated;
 mod watch;

@@ -10,8 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use orch_engine::logs::reader::{LogQuery, LogReader, Next};
-use orch_netd::port::{self, UsedPort};
-use orch_netd::{Namespace, Protocol};
+use orch_netd::{Namespace, tcp};
 use orch_spec::ready::Ready;
 
 use crate::Shared;
@@ -72,7 +71,7 @@ fn wait_for_servers(shared: &Shared, run: &Run, is_ready: impl Fn(&[SocketAddr])
         namespace => namespace?.enter()?,
     }
     while process(shared, run).is_some() {
-        if is_ready(&reachable(port::used())) {
+        if is_ready(&reachable(tcp::listeners())) {
             return Ok(true);
         }
         std::thread::sleep(PORT_POLL_INTERVAL);
@@ -125,9 +124,8 @@ fn is_success(status: &str) -> bool {
 }
 
 /// The listening TCP addresses that other containers can reach.
-fn reachable(used: Vec<UsedPort>) -> Vec<SocketAddr> {
-    let servers = used.into_iter().filter(|port| port.protocol == Protocol::Tcp);
-    let servers = servers.map(|port| SocketAddr::new(port.address.to_canonical(), port.port));
+fn reachable(listeners: Vec<SocketAddr>) -> Vec<SocketAddr> {
+    let servers = listeners.into_iter().map(|it| SocketAddr::new(it.ip().to_canonical(), it.port()));
     servers.filter(|server| !server.ip().is_loopback()).collect()
 }
 
@@ -137,17 +135,15 @@ mod tests {
 
     #[test]
     fn servers_on_loopback_addresses_do_not_count() {
-        let address = |address: &str, protocol| {
-            let used = UsedPort { address: address.parse().unwrap(), port: 5432, protocol };
-            reachable(vec![used]).first().map(SocketAddr::to_string)
+        let address = |address: &str| {
+            reachable(vec![SocketAddr::new(address.parse().unwrap(), 5432)]).first().map(SocketAddr::to_string)
         };
-        assert_eq!(address("0.0.0.0", Protocol::Tcp).as_deref(), Some("0.0.0.0:5432"));
-        assert_eq!(address("10.210.0.3", Protocol::Tcp).as_deref(), Some("10.210.0.3:5432"));
-        assert_eq!(address("127.0.0.1", Protocol::Tcp), None, "a database's temporary server");
-        assert_eq!(address("::", Protocol::Tcp).as_deref(), Some("[::]:5432"));
-        assert_eq!(address("::1", Protocol::Tcp), None);
-        assert_eq!(address("::ffff:127.0.0.1", Protocol::Tcp), None);
-        assert_eq!(address("0.0.0.0", Protocol::Udp), None);
+        assert_eq!(address("0.0.0.0").as_deref(), Some("0.0.0.0:5432"));
+        assert_eq!(address("10.210.0.3").as_deref(), Some("10.210.0.3:5432"));
+        assert_eq!(address("127.0.0.1"), None, "a database's temporary server");
+        assert_eq!(address("::").as_deref(), Some("[::]:5432"));
+        assert_eq!(address("::1"), None);
+        assert_eq!(address("::ffff:127.0.0.1"), None);
     }
 
     #[test]
