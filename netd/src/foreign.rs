@@ -155,7 +155,10 @@ fn nftables_obstacles(socket: &mut NetlinkSocket) -> Result<Vec<Obstacle>, Netli
     let mut found = Vec::new();
     // Frames between the ports of a bridge have the ports' names.
     for (family, word, links) in [(Family::Inet, "inet", BRIDGE_PREFIX), (Family::Bridge, "bridge", VETH_PREFIX)] {
-        for chain in forwarding_chains(socket, family)?.iter().filter(|chain| chain.policy == Some(0)) {
+        for chain in forwarding_chains(socket, family)?
+            .iter()
+            .filter(|it| it.hook == Some(hook::FORWARD) && it.policy == Some(0))
+        {
             // A table that mentions our links has rules for them already.
             if !nft::rules(socket, family, &chain.table, None)?.iter().any(|rule| rule.mentions(links)) {
                 found.push(Obstacle {

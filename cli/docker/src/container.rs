@@ -5,7 +5,6 @@ pub(crate) mod archive;
 pub(crate) mod changes;
 pub(crate) mod create;
 mod describe;
-mod egress;
 pub(crate) mod endpoint;
 mod image_defaults;
 pub(crate) mod inspect;

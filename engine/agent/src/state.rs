@@ -328,8 +328,9 @@ impl State {
 
     /// Whether a container is stopped by `x-idle`.
     pub fn sleeps(&self, container: &ContainerId) -> bool {
-        let seen = self.task_of(container).and_then(|id| self.observed.tasks.get(id));
-        seen.is_some_and(|seen| seen.record.sleep.is_some()) && !self.runs(container)
+        let sleep =
+            self.task_of(container).and_then(|id| crate::task::sleep_of(self.task(id)?, self.observed.tasks.get(id)?));
+        sleep.is_some() && !self.runs(container)
     }
 
     /// Whether nothing is assigned to this node, not even the routes and ports of others, and nothing runs on it.

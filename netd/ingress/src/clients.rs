@@ -86,8 +86,6 @@ pub(crate) enum Phase {
 pub(crate) struct Connection {
     pub(crate) peer: IpAddr,
     pub(crate) peer_header: HeaderValue,
-    /// The address of this host that the client has connected to.
-    pub(crate) local: IpAddr,
     pub(crate) is_tls: bool,
     pub(crate) watch: Arc<Watch>,
     clients: &'static Clients,
@@ -152,7 +150,7 @@ impl Clients {
         self.limit / 4
     }
 
-    pub(crate) fn admit(&'static self, peer: IpAddr, local: IpAddr, is_tls: bool) -> Arc<Connection> {
+    pub(crate) fn admit(&'static self, peer: IpAddr, is_tls: bool) -> Arc<Connection> {
         let activity = Activity {
             requests: 0,
             sending: 0,
@@ -178,7 +176,6 @@ impl Clients {
         Arc::new(Connection {
             peer,
             peer_header: headers::address(peer),
-            local,
             is_tls,
             watch,
             clients: self,
@@ -281,7 +278,7 @@ mod tests {
     #[tokio::test]
     async fn connection_ends_when_its_client_holds_back_all_answers() {
         let clients = &*Box::leak(Box::new(Clients::new(64)));
-        let connection = clients.admit(Ipv6Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into(), false);
+        let connection = clients.admit(Ipv6Addr::LOCALHOST.into(), false);
         let (sender, receiver) = tokio::sync::oneshot::channel::<()>();
         connection.spawn(receiver);
         let mut requests = [false, true].map(|is_last| (Arc::clone(&connection).open(false), is_last));
@@ -296,7 +293,7 @@ mod tests {
     #[test]
     fn flood_of_one_client_takes_nothing_from_another() {
         let clients = &*Box::leak(Box::new(Clients::new(64)));
-        let admit = |peer: &str| clients.admit(peer.parse().unwrap(), Ipv6Addr::LOCALHOST.into(), false);
+        let admit = |peer: &str| clients.admit(peer.parse().unwrap(), false);
         let quiet = admit("192.0.2.1");
         let flood: Vec<_> = (0..500).map(|number| admit(&format!("2001:db8::{number}"))).collect();
         assert!(clients.count() == 64 && lock(&clients.registry).clients.contains_key(&quiet.peer));

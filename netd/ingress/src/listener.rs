@@ -44,11 +44,11 @@ pub(crate) async fn accept(server: &'static Server, listener: TcpListener, is_tl
             continue;
         };
         // The address of a copy never answers from the original.
-        if let Some(local) = stream.local_addr().ok().filter(|local| !orch_spec::copy::is_copy_address(local.ip()))
+        if stream.local_addr().is_ok_and(|local| !orch_spec::copy::is_copy_address(local.ip()))
             && let Ok(stream) = stream.into_std()
         {
             let _inside = server.workers.next().enter();
-            let connection = server.clients.admit(peer.ip(), local.ip(), is_tls);
+            let connection = server.clients.admit(peer.ip(), is_tls);
             connection.spawn(greet(server, Arc::clone(&connection), stream));
         }
     }

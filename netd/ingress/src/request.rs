@@ -142,13 +142,10 @@ impl Exchange {
         mut request: Box<Request<Incoming>>,
     ) -> Result<Response<()>, Refusal> {
         let header = self.check(&request)?;
-        let (name, uri, local) = (&self.record.host, request.uri(), self.open.connection.local);
-        let (is_localhost, is_own) = (
-            host::is_localhost(name),
-            [Some(self.open.connection.peer), origin.client]
-                .iter()
-                .all(|it| it.is_some_and(|it| it.is_loopback() || it == local)),
-        );
+        let (name, uri) = (&self.record.host, request.uri());
+        // Without root, containers come from the other addresses of the host.
+        let is_own = self.open.connection.peer.is_loopback() && origin.client.is_some_and(|it| it.is_loopback());
+        let is_localhost = host::is_localhost(name);
         let host = table.host(name).filter(|_| !is_localhost || is_own).ok_or(NOT_FOUND)?;
         let tls = &host.entries[0].route.tls;
         if let Some(answer) = challenge(table, uri.path()).filter(|_| *tls == Tls::Auto && !host::is_local(name)) {

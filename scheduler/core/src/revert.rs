@@ -8,7 +8,7 @@ use std::sync::Arc;
 use orch_spec::ingress::Route;
 
 use crate::error::Clash;
-use crate::ingress::check_ports;
+use crate::ingress::{ServedRoute, check_ports};
 use crate::state::{Revision, RevisionId, Stack, State};
 
 impl Revision {
@@ -34,6 +34,18 @@ impl Revision {
         let used = self.spec.unmounted_secrets();
         self.unmounted_secrets.retain(|key, _| used.contains(key));
         true
+    }
+
+    /// Gives its routes the restrictions that they have now at another service, as after a rename.
+    pub(crate) fn take_restrictions<'s>(&mut self, others: impl Iterator<Item = ServedRoute<'s>>) {
+        let mut routes = self.routes.clone();
+        for other in others.filter(|it| it.route.is_restricted()) {
+            let Some(own) = routes.iter_mut().find(|it| it.place() == other.route.place()) else { continue };
+            (own.allow, own.basic_auth) = (other.route.allow.clone(), other.route.basic_auth.clone());
+            let users = |key: &String| Some((key.clone(), other.revision.unmounted_secrets.get(key)?.clone()));
+            self.unmounted_secrets.extend(own.basic_auth.as_ref().and_then(users));
+        }
+        self.set_routes(routes);
     }
 
     /// Also in the specification, from which snapshots and `service update` read them.

@@ -15,6 +15,8 @@ const MAX_ENTRIES: usize = 1000;
 /// Bytes of a name and of a label (RFC 1035 §2.3.4).
 const MAX_NAME_BYTES: usize = 253;
 const MAX_LABEL_BYTES: usize = 63;
+/// The list of a container outside a stack, separated by spaces. One that is created from `inspect` of another thus keeps it.
+pub const LABEL: &str = "orch.egress";
 
 const FORMS: &str =
     "write `NAME`, `*.NAME`, an address or a subnet, each with or without `:PORT`; IPv6 as \"[2001:db8::/32]:443\"";
@@ -100,6 +102,21 @@ impl ServiceSpec {
     #[must_use]
     pub fn limits_egress(&self) -> bool {
         self.extensions.contains_key(KEY)
+    }
+
+    /// The list as the value of [`LABEL`].
+    pub fn egress_label(&self) -> Option<String> {
+        let Data::List(entries) = self.extensions.get(KEY)? else { return None };
+        let texts = entries.iter().filter_map(|it| if let Data::Text(text) = it { Some(text.as_str()) } else { None });
+        Some(texts.collect::<Vec<_>>().join(" "))
+    }
+
+    /// Makes [`LABEL`] the list.
+    pub fn take_egress_label(&mut self) {
+        if let Some(text) = self.labels.remove(LABEL) {
+            let entries = text.split_whitespace().map(|entry| Data::Text(entry.to_owned()));
+            self.extensions.insert(KEY.to_owned(), Data::List(entries.collect()));
+        }
     }
 
     /// The list of the service; `None` = it may connect to everything.

@@ -241,4 +241,20 @@ fn container_from_inspect_on_the_docker_socket_keeps_the_list() {
     host.orch(&["container", "exec", "clone", "ping", "-c1", "-W1", "198.51.100.2"])
         .fails()
         .prints(&["100% packet loss"]);
+    let run = |network| {
+        host.orch(&[
+            "container",
+            "run",
+            "--rm",
+            "--network",
+            network,
+            "-l",
+            "orch.egress=",
+            "busybox",
+            "nc",
+            "198.51.100.2",
+            "80",
+        ])
+    };
+    run("host").code(125).says(&["cannot be combined"]);
 }

@@ -103,3 +103,15 @@ fn stop_a_failed_start_and_the_file_end_the_sleep() {
     assert!(answer.ends_with("000") && !answer.contains("(28)"), "refused, without a timeout: {answer}");
     host.becomes("web", "exited", |it| it["state"] == "exited" && it["exit_code"] == 1);
 }
+
+#[test]
+fn wait_takes_a_stop_for_an_exit_but_not_sleep() {
+    let host = asleep();
+    let waiting = host.start(&["wait", "--down-project", "web"]);
+    has(&get(&host), &["page"]);
+    sleeps(&host, "web");
+    has(&get(&host), &["page"]);
+    sleeps(&host, "web");
+    let _ = host.orch(&["stop", "web"]);
+    waiting.exits_within(WAIT_TIMEOUT).code(143);
+}

@@ -336,6 +336,10 @@ fn going_back_keeps_restrictions_and_warns_of_lost_egress_limits() {
         has(&get(&host, "http://shop.test/"), &["who=former"]);
         has(&host.curl(Place::Host, ADDRESS, "http://shop.test/"), &["\n403"]);
     }
+    host.echo_stack(&format!("  renamed: {{{ECHO}, x-ingress: {{host: shop.test, tls: none, allow: []}}}}"));
+    host.orch(&["up", "-d", "--wait", "--remove-orphans"]).ok();
+    host.orch(&["snapshot", "restore", "open"]).ok();
+    has(&get(&host, "http://shop.test/"), &["\n403"]);
     deploy(&host, "ports: ['80:80']");
     deploy(&host, "x-ingress: {host: shop.test, tls: none, allow: []}");
     host.orch(&["service", "rollback", "shop_web"]).fails().says(&["80/tcp is needed by the ingress"]);

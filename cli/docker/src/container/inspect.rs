@@ -186,8 +186,8 @@ fn config(view: &ContainerView, details: &Details, live: &ContainerDetails) -> V
         "OnBuild": null,
         "Labels": own_labels(&view.labels),
     });
-    if let Some(list) = live.spec.as_deref().and_then(super::egress::label) {
-        config["Labels"][super::egress::LABEL] = list.into();
+    if let Some(list) = live.spec.as_deref().and_then(orch_spec::model::ServiceSpec::egress_label) {
+        config["Labels"][orch_spec::egress::LABEL] = list.into();
     }
     if let Some(check) = healthcheck(details) {
         config["Healthcheck"] = check.clone();

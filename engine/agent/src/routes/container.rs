@@ -151,9 +151,17 @@ pub(super) async fn wait(
     Query(query): Query<WaitQuery>,
 ) -> Result<Response<Body>, Refusal> {
     let container = find(&shared, &id)?;
-    let exit_count = shared.lock().exit_count;
+    let (exit_count, may_sleep) = {
+        let state = shared.lock();
+        let task = state.task_of(&container).and_then(|id| state.task(id));
+        (
+            state.exit_count,
+            task.is_some_and(|it| it.idle_ms.is_some()) && (state.runs(&container) || state.sleeps(&container)),
+        )
+    };
     let code = async move {
         let code = match query.until {
+            WaitUntil::NextExit if may_sleep => exit_code(&shared, &container).await,
             WaitUntil::Exited => exit_code(&shared, &container).await,
             WaitUntil::NextExit => next_exit_code(&shared, &container, exit_count).await,
             WaitUntil::Removed => {

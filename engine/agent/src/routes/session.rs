@@ -314,7 +314,9 @@ pub(super) async fn exit_code(shared: &Arc<Shared>, container: &ContainerId) -> 
             let state = shared.lock();
             let seen = state.observed.tasks.values().filter_map(|t| t.container.as_ref()).find(|c| c.id == *container);
             match seen {
-                Some(c) if c.state == ContainerState::Exited => return c.exit_code.unwrap_or(0),
+                Some(c) if c.state == ContainerState::Exited && !state.sleeps(container) => {
+                    return c.exit_code.unwrap_or(0);
+                }
                 Some(_) => {}
                 None => return state.exit_code(container).unwrap_or(0),
             }

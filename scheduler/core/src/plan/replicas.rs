@@ -352,8 +352,11 @@ fn keep(
     cascade: &mut Cascade,
 ) {
     let Some(task) = draft.task(id) else { return };
+    let list = |id| Some(draft.revision(id)).filter(|it| it.limits_egress).map(|it| it.spec.egress());
     if !desired.keep && task.revision != desired.revision {
         draft.task_mut(id).revision = desired.revision;
+    } else if task.revision != desired.revision && list(task.revision) != list(desired.revision) {
+        draft.warn_once(format!("the changed `x-egress` of service {} holds only for new containers", desired.service));
     }
     let Some(task) = draft.task(id) else { return };
     let spec = &draft.revision(task.revision).spec;

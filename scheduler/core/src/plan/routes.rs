@@ -57,7 +57,8 @@ pub(super) fn check(draft: &Draft<'_>) -> Result<(), Refusal> {
 /// For a restore that removes a service: another one may then get the requests that its routes have refused.
 pub(super) fn warn_of_lost_restrictions(draft: &mut Draft<'_>) {
     for ServedRoute { service, route, .. } in draft.state.stack_routes(&draft.stack.name) {
-        if route.is_restricted() && !draft.stack.services.contains_key(service) {
+        let stays = || routes_of(&draft.stack, |id| draft.revision(id)).any(|it| it.route.place() == route.place());
+        if route.is_restricted() && !stays() {
             draft
                 .warn(format!("{}{} loses its `allow` or `basic_auth` with service {service}", route.host, route.path));
         }

@@ -217,6 +217,9 @@ pub(crate) fn bring_up(
         if let Some(present) = draft.stack.services.get(name).filter(|_| draft.restored_images.is_some()) {
             revision.revert_from(name, draft.revision(present.revision)).into_iter().for_each(|text| draft.warn(text));
         }
+        if draft.restored_images.is_some() {
+            revision.take_restrictions(draft.state.stack_routes(&spec.name).filter(|it| it.service != name));
+        }
         objects::ensure_networks(draft, spec, &revision.networks, &endpoints)?;
         objects::ensure_volumes(draft, spec, &revision.volumes)?;
         resolved.insert(name, revision);

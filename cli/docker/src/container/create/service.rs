@@ -70,7 +70,6 @@ pub(in crate::container) fn spec(request: &CreateRequest) -> Answer<ServiceSpec>
         logging: logging(&host.log_config),
         ..ServiceSpec::default()
     };
-    crate::container::egress::take_label(&mut spec);
     limits(&mut spec, host);
     publish(&mut spec, request)?;
     mount(&mut spec, request)?;
