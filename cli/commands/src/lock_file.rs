@@ -67,8 +67,16 @@ impl LockFile {
 
     fn parse(text: &str) -> Result<Self, String> {
         let (written, mut all) = (serde_saphyr::from_str::<Self>(text), Self::default());
-        let first_line =
-            |text: String| text.lines().next().unwrap_or_default().trim_start_matches("error: ").to_owned();
+        let first_line = |text: String| {
+            text.lines()
+                .next()
+                .unwrap_or_default()
+                .trim_start_matches("error: ")
+                .split(", set Duplicate")
+                .next()
+                .unwrap_or_default()
+                .to_owned()
+        };
         for (name, digest) in written.map_err(|error| first_line(error.to_string()))?.images {
             if all
                 .images

@@ -8,7 +8,9 @@ use orch_spec::trust::{Signer, TrustRule};
 /// One spelling for all names of a repository.
 fn repository(reference: &Reference) -> String {
     let (registry, path) = (reference.registry().to_ascii_lowercase(), reference.path());
-    match registry.trim_end_matches(":443") {
+    let with_port =
+        registry.rsplit_once(':').and_then(|(host, port)| Some(format!("{host}:{}", port.parse::<u16>().ok()?)));
+    match with_port.unwrap_or(registry).trim_end_matches(":443") {
         "docker.io" | "index.docker.io" | "registry-1.docker.io" | "registry.hub.docker.com" => {
             format!("docker.io/{}{path}", if path.contains('/') { "" } else { "library/" })
         }
@@ -63,7 +65,7 @@ mod tests {
             ("redis2", "docker.io/library/redis*"),
             ("acme/a/b", "docker.io/acme/*"),
             ("acme2/a", "docker.io/*"),
-            ("A.example/app", "a.example/app"),
+            ("A.example:0443/app", "a.example/app"),
             ("a.example/app/x", "*"),
         ] {
             assert_eq!(deciding(&rules, &Reference::parse(image).unwrap()).unwrap().0, pattern);

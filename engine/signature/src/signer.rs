@@ -11,7 +11,11 @@ use crate::{pattern, provider};
 
 fn key(pem: &str) -> Option<VerificationKey> {
     let key = VerificationKey::from_spki(&DerPublicKey::from_pem(pem).ok()?).ok()?;
-    (pem.matches("-----BEGIN").count() == 1 && provider::algorithm(key.scheme()).is_ok()).then_some(key)
+    // cosign does not use plain Ed25519.
+    (key.scheme() != SigningScheme::Ed25519
+        && pem.matches("-----BEGIN").count() == 1
+        && provider::algorithm(key.scheme()).is_ok())
+    .then_some(key)
 }
 
 fn verifier(trusted_root: Option<&str>) -> Result<Verifier, String> {
@@ -27,7 +31,7 @@ fn verifier(trusted_root: Option<&str>) -> Result<Verifier, String> {
 pub fn check(signer: &Signer) -> Result<(), String> {
     match signer {
         Signer::Key(pem) => {
-            key(pem).map(drop).ok_or("the key must be one public key in PEM: P-256, P-384, RSA or Ed25519".to_owned())
+            key(pem).map(drop).ok_or("the key must be one public key in PEM: P-256, P-384 or RSA".to_owned())
         }
         Signer::Identity { identity, issuer, trusted_root } => {
             if [identity.strip_suffix('*').unwrap_or(identity), issuer]

@@ -182,6 +182,9 @@ fn task_assignment(state: &State, task: &Task, assigned: DesiredTask) -> TaskAss
         spec: Arc::clone(&revision.spec),
         spec_hash: revision.public_hash(),
         image_id: task.image_id.clone(),
+        image_digest: state.stacks.get(&task.stack).and_then(|stack| {
+            Some(stack.services.get(&task.service)?.auto_updates.as_ref()?.image(&task.image_id)?.digest.clone())
+        }),
         // Until it is replaced, it must not start on whatever its node has under the volume's name.
         desired: if assigned != DesiredTask::Removed && (state.has_data_elsewhere(task) || is_unguarded(state, task)) {
             DesiredTask::Stopped

@@ -8,7 +8,6 @@ use crate::state::{
     AutoUpdateCommand, AutoUpdateStep, AutoUpdates, Former, RolloutState, Service, Stack, State, TaggedImage,
 };
 use orch_spec::assignment::DesiredTask;
-use orch_spec::model::FailureAction;
 
 /// The initiator of its events.
 pub(crate) const INITIATOR: &str = "auto-update";
@@ -19,6 +18,11 @@ impl AutoUpdates {
     /// The image of a digest that has had its turn.
     pub fn known(&self, digest: &str) -> Option<&TaggedImage> {
         self.latest.iter().chain(&self.rejected).find(|it| it.digest == digest)
+    }
+
+    /// The image with an id that the service runs, or would be rolled back to.
+    pub(crate) fn image(&self, id: &str) -> Option<&TaggedImage> {
+        self.latest.iter().chain(&self.former).find(|it| it.id == id)
     }
 
     pub(crate) fn is_rejected(&self, id: &str) -> bool {
@@ -122,16 +126,13 @@ impl State {
                         Command::UpdateService(request),
                     ));
                 }
+                updates.former = updates.image(&service.image_id).cloned();
                 (updates.latest, updates.error) = (Some(found.clone()), None);
             }
         }
-        let index = self.index;
         let record = update.as_mut().map_or_else(|| self.stacks.get_mut(stack), |(records, _)| records.stack.as_mut());
         if let Some(service) = record.and_then(|it| it.services.get_mut(name)) {
             service.auto_updates = Some(updates);
-            if let Some(rollout) = service.rollout.as_mut().filter(|it| it.begun == index) {
-                (rollout.rules.failure_action, rollout.rules.max_failures) = (FailureAction::Rollback, 0);
-            }
         }
         changes.stacks.insert(stack.clone());
         update.into_iter().for_each(|(records, command)| self.execute(moment, &command, records, changes));

@@ -130,7 +130,8 @@ fn check_monitored(state: &State, rollout: &mut Rollout) {
 fn failure(state: &State, task: &Task) -> Option<String> {
     let status = &task.status;
     let code = status.exit_code.map_or_else(String::new, |code| format!(" ({code})"));
-    let completes_by_exit = completes(&state.revision(task.revision).spec);
+    let revision = state.revision(task.revision);
+    let completes_by_exit = completes(&revision.spec) && !revision.updates_itself;
     match status.state {
         TaskState::Failed if status.error.is_empty() => Some("failed to start".to_owned()),
         TaskState::Failed => Some(format!("failed to start: {}", status.error)),

@@ -262,6 +262,9 @@ pub struct TaskAssignment {
     pub spec_hash: String,
     /// Image id it was planned with (`sha256:…`); empty when it was not known.
     pub image_id: String,
+    /// Its digest in the registry, where the tag is expected to move on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub image_digest: Option<String>,
     /// Its desired state.
     pub desired: DesiredTask,
     /// Grows by one for every `restart`: an agent that ran an older generation stops and starts the container once.

@@ -69,15 +69,19 @@ impl ServiceSpec {
     pub fn auto_update(&self) -> Result<Option<AutoUpdate>, String> {
         let is_on = |value: &&Data| **value != Data::Bool(false) && **value != Data::Text("false".to_owned());
         let Some(value) = self.extensions.get(KEY).filter(is_on) else { return Ok(None) };
-        let is_checked = self.healthcheck.as_ref().is_some_and(|it| it.test != HealthTest::Disabled)
-            || self.ready().is_some()
-            || self.routes().is_ok_and(|all| all.iter().any(|it| it.redirect.is_none()));
+        let is_checked =
+            self.healthcheck.as_ref().is_some_and(|it| !matches!(it.test, HealthTest::Disabled | HealthTest::Inherit))
+                || self.ready().is_some()
+                || self.routes().is_ok_and(|all| all.iter().any(|it| it.redirect.is_none()));
         let conflicts = [
             (self.build.is_some(), "it cannot be combined with `build`"),
             (self.image.contains('@'), "an image with a digest never changes"),
             (self.pull_policy == Some(PullPolicy::Never), "it cannot be combined with `pull_policy: never`"),
             (self.deploy.mode.is_job(), "it is not for jobs"),
-            (!is_checked, "the service needs a `healthcheck`, `x-ready` or `x-ingress`, which tells a broken image"),
+            (
+                !is_checked,
+                "the service needs a `healthcheck` with a `test`, `x-ready` or `x-ingress`, which tells a broken image",
+            ),
         ];
         let conflict = conflicts.into_iter().find_map(|(holds, why)| holds.then(|| why.to_owned()));
         AutoUpdate::parse(value)

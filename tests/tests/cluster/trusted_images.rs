@@ -185,3 +185,22 @@ fn cluster_waits_for_the_signature_of_a_new_image_and_workers_check_too() {
     worker.start_agent();
     pull().says(&["needs a manager"]);
 }
+
+#[test]
+fn steps_get_the_new_image_and_neither_a_clean_exit_nor_another_change_prevents_the_rollback() {
+    let host = Host::with_busybox();
+    let _registry = Registry::open(&host);
+    publish(&host, "1", "one");
+    host.stack(&format!(
+        "name: s\nvolumes: {{data: {{}}}}\nservices: {{web: {{image: '{APP}:1', init: true, x-auto-update: 1s, volumes: ['data:/data'],
+          command: [sh, -c, 'until test -e /data/$$V; do sleep 0.1; done'], pre_start: [{{command: [sh, -c, 'echo $$V >>/data/steps']}}],
+          healthcheck: {{test: 'test $$V = one', interval: 200ms, retries: 1000}}}}}}"
+    ));
+    host.up();
+    publish(&host, "1", "two");
+    wait_for(&host, "two", &[]);
+    assert_eq!(host.exec("web", "tail -n 1 /data/steps"), "two");
+    host.orch(&["service", "update", "-d", "--env-add", "A=b", "s_web"]).ok();
+    host.orch(&["run", "--rm", "--no-deps", "web", "sh", "-c", "touch /data/$V"]).ok();
+    wait_for(&host, "one", &["is not tried again"]);
+}

@@ -265,6 +265,9 @@ async fn scale(settings: &Settings, client: &Client, wait: ServiceWait, services
 }
 
 async fn update(settings: &Settings, client: &Client, args: ServiceUpdateArgs) -> Result<()> {
+    if settings.locked && args.image.is_some() {
+        return Err(Failure::usage("--locked needs the image in the stack file: use `orch up`").into());
+    }
     if args.rollback {
         return rollback(settings, client, args.wait, &args.service).await;
     }

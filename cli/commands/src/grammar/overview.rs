@@ -9,7 +9,7 @@ const GROUPS: [(&str, &str); 7] = [
     ("Control the stack", "create start stop restart kill pause unpause rm scale wait watch attach cp"),
     ("Look at the stack", "config ls images volumes port top stats egress events graph commit export"),
     ("Data and CI", "snapshot undo ci env report"),
-    ("Registries", "pull push outdated search login logout"),
+    ("Registries", "pull push outdated lock search login logout"),
     ("Objects of this host", "container image volume network secret system"),
     ("Cluster", "cluster node service task job ingress context"),
     ("The program", "agent explain completion man version help"),

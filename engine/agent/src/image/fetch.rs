@@ -167,10 +167,13 @@ fn show_progress(shared: &Shared, image: &str, text: String) {
     shared.touch();
 }
 
-/// The image's name for messages: the one that the first task that needs it uses.
+/// The image's name for messages and for a pull: the one that the first task that needs it uses.
 fn display_name(shared: &Shared, image: &str) -> String {
     let state = shared.lock();
-    let name = state.desired().into_iter().find(|task| task.image_id == image).map(|task| task.spec.image.clone());
+    let name = state.desired().into_iter().find(|task| task.image_id == image).map(|task| {
+        let name = &task.spec.image;
+        task.image_digest.as_ref().map_or(name.clone(), |digest| format!("{name}@{digest}"))
+    });
     name.unwrap_or_else(|| image.to_owned())
 }
 

@@ -50,7 +50,13 @@ pub(crate) fn plan_step(
     let mut draft = Draft::new(state, stack, moment);
     let record = self::service(&draft, service)?;
     let spec = step_spec(&draft.revision(record.revision).spec, step);
-    let image_id = if step.image.is_some() { "" } else { record.image_id.as_str() };
+    // After an automatic update, the name still means the former image.
+    let is_updated = |own: &crate::state::Revision| own.updates_itself && own.spec.image == spec.image;
+    let image_id = if step.image.is_some() && !is_updated(draft.revision(record.revision)) {
+        ""
+    } else {
+        record.image_id.as_str()
+    };
     let name = add(&mut draft, service, spec, image_id, 1, None)?;
     Ok((draft.finish(), name))
 }

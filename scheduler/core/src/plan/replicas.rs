@@ -105,13 +105,23 @@ fn remove_own_tasks(draft: &mut Draft<'_>, desired: &DesiredService<'_>) -> Resu
 fn uses_rollout(draft: &Draft<'_>, desired: &DesiredService<'_>, spec: &ServiceSpec) -> bool {
     let has_steps = || spec.pre_start.iter().any(|step| !step.per_replica);
     (draft.state.is_cluster()
-        || draft.is_automatic
+        || tries_image(draft, desired)
         || spec.deploy.update_config.is_some()
         || draft.state.follows(rules::STEPS_BEFORE_ANY_UPDATE) && has_steps())
         && desired.start
         && draft.restored_images.is_none()
         && !spec.deploy.mode.is_job()
         && !replacement::has_joined_containers(draft, desired.service)
+}
+
+/// Whether this is an automatic update, or interrupts one and so inherits its unproved image.
+fn tries_image(draft: &Draft<'_>, desired: &DesiredService<'_>) -> bool {
+    let is_trying = |service: &Service| {
+        service.auto_updates.as_ref().is_some_and(|it| it.replaced.is_some())
+            && service.image_id == desired.image_id
+            && service.rollout.as_ref().is_some_and(|it| it.state == RolloutState::Updating)
+    };
+    draft.is_automatic || before(draft, desired.service).is_some_and(is_trying)
 }
 
 /// The service before this plan.
@@ -163,10 +173,13 @@ fn begin_rollout(
         draft.warn(format!("the last update of service {name} was rolled back ({why}); it is updated again now"));
     }
     let former = record_former(draft, desired);
-    let rules = match &draft.revision(desired.revision).spec.deploy.update_config {
-        None if !draft.state.is_cluster() && !draft.is_automatic => RolloutRules::at_once(),
+    let mut rules = match &draft.revision(desired.revision).spec.deploy.update_config {
+        None if !draft.state.is_cluster() && !tries_image(draft, desired) => RolloutRules::at_once(),
         config => RolloutRules::new(config.as_ref()),
     };
+    if tries_image(draft, desired) {
+        (rules.failure_action, rules.max_failures) = (orch_spec::model::FailureAction::Rollback, 0);
+    }
     if rules.order == orch_spec::model::UpdateOrder::StartFirst {
         let spec = draft.revision(desired.revision).spec.clone();
         super::left_behind::by_start_first(draft, desired.service, &spec);

@@ -70,9 +70,12 @@ fn add(draft: &mut Draft<'_>, spec: &StackSpec, request: &RunOneOff) -> Result<o
             crate::state::Revision { spec: Arc::clone(&request.one_off), ..(**applied).clone() }
         }
         _ => {
-            // It gets no requests, and may have other ports than its service.
+            // It gets neither requests nor updates, and may have other ports than its service.
             let mut own = (*request.one_off).clone();
-            own.extensions.retain(|key, _| key != orch_spec::ingress::KEY || !draft.state.serves_routes());
+            own.extensions.retain(|key, _| {
+                ![orch_spec::ingress::KEY, orch_spec::auto_update::KEY].contains(&key.as_str())
+                    || !draft.state.serves_routes()
+            });
             let resolved = revision::resolve(draft.state, spec, &request.service, &own)?;
             objects::ensure_networks(draft, spec, &resolved.networks, &std::collections::BTreeMap::new())?;
             objects::ensure_volumes(draft, spec, &resolved.volumes)?;
@@ -84,7 +87,11 @@ fn add(draft: &mut Draft<'_>, spec: &StackSpec, request: &RunOneOff) -> Result<o
     {
         return Err(Clash::Exists { kind: "container", name: name.clone() }.into());
     }
-    let image_id = request.images.get(&request.one_off.image).cloned().unwrap_or_default();
+    let named = request.images.get(&request.one_off.image).cloned().unwrap_or_default();
+    let is_stale = |it: &crate::state::AutoUpdates| it.is_rejected(&named) || it.replaced.as_ref() == Some(&named);
+    let updated =
+        draft.stack.services.get(&request.service).filter(|it| it.auto_updates.as_ref().is_some_and(is_stale));
+    let image_id = updated.map_or(named, |it| it.image_id.clone());
     let digits = identity::task_id(&draft.state.cluster, draft.moment.nonce, u64::MAX);
     let generated_name = || {
         format!(

@@ -17,6 +17,8 @@ pub struct TaggedImage {
 pub struct AutoUpdates {
     /// What the tag meant at the last check.
     pub latest: Option<TaggedImage>,
+    /// What ran at that time.
+    pub former: Option<TaggedImage>,
     /// The id of the image that `latest` has replaced, as long as that one has the name.
     pub replaced: Option<String>,
     /// Those that were rolled back, the latest last.
