@@ -19,6 +19,9 @@ const SERVICES: &[Column<ServiceView>] = &[
     gauge("orch_service_tasks_desired", "Replicas that the service should have.", |s| Some(f64::from(s.desired))),
     gauge("orch_service_tasks_running", "Replicas that run.", |s| Some(f64::from(s.running))),
     gauge("orch_service_tasks_ready", "Replicas that run and are not unhealthy.", |s| Some(f64::from(s.ready))),
+    gauge("orch_service_is_job", "Whether it is a job, or another service waits for it to complete.", |s| {
+        Some(flag(s.job.is_some() || s.one_shot))
+    }),
 ];
 
 fn flag(value: bool) -> f64 {

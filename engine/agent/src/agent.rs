@@ -94,6 +94,7 @@ impl Agent {
             images: Images::new(Registries::open(registries)),
             builds: Builds::default(),
             plan_times: Histogram::default(),
+            layer_sizes: Arc::default(),
             dirty: Notify::new(),
             version: watch::Sender::new(0),
         });

@@ -20,12 +20,12 @@ pub(crate) use network::Interface;
 
 /// Writes all metrics of the node. Blocks: it reads some files for the host and a dozen for each running container.
 pub(crate) fn write(shared: &Arc<Shared>, out: &mut Exposition) {
-    container::write(shared, out);
+    let used = disk::write(&shared.config, out);
+    container::write(shared, &used, out);
     host::write(out);
     ingress::write(&shared.config.ingress_dir(), out);
     network::write(out);
     egress::write(shared, out);
-    disk::write(&shared.config, out);
     agent::write(out);
     out.histogram("orch_reconcile_duration_seconds", "Time of one planning round of the agent.", &shared.plan_times);
     out.histogram("orch_image_pull_seconds", "Time to pull an image.", &shared.images.pull_times);

@@ -2,6 +2,7 @@
 
 mod builds;
 mod images;
+mod layer_sizes;
 mod networking;
 mod removals;
 mod sent_archives;
@@ -48,6 +49,7 @@ pub struct Shared {
     pub(crate) journal: journal::Journal,
     /// Durations of planning rounds.
     pub(crate) plan_times: Histogram,
+    pub(crate) layer_sizes: Arc<layer_sizes::LayerSizes>,
     /// Wakes the reconcile loop after a change.
     pub(crate) dirty: Notify,
     /// Incremented with every change, for requests that wait for one.

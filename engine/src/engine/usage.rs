@@ -133,6 +133,11 @@ impl Engine {
         Ok(pruned)
     }
 
+    /// Bytes of each container's writable layer; reads all their directories.
+    pub fn layer_sizes(&self) -> Vec<(ContainerId, u64)> {
+        self.inner.all().iter().map(|container| (container.id.clone(), layer_bytes(&container.directory))).collect()
+    }
+
     /// Measures everything; reads every directory.
     ///
     /// # Errors
@@ -143,7 +148,7 @@ impl Engine {
             id: container.id.clone(),
             name: container.name(),
             running: container.state().phase.is_alive(),
-            layer: tree_bytes(&container.directory.join("upper")),
+            layer: layer_bytes(&container.directory),
             log: log_bytes(&container.directory),
         });
         let containers = containers.collect();
@@ -168,6 +173,10 @@ impl Inner {
         let _ = self.trash.send(discarded);
         Ok(())
     }
+}
+
+fn layer_bytes(directory: &Path) -> u64 {
+    tree_bytes(&directory.join("upper"))
 }
 
 fn log_bytes(directory: &Path) -> u64 {

@@ -222,7 +222,7 @@ const KNOWN: &[Column<Known>] = &[
     }),
 ];
 
-pub(super) fn write(shared: &Arc<Shared>, out: &mut Exposition) {
+pub(super) fn write(shared: &Arc<Shared>, used_disks: &BTreeMap<String, u64>, out: &mut Exposition) {
     let (mut all, mut known) = (Vec::new(), Vec::new());
     let node = super::read("/proc/sys/kernel/hostname");
     let on_node = |labels: Labels| labels.with("orch_node", node.trim());
@@ -269,6 +269,21 @@ pub(super) fn write(shared: &Arc<Shared>, out: &mut Exposition) {
     }
     out.table(&interfaces, INTERFACES);
     out.table(&disks, DISKS);
+    let mut used = out.metric("container_fs_usage_bytes", Kind::Gauge, "Used space of a writable layer or a disk.");
+    // The same series as the host's `container_fs_limit_bytes`, by which dashboards divide: empty labels do not count.
+    let of_host = container_labels("/", "", "", &BTreeMap::new()).with("orch_node", "");
+    for (device, bytes) in used_disks {
+        used.sample(&of_host.with("device", device), *bytes as f64);
+    }
+    let data = nix::sys::stat::stat(&shared.config.data_dir).map_or(0, |data| data.st_dev);
+    let number = format!("{}:{}", nix::sys::stat::major(data), nix::sys::stat::minor(data));
+    let measuring = shared.clone();
+    let layers = shared.layer_sizes.latest(move || measuring.engine.layer_sizes());
+    for (labels, info) in &all {
+        if let Some(bytes) = layers.get(&info.config.id) {
+            used.sample(&labels.with("device", files.get(&number).unwrap_or(&number)), *bytes as f64);
+        }
+    }
 }
 
 fn labels(info: &ContainerInfo, group: &str) -> Labels {

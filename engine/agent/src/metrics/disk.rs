@@ -55,25 +55,24 @@ const FILE_SYSTEMS: &[Column<Statvfs>] = &[
 /// The same for cAdvisor's dashboards, as file systems of the container `/`.
 const OF_HOST: &[Column<Statvfs>] = &[
     gauge("container_fs_limit_bytes", "Size.", |fs| Some((fs.blocks() * fs.fragment_size()) as f64)),
-    gauge("container_fs_usage_bytes", "Used space.", |fs| {
-        Some((fs.blocks().saturating_sub(fs.blocks_free()) * fs.fragment_size()) as f64)
-    }),
     gauge("container_fs_inodes_total", "Inodes.", |fs| Some(fs.files() as f64)),
     gauge("container_fs_inodes_free", "Free inodes.", |fs| Some(fs.files_free() as f64)),
 ];
 
-pub(super) fn write(config: &AgentConfig, out: &mut Exposition) {
+/// Returns the used bytes by device: they share a metric with the layers of containers.
+pub(super) fn write(config: &AgentConfig, out: &mut Exposition) -> BTreeMap<String, u64> {
     let disks = disks(&read("/proc/diskstats"));
     out.table(&disks, DISKS);
     let mounts = read("/proc/self/mounts");
     let own = [&config.data_dir, &config.run_dir];
     let sizes = mounted(&mounts, |path| own.iter().any(|folder| path != **folder && path.starts_with(folder)));
-    let (mut rows, mut of_host, mut seen) = (Vec::new(), Vec::new(), BTreeSet::new());
+    let (mut rows, mut of_host, mut used) = (Vec::new(), Vec::new(), BTreeMap::new());
     for Mounted { device, kind, path } in sizes {
         let Ok(size) = statvfs(path.as_str()) else { continue };
         rows.push((Labels::new(&[("device", &device), ("fstype", &kind), ("mountpoint", &path)]), size));
+        let bytes = size.blocks().saturating_sub(size.blocks_free()) * size.fragment_size();
         // A device may be mounted at several places.
-        if device.starts_with("/dev/") && seen.insert(device.clone()) {
+        if device.starts_with("/dev/") && used.insert(device.clone(), bytes).is_none() {
             of_host.push((Labels::new(&[("id", "/"), ("name", ""), ("image", ""), ("device", &device)]), size));
         }
     }
@@ -84,6 +83,7 @@ pub(super) fn write(config: &AgentConfig, out: &mut Exposition) {
         out.value("orch_data_dir_size_bytes", Kind::Gauge, "Size of the disk with the data directory.", size as f64);
         out.value("orch_data_dir_free_bytes", Kind::Gauge, "Free space for the data directory.", free as f64);
     }
+    used
 }
 
 /// Whether this is a whole disk. Partitions, loop devices and memory disks are left out, as the node exporter does.
