@@ -17,6 +17,7 @@ mod run;
 mod service;
 mod session;
 mod snapshot;
+mod ui;
 
 use std::path::PathBuf;
 
@@ -47,6 +48,7 @@ pub(crate) use service::{
 };
 pub(crate) use session::{Attach, Exec, Run};
 pub(crate) use snapshot::{Ci, RepositoryOptions, SnapshotCommand, Undo, UpData};
+pub(crate) use ui::Ui;
 
 /// Run stacks of containers on one host or a cluster
 #[derive(Debug, Parser)]
@@ -229,6 +231,8 @@ pub(crate) enum Command {
     Outdated(Outdated),
     /// Print the stack's dependency graph
     Graph(Graph),
+    /// Show stacks, logs, updates and nodes in a browser
+    Ui(Ui),
     /// Manage snapshots and backups of the stack's data
     Snapshot {
         #[command(subcommand)]

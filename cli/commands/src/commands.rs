@@ -39,6 +39,7 @@ mod stack_build;
 mod statistics;
 mod system;
 mod transfer;
+mod ui;
 mod versions;
 mod volume;
 mod volume_copies;
@@ -342,6 +343,7 @@ async fn dispatch(command: Command, settings: &Settings) -> Result<Exit> {
         Command::Logout(args) => login::logout(settings, args).await,
         Command::Port(args) => list::port(settings, args).await,
         Command::Events(args) => events::run(settings, args).await,
+        Command::Ui(args) => ui::run(settings, args).await,
         Command::Logs(args) => logs::stack(settings, args).await,
         Command::Exec(args) => one_off::exec(settings, args).await,
         Command::Attach(args) => one_off::attach(settings, args).await,

@@ -20,6 +20,9 @@ const LOG_QUEUE_LINES: usize = 256;
 /// be delayed by silent containers.
 const SILENT_LOG_TIMEOUT: Duration = Duration::from_millis(50);
 
+/// Pause between requests for a log on a node that is away: each may be a login by ssh.
+const NODE_RETRY_DELAY: Duration = Duration::from_secs(2);
+
 /// Limit for joining the parts of one line; a longer line is printed in parts.
 const PARTIAL_LINE_MAX_BYTES: usize = 4 << 20;
 
@@ -29,7 +32,7 @@ const HOOK_SIGN: &str = " ->";
 const PREFIX_COLORS: [&str; 10] = ["36", "33", "32", "35", "34", "36;1", "33;1", "32;1", "35;1", "34;1"];
 
 /// Format of printed lines.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Style {
     /// Print the prefix `service-1  | `.
     pub prefix: bool,
@@ -54,6 +57,8 @@ pub(crate) struct Collector {
     width: usize,
     /// A container's standard error goes to standard error.
     pub(crate) keeps_streams: bool,
+    /// Logs continue when their node is back, however long it was away.
+    pub(crate) waits_for_nodes: bool,
 }
 
 /// The log of one container.
@@ -81,6 +86,7 @@ impl Collector {
             partial,
             width: 0,
             keeps_streams: false,
+            waits_for_nodes: false,
         }
     }
 
@@ -97,6 +103,7 @@ impl Collector {
             container: container.to_owned(),
             query: query.clone(),
             reconnect: self.follow,
+            waits_for_node: self.waits_for_nodes,
             last: String::new(),
             seen: 0,
         };
@@ -135,7 +142,7 @@ impl Collector {
     }
 
     /// The oldest line that has not been printed; `None` when all logs have ended.
-    async fn next(&mut self) -> Option<(String, LogLine)> {
+    pub(crate) async fn next(&mut self) -> Option<(String, LogLine)> {
         loop {
             for source in &mut self.sources {
                 source.poll();
@@ -243,6 +250,7 @@ struct Log {
     query: LogQuery,
     /// Whether to reconnect.
     reconnect: bool,
+    waits_for_node: bool,
     /// Timestamp of the last line.
     last: String,
     /// Number of forwarded lines with that timestamp.
@@ -256,12 +264,16 @@ impl Log {
             let read = tokio::select! {
                 read = self.read_once(to, !finished) => read,
                 // Start again without following, to read up to the end.
-                _ = finish.changed(), if !finished => continue,
+                Ok(()) = finish.changed(), if !finished => continue,
+                () = to.closed() => return Ok(()),
             };
             match read {
                 Ok(()) => return Ok(()),
                 // The container was removed before its log was requested.
                 Err(ClientError::Refused(refusal)) if refusal.code == ErrorCode::NotFound => return Ok(()),
+                Err(ClientError::Refused(refusal)) if self.waits_for_node && refusal.code == ErrorCode::Unavailable => {
+                    tokio::time::sleep(NODE_RETRY_DELAY).await;
+                }
                 Err(e) if self.reconnect && e.is_unavailable() => self.wait_for_agent(e).await?,
                 Err(e) => return Err(e),
             }

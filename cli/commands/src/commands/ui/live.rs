@@ -1,0 +1,77 @@
+//! The one stream of a tab: a line `{}` after each change, and the merged logs of the service that it shows. Browsers open only six
+//! connections to a server, for all tabs together.
+
+use std::collections::BTreeSet;
+
+use axum::body::Body;
+use axum::http::header::CONTENT_TYPE;
+use axum::response::{IntoResponse, Response};
+use futures_util::{StreamExt, stream};
+use orch_api::client::{Client, ClientError, Lines};
+use orch_api::control::{Event, StackChange};
+use orch_api::node::{FollowEnd, LogQuery};
+use orch_api::query::ClusterEventQuery;
+use orch_api::routes;
+use serde_json::{Value, json};
+
+use crate::commands::stack::collector::{Collector, Style};
+
+/// Earlier lines of each container: five replicas fill the page's buffer.
+const TAIL_LINES: u64 = 1000;
+
+struct Live {
+    events: Lines<Event>,
+    /// Changes of the service's stack, which name its new containers.
+    changes: Option<Lines<StackChange>>,
+    /// The service and, for a job, its runs.
+    services: BTreeSet<String>,
+    logs: Collector,
+}
+
+/// Opens the stream, without logs if `service` is empty. It ends when the agent is lost or the stack is removed.
+pub(super) async fn open(client: &Client, stack: &str, service: String) -> Result<Response, ClientError> {
+    let query = ClusterEventQuery { follow: true, ..ClusterEventQuery::default() };
+    let events = client.call(&routes::EVENTS, [], &query).await?;
+    let changes = if service.is_empty() { None } else { Some(client.call(&routes::WATCH_STACK, [stack], &()).await?) };
+    let mut logs = Collector::new(client.clone(), Style::default(), true);
+    logs.waits_for_nodes = true;
+    let live = Live { events, changes, services: BTreeSet::from([service]), logs };
+    let items = stream::unfold(live, |mut live| async move { Some((live.next().await?, live)) });
+    // The first line stands for the changes before the stream was open.
+    let lines = stream::iter([json!({})]).chain(items).map(|item| std::io::Result::Ok(format!("{item}\n")));
+    Ok(([(CONTENT_TYPE, "application/x-ndjson")], Body::from_stream(lines)).into_response())
+}
+
+impl Live {
+    async fn next(&mut self) -> Option<Value> {
+        tokio::select! {
+            event = self.events.next() => drop(event.ok()??),
+            Some(change) = async { Some(self.changes.as_mut()?.next().await) } => self.follow(change.ok()??),
+            Some((name, line)) = self.logs.next() => {
+                return Some(json!({"name": name, "time": line.time, "stream": line.stream, "log": line.log}));
+            }
+        }
+        Some(json!({}))
+    }
+
+    /// Follows the logs of new containers.
+    fn follow(&mut self, change: StackChange) {
+        let tasks = match change {
+            StackChange::Stack { stack } => {
+                for service in stack.services {
+                    if service.job.and_then(|job| job.run).is_some_and(|run| self.services.contains(&run.job)) {
+                        self.services.insert(service.name);
+                    }
+                }
+                stack.tasks
+            }
+            StackChange::Task { task, .. } => vec![*task],
+            _ => return,
+        };
+        let query =
+            LogQuery { follow: true, tail: Some(TAIL_LINES), until_end: FollowEnd::Removal, ..LogQuery::default() };
+        for task in tasks.iter().filter(|t| self.services.contains(&t.service) && !t.status.container.is_empty()) {
+            self.logs.add_query(&task.service, task.slot, &task.status.container, &query);
+        }
+    }
+}

@@ -1,0 +1,41 @@
+// Numbers and times as text.
+
+export function bytes(count) {
+  const power = Math.min(4, Math.floor(Math.log2(Math.max(1, count)) / 10));
+  const value = count / 1024 ** power;
+  return `${value.toFixed(power && value < 10 ? 1 : 0)} ${['B', 'KiB', 'MiB', 'GiB', 'TiB'][power]}`;
+}
+
+export const percent = value => `${value.toFixed(value < 10 ? 1 : 0)} %`;
+
+export const plural = (count, noun) => `${count} ${noun}${count === 1 ? '' : 's'}`;
+
+/** The time of day, after the date unless that is today. */
+export function clock(time) {
+  const date = new Date(time);
+  const day = date.toDateString();
+  return (day === new Date().toDateString() ? '' : day.slice(4, 11)) + date.toTimeString().slice(0, 8);
+}
+
+export function duration(ms) {
+  const [size, unit] = [[86400e3, 'days'], [3600e3, 'h'], [60e3, 'min']].find(([size]) => ms >= 2 * size) ?? [1000, 's'];
+  return `${Math.round(ms / size)} ${unit}`;
+}
+
+/** `3 min ago`, or `in 2 days`. */
+export function relative(time) {
+  const ms = new Date(time) - Date.now();
+  return ms < 0 ? `${duration(-ms)} ago` : `in ${duration(ms)}`;
+}
+
+/** The test of a filter: a regular expression, or plain text while it is none. A leading `!` inverts it. */
+export function matcher(filter) {
+  const wanted = !/^!./.test(filter);
+  const source = wanted ? filter : filter.slice(1);
+  try {
+    const pattern = new RegExp(source, 'i');
+    return text => pattern.test(text) === wanted;
+  } catch {
+    return text => text.toLowerCase().includes(source.toLowerCase()) === wanted;
+  }
+}

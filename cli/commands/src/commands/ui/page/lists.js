@@ -1,0 +1,76 @@
+// The views of nodes, routes, snapshots and events.
+
+import { optional } from './api.js';
+import { usageCells } from './charts.js';
+import { h } from './dom.js';
+import { bytes, plural } from './format.js';
+import { badge, card, empty, eventTable, serviceAddress, siteLink, square, stackLink, table, time } from './parts.js';
+import { readEvents, state } from './state.js';
+import { byTrouble } from './status.js';
+
+function nodeCard(node) {
+  const tasks = state.tasks.filter(task => task.node === node.id && task.owner && task.status.state !== 'exited');
+  const labels = Object.entries({ ...node.engine_labels, ...node.labels }).filter(([name]) => !name.startsWith('orch.')).map(pair => pair.join('='));
+  if (!state.matches([node.hostname, node.role, node.state, ...labels, ...tasks.map(task => task.container_name)].join(' '))) return;
+  const isActive = node.availability === 'active';
+  const tone = { ready: isActive ? 'good' : 'idle', suspect: 'warn' }[node.state] ?? 'bad';
+  const problems = [
+    ...Object.entries(node.underlay).map(pair => pair.join(': ')),
+    ...node.unpublished,
+    ...node.faulty.map(service => `tasks of ${service} keep failing here`),
+    ...['outdated', 'rejected'].includes(node.certificate) ? [`its certificate is ${node.certificate}`] : [],
+  ];
+  const reserved = (value, max, format) => [h('progress', { max, value }), ` ${format(value)} of ${format(max)}`];
+  const [cpu, memory] = usageCells(node.id);
+  const facts = {
+    Role: node.leader ? `${node.role}, leader` : node.role,
+    Address: node.address,
+    Version: `${node.version}, ${node.platform}`,
+    Labels: labels.join(', '),
+    'Processor of tasks': cpu,
+    'Memory of tasks': memory,
+    'Processors reserved': reserved(node.reserved_cpus / 1e9, node.cpus, String),
+    'Memory reserved': reserved(node.reserved_memory, node.memory, bytes),
+  };
+  return card([node.hostname, badge({ tone, text: isActive ? node.state : `${node.state}, ${node.availability}` })],
+    problems.map(text => h('p.notice.warn', text)),
+    h('dl', Object.entries(facts).map(([name, value]) => value && [h('dt', name), h('dd', value)])),
+    h('div.chips', tasks.map(task => h('a.chip', { key: task.id, href: serviceAddress(task.owner) }, square(task), task.container_name))));
+}
+
+export const nodesView = {
+  draw() {
+    const cards = state.nodes.toSorted((a, b) => (a.state === 'ready') - (b.state === 'ready')).map(nodeCard);
+    return cards.some(Boolean) ? h('div.nodes', cards) : card('Nodes', empty('A client that is bound to stacks sees no nodes.'));
+  },
+};
+
+export const routesCard = routes => card('Routes', table('routes', ['Address', 'Service', 'State', 'Certificate', 'Expires', 'Next order'],
+  routes.filter(route => state.matches(`${route.url} ${route.stack}/${route.service}`)).sort(byTrouble).map(route => {
+    const { stack, service, certificate } = route;
+    return [
+      route.url, siteLink(route), h('a', { href: serviceAddress({ stack, name: service }) }, `${stack}/${service}`), badge(route.summary),
+      certificate.source === 'none' ? 'none' : `${certificate.source}, ${certificate.state}`,
+      time(certificate.not_after), time(certificate.next_attempt),
+    ];
+  }), 'No routes. x-ingress in a stack file gives a service a host name.'));
+
+export const routesView = { draw: () => routesCard(state.routes) };
+
+export const snapshotFailure = ({ name, snapshot_error: error }) => error && h('p.notice.bad', `The scheduled snapshot of ${name} has failed: ${error}`);
+
+export const snapshotsCard = snapshots => card('Snapshots', table('snapshots', ['Name', 'Stack', 'Taken', 'Cause', 'Size', 'Volumes'],
+  snapshots.filter(({ name, stack, cause }) => state.matches(`${stack}/${name} ${cause}`)).reverse().map(snapshot => [
+    `${snapshot.stack}/${snapshot.name}`, snapshot.name, stackLink(snapshot.stack), time(snapshot.created_at), snapshot.cause, bytes(snapshot.bytes),
+    [
+      snapshot.volumes.map(volume => `${volume.key} on ${volume.node}`).join(', '),
+      snapshot.skipped.length > 0 && h('span.dim', ` (without ${plural(snapshot.skipped.length, 'mount')})`),
+    ],
+  ]), 'No snapshots. orch snapshot create takes one.'));
+
+export const snapshotsView = {
+  read: () => optional('/v1/snapshots', []),
+  draw: snapshots => [state.stacks.map(snapshotFailure), snapshots && snapshotsCard(snapshots)],
+};
+
+export const eventsView = { read: () => readEvents(), draw: events => events && card('Events', eventTable(events)) };

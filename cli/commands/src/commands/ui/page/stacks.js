@@ -1,0 +1,68 @@
+// The views of all stacks, and of one.
+
+import { optional, url } from './api.js';
+import { usageCells, usageTiles } from './charts.js';
+import { h } from './dom.js';
+import { plural } from './format.js';
+import { graph, readDependencies } from './graph.js';
+import { routesCard, snapshotFailure, snapshotsCard } from './lists.js';
+import { badge, card, empty, serviceAddress, siteLink, squares, stackLink, table, tile, time } from './parts.js';
+import { state } from './state.js';
+import { byTrouble, isTrouble } from './status.js';
+
+const servicesOf = name => state.services.filter(service => service.stack === name);
+
+function serviceRow(service) {
+  const { job, tasks } = service;
+  const ports = service.ports.map(({ host_ports: [port], target }) => h('span.site.dim', `${port || 'any'}→${target}`));
+  return [
+    service.id,
+    h('a', { href: serviceAddress(service), title: service.image }, service.name),
+    job ? h('span.dim', 'job', job.schedule?.next && [', next ', time(job.schedule.next)])
+      : [h('span.count', `${service.ready}/${service.desired}`), squares(tasks)],
+    badge(service.summary), ...usageCells(service.id), [service.routes.map(siteLink), ports],
+  ];
+}
+
+/** A stack with the services that match the filter, and the summary of the worst. */
+function filtered(stack) {
+  const matches = ({ name, image, summary }) => state.matches(`${stack.name}/${name} ${image} ${summary.text}`);
+  const services = servicesOf(stack.name).filter(matches).sort(byTrouble);
+  return { ...stack, services, summary: stack.snapshot_error ? { tone: 'bad' } : services[0]?.summary ?? { tone: 'idle' } };
+}
+
+const stackCard = stack => h('section.card.stack', { key: stack.name },
+  h('h2', stackLink(stack.name), h('small.dim', stack.removing ? 'being removed' : plural(stack.services.length, 'service'),
+    stack.copy && ', a copy', stack.expires_at && [', expires ', time(stack.expires_at)])),
+  snapshotFailure(stack),
+  table('services', ['Service', 'Ready', 'State', 'Processor', 'Memory', 'Address'], stack.services.map(serviceRow), 'No services.'));
+
+export const stacksView = {
+  draw() {
+    const stacks = state.stacks.map(filtered).filter(stack => stack.services.length || !state.filter).sort(byTrouble);
+    const troubled = state.services.filter(isTrouble).length;
+    const running = state.tasks.filter(({ status }) => status.state === 'running' && !status.sleeping).length;
+    return [
+      h('div.tiles',
+        tile('Services', state.services.length, badge(troubled ? { tone: 'bad', text: `${troubled} in trouble` } : { tone: 'good', text: 'no trouble' })),
+        tile('Containers', running, `running in ${plural(state.stacks.length, 'stack')}`),
+        usageTiles('all')),
+      stacks.length ? stacks.map(stackCard) : card('', empty('No stacks. orch up -d starts one, and it appears here.')),
+    ];
+  },
+};
+
+export const stackView = name => ({
+  read: () => Promise.all([readDependencies(servicesOf(name)), optional(url`/v1/snapshots?stack=${name}`, [])]),
+  draw([dependencies, snapshots] = []) {
+    const stack = state.stacks.find(stack => stack.name === name);
+    if (!stack) return card('', h('p.empty', `There is no stack ${name}.`));
+    const [services, routes] = [servicesOf(name), state.routes.filter(route => route.stack === name)];
+    return [
+      stackCard(filtered(stack)),
+      services.length > 0 && card('Dependencies', graph(services, dependencies)),
+      routes.length > 0 && routesCard(routes),
+      snapshots?.length > 0 && snapshotsCard(snapshots),
+    ];
+  },
+});
