@@ -26,7 +26,11 @@ fn every_example_has_a_scenario() {
     let folders = std::fs::read_dir(repository().join("examples")).unwrap().flatten();
     let mut names: Vec<String> = folders.map(|e| e.file_name().to_string_lossy().into_owned()).collect();
     names.sort();
-    assert_eq!(names, ["chain", "ci", "develop", "hello", "web"], "write a scenario for the new one and name it here");
+    assert_eq!(
+        names,
+        ["chain", "ci", "develop", "hello", "monitoring", "web"],
+        "write a scenario for the new one and name it here"
+    );
 }
 
 #[test]
