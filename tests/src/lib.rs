@@ -11,6 +11,7 @@
 pub mod agent;
 pub mod backup;
 pub mod binary;
+pub mod browser;
 pub mod capture;
 pub mod client;
 pub mod cluster;
@@ -30,6 +31,7 @@ pub mod random;
 pub mod registry;
 pub mod released;
 pub mod segment;
+pub mod server;
 pub mod terminal;
 pub mod tidy;
 pub mod traces;

@@ -63,8 +63,8 @@ pub fn files(root: &Path) -> std::io::Result<Vec<File>> {
                     folders.push(entry.path());
                 }
             } else if kind.is_file() {
-                // What is not UTF-8 is data, not text.
-                let Ok(text) = std::fs::read_to_string(entry.path()) else { continue };
+                // What is not UTF-8 is data: it has no text, but pages may link to it.
+                let text = std::fs::read_to_string(entry.path()).unwrap_or_default();
                 let path = entry.path().strip_prefix(root).unwrap_or(&entry.path()).to_string_lossy().into_owned();
                 found.push(File { path, text });
             }

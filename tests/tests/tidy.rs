@@ -144,3 +144,15 @@ fn crate_with_a_licence_that_is_not_allowed_is_named() {
     // `Apache-2.0 AND ISC` needs both licences, `MIT OR Apache-2.0` one of them.
     assert!(errors.contains("does not allow ring:") && !errors.contains("does not allow serde:"), "{errors}");
 }
+
+#[test]
+fn page_is_small_and_never_parses_markup() {
+    let page: Vec<File> = tree().into_iter().filter(|file| file.path.contains("/ui/page/")).collect();
+    let text: String = page.iter().map(|file| file.text.as_str()).collect();
+    assert!((1..=1500).contains(&text.lines().count()) && text.len() <= 150_000);
+    let parsers = ["innerHTML", "outerHTML", "insertAdjacentHTML", "setHTML", "DOMParser", "document.write", "srcdoc"];
+    check(
+        "logs and labels stay text",
+        parsers.into_iter().filter(|word| text.contains(word)).map(Into::into).collect(),
+    );
+}

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use orch_tests::binary::binary;
+use orch_tests::browser::{self, Browser};
 use orch_tests::cluster::Hosts;
 use orch_tests::host::Host;
 use orch_tests::image;
@@ -115,6 +116,13 @@ fn stack_is_deployed_from_a_laptop_over_ssh() {
     }
     let logs = call(&["logs"]).run().ok();
     assert_eq!(logs.stdout.matches("here I am").count(), 2, "{}", logs.transcript());
+    {
+        let ui = call(&["ui", "--no-open"]).start();
+        let page = Browser::open(laptop, &browser::address(&ui));
+        page.shows(&["far", "2 nodes ready", " %"], &[]);
+        page.click("idle");
+        page.shows(&["idle-1 here I am", "idle-2 here I am"], &[]);
+    }
     assert_eq!(
         call(&["container", "run", "--rm", "--network", "none", "app", "cat", "/made"]).run().ok().text(),
         "app"
