@@ -22,6 +22,9 @@ const SERVICES: &[Column<ServiceView>] = &[
     gauge("orch_auto_update_failed", "Whether the last automatic update has failed.", |s| {
         s.auto_update.then(|| flag(s.auto_update_error.is_some()))
     }),
+    gauge("orch_service_is_job", "Whether it is a job, or another service waits for it to complete.", |s| {
+        Some(flag(s.job.is_some() || s.one_shot))
+    }),
 ];
 
 fn flag(value: bool) -> f64 {

@@ -17,6 +17,7 @@ mod run;
 mod service;
 mod session;
 mod snapshot;
+mod ui;
 
 use std::path::PathBuf;
 
@@ -49,6 +50,7 @@ pub(crate) use service::{
 };
 pub(crate) use session::{Attach, Exec, Run};
 pub(crate) use snapshot::{Ci, RepositoryOptions, SnapshotCommand, Undo, UpData};
+pub(crate) use ui::Ui;
 
 /// Run stacks of containers on one host or a cluster
 #[derive(Debug, Parser)]
@@ -236,6 +238,8 @@ pub(crate) enum Command {
     Lock(Lock),
     /// Print the stack's dependency graph
     Graph(Graph),
+    /// Show stacks, logs, updates and nodes in a browser
+    Ui(Ui),
     /// Manage snapshots and backups of the stack's data
     Snapshot {
         #[command(subcommand)]
