@@ -92,3 +92,14 @@ groups:
         expr: orch_certificate_expiry_time_seconds - time() < 2 * 86400
         labels: {severity: warning}
         annotations: {summary: "A certificate of the cluster expires within two days"}
+
+      - alert: OrchAutoUpdateFailed
+        expr: orch_auto_update_failed == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.stack }}/{{ $labels.service }} does not run the image that its tag means"}
+
+      - alert: OrchLogLinesDropped
+        expr: increase(orch_log_lines_dropped_total[10m]) > 0
+        labels: {severity: warning}
+        annotations: {summary: "A log driver of {{ $labels.instance }} has lost lines"}

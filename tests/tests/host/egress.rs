@@ -241,7 +241,7 @@ fn container_from_inspect_on_the_docker_socket_keeps_the_list() {
     host.orch(&["container", "exec", "clone", "ping", "-c1", "-W1", "198.51.100.2"])
         .fails()
         .prints(&["100% packet loss"]);
-    let run = |network| {
+    let limited_on = |network| {
         host.orch(&[
             "container",
             "run",
@@ -256,5 +256,5 @@ fn container_from_inspect_on_the_docker_socket_keeps_the_list() {
             "80",
         ])
     };
-    run("host").code(125).says(&["cannot be combined"]);
+    limited_on("host").code(125).says(&["cannot be combined"]);
 }

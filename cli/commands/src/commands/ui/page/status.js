@@ -64,13 +64,14 @@ export function routeSummary({ problems, certificate, redirect, ready, total }) 
   return is(ready ? 'good' : 'idle', `${ready} of ${total} ready`);
 }
 
-export function serviceSummary({ tasks, runs, job, update, routes, unpublished, desired }) {
+export function serviceSummary({ tasks, runs, job, update, routes, unpublished, desired, auto_update_error: autoUpdateError }) {
   const ofTasks = tasks.filter(task => !task.one_off && task.desired !== 'removed').map(task => task.summary);
   if (runs.length) return ofTasks.find(({ tone }) => tone === 'warn') ?? runSummary(runs[0]);
   const all = [
     updateSummary(update),
     ...ofTasks,
     ...unpublished.map(text => is('warn', text)),
+    autoUpdateError && is('warn', `auto-update failed: ${autoUpdateError}`),
     ...routes.filter(isTrouble).map(route => route.summary),
     is('idle', job ? 'has not run yet' : desired ? 'no containers' : 'no replicas'),
   ];
