@@ -22,8 +22,6 @@ use tokio::net::{UnixListener, UnixStream};
 use port::Port;
 use tun::Tun;
 
-/// One encrypts while the other decrypts.
-const WORKER_THREADS: usize = 2;
 /// An agent that was stopped in a request must not keep its successor waiting.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -39,7 +37,8 @@ pub fn serve(
     program: (u64, u64),
 ) -> io::Result<()> {
     listener.set_nonblocking(true)?;
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(WORKER_THREADS).enable_all().build()?;
+    // On one thread, each stage works through a batch of packets. On several, each packet wakes the next stage.
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let last = runtime.block_on(async {
         let listener = UnixListener::from_std(listener)?;
         let mut link = open(link).await;
