@@ -35,6 +35,10 @@ struct Sample {
     system: u64,
 }
 
+fn has_process(view: &ContainerView) -> bool {
+    is_alive(view) && !view.sleeping
+}
+
 async fn sample(docker: &Docker, view: &ContainerView) -> Answer<Sample> {
     let query = DetailQuery { all: true };
     let mut stats =
@@ -110,7 +114,7 @@ pub(crate) async fn stats(State(docker): State<Arc<Docker>>, Path(reference): Pa
     let view = docker.container(&reference).await?;
     let follows = query.get("stream").is_none() || query.flag("stream");
     let memory = docker.orch.call(&routes::INFO, [], &()).await?.memory;
-    if !is_alive(&view) {
+    if !has_process(&view) {
         return Ok(Json(document(&view, &Sample::default(), &Sample::default(), memory)).into_response());
     }
     let first = sample(&docker, &view).await?;

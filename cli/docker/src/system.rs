@@ -137,6 +137,7 @@ pub(crate) async fn info(State(docker): State<Arc<Docker>>, asked: Version) -> A
         "CgroupVersion": version,
         "KernelVersion": info.kernel,
         "Architecture": machine,
+        "LoggingDriver": info.log_driver.as_deref().unwrap_or("json-file"),
         "NCPU": info.cpus,
         "MemTotal": info.memory,
         "ServerVersion": DOCKER_VERSION,
@@ -161,7 +162,7 @@ const INFO: &str = r#"{
     "Log": ["fluentd", "gelf", "journald", "json-file", "local", "loki", "none", "otlp", "syslog"]
   },
   "OomKillDisable": false, "IPv4Forwarding": true, "Debug": false, "NFd": 0, "NGoroutines": 0,
-  "NEventsListener": 0, "LoggingDriver": "json-file", "OperatingSystem": "orch",
+  "NEventsListener": 0, "OperatingSystem": "orch",
   "OSType": "linux", "IndexServerAddress": "https://index.docker.io/v1/",
   "RegistryConfig": { "InsecureRegistryCIDRs": ["127.0.0.0/8"], "IndexConfigs": {}, "Mirrors": [] },
   "GenericResources": null, "HttpProxy": "", "HttpsProxy": "", "NoProxy": "", "Labels": [], "ExperimentalBuild": false,

@@ -479,7 +479,7 @@ fn not_running(name: &str) -> ErrorDetail {
         format!("container {name} is not running, so its namespaces cannot be shared"),
     )
     .with_exit_code(125)
-    .with_hint("start it first")
+    .with_hint("start it first, which also wakes a sleeping one")
 }
 
 /// Refuses a start that would wait for another container, possibly indefinitely.

@@ -188,8 +188,14 @@ impl Watcher {
 
     /// Whether something other than a connection keeps it awake.
     fn is_needed(&self) -> bool {
-        let is_joined =
-            self.shared.lock().locals.values().any(|local| owners(&local.task).any(|owner| *owner == self.id));
+        let is_joined = {
+            let state = self.shared.lock();
+            let mut joined =
+                state.locals.iter().filter(|(_, local)| owners(&local.task).any(|owner| *owner == self.id));
+            joined.any(|(id, _)| {
+                state.observed.tasks.get(id).and_then(|it| it.container.as_ref()).is_some_and(|it| state.runs(&it.id))
+            })
+        };
         self.with(|_, seen| std::mem::take(&mut seen.must_wake) || !seen.may_sleep()).unwrap_or(true) || is_joined
     }
 

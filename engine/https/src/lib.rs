@@ -2,6 +2,7 @@
 #![forbid(unsafe_code)]
 
 mod resolver;
+pub mod verifier;
 
 use std::net::IpAddr;
 use std::sync::Arc;

@@ -44,7 +44,6 @@ mod tls;
 mod token;
 mod transport;
 mod upload;
-mod verifier;
 mod wait;
 
 use std::collections::BTreeMap;

@@ -10,7 +10,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{AlertDescription, CertificateError, ClientConfig, RootCertStore};
 
-use crate::verifier::{Authorities, Verifier, parse};
+use orch_https::verifier::{Authorities, Verifier, parse};
 
 /// Trusted authorities and the client certificate. Files are read when the first connection needs them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]

@@ -614,6 +614,9 @@ pub struct Info {
     /// Limits that have no effect on this host, by the names in [`crate::unenforced`], each with the reason.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub unenforced: BTreeMap<String, String>,
+    /// The log driver of containers that name none; `None` = `json-file`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub log_driver: Option<String>,
 }
 
 /// Disk use in bytes: (total, of which nothing refers to).

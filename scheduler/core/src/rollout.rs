@@ -89,7 +89,15 @@ fn check_replacements(state: &State, stack: &str, name: &str, rollout: &mut Roll
             rollout.done += 1;
             continue;
         };
-        if failure(state, task).is_some() || replacement.deadline <= now {
+        if is_interrupted(state, task) {
+            let deadline = if replacement.deadline <= now {
+                now.saturating_add(rollout.rules.deadline)
+            } else {
+                replacement.deadline
+            };
+            rollout.replacements.insert(slot, SlotReplacement { deadline, ..replacement });
+            continue;
+        } else if failure(state, task).is_some() || replacement.deadline <= now {
             rollout.failed.insert(replacement.task);
         } else if task.is_ready() && !has_older_task(state, stack, name, task) {
             rollout.monitored.insert(replacement.task, now.saturating_add(rollout.rules.monitor));
@@ -117,12 +125,20 @@ fn has_older_task(state: &State, stack: &str, name: &str, task: &Task) -> bool {
 fn check_monitored(state: &State, rollout: &mut Rollout) {
     for (id, until) in std::mem::take(&mut rollout.monitored) {
         let Some(task) = state.tasks.get(&id).filter(|task| !task.is_retiring()) else { continue };
-        if failure(state, task).is_some() {
+        if failure(state, task).is_some() && !is_interrupted(state, task) {
             rollout.failed.insert(id);
         } else if until > state.time {
             rollout.monitored.insert(id, until);
         }
     }
+}
+
+/// Whether a user stops or restarts a task with `x-auto-update`. That says nothing about its image, which a failure would ban.
+fn is_interrupted(state: &State, task: &Task) -> bool {
+    let restarts = task.desired_generation > task.status.restart_generation;
+    state.revision(task.revision).updates_itself
+        && (task.desired != DesiredTask::Running
+            || restarts && task.status.state != TaskState::Failed && task.status.started_at.is_some())
 }
 
 /// Why a new task counts as failed, if it does. Waiting for a failed dependency is no failure: that service may recover, or be fixed by

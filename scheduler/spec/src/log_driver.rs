@@ -254,10 +254,10 @@ fn loki(options: &mut Options<'_>) -> Result<Destination, OptionError> {
 
 fn otlp(options: &mut Options<'_>) -> Result<Destination, OptionError> {
     let address = options.or("otlp-endpoint", "http://localhost:4318", |text| {
-        let base = text.trim_end_matches('/');
-        let is_complete = base.ends_with("/v1/logs") || base.contains('?');
+        let (base, query) = text.split_at(text.find('?').unwrap_or(text.len()));
+        let base = base.trim_end_matches('/').trim_end_matches("/v1/logs");
         Address::parse_http(text, "/")?;
-        Address::parse_http(&if is_complete { base.to_owned() } else { format!("{base}/v1/logs") }, "/v1/logs")
+        Address::parse_http(&format!("{base}/v1/logs{query}"), "/v1/logs")
     })?;
     let tls = options.tls(&address, "otlp", ["ca-cert", "cert", "key", "skip-verify"])?;
     let headers = options.or("otlp-headers", "", |text| encoded_pairs(text)?.into_iter().map(header).collect())?;

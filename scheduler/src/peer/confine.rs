@@ -68,7 +68,14 @@ pub(super) async fn run(
         }
         Confinement::Stack if client.stacks.contains(&named) => next.run(request).await,
         Confinement::Stack | Confinement::Closed => elsewhere(),
-        Confinement::Listed(place) => keep(next.run(request).await, place, client.stacks).await,
+        Confinement::Listed(place) => match next.run(request).await {
+            // That answer lists the candidates of all stacks.
+            answer if answer.status() == axum::http::StatusCode::CONFLICT => {
+                let text = format!("{} is ambiguous: write the whole name, with its stack", unescape(&named));
+                Refused::from(ErrorDetail::new(ErrorCode::Conflict, text)).into_response()
+            }
+            answer => keep(answer, place, client.stacks).await,
+        },
         Confinement::Look | Confinement::Enter | Confinement::Exec => {
             let found = control.read(|state| {
                 let stack = stack_of(state, &named)?;

@@ -33,7 +33,7 @@ pub const ARROWS: &[(&str, &[&str])] = &[
     ("orch-dockerfile", &["orch-oci"]),
     ("orch-engine", &["orch-oci", "orch-stamp"]),
     ("orch-build", &["orch-dockerfile", "orch-engine", "orch-oci"]),
-    ("orch-registry", &["orch-oci"]),
+    ("orch-registry", &["orch-https", "orch-oci"]),
     ("orch-https", &[]),
     ("orch-signature", &["orch-oci", "orch-spec"]),
     ("orch-logging", &["orch-api", "orch-engine", "orch-https", "orch-spec"]),

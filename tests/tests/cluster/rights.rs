@@ -240,6 +240,9 @@ fn bound_client_takes_no_name_of_others_and_loses_its_shell_with_its_certificate
     }
     laptop.stack(&shop("container_name: shop-front"));
     call(&hosts, &alice, &["up", "-d", "--wait"]).ok();
+    admin.stack(&shop(""));
+    admin.orch(&["-p", "hidden", "up", "-d"]).ok();
+    assert!(!call(&hosts, &alice, &["service", "inspect", "web"]).transcript().contains("hidden"));
     let server = format!("tcp://{}", address(2));
     let shell = laptop.invoke(&["--host", &server, "exec", "-T", "web", "sh", "-c", "echo inside; sleep 600"]);
     let shell = shell.env("ORCH_CERT_PATH", &alice.to_string_lossy()).start();

@@ -199,6 +199,8 @@ fn steps_get_the_new_image_and_neither_a_clean_exit_nor_another_change_prevents_
     host.up();
     publish(&host, "1", "two");
     wait_for(&host, "two", &[]);
+    ["restart", "stop", "start"].iter().for_each(|action| drop(host.orch(&[action, "web"]).ok()));
+    host.orch(&["service", "ls"]).ok().prints(&["updating"]);
     assert_eq!(host.exec("web", "tail -n 1 /data/steps"), "two");
     host.orch(&["service", "update", "-d", "--env-add", "A=b", "s_web"]).ok();
     host.orch(&["run", "--rm", "--no-deps", "web", "sh", "-c", "touch /data/$V"]).ok();

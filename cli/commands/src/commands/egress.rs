@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
+use orch_api::client::ClientError;
 use orch_api::egress::EgressView;
+use orch_api::error::ErrorCode;
 use orch_api::routes;
 use serde::Serialize;
 
@@ -41,6 +43,12 @@ pub(super) async fn run(settings: &Settings, EgressCommand::Ls { list, services 
                 // A node of an older version does not know the question.
                 let service = client.call(&routes::SERVICE, [&format!("{stack}_{}", task.service)], &()).await;
                 if service.ok().is_none_or(|it| it.spec.limits_egress()) {
+                    let is_old = matches!(&error, ClientError::Refused(it) if it.code == ErrorCode::Forbidden);
+                    let error = if is_old {
+                        "its node runs an older orch without `x-egress`".to_owned()
+                    } else {
+                        error.to_string()
+                    };
                     printer::message(&format!("warning: the list lacks container {}: {error}", task.container_name));
                     exit = Exit::Failed;
                 }

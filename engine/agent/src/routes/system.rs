@@ -54,6 +54,7 @@ pub(super) async fn info(State(shared): State<Arc<Shared>>) -> Answer<Info> {
             cdi_devices: Some(devices.names()),
             parents: shared.netd.parents().ok().filter(|_| shared.config.relay.is_none()),
             unenforced: unenforced(&shared),
+            log_driver: shared.config.logging.driver.clone(),
         }))
     })
     .await

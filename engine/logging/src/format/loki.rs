@@ -9,12 +9,14 @@ use serde_json::json;
 use super::{Encode, Subject, end_list, field_name};
 
 pub(super) fn encoder(Subject { driver, origin, tag, extra }: &Subject<'_>) -> Result<Encode, template::Error> {
-    let mut labels = json!({"host": origin.host, "filename": origin.log_path});
+    let mut labels = json!({});
     let mut set = |name: &str, value: &str| {
         let prefix = if name.starts_with(|c: char| c.is_ascii_digit()) { "_" } else { "" };
         labels[format!("{prefix}{}", field_name(name, ""))] = json!(value);
     };
     extra.iter().for_each(|(name, value)| set(name, value));
+    set("host", &origin.host);
+    set("filename", &origin.log_path);
     for key in ["project", "service"] {
         if let Some(value) = origin.labels.get(&format!("com.docker.compose.{key}")) {
             set(&format!("compose_{key}"), value);

@@ -56,13 +56,15 @@ fn short(id: &str) -> &str {
     digits.get(..12).unwrap_or(digits)
 }
 
-/// Parses a template and checks the names of its fields. Other errors depend on the container.
+/// Parses a template and finds the errors that do not depend on the container.
 pub(super) fn template(text: &str) -> Result<Template, String> {
     let template = Template::parse(text)?;
+    let is_fixed = !["Labels", "Env", "index", "slice"].iter().any(|word| text.contains(word));
     match Origin::default().fill(&template) {
         Err(Error::Field(name)) if !text.contains(&format!("Labels.{name}")) => {
             Err(format!("a container has no field `.{name}`"))
         }
+        Err(error) if is_fixed => Err(error.to_string()),
         _ => Ok(template),
     }
 }

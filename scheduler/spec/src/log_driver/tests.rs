@@ -18,6 +18,7 @@ fn addresses_get_default_ports_and_paths() {
         ("fluentd fluentd-address=:1", Address::Tcp("127.0.0.1".into(), 1)),
         ("loki loki-url=http://a", http("http://a/loki/api/v1/push")),
         ("otlp otlp-endpoint=http://a/otlp/", http("http://a/otlp/v1/logs")),
+        ("otlp otlp-endpoint=http://a/q?k=1", http("http://a/q/v1/logs?k=1")),
         ("otlp otlp-endpoint=http://a/v1/logs", http("http://a/v1/logs")),
     ] {
         assert_eq!(logging(text).log_driver().unwrap().unwrap().destination.address, address);
@@ -39,6 +40,7 @@ fn invalid_option_is_named() {
         "otlp otlp-headers=a=b%0Ac",
         "otlp otlp-headers=***",
         "journald tag={{.Nmae}}",
+        "journald tag={{(.ExtraAttributes).a}}",
         "journald env-regex=(",
         "journald max-file=0",
     ] {

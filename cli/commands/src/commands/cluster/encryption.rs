@@ -81,7 +81,10 @@ async fn carry_out(client: &Client, change: EncryptionChange) -> Result<Encrypti
         return Err(failure.hint("`orch cluster encryption` shows all nodes").into());
     }
     for node in view.nodes.iter().filter(|node| node.down) {
-        printer::message(&format!("warning: node {} is down, and follows when it is back", node.node));
+        printer::message(&format!(
+            "warning: node {} is down, and follows when it is back; containers that still run there are cut off until then",
+            node.node
+        ));
     }
     Ok(view)
 }

@@ -17,7 +17,7 @@ const ESCAPES = /(\x1b\[[0-?]*[ -/]*[@-~]|\x1b\][^\x07\x1b]*(?:\x07|\x1b\\))/;
 function coloured(text) {
   const parts = [];
   let colour = 0;
-  text.split(ESCAPES).forEach((part, index) => {
+  text.replace(/\r+(?=.)/g, '\n').split(ESCAPES).forEach((part, index) => {
     if (index % 2 === 0) return parts.push({ colour, text: part });
     if (!part.endsWith('m')) return;
     for (const code of part.slice(2, -1).replace(/[34]8;(5|2;\d+;\d+);\d+/g, '39').split(';')) {

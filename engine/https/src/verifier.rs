@@ -1,9 +1,9 @@
 //! Judges the certificate of a server. It accepts two kinds that Go's programs accept and rustls alone does not: a trusted
-//! certificate that the server presents itself, and, for insecure registries, one of X.509 version 1.
+//! certificate that the server presents itself, and, for insecure servers, one of X.509 version 1.
 
 use std::collections::BTreeSet;
 
-use orch_oci::Digest;
+use ring::digest::{SHA256, digest};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::{
@@ -16,27 +16,32 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 /// The trusted certificates.
 #[derive(Debug)]
-pub(crate) struct Authorities {
+pub struct Authorities {
     roots: RootCertStore,
-    digests: BTreeSet<Digest>,
+    digests: BTreeSet<Vec<u8>>,
 }
 
 impl Authorities {
-    pub(crate) fn new(roots: RootCertStore, certificates: &[CertificateDer<'_>]) -> Self {
-        Self { roots, digests: certificates.iter().map(|certificate| Digest::of(certificate)).collect() }
+    /// A server may also present one of `certificates` itself.
+    pub fn new(roots: RootCertStore, certificates: &[CertificateDer<'_>]) -> Self {
+        Self {
+            roots,
+            digests: certificates.iter().map(|certificate| digest(&SHA256, certificate).as_ref().to_vec()).collect(),
+        }
     }
 }
 
-/// The verifier of one HTTP client. Signatures of the handshake are always checked.
+/// The verifier of one client. Signatures of the handshake are always checked.
 #[derive(Debug)]
-pub(crate) struct Verifier {
-    /// `None` accepts any certificate, for registries that the user declared insecure.
-    pub(crate) authorities: Option<Authorities>,
-    pub(crate) algorithms: WebPkiSupportedAlgorithms,
+pub struct Verifier {
+    /// `None` accepts any certificate, for servers that the user declared insecure.
+    pub authorities: Option<Authorities>,
+    /// Those of the provider.
+    pub algorithms: WebPkiSupportedAlgorithms,
 }
 
 /// Parses a certificate of any version.
-pub(crate) fn parse(certificate: &[u8]) -> Result<X509Certificate<'_>, CertificateError> {
+pub fn parse(certificate: &[u8]) -> Result<X509Certificate<'_>, CertificateError> {
     X509Certificate::from_der(certificate).map(|(_, parsed)| parsed).map_err(|_| CertificateError::BadEncoding)
 }
 
@@ -70,7 +75,7 @@ impl ServerCertVerifier for Verifier {
         };
         let parsed = ParsedCertificate::try_from(end_entity)?;
         // `openssl req -x509` makes one certificate for both roles, which the verification of a chain refuses.
-        if digests.contains(&Digest::of(end_entity)) {
+        if digests.contains(digest(&SHA256, end_entity).as_ref()) {
             check_trusted(end_entity, now)?;
         } else {
             verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, self.algorithms.all)?;
