@@ -1,6 +1,29 @@
 """The engines under comparison: their commands and their processes."""
-import json, os, re, shutil, subprocess, sys, time
+import json, os, re, shutil, statistics, subprocess, sys, time
 from pathlib import Path
+
+
+def isolate() -> None:
+    """Continues in network, mount and process namespaces of its own; the network has only loopback."""
+    if not os.environ.get("ORCH_BENCH_INSIDE"):
+        os.environ["ORCH_BENCH_INSIDE"] = "1"
+        # Replaces this process, so that killing it kills everything. The shell reaps orphans.
+        spaces = ["unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
+        os.execvp(spaces[0], [*spaces, "sh", "-c", '"$@"; exit', "sh", sys.executable, *sys.argv])
+    subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+
+
+def report(name: str, unit: str, samples: dict[str, list[float]], more_is_better: bool = False) -> dict[str, object]:
+    """Prints one line: medians, and by which factor orch is better. Returns the row for `--json`."""
+    row: dict[str, object] = {"name": name, "unit": unit}
+    text, medians = f"{name:44}", {side: statistics.median(values) for side, values in samples.items() if values}
+    for side, median in medians.items():
+        row[side], row[f"{side}_all"] = median, samples[side]
+        text += f"  {side} {median:9.2f} {unit} [{min(samples[side]):.2f}–{max(samples[side]):.2f}]"
+        if side != "orch" and median and medians.get("orch"):
+            text += f" ×{medians['orch'] / median if more_is_better else median / medians['orch']:.1f}"
+    print(text, flush=True)
+    return row
 
 
 class Side:
@@ -125,6 +148,10 @@ class Docker(Side):
         subprocess.run([str(peer / "docker-up.sh")], check=True, stdout=subprocess.DEVNULL)
         super().__init__("docker", [str(peer / "docker.sh")])
 
+    def root(self) -> Path:
+        """The root directory of the daemon, and so of its client."""
+        return Path(f"/proc/{self.processes()['daemon'][0]}/root")
+
     def stack_verb(self, _):
         return ("compose", "-f", "-")
 
@@ -153,6 +180,46 @@ class Docker(Side):
     def close(self):
         self.down()
         subprocess.run([str(self.peer / "down.sh")], stdout=subprocess.DEVNULL)
+
+
+class Podman(Side):
+    """The Podman that is installed beside Docker, as root. Stacks go through Docker's Compose, as with `podman compose`."""
+
+    run_verb = ("run",)
+    import_verb = ("import",)
+
+    def __init__(self, docker: Docker, work: Path) -> None:
+        # Its network namespace is its own, since both engines change the firewall.
+        self.namespaces = subprocess.Popen(
+            ["nsenter", "-t", docker.processes()["daemon"][0], "-m", "unshare", "-n", "-m", "sh", "-c", "ip link set lo up; echo; exec cat"],
+            stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        self.namespaces.stdout.readline()
+        self.enter = ["nsenter", "-t", str(self.namespaces.pid), "-m", "-n"]
+        self.data, self.root, socket = f"/var/tmp/{work.name}", docker.root(), f"/run/{work.name}.sock"
+        # crun refuses hosts with both versions of control groups.
+        runtime = "crun" if Path("/sys/fs/cgroup/cgroup.controllers").exists() else "runc"
+        options = ["--root", self.data, "--runroot", f"/run/{work.name}", "--runtime", runtime, "--cgroup-manager", "cgroupfs"]
+        super().__init__("podman", [*self.enter, "podman", *options])
+        self.compose = Side("podman", [*self.enter, "docker", "-H", f"unix://{socket}"])
+        self.service = subprocess.Popen([*self.command, "system", "service", "-t", "0", f"unix://{socket}"], stderr=subprocess.DEVNULL)
+        while self.service.poll() is None and self.compose.run("version", check=False).returncode:
+            time.sleep(0.1)
+
+    def run(self, *arguments: str, **more: object) -> subprocess.CompletedProcess[bytes]:
+        return (self.compose.run if arguments[0] == "compose" else super().run)(*arguments, **more)
+
+    def stack_verb(self, _: Path) -> tuple[str, ...]:
+        return ("compose", "-f", "-")
+
+    def processes(self) -> dict[str, list[str]]:
+        return {"daemon": [str(self.service.pid)], "shims": [pid for pid, words in command_lines() if words[0].endswith("conmon")]}
+
+    def close(self) -> None:
+        self.down()
+        self.service.terminate()
+        self.service.wait()
+        self.namespaces.communicate()
+        shutil.rmtree(f"{self.root}{self.data}", ignore_errors=True)
 
 
 def command_lines():
