@@ -2,10 +2,10 @@
 //!
 //! The state machine decides what follows from an answer. A name moves only after a completed update, so no `up` finds a broken image.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use orch_api::clock::now_ms;
 use orch_api::error::{ErrorCode, ErrorDetail};
@@ -21,6 +21,18 @@ const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 const READ_INTERVAL: Duration = Duration::from_millis(250);
 /// After a name could not be moved.
 const RETRY_DELAY: Duration = Duration::from_secs(30);
+/// Updates of different services of a stack within this time count as one release: their pulls end at different times.
+const RELEASE_TIME: Duration = Duration::from_secs(300);
+
+/// The updates that share one snapshot.
+struct Release {
+    began: Instant,
+    snapshot: Option<u64>,
+    services: BTreeSet<String>,
+}
+
+/// The latest release of each stack.
+type Releases = Arc<tokio::sync::Mutex<BTreeMap<String, Release>>>;
 
 /// An image's name with the secret of its login. Services with the same share one question.
 type Tag = (String, Option<Vec<u8>>);
@@ -39,7 +51,8 @@ fn due(state: &State, after: u64, now: u64) -> (BTreeMap<Tag, Vec<Due>>, Option<
     for (stack, (name, service)) in state.stacks.values().flat_map(|of| of.services.iter().map(move |it| (of, it))) {
         let revision = state.revision(service.revision);
         let Some(Ok(Some(settings))) = revision.updates_itself.then(|| revision.spec.auto_update()) else { continue };
-        let jitter = BuildHasherDefault::<DefaultHasher>::new().hash_one((&state.cluster, &revision.spec.image));
+        // The same for all images, so that those of one release are found together.
+        let jitter = BuildHasherDefault::<DefaultHasher>::new().hash_one(&state.cluster);
         next = next.into_iter().chain(settings.next(now, jitter)).min();
         let is_time = settings.next(after, jitter).is_some_and(|at| at <= now);
         if service.unnamed_image().is_some() || is_time && state.takes_auto_updates(stack, name, service) {
@@ -59,6 +72,7 @@ pub async fn run(data: Data, source: impl ImageSource) {
 
 async fn lead(data: &Data, source: &impl ImageSource) {
     let (mut applied, mut checks, mut last) = (data.control().watch(), JoinSet::new(), None);
+    let releases = Releases::default();
     let mut running: HashMap<tokio::task::Id, Tag> = HashMap::new();
     loop {
         applied.mark_unchanged();
@@ -67,7 +81,8 @@ async fn lead(data: &Data, source: &impl ImageSource) {
         last = next.map(|_| now);
         for (tag, services) in due {
             if running.values().all(|other| *other != tag) {
-                running.insert(checks.spawn(check(data.clone(), source.clone(), tag.clone(), services)).id(), tag);
+                let check = check(data.clone(), source.clone(), releases.clone(), tag.clone(), services);
+                running.insert(checks.spawn(check).id(), tag);
             }
         }
         let pause = Duration::from_millis(next.unwrap_or(now) - now).min(CLOCK_CHECK_INTERVAL);
@@ -79,7 +94,7 @@ async fn lead(data: &Data, source: &impl ImageSource) {
     }
 }
 
-async fn check(data: Data, source: impl ImageSource, (name, login): Tag, services: Vec<Due>) {
+async fn check(data: Data, source: impl ImageSource, releases: Releases, (name, login): Tag, services: Vec<Due>) {
     let (logins, answer) =
         (login.as_deref().map_or(Ok(Vec::new()), crate::stored_login::read), tokio::sync::OnceCell::new());
     for due in services {
@@ -88,7 +103,7 @@ async fn check(data: Data, source: impl ImageSource, (name, login): Tag, service
             let logins = logins.clone().map_err(|why| ErrorDetail::new(ErrorCode::Invalid, why))?;
             let Some(TaggedImage { digest, .. }) = unnamed else {
                 let digest = answer.get_or_init(|| source.resolve_tag(&name, logins.clone())).await.clone()?;
-                return due.update(&data, &source, digest, logins).await;
+                return due.update(&data, &source, &releases, digest, logins).await;
             };
             // Another leader may have pulled it.
             source.pull(due.image(digest), logins).await?;
@@ -121,6 +136,7 @@ impl Due {
         &self,
         data: &Data,
         source: &impl ImageSource,
+        releases: &Releases,
         digest: String,
         logins: Vec<RegistryLogin>,
     ) -> Result<(), ErrorDetail> {
@@ -131,9 +147,25 @@ impl Due {
             None => TaggedImage { id: source.pull(self.image(&digest), logins).await?, digest },
         };
         if self.service.takes(&found) {
-            data.snapshot_before_update(&self.stack).await?;
+            self.snapshot(data, releases).await?;
         }
         self.propose(data, AutoUpdateStep::Found(found)).await
+    }
+
+    /// Takes the snapshot for `undo`, once for each release: a later one would hold half of it.
+    async fn snapshot(&self, data: &Data, releases: &Releases) -> Result<(), ErrorDetail> {
+        let newest = |state: &State| state.undo_snapshots(&self.stack).last().map(|it| it.named);
+        let mut releases = releases.lock().await;
+        releases.retain(|_, release| release.began.elapsed() < RELEASE_TIME);
+        let snapshot = data.control().read(newest);
+        let release =
+            releases.get_mut(&self.stack).filter(|release| snapshot.is_some() && release.snapshot == snapshot);
+        if !release.is_some_and(|release| release.services.insert(self.name.clone())) {
+            data.snapshot_before_update(&self.stack).await?;
+            let (snapshot, services) = (data.control().read(newest), [self.name.clone()].into());
+            releases.insert(self.stack.clone(), Release { began: Instant::now(), snapshot, services });
+        }
+        Ok(())
     }
 
     async fn propose(&self, data: &Data, step: AutoUpdateStep) -> Result<(), ErrorDetail> {

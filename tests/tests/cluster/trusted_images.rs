@@ -120,6 +120,23 @@ services: {{web: {{{WEB}, volumes: [/data], x-auto-update: {{every: 1s, login: l
 }
 
 #[test]
+fn undo_takes_back_the_automatic_updates_of_all_services_of_a_release() {
+    let host = Host::with_busybox();
+    let _registry = Registry::open(&host);
+    let release = |version| ["1", "2"].iter().for_each(|tag| publish(&host, tag, version));
+    release("one");
+    let service = format!("{{{WEB}, volumes: [/data], x-auto-update: 1s}}");
+    let other = service.replace("app:1", "app:2");
+    host.stack(&format!("x-snapshots: {{before_up: true}}\nservices: {{a: {service}, b: {service}, c: {other}}}"));
+    host.up();
+    let versions = || ["a", "b", "c"].map(|it| host.orch(&["exec", "-T", it, "sh", "-c", "echo $V"]).text().to_owned());
+    release("two");
+    until(2 * WAIT_TIMEOUT, "all are updated", || versions() == ["two"; 3]);
+    host.orch(&["undo"]).ok();
+    assert_eq!(versions(), ["one"; 3]);
+}
+
+#[test]
 fn only_images_with_a_signature_of_the_rule_are_pulled() {
     let host = Host::with_busybox();
     let registry = Registry::open(&host);
