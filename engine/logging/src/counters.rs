@@ -38,7 +38,11 @@ impl Counters {
     /// Waits for losses, and returns those since the last call, summed by container and reason.
     pub async fn next_losses(&self) -> Vec<DroppedLines> {
         self.dropped.notified().await;
-        std::mem::take(&mut lock(&self.unreported))
+        let losses = std::mem::take(&mut *lock(&self.unreported));
+        for DroppedLines { name, reason, lines, .. } in &losses {
+            tracing::warn!(container = name, reason, lines, "log lines were dropped");
+        }
+        losses
     }
 
     pub(crate) fn has_unreported(&self) -> bool {
@@ -55,7 +59,6 @@ impl Counters {
             known.lines += lines;
             return;
         }
-        tracing::warn!(container = origin.name, reason, lines, "log lines were dropped");
         let Origin { id: container, name, stack, service, task, .. } = origin.clone();
         unreported.push(DroppedLines { container, name, stack, service, task, reason: reason.to_owned(), lines });
         unreported.truncate(MAX_UNREPORTED_LOSSES);
