@@ -10,9 +10,9 @@ mod reference;
 
 use std::ffi::OsString;
 
-use clap::{ArgAction, ArgMatches, CommandFactory, FromArgMatches};
+use clap::{ArgAction, ArgMatches, Args, CommandFactory, FromArgMatches};
 
-use crate::args::{Cli, STACK_OPTIONS};
+use crate::args::{Cli, Global, STACK_OPTIONS};
 use crate::flag_values;
 
 /// Commands that work on a stack file.
@@ -36,9 +36,22 @@ const PROJECT_ARGUMENT: &str = "project-name-after-verb";
 
 /// The whole grammar. The arguments of a command are built only when it is used: building all of them takes longer than most commands.
 pub(crate) fn command() -> clap::Command {
+    complete(Cli::command())
+}
+
+/// The grammar with only the commands that these words name. clap copies the global options into every command, which takes a millisecond.
+fn short_command(words: &[OsString]) -> clap::Command {
+    let all = Cli::command();
+    let is_named = |command: &&clap::Command| {
+        command.get_all_aliases().chain([command.get_name()]).any(|name| words.iter().any(|word| word == name))
+    };
+    let short = Global::augment_args(clap::Command::new("orch")).subcommand_required(true);
+    complete(short.subcommands(all.get_subcommands().filter(is_named)))
+}
+
+fn complete(all: clap::Command) -> clap::Command {
     // The last occurrence of a repeated option wins, as with Docker: the first one often comes from a shell alias.
-    let all = Cli::command().args_override_self(true);
-    all.mut_subcommands(|command| {
+    all.args_override_self(true).mut_subcommands(|command| {
         if STACK_COMMANDS.contains(&command.get_name()) { with_stack_options(command) } else { command }
     })
 }
@@ -76,7 +89,9 @@ where
 {
     let mut arguments: Vec<OsString> = arguments.into_iter().map(Into::into).collect();
     let matches = loop {
-        match command().try_get_matches_from(&arguments) {
+        // Help and errors need the whole grammar.
+        let short = short_command(&arguments).try_get_matches_from(&arguments);
+        match short.or_else(|_| command().try_get_matches_from(&arguments)) {
             Ok(matches) => break matches,
             Err(error) => arguments = rewritten(&arguments, &error).ok_or(error)?,
         }
