@@ -59,6 +59,9 @@ impl Rights {
         }
         let own = nix::unistd::getgroups()?.into_iter().map(nix::unistd::Gid::as_raw).collect();
         let dumpable = raw::prctl(libc::PR_GET_DUMPABLE, 0, 0).map(|answer| u64::try_from(answer).unwrap_or(0))?;
+        // The first reading counts: later ones may see the reset that another thread has caused.
+        static DUMPABLE: std::sync::OnceLock<u64> = std::sync::OnceLock::new();
+        let dumpable = *DUMPABLE.get_or_init(|| dumpable);
         HAS_ASSUMED.set(true);
         let assumed = AssumedRights { former: Some((own, dumpable)), _here: PhantomData };
         raw::setgroups(&self.groups)?;

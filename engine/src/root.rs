@@ -31,6 +31,8 @@ pub struct Root {
     _namespace: Option<File>,
     /// Devices (`st_dev`) of the placeholder directories for file systems that are empty at each start.
     empty: Vec<u64>,
+    /// The upper directory, for the overlay of a new layer.
+    upper: Option<Box<Root>>,
 }
 
 impl Root {
@@ -103,7 +105,14 @@ impl Root {
             }
             other => other,
         }
-        .map(Self::from)
+        .and_then(|merged| Ok(Self { upper: Some(Box::new(Self::of_directory(upper)?)), ..Self::from(merged) }))
+    }
+
+    /// The way past the overlay of a new layer, which doubles the cost of a file. Only for filling a folder that was just created: the
+    /// overlay has nothing to merge there, and has cached no name in it.
+    #[must_use]
+    pub fn upper(&self) -> Option<&Self> {
+        self.upper.as_deref()
     }
 
     /// Like [`Self::of_layers`], but attached to `scratch` in the mount namespace of the calling thread, which must be private: more can
@@ -159,7 +168,7 @@ impl Root {
 
 impl From<OwnedFd> for Root {
     fn from(directory: OwnedFd) -> Self {
-        Self { directory, ids: None, _namespace: None, empty: Vec::new() }
+        Self { directory, ids: None, _namespace: None, empty: Vec::new(), upper: None }
     }
 }
 

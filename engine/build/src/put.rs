@@ -3,21 +3,19 @@
 //! The destination is the merged view of the stage's layers with the new layer above them. Links in it are followed within its root. Folders
 //! that exist keep their attributes when a copy only leads through them; those below a copied folder take the source's.
 
-use std::collections::HashMap;
+mod copier;
+
 use std::ffi::{CStr, OsStr};
 use std::fs::File;
 use std::io;
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::fd::OwnedFd;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 
 use nix::errno::Errno;
-use nix::fcntl::{AT_FDCWD, AtFlags, OFlag, openat, readlinkat};
-use nix::sys::stat::{
-    FchmodatFlags, FileStat, Mode as Bits, SFlag, UtimensatFlags, fchmod, fchmodat, fstat, fstatat, futimens, mkdirat,
-    mknodat, utimensat,
-};
+use nix::fcntl::{AtFlags, OFlag, openat, readlinkat};
+use nix::sys::stat::{FileStat, Mode as Bits, SFlag, fchmod, fstat, fstatat, futimens, mkdirat};
 use nix::sys::time::TimeSpec;
-use nix::unistd::{Gid, Uid, UnlinkatFlags, linkat, symlinkat, unlinkat};
+use nix::unistd::{Gid, Uid, UnlinkatFlags, unlinkat};
 use orch_dockerfile::ignore::Ignore;
 use orch_dockerfile::plan::Mode;
 use orch_engine::root::Root;
@@ -26,11 +24,10 @@ use orch_engine::{owner, xattr};
 use crate::cancel::Cancel;
 use crate::mode;
 use crate::tree::{Found, Tree, is_folder, join, kind};
+use copier::{Copier, From, To};
 
 /// As in Linux.
 const MAX_LINKS: usize = 40;
-/// Removing deeper trees needs too many descriptors; layers have the same limit.
-const MAX_DEPTH: usize = 256;
 
 const FOLDER: OFlag = OFlag::O_RDONLY.union(OFlag::O_DIRECTORY).union(OFlag::O_NOFOLLOW).union(OFlag::O_CLOEXEC);
 
@@ -78,16 +75,18 @@ impl Target<'_> {
         destination: &[u8],
         exclude: &Ignore,
     ) -> io::Result<()> {
-        let mut copier = Copier { target: self, tree, exclude, links: HashMap::new() };
+        let copier = Copier::new(self, tree, exclude);
         if is_folder(&source.stat) {
-            let to = self.folder_for_content(destination)?;
+            let path = self.resolve(destination)?;
+            let is_new = self.stat(&path)?.is_none();
+            let to = To { folder: self.folder_for_content(destination)?, is_new };
             let from = tree.open_folder(&source.folder, &source.name)?;
-            return copier.content(&from, &source.path, b"", &to, &self.resolve(destination)?, 0);
+            return copier.content(&from, &source.path, b"", &copier.past_overlay(to, &path)?, &path, 0);
         }
         let (folder, path) = self.place(destination, name)?;
         let name = OsStr::from_bytes(split(&path).1);
         let from = From { folder: &source.folder, name: &source.name, stat: &source.stat, path: &source.path };
-        copier.entry(&from, b"", &folder, name, &path, 0)
+        copier.entry(&from, b"", &To { folder, is_new: false }, name, &path, 0)
     }
 
     /// Writes a file with this content. Returns it for its time to be set.
@@ -219,140 +218,6 @@ impl Target<'_> {
 fn create(folder: &OwnedFd, name: &OsStr) -> io::Result<File> {
     let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
     Ok(File::from(openat(folder, name, flags, Bits::from_bits_truncate(0o600))?))
-}
-
-/// A file to copy.
-struct From<'f> {
-    folder: &'f OwnedFd,
-    name: &'f OsStr,
-    stat: &'f FileStat,
-    /// Relative to the tree's root.
-    path: &'f [u8],
-}
-
-struct Copier<'c> {
-    target: &'c Target<'c>,
-    tree: &'c Tree,
-    exclude: &'c Ignore,
-    /// Files with several names: (device, inode) → the path of the first copy. Not a descriptor: pnpm links every file it installs.
-    links: HashMap<(u64, u64), Vec<u8>>,
-}
-
-impl Copier<'_> {
-    /// Copies the entries of a folder. `below` is its path in the copied folder, which exclusions refer to.
-    fn content(
-        &mut self,
-        from: &OwnedFd,
-        path: &[u8],
-        below: &[u8],
-        to: &OwnedFd,
-        to_path: &[u8],
-        depth: usize,
-    ) -> io::Result<()> {
-        if depth > MAX_DEPTH {
-            return Err(failed(format!("{} is deeper than the limit of {MAX_DEPTH} folders", shown(path))));
-        }
-        for child in self.tree.children(from, path)? {
-            let name = child.name.as_bytes();
-            let below = join(below, name);
-            let is_excluded = self.exclude.excludes(&below);
-            if is_excluded && !(is_folder(&child.stat) && self.exclude.may_include_below(&below)) {
-                continue;
-            }
-            let path = join(path, name);
-            let source = From { folder: from, name: &child.name, stat: &child.stat, path: &path };
-            self.entry(&source, &below, to, &child.name, &join(to_path, name), depth + 1)?;
-        }
-        Ok(())
-    }
-
-    fn entry(
-        &mut self,
-        from: &From<'_>,
-        below: &[u8],
-        to: &OwnedFd,
-        name: &OsStr,
-        to_path: &[u8],
-        depth: usize,
-    ) -> io::Result<()> {
-        self.target.cancel.check()?;
-        if is_folder(from.stat) {
-            return self.folder(from, below, to, name, to_path, depth);
-        }
-        self.target.clear(to, name, to_path)?;
-        if from.stat.st_nlink > 1 {
-            let inode = (from.stat.st_dev, from.stat.st_ino);
-            if let Some((folder, first)) = self.links.get(&inode).map(|path| split(path)) {
-                let folder = self.target.root.open(OsStr::from_bytes(folder), FOLDER)?;
-                return Ok(linkat(&folder, OsStr::from_bytes(first), to, name, AtFlags::empty())?);
-            }
-            self.links.insert(inode, to_path.to_vec());
-        }
-        let times = (TimeSpec::UTIME_OMIT, TimeSpec::new(from.stat.st_mtime, from.stat.st_mtime_nsec));
-        let (uid, gid) = self.owner(from.stat);
-        match kind(from.stat) {
-            SFlag::S_IFREG => {
-                let mut source = self.tree.open_file(from.folder, from.name).map_err(|error| {
-                    io::Error::new(error.kind(), format!("cannot read {}: {error}", shown(from.path)))
-                })?;
-                let mut file = create(to, name)?;
-                io::copy(&mut source, &mut file)?;
-                self.finish(&OwnedFd::from(source), &file.into(), from.stat)
-            }
-            SFlag::S_IFLNK => {
-                let target = self.tree.read_link(from.folder, from.name)?;
-                symlinkat(target.as_os_str(), to, name)?;
-                owner::set_at(to, name, uid, gid)?;
-                Ok(utimensat(to, name, &times.0, &times.1, UtimensatFlags::NoFollowSymlink)?)
-            }
-            // A socket is useless without its process.
-            SFlag::S_IFSOCK => Ok(()),
-            node => {
-                let bits = Bits::from_bits_truncate(mode::apply(self.target.mode, from.stat.st_mode, false));
-                mknodat(to, name, node, bits, from.stat.st_rdev)?;
-                owner::set_at(to, name, uid, gid)?;
-                let made = openat(to, name, OFlag::O_PATH | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC, Bits::empty())?;
-                let made = format!("/proc/self/fd/{}", made.as_raw_fd());
-                fchmodat(AT_FDCWD, made.as_str(), bits, FchmodatFlags::FollowSymlink)?;
-                Ok(utimensat(to, name, &times.0, &times.1, UtimensatFlags::NoFollowSymlink)?)
-            }
-        }
-    }
-
-    fn folder(
-        &mut self,
-        from: &From<'_>,
-        below: &[u8],
-        to: &OwnedFd,
-        name: &OsStr,
-        to_path: &[u8],
-        depth: usize,
-    ) -> io::Result<()> {
-        match mkdirat(to, name, Bits::from_bits_truncate(0o700)) {
-            Ok(()) | Err(Errno::EEXIST) => {}
-            Err(errno) => return Err(errno.into()),
-        }
-        let made = openat(to, name, FOLDER, Bits::empty()).map_err(|errno| match errno {
-            Errno::ENOTDIR | Errno::ELOOP => failed(format!("cannot copy to non-directory: {}", shown(to_path))),
-            errno => errno.into(),
-        })?;
-        let source = self
-            .tree
-            .open_folder(from.folder, from.name)
-            .map_err(|error| io::Error::new(error.kind(), format!("cannot read {}: {error}", shown(from.path))))?;
-        self.content(&source, from.path, below, &made, to_path, depth)?;
-        self.finish(&source, &made, from.stat)
-    }
-
-    fn owner(&self, stat: &FileStat) -> (Uid, Gid) {
-        let (uid, gid) = self.target.owner.unwrap_or_else(|| self.tree.owner(stat));
-        (Uid::from_raw(uid), Gid::from_raw(gid))
-    }
-
-    fn finish(&self, from: &OwnedFd, to: &OwnedFd, stat: &FileStat) -> io::Result<()> {
-        let owner = self.owner(&owner::stat(from)?);
-        set_attributes(from, to, owner, mode::apply(self.target.mode, stat.st_mode, is_folder(stat)), stat)
-    }
 }
 
 /// Sets owner, attributes, mode and time, in this order: changing the owner clears set-id bits and file capabilities.

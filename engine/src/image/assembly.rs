@@ -20,7 +20,7 @@ use super::error::{ImageError, store};
 use super::find::{find, name_of};
 use super::import::layer_descriptor;
 use super::layer_tar::{Writing, write_layer};
-use super::layers::LayerDraft;
+use super::layers::{LayerDraft, Layers};
 use super::unpack::{copy_directory, hides_all_below};
 use super::{Image, ImageStore, Reference};
 use crate::lock::lock;
@@ -49,6 +49,7 @@ pub struct NewLayer {
 /// Layers that a running build needs: they stay while this exists.
 pub struct Hold {
     held: Held,
+    layers: Arc<Layers>,
     number: u64,
 }
 
@@ -109,6 +110,8 @@ impl Hold {
 impl Drop for Hold {
     fn drop(&mut self) {
         lock(&self.held).remove(&self.number);
+        // Not earlier: each further step would wait for the disk.
+        self.layers.sync_later();
     }
 }
 
@@ -119,7 +122,7 @@ impl ImageStore {
         let number = held.last_key_value().map_or(0, |(last, _)| last + 1);
         held.insert(number, Vec::new());
         drop(held);
-        Hold { held: Arc::clone(&self.held), number }
+        Hold { held: Arc::clone(&self.held), layers: Arc::clone(&self.layers), number }
     }
 
     /// The layers of an image, lowest first.
@@ -243,7 +246,6 @@ impl ImageStore {
         let state = self.state();
         self.blobs.publish(&blob).and_then(|()| self.layers.publish(&new.draft, chain)).map_err(failed)?;
         drop(state);
-        self.layers.sync_later();
         Ok((layer, bytes))
     }
 

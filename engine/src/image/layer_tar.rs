@@ -106,7 +106,8 @@ impl<W: Write> Writer<W> {
                 self.children(&found, path, depth + 1)
             }
             SFlag::S_IFREG => {
-                let file = open(OFlag::O_RDONLY)?;
+                // Otherwise each read would change an inode. Only root and the owner may ask for it.
+                let file = open(OFlag::O_RDONLY | OFlag::O_NOATIME).or_else(|_| open(OFlag::O_RDONLY))?;
                 self.attributes(&file)?;
                 let size = u64::try_from(stat.st_size).unwrap_or(0);
                 self.totals.bytes += size;

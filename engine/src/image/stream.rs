@@ -21,9 +21,8 @@ pub(crate) fn read_ahead<S: Read + Send, T>(mut source: S, consume: impl FnOnce(
     std::thread::scope(|scope| {
         let reader = scope.spawn(move || {
             loop {
-                let mut piece = empties.try_recv().unwrap_or_else(|_| Vec::with_capacity(STREAM_CHUNK_BYTES));
-                piece.clear();
-                let piece = source.by_ref().take(STREAM_CHUNK_BYTES as u64).read_to_end(&mut piece).map(|_| piece);
+                let mut piece = empties.try_recv().unwrap_or_default();
+                let piece = fill(&mut source, &mut piece).map(|()| piece);
                 let is_last = piece.as_ref().map_or(true, Vec::is_empty);
                 // The receiver is gone when the layer has been refused.
                 if sender.send(piece).is_err() || is_last {
@@ -39,6 +38,21 @@ pub(crate) fn read_ahead<S: Read + Send, T>(mut source: S, consume: impl FnOnce(
             Err(panic) => std::panic::resume_unwind(panic),
         }
     })
+}
+
+/// Reads one chunk. `read_to_end` would clear it first, and read it in small steps.
+fn fill(source: &mut impl Read, piece: &mut Vec<u8>) -> io::Result<()> {
+    piece.resize(STREAM_CHUNK_BYTES, 0);
+    let mut filled = 0;
+    while filled < piece.len() {
+        match source.read(&mut piece[filled..]) {
+            Ok(0) => piece.truncate(filled),
+            Ok(count) => filled += count,
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
 }
 
 /// The chunks read by another thread.

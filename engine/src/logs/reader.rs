@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
+use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify, InotifyEvent};
 
 use super::entry::{self, LogLine};
 use super::{FILE_NAME, Stream, file_name};
@@ -28,6 +28,8 @@ const LOG_READ_BYTES: usize = 64 << 10;
 pub const MAX_LOG_ENTRY_BYTES: usize = 1 << 20;
 /// How often a follower checks whether the container is still running when it gets no inotify event.
 const FOLLOW_POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The first pause after a new exit record, which the engine hears of a moment later. It doubles.
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// A log could not be read.
 #[derive(Debug, thiserror::Error)]
@@ -93,6 +95,8 @@ pub struct LogReader {
     /// Files were rotated away before they were read.
     gap: bool,
     watch: Option<Inotify>,
+    /// Until the next check whether the container has ended.
+    pause: Duration,
     ended: Box<dyn Fn() -> bool + Send>,
     stopped: Arc<AtomicBool>,
 }
@@ -131,6 +135,7 @@ impl LogReader {
             buffer: Vec::new(),
             used: 0,
             gap: false,
+            pause: EXIT_POLL_INTERVAL,
             watch,
             ended: Box::new(ended),
             stopped: Arc::new(AtomicBool::new(false)),
@@ -167,7 +172,7 @@ impl LogReader {
                     if left.is_zero() {
                         return Ok(Next::Idle);
                     }
-                    self.wait(left.min(FOLLOW_POLL_INTERVAL));
+                    self.wait(left.min(self.pause));
                 }
                 Err(source) => return Err(LogError { directory: self.directory.clone(), source }),
             }
@@ -303,17 +308,20 @@ impl LogReader {
         Ok(())
     }
 
-    fn wait(&self, limit: Duration) {
+    fn wait(&mut self, limit: Duration) {
+        self.pause = FOLLOW_POLL_INTERVAL.min(self.pause * 2);
         let Some(watch) = &self.watch else {
             std::thread::sleep(limit);
             return;
         };
         let mut fds = [PollFd::new(watch.as_fd(), PollFlags::POLLIN)];
         let timeout = PollTimeout::try_from(limit).unwrap_or(PollTimeout::from(200_u8));
-        if poll(&mut fds, timeout).is_ok_and(|ready| ready > 0) {
-            let mut events = [0_u8; 4096];
-            // Only the event itself matters; a full buffer leaves the descriptor readable.
-            let _ = nix::unistd::read(watch.as_fd(), &mut events);
+        let is_renamed = |event: &InotifyEvent| event.mask.contains(AddWatchFlags::IN_MOVED_TO);
+        // A full buffer leaves the descriptor readable.
+        if poll(&mut fds, timeout).is_ok_and(|ready| ready > 0)
+            && watch.read_events().is_ok_and(|events| events.iter().any(is_renamed))
+        {
+            self.pause = EXIT_POLL_INTERVAL;
         }
     }
 }
