@@ -18,6 +18,9 @@ fn main() -> ExitCode {
         Some(first) if first == ingress_process::COMMAND => ingress_process::main(&arguments.collect::<Vec<_>>()),
         Some(first) if first == docker_process::COMMAND => docker_process::main(&arguments.collect::<Vec<_>>()),
         Some(first) if first == relay_process::COMMAND => relay_process::main(&arguments.collect::<Vec<_>>()),
+        Some(first) if first == relay_process::PORTS_COMMAND => {
+            relay_process::hold_ports(&arguments.collect::<Vec<_>>())
+        }
         Some(first) if first == repository_process::COMMAND => repository_process::main(),
         Some(first) if first == tunnel_process::COMMAND => tunnel_process::main(&arguments.collect::<Vec<_>>()),
         _ => orch_commands::main(Daemon { run_agent: agent::run, check_host: host_check::findings }),

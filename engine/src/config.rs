@@ -3,6 +3,7 @@
 //! default.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
@@ -37,6 +38,9 @@ pub struct ContainerConfig {
     pub name: String,
     /// The group whose shim runs it: the stack's name, or the engine's own group for containers that belong to no stack.
     pub group: String,
+    /// The number of its shim in a large group. The engine chooses it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shim: Option<NonZeroUsize>,
     /// The image reference as the user wrote it, for display.
     pub image: String,
     /// The image's id (`sha256:…` of its config), which decides the layers.
@@ -159,6 +163,7 @@ impl ContainerConfig {
             id,
             name: name.into(),
             group: String::new(),
+            shim: None,
             image: String::new(),
             image_id: String::new(),
             layers: None,

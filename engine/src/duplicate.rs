@@ -49,8 +49,7 @@ pub fn write_copy(path: &Path, content: &[u8]) {
     let write = || -> io::Result<()> {
         let target = path.with_extension(COPY);
         let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&target)?;
-        writeln!(file, "{}", Digest::of(content))?;
-        file.write_all(content)
+        file.write_all(&[format!("{}\n", Digest::of(content)).as_bytes(), content].concat())
     };
     if let Err(error) = write() {
         tracing::debug!(path = %path.display(), %error, "failed to write the copy of a file");

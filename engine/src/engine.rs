@@ -24,6 +24,7 @@ mod observe;
 mod pause;
 mod prepare;
 mod release;
+mod shim_choice;
 mod snapshots;
 mod step;
 mod update;
@@ -255,6 +256,7 @@ impl<T> std::fmt::Debug for DebugLess<T> {
 struct Containers {
     by_id: BTreeMap<ContainerId, Arc<Container>>,
     names: BTreeMap<String, ContainerId>,
+    shims: shim_choice::ShimLoads,
     /// Containers by the first id of their own user namespace.
     ids: BTreeMap<u32, ContainerId>,
 }

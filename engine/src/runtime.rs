@@ -13,6 +13,7 @@ mod compile;
 mod context;
 mod devices;
 mod edits;
+mod empty_mounts;
 mod environment;
 mod error;
 mod host;

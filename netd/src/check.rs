@@ -181,7 +181,7 @@ pub(crate) fn endpoint(what: &str, config: &EndpointConfig, state: &State) -> Re
             ));
         }
     }
-    if network.lan.is_some() {
+    if network.lan.is_some() || state.sandboxes.len() < MAX_BRIDGE_PORTS {
         return Ok(());
     }
     let on_it = state

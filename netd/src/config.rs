@@ -19,6 +19,9 @@ pub struct NetdConfig {
     pub run_dir: PathBuf,
 }
 
+/// Gets the file of a sandbox's namespace, while the rest of the sandbox is still being created.
+pub type OnBound<'a> = &'a (dyn Fn(&std::path::Path) + Sync);
+
 /// Name of a network, chosen by the caller, unique in the instance.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]

@@ -19,7 +19,7 @@ mod exchange;
 mod forwarder;
 mod host;
 mod listener;
-mod nat;
+pub(crate) mod nat;
 mod query;
 mod random;
 mod reply;
@@ -33,11 +33,10 @@ use std::io;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, mpsc as std_mpsc};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, mpsc as std_mpsc};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use arc_swap::ArcSwap;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::AbortHandle;
@@ -133,7 +132,7 @@ impl Dns {
     pub fn start(config: DnsConfig) -> Result<Dns, StartError> {
         let (sender, queries) = mpsc::channel(forwarder::FORWARD_QUEUE_LENGTH);
         let shared = Arc::new(Shared {
-            table: ArcSwap::default(),
+            table: RwLock::default(),
             cache: cache::Cache::default(),
             host: HostServers::new(config.resolv_conf),
             forwarder: sender,
@@ -168,22 +167,14 @@ impl Dns {
     }
 
     /// Changes the table. A query sees all of the change or nothing. Several changes in one call are published together.
-    ///
-    /// `change` may run more than once if two threads change the table at the same time.
-    pub fn update(&self, change: impl Fn(&mut DnsTable)) {
-        self.shared.table.rcu(|table| {
-            let mut table = DnsTable::clone(table);
-            change(&mut table);
-            table
-        });
+    pub fn update<T>(&self, change: impl FnOnce(&mut DnsTable) -> T) -> T {
+        change(&mut self.shared.table.write().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Adds a network, or replaces all its records.
     pub fn set_network(&self, network: NetworkId, records: NetworkRecords) {
-        let records = Arc::new(records);
-        self.update(|table| {
-            table.networks.insert(network.clone(), records.clone());
-        });
+        // The former records are freed without the lock.
+        drop(self.update(|table| table.networks.insert(network, Arc::new(records))));
     }
 
     /// Removes a network.
@@ -193,7 +184,7 @@ impl Dns {
 
     /// Adds a sandbox, or replaces its configuration.
     pub fn set_sandbox(&self, sandbox: SandboxId, dns: SandboxDns) {
-        self.update(|table| table.set_sandbox(sandbox.clone(), dns.clone()));
+        self.update(|table| table.set_sandbox(sandbox, dns));
     }
 
     /// Removes a sandbox. Its sockets stay until [`detach`](Self::detach) and answer SERVFAIL.
@@ -202,8 +193,8 @@ impl Dns {
     }
 
     /// The current table.
-    pub fn table(&self) -> Arc<DnsTable> {
-        self.shared.table.load_full()
+    pub fn table(&self) -> DnsTable {
+        self.shared.table.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// The host's `resolv.conf`, read now: the input of [`resolv_conf::embedded`] and [`resolv_conf::host`].

@@ -15,7 +15,7 @@ pub(crate) struct HeldPort {
     _idle: Vec<HeldSocket>,
     /// Sockets that the relay serves.
     served: Vec<Served>,
-    /// Keeps the port open in another process.
+    /// Keeps the port open in another process, or counts it in this one.
     _claim: Option<Box<dyn std::fmt::Debug + Send + Sync>>,
 }
 
@@ -73,6 +73,11 @@ impl HeldPort {
     /// A port that another process serves until `claim` is dropped.
     pub(crate) fn elsewhere(port: PublishedPort, claim: impl std::fmt::Debug + Send + Sync + 'static) -> HeldPort {
         HeldPort { port, _idle: Vec::new(), served: Vec::new(), _claim: Some(Box::new(claim)) }
+    }
+
+    /// Keeps `claim` for as long as the port.
+    pub(crate) fn with_claim(self, claim: impl std::fmt::Debug + Send + Sync + 'static) -> HeldPort {
+        HeldPort { _claim: Some(Box::new(claim)), ..self }
     }
 
     /// Releases ports. All sockets begin to close before the first is waited for.

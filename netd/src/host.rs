@@ -6,6 +6,7 @@ pub(crate) mod forwarding;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
 use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
@@ -18,9 +19,10 @@ use crate::link::{LinkBatch, LinkSocket, ObservedLink};
 use crate::lock::lock;
 use crate::name::Names;
 use crate::namespace::Namespace;
+use crate::netlink::NetlinkError;
 use crate::nft::table::Table;
+use crate::port_holders::PortHolders;
 use crate::record::RunDir;
-use crate::relay::{Dialer, Relay};
 use crate::rootless::client::RelayClient;
 use crate::watch::{NotificationGroup, Notifications};
 use forwarding::Forwarding;
@@ -32,6 +34,8 @@ const MIN_MTU: u32 = 1280;
 /// Link group for deleting many links in one request. Any number works that is not zero and not in use at that moment; this one reads
 /// "orch" in ASCII.
 const DELETION_GROUP: u32 = 0x6f72_6368;
+/// A link is gone after about a millisecond.
+const DELETION_POLL_INTERVAL: Duration = Duration::from_micros(200);
 
 /// The real host of an ordinary user, whose [`Host`] is a private namespace.
 #[derive(Debug)]
@@ -51,7 +55,7 @@ pub(crate) struct Host {
     links: Mutex<LinkSocket>,
     table: Mutex<Table>,
     pub(crate) flows: FlowCleaner,
-    pub(crate) relay: Relay,
+    pub(crate) ports: PortHolders,
     pub(crate) notifications: Arc<NotificationGroup>,
     foreign: Mutex<Foreign>,
     /// What netd changed of the host's forwarding. `table` and `links` may be locked while it is.
@@ -80,7 +84,7 @@ impl Host {
             foreign: Mutex::new(Foreign::new(&config.instance)),
             forwarding: Mutex::default(),
             notifications: Arc::new(group),
-            relay: Relay::new(Arc::clone(&namespace), Dialer::Direct),
+            ports: PortHolders::new(Arc::clone(&namespace), &config.run_dir),
             layout: Mutex::default(),
             names,
             outside,
@@ -113,22 +117,36 @@ impl Host {
         self.links().links().map_err(NetdError::link("list links"))
     }
 
-    /// Deletes links by name, in one request. Missing ones are ignored.
+    /// Deletes links by name, in one request. Missing ones are ignored. Returns once they are gone with their names and routes: the
+    /// request itself then waits some 30 ms more to free their memory.
     pub(crate) fn delete_links(&self, names: &[String]) -> Result<(), NetdError> {
-        let mut batch = LinkBatch::new();
-        match names {
-            [] => return Ok(()),
-            [one] => batch.delete(one),
-            many => {
-                many.iter().for_each(|name| batch.set_group(name, DELETION_GROUP));
-                batch.delete_group(DELETION_GROUP);
+        let check = |sent: Result<(), Vec<NetlinkError>>| {
+            let error = sent.err().into_iter().flatten().find(|error| error.errno != Errno::ENODEV);
+            error.map_or(Ok(()), |source| {
+                Err(NetdError::Link { action: format!("delete links {}", names.join(", ")), source })
+            })
+        };
+        if names.is_empty() {
+            return Ok(());
+        }
+        let mut socket = self.run(LinkSocket::open)?.map_err(NetdError::system("open an rtnetlink socket"))?;
+        // By their group, so that a late request cannot hit a new link of the same name.
+        let (mut marks, mut deletion) = (LinkBatch::new(), LinkBatch::new());
+        names.iter().for_each(|name| marks.set_group(name, DELETION_GROUP));
+        deletion.delete_group(DELETION_GROUP);
+        let mut links = self.links();
+        check(links.send(marks))?;
+        let thread = std::thread::Builder::new().name("netd-delete".into()).spawn(move || socket.send(deletion));
+        let thread = thread.map_err(NetdError::system("start a thread"))?;
+        for name in names {
+            while links.exists(name) {
+                if thread.is_finished() {
+                    return check(thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
+                }
+                std::thread::sleep(DELETION_POLL_INTERVAL);
             }
         }
-        let errors = self.links().send(batch).err().unwrap_or_default();
-        match errors.into_iter().find(|error| error.errno != Errno::ENODEV) {
-            Some(source) => Err(NetdError::Link { action: format!("delete links {}", names.join(", ")), source }),
-            None => Ok(()),
-        }
+        Ok(())
     }
 
     /// MTU of the link that has this address.

@@ -93,24 +93,29 @@ impl LinkBatch {
 
     /// Creates a bridge, up. With an explicit MAC, as otherwise it would change with the ports.
     pub(crate) fn add_bridge(&mut self, name: &str, mac: Mac, mtu: u32) {
-        let message = LinkMessageBuilder::<LinkBridge>::new(name).address(mac.0.to_vec()).mtu(mtu).up().build();
+        // Without a querier multicast is flooded anyway. With snooping, each change of a port would restart a timer of every port.
+        let bridge = LinkMessageBuilder::<LinkBridge>::new(name).mcast_snooping(false);
+        let message = bridge.address(mac.0.to_vec()).mtu(mtu).up().build();
         self.push(&RouteNetlinkMessage::NewLink(message), CREATE | EXCL);
     }
 
-    /// Creates a veth pair whose other end is created inside the namespace: moving it there later takes 20 ms of waiting for RCU. The other
-    /// end cannot be brought up from here, as it is not linked yet: see [`LinkBatch::set_up`].
+    /// Creates a veth pair whose other end is created inside the namespace: moving it there later takes 20 ms of waiting for RCU. Both
+    /// ends are down. They get one queue: otherwise the kernel creates one for each processor, and waits while it disables them.
     pub(crate) fn add_veth(&mut self, pair: &VethPair<'_>) {
         let peer = LinkMessageBuilder::<LinkUnspec>::new()
             .name(pair.name)
             .address(pair.mac.0.to_vec())
             .mtu(pair.mtu)
+            .append_extra_attribute(LinkAttribute::NumTxQueues(1))
+            .append_extra_attribute(LinkAttribute::NumRxQueues(1))
             .setns_by_fd(pair.namespace.as_raw_fd())
             .build();
         let message = LinkMessageBuilder::<LinkUnspec>::new_with_info_kind(InfoKind::Veth)
             .name(pair.host_name)
             .mtu(pair.mtu)
             .controller(pair.bridge)
-            .up()
+            .append_extra_attribute(LinkAttribute::NumTxQueues(1))
+            .append_extra_attribute(LinkAttribute::NumRxQueues(1))
             .set_info_data(InfoData::Veth(InfoVeth::Peer(peer)))
             .build();
         self.push(&RouteNetlinkMessage::NewLink(message), CREATE | EXCL);
@@ -158,6 +163,11 @@ impl LinkBatch {
             message = message.mtu(mtu);
         }
         self.push(&RouteNetlinkMessage::SetLink(message.build()), 0);
+    }
+
+    /// Sets a link up.
+    pub(crate) fn set_up_by_name(&mut self, name: &str) {
+        self.push(&RouteNetlinkMessage::SetLink(LinkMessageBuilder::<LinkUnspec>::new().name(name).up().build()), 0);
     }
 
     /// Attaches a link to a bridge, and sets it up.
@@ -277,6 +287,12 @@ impl LinkSocket {
             Err(error) => Err(error),
             Ok(()) => Ok(link),
         }
+    }
+
+    /// Requests a link without parsing the answer.
+    pub(crate) fn exists(&mut self, name: &str) -> bool {
+        let request = RouteNetlinkMessage::GetLink(LinkMessageBuilder::<LinkUnspec>::new().name(name).build());
+        !self.dump(&request, crate::netlink::ACK, |_, _| {}).is_err_and(|error| error.errno == Errno::ENODEV)
     }
 
     /// All addresses, each with the index of its link.

@@ -34,7 +34,7 @@ use crate::link::LinkBatch;
 use crate::name::Names;
 use crate::nft::Element;
 use crate::nft::ruleset::{self, MARK_SHIFT, MESH_MARKS, Set};
-use crate::port::{self, PortError};
+use crate::port::PortError;
 use crate::record::NodeNumbers;
 use crate::slots;
 use crate::sysctl::{self, SysctlError};
@@ -338,10 +338,9 @@ fn reserve(host: &Host, port: &MeshPort) -> Result<Vec<HeldPort>, NetdError> {
         target: port.port,
         protocol: port.protocol,
     };
-    let reservation = host.run(|| port::reserve(&request, true))??;
     // The relay hands IPv6 connections to the same port of IPv4, where they are balanced.
     let targets = TargetAddresses { ipv4: Some(Ipv4Addr::LOCALHOST), ipv6: None };
-    Ok(vec![HeldPort::serve(&host.relay, reservation, &targets)?])
+    Ok(vec![host.run(|| host.ports.hold(&request, &targets))??])
 }
 
 #[cfg(test)]

@@ -7,8 +7,8 @@ use std::time::Duration;
 use crate::address::Prefix;
 use crate::cluster::{ClusterReport, DesiredCluster};
 use crate::config::{
-    DesiredNetworking, Endpoint, EndpointConfig, NetdConfig, NetworkConfig, NetworkId, PortRequest, PublishedPort,
-    Sandbox, SandboxConfig, SandboxId,
+    DesiredNetworking, Endpoint, EndpointConfig, NetdConfig, NetworkConfig, NetworkId, OnBound, PortRequest,
+    PublishedPort, Sandbox, SandboxConfig, SandboxId,
 };
 use crate::egress::Guard;
 use crate::error::{NetdError, NetdErrors};
@@ -132,7 +132,19 @@ impl Netd {
 
     /// Creates a sandbox with all its endpoints and ports, ready for traffic. After a failure nothing of it is left.
     pub fn create_sandbox(&self, config: &SandboxConfig) -> Result<Sandbox, NetdError> {
-        self.sandboxes.create_sandbox(config)
+        self.sandboxes.create_sandbox(config, &|_| {})
+    }
+
+    /// The same, and calls `bound` with the file of the namespace as soon as that exists.
+    pub fn create_sandbox_with(&self, config: &SandboxConfig, bound: OnBound<'_>) -> Result<Sandbox, NetdError> {
+        self.sandboxes.create_sandbox(config, bound)
+    }
+
+    /// Creates the namespace of the next sandbox ahead, while there is a network. Call it when nothing waits.
+    pub fn prepare_sandbox(&self) {
+        if !self.sandboxes.state().networks.is_empty() {
+            self.sandboxes.spare.fill(&self.sandboxes.host.namespace);
+        }
     }
 
     /// Adds an endpoint to an existing sandbox.

@@ -213,11 +213,22 @@ impl Sandboxes {
         errors.into_result()
     }
 
+    /// The links of removed sandboxes that are still on the bridges of these networks.
+    fn lingering_ports(&self, records: &[NetworkRecord]) -> Vec<String> {
+        let networks = self.networks();
+        let bridges: Vec<u32> =
+            records.iter().filter_map(|record| Some(networks.get(&record.config.id)?.index)).collect();
+        let removed = self.state().removed_links.clone();
+        let bridge_of = |name: &str| self.host.links().link(name).ok()??.master;
+        removed.into_iter().filter(|name| bridge_of(name).is_some_and(|bridge| bridges.contains(&bridge))).collect()
+    }
+
     fn uninstall_networks(&self, records: &[NetworkRecord]) -> NetdErrors {
         let mut errors = NetdErrors::default();
         let remove = records.iter().flat_map(elements).collect();
         errors.record(self.host.table().apply(Change { remove, add: Vec::new() }));
         let mut links: Vec<String> = records.iter().map(|record| record.bridge.clone()).collect();
+        links.extend(self.lingering_ports(records));
         links.extend(self.unused_parents(records));
         links.extend(self.fabric.disconnect_networks(records.iter().map(|record| &record.config.id)));
         errors.record(self.host.delete_links(&links));

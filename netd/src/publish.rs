@@ -9,7 +9,7 @@ use crate::held_port::{HeldPort, TargetAddresses};
 use crate::nft::Element;
 use crate::nft::ruleset::{self, Set};
 use crate::nft::table::Change;
-use crate::port::{self, PortError, PortOwner, Reservation};
+use crate::port::{PortError, PortOwner};
 use crate::record::{self, SandboxRecord};
 use crate::sandboxes::Sandboxes;
 use crate::state::{Networks, State};
@@ -84,19 +84,19 @@ impl Sandboxes {
             tracing::warn!(sandbox = %id, "ports not published: the sandbox is on internal networks and LANs only");
             return Ok(Vec::new());
         }
-        if let Some(outside) = &self.host.outside {
-            let publish = |request: &PortRequest| match outside.relay.publish(*request, *targets, is_known) {
-                Ok(relayed) => Ok(HeldPort::elsewhere(relayed.port, relayed)),
-                Err(NetdError::Port(error)) => Err(self.name_owner(error).into()),
-                Err(error) => Err(error),
-            };
-            return requests.iter().map(publish).collect();
-        }
-        let forwards4 = targets.ipv4.is_some();
-        let reserved: Result<Vec<Reservation>, PortError> =
-            self.host.run(|| requests.iter().map(|request| port::reserve(request, forwards4)).collect())?;
-        let reserved = reserved.map_err(|error| self.name_owner(error))?;
-        reserved.into_iter().map(|reservation| HeldPort::serve(&self.host.relay, reservation, targets)).collect()
+        let held: Result<Vec<HeldPort>, NetdError> = match &self.host.outside {
+            Some(outside) => {
+                let published = requests.iter().map(|request| outside.relay.publish(*request, *targets, is_known));
+                published.map(|relayed| relayed.map(|relayed| HeldPort::elsewhere(relayed.port, relayed))).collect()
+            }
+            None => {
+                self.host.run(|| requests.iter().map(|request| self.host.ports.hold(request, targets)).collect())?
+            }
+        };
+        held.map_err(|error| match error {
+            NetdError::Port(error) => self.name_owner(error).into(),
+            error => error,
+        })
     }
 
     /// Names the sandbox that owns a port instead of this very process.
@@ -106,7 +106,8 @@ impl Sandboxes {
             PortError::AllTaken { first, protocol, owner, .. } => (*first, *protocol, owner),
             _ => return error,
         };
-        let is_own = matches!(owner, PortOwner::Process { pid, .. } if *pid == std::process::id());
+        let is_own =
+            matches!(owner, PortOwner::Process { pid, name } if *pid == std::process::id() || name == "orch-relay");
         if is_own || self.host.outside.is_some() {
             let state = self.state();
             let has = |ports: &[PublishedPort]| ports.iter().any(|p| p.host_port == port && p.protocol == protocol);

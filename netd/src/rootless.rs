@@ -16,7 +16,10 @@ use std::path::PathBuf;
 
 pub use network::exists as network_exists;
 pub(crate) use network::open as open_network;
-pub use server::serve;
+pub use server::{hold_ports, serve};
+
+/// The command word by which this program runs [`hold_ports`].
+pub const PORTS_COMMAND: &str = "hold-ports";
 
 /// The relay of an instance.
 #[derive(Debug, Clone)]

@@ -1,8 +1,7 @@
 //! Sandboxes: a network namespace each, bound to a file so that it outlives every process, with its endpoints.
 //!
-//! A sandbox is created on a thread of its own, which moves from the host's namespace into the new one and ends there. From the host's side
-//! it creates all veth pairs in one system call, with their far ends already in the new namespace; a second call configures everything
-//! inside.
+//! A sandbox is created on a thread of its own, which ends in the new namespace. From the host's side it creates all veth pairs in one
+//! system call, with their far ends already in the new namespace; another call configures everything inside.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,10 +10,9 @@ use std::net::IpAddr;
 
 use nix::errno::Errno;
 use nix::mount::{MntFlags, umount2};
-use nix::sched::{CloneFlags, unshare};
 
 use crate::address::Mac;
-use crate::config::{Endpoint, EndpointConfig, NetworkId, Sandbox, SandboxConfig, SandboxId};
+use crate::config::{Endpoint, EndpointConfig, NetworkId, OnBound, Sandbox, SandboxConfig, SandboxId};
 use crate::error::{NetdError, NetdErrors};
 use crate::held_port::HeldPort;
 use crate::lan::on_lans;
@@ -118,7 +116,7 @@ impl Sandboxes {
         }
     }
 
-    pub(crate) fn create_sandbox(&self, config: &SandboxConfig) -> Result<Sandbox, NetdError> {
+    pub(crate) fn create_sandbox(&self, config: &SandboxConfig, bound: OnBound<'_>) -> Result<Sandbox, NetdError> {
         let id = &config.id;
         let _busy = self.claim(id, true)?;
         let endpoints = plan_endpoints(&self.host.names, id, &config.endpoints, &mut BTreeSet::new());
@@ -133,7 +131,7 @@ impl Sandboxes {
         };
         self.set_address_owner(id, &endpoints, true);
         self.occupy(&endpoints);
-        let outcome = self.install_sandbox(config, &endpoints, &networks);
+        let outcome = self.install_sandbox(config, &endpoints, &networks, bound);
         if outcome.is_err() {
             self.set_address_owner(id, &endpoints, false);
         }
@@ -145,6 +143,7 @@ impl Sandboxes {
         config: &SandboxConfig,
         endpoints: &[Endpoint],
         networks: &Networks,
+        bound: OnBound<'_>,
     ) -> Result<Sandbox, NetdError> {
         let id = &config.id;
         // Ports come first: they are the most likely to fail, and releasing them is cheap.
@@ -159,7 +158,7 @@ impl Sandboxes {
         let created = self
             .guards
             .set(&record, networks)
-            .and_then(|()| self.create_namespace(&record, networks))
+            .and_then(|()| self.create_namespace(&record, networks, bound))
             .and_then(|()| {
                 // Pending deletions of flows to an earlier owner of the address must not hit new flows.
                 self.host.flows.wait_for(&publish::forwards(&record.ports, &targets));
@@ -183,23 +182,31 @@ impl Sandboxes {
     }
 
     /// Creates the namespace with its interfaces and settings.
-    fn create_namespace(&self, record: &SandboxRecord, networks: &Networks) -> Result<(), NetdError> {
+    fn create_namespace(
+        &self,
+        record: &SandboxRecord,
+        networks: &Networks,
+        bound: OnBound<'_>,
+    ) -> Result<(), NetdError> {
         let path = self.host.run_dir.namespace(&record.config.id.0);
         std::thread::scope(|scope| {
             let work = || {
-                if !self.host.namespace.is_current() {
-                    self.host.namespace.enter().map_err(NetdError::system("enter the host's network namespace"))?;
-                }
-                let mut outside = LinkSocket::open().map_err(NetdError::system("open an rtnetlink socket"))?;
-                unshare(CloneFlags::CLONE_NEWNET)
-                    .map_err(io::Error::from)
+                self.host
+                    .namespace
+                    .enter()
+                    .and_then(|()| self.spare.enter_new())
                     .map_err(NetdError::system("create a network namespace"))?;
                 let namespace = Namespace::bind_current(&path)
                     .map_err(NetdError::system(format!("bind a network namespace to {}", path.display())))?;
+                bound(&path);
                 set_interface_defaults(record.config.endpoints.iter().any(|endpoint| endpoint.ipv6.is_some()))?;
-                let mut inside = LinkSocket::open().map_err(NetdError::system("open an rtnetlink socket"))?;
+                self.host.namespace.enter().map_err(NetdError::system("enter the host's network namespace"))?;
+                let mut outside = LinkSocket::open().map_err(NetdError::system("open an rtnetlink socket"))?;
                 self.create_pairs(&mut outside, &namespace, record, &record.endpoints, networks)?;
-                let indices = indices_of(&mut inside, &record.endpoints)?;
+                namespace.enter().map_err(NetdError::system("enter a sandbox's network namespace"))?;
+                let mut inside = LinkSocket::open().map_err(NetdError::system("open an rtnetlink socket"))?;
+                let indices = record.endpoints.iter().map(|endpoint| index_of(&endpoint.interface));
+                let indices = indices.collect::<Result<Vec<u32>, _>>()?;
                 let mut batch = LinkBatch::new();
                 batch.set_up(LOOPBACK_INDEX, None);
                 for (endpoint, index) in record.endpoints.iter().zip(&indices) {
@@ -253,7 +260,7 @@ impl Sandboxes {
                     alias: format!("orch sandbox {} network {}", record.config.id, endpoint.network),
                 });
             }
-            let Err(errors) = outside.send(batch) else { return Ok(()) };
+            let Err(errors) = outside.send(batch) else { break };
             // Each pair takes two requests, so the index of a failed request identifies the pair.
             let failed: BTreeSet<usize> = errors.iter().map(|error| left[error.request / 2]).collect();
             let can_retry = errors
@@ -277,7 +284,15 @@ impl Sandboxes {
             }
             left = failed.into_iter().collect();
         }
-        Ok(())
+        let mut batch = LinkBatch::new();
+        for name in (0..endpoints.len()).filter(is_bridged).map(|at| &endpoints[at].host_interface) {
+            // A bridge port needs no address. It would get two routes, and the kernel walks all routes at each change of any link.
+            let _ = self.host.run(|| sysctl::write(&format!("net.ipv6.conf.{name}.disable_ipv6"), "1"));
+            batch.set_up_by_name(name);
+        }
+        outside
+            .send(batch)
+            .map_err(NetdError::first_link(format!("bring up the links of sandbox {}", record.config.id)))
     }
 
     pub(crate) fn connect(&self, id: &SandboxId, config: &EndpointConfig) -> Result<Endpoint, NetdError> {
@@ -332,7 +347,7 @@ impl Sandboxes {
                 enable_ipv6(&name)?;
             }
             let mut inside = LinkSocket::open().map_err(NetdError::system("open an rtnetlink socket"))?;
-            let index = index_of(&mut inside, &endpoint.interface)?;
+            let index = index_of(&endpoint.interface)?;
             let mut batch = LinkBatch::new();
             configure_endpoint(&mut batch, endpoint, index, networks)?;
             let action = format!("configure {} of sandbox {}", endpoint.interface, record.config.id);
@@ -508,7 +523,7 @@ fn refresh_carriers(outside: &mut LinkSocket, endpoints: &[Endpoint], networks: 
         let bridge = networks.get(&endpoint.network).map(|network| &network.record.bridge);
         for name in [Some(&endpoint.host_interface), bridge].into_iter().flatten() {
             // Only the request matters, not its answer.
-            let _ = outside.link(name);
+            outside.exists(name);
         }
     }
 }
@@ -531,21 +546,16 @@ fn enable_ipv6(interface: &str) -> Result<(), SysctlError> {
     sysctl::write(&format!("net.ipv6.conf.{interface}.disable_ipv6"), "0")
 }
 
-/// Indices inside the namespace. The kernel chooses them: a requested index for a veth pair's far end counts only if the near end has one
-/// too.
-fn indices_of(inside: &mut LinkSocket, endpoints: &[Endpoint]) -> Result<Vec<u32>, NetdError> {
-    let links = inside.links().map_err(NetdError::link("list a sandbox's interfaces"))?;
-    let index = |endpoint: &Endpoint| links.iter().find(|link| link.name == endpoint.interface).map(|link| link.index);
-    endpoints.iter().map(|endpoint| index(endpoint).ok_or_else(|| missing_interface(&endpoint.interface))).collect()
-}
-
-fn missing_interface(interface: &str) -> NetdError {
-    NetdError::invalid(format_args!("interface {interface}"), "missing in its sandbox: another program removed it")
-}
-
-fn index_of(inside: &mut LinkSocket, interface: &str) -> Result<u32, NetdError> {
-    let found = inside.link(interface).map_err(NetdError::link(format!("find interface {interface}")))?;
-    found.map(|link| link.index).ok_or_else(|| missing_interface(interface))
+/// The index of an interface in the calling thread's namespace. The kernel chooses it: a requested index for a veth pair's far end
+/// counts only if the near end has one too.
+fn index_of(interface: &str) -> Result<u32, NetdError> {
+    nix::net::if_::if_nametoindex(interface).map_err(|errno| match errno {
+        Errno::ENODEV => NetdError::invalid(
+            format_args!("interface {interface}"),
+            "missing in its sandbox: another program removed it",
+        ),
+        errno => NetdError::system(format!("find interface {interface}"))(errno.into()),
+    })
 }
 
 /// Adds the requests that bring an endpoint up with its addresses.
@@ -598,14 +608,14 @@ fn update_default_routes(
     let mut removal = LinkBatch::new();
     for (interface, gateway, _) in old.iter().filter(|route| !new.contains(route)) {
         // The kernel has already removed the routes of a link that is gone.
-        if let Ok(index) = index_of(inside, interface) {
+        if let Ok(index) = index_of(interface) {
             removal.delete_default_route(*gateway, index);
         }
     }
     let _ = inside.send(removal);
     let mut addition = LinkBatch::new();
     for (interface, gateway, mtu) in new.iter().filter(|route| !old.contains(route)) {
-        addition.add_default_route(*gateway, index_of(inside, interface)?, *mtu);
+        addition.add_default_route(*gateway, index_of(interface)?, *mtu);
     }
     if addition.is_empty() {
         return Ok(());

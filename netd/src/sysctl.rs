@@ -1,11 +1,22 @@
 //! Settings below `/proc/sys/net`, in the calling thread's namespace.
 
-use std::os::fd::AsRawFd;
-use std::path::PathBuf;
-use std::sync::OnceLock;
-use std::{fs, io};
+use std::fs::File;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 
+use nix::fcntl::{AT_FDCWD, OFlag, openat};
 use nix::mount::{MsFlags, mount};
+use nix::sys::stat::Mode;
+
+use crate::lock::lock;
+
+/// A procfs caches one `sys/net` for each namespace that has used it, and searches them in a row: a millisecond for five hundred.
+const NAMESPACES_PER_PROCFS: usize = 64;
+
+/// A private procfs that is used instead of `/proc`.
+static PROCFS: Mutex<Option<Arc<File>>> = Mutex::new(None);
 
 /// A setting could not be written.
 #[derive(Debug, thiserror::Error)]
@@ -19,7 +30,7 @@ pub struct SysctlError {
     pub source: io::Error,
 }
 
-/// `net.ipv4.conf.eth0/1.rp_filter` → `/proc/sys/net/ipv4/conf/eth0.1/rp_filter`: as in sysctl(8), a slash in a name stands for a dot.
+/// `net.ipv4.conf.eth0/1.rp_filter` → `sys/net/ipv4/conf/eth0.1/rp_filter`: as in sysctl(8), a slash in a name stands for a dot.
 fn path(name: &str) -> PathBuf {
     let relative: String = name
         .chars()
@@ -29,7 +40,7 @@ fn path(name: &str) -> PathBuf {
             other => other,
         })
         .collect();
-    PathBuf::from("/proc/sys").join(relative)
+    Path::new("sys").join(relative)
 }
 
 /// An interface's name as part of a setting's name.
@@ -39,34 +50,50 @@ pub(crate) fn interface(name: &str) -> String {
 
 /// Reads a setting; `None` when this kernel does not have it.
 pub(crate) fn read(name: &str) -> Option<String> {
-    fs::read_to_string(path(name)).ok().map(|text| text.trim_end().to_owned())
+    open(name, OFlag::O_RDONLY).and_then(io::read_to_string).ok().map(|text| text.trim_end().to_owned())
 }
 
 /// Writes a setting.
 pub(crate) fn write(name: &str, value: &str) -> Result<(), SysctlError> {
-    let written = match fs::write(path(name), value) {
-        Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => match private_procfs() {
-            Some(procfs) => {
-                let below = path(name).strip_prefix("/proc").map(PathBuf::from).unwrap_or_default();
-                fs::write(PathBuf::from(format!("/proc/self/fd/{}", procfs.as_raw_fd())).join(below), value)
-            }
-            None => Err(error),
-        },
-        written => written,
+    let file = match open(name, OFlag::O_WRONLY) {
+        // Containers without privileges have `/proc/sys` read-only.
+        Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => {
+            mount_procfs();
+            open(name, OFlag::O_WRONLY)
+        }
+        file => file,
     };
+    let written = file.and_then(|mut file| file.write_all(value.as_bytes()));
     written.map_err(|source| SysctlError { name: name.into(), value: value.into(), source })
 }
 
-/// A procfs that is mounted in a temporary thread's mount namespace: containers without privileges have `/proc/sys` read-only.
-fn private_procfs() -> Option<&'static fs::File> {
-    static PROCFS: OnceLock<Option<fs::File>> = OnceLock::new();
+fn open(name: &str, access: OFlag) -> io::Result<File> {
+    let (procfs, flags) = (lock(&PROCFS).clone(), access | OFlag::O_CLOEXEC);
+    Ok(File::from(match procfs {
+        Some(procfs) => openat(procfs, &path(name), flags, Mode::empty())?,
+        None => openat(AT_FDCWD, &Path::new("/proc").join(path(name)), flags, Mode::empty())?,
+    }))
+}
+
+/// Counts a new network namespace.
+pub(crate) fn note_namespace() {
+    static NAMESPACES: AtomicUsize = AtomicUsize::new(1);
+    if NAMESPACES.fetch_add(1, Ordering::Relaxed).is_multiple_of(NAMESPACES_PER_PROCFS) {
+        mount_procfs();
+    }
+}
+
+/// Replaces the private procfs, if this process may mount one. It is mounted in a temporary thread's mount namespace.
+fn mount_procfs() {
     let open = || {
         nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).ok()?;
         mount(None::<&str>, "/", None::<&str>, MsFlags::MS_SLAVE | MsFlags::MS_REC, None::<&str>).ok()?;
         mount(Some("proc"), "/proc", Some("proc"), MsFlags::empty(), None::<&str>).ok()?;
-        fs::File::open("/proc").ok()
+        File::open("/proc").ok()
     };
-    PROCFS.get_or_init(|| std::thread::spawn(open).join().ok().flatten()).as_ref()
+    if let Some(procfs) = std::thread::Builder::new().spawn(open).ok().and_then(|thread| thread.join().ok()?) {
+        let _former = lock(&PROCFS).replace(Arc::new(procfs));
+    }
 }
 
 /// Writes a setting, if this kernel has it (IPv6 may be disabled).

@@ -22,21 +22,26 @@ struct Attempts {
 
 /// The operations in progress, and those that have failed.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Backoff(BTreeMap<Operation, Attempts>);
+pub struct Backoff {
+    attempts: BTreeMap<Operation, Attempts>,
+    in_progress: usize,
+}
 
 impl Backoff {
     /// An operation begins.
     pub fn begin(&mut self, operation: &Operation) {
-        self.0.entry(operation.clone()).or_default().in_progress = true;
+        let attempts = self.attempts.entry(operation.clone()).or_default();
+        self.in_progress += usize::from(!std::mem::replace(&mut attempts.in_progress, true));
     }
 
     /// An operation has ended.
     pub fn end(&mut self, operation: &Operation, succeeded: bool, now: u64) {
+        self.in_progress -= usize::from(self.attempts.get(operation).is_some_and(|attempts| attempts.in_progress));
         if succeeded {
-            self.0.remove(operation);
+            self.attempts.remove(operation);
             return;
         }
-        let attempts = self.0.entry(operation.clone()).or_default();
+        let attempts = self.attempts.entry(operation.clone()).or_default();
         let pause = retry_delay(FIRST_RETRY_DELAY_MS, attempts.failed, MAX_RETRY_DELAY_MS);
         *attempts = Attempts {
             failed: attempts.failed.saturating_add(1),
@@ -48,7 +53,7 @@ impl Backoff {
     /// Removes from a plan what is in progress or waits for its next attempt. Returns when the first of these attempts is due.
     pub fn hold_back(&self, operations: &mut Vec<Operation>, now: u64) -> Option<u64> {
         let mut next = None;
-        operations.retain(|operation| match self.0.get(operation) {
+        operations.retain(|operation| match self.attempts.get(operation) {
             None => true,
             // Its end causes the next plan.
             Some(Attempts { in_progress: true, .. }) => false,
@@ -63,21 +68,26 @@ impl Backoff {
 
     /// Forgets failures of operations that are no longer needed.
     pub fn keep_needed(&mut self, needed: &[Operation]) {
-        if self.0.is_empty() {
+        if self.attempts.is_empty() {
             return;
         }
         let needed: BTreeSet<&Operation> = needed.iter().collect();
-        self.0.retain(|operation, attempts| attempts.in_progress || needed.contains(operation));
+        self.attempts.retain(|operation, attempts| attempts.in_progress || needed.contains(operation));
     }
 
-    /// Whether no operation is in progress or waits for its next attempt.
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+    /// The number of operations that are queued or running.
+    pub fn in_progress(&self) -> usize {
+        self.in_progress
+    }
+
+    /// Whether an operation waits for its next attempt.
+    pub fn has_waiting(&self) -> bool {
+        self.attempts.len() > self.in_progress
     }
 
     /// Makes failed operations due at once: their cause may be gone.
     pub fn retry_now(&mut self, is_affected: impl Fn(&Operation) -> bool) {
-        self.0.retain(|operation, attempts| attempts.in_progress || !is_affected(operation));
+        self.attempts.retain(|operation, attempts| attempts.in_progress || !is_affected(operation));
     }
 }
 

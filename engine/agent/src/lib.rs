@@ -14,6 +14,7 @@ pub mod backoff;
 mod body;
 pub mod boot;
 mod build;
+mod burst;
 mod config;
 mod copies;
 pub mod copy_reports;

@@ -149,6 +149,7 @@ pub fn lower(task: &TaskAssignment, context: &LowerContext<'_>) -> Result<Contai
         id: context.id.clone(),
         name: task.container_name.clone(),
         group: if task.stack.is_empty() { "containers".to_owned() } else { task.stack.clone() },
+        shim: None,
         image: spec.image.clone(),
         image_id: context.image_id.to_owned(),
         layers: None,

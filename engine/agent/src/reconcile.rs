@@ -19,12 +19,14 @@ use crate::network::{cluster, names, underlay};
 use crate::observe::{checks, refresh, refresh_all};
 use crate::plan::Operation;
 use crate::task::{ContainerState, ProbeResult};
-use crate::{Shared, execute, ingress, lease, now_ms, ready, report, sleep};
+use crate::{Shared, burst, execute, ingress, lease, now_ms, ready, report, sleep};
 
 /// A burst of changes is over after this time without a change; free memory is then returned to the kernel.
 const MEMORY_RELEASE_DELAY: Duration = Duration::from_secs(2);
 /// Between two releases of free memory: each takes the allocator's locks.
 const MEMORY_RELEASE_INTERVAL: Duration = Duration::from_secs(20);
+/// By then the command that has caused a start has its answer.
+const PREPARATION_DELAY: Duration = Duration::from_millis(10);
 /// Concurrent operations. Most of them wait: for the kernel's network lock, for a file system, for a grace period to end.
 const MAX_CONCURRENT_OPERATIONS: usize = 16;
 /// Concurrent stops and removals. Each only waits: for a process to exit, or for network namespaces that are removed in one batch.
@@ -134,8 +136,21 @@ pub(crate) fn spawn(shared: &Arc<Shared>, link: NodeLink) {
     let removing = shared.clone();
     tokio::spawn(async move { removing.network.removals.delete_lingering_links(&removing.netd).await });
     tokio::spawn(run(shared.clone()));
+    tokio::spawn(prepare_sandboxes(shared.clone()));
     tokio::spawn(release_free_memory(shared.clone()));
     shared.touch();
+}
+
+/// Prepares the next sandbox after each start, once no operation competes with it.
+async fn prepare_sandboxes(shared: Arc<Shared>) {
+    loop {
+        shared.network.sandbox_created.notified().await;
+        tokio::time::sleep(PREPARATION_DELAY).await;
+        let mut version = shared.version.subscribe();
+        while shared.lock().backoff.in_progress() > 0 && version.changed().await.is_ok() {}
+        let netd = shared.netd.clone();
+        let _ = tokio::task::spawn_blocking(move || netd.prepare_sandbox()).await;
+    }
 }
 
 /// Returns free memory to the kernel after each burst of changes.
@@ -155,7 +170,7 @@ async fn run(shared: Arc<Shared>) {
     let mut watched: BTreeMap<TaskId, (ContainerId, Option<u64>, tokio::task::JoinHandle<()>)> = BTreeMap::new();
     let mut sleepers = sleep::Watchers::new();
     let mut wake_at: Option<u64> = None;
-    let mut next_plan = Instant::now();
+    let (mut began, mut next_plan) = (Instant::now(), Instant::now());
     loop {
         let wait =
             wake_at.map_or(SWEEP_INTERVAL, |at| Duration::from_millis(at.saturating_sub(now_ms()))).min(SWEEP_INTERVAL);
@@ -169,7 +184,8 @@ async fn run(shared: Arc<Shared>) {
                 }
             }
         }
-        let began = Instant::now();
+        burst::pause(&shared, began).await;
+        began = Instant::now();
         let (plan, gone) = {
             let mut state = shared.lock();
             state.observed.boot_time = boot_time_ms();

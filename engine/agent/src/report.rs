@@ -7,11 +7,14 @@ use orch_spec::assignment::NodeReport;
 use tokio::sync::mpsc;
 
 use crate::network::underlay;
-use crate::{Shared, now_ms};
+use crate::{Shared, burst, now_ms};
 
-/// Between two reports in a burst of changes: each checks every task and adds an entry to the raft log. The first change is reported
-/// without delay.
-const REPORT_INTERVAL: Duration = Duration::from_millis(3);
+/// Pause after a report, as a multiple of the time that it took to check every task.
+const REPORT_PAUSE_FACTOR: u32 = 8;
+/// The resolution of timers. Shorter pauses are left out.
+const MIN_REPORT_PAUSE: Duration = Duration::from_millis(1);
+/// The check may have been slow only because the host was busy.
+const MAX_REPORT_PAUSE: Duration = Duration::from_millis(20);
 /// Between two reads of the files that describe devices. Drivers write them at boot and when they are updated.
 const DEVICE_POLL_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -23,8 +26,10 @@ pub(crate) async fn report_changes(shared: Arc<Shared>, reports: mpsc::Sender<No
         return;
     }
     loop {
+        let began;
         let (copies, changed, networks, volumes, applied) = {
             let state = &mut *shared.lock();
+            began = Instant::now();
             let copies = state.copies_reported.next(&state.assignment, &state.observed.copies);
             let changed = state.changed_statuses(now_ms());
             let applied = (state.endpoints_applied != state.endpoints_reported).then_some(state.endpoints_applied);
@@ -32,6 +37,7 @@ pub(crate) async fn report_changes(shared: Arc<Shared>, reports: mpsc::Sender<No
             let networks = std::mem::take(&mut state.networks_removed);
             (copies, changed, networks, std::mem::take(&mut state.volumes_removed), applied)
         };
+        let due = began + (began.elapsed() * REPORT_PAUSE_FACTOR).min(MAX_REPORT_PAUSE);
         // Before the statuses: a task with a container has its volumes.
         let mut batch = Vec::from_iter(copies);
         if !changed.is_empty() {
@@ -57,7 +63,10 @@ pub(crate) async fn report_changes(shared: Arc<Shared>, reports: mpsc::Sender<No
         if version.changed().await.is_err() {
             return;
         }
-        tokio::time::sleep_until((reported + REPORT_INTERVAL).into()).await;
+        if due >= Instant::now() + MIN_REPORT_PAUSE {
+            tokio::time::sleep_until(due.into()).await;
+        }
+        burst::pause(&shared, reported).await;
     }
 }
 

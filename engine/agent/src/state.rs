@@ -112,7 +112,7 @@ impl State {
     pub fn assign(&mut self, assignment: Arc<Assignment>) {
         let former = std::mem::replace(&mut self.assignment, assignment);
         self.assigned = true;
-        if self.observed.failures.is_empty() && self.backoff.is_empty() {
+        if self.observed.failures.is_empty() && !self.backoff.has_waiting() {
             return;
         }
         let assignment = self.assignment.clone();

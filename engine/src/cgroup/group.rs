@@ -172,6 +172,10 @@ impl Cgroup {
                 inherit_cpuset(&directory)?;
             }
         }
+        if !v2 && hierarchy.controllers.contains("cpuset") {
+            // Then the kernel copies the cpuset. Writing it compares the group with all others, and is done if this fails.
+            let _ = write(&directory.join("cgroup.clone_children"), "1");
+        }
         Ok(())
     }
 
@@ -425,6 +429,9 @@ impl Cgroup {
 
 /// Removes from the leaves up; EBUSY while a process is exiting.
 fn remove_tree(directory: &Path) -> Result<(), CgroupError> {
+    if !fs::remove_dir(directory).is_err_and(|error| error.kind() != io::ErrorKind::NotFound) {
+        return Ok(());
+    }
     if let Ok(entries) = fs::read_dir(directory) {
         for entry in entries.flatten() {
             if entry.file_type().is_ok_and(|kind| kind.is_dir()) {

@@ -59,6 +59,7 @@ pub(super) fn open(config: EngineConfig) -> Result<Arc<Inner>, EngineError> {
         {
             tracing::error!(id = %config.id, error = %e, "duplicate user namespace ids");
         }
+        containers.shims.add(&config);
         containers.by_id.insert(config.id.clone(), Arc::new(Container::new(path, config)));
     }
     let mut layout = Layout::detect()?;
@@ -151,7 +152,7 @@ impl Inner {
             return Ok(());
         };
         // Used in messages only; a hashed name does not reveal its group.
-        let group = name.rsplit_once('@').map_or(name, |(group, _)| group);
+        let group = name.split_once('@').map_or(name, |(group, _)| group);
         let (link, running) = self.open_link(group, name, socket, None)?;
         for Running { container: id, run } in running {
             let known = lock(&self.containers).by_id.get(&crate::config::ContainerId(id.clone())).cloned();
@@ -217,9 +218,10 @@ impl Inner {
         Ok((link, running))
     }
 
-    /// The shim of a group; started if there is none.
-    pub(super) fn link(self: &Arc<Self>, group: &str) -> Result<Arc<ShimLink>, LinkError> {
-        let name = link::socket_name(group);
+    /// The shim of a container; started if there is none.
+    pub(super) fn link(self: &Arc<Self>, config: &crate::config::ContainerConfig) -> Result<Arc<ShimLink>, LinkError> {
+        let group = config.group.as_str();
+        let name = link::socket_name(group, config.shim);
         if let Some(link) = lock(&self.links).get(&name).filter(|link| !link.is_ended()) {
             return Ok(Arc::clone(link));
         }
@@ -233,7 +235,7 @@ impl Inner {
         let (socket, child) = match connected {
             Some(socket) => (socket, None),
             None => {
-                let (socket, child) = link::spawn(&directory, group, &self.config.shim_command)?;
+                let (socket, child) = link::spawn(&directory, group, &name, &self.config.shim_command)?;
                 (socket, Some(child))
             }
         };

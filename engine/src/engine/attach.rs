@@ -157,7 +157,7 @@ impl Engine {
         let phase = container.state().phase;
         let link = match phase {
             Phase::Running | Phase::Paused => container.running_link("attach to it")?,
-            Phase::Created | Phase::Exited => self.inner.link(&container.config().group)?,
+            Phase::Created | Phase::Exited => self.inner.link(&container.config())?,
             Phase::Removing => {
                 return Err(EngineError::Phase { name: container.name(), phase, wanted: "attach to it" });
             }

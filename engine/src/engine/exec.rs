@@ -109,7 +109,7 @@ impl Engine {
         let mut link = container.running_link("execute a command in it")?;
         if !link.reads_plans() {
             // The shim is of an older version. Any shim can enter the container.
-            link = self.inner.link(&container.config().group)?;
+            link = self.inner.link(&container.config())?;
         }
         let config = runtime::ExecConfig { process: options.process.clone(), privileged: options.privileged };
         let init = Identity { pid: state.pid, start_time: state.start_time };

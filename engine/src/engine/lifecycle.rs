@@ -1,10 +1,11 @@
 //! A container's life cycle: create, start, stop, remove.
 
+use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 
-use super::link::{LinkError, ShimLink};
+use super::link::{LinkError, SHIM_EXIT_POLL_INTERVAL, ShimLink};
 use super::{Container, ContainerInfo, Engine, EngineError, EventKind, Inner, StartTimes};
 use crate::chain;
 use crate::clock::now;
@@ -53,10 +54,11 @@ impl Engine {
     /// # Errors
     /// [`EngineError::NotStarted`] with the code a client should exit with; `Phase` when it runs already.
     pub fn start(&self, id: &ContainerId, network: Option<NetworkNs>) -> Result<ContainerState, EngineError> {
-        self.inner.start(id, network, Vec::new(), 0)
+        self.inner.start(id, network, Vec::new(), 0, None)
     }
 
     /// The same for a container with a lease, in the epoch in which its start was decided ([`HostLease::epoch`]).
+    /// `gate` is a pipe, for a network that is still being set up: the process waits until it has a byte, and fails if it is closed empty.
     ///
     /// # Errors
     /// As [`Engine::start`], and when the lease has run out since.
@@ -65,8 +67,9 @@ impl Engine {
         id: &ContainerId,
         network: Option<NetworkNs>,
         epoch: u64,
+        gate: Option<&OwnedFd>,
     ) -> Result<ContainerState, EngineError> {
-        self.inner.start(id, network, Vec::new(), epoch)
+        self.inner.start(id, network, Vec::new(), epoch, gate)
     }
 
     /// The host's lease.
@@ -238,6 +241,8 @@ impl Inner {
             // Reserved before the disk is touched, so that two containers cannot get the same name or ids.
             containers.allocate_ids(&mut config, &self.config.instance)?;
             containers.names.insert(name.clone(), id.clone());
+            config.shim = containers.shims.choose(&config.group);
+            containers.shims.add(&config);
         }
         let result = self.create_on_disk(config.clone());
         match result {
@@ -250,6 +255,7 @@ impl Inner {
                 let mut containers = lock(&self.containers);
                 containers.names.remove(&name);
                 containers.release_ids(&config);
+                containers.shims.remove(&config);
                 Err(e)
             }
         }
@@ -290,6 +296,7 @@ impl Inner {
         network: Option<NetworkNs>,
         env: Vec<String>,
         epoch: u64,
+        gate: Option<&OwnedFd>,
     ) -> Result<ContainerState, EngineError> {
         let container = self.container(id)?;
         self.wait_for_snapshots(&container);
@@ -304,7 +311,7 @@ impl Inner {
         }
         config.process.env.extend(env);
         config.lease = config.lease.map(|lease| ContainerLease { epoch, ..lease });
-        let result = self.try_start(&container, &config);
+        let result = self.try_start(&container, &config, gate);
         if let Err(e) = &result {
             self.record_start_failure(&container, e);
         }
@@ -315,13 +322,14 @@ impl Inner {
         self: &Arc<Self>,
         container: &Arc<Container>,
         config: &ContainerConfig,
+        gate: Option<&OwnedFd>,
     ) -> Result<ContainerState, EngineError> {
         let begun = Instant::now();
         let plan = self.prepare(container, config)?;
         let prepared = Instant::now();
         // Retries once, in case the shim exits idle at this very moment.
         for last in [false, true] {
-            let link = self.link(&config.group)?;
+            let link = self.link(config)?;
             let _starting = link.starting.read().unwrap_or_else(PoisonError::into_inner);
             let directory = std::fs::File::open(&container.directory).map_err(|source| {
                 EngineError::Io(IoError { doing: "open", path: container.directory.clone(), source })
@@ -332,7 +340,11 @@ impl Inner {
                 state.terminal_size
             };
             let start = Request::Start(start_request(config, size, plan.clone()));
-            match link.call(start, vec![directory.into()]) {
+            let gate = gate
+                .map(OwnedFd::try_clone)
+                .transpose()
+                .map_err(IoError::on("pass a pipe for", &container.directory))?;
+            match link.call(start, gate.into_iter().chain([directory.into()]).collect()) {
                 Ok((Reply::Started { run, times }, _)) => {
                     let has_ended = {
                         let mut state = lock(&container.state);
@@ -550,6 +562,7 @@ impl Inner {
             let mut containers = lock(&self.containers);
             containers.by_id.remove(id);
             containers.release_ids(&config);
+            containers.shims.remove(&config);
             if containers.names.get(&config.name) == Some(id) {
                 containers.names.remove(&config.name);
             }
@@ -568,7 +581,7 @@ impl Inner {
 
     /// Dismisses the shim of a group that has no containers left.
     fn dismiss_group(&self, group: &str) {
-        if self.all().iter().any(|other| other.config().group == *group) {
+        if lock(&self.containers).shims.has(group) {
             return;
         }
         let links: Vec<Arc<ShimLink>> = lock(&self.links).values().filter(|link| link.is_of(group)).cloned().collect();
@@ -582,7 +595,7 @@ impl Inner {
         if link.call(Request::Leave, Vec::new()).is_ok() {
             let deadline = Instant::now() + SHIM_EXIT_TIMEOUT;
             while !link.is_reaped() && Instant::now() < deadline {
-                std::thread::sleep(Duration::from_millis(1));
+                std::thread::sleep(SHIM_EXIT_POLL_INTERVAL);
             }
         }
     }

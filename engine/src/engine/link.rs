@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::io;
+use std::num::NonZeroUsize;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::os::unix::process::CommandExt;
@@ -22,6 +23,8 @@ use crate::shim::protocol::{Message, Notice, PLAN_FORMAT, Reply, Request, Runnin
 
 /// Timeout of a reply: a start waits at most 60 s for its child (runtime), and requests may be queued.
 const SHIM_REPLY_TIMEOUT: Duration = Duration::from_secs(120);
+/// A dismissed shim exits within a millisecond.
+pub(super) const SHIM_EXIT_POLL_INTERVAL: Duration = Duration::from_micros(200);
 /// Stack of the reading thread: it decodes small structs and updates the engine's state.
 const READER_STACK_BYTES: usize = 256 << 10;
 
@@ -104,9 +107,10 @@ impl std::fmt::Debug for ShimLink {
     }
 }
 
-/// The file name of a group's socket: short, unique, and readable where the name allows.
-pub(crate) fn socket_name(group: &str) -> String {
-    format!("{}@{VERSION}-{PLAN_FORMAT:08x}.sock", socket_group(group))
+/// The file name of a shim's socket: short, unique, and readable where the name allows.
+pub(crate) fn socket_name(group: &str, number: Option<NonZeroUsize>) -> String {
+    let number = number.map(|number| format!("@{number}")).unwrap_or_default();
+    format!("{}{number}@{VERSION}-{PLAN_FORMAT:08x}.sock", socket_group(group))
 }
 
 /// The part of the socket's name for the group; it has no `@`.
@@ -141,12 +145,16 @@ pub(crate) fn connect(directory: &Path, name: &str) -> io::Result<Option<UnixStr
 }
 
 /// Starts a shim and connects to it. The socket is bound before the shim runs, so connecting never waits.
-pub(crate) fn spawn(directory: &Path, group: &str, command: &[OsString]) -> Result<(UnixStream, Child), LinkError> {
+pub(crate) fn spawn(
+    directory: &Path,
+    group: &str,
+    name: &str,
+    command: &[OsString],
+) -> Result<(UnixStream, Child), LinkError> {
     let fail = |source| LinkError::Spawn { group: group.to_owned(), source };
-    let name = socket_name(group);
     let opened = std::fs::File::open(directory).map_err(fail)?;
-    let listener = UnixListener::bind(short_path(&opened, &name)).map_err(fail)?;
-    let path = directory.join(&name);
+    let listener = UnixListener::bind(short_path(&opened, name)).map_err(fail)?;
+    let path = directory.join(name);
     let (program, arguments) = command.split_first().ok_or_else(|| fail(io::ErrorKind::InvalidInput.into()))?;
     // Our own executable is started from a sealed copy, so that the shim need not re-execute itself. The descriptor must stay open until
     // the child has executed.
@@ -167,7 +175,7 @@ pub(crate) fn spawn(directory: &Path, group: &str, command: &[OsString]) -> Resu
         let _ = std::fs::remove_file(&path);
         fail(source)
     })?;
-    let socket = UnixStream::connect(short_path(&opened, &name)).map_err(fail)?;
+    let socket = UnixStream::connect(short_path(&opened, name)).map_err(fail)?;
     Ok((socket, child))
 }
 
@@ -263,7 +271,7 @@ impl ShimLink {
                     let _ = child.wait();
                     break;
                 }
-                std::thread::sleep(Duration::from_millis(1));
+                std::thread::sleep(SHIM_EXIT_POLL_INTERVAL);
             }
         }
         for exit in std::mem::take(&mut *lock(&self.execs)).into_values() {

@@ -45,7 +45,7 @@ impl Engine {
         network: Option<NetworkNs>,
         env: Vec<String>,
     ) -> Result<ContainerState, EngineError> {
-        self.inner.start(id, network, env, 0)
+        self.inner.start(id, network, env, 0, None)
     }
 
     /// Writes the files of an image as a tar.

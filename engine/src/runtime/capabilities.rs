@@ -48,17 +48,19 @@ pub(super) fn resolve(add: &[String], remove: &[String], privileged: bool) -> Re
     Ok(wanted & own_bounding())
 }
 
+/// The capabilities of an agent do not change once it has an engine.
+static OWN_STATUS: std::sync::LazyLock<String> =
+    std::sync::LazyLock::new(|| std::fs::read_to_string("/proc/self/status").unwrap_or_default());
+
 /// This process's bounding set, from /proc: smaller than everything in a confined environment.
 fn own_bounding() -> u64 {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let line = status.lines().find_map(|line| line.strip_prefix("CapBnd:"));
+    let line = OWN_STATUS.lines().find_map(|line| line.strip_prefix("CapBnd:"));
     line.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or(u64::MAX)
 }
 
 /// Whether this process has a capability in effect.
 pub(super) fn has_capability(name: &str) -> bool {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let mask = status
+    let mask = OWN_STATUS
         .lines()
         .find_map(|line| line.strip_prefix("CapEff:"))
         .and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());

@@ -81,10 +81,11 @@ impl<'a> Compiler<'a> {
         plan: &LaunchPlan,
         cgroup: &Cgroup,
         stdio: Stdio,
+        gate: Option<OwnedFd>,
     ) -> Result<Compiled, LaunchError> {
         let mut compiled = self.process(&plan.id, &plan.process, stdio, plan.init)?;
+        compiled.program.gate = gate.map(|gate| self.keep(gate));
         let spaces = &plan.namespaces;
-        compiled.flags |= libc::CLONE_NEWNS as u64;
         match &spaces.network {
             NetworkNs::None => {
                 compiled.flags |= libc::CLONE_NEWNET as u64;
@@ -130,6 +131,9 @@ impl<'a> Compiler<'a> {
             compiled.program.user_namespace = Some(UserNamespace { descriptor, first: ids.first });
         }
         let (root, op_names) = self.root(plan, cgroup)?;
+        if root.empty_mounts.is_none() {
+            compiled.flags |= libc::CLONE_NEWNS as u64;
+        }
         compiled.program.root = Some(root);
         compiled.op_names = op_names;
         for (name, value, optional) in &plan.sysctls {
@@ -197,6 +201,7 @@ impl<'a> Compiler<'a> {
         let program = Program {
             alias: if needs_alias { Some((map(plan.uid)?, map(plan.gid)?)) } else { None },
             status: -1,
+            gate: None,
             groups_to_enter: Vec::new(),
             joins: Vec::new(),
             new_cgroup_namespace: false,

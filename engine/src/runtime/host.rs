@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::os::fd::OwnedFd;
+use std::sync::OnceLock;
 
 use super::error::LaunchError;
 
@@ -14,6 +15,8 @@ pub(super) struct Host {
     pub(super) last_capability: u32,
     /// Use only features of Linux 6.1.
     pub(super) is_old_kernel: bool,
+    /// See [`super::empty_mounts`]; `None` if it cannot be created.
+    pub(super) empty_mounts: OnceLock<Option<OwnedFd>>,
 }
 
 impl Host {
@@ -27,6 +30,7 @@ impl Host {
             // 40 is CAP_CHECKPOINT_RESTORE, the last since 5.9.
             last_capability: last.unwrap_or(40).min(63),
             is_old_kernel: false,
+            empty_mounts: OnceLock::new(),
         })
     }
 }

@@ -139,18 +139,18 @@ impl Launcher {
     /// # Errors
     /// [`LaunchError`]; [`LaunchError::exit_code`] is what the client should exit with.
     pub fn launch(&mut self, plan: &LaunchPlan, stdio: Stdio) -> Result<Launched, LaunchError> {
-        self.begin(plan, stdio)?.wait()
+        self.begin(plan, stdio, None)?.wait()
     }
 
-    /// Like [`Self::launch`], but returns once the process exists.
+    /// Like [`Self::launch`], but returns once the process exists. With the pipe `gate`, it enters its network once that has a byte.
     ///
     /// # Errors
     /// As [`Self::launch`].
-    pub fn begin(&mut self, plan: &LaunchPlan, stdio: Stdio) -> Result<Launching, LaunchError> {
+    pub fn begin(&mut self, plan: &LaunchPlan, stdio: Stdio, gate: Option<OwnedFd>) -> Result<Launching, LaunchError> {
         let begin = Instant::now();
         let cgroup = Cgroup::create(&plan.cgroup)?;
         let made = begin.elapsed();
-        match self.start(&cgroup, |host| Compiler::new(host).container(plan, &cgroup, stdio)) {
+        match self.start(&cgroup, |host| Compiler::new(host).container(plan, &cgroup, stdio, gate)) {
             Ok(mut launching) => {
                 let first = Identity { pid: launching.pid, start_time: launching.start_time };
                 launching.cgroup = cgroup.with_first_process(Some(first));

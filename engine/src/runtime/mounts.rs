@@ -54,7 +54,7 @@ fn masked() -> Vec<String> {
     let mut masked: Vec<String> = fixed.map(str::to_owned).to_vec();
     for entry in fs::read_dir("/sys/devices/system/cpu").into_iter().flatten().flatten() {
         let throttle = entry.path().join("thermal_throttle");
-        if throttle.is_dir() {
+        if entry.file_name().as_encoded_bytes().starts_with(b"cpu") && throttle.is_dir() {
             masked.push(throttle.to_string_lossy().into_owned());
         }
     }

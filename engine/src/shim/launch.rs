@@ -76,8 +76,13 @@ pub(super) fn read_plan(plan: &[u8]) -> Result<LaunchPlan, NotStarted> {
 }
 
 /// Starts the first process of a container.
-pub(super) fn container(launcher: &mut Launcher, plan: &LaunchPlan, streams: Streams) -> Result<Launch, NotStarted> {
-    with_streams(streams, |stdio| launcher.begin(plan, stdio))
+pub(super) fn container(
+    launcher: &mut Launcher,
+    plan: &LaunchPlan,
+    streams: Streams,
+    gate: Option<OwnedFd>,
+) -> Result<Launch, NotStarted> {
+    with_streams(streams, |stdio| launcher.begin(plan, stdio, gate))
 }
 
 /// Starts an exec.

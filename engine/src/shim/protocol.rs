@@ -59,7 +59,7 @@ pub enum Request {
     Subscribe,
     /// List the running containers.
     List,
-    /// Start a container. Descriptor: its directory.
+    /// Start a container. Descriptors: a pipe to wait for, if its network is not ready yet; its directory.
     Start(Start),
     /// Start an exec.
     Exec(Exec),

@@ -70,7 +70,7 @@ impl Server {
             }
             leases::check(lease)?;
         }
-        let launch = launch::container(&mut self.launcher, &plan, streams)?;
+        let launch = launch::container(&mut self.launcher, &plan, streams, descriptors.pop())?;
         let group = launch.launching.cgroup();
         if let (Some(lease), Some(leases)) = (plan.lease, &self.leases) {
             leases.add(&start.container, group.clone(), lease);

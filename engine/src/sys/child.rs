@@ -128,7 +128,17 @@ impl Child<'_> {
         raw::reset_affinity().at(Step::Cgroup)
     }
 
+    fn empty_mounts(&self) -> Option<RawFd> {
+        self.program.root.as_ref()?.empty_mounts
+    }
+
     fn enter_namespaces(&self) -> Result<(), Failure> {
+        if let Some(empty) = self.empty_mounts() {
+            raw::setns(empty, libc::CLONE_NEWNS)
+                .and_then(|()| raw::unshare(libc::CLONE_NEWNS))
+                .at(Step::Propagation)?;
+        }
+        self.program.gate.map_or(Ok(()), raw::wait_for_input).at(Step::Join)?;
         for (index, (fd, kinds)) in self.program.joins.iter().enumerate() {
             raw::setns(*fd, *kinds).at_index(Step::Join, index)?;
         }
@@ -493,6 +503,10 @@ impl Child<'_> {
             raw::mount_setattr(self.root, false, &attr).at(Step::Pivot)?;
         }
         raw::fchdir(self.root).at(Step::Pivot)?;
+        if self.empty_mounts().is_some() {
+            // The root covers all that the namespace has. pivot_root(2) would visit every thread of the host.
+            return raw::chroot(c".").at(Step::Pivot);
+        }
         // pivot_root(2): with the same directory for both, the old root is stacked on the new one and removed by detaching it.
         raw::pivot_root(c".", c".").at(Step::Pivot)?;
         raw::umount2(c".", libc::MNT_DETACH).at(Step::Pivot)?;

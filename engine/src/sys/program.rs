@@ -62,6 +62,8 @@ pub(crate) enum Op {
 pub(crate) struct Root {
     /// The layers.
     pub(crate) base: Base,
+    /// An empty mount namespace to copy; `None`: the clone has copied the host's.
+    pub(crate) empty_mounts: Option<RawFd>,
     /// Its mount point, in this mount namespace only.
     pub(crate) mountpoint: CString,
     /// A directory of the host to attach the masks' file system to while building; hidden in this namespace only.
@@ -135,6 +137,8 @@ pub(crate) struct Hooks {
 pub(crate) struct Program {
     /// The socket to the launcher.
     pub(crate) status: RawFd,
+    /// A pipe that gets a byte when the network is set up.
+    pub(crate) gate: Option<RawFd>,
     /// Files by which the child joins the groups that the clone did not place it in: `tasks` of each v1 hierarchy, or v2's
     /// `cgroup.procs`. A thread that moves only itself (`tasks`) does not take the kernel's lock against forks, whose first taker waits
     /// for an RCU grace period: milliseconds on a busy host (cgroup_procs_write_start, since 5.5).

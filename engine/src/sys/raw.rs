@@ -132,6 +132,19 @@ pub(crate) fn umount2(target: &CStr, flags: c_int) -> Sys<()> {
     done(unsafe { libc::syscall(libc::SYS_umount2, target.as_ptr(), flags) })
 }
 
+/// Waits until a pipe can be read; `ENETDOWN` if it is closed without data.
+pub(crate) fn wait_for_input(pipe: RawFd) -> Sys<()> {
+    let mut wanted = libc::pollfd { fd: pipe, events: libc::POLLIN, revents: 0 };
+    // SAFETY: one live `pollfd`, and neither a timeout nor a signal mask.
+    done(unsafe { libc::syscall(libc::SYS_ppoll, &raw mut wanted, 1_usize, 0_usize, 0_usize, 0_usize) })?;
+    if wanted.revents & libc::POLLIN == 0 { Err(Errno::ENETDOWN) } else { Ok(()) }
+}
+
+pub(crate) fn chroot(path: &CStr) -> Sys<()> {
+    // SAFETY: the path is NUL-terminated; the kernel only reads it.
+    done(unsafe { libc::syscall(libc::SYS_chroot, path.as_ptr()) })
+}
+
 pub(crate) fn pivot_root(new: &CStr, old: &CStr) -> Sys<()> {
     // SAFETY: both paths are NUL-terminated; the kernel only reads them.
     done(unsafe { libc::syscall(libc::SYS_pivot_root, new.as_ptr(), old.as_ptr()) })

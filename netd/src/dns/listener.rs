@@ -15,6 +15,7 @@ use super::{DNS_ADDRESS, DNS_LISTEN_PORT};
 use crate::config::SandboxId;
 use crate::egress::Guard;
 use crate::namespace::Namespace;
+use crate::sysctl;
 
 /// Pending TCP connections; DNS over TCP is rare.
 const LISTEN_BACKLOG: i32 = 16;
@@ -158,15 +159,14 @@ fn open_socket(kind: SockType) -> io::Result<std::os::fd::OwnedFd> {
 /// Reserves our port, which is in the ephemeral range. Otherwise the kernel could give it to an outgoing socket while no agent runs, and
 /// the next agent could not listen. Best effort; existing reservations are kept.
 fn reserve_listen_port() {
-    const RESERVED_PORTS_FILE: &str = "/proc/sys/net/ipv4/ip_local_reserved_ports";
-    let Ok(reserved) = std::fs::read_to_string(RESERVED_PORTS_FILE) else { return };
-    let reserved = reserved.trim();
+    const RESERVED_PORTS: &str = "net.ipv4.ip_local_reserved_ports";
+    let Some(reserved) = sysctl::read(RESERVED_PORTS) else { return };
     if reserved.split(',').any(|range| range == "35353") {
         return;
     }
     let wanted =
         if reserved.is_empty() { DNS_LISTEN_PORT.to_string() } else { format!("{reserved},{DNS_LISTEN_PORT}") };
-    if let Err(error) = std::fs::write(RESERVED_PORTS_FILE, wanted) {
+    if let Err(error) = sysctl::write(RESERVED_PORTS, &wanted) {
         tracing::debug!(%error, "failed to reserve the DNS port");
     }
 }

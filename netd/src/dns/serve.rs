@@ -3,9 +3,9 @@
 use std::net::{SocketAddrV4, UdpSocket};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
+use std::sync::{PoisonError, RwLock};
 use std::time::Instant;
 
-use arc_swap::ArcSwap;
 use hickory_proto::op::ResponseCode;
 use tokio::sync::{mpsc, oneshot};
 
@@ -23,7 +23,7 @@ use crate::namespace::Namespace;
 /// State shared by all threads.
 #[derive(Debug)]
 pub(crate) struct Shared {
-    pub(crate) table: ArcSwap<DnsTable>,
+    pub(crate) table: RwLock<DnsTable>,
     pub(crate) cache: Cache,
     pub(crate) host: HostServers,
     pub(crate) forwarder: mpsc::Sender<Forward>,
@@ -135,7 +135,7 @@ impl Shared {
             Err(Reject::Answer(answer)) => return Some(answer),
         };
         let upstreams = {
-            let table = self.table.load();
+            let table = self.table.read().unwrap_or_else(PoisonError::into_inner);
             // Without its configuration it is unknown what the sandbox may see, and whether it may query upstream servers.
             let Some(sandbox) = table.sandbox(&client.sandbox) else {
                 return Some(query.failure(ResponseCode::ServFail));

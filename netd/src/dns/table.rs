@@ -1,7 +1,6 @@
 //! The data of the embedded DNS: names and addresses of each network, and what each sandbox can see of them.
 //!
-//! The table is one immutable value behind an [`ArcSwap`](arc_swap::ArcSwap). A change creates a new table that shares all unchanged
-//! networks, so a query never waits for a change and sees either all of it or nothing.
+//! The table is changed in place, under a lock: a copy for each new container would cost as much as all its names.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};

@@ -7,6 +7,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::os::unix::process::CommandExt;
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
@@ -30,6 +31,8 @@ const RESTART_DELAY: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 pub(crate) struct RelayClient {
     config: RelayConfig,
+    /// The relay only holds ports for root's agent, and exits with the connection.
+    is_helper: bool,
     state: Mutex<State>,
 }
 
@@ -58,10 +61,26 @@ impl Drop for RelayedPort {
     }
 }
 
+impl Drop for RelayClient {
+    fn drop(&mut self) {
+        self.leave();
+    }
+}
+
 impl RelayClient {
     /// Must be called in the host's network namespace, as all methods.
     pub(crate) fn open(config: RelayConfig) -> io::Result<Arc<Self>> {
-        let client = Arc::new(Self { config, state: Mutex::default() });
+        Self::start(config, false)
+    }
+
+    /// Starts a relay that only holds ports. It exits when the client is dropped.
+    pub(crate) fn start_helper(folder: &Path) -> io::Result<Arc<Self>> {
+        std::fs::create_dir_all(folder)?;
+        Self::start(RelayConfig { folder: folder.to_owned(), arguments: vec![super::PORTS_COMMAND.into()] }, true)
+    }
+
+    fn start(config: RelayConfig, is_helper: bool) -> io::Result<Arc<Self>> {
+        let client = Arc::new(Self { config, is_helper, state: Mutex::default() });
         client.connection(&mut lock(&client.state))?;
         let watched = Arc::downgrade(&client);
         std::thread::Builder::new().name("netd-relay".into()).spawn(move || keep_running(&watched))?;
@@ -127,6 +146,10 @@ impl RelayClient {
 
     /// The socket is bound before the relay runs, so connecting never waits.
     fn connect(&self) -> io::Result<UnixStream> {
+        if self.is_helper {
+            let (connection, theirs) = UnixStream::pair()?;
+            return self.spawn(theirs.into()).map(|()| connection);
+        }
         let path = self.config.folder.join(SOCKET_FILE);
         if let Ok(connection) = UnixStream::connect(&path) {
             return Ok(connection);
@@ -135,11 +158,14 @@ impl RelayClient {
         let listener = UnixListener::bind(&path)?;
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600))?;
         let connection = UnixStream::connect(&path)?;
+        self.spawn(listener.into()).map(|()| connection)
+    }
+
+    fn spawn(&self, socket: OwnedFd) -> io::Result<()> {
         let mut command = Command::new("/proc/self/exe");
         command.arg0("orch").args(&self.config.arguments).arg(&self.config.folder).env_clear();
-        let mut relay = command.stdin(OwnedFd::from(listener)).stdout(Stdio::null()).spawn()?;
-        std::thread::Builder::new().name("netd-relay".into()).spawn(move || relay.wait())?;
-        Ok(connection)
+        let mut relay = command.stdin(socket).stdout(Stdio::null()).spawn()?;
+        std::thread::Builder::new().name("netd-relay".into()).spawn(move || relay.wait()).map(drop)
     }
 }
 

@@ -26,6 +26,8 @@ const CHECK_INTERVAL_MS: u16 = 2000;
 
 struct Server {
     relay: Relay,
+    /// It holds ports that the kernel forwards.
+    is_helper: bool,
     ports: Mutex<BTreeMap<PublishedPort, (TargetAddresses, HeldPort)>>,
 }
 
@@ -40,7 +42,7 @@ pub fn serve(folder: &Path) -> io::Result<()> {
     let dialer = Dialer::into_namespace(Arc::clone(&private))?;
     let relay = Relay::new(Arc::new(Namespace::current()?), dialer.clone());
     outbound::start(&relay.handle()?, &private, &dialer)?;
-    let server = Arc::new(Server { relay, ports: Mutex::default() });
+    let server = Arc::new(Server { relay, is_helper: false, ports: Mutex::default() });
 
     let path = folder.join(SOCKET_FILE);
     let inode = || path.symlink_metadata().map(|file| file.ino()).ok();
@@ -67,6 +69,24 @@ pub fn serve(folder: &Path) -> io::Result<()> {
             return std::fs::remove_file(&path);
         }
     }
+    Ok(())
+}
+
+/// Holds ports for root's agent until its connection, which is standard input, ends.
+///
+/// # Errors
+/// When no agent has started it.
+pub fn hold_ports(folder: &Path) -> io::Result<()> {
+    let agent = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
+    agent.local_addr()?;
+    // The next agent waits for this lock, which is released after the ports.
+    let running = std::fs::File::open(folder)?;
+    running.lock_shared()?;
+    let relay = Relay::new(Arc::new(Namespace::current()?), Dialer::Direct);
+    let server = Server { relay, is_helper: true, ports: Mutex::default() };
+    // An error means that the agent has exited.
+    let _ = server.answer_all(&agent);
+    HeldPort::close(std::mem::take(&mut *lock(&server.ports)).into_values().map(|(_, held)| held).collect());
     Ok(())
 }
 
@@ -103,7 +123,7 @@ impl Server {
         is_known: bool,
     ) -> Result<PublishedPort, (u16, Errno)> {
         let PortRequest { host_ip, host_ports: (host_port, _), target, protocol } = *request;
-        if protocol == Protocol::Sctp {
+        if protocol == Protocol::Sctp && !self.is_helper {
             return Err((host_port, Errno::EPROTONOSUPPORT));
         }
         let mut ports = lock(&self.ports);
@@ -113,17 +133,27 @@ impl Server {
             Some(_) => drop(ports.remove(&same)),
             None => {}
         }
-        let is_copy = |address: Option<std::net::IpAddr>| address.is_some_and(port::is_copy_address);
-        let is_any = |address: Option<std::net::IpAddr>| address.is_none_or(|address| address.is_unspecified());
-        let is_neighbour = |other| is_copy(host_ip) && is_any(other) || is_copy(other) && host_ip != other;
-        let others = ports.keys().filter(|other| (other.host_port, other.protocol) == (host_port, protocol));
-        let others: Vec<_> = others.map(|other| other.host_ip).collect();
-        let has_neighbour =
-            !others.is_empty() && others.into_iter().all(is_neighbour) && request.host_ports.1 <= host_port;
-        let reservation = port::try_reserve(request, port::Holder::Relay { has_neighbour })?;
+        let holder = if self.is_helper {
+            port::Holder::Agent { forwards4: targets.ipv4.is_some() }
+        } else {
+            port::Holder::Relay { has_neighbour: has_neighbour(request, ports.keys()) }
+        };
+        let reservation = port::try_reserve(request, holder)?;
         let port = reservation.port;
         let held = HeldPort::serve(&self.relay, reservation, &targets).map_err(|_| (port.host_port, Errno::ENOMEM))?;
         ports.insert(port, (targets, held));
         Ok(port)
     }
+}
+
+/// Whether only a copy of a stack, or its original, has the requested port.
+fn has_neighbour<'p>(request: &PortRequest, ports: impl Iterator<Item = &'p PublishedPort>) -> bool {
+    let PortRequest { host_ip, host_ports: (host_port, _), protocol, .. } = *request;
+    let is_copy = |address: Option<std::net::IpAddr>| address.is_some_and(port::is_copy_address);
+    let is_any = |address: Option<std::net::IpAddr>| address.is_none_or(|address| address.is_unspecified());
+    let is_neighbour = |other| is_copy(host_ip) && is_any(other) || is_copy(other) && host_ip != other;
+    let others = ports.filter(|other| (other.host_port, other.protocol) == (host_port, protocol));
+    let others: Vec<_> = others.map(|other| other.host_ip).collect();
+
+    !others.is_empty() && others.into_iter().all(is_neighbour) && request.host_ports.1 <= host_port
 }

@@ -28,6 +28,7 @@ mod image_builds;
 mod ingress;
 mod jobs;
 mod lan;
+mod large;
 mod lifecycle;
 mod log_drivers;
 mod logs;

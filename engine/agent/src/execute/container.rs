@@ -1,5 +1,6 @@
 //! Creates, starts, stops and removes the containers of tasks.
 
+use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -12,11 +13,11 @@ use orch_spec::assignment::{DesiredTask, Health, TaskAssignment, TaskId, TaskNet
 use super::configuration::{configuration, standalone_network};
 use super::outcome::{TaskFailure, container_of, finish};
 use super::pre_start;
-use super::sandbox::{owner_namespace, remove_sandbox, sandbox};
+use super::sandbox::{owner_namespace, remove_sandbox, sandbox, start_beside_sandbox};
 use crate::observe::{observed, refresh};
 use crate::plan::{Resource, StartCause, resources};
 use crate::random::random_id;
-use crate::{Shared, chain, hooks, now_ms};
+use crate::{Shared, burst, chain, hooks, now_ms};
 
 /// Fails when a resource that the task needs is not available.
 fn require_resources(shared: &Arc<Shared>, task: &TaskAssignment) -> Result<(), TaskFailure> {
@@ -70,28 +71,38 @@ pub(super) fn start_container(
     crate::log_driver::start(shared, &container).map_err(|e| TaskFailure::new(&e))?;
     require_resources(shared, task)?;
     let begun = Instant::now();
-    let network = match standalone_network(shared, task)?.as_ref().unwrap_or(&task.network) {
-        TaskNetwork::None => NetworkNs::None,
-        TaskNetwork::Host => NetworkNs::Host,
+    let start = |network, gate: Option<&OwnedFd>| {
+        if let Some(seen) = shared.lock().observed.tasks.get_mut(&task.id) {
+            seen.network_time = u64::try_from(begun.elapsed().as_nanos()).unwrap_or(u64::MAX);
+        }
+        if !task.files.is_empty() {
+            shared.engine.supply_files(&container, &crate::lower::files(task))?;
+        }
+        pre_start::run(shared, task, &container, &network, epoch)?;
+        let started = shared.engine.start_in_epoch(&container, Some(network), epoch, gate);
+        refresh(shared, &container);
+        started.map(drop).map_err(TaskFailure::from)
+    };
+    // In a burst no processor is free, and `pre_start` needs the whole network.
+    let may_overlap = task.spec.pre_start.is_empty() && !burst::is_on(shared);
+    match standalone_network(shared, task)?.as_ref().unwrap_or(&task.network) {
+        TaskNetwork::None => start(NetworkNs::None, None),
+        TaskNetwork::Host => start(NetworkNs::Host, None),
         TaskNetwork::Task(owner) => {
             let path = owner_namespace(shared, owner).ok_or_else(|| TaskFailure {
                 message: format!("the network namespace of task {owner}, which this one joins, does not exist"),
                 code: 125,
             })?;
-            NetworkNs::Path(path)
+            start(NetworkNs::Path(path), None)
         }
-        TaskNetwork::Endpoints { endpoints, ports } => NetworkNs::Path(sandbox(shared, task, endpoints, ports)?),
-    };
-    if let Some(seen) = shared.lock().observed.tasks.get_mut(&task.id) {
-        seen.network_time = u64::try_from(begun.elapsed().as_nanos()).unwrap_or(u64::MAX);
-    }
-    if !task.files.is_empty() {
-        shared.engine.supply_files(&container, &crate::lower::files(task))?;
-    }
-    pre_start::run(shared, task, &container, &network, epoch)?;
-    let started = shared.engine.start_in_epoch(&container, Some(network), epoch);
-    refresh(shared, &container);
-    started?;
+        TaskNetwork::Endpoints { endpoints, ports } if may_overlap => start_beside_sandbox(
+            |bound| sandbox(shared, task, endpoints, ports, bound),
+            |path, gate| start(NetworkNs::Path(path), Some(gate)),
+        ),
+        TaskNetwork::Endpoints { endpoints, ports } => {
+            start(NetworkNs::Path(sandbox(shared, task, endpoints, ports, &|_| {})?), None)
+        }
+    }?;
     if let Err(message) = hooks::post_start(shared, task, &container) {
         let stopped = shared.engine.stop(&container, None, None);
         refresh(shared, &container);

@@ -1,10 +1,12 @@
 //! Creates and removes the network namespaces of tasks.
 
+use std::io::Write;
 use std::net::IpAddr;
+use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use orch_netd::config::{Destination, Hosts};
+use orch_netd::config::{Destination, Hosts, OnBound};
 use orch_netd::{EndpointConfig, NetworkId, PortRequest, Protocol, SandboxConfig, SandboxId};
 use orch_spec::assignment::{EndpointAssignment, NetworkName, PortAssignment, PublishedPort, TaskAssignment, TaskId};
 use orch_spec::egress;
@@ -22,12 +24,33 @@ pub(super) fn owner_namespace(shared: &Arc<Shared>, owner: &TaskId) -> Option<Pa
     Some(PathBuf::from(format!("/proc/{pid}/ns/net")))
 }
 
+/// Runs `start` while the sandbox is being completed. It gets the namespace, and a pipe that has a byte once the sandbox is ready.
+pub(super) fn start_beside_sandbox(
+    create: impl FnOnce(OnBound<'_>) -> Result<PathBuf, TaskFailure> + Send,
+    start: impl FnOnce(PathBuf, &OwnedFd) -> Result<(), TaskFailure>,
+) -> Result<(), TaskFailure> {
+    let (gate, mut opener) = std::io::pipe().map_err(|e| TaskFailure::new(&e))?;
+    let (gate, (sender, namespace)) = (OwnedFd::from(gate), std::sync::mpsc::sync_channel(1));
+    let create = move || {
+        let path = create(&|path| drop(sender.try_send(path.to_owned())))?;
+        // For a sandbox that has existed before.
+        let _ = sender.try_send(path);
+        opener.write_all(&[1]).map_err(|e| TaskFailure::new(&e))
+    };
+    std::thread::scope(|scope| {
+        let creating = std::thread::Builder::new().spawn_scoped(scope, create).map_err(|e| TaskFailure::new(&e))?;
+        let started = namespace.recv().map_or(Ok(()), |path| start(path, &gate));
+        creating.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)).and(started)
+    })
+}
+
 /// Returns the task's network namespace, and creates it if missing, with published ports and a listening name server.
 pub(super) fn sandbox(
     shared: &Arc<Shared>,
     task: &TaskAssignment,
     endpoints: &[EndpointAssignment],
     ports: &[PortAssignment],
+    bound: OnBound<'_>,
 ) -> Result<PathBuf, TaskFailure> {
     let id = SandboxId(task.id.to_string());
     let default_address = if ports.is_empty() { None } else { host_binding(shared, endpoints) };
@@ -39,14 +62,18 @@ pub(super) fn sandbox(
             return Err(TaskFailure { message, code: 125 });
         }
         Some(sandbox) => sandbox,
-        None => shared.netd.create_sandbox(&SandboxConfig {
-            id: id.clone(),
-            endpoints: endpoints.iter().map(lower_endpoint).collect::<Result<_, _>>()?,
-            ports: ports.iter().map(|port| lower_port(port, default_address)).collect::<Result<_, _>>()?,
-            sysctls: orch_engine::runtime::default_network_sysctls(),
-            egress: egress.map(|list| list.into_iter().map(lower_destination).collect()),
-        })?,
+        None => shared.netd.create_sandbox_with(
+            &SandboxConfig {
+                id: id.clone(),
+                endpoints: endpoints.iter().map(lower_endpoint).collect::<Result<_, _>>()?,
+                ports: ports.iter().map(|port| lower_port(port, default_address)).collect::<Result<_, _>>()?,
+                sysctls: orch_engine::runtime::default_network_sysctls(),
+                egress: egress.map(|list| list.into_iter().map(lower_destination).collect()),
+            },
+            bound,
+        )?,
     };
+    shared.network.sandbox_created.notify_one();
     let published = sandbox
         .ports
         .iter()

@@ -157,7 +157,7 @@ fn update(shared: &Shared, served: &mut ServedNames, assignment: &Assignment) {
         .map(|here| (SandboxId(here.task.id.to_string()), sandbox(here.task)))
         .collect();
     if !sandboxes.is_empty() {
-        shared.dns.update(|table| sandboxes.iter().cloned().for_each(|(id, dns)| table.set_sandbox(id, dns)));
+        shared.dns.update(|table| sandboxes.into_iter().for_each(|(id, dns)| table.set_sandbox(id, dns)));
     }
 }
 

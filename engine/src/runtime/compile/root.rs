@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
 
+use super::super::empty_mounts;
 use super::super::plan::{LaunchPlan, MountSource, PlannedMount, Propagation, RootPlan};
 use super::{Compiler, LaunchError, open_error, text};
 use crate::cgroup::Cgroup;
@@ -71,10 +72,24 @@ impl Compiler<'_> {
                 names.push(path.clone());
             }
         }
+        let mountpoint = path_text(&plan.root.mountpoint)?;
+        // In a user namespace the kernel mounts procfs and sysfs only where they are visible already.
+        let needs_host_paths = !matches!(base, Base::Tree(_))
+            || !plan.hooks.is_empty()
+            || ops.iter().any(|op| matches!(op, Op::Foreign { .. }))
+            || Privilege::current().is_in_user_namespace;
+        let empty_mounts = (!needs_host_paths)
+            .then(|| self.host.empty_mounts.get_or_init(|| empty_mounts::create(&mountpoint)))
+            .and_then(|namespace| namespace.as_ref().map(AsRawFd::as_raw_fd));
+        let (mountpoint, scratch) = match empty_mounts {
+            Some(_) => (c"/".to_owned(), empty_mounts::SCRATCH.to_owned()),
+            None => (mountpoint, path_text(&plan.root.upper)?),
+        };
         let root = Root {
             base,
-            mountpoint: path_text(&plan.root.mountpoint)?,
-            scratch: path_text(&plan.root.upper)?,
+            empty_mounts,
+            mountpoint,
+            scratch,
             read_only: plan.root.read_only,
             no_devices: plan.root.no_devices,
             ops,

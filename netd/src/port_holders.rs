@@ -1,0 +1,78 @@
+//! Chooses the process that holds the sockets of a published port: the agent for the first ones, then helper processes.
+//!
+//! A port takes two sockets, and the limit of open files counts for each process. A helper exits with its last port, or with the agent.
+
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, Weak};
+use std::time::{Duration, Instant};
+
+use nix::sys::resource::{Resource, getrlimit};
+
+use crate::config::PortRequest;
+use crate::error::NetdError;
+use crate::held_port::{HeldPort, TargetAddresses};
+use crate::lock::lock;
+use crate::namespace::Namespace;
+use crate::port;
+use crate::relay::{Dialer, Relay};
+use crate::rootless::client::RelayClient;
+
+/// Most hosts publish fewer, and need no helper.
+const MAX_OWN_PORTS: usize = 256;
+/// The helpers of an earlier agent close their ports within milliseconds, unless they were stopped.
+const HELPER_EXIT_TIMEOUT: Duration = Duration::from_secs(5);
+const HELPER_POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+#[derive(Debug)]
+pub(crate) struct PortHolders {
+    relay: Relay,
+    /// Helpers hold a shared lock on it.
+    folder: PathBuf,
+    /// Each port of this process has a clone.
+    own: Arc<()>,
+    helpers: Mutex<Vec<Weak<RelayClient>>>,
+}
+
+impl PortHolders {
+    /// Waits for the helpers of an earlier agent.
+    pub(crate) fn new(host: Arc<Namespace>, folder: &Path) -> Self {
+        let deadline = Instant::now() + HELPER_EXIT_TIMEOUT;
+        while File::open(folder).is_ok_and(|folder| folder.try_lock().is_err()) && Instant::now() < deadline {
+            std::thread::sleep(HELPER_POLL_INTERVAL);
+        }
+        Self {
+            relay: Relay::new(host, Dialer::Direct),
+            folder: folder.to_owned(),
+            own: Arc::default(),
+            helpers: Mutex::default(),
+        }
+    }
+
+    /// Reserves a port, and relays what the kernel cannot forward. Call it in the host's namespace.
+    pub(crate) fn hold(&self, request: &PortRequest, targets: &TargetAddresses) -> Result<HeldPort, NetdError> {
+        let open_files = getrlimit(Resource::RLIMIT_NOFILE)
+            .ok()
+            .and_then(|(soft, _)| usize::try_from(soft).ok())
+            .unwrap_or(usize::MAX);
+        let mut helpers = lock(&self.helpers);
+        // Ports get an eighth of the agent's descriptors, and half of a helper's.
+        if Arc::strong_count(&self.own) <= MAX_OWN_PORTS.min(open_files / 16) {
+            let reservation = port::reserve(request, targets.ipv4.is_some())?;
+            return Ok(HeldPort::serve(&self.relay, reservation, targets)?.with_claim(Arc::clone(&self.own)));
+        }
+        helpers.retain(|helper| helper.strong_count() > 0);
+        let helper =
+            match helpers.iter().filter(|helper| helper.strong_count() < open_files / 4).find_map(Weak::upgrade) {
+                Some(helper) => helper,
+                None => {
+                    let started = RelayClient::start_helper(&self.folder)
+                        .map_err(NetdError::system("start a helper for published ports"))?;
+                    helpers.push(Arc::downgrade(&started));
+                    started
+                }
+            };
+        let relayed = helper.publish(*request, *targets, false)?;
+        Ok(HeldPort::elsewhere(relayed.port, relayed))
+    }
+}
