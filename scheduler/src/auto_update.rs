@@ -110,7 +110,12 @@ async fn check(data: Data, source: impl ImageSource, releases: Releases, (name, 
             source.move_tag(name.clone(), digest.clone()).await?;
             due.propose(&data, AutoUpdateStep::Named).await
         };
-        let Err(ErrorDetail { message, .. }) = work.await else { continue };
+        let Err(ErrorDetail { mut message, .. }) = work.await else { continue };
+        if message.contains("`orch login") {
+            message.push_str(
+                "; automatic updates log in only with the secret in `x-auto-update.login`, which `orch up` stores",
+            );
+        }
         if due.service.auto_update_failure().as_ref() != Some(&message) {
             tracing::warn!(stack = due.stack, service = due.name, error = message, "an automatic update has failed");
             // The next check repeats it.
@@ -144,9 +149,11 @@ impl Due {
         let found = match updates.known(&digest) {
             Some(known) if updates.latest.as_ref() == Some(known) && updates.error.is_none() => return Ok(()),
             Some(known) => known.clone(),
-            None => TaggedImage { id: source.pull(self.image(&digest), logins).await?, digest },
+            None => TaggedImage { id: source.pull(self.image(&digest), logins.clone()).await?, digest },
         };
         if self.service.takes(&found) {
+            // The tag may have returned to an image from before the present rules, which is not pulled again.
+            source.verify(&self.revision.spec.image, &found.digest, logins).await?;
             self.snapshot(data, releases).await?;
         }
         self.propose(data, AutoUpdateStep::Found(found)).await

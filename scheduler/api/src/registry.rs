@@ -52,6 +52,14 @@ pub trait ImageSource: Clone + Send + Sync + 'static {
         logins: Vec<RegistryLogin>,
     ) -> impl Future<Output = Result<String, ErrorDetail>> + Send;
 
+    /// Checks the signature of an image by the present rules, also if the node has it.
+    fn verify(
+        &self,
+        name: &str,
+        digest: &str,
+        logins: Vec<RegistryLogin>,
+    ) -> impl Future<Output = Result<(), ErrorDetail>> + Send;
+
     /// Gives a name to the image that was pulled by this digest.
     fn move_tag(&self, name: String, digest: String) -> impl Future<Output = Result<(), ErrorDetail>> + Send;
 }

@@ -137,6 +137,22 @@ fn undo_takes_back_the_automatic_updates_of_all_services_of_a_release() {
 }
 
 #[test]
+fn automatic_update_checks_an_image_that_the_node_has_from_before_the_rule() {
+    let host = Host::with_busybox();
+    let _registry = Registry::open(&host);
+    publish(&host, "1", "one");
+    publish(&host, "old", "old");
+    host.orch(&["image", "pull", &format!("{APP}:old")]).ok();
+    host.stack(&format!("services: {{web: {{{WEB}, x-auto-update: 1s}}}}"));
+    host.up();
+    cosign(&host, "generate-key-pair");
+    host.orch(&["image", "trust", "add", "*", "--key", "cosign.pub"]).ok();
+    let options = "--preserve-digests --src-tls-verify=false --dest-tls-verify=false";
+    host.sh(Place::Host, &format!("skopeo --insecure-policy copy {options} docker://{APP}:old docker://{APP}:1"));
+    wait_for(&host, "one", &["no signature"]);
+}
+
+#[test]
 fn only_images_with_a_signature_of_the_rule_are_pulled() {
     let host = Host::with_busybox();
     let registry = Registry::open(&host);

@@ -10,7 +10,7 @@ use super::Agent;
 use crate::image::download::failed;
 use crate::image::failure::detail;
 use crate::image::logins::logins;
-use crate::image::pull;
+use crate::image::{pull, trust};
 use crate::now_ms;
 
 impl ImageSource for Agent {
@@ -24,6 +24,12 @@ impl ImageSource for Agent {
         let (mut progress, _) = pull::start(&self.shared, image, &Arc::new(logins(given)));
         let last = progress.wait_for(|event| pull::is_final(event.stage)).await.map_err(|error| failed(&error))?;
         last.error.clone().map_or(Ok(last.id.clone()), Err)
+    }
+
+    async fn verify(&self, name: &str, digest: &str, given: Vec<RegistryLogin>) -> Result<(), ErrorDetail> {
+        let reference = Reference::parse(name).map_err(|error| failed(&error))?;
+        let digest = Digest::parse(digest).map_err(|error| failed(&error))?;
+        trust::verify(&self.shared, &reference, digest, &logins(given)).await.map(drop)
     }
 
     async fn move_tag(&self, name: String, digest: String) -> Result<(), ErrorDetail> {

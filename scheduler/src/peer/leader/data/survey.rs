@@ -41,8 +41,9 @@ impl Data {
         };
         missing.retain(|id| !folders.contains_key(id));
         let unknown = folders.iter().filter(|(id, _)| !known.contains(*id));
-        let labelled = unknown
-            .filter_map(|(id, label)| Some(StackSnapshot { id: id.clone(), ..serde_json::from_str(label).ok()? }));
+        let labelled = unknown.filter_map(|(id, label)| {
+            Some(StackSnapshot { id: id.clone(), ..serde_json::from_slice(label.as_bytes()).ok()? })
+        });
         let found: Vec<_> = labelled.filter(|it| orch_spec::snapshot::check_name(&it.name).is_ok()).collect();
         if missing.is_empty() && found.is_empty() {
             return Ok(());
