@@ -19,7 +19,7 @@ use orch_engine::xattr;
 
 use crate::key::Key;
 use crate::lock;
-use crate::tree::{Found, Tree, is_folder, join, kind};
+use crate::tree::{Found, Tree, check_depth, is_folder, join, kind};
 
 /// A file that was changed so recently may be changed again without a new time: file systems count in up to two seconds.
 const SETTLING_TIME: Duration = Duration::from_secs(2);
@@ -182,6 +182,7 @@ impl Walk<'_> {
 
     /// `path` is relative to the tree's root, `below` to the copied folder.
     fn folder(&mut self, folder: &OwnedFd, path: &[u8], below: &[u8]) -> io::Result<()> {
+        check_depth(path, below)?;
         let children = self.tree.children(folder, path)?;
         for child in children {
             let name = child.name.as_bytes();

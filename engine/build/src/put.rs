@@ -81,12 +81,12 @@ impl Target<'_> {
             let is_new = self.stat(&path)?.is_none();
             let to = To { folder: self.folder_for_content(destination)?, is_new };
             let from = tree.open_folder(&source.folder, &source.name)?;
-            return copier.content(&from, &source.path, b"", &copier.past_overlay(to, &path)?, &path, 0);
+            return copier.content(&from, &source.path, b"", &copier.past_overlay(to, &path)?, &path);
         }
         let (folder, path) = self.place(destination, name)?;
         let name = OsStr::from_bytes(split(&path).1);
         let from = From { folder: &source.folder, name: &source.name, stat: &source.stat, path: &source.path };
-        copier.entry(&from, b"", &To { folder, is_new: false }, name, &path, 0)
+        copier.entry(&from, b"", &To { folder, is_new: false }, name, &path)
     }
 
     /// Writes a file with this content. Returns it for its time to be set.

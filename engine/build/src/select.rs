@@ -160,6 +160,7 @@ fn descend(tree: &Tree, path: &[u8], parts: &[&[u8]], deep: bool, into: &mut Vec
         descend(tree, path, rest, deep, into)?;
     }
     let listed = |source: io::Error| StepFailure::new(format!("cannot list {}: {source}", shown(path)));
+    crate::tree::check_depth(path, path)?;
     let folder = tree.open_folder(&found.folder, &found.name).map_err(listed)?;
     for child in tree.children(&folder, &found.path).map_err(listed)? {
         let name = child.name.as_bytes();

@@ -22,6 +22,8 @@ use orch_engine::rights::Rights;
 
 /// Links that a path may lead through: as in Linux.
 const MAX_LINKS: usize = 40;
+/// Removing deeper trees needs too many descriptors; layers have the same limit.
+const MAX_DEPTH: usize = 256;
 
 /// Files to copy from.
 #[derive(Debug)]
@@ -72,6 +74,15 @@ pub(crate) fn is_folder(stat: &FileStat) -> bool {
 /// A path in a folder; the root's path is empty.
 pub(crate) fn join(folder: &[u8], name: &[u8]) -> Vec<u8> {
     if folder.is_empty() { name.to_vec() } else { [folder, b"/", name].concat() }
+}
+
+/// Refuses the folder at `path` if it is too deep. `below` is its path from where the walk began.
+pub(crate) fn check_depth(path: &[u8], below: &[u8]) -> io::Result<()> {
+    if below.split(|byte| *byte == b'/').count() <= MAX_DEPTH {
+        return Ok(());
+    }
+    let text = format!("/{} is deeper than the limit of {MAX_DEPTH} folders", String::from_utf8_lossy(path));
+    Err(io::Error::new(io::ErrorKind::InvalidInput, text))
 }
 
 impl Tree {
@@ -181,6 +192,7 @@ impl Tree {
         if !self.ignore.may_include_below(path) {
             return Ok(false);
         }
+        check_depth(path, path)?;
         for child in self.all_children(folder)? {
             let path = join(path, child.name.as_bytes());
             if !self.ignore.excludes(&path) {

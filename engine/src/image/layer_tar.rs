@@ -67,13 +67,15 @@ struct Writer<W: Write> {
 impl<W: Write> Writer<W> {
     fn children(&mut self, directory: &OwnedFd, path: &Path, depth: usize) -> io::Result<()> {
         if depth > MAX_LAYER_DEPTH {
-            let text = format!("{} is deeper than the limit of {MAX_LAYER_DEPTH} folders", path.display());
+            let text = format!("/{} is deeper than the limit of {MAX_LAYER_DEPTH} folders", path.display());
             return Err(io::Error::new(io::ErrorKind::InvalidData, text));
         }
         for name in names(directory)? {
             let child = path.join(&name);
-            self.entry(directory, &name, &child, depth)
-                .map_err(|error| io::Error::new(error.kind(), format!("/{}: {error}", child.display())))?;
+            self.entry(directory, &name, &child, depth).map_err(|error| {
+                let has_path = error.to_string().starts_with('/');
+                if has_path { error } else { io::Error::new(error.kind(), format!("/{}: {error}", child.display())) }
+            })?;
         }
         Ok(())
     }

@@ -159,6 +159,12 @@ impl State {
         wanted
     }
 
+    /// Whether every ready node has applied this value of `mesh_changed`.
+    #[must_use]
+    pub fn has_applied_ports(&self, index: u64) -> bool {
+        !self.is_cluster() || self.nodes.values().all(|node| node.state != NodeState::Ready || node.applied >= index)
+    }
+
     /// The ready nodes of [`State::leading`] that have not applied their version yet.
     pub fn behind<'s>(&'s self, wanted: &BTreeMap<NodeId, u64>) -> impl Iterator<Item = &'s Node> {
         self.nodes.iter().filter_map(|(id, node)| {

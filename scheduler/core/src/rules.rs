@@ -72,6 +72,7 @@ pub(crate) const OWN_NAMES: u32 = 26;
 pub(crate) const AS_COMPOSE: u32 = 26;
 
 /// `x-ingress` and `x-idle` take effect, and their change recreates no container. Until then the API refuses them.
+/// The removal of a stack changes the version of the published ports.
 pub(crate) const ROUTES_AND_SLEEP: u32 = 26;
 
 /// Traffic between nodes can be encrypted, and networks with the option `encrypted` need that.

@@ -564,8 +564,13 @@ impl<'s> Settling<'s> {
     fn finish_stack(&mut self, name: &str) {
         let index = self.state.index;
         let Some(stack) = self.state.stacks.get_mut(name) else { return };
+        let had_ports = stack.services.values().any(|service| !service.mesh_ports.is_empty());
         stack.services.retain(|_, service| service.orphan);
         let service_keys = crate::plan::service_keys(stack);
+        if had_ports && self.state.follows(crate::rules::ROUTES_AND_SLEEP) {
+            // The nodes then confirm that the ports are free.
+            self.state.mesh_changed = index;
+        }
         self.state.release_vips(name, &service_keys);
         let Some(stack) = self.state.stacks.get_mut(name) else { return };
         if stack.tasks.is_empty() {

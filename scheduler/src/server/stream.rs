@@ -38,6 +38,11 @@ pub(super) async fn watch(Inject(server): Inject<Arc<Server>>, Path(name): Path<
         loop {
             applied.mark_unchanged();
             let (lines, over) = server.control.read(|state| tail.next(state, &name));
+            if over {
+                // `down` returns with the last line, and then its ports must be free on every node.
+                let ports = server.control.read(|state| state.mesh_changed);
+                server.control.wait_until(super::ROUTES_TIMEOUT, |state| state.has_applied_ports(ports)).await;
+            }
             let mut chunk = Vec::new();
             lines.iter().for_each(|l| line(l, &mut chunk));
             if !chunk.is_empty() && sender.send(Ok(chunk.into())).await.is_err() {

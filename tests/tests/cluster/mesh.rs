@@ -46,3 +46,20 @@ fn client_may_reuse_one_source_port_for_several_hosts() {
     }
     hosts.host(1).down();
 }
+
+#[test]
+fn ports_are_free_on_every_node_when_down_returns() {
+    let hosts = Hosts::cluster(&["worker"]);
+    hosts.load("busybox");
+    hosts.host(1).stack(
+        "services: {web: {image: busybox, init: true, command: sleep infinity, ports: ['20000-20999:20000-20999']}}",
+    );
+    hosts.host(1).up();
+    hosts.host(1).orch(&["down"]).ok();
+    for number in [2, 1] {
+        hosts
+            .host(number)
+            .inside(Place::Host, || std::net::TcpListener::bind("0.0.0.0:20999"))
+            .expect("the port is free");
+    }
+}

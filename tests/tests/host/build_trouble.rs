@@ -192,3 +192,18 @@ fn context_may_have_more_linked_files_than_the_agent_has_descriptors() {
     host.sh(Place::Host, &format!("{files}; prlimit --pid {agent} --nofile=1000:"));
     build(&host, "FROM busybox\nCOPY . /app\nRUN test /app/one/2000 -ef /app/two/2000\n", &[]).ok();
 }
+
+#[test]
+fn deep_trees_are_copied_with_few_descriptors_and_deeper_ones_refused() {
+    let host = Host::with_busybox();
+    let agent = host.agent().expect("an agent runs");
+    host.sh(Place::Host, &format!("prlimit --pid {} --nofile=1024:", agent.pid));
+    (0..4).for_each(|tree| host.write(&format!("context/deep/{tree}/{}f", "d/".repeat(250)), ""));
+    build(&host, "FROM busybox\nCOPY deep /o", &[]).ok();
+    host.write(&format!("context/deeper/{}f", "d/".repeat(900)), "");
+    for step in ["COPY deeper /o", "COPY --parents deeper/**/f /o", &format!("RUN mkdir -p {}", "/d".repeat(300))] {
+        let output = build(&host, &format!("FROM busybox\n{step}"), &[]);
+        assert!(output.fails().says(&["deeper than the limit of 256"]).transcript().len() < 10_000);
+    }
+    assert_eq!(host.agent(), Some(agent));
+}

@@ -41,6 +41,9 @@ fn range_of_ports_may_be_wider_than_the_limit_of_open_files() {
     host.kill_agent();
     host.up();
     assert!(is_served() && !(20000..22000).any(is_free));
+    host.orch(&["container", "run", "--rm", "-p", "21999:80", "busybox", "true"])
+        .fails()
+        .says(&["in use by container", "web-1"]);
     host.down();
     assert!((20000..22000).all(is_free));
     host.leaves_no_trace();

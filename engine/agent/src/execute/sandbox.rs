@@ -62,16 +62,19 @@ pub(super) fn sandbox(
             return Err(TaskFailure { message, code: 125 });
         }
         Some(sandbox) => sandbox,
-        None => shared.netd.create_sandbox_with(
-            &SandboxConfig {
-                id: id.clone(),
-                endpoints: endpoints.iter().map(lower_endpoint).collect::<Result<_, _>>()?,
-                ports: ports.iter().map(|port| lower_port(port, default_address)).collect::<Result<_, _>>()?,
-                sysctls: orch_engine::runtime::default_network_sysctls(),
-                egress: egress.map(|list| list.into_iter().map(lower_destination).collect()),
-            },
-            bound,
-        )?,
+        None => shared
+            .netd
+            .create_sandbox_with(
+                &SandboxConfig {
+                    id: id.clone(),
+                    endpoints: endpoints.iter().map(lower_endpoint).collect::<Result<_, _>>()?,
+                    ports: ports.iter().map(|port| lower_port(port, default_address)).collect::<Result<_, _>>()?,
+                    sysctls: orch_engine::runtime::default_network_sysctls(),
+                    egress: egress.map(|list| list.into_iter().map(lower_destination).collect()),
+                },
+                bound,
+            )
+            .map_err(|error| name_port_owner(shared, error.into()))?,
     };
     shared.network.sandbox_created.notify_one();
     let published = sandbox
@@ -95,6 +98,16 @@ pub(super) fn sandbox(
     shared.dns.attach_guarded(id, &sandbox.netns, guard).map_err(|e| TaskFailure::new(&e))?;
     names::add_starting(shared, task);
     Ok(sandbox.netns)
+}
+
+/// netd knows the owner of a port only by its sandbox.
+fn name_port_owner(shared: &Shared, mut failure: TaskFailure) -> TaskFailure {
+    if let Some((text, id)) = failure.message.rsplit_once(" by sandbox ")
+        && let Some(owner) = shared.lock().task(&TaskId::from(id))
+    {
+        failure.message = format!("{text} by container {}", owner.container_name);
+    }
+    failure
 }
 
 pub(super) fn lower_endpoint(endpoint: &EndpointAssignment) -> Result<EndpointConfig, TaskFailure> {

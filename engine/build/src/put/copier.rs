@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use nix::errno::Errno;
 use nix::fcntl::{AT_FDCWD, AtFlags, OFlag, openat};
+use nix::sys::resource::{Resource, getrlimit};
 use nix::sys::stat::{
     FchmodatFlags, FileStat, Mode as Bits, SFlag, UtimensatFlags, fchmodat, mkdirat, mknodat, utimensat,
 };
@@ -20,13 +21,13 @@ use orch_dockerfile::ignore::Ignore;
 use orch_engine::owner;
 
 use super::{FOLDER, Target, create, failed, set_attributes, shown, split};
-use crate::tree::{Child, Tree, is_folder, join, kind};
+use crate::tree::{Child, Tree, check_depth, is_folder, join, kind};
 use crate::{lock, mode};
 
-/// Removing deeper trees needs too many descriptors; layers have the same limit.
-const MAX_DEPTH: usize = 256;
 /// More would only wait for the file system's locks.
 const MAX_THREADS: usize = 8;
+/// A thread in the deepest folder has half as many open.
+const DESCRIPTORS_PER_THREAD: u64 = 1024;
 /// Smaller files are read and written: copying in the kernel takes several calls to set up.
 const SMALL_FILE_BYTES: usize = 32 << 10;
 
@@ -60,7 +61,9 @@ impl<'c> Copier<'c> {
     pub(super) fn new(target: &'c Target<'c>, tree: &'c Tree, exclude: &'c Ignore) -> Self {
         static THREADS: std::sync::LazyLock<usize> =
             std::sync::LazyLock::new(|| std::thread::available_parallelism().map_or(1, usize::from).min(MAX_THREADS));
-        Self { target, tree, exclude, links: Mutex::default(), free_threads: AtomicUsize::new(*THREADS - 1) }
+        let open_files = getrlimit(Resource::RLIMIT_NOFILE).map_or(0, |(soft, _)| soft);
+        let threads = usize::try_from(open_files / DESCRIPTORS_PER_THREAD).unwrap_or(usize::MAX).clamp(1, *THREADS);
+        Self { target, tree, exclude, links: Mutex::default(), free_threads: AtomicUsize::new(threads - 1) }
     }
 
     /// Opens a new folder again in the overlay's upper directory.
@@ -103,18 +106,8 @@ impl<'c> Copier<'c> {
     }
 
     /// Copies the entries of a folder. `below` is its path in the copied folder, which exclusions refer to.
-    pub(super) fn content(
-        &self,
-        from: &OwnedFd,
-        path: &[u8],
-        below: &[u8],
-        to: &To,
-        to_path: &[u8],
-        depth: usize,
-    ) -> io::Result<()> {
-        if depth > MAX_DEPTH {
-            return Err(failed(format!("{} is deeper than the limit of {MAX_DEPTH} folders", shown(path))));
-        }
+    pub(super) fn content(&self, from: &OwnedFd, path: &[u8], below: &[u8], to: &To, to_path: &[u8]) -> io::Result<()> {
+        check_depth(path, below)?;
         self.for_all(&self.tree.children(from, path)?, |child| {
             let name = child.name.as_bytes();
             let below = join(below, name);
@@ -124,22 +117,14 @@ impl<'c> Copier<'c> {
             }
             let path = join(path, name);
             let source = From { folder: from, name: &child.name, stat: &child.stat, path: &path };
-            self.entry(&source, &below, to, &child.name, &join(to_path, name), depth + 1)
+            self.entry(&source, &below, to, &child.name, &join(to_path, name))
         })
     }
 
-    pub(super) fn entry(
-        &self,
-        from: &From<'_>,
-        below: &[u8],
-        to: &To,
-        name: &OsStr,
-        to_path: &[u8],
-        depth: usize,
-    ) -> io::Result<()> {
+    pub(super) fn entry(&self, from: &From<'_>, below: &[u8], to: &To, name: &OsStr, to_path: &[u8]) -> io::Result<()> {
         self.target.cancel.check()?;
         if is_folder(from.stat) {
-            return self.folder(from, below, to, name, to_path, depth);
+            return self.folder(from, below, to, name, to_path);
         }
         if !to.is_new {
             self.target.clear(&to.folder, name, to_path)?;
@@ -200,15 +185,7 @@ impl<'c> Copier<'c> {
         }
     }
 
-    fn folder(
-        &self,
-        from: &From<'_>,
-        below: &[u8],
-        to: &To,
-        name: &OsStr,
-        to_path: &[u8],
-        depth: usize,
-    ) -> io::Result<()> {
+    fn folder(&self, from: &From<'_>, below: &[u8], to: &To, name: &OsStr, to_path: &[u8]) -> io::Result<()> {
         let is_new = match mkdirat(&to.folder, name, Bits::from_bits_truncate(0o700)) {
             Ok(()) => true,
             Err(Errno::EEXIST) => false,
@@ -222,10 +199,14 @@ impl<'c> Copier<'c> {
             .tree
             .open_folder(from.folder, from.name)
             .map_err(|error| io::Error::new(error.kind(), format!("cannot read {}: {error}", shown(from.path))))?;
-        let inside = To { folder: made.try_clone()?, is_new };
-        let inside = if to.is_new { inside } else { self.past_overlay(inside, to_path)? };
-        self.content(&source, from.path, below, &inside, to_path, depth)?;
-        self.finish(&source, &made, from.stat)
+        let made = To { folder: made, is_new };
+        let made = if to.is_new { made } else { self.past_overlay(made, to_path)? };
+        self.content(&source, from.path, below, &made, to_path)?;
+        if is_new && !to.is_new {
+            // Through the overlay, which knows this folder.
+            return self.finish(&source, &openat(&to.folder, name, FOLDER, Bits::empty())?, from.stat);
+        }
+        self.finish(&source, &made.folder, from.stat)
     }
 
     fn owner(&self, stat: &FileStat) -> (Uid, Gid) {

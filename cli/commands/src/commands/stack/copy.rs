@@ -19,10 +19,20 @@ pub(super) fn print_addresses(settings: &Settings, spec: &StackSpec, view: &Stac
         places.extend(
             super::list::published_ports(view, task)
                 .iter()
-                .map(|port| format!("{} at {}:{}", task.service, port.host_ip, port.published)),
+                .map(|port| (format!("{} at {}", task.service, port.host_ip), port.published)),
         );
     }
-    let places = if places.is_empty() { "no published ports".to_owned() } else { Vec::from_iter(places).join(", ") };
+    let places = Vec::from_iter(places);
+    let ranges = places.chunk_by(|one, next| one.0 == next.0 && one.1.checked_add(1) == Some(next.1));
+    let text = |range: &[(String, u16)]| match range {
+        [(place, first), _, .., (_, last)] => vec![format!("{place}:{first}-{last}")],
+        few => few.iter().map(|(place, port)| format!("{place}:{port}")).collect(),
+    };
+    let places = if places.is_empty() {
+        "no published ports".to_owned()
+    } else {
+        Vec::from_iter(ranges.flat_map(text)).join(", ")
+    };
     printer::message(&format!("Copy {} of {}: {places}", copy.name, copy.original));
 }
 
