@@ -4,6 +4,7 @@
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
@@ -23,6 +24,13 @@ const MAX_OWN_PORTS: usize = 256;
 /// The helpers of an earlier agent close their ports within milliseconds, unless they were stopped.
 const HELPER_EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 const HELPER_POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+static HAS_HELPERS: AtomicBool = AtomicBool::new(false);
+
+/// Declares that this program has the command [`crate::rootless::PORTS_COMMAND`]. Otherwise it holds all ports itself.
+pub fn enable_port_helpers() {
+    HAS_HELPERS.store(true, Ordering::Relaxed);
+}
 
 #[derive(Debug)]
 pub(crate) struct PortHolders {
@@ -57,7 +65,7 @@ impl PortHolders {
             .unwrap_or(usize::MAX);
         let mut helpers = lock(&self.helpers);
         // Ports get an eighth of the agent's descriptors, and half of a helper's.
-        if Arc::strong_count(&self.own) <= MAX_OWN_PORTS.min(open_files / 16) {
+        if !HAS_HELPERS.load(Ordering::Relaxed) || Arc::strong_count(&self.own) <= MAX_OWN_PORTS.min(open_files / 16) {
             let reservation = port::reserve(request, targets.ipv4.is_some())?;
             return Ok(HeldPort::serve(&self.relay, reservation, targets)?.with_claim(Arc::clone(&self.own)));
         }

@@ -50,6 +50,7 @@ const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 pub fn run(args: &AgentOptions) -> Result<()> {
     orch_engine::memory::limit_arenas(MALLOC_ARENAS);
     orch_engine::open_files::raise_limit();
+    orch_netd::enable_port_helpers();
     tracing_subscriber::fmt()
         .with_env_filter(
             tracing_subscriber::EnvFilter::try_from_env("ORCH_LOG")
