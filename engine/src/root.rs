@@ -108,7 +108,7 @@ impl Root {
         .and_then(|merged| Ok(Self { upper: Some(Box::new(Self::of_directory(upper)?)), ..Self::from(merged) }))
     }
 
-    /// The way past the overlay of a new layer, which doubles the cost of a file. Only for filling a folder that was just created: the
+    /// The upper directory of a new layer's overlay, where writes cost less. Only for filling a folder that was just created: the
     /// overlay has nothing to merge there, and has cached no name in it.
     #[must_use]
     pub fn upper(&self) -> Option<&Self> {

@@ -39,7 +39,7 @@ pub(crate) fn command() -> clap::Command {
     complete(Cli::command())
 }
 
-/// The grammar with only the commands that these words name. clap copies the global options into every command, which takes a millisecond.
+/// The grammar with only the commands that these words name. clap copies the global options into every command.
 fn short_command(words: &[OsString]) -> clap::Command {
     let all = Cli::command();
     let is_named = |command: &&clap::Command| {

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use crate::Shared;
 
-/// A fifth of a start. A thousand starts then cause some twenty rounds.
+/// Well below the time of a start.
 const PAUSE_PER_OPERATION: Duration = Duration::from_millis(1);
 /// A few operations cause no pause.
 const FREE_OPERATIONS: usize = 4;

@@ -69,10 +69,11 @@ impl ServiceSpec {
     pub fn auto_update(&self) -> Result<Option<AutoUpdate>, String> {
         let is_on = |value: &&Data| **value != Data::Bool(false) && **value != Data::Text("false".to_owned());
         let Some(value) = self.extensions.get(KEY).filter(is_on) else { return Ok(None) };
-        let is_checked = self.healthcheck.as_ref().is_some_and(|it| !matches!(it.test, HealthTest::Disabled | HealthTest::Inherit))
+        // An invalid route has an error of its own.
+        let is_checked =
+            self.healthcheck.as_ref().is_some_and(|it| !matches!(it.test, HealthTest::Disabled | HealthTest::Inherit))
                 || self.ready().is_some()
-                // An invalid route has an error of its own.
-|| self.routes().map_or(true, |all| all.iter().any(|it| it.redirect.is_none()));
+                || self.routes().map_or(true, |all| all.iter().any(|it| it.redirect.is_none()));
         let conflicts = [
             (self.build.is_some(), "it cannot be combined with `build`"),
             (self.image.contains('@'), "an image with a digest never changes"),

@@ -26,7 +26,7 @@ use crate::{lock, mode};
 
 /// More would only wait for the file system's locks.
 const MAX_THREADS: usize = 8;
-/// A thread in the deepest folder has half as many open.
+/// A thread in the deepest folder has half as many descriptors open.
 const DESCRIPTORS_PER_THREAD: u64 = 1024;
 /// Smaller files are read and written: copying in the kernel takes several calls to set up.
 const SMALL_FILE_BYTES: usize = 32 << 10;

@@ -23,7 +23,7 @@ const STACK_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A verdict checks every task. Larger stacks therefore get one for many changes.
 const SMALL_STACK_TASKS: usize = 32;
-/// Some twenty times as long as the check of a task takes.
+/// Much longer than the check of a task takes.
 const VERDICT_PAUSE_PER_TASK: Duration = Duration::from_micros(20);
 
 /// How long to wait for a lost agent: its supervisor restarts it within this time.
