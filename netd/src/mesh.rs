@@ -212,7 +212,7 @@ pub(crate) fn elements(
         backends.sort();
         let weights: Vec<(IpAddr, u16)> =
             backends.iter().map(|backend| (backend.address.into(), backend.weight)).collect();
-        let assigned = slots::assign(&weights, &slots::COUNTS);
+        let assigned = slots::assign(&weights);
         let set = Set::mesh(assigned.len(), host.is_some());
         for (slot, place) in (0u32..).zip(assigned) {
             let target = (backends[place].address, backends[place].target);

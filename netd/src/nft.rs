@@ -282,6 +282,14 @@ impl Transaction {
         });
     }
 
+    /// Deletes all rules of a chain.
+    pub(crate) fn flush_chain(&mut self, family: Family, table: &str, chain: &str) {
+        self.push(message::DELETE_RULE, 0, family, |b| {
+            text(b, 1, table);
+            text(b, 2, chain);
+        });
+    }
+
     pub(crate) fn add_elements<'a>(
         &mut self,
         family: Family,

@@ -1,12 +1,11 @@
-//! Distributes new connections by weight, as slots of a table. A rule draws a random number below the number of slots and looks up its
+//! Distributes new connections to a cluster-wide port over slots. A rule draws a random number below the number of slots and looks up its
 //! owner, so the cost does not depend on the number of backends.
 //!
-//! The modulus is part of a rule, and rules are constant. So there is one rule for each of a few slot counts, and a service uses the
+//! The modulus is part of a rule, and rules are constant. So there is one rule for each of a few slot counts, and a port uses the
 //! smallest count at which no backend gets much more than its share.
 //!
 //! Each backend has its own order of preferred slots, derived from its address, and they take turns until all have their shares (Maglev
-//! hashing, with exact shares). So a backend that is added or removed moves few slots of others: while fifty containers start, every
-//! sandbox that uses them is updated for each.
+//! hashing, with exact shares). So a backend that is added or removed moves few slots of others.
 
 use std::net::IpAddr;
 
@@ -14,24 +13,22 @@ use crate::hash::hash;
 
 /// Numbers of slots. Twelve can be divided evenly among 1, 2, 3, 4, 6 and 12, sixty also among 5, 10, 15, 20 and 30, and so on.
 pub(crate) const COUNTS: [u32; 4] = [1, 12, 60, 840];
-/// For up to ten thousand services, most of them with few backends: every slot is one element to load.
-pub(crate) const FINE_COUNTS: [u32; 8] = [1, 2, 3, 4, 6, 12, 60, 840];
 /// How much more than its share a backend may get before the next count is used, in percent. The largest count has no such limit.
 const MAX_EXCESS_PERCENT: u64 = 7;
 
-/// Assigns slots to backends with weights: the result has the backend's index for each slot, and one of `counts` as length. It is empty if
+/// Assigns slots to backends with weights: the result has the backend's index for each slot, and one of [`COUNTS`] as length. It is empty if
 /// no backend has any weight.
 ///
 /// It depends on the arguments only, so that an agent computes the same after a restart. Beyond 840 backends, the last ones get no slot.
-pub(crate) fn assign(backends: &[(IpAddr, u16)], counts: &[u32]) -> Vec<usize> {
+pub(crate) fn assign(backends: &[(IpAddr, u16)]) -> Vec<usize> {
     let total: u64 = backends.iter().map(|(_, weight)| u64::from(*weight)).sum();
     if total == 0 {
         return Vec::new();
     }
     let weights: Vec<u16> = backends.iter().map(|(_, weight)| *weight).collect();
     let (mut shares, mut count) = (Vec::new(), 0);
-    for next in counts {
-        count = *next;
+    for next in COUNTS {
+        count = next;
         shares = share(&weights, total, u64::from(count));
         let fair = |(slots, weight): (&u64, &u16)| {
             let (slots, weight) = (*slots, u64::from(*weight));
@@ -127,7 +124,7 @@ mod tests {
 
     /// `count: slots of each backend`.
     fn slot_counts(weights: &[u16]) -> String {
-        let slots = assign(&addressed(weights), &COUNTS);
+        let slots = assign(&addressed(weights));
         let each: Vec<String> =
             (0..weights.len()).map(|place| slots.iter().filter(|p| **p == place).count().to_string()).collect();
         format!("{}: {}", slots.len(), each.join(" "))
@@ -137,7 +134,7 @@ mod tests {
     fn adding_or_removing_a_backend_moves_few_slots_of_others() {
         let all = addressed(&[1; 50]);
         let named = |backends: &[(IpAddr, u16)]| -> Vec<IpAddr> {
-            assign(backends, &COUNTS).into_iter().map(|place| backends[place].0).collect()
+            assign(backends).into_iter().map(|place| backends[place].0).collect()
         };
         let before = named(&all);
         for leaving in 0..all.len() {
@@ -146,15 +143,6 @@ mod tests {
             let moved = before.iter().zip(named(&others)).filter(|(one, other)| **one != *other).count();
             assert!(moved < 840 / 5, "{moved} of 840 slots, where a fiftieth would do");
         }
-    }
-
-    #[test]
-    fn fine_counts_use_one_slot_per_backend_where_possible() {
-        for count in [1usize, 2, 3, 4, 6] {
-            assert_eq!(assign(&addressed(&vec![1; count]), &FINE_COUNTS).len(), count);
-        }
-        assert_eq!(assign(&addressed(&[1; 5]), &FINE_COUNTS).len(), 60);
-        assert_eq!(assign(&addressed(&[2, 1]), &FINE_COUNTS).len(), 3);
     }
 
     #[test]
@@ -174,10 +162,10 @@ mod tests {
     #[test]
     fn every_backend_with_weight_gets_a_slot_up_to_840() {
         for count in [1usize, 2, 11, 64, 500, 840] {
-            let slots = assign(&addressed(&vec![1; count]), &COUNTS);
+            let slots = assign(&addressed(&vec![1; count]));
             assert!((0..count).all(|place| slots.contains(&place)), "{count}");
         }
-        assert_eq!(assign(&addressed(&vec![1; 900]), &COUNTS).len(), 840);
+        assert_eq!(assign(&addressed(&vec![1; 900])).len(), 840);
         assert!(slot_counts(&[1, u16::MAX]).starts_with("840: 1 "));
     }
 }

@@ -440,12 +440,17 @@ impl Rule {
     /// Draws a random number below `count` for each packet. (The kernel could count instead, but all packets of a rule share that counter:
     /// of two services used in turn, each could always get the same container.)
     pub(crate) fn random(self, count: u32, register: u32) -> Rule {
+        self.random_from(0, count, register)
+    }
+
+    /// Draws one of `count` numbers from `first` on. With a count of 1 that is a constant of the type that slots have in `nft list`.
+    pub(crate) fn random_from(self, first: u32, count: u32, register: u32) -> Rule {
         self.expression("numgen", |b| {
             number(b, 1, register + FIRST_REGISTER);
             number(b, 2, count);
             // NFT_NG_RANDOM.
             number(b, 3, 1);
-            number(b, 4, 0);
+            number(b, 4, first);
         })
     }
 

@@ -98,6 +98,35 @@ fn weights_determine_shares_of_connections() {
 }
 
 #[test]
+fn no_connection_fails_while_the_number_of_backends_changes() {
+    in_cluster(|cluster| {
+        let (_containers, caller) = stage(cluster, &[service(&[1, 0, 0])]);
+        let change =
+            |version, weights: &[u16]| cluster.hosts[0].apply(&desired(cluster, 0, version, vec![service(weights)]));
+        let (changing, ended) = std::sync::mpsc::channel::<()>();
+        let client = &caller.namespace;
+        std::thread::scope(|scope| {
+            scope.spawn(move || {
+                while ended.try_recv() == Err(std::sync::mpsc::TryRecvError::Empty) {
+                    answers(client, 1);
+                }
+            });
+            for (version, weights) in (2..300).zip([[1, 1, 1], [0, 1, 0], [0, 5, 2], [1, 0, 1]].iter().cycle()) {
+                change(version, weights);
+            }
+            // Named, so that a panic above drops it too.
+            drop(changing);
+        });
+        for (version, weights, expected) in [(300, [0, 1, 1], ["1", "2"]), (301, [3, 2, 0], ["0", "1"])] {
+            change(version, &weights);
+            assert_eq!(who(&answers(client, 60)), expected);
+        }
+        let table = client.run(|| nft("list table inet orch-services")).unwrap();
+        assert_eq!(table.matches("@counts ").count(), 1, "rules of earlier numbers are gone: {table}");
+    });
+}
+
+#[test]
 fn service_without_backends_refuses_and_removed_address_is_unreachable() {
     in_cluster(|cluster| {
         let (_containers, caller) = stage(cluster, &[service(&[])]);

@@ -1,0 +1,172 @@
+//! The table of services in one sandbox: its rules and elements.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::path::Path;
+
+use super::slots::{Counts, ServiceSlots};
+use crate::address::octets;
+use crate::error::NetdError;
+use crate::namespace::Namespace;
+use crate::netlink::{NetlinkError, NetlinkSocket};
+use crate::nft::expression::{Meta, Reject};
+use crate::nft::{Element, Family, Field, Hook, Rule, SetLayout, Transaction, hook};
+
+const SERVICE_TABLE: &str = "orch-services";
+/// Addresses, counts and slots, of IPv6 and of IPv4.
+const SETS: [[SetLayout; 3]; 2] = [
+    [
+        SetLayout { name: "vips6", key: &[Field::Ipv6], value: &[], interval: false },
+        SetLayout { name: "counts6", key: &[Field::Ipv6, Field::Slot], value: &[], interval: false },
+        SetLayout { name: "slots6", key: &[Field::Ipv6, Field::Slot], value: &[Field::Ipv6], interval: false },
+    ],
+    [
+        SetLayout { name: "vips", key: &[Field::Ipv4], value: &[], interval: false },
+        SetLayout { name: "counts", key: &[Field::Ipv4, Field::Slot], value: &[], interval: false },
+        SetLayout { name: "slots", key: &[Field::Ipv4, Field::Slot], value: &[Field::Ipv4], interval: false },
+    ],
+];
+
+/// The nftables table in one sandbox. It has no owner, so that it outlives the agent.
+#[derive(Debug)]
+pub(super) struct ServiceTable {
+    /// Stays open: closing a socket after a deletion takes 15 ms.
+    pub(super) socket: NetlinkSocket,
+    /// Those that have a rule.
+    counts: Counts,
+}
+
+impl ServiceTable {
+    pub(super) fn open(namespace: &Path) -> Result<ServiceTable, NetdError> {
+        let open = || NetlinkSocket::open(libc::NETLINK_NETFILTER);
+        let socket = Namespace::open(namespace).and_then(|namespace| namespace.run(open)).flatten();
+        let socket =
+            socket.map_err(NetdError::system(format!("open an nf_tables socket in {}", namespace.display())))?;
+        Ok(ServiceTable { socket, counts: Counts::new() })
+    }
+
+    /// Replaces the whole table. Established connections continue.
+    pub(super) fn write(&mut self, slots: &ServiceSlots, vips: &[IpAddr]) -> Result<(), NetlinkError> {
+        let mut transaction = Transaction::new();
+        transaction.table(Family::Inet, SERVICE_TABLE, 0);
+        transaction.delete_table(Family::Inet, SERVICE_TABLE);
+        transaction.table(Family::Inet, SERVICE_TABLE, 0);
+        write_rules(&mut transaction);
+        self.write_balance(&mut transaction, &slots.counts);
+        for (layout, elements) in Content::of(slots, vips).by_set() {
+            transaction.add_elements(Family::Inet, SERVICE_TABLE, layout, elements);
+        }
+        transaction.commit(&mut self.socket)
+    }
+
+    /// Changes the elements of some services. After a failure the table must be replaced.
+    pub(super) fn change(&mut self, difference: &Difference, slots: &ServiceSlots) -> Result<(), NetlinkError> {
+        let mut transaction = Transaction::new();
+        if !slots.counts.is_subset(&self.counts) {
+            transaction.flush_chain(Family::Inet, SERVICE_TABLE, "balance");
+            self.write_balance(&mut transaction, &slots.counts);
+        }
+        for ((layout, removed), (_, added)) in difference.removed.by_set().zip(difference.added.by_set()) {
+            transaction.delete_elements(Family::Inet, SERVICE_TABLE, layout, removed);
+            transaction.add_elements(Family::Inet, SERVICE_TABLE, layout, added);
+        }
+        transaction.commit(&mut self.socket)
+    }
+
+    /// Fills the empty chain `balance`.
+    fn write_balance(&mut self, transaction: &mut Transaction, counts: &Counts) {
+        for (ipv4, count) in counts.iter().copied().chain([(true, 1), (false, 1)]) {
+            let [_, counts, slots] = &SETS[usize::from(ipv4)];
+            // An IPv6 address takes four registers.
+            let after = if ipv4 { 1 } else { 4 };
+            let mut rule = Rule::new().family(family(ipv4));
+            if count > 1 {
+                rule = destination(rule, ipv4).random_from(count, 1, after).lookup(counts.name, 0, false);
+            }
+            let rule = destination(rule, ipv4).random(count, after).map(slots.name, 0, 0).dnat_address(family(ipv4), 0);
+            transaction.rule(Family::Inet, SERVICE_TABLE, "balance", &rule);
+        }
+        self.counts.clone_from(counts);
+    }
+}
+
+/// The elements that change when some services are replaced by others.
+#[derive(Debug)]
+pub(super) struct Difference {
+    removed: Content,
+    added: Content,
+}
+
+impl Difference {
+    pub(super) fn between(old: &ServiceSlots, before: &[IpAddr], new: &ServiceSlots, after: &[IpAddr]) -> Self {
+        let (mut removed, mut added) = (Content::of(old, before), Content::of(new, after));
+        for (removed, added) in removed.0.iter_mut().flatten().zip(added.0.iter_mut().flatten()) {
+            removed.retain(|element| !added.remove(element));
+        }
+        Self { removed, added }
+    }
+}
+
+/// The elements of each of [`SETS`].
+#[derive(Debug, Default)]
+struct Content([[BTreeSet<Element>; 3]; 2]);
+
+impl Content {
+    fn of(all: &ServiceSlots, vips: &[IpAddr]) -> Self {
+        let mut content = Self::default();
+        for vip in vips {
+            let [vips, counts, slots] = &mut content.0[usize::from(vip.is_ipv4())];
+            let (backends, vip) = (all.of(vip), octets(*vip));
+            let key = |number: usize| [&vip[..], &(number as u32).to_ne_bytes()].concat();
+            if backends.len() > 1 {
+                counts.insert(Element { key: key(backends.len()), last: None, value: None });
+            }
+            for (slot, backend) in backends.iter().enumerate() {
+                slots.insert(Element { key: key(slot), last: None, value: Some(octets(*backend)) });
+            }
+            vips.insert(Element { key: vip, last: None, value: None });
+        }
+        content
+    }
+
+    fn by_set(&self) -> impl Iterator<Item = (&SetLayout, &BTreeSet<Element>)> {
+        SETS.iter().flatten().zip(self.0.iter().flatten())
+    }
+}
+
+fn family(ipv4: bool) -> Family {
+    if ipv4 { Family::Ipv4 } else { Family::Ipv6 }
+}
+
+fn destination(rule: Rule, ipv4: bool) -> Rule {
+    if ipv4 { rule.destination4(0) } else { rule.destination6(0) }
+}
+
+/// Creates the sets, the chains, and the rules that never change.
+fn write_rules(transaction: &mut Transaction) {
+    for (id, layout) in (1..).zip(SETS.iter().flatten()) {
+        transaction.set(Family::Inet, SERVICE_TABLE, layout, id);
+    }
+    let chains = [
+        ("balance", Hook { kind: "nat", number: hook::OUTPUT, priority: -100 }),
+        ("refuse", Hook { kind: "filter", number: hook::OUTPUT, priority: 0 }),
+        ("source", Hook { kind: "nat", number: hook::POSTROUTING, priority: 100 }),
+    ];
+    for (name, hook) in chains {
+        transaction.chain(Family::Inet, SERVICE_TABLE, name, Some(hook));
+    }
+    [true, false].into_iter().for_each(|ipv4| write_family(transaction, ipv4));
+}
+
+fn write_family(transaction: &mut Transaction, ipv4: bool) {
+    let (family, [vips, ..]) = (family(ipv4), &SETS[usize::from(ipv4)]);
+    let unbalanced = destination(Rule::new().family(family), ipv4).lookup(vips.name, 0, false);
+    let tcp = unbalanced.clone().meta(Meta::Transport, 0).equal(0, &[libc::IPPROTO_TCP as u8]);
+    transaction.rule(Family::Inet, SERVICE_TABLE, "refuse", &tcp.reject(Reject::TcpReset));
+    transaction.rule(Family::Inet, SERVICE_TABLE, "refuse", &unbalanced.reject(Reject::PortUnreachable));
+    let mut loopback = [0; 16];
+    loopback[..2].copy_from_slice(b"lo");
+    let leaving = Rule::new().meta(Meta::OutputName, 0).unequal(0, &loopback).family(family);
+    let balanced = leaving.original_destination(family, 0).lookup(vips.name, 0, false);
+    transaction.rule(Family::Inet, SERVICE_TABLE, "source", &balanced.masquerade());
+}
