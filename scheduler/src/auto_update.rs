@@ -13,6 +13,7 @@ use orch_api::registry::{ImageSource, PullImage, PullWhen, RegistryLogin};
 use orch_core::{AutoUpdateCommand, AutoUpdateStep, Command, Revision, Service, State, TaggedImage};
 use tokio::task::JoinSet;
 
+use crate::lock::lock;
 use crate::peer::leader::data::{Data, refused};
 
 /// Longest sleep while there is a schedule: the clock may be set meanwhile.
@@ -31,8 +32,8 @@ struct Release {
     services: BTreeSet<String>,
 }
 
-/// The latest release of each stack.
-type Releases = Arc<tokio::sync::Mutex<BTreeMap<String, Release>>>;
+/// The latest release of each stack, which is locked during its snapshot.
+type Releases = Arc<std::sync::Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<Option<Release>>>>>>;
 
 /// An image's name with the secret of its login. Services with the same share one question.
 type Tag = (String, Option<Vec<u8>>);
@@ -162,15 +163,19 @@ impl Due {
     /// Takes the snapshot for `undo`, once for each release: a later one would hold half of it.
     async fn snapshot(&self, data: &Data, releases: &Releases) -> Result<(), ErrorDetail> {
         let newest = |state: &State| state.undo_snapshots(&self.stack).last().map(|it| it.named);
-        let mut releases = releases.lock().await;
-        releases.retain(|_, release| release.began.elapsed() < RELEASE_TIME);
+        let latest = {
+            let mut releases = lock(releases);
+            releases.retain(|stack, _| data.control().read(|state| state.stacks.contains_key(stack)));
+            Arc::clone(releases.entry(self.stack.clone()).or_default())
+        };
+        let mut latest = latest.lock().await;
+        latest.take_if(|release| release.began.elapsed() >= RELEASE_TIME);
         let snapshot = data.control().read(newest);
-        let release =
-            releases.get_mut(&self.stack).filter(|release| snapshot.is_some() && release.snapshot == snapshot);
+        let release = latest.as_mut().filter(|release| snapshot.is_some() && release.snapshot == snapshot);
         if !release.is_some_and(|release| release.services.insert(self.name.clone())) {
             data.snapshot_before_update(&self.stack).await?;
             let (snapshot, services) = (data.control().read(newest), [self.name.clone()].into());
-            releases.insert(self.stack.clone(), Release { began: Instant::now(), snapshot, services });
+            *latest = Some(Release { began: Instant::now(), snapshot, services });
         }
         Ok(())
     }
