@@ -11,6 +11,8 @@ const PAUSE_PER_OPERATION: Duration = Duration::from_millis(1);
 const FREE_OPERATIONS: usize = 4;
 /// Progress still looks live.
 const MAX_PAUSE: Duration = Duration::from_secs(1);
+/// After this time without a change, the queued operations only wait, as stops do for their grace periods.
+const QUIET_TIME: Duration = Duration::from_millis(25);
 
 /// Whether many operations are queued.
 pub(crate) fn is_on(shared: &Shared) -> bool {
@@ -23,6 +25,7 @@ pub(crate) async fn pause(shared: &Shared, last: Instant) {
     loop {
         let queued = shared.lock().backoff.in_progress().saturating_sub(FREE_OPERATIONS);
         let due = last + PAUSE_PER_OPERATION.saturating_mul(queued.try_into().unwrap_or(u32::MAX)).min(MAX_PAUSE);
+        let due = due.min(Instant::now() + QUIET_TIME);
         if due <= Instant::now() || tokio::time::timeout_at(due.into(), version.changed()).await.is_err() {
             return;
         }
