@@ -234,12 +234,12 @@ def command_lines():
 
 
 def memory_of(pid):
-    """Proportional and resident memory in KiB."""
+    """Proportional, resident and anonymous memory in KiB."""
     try:
         text = Path(f"/proc/{pid}/smaps_rollup").read_text()
     except OSError:
-        return 0, 0
-    return tuple(int(re.search(rf"^{key}:\s+(\d+)", text, re.M)[1]) for key in ("Pss", "Rss"))
+        return 0, 0, 0
+    return tuple(int(re.search(rf"^{key}:\s+(\d+)", text, re.M)[1]) for key in ("Pss", "Rss", "Anonymous"))
 
 
 def busybox_tree(tree):
