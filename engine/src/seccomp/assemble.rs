@@ -70,7 +70,7 @@ pub(super) struct Policy {
 }
 
 /// One instruction, `struct sock_filter`.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Instruction {
     code: u16,
     /// Distance if true.
@@ -177,6 +177,9 @@ fn tree(ranges: &[(u32, Vec<Instruction>)]) -> Vec<Instruction> {
     if let [(_, leaf)] = ranges {
         return leaf.clone();
     }
+    if let Some(code) = tree_with_shared_leaves(ranges) {
+        return code;
+    }
     let (left, right) = ranges.split_at(ranges.len() / 2);
     let pivot = right[0].0;
     let (left, right) = (tree(left), tree(right));
@@ -192,6 +195,34 @@ fn tree(ranges: &[(u32, Vec<Instruction>)]) -> Vec<Instruction> {
     code.extend(left);
     code.extend(right);
     code
+}
+
+/// The comparisons of a binary search, then each distinct leaf once. `None` if a jump would not reach.
+fn tree_with_shared_leaves(ranges: &[(u32, Vec<Instruction>)]) -> Option<Vec<Instruction>> {
+    /// Appends the comparisons among these starts of ranges and positions of their leaves; returns the position to jump to.
+    fn search(ranges: &[(u32, usize)], code: &mut Vec<Instruction>) -> Option<usize> {
+        if let [(_, leaf)] = ranges {
+            return Some(*leaf);
+        }
+        let (here, (left, right)) = (code.len(), ranges.split_at(ranges.len() / 2));
+        code.push(instruction(JUMP_GREATER_OR_EQUAL, right[0].0));
+        // The kernel translates a jump into two unless one branch is the next instruction.
+        code[here].otherwise = u8::try_from(search(left, code)? - here - 1).ok()?;
+        code[here].then = u8::try_from(search(right, code)? - here - 1).ok()?;
+        Some(here)
+    }
+    let (mut leaves, mut positions, mut targets) = (Vec::new(), BTreeMap::new(), Vec::new());
+    for (start, leaf) in ranges {
+        let position = positions.entry(leaf).or_insert_with(|| {
+            leaves.extend_from_slice(leaf);
+            ranges.len() - 1 + leaves.len() - leaf.len()
+        });
+        targets.push((*start, *position));
+    }
+    let mut code = Vec::new();
+    search(&targets, &mut code)?;
+    code.extend(leaves);
+    Some(code)
 }
 
 /// The rules of one call in sequence.
@@ -362,10 +393,28 @@ mod tests {
     }
 
     #[test]
+    fn default_filter_gives_every_call_without_conditions_the_verdict_of_its_policy() {
+        for capabilities in [0, 1 << 21, u64::MAX] {
+            let policy = crate::seccomp::profile::default_policy(capabilities);
+            let program = assemble(&policy);
+            for (abi, calls) in &policy.abis {
+                for number in 0..=*calls.range(..ARM_PRIVATE).next_back().unwrap().0 {
+                    let expected = match calls.get(&number).and_then(|rules| rules.first()) {
+                        None => policy.default,
+                        Some(rule) if rule.tests.is_empty() => rule.verdict,
+                        Some(_) => continue,
+                    };
+                    assert_eq!(answer(&program, abi.audit(), number, [0; 6]), expected, "{abi:?} {number}");
+                }
+            }
+        }
+    }
+
+    #[test]
     fn default_filter_is_short() {
         let program = super::super::default_filter(0xa804_25fb).unwrap();
         let instructions = program.len() / 8;
-        assert!(instructions < 700, "{instructions} instructions");
+        assert!(instructions < 400, "{instructions} instructions");
         for (number, arguments, expected) in [
             (libc::SYS_read, [0; 6], verdict::ALLOW),
             (libc::SYS_keyctl, [0; 6], verdict::errno(libc::EPERM)),
