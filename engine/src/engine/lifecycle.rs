@@ -58,7 +58,7 @@ impl Engine {
     }
 
     /// The same for a container with a lease, in the epoch in which its start was decided ([`HostLease::epoch`]).
-    /// `gate` is a pipe, for a network that is still being set up: the process waits until it has a byte, and fails if it is closed empty.
+    /// `network_ready` is a pipe: the process waits until it has a byte, and fails if it is closed empty.
     ///
     /// # Errors
     /// As [`Engine::start`], and when the lease has run out since.
@@ -67,9 +67,9 @@ impl Engine {
         id: &ContainerId,
         network: Option<NetworkNs>,
         epoch: u64,
-        gate: Option<&OwnedFd>,
+        network_ready: Option<&OwnedFd>,
     ) -> Result<ContainerState, EngineError> {
-        self.inner.start(id, network, Vec::new(), epoch, gate)
+        self.inner.start(id, network, Vec::new(), epoch, network_ready)
     }
 
     /// The host's lease.
@@ -296,7 +296,7 @@ impl Inner {
         network: Option<NetworkNs>,
         env: Vec<String>,
         epoch: u64,
-        gate: Option<&OwnedFd>,
+        network_ready: Option<&OwnedFd>,
     ) -> Result<ContainerState, EngineError> {
         let container = self.container(id)?;
         self.wait_for_snapshots(&container);
@@ -311,7 +311,7 @@ impl Inner {
         }
         config.process.env.extend(env);
         config.lease = config.lease.map(|lease| ContainerLease { epoch, ..lease });
-        let result = self.try_start(&container, &config, gate);
+        let result = self.try_start(&container, &config, network_ready);
         if let Err(e) = &result {
             self.record_start_failure(&container, e);
         }
@@ -322,7 +322,7 @@ impl Inner {
         self: &Arc<Self>,
         container: &Arc<Container>,
         config: &ContainerConfig,
-        gate: Option<&OwnedFd>,
+        network_ready: Option<&OwnedFd>,
     ) -> Result<ContainerState, EngineError> {
         let begun = Instant::now();
         let plan = self.prepare(container, config)?;
@@ -340,11 +340,11 @@ impl Inner {
                 state.terminal_size
             };
             let start = Request::Start(start_request(config, size, plan.clone()));
-            let gate = gate
+            let network_ready = network_ready
                 .map(OwnedFd::try_clone)
                 .transpose()
                 .map_err(IoError::on("pass a pipe for", &container.directory))?;
-            match link.call(start, gate.into_iter().chain([directory.into()]).collect()) {
+            match link.call(start, network_ready.into_iter().chain([directory.into()]).collect()) {
                 Ok((Reply::Started { run, times }, _)) => {
                     let has_ended = {
                         let mut state = lock(&container.state);

@@ -81,10 +81,10 @@ impl<'a> Compiler<'a> {
         plan: &LaunchPlan,
         cgroup: &Cgroup,
         stdio: Stdio,
-        gate: Option<OwnedFd>,
+        network_ready: Option<OwnedFd>,
     ) -> Result<Compiled, LaunchError> {
         let mut compiled = self.process(&plan.id, &plan.process, stdio, plan.init)?;
-        compiled.program.gate = gate.map(|gate| self.keep(gate));
+        compiled.program.network_ready = network_ready.map(|pipe| self.keep(pipe));
         let spaces = &plan.namespaces;
         match &spaces.network {
             NetworkNs::None => {
@@ -201,7 +201,7 @@ impl<'a> Compiler<'a> {
         let program = Program {
             alias: if needs_alias { Some((map(plan.uid)?, map(plan.gid)?)) } else { None },
             status: -1,
-            gate: None,
+            network_ready: None,
             groups_to_enter: Vec::new(),
             joins: Vec::new(),
             new_cgroup_namespace: false,

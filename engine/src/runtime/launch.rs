@@ -142,15 +142,20 @@ impl Launcher {
         self.begin(plan, stdio, None)?.wait()
     }
 
-    /// Like [`Self::launch`], but returns once the process exists. With the pipe `gate`, it enters its network once that has a byte.
+    /// Like [`Self::launch`], but returns once the process exists. It enters its network once the pipe `network_ready` has a byte.
     ///
     /// # Errors
     /// As [`Self::launch`].
-    pub fn begin(&mut self, plan: &LaunchPlan, stdio: Stdio, gate: Option<OwnedFd>) -> Result<Launching, LaunchError> {
+    pub fn begin(
+        &mut self,
+        plan: &LaunchPlan,
+        stdio: Stdio,
+        network_ready: Option<OwnedFd>,
+    ) -> Result<Launching, LaunchError> {
         let begin = Instant::now();
         let cgroup = Cgroup::create(&plan.cgroup)?;
         let made = begin.elapsed();
-        match self.start(&cgroup, |host| Compiler::new(host).container(plan, &cgroup, stdio, gate)) {
+        match self.start(&cgroup, |host| Compiler::new(host).container(plan, &cgroup, stdio, network_ready)) {
             Ok(mut launching) => {
                 let first = Identity { pid: launching.pid, start_time: launching.start_time };
                 launching.cgroup = cgroup.with_first_process(Some(first));

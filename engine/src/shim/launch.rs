@@ -80,9 +80,9 @@ pub(super) fn container(
     launcher: &mut Launcher,
     plan: &LaunchPlan,
     streams: Streams,
-    gate: Option<OwnedFd>,
+    network_ready: Option<OwnedFd>,
 ) -> Result<Launch, NotStarted> {
-    with_streams(streams, |stdio| launcher.begin(plan, stdio, gate))
+    with_streams(streams, |stdio| launcher.begin(plan, stdio, network_ready))
 }
 
 /// Starts an exec.

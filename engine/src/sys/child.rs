@@ -138,7 +138,7 @@ impl Child<'_> {
                 .and_then(|()| raw::unshare(libc::CLONE_NEWNS))
                 .at(Step::Propagation)?;
         }
-        self.program.gate.map_or(Ok(()), raw::wait_for_input).at(Step::Join)?;
+        self.program.network_ready.map_or(Ok(()), raw::wait_for_input).at(Step::Join)?;
         for (index, (fd, kinds)) in self.program.joins.iter().enumerate() {
             raw::setns(*fd, *kinds).at_index(Step::Join, index)?;
         }
@@ -639,8 +639,12 @@ impl Child<'_> {
 /// its parent without following links, so that swapping a component for a link makes it fail and never escape.
 fn make_directories(root: RawFd, path: &[u8], resolve: u64) -> Sys<RawFd> {
     let flags = libc::O_PATH | libc::O_DIRECTORY;
-    let mut here = beneath::open(root, c".", flags, 0, resolve)?;
-    let mut end = 0;
+    // The parent usually exists.
+    let cut = path.iter().rposition(|byte| *byte == b'/').unwrap_or(0);
+    let (mut here, mut end) = match beneath::open(root, Name::new(&path[..cut])?.as_cstr()?, flags, 0, resolve) {
+        Ok(parent) => (parent, cut),
+        Err(_) => (beneath::open(root, c".", flags, 0, resolve)?, 0),
+    };
     while end < path.len() {
         let start = end + path[end..].iter().take_while(|byte| **byte == b'/').count();
         end = start + path[start..].iter().take_while(|byte| **byte != b'/').count();

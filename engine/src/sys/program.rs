@@ -138,7 +138,7 @@ pub(crate) struct Program {
     /// The socket to the launcher.
     pub(crate) status: RawFd,
     /// A pipe that gets a byte when the network is set up.
-    pub(crate) gate: Option<RawFd>,
+    pub(crate) network_ready: Option<RawFd>,
     /// Files by which the child joins the groups that the clone did not place it in: `tasks` of each v1 hierarchy, or v2's
     /// `cgroup.procs`. A thread that moves only itself (`tasks`) does not take the kernel's lock against forks, whose first taker waits
     /// for an RCU grace period: milliseconds on a busy host (cgroup_procs_write_start, since 5.5).

@@ -71,7 +71,7 @@ pub(super) fn start_container(
     crate::log_driver::start(shared, &container).map_err(|e| TaskFailure::new(&e))?;
     require_resources(shared, task)?;
     let begun = Instant::now();
-    let start = |network, gate: Option<&OwnedFd>| {
+    let start = |network, network_ready: Option<&OwnedFd>| {
         if let Some(seen) = shared.lock().observed.tasks.get_mut(&task.id) {
             seen.network_time = u64::try_from(begun.elapsed().as_nanos()).unwrap_or(u64::MAX);
         }
@@ -79,7 +79,7 @@ pub(super) fn start_container(
             shared.engine.supply_files(&container, &crate::lower::files(task))?;
         }
         pre_start::run(shared, task, &container, &network, epoch)?;
-        let started = shared.engine.start_in_epoch(&container, Some(network), epoch, gate);
+        let started = shared.engine.start_in_epoch(&container, Some(network), epoch, network_ready);
         refresh(shared, &container);
         started.map(drop).map_err(TaskFailure::from)
     };
@@ -97,7 +97,7 @@ pub(super) fn start_container(
         }
         TaskNetwork::Endpoints { endpoints, ports } if may_overlap => start_beside_sandbox(
             |bound| sandbox(shared, task, endpoints, ports, bound),
-            |path, gate| start(NetworkNs::Path(path), Some(gate)),
+            |path, network_ready| start(NetworkNs::Path(path), Some(network_ready)),
         ),
         TaskNetwork::Endpoints { endpoints, ports } => {
             start(NetworkNs::Path(sandbox(shared, task, endpoints, ports, &|_| {})?), None)

@@ -29,8 +29,8 @@ pub(super) fn start_beside_sandbox(
     create: impl FnOnce(OnBound<'_>) -> Result<PathBuf, TaskFailure> + Send,
     start: impl FnOnce(PathBuf, &OwnedFd) -> Result<(), TaskFailure>,
 ) -> Result<(), TaskFailure> {
-    let (gate, mut opener) = std::io::pipe().map_err(|e| TaskFailure::new(&e))?;
-    let (gate, (sender, namespace)) = (OwnedFd::from(gate), std::sync::mpsc::sync_channel(1));
+    let (network_ready, mut opener) = std::io::pipe().map_err(|e| TaskFailure::new(&e))?;
+    let (network_ready, (sender, namespace)) = (OwnedFd::from(network_ready), std::sync::mpsc::sync_channel(1));
     let create = move || {
         let path = create(&|path| drop(sender.try_send(path.to_owned())))?;
         // For a sandbox that has existed before.
@@ -39,7 +39,7 @@ pub(super) fn start_beside_sandbox(
     };
     std::thread::scope(|scope| {
         let creating = std::thread::Builder::new().spawn_scoped(scope, create).map_err(|e| TaskFailure::new(&e))?;
-        let started = namespace.recv().map_or(Ok(()), |path| start(path, &gate));
+        let started = namespace.recv().map_or(Ok(()), |path| start(path, &network_ready));
         creating.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)).and(started)
     })
 }

@@ -423,3 +423,23 @@ fn secret_without_an_owner_belongs_to_the_containers_user() {
         assert!(output.starts_with("1000:1000\n0:0\ns3cr3t\n") && output.contains("denied"), "{output}");
     }
 }
+
+#[test]
+fn program_runs_only_after_its_network_is_ready() {
+    let host = Host::new();
+    let config = host.container(&["/bin/echo", "ran"]);
+    let id = config.id.clone();
+    host.engine().create(config).unwrap();
+    let start = |answer: &[u8]| {
+        let (ready, mut network) = std::io::pipe().unwrap();
+        std::io::Write::write_all(&mut network, answer).unwrap();
+        drop(network);
+        host.engine().start_in_epoch(&id, None, 0, Some(&ready.into()))
+    };
+    let error = start(b"").unwrap_err();
+    assert!(matches!(error, EngineError::NotStarted { code: 125, .. }), "{error}");
+    assert_eq!(host.state(&id).phase, Phase::Created);
+    start(b"1").unwrap();
+    host.wait(&id);
+    assert_eq!(host.output(&id), "ran\n");
+}
