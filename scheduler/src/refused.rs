@@ -84,9 +84,15 @@ impl From<JsonRejection> for Refused {
         if rejection.status() == StatusCode::PAYLOAD_TOO_LARGE {
             return too_large(None);
         }
-        let message = format!("invalid request: {}", rejection.body_text());
+        Self::unreadable(&rejection.body_text())
+    }
+}
+
+impl Refused {
+    /// A body that does not fit its route.
+    pub(crate) fn unreadable(why: &dyn std::fmt::Display) -> Self {
         Self(
-            ErrorDetail::new(ErrorCode::Invalid, message)
+            ErrorDetail::new(ErrorCode::Invalid, format!("invalid request: {why}"))
                 .with_hint("check that the command and the agent have the same version"),
         )
     }

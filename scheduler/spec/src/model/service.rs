@@ -1,5 +1,7 @@
 //! One service: what a task of it runs and what surrounds it.
 
+mod encoding;
+
 use super::deploy::{BlkioConfig, DeploySpec, DeviceRequest, RestartPolicy};
 use super::mount::{MountSpec, TmpfsSpec, VolumesFrom};
 use super::network::{NetworkAttachment, NetworkMode, PortSpec, Protocol};
@@ -14,7 +16,7 @@ use std::str::FromStr;
 ///
 /// `None` always means "not set in the file": the image's or the engine's default applies.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, remote = "Self")]
 pub struct ServiceSpec {
     /// The image reference; `<stack>-<service>` when only `build` was given. Empty only for a `provider` service.
     pub image: String,

@@ -10,6 +10,7 @@ use orch_api::query::{ForceQuery, HolderQuery, SessionQuery};
 use orch_api::session::{HEARTBEAT, RAFT, SESSION};
 use orch_core::{Command, Refusal, SecurityCommand};
 use orch_spec::assignment::NodeId;
+use serde_json::value::RawValue;
 
 use super::Injected;
 use crate::node_name::hostname;
@@ -113,8 +114,10 @@ pub(super) async fn open_raft(
     Ok(switching(RAFT).into_response())
 }
 
-pub(super) async fn proposal(Inject(manager): Injected, body: Body<Command>) -> Reply<IndexResponse> {
-    let Json(command) = body?;
+pub(super) async fn proposal(Inject(manager): Injected, body: Body<Box<RawValue>>) -> Reply<IndexResponse> {
+    // As the log reads it: `Json<Command>` would add a second reader of all commands to the program.
+    let command: Command =
+        serde_json::from_slice(body?.get().as_bytes()).map_err(|error| Refused::unreadable(&error))?;
     let (index, _) = manager.leader.control.propose(command).await?;
     Ok(Json(IndexResponse { index }))
 }
