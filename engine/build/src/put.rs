@@ -216,8 +216,13 @@ impl Target<'_> {
 }
 
 fn create(folder: &OwnedFd, name: &OsStr) -> io::Result<File> {
+    create_with(folder, name, 0)
+}
+
+/// Creates a file with as many of these permissions as suit an unfinished one.
+fn create_with(folder: &OwnedFd, name: &OsStr, bits: u32) -> io::Result<File> {
     let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
-    Ok(File::from(openat(folder, name, flags, Bits::from_bits_truncate(0o600))?))
+    Ok(File::from(openat(folder, name, flags, Bits::from_bits_truncate(bits & 0o755 | 0o600))?))
 }
 
 /// Sets owner, attributes, mode and time, in this order: changing the owner clears set-id bits and file capabilities.
@@ -228,8 +233,13 @@ pub(crate) fn set_attributes(
     bits: u32,
     stat: &FileStat,
 ) -> io::Result<()> {
-    owner::set(to, uid, gid)?;
-    for name in xattr::list(from)?.iter().filter(|name| is_copied(name)) {
+    // Each change writes the inode, and most files need none.
+    let (present, attributes) = (owner::stat(to)?, xattr::list(from)?);
+    let has_owner = (present.st_uid, present.st_gid) == (uid.as_raw(), gid.as_raw());
+    if !has_owner {
+        owner::set(to, uid, gid)?;
+    }
+    for name in attributes.iter().filter(|name| is_copied(name)) {
         if let Some(value) = xattr::get(from, name)? {
             match xattr::set(to, name, &value) {
                 // The file system of the images does not support it: ignored, as with Docker.
@@ -238,7 +248,9 @@ pub(crate) fn set_attributes(
             }
         }
     }
-    fchmod(to, Bits::from_bits_truncate(bits))?;
+    if !(has_owner && attributes.is_empty() && present.st_mode & 0o7777 == bits & 0o7777) {
+        fchmod(to, Bits::from_bits_truncate(bits))?;
+    }
     futimens(to, &TimeSpec::UTIME_OMIT, &TimeSpec::new(stat.st_mtime, stat.st_mtime_nsec))?;
     Ok(())
 }

@@ -20,7 +20,7 @@ use nix::unistd::{Gid, Uid, linkat, symlinkat};
 use orch_dockerfile::ignore::Ignore;
 use orch_engine::owner;
 
-use super::{FOLDER, Target, create, failed, set_attributes, shown, split};
+use super::{FOLDER, Target, create_with, failed, set_attributes, shown, split};
 use crate::tree::{Child, Tree, check_depth, is_folder, join, kind};
 use crate::{lock, mode};
 
@@ -159,7 +159,7 @@ impl<'c> Copier<'c> {
                 let mut source = self.tree.open_file(from.folder, from.name).map_err(|error| {
                     io::Error::new(error.kind(), format!("cannot read {}: {error}", shown(from.path)))
                 })?;
-                let mut file = create(to, name)?;
+                let mut file = create_with(to, name, mode::apply(self.target.mode, from.stat.st_mode, false))?;
                 copy_content(&mut source, &mut file, from.stat)?;
                 self.finish(&OwnedFd::from(source), &file.into(), from.stat)
             }
