@@ -5,14 +5,14 @@ use std::time::{Duration, Instant};
 
 use crate::Shared;
 
-/// Well below the time of a start.
-const PAUSE_PER_OPERATION: Duration = Duration::from_millis(1);
+/// About the time of a start, so a round follows when half of the queue is done.
+const PAUSE_PER_OPERATION: Duration = Duration::from_millis(4);
 /// A few operations cause no pause.
 const FREE_OPERATIONS: usize = 4;
 /// Progress still looks live.
 const MAX_PAUSE: Duration = Duration::from_secs(1);
 /// After this time without a change, the queued operations only wait, as stops do for their grace periods.
-const QUIET_TIME: Duration = Duration::from_millis(25);
+const QUIET_TIME: Duration = Duration::from_millis(100);
 
 /// Whether many operations are queued.
 pub(crate) fn is_on(shared: &Shared) -> bool {
