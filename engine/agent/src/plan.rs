@@ -447,11 +447,19 @@ fn task_operation(
                     _ => StartCause::Policy,
                 }
             };
-            if can_start(task, observed) {
+            if seen.sandbox && needs_new_sandbox(task) && !is_joined(task, by_id, observed) {
+                out.operations.push(Operation::RemoveSandbox(id()));
+            } else if can_start(task, observed) {
                 out.operations.push(Operation::StartContainer { task: id(), cause });
             }
         }
     }
+}
+
+/// Whether the last run may have left addresses, links or rules that the next one would fail to add. A sleeper's sandbox must stay.
+fn needs_new_sandbox(task: &TaskAssignment) -> bool {
+    let is_admin = |name: &String| matches!(name.to_ascii_uppercase().trim_start_matches("CAP_"), "NET_ADMIN" | "ALL");
+    task.idle_ms.is_none() && (task.spec.privileged || task.spec.cap_add.iter().any(is_admin))
 }
 
 /// Whether everything is there that a start needs. A container that must not run twice needs a lease.
@@ -507,18 +515,22 @@ fn release(
     observed: &Observed,
     out: &mut NodePlan,
 ) {
-    let is_joined = by_id.values().any(|other| {
+    // The watcher of `x-idle` first refuses the connections that it holds.
+    if seen.sandbox && (!is_joined(task, by_id, observed) || task.idle_ms.is_some()) && !seen.is_watched {
+        out.operations.push(Operation::RemoveSandbox(task.id.clone()));
+    }
+}
+
+/// Whether a running container shares this task's network namespace.
+fn is_joined(task: &TaskAssignment, by_id: &BTreeMap<&TaskId, &TaskAssignment>, observed: &Observed) -> bool {
+    by_id.values().any(|other| {
         matches!(&other.network, TaskNetwork::Task(owner) if *owner == task.id)
             && observed
                 .tasks
                 .get(&other.id)
                 .and_then(|seen| seen.container.as_ref())
                 .is_some_and(|c| matches!(c.state, ContainerState::Running | ContainerState::Paused))
-    });
-    // The watcher of `x-idle` first refuses the connections that it holds.
-    if seen.sandbox && (!is_joined || task.idle_ms.is_some()) && !seen.is_watched {
-        out.operations.push(Operation::RemoveSandbox(task.id.clone()));
-    }
+    })
 }
 
 fn removal(id: &TaskId, seen: &ObservedTask, out: &mut NodePlan) {

@@ -2,6 +2,7 @@
 
 use axum::Json;
 use axum::http::StatusCode;
+use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use orch_api::error::{ErrorBody, ErrorCode, ErrorDetail};
 use orch_build::ChangeError;
@@ -19,6 +20,17 @@ impl IntoResponse for Refusal {
         let status = StatusCode::from_u16(self.0.status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
         (status, Json(ErrorBody { error: self.0 })).into_response()
     }
+}
+
+/// axum rejects a body or query that does not fit its route in plain text. This keeps the status and gives it the form of all other errors.
+pub(crate) async fn rejection_as_json(response: Response) -> Response {
+    let (status, kind) = (response.status(), response.headers().get(CONTENT_TYPE));
+    if !(status.is_client_error() && kind.is_some_and(|kind| kind.as_bytes().starts_with(b"text/plain"))) {
+        return response;
+    }
+    let text = axum::body::to_bytes(response.into_body(), usize::MAX).await.unwrap_or_default();
+    let error = ErrorDetail::new(ErrorCode::Invalid, format!("invalid request: {}", String::from_utf8_lossy(&text)));
+    (status, Json(ErrorBody { error })).into_response()
 }
 
 impl From<ErrorDetail> for Refusal {

@@ -116,5 +116,6 @@ pub fn routes(shared: Arc<Shared>) -> Router {
         .serve(&routes::VOLUME_SUMMARY, volume::summary)
         // Archives are streamed, and the store limits their size; everything else is small.
         .layer(DefaultBodyLimit::disable())
+        .layer(axum::middleware::map_response(crate::refusal::rejection_as_json))
         .with_state(shared)
 }

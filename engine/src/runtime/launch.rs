@@ -395,7 +395,7 @@ impl Compiled {
             Step::Mount => match failure.errno {
                 Errno::ELOOP | Errno::ENOTDIR => {
                     format!(
-                        "cannot mount {}: it must be mounted on an ordinary directory, without links on the way",
+                        "cannot mount {}: it must be mounted on an ordinary directory; the image has a file there, or a link that is broken, leads to / or is not allowed",
                         named(&self.op_names)
                     )
                 }

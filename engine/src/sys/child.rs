@@ -211,7 +211,7 @@ impl Child<'_> {
                     }
                     None => None,
                 };
-                let target = self.target(target, *place)?;
+                let target = self.below_root(self.target(target, *place)?)?;
                 let tree = fresh(kind, options, mode, *attrs)?;
                 if *terminals || *kind == c"mqueue" {
                     self.give_to_owner(tree)?;
@@ -278,12 +278,18 @@ impl Child<'_> {
     /// Like [`Self::target`] for paths from the user or the image: never on procfs, where only our own mounts belong, unless the path
     /// itself names one of the few files that may be covered; a link in the image never gets there.
     fn user_target(&self, path: &CStr, place: Place) -> Sys<RawFd> {
-        let target = self.target(path, place)?;
+        let target = self.below_root(self.target(path, place)?)?;
         if raw::magic(target)? == raw::PROC_MAGIC && !path.to_bytes().starts_with(b"/proc/") {
             raw::close(target);
             return Err(Errno::EPERM);
         }
         Ok(target)
+    }
+
+    /// Refuses a target that a link has led to the root: the process would not see a mount there.
+    fn below_root(&self, target: RawFd) -> Sys<RawFd> {
+        let (its, roots) = (raw::fstat(target)?, raw::fstat(self.root)?);
+        if (its.st_dev, its.st_ino) == (roots.st_dev, roots.st_ino) { Err(Errno::ELOOP) } else { Ok(target) }
     }
 
     /// The directory of `path`, created when missing, and the last component.
@@ -316,7 +322,7 @@ impl Child<'_> {
         let tree = tree?;
         let attr = MountAttr { set: attrs, propagation: libc::MS_PRIVATE, ..MountAttr::default() };
         raw::mount_setattr(tree, true, &attr)?;
-        let target = self.target(target, Place::Directory)?;
+        let target = self.below_root(self.target(target, Place::Directory)?)?;
         raw::move_mount(tree, target)
     }
 

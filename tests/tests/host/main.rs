@@ -40,4 +40,5 @@ mod released;
 mod removals;
 mod snapshots;
 mod stack_builds;
+mod starts;
 mod takeover;
