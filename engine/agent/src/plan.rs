@@ -9,7 +9,8 @@ use std::fmt;
 use orch_api::lease::Lease;
 use orch_netd::Prefix;
 use orch_spec::assignment::{
-    Assignment, DesiredTask, NetworkAssignment, NetworkName, TaskAssignment, TaskId, TaskNetwork, VolumeAssignment,
+    Assignment, DesiredTask, NetworkAssignment, NetworkName, TaskAssignment, TaskId, TaskNetwork, TaskState,
+    VolumeAssignment,
 };
 use orch_stamp::LocalCopy;
 
@@ -397,6 +398,15 @@ fn task_operation(
         }
         return;
     };
+    let can_start = |cause| {
+        // A command waits for such a start, so it fails instead of waiting forever.
+        let is_awaited = matches!(cause, StartCause::Desired | StartCause::Requested);
+        let has_lost_owner =
+            || owners(task).filter_map(|owner| by_id.get(owner)).any(|owner| has_exited_for_good(owner, observed, now));
+        has_lease(task, observed)
+            && has_resources(task, observed)
+            && (namespaces_run(task, observed) || is_awaited && has_lost_owner())
+    };
     let runs = matches!(container.state, ContainerState::Running | ContainerState::Paused);
     if let Some(sleep) = sleep_of(task, seen).filter(|_| seen.is_asleep()) {
         // After a reboot no sandbox holds its connections.
@@ -405,7 +415,7 @@ fn task_operation(
             out.operations.push(Operation::StopContainer { task: id(), by_request: false });
         } else if can_sleep && !seen.must_wake && task.wakes == sleep.wakes {
             change_networks(task, seen, observed, out);
-        } else if can_start(task, observed) {
+        } else if can_start(StartCause::Wake) {
             out.operations.push(Operation::StartContainer { task: id(), cause: StartCause::Wake });
         }
         return;
@@ -426,12 +436,12 @@ fn task_operation(
         (_, ContainerState::Running | ContainerState::Paused) => change_networks(task, seen, observed, out),
         (_, ContainerState::Created) => {
             let may_start = is_due(next_attempt(task, &seen.record), now, out);
-            if may_start && can_start(task, observed) {
-                let cause = match &seen.record.error {
-                    _ if restart_requested => StartCause::Requested,
-                    Some(_) => StartCause::Policy,
-                    None => StartCause::Desired,
-                };
+            let cause = match &seen.record.error {
+                _ if restart_requested => StartCause::Requested,
+                Some(_) => StartCause::Policy,
+                None => StartCause::Desired,
+            };
+            if may_start && can_start(cause) {
                 out.operations.push(Operation::StartContainer { task: id(), cause });
             }
         }
@@ -449,7 +459,7 @@ fn task_operation(
             };
             if seen.sandbox && needs_new_sandbox(task) && !is_joined(task, by_id, observed) {
                 out.operations.push(Operation::RemoveSandbox(id()));
-            } else if can_start(task, observed) {
+            } else if can_start(cause) {
                 out.operations.push(Operation::StartContainer { task: id(), cause });
             }
         }
@@ -462,10 +472,16 @@ fn needs_new_sandbox(task: &TaskAssignment) -> bool {
     task.idle_ms.is_none() && (task.spec.privileged || task.spec.cap_add.iter().any(is_admin))
 }
 
-/// Whether everything is there that a start needs. A container that must not run twice needs a lease.
-fn can_start(task: &TaskAssignment, observed: &Observed) -> bool {
-    let has_lease = task.lease_ms.is_none_or(|length| !observed.lease.is_over(length, observed.boot_time));
-    has_lease && has_resources(task, observed) && namespaces_run(task, observed)
+/// A container that must not run twice starts only with a lease.
+fn has_lease(task: &TaskAssignment, observed: &Observed) -> bool {
+    task.lease_ms.is_none_or(|length| !observed.lease.is_over(length, observed.boot_time))
+}
+
+/// Whether a task has exited by itself, and is not restarted.
+fn has_exited_for_good(task: &TaskAssignment, observed: &Observed, now: u64) -> bool {
+    let seen = observed.tasks.get(&task.id).filter(|seen| !seen.record.stopped_by_request);
+    task.desired == DesiredTask::Running
+        && seen.is_some_and(|seen| crate::task::state(task, seen, now) == TaskState::Exited)
 }
 
 /// Whether a restart was requested that has not been executed yet.

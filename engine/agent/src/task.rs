@@ -384,6 +384,7 @@ pub fn status(desired: &TaskAssignment, seen: Option<&ObservedTask>, now: u64) -
         health: sleep.map_or(if running { seen.health } else { Health::None }, |sleep| sleep.health),
         sleeping: sleep.is_some() && !running,
         sleeps: record.sleeps.saturating_sub((running && seen.is_asleep()).into()),
+        confirmed_stop: desired.unconfirmed_stop,
         image_ports: seen.image_ports.clone(),
         health_output: seen.failed_probe().map(|probe| probe.output.clone()).unwrap_or_default(),
         restarts: record.restarts,

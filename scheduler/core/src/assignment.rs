@@ -217,6 +217,7 @@ fn task_assignment(state: &State, task: &Task, assigned: DesiredTask) -> TaskAss
         lease_ms: revision.lease_ms.filter(|_| !task.one_off),
         route_ports: state.route_ports(task),
         idle_ms: revision.idle_ms.filter(|_| !task.one_off && !revision.spec.deploy.mode.is_job()),
+        unconfirmed_stop: task.unconfirmed_stop,
         wakes: task.wakes.unwrap_or(0),
         pre_start: pre_start::steps(state, task),
         ..TaskAssignment::default()

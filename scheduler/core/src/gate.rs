@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use orch_spec::assignment::{DesiredTask, Health, TaskState};
+use orch_spec::assignment::{DesiredTask, Health, NodeFacts, TaskState};
 use orch_spec::model::DependencyCondition;
 use orch_spec::ready;
 
@@ -21,6 +21,7 @@ pub(crate) struct Gate {
     pub(crate) assigned: Option<DesiredTask>,
     pub(crate) assigned_generation: u64,
     pub(crate) released: bool,
+    pub(crate) unconfirmed_stop: Option<u64>,
     pub(crate) waiting: Vec<Wait>,
     pub(crate) blocked: String,
     /// It is gone: it is being removed, and was either never assigned or its node is down.
@@ -115,7 +116,7 @@ fn unchanged(task: &Task) -> Gate {
 }
 
 fn evaluate_stop(state: &State, task: &Task, cache: &mut Cache) -> Gate {
-    let mut gate = unchanged(task);
+    let mut gate = Gate { unconfirmed_stop: task.unconfirmed_stop, ..unchanged(task) };
     if task.assigned.is_none() || task.cleared && task.desired == DesiredTask::Removed {
         gate.gone = task.desired == DesiredTask::Removed;
         return gate;
@@ -146,11 +147,24 @@ fn evaluate_stop(state: &State, task: &Task, cache: &mut Cache) -> Gate {
             gate.waiting.push(Wait::drained(&task.container_name));
         } else {
             gate.assigned = Some(task.desired);
+            if needs_confirmation(state, task) {
+                gate.unconfirmed_stop = Some(state.index);
+            }
         }
     } else {
         gate.waiting = dependents.iter().map(|name| Wait::dependent(name)).collect();
     }
     gate
+}
+
+/// Whether a stop may cross the task's start, and its node can confirm the stop.
+fn needs_confirmation(state: &State, task: &Task) -> bool {
+    let node = task.node.as_ref().and_then(|node| state.nodes.get(node));
+    state.follows(rules::CONFIRMED_STOPS)
+        && matches!(task.assigned, Some(DesiredTask::Running | DesiredTask::Paused))
+        && (task.may_live() || task.assigned_generation > task.status.restart_generation)
+        && !task.has_process()
+        && node.is_some_and(|node| node.state == NodeState::Ready && node.has_ability(NodeFacts::CONFIRMED_STOPS))
 }
 
 /// How a dependent delays the stop of a task.
@@ -440,6 +454,9 @@ fn check_dependencies(state: &State, task: &Task, cache: &mut Cache, gate: &mut 
         if !alive {
             let name = state.tasks.get(parent).map_or(parent.as_str(), |parent| parent.container_name.as_str());
             gate.waiting.push(Wait::namespace(name, "run"));
+            if state.follows(rules::EXITED_OWNERS) && state.tasks.get(parent).is_some_and(has_exited_for_good) {
+                gate.blocked = format!("container {name}, whose namespace it joins, has exited");
+            }
         }
     }
     if task.ungated {
@@ -465,6 +482,13 @@ fn check_dependencies(state: &State, task: &Task, cache: &mut Cache, gate: &mut 
         };
         gate.waiting.push(Wait::dependency(service, verb, &reason));
     }
+}
+
+/// Whether a task has exited by itself, and no restart is pending.
+fn has_exited_for_good(task: &Task) -> bool {
+    has_exited(task)
+        && task.desired == DesiredTask::Running
+        && task.desired_generation <= task.status.restart_generation
 }
 
 /// One replica runs the shared `pre_start` steps before the others start.

@@ -82,6 +82,9 @@ impl State {
                 continue;
             }
             let former = std::mem::replace(&mut task.status, status.clone());
+            if task.status.confirmed_stop.take() == task.unconfirmed_stop {
+                task.unconfirmed_stop = None;
+            }
             task.status.anonymous_volumes.retain(|_| keeps_anonymous_volumes);
             task.changed = index;
             if task.remove_ended

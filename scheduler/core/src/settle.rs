@@ -257,6 +257,7 @@ impl<'s> Settling<'s> {
             assigned: task.assigned,
             assigned_generation: task.assigned_generation,
             released: task.released,
+            unconfirmed_stop: task.unconfirmed_stop,
             waiting: std::mem::take(&mut task.waiting),
             blocked: std::mem::take(&mut task.blocked),
             gone: false,
@@ -277,6 +278,7 @@ impl<'s> Settling<'s> {
         task.assigned = gate.assigned;
         task.assigned_generation = gate.assigned_generation;
         task.released = gate.released;
+        task.unconfirmed_stop = gate.unconfirmed_stop;
         task.waiting = gate.waiting;
         task.blocked = gate.blocked;
         let is_settled = gate::is_settled(task);

@@ -28,6 +28,8 @@ mod protection;
 mod restart;
 #[path = "core/scripts.rs"]
 mod scripts;
+#[path = "core/stop_order.rs"]
+mod stop_order;
 #[path = "core/turbulence.rs"]
 mod turbulence;
 #[path = "core/updates.rs"]

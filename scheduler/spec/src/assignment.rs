@@ -323,6 +323,9 @@ pub struct TaskAssignment {
     /// Grows with each `start` that finds it asleep.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub wakes: u64,
+    /// The number of a stop that may have crossed a start. The node repeats it in the task's status.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unconfirmed_stop: Option<u64>,
     /// The init containers that run before its first start.
     #[serde(default, skip_serializing_if = "PreStart::is_none")]
     pub pre_start: PreStart,
@@ -465,6 +468,8 @@ impl NodeFacts {
     pub const ABILITIES: &str = "orch.abilities";
     /// In that list: the node can encrypt its tunnels.
     pub const ENCRYPTION: &str = "encryption";
+    /// In that list: the node reports [`TaskStatus::confirmed_stop`].
+    pub const CONFIRMED_STOPS: &str = "confirmed-stops";
     /// The label that lists the cgroup controllers which the node lacks.
     pub const MISSING_CONTROLLERS: &str = "orch.missing-controllers";
 
@@ -603,6 +608,10 @@ pub struct TaskStatus {
     /// How often it has fallen asleep.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub sleeps: u64,
+    /// Only in a node's report: this status is newer than that [`TaskAssignment::unconfirmed_stop`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schemars(skip))]
+    pub confirmed_stop: Option<u64>,
 }
 
 /// A port as it is published.

@@ -220,6 +220,9 @@ fn present(task: &Task) -> TaskStatus {
         status.error_code = None;
         status.exit_code = None;
     }
+    if task.unconfirmed_stop.is_some() {
+        status.state = TaskState::Stopping;
+    }
     status
 }
 

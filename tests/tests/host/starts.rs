@@ -41,3 +41,62 @@ fn body_of_the_wrong_shape_gets_an_error_in_json() {
     let answer: serde_json::Value = serde_json::from_str(&host.sh(Place::Host, &curl)).expect("it is JSON");
     assert_eq!(answer["error"]["code"], "invalid", "{answer}");
 }
+
+#[test]
+fn stop_during_a_start_keeps_the_order() {
+    let host = Host::with_busybox();
+    // While its hook runs, the control plane sees `app` as created.
+    host.stack(
+        "services:
+  db: {image: busybox, command: [sh, -c, 'trap \"echo db >>/out/order; exit\" TERM; touch /out/db; sleep 999 & wait'], volumes: [out:/out]}
+  app:
+    image: busybox
+    command: [sh, -c, 'trap \"echo app >>/out/order; exit\" TERM; touch /out/app; sleep 999 & wait']
+    post_start: [{command: [sh, -c, 'until rm /out/go; do sleep 0.05; done']}]
+    depends_on: [db]
+    volumes: [out:/out]
+volumes: {out: {name: out}}",
+    );
+    let in_volume = |script: &str| {
+        host.orch(&["container", "run", "--rm", "-v", "out:/out", "-w", "/out", "busybox", "sh", "-c", script])
+            .ok()
+            .text()
+            .to_owned()
+    };
+    for verb in ["down", "stop"] {
+        host.orch(&["create"]).ok();
+        std::thread::scope(|scope| {
+            scope.spawn(|| drop(host.orch(&["start"])));
+            until(WAIT_TIMEOUT, "both run", || in_volume("ls").split_whitespace().eq(["app", "db"]));
+            let stopping = scope.spawn(|| drop(host.orch(&[verb]).ok()));
+            until(WAIT_TIMEOUT, "the node has the stop", || {
+                stopping.is_finished()
+                    || !host
+                        .orch(&["ps", "-a", "app"])
+                        .ok()
+                        .text()
+                        .to_lowercase()
+                        .lines()
+                        .skip(1)
+                        .any(|line| line.contains("created"))
+            });
+            in_volume("touch go");
+        });
+        assert_eq!(in_volume("xargs <order; rm *").trim(), "app db", "{verb}");
+    }
+}
+
+#[test]
+fn start_in_the_namespace_of_an_exited_container_fails() {
+    let host = Host::with_busybox();
+    host.stack(
+        "services:
+  owner: {image: busybox, command: ['true']}
+  guest: {image: busybox, command: ['true'], network_mode: 'service:owner', depends_on: {owner: {condition: service_completed_successfully}}}",
+    );
+    for command in [&["up", "-d"][..], &["restart"]] {
+        host.orch(command).fails().says(&["whose namespace it joins, has exited"]);
+    }
+    host.down();
+    host.leaves_no_trace();
+}

@@ -15,8 +15,9 @@ use super::outcome::{TaskFailure, container_of, finish};
 use super::pre_start;
 use super::sandbox::{owner_namespace, remove_sandbox, sandbox, start_beside_sandbox};
 use crate::observe::{observed, refresh};
-use crate::plan::{Resource, StartCause, resources};
+use crate::plan::{Resource, StartCause, owners, resources};
 use crate::random::random_id;
+use crate::task::ContainerState;
 use crate::{Shared, burst, chain, hooks, now_ms};
 
 /// Fails when a resource that the task needs is not available.
@@ -28,6 +29,18 @@ fn require_resources(shared: &Arc<Shared>, task: &TaskAssignment) -> Result<(), 
     // The next attempt fetches the image again.
     state.observed.failures.remove(&Resource::Image(task.image_id.clone()));
     Err(TaskFailure { message: why, code: 125 })
+}
+
+/// Fails when a container whose namespace the task joins has exited.
+fn require_owners(shared: &Shared, task: &TaskAssignment) -> Result<(), TaskFailure> {
+    let state = shared.lock();
+    let mut containers = owners(task).filter_map(|owner| state.observed.tasks.get(owner)?.container.as_ref());
+    containers.find(|owner| owner.state == ContainerState::Exited).map_or(Ok(()), |owner| {
+        Err(TaskFailure {
+            message: format!("container {}, whose namespace it joins, has exited", owner.name),
+            code: 125,
+        })
+    })
 }
 
 pub(super) fn create_container(shared: &Arc<Shared>, task: &TaskAssignment) -> Result<(), TaskFailure> {
@@ -70,6 +83,7 @@ pub(super) fn start_container(
     count_start(shared, task, cause);
     crate::log_driver::start(shared, &container).map_err(|e| TaskFailure::new(&e))?;
     require_resources(shared, task)?;
+    require_owners(shared, task)?;
     let begun = Instant::now();
     let start = |network, network_ready: Option<&OwnedFd>| {
         if let Some(seen) = shared.lock().observed.tasks.get_mut(&task.id) {

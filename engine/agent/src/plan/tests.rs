@@ -317,6 +317,19 @@ fn joined_network_namespace_exists_as_long_as_it_is_used() {
 }
 
 #[test]
+fn start_waits_only_for_an_owner_that_returns() {
+    for (restart, is_tried) in [(Some(RestartPolicy::Always), false), (None, true)] {
+        let joined = TaskAssignment { pid_of: Some(TaskId::from("owner")), ..task("joined", DesiredTask::Created) };
+        let spec = Arc::new(ServiceSpec { restart, ..ServiceSpec::default() });
+        let mut host = Host::new(vec![joined, TaskAssignment { spec, ..task("owner", DesiredTask::Running) }]);
+        host.settle();
+        host.exit("owner", 0);
+        host.desire("joined", DesiredTask::Running);
+        assert_eq!(host.settle().contains("start container of joined"), is_tried);
+    }
+}
+
+#[test]
 fn container_is_created_after_the_owner_of_its_pid_namespace() {
     let mut joined = task("joined", DesiredTask::Running);
     joined.pid_of = Some(TaskId::from("owner"));

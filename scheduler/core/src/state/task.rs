@@ -57,6 +57,9 @@ pub struct Task {
     /// Grows with each `start` that finds it asleep.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wakes: Option<u64>,
+    /// The log index at which its start was cancelled, until its node confirms that. The node may have started it since its last report.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unconfirmed_stop: Option<u64>,
     /// Its dependencies have allowed its start. Holds until a user stops it.
     pub released: bool,
     /// It does not wait for its dependencies (`--no-deps`).
@@ -192,7 +195,7 @@ impl Task {
             }
             // Not started yet, or stopping: only the reported status tells whether a process exists or is about to be started.
             Some(DesiredTask::Created | DesiredTask::Stopped | DesiredTask::Removed) => {
-                self.has_process() || self.status.again
+                self.has_process() || self.status.again || self.unconfirmed_stop.is_some()
             }
         }
     }
