@@ -5,29 +5,61 @@ use std::time::{Duration, Instant};
 
 use crate::Shared;
 
-/// About the time of a start, so a round follows when half of the queue is done.
-const PAUSE_PER_OPERATION: Duration = Duration::from_millis(4);
+/// Longer than a start on a slow host.
+const PAUSE_PER_OPERATION: Duration = Duration::from_millis(25);
 /// A few operations cause no pause.
 const FREE_OPERATIONS: usize = 4;
 /// Progress still looks live.
 const MAX_PAUSE: Duration = Duration::from_secs(1);
 /// After this time without a change, the queued operations only wait, as stops do for their grace periods.
-const QUIET_TIME: Duration = Duration::from_millis(100);
+const QUIET_TIME_PER_OPERATION: Duration = Duration::from_millis(8);
+const MAX_QUIET_TIME: Duration = Duration::from_millis(100);
 
 /// Whether many operations are queued.
 pub(crate) fn is_on(shared: &Shared) -> bool {
     shared.lock().backoff.in_progress() > FREE_OPERATIONS
 }
 
-/// Waits until the round after one at `last` is due. The pause shrinks with the queue, so the last change never waits.
+/// Waits until the round after one at `last` is due.
 pub(crate) async fn pause(shared: &Shared, last: Instant) {
-    let mut version = shared.version.subscribe();
+    let (mut version, mut peak) = (shared.version.subscribe(), 0);
     loop {
-        let queued = shared.lock().backoff.in_progress().saturating_sub(FREE_OPERATIONS);
-        let due = last + PAUSE_PER_OPERATION.saturating_mul(queued.try_into().unwrap_or(u32::MAX)).min(MAX_PAUSE);
-        let due = due.min(Instant::now() + QUIET_TIME);
-        if due <= Instant::now() || tokio::time::timeout_at(due.into(), version.changed()).await.is_err() {
+        let queued = shared.lock().backoff.in_progress();
+        peak = queued.max(peak);
+        let timeout = timeout(queued, peak, last.elapsed());
+        if timeout.is_zero() || tokio::time::timeout(timeout, version.changed()).await.is_err() {
             return;
+        }
+    }
+}
+
+/// How long to wait for a further change. A round is due when half of the queue is done, so a slow host has no more rounds than a fast one,
+/// and the last change never waits.
+fn timeout(queued: usize, peak: usize, since_round: Duration) -> Duration {
+    if queued <= peak / 2 {
+        return Duration::ZERO;
+    }
+    let count = u32::try_from(queued.saturating_sub(FREE_OPERATIONS)).unwrap_or(u32::MAX);
+    let pause = (PAUSE_PER_OPERATION * count).min(MAX_PAUSE).saturating_sub(since_round);
+    pause.min(QUIET_TIME_PER_OPERATION * count).min(MAX_QUIET_TIME)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_round_waits_only_for_a_long_queue_that_moves() {
+        for (case, queued, peak, since_round, expected) in [
+            ("few operations", 4, 4, 0, 0),
+            ("a short queue", 5, 5, 0, 8),
+            ("a long queue", 1000, 1000, 0, 100),
+            ("less than half is done", 51, 100, 500, 100),
+            ("half is done", 50, 100, 500, 0),
+            ("the longest pause", 1000, 1000, 990, 10),
+            ("the last round was long ago", 1000, 1000, 5000, 0),
+        ] {
+            assert_eq!(timeout(queued, peak, Duration::from_millis(since_round)).as_millis(), expected, "{case}");
         }
     }
 }
