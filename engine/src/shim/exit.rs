@@ -175,15 +175,15 @@ impl Server {
         }
     }
 
-    /// Releases a container's mounts after its exit has been reported: the report must not wait for the host's writeback.
-    fn unmount(&mut self, id: &str, mounts: OwnedFd) {
+    /// Releases a container's root after its exit has been reported: the report must not wait for the host's writeback.
+    fn unmount(&mut self, id: &str, root: OwnedFd) {
         if self.unmounts.is_none() {
-            // Without a thread, `mounts` is closed here.
+            // Without a thread, `root` is closed here.
             self.unmounts = self.watched_syncs().ok();
         }
         let Some(unmounts) = &self.unmounts else { return };
         self.next_sync += 1;
-        if unmounts.begin(mounts, Work::Close, self.next_sync).is_ok() {
+        if unmounts.begin(root, Work::Close, self.next_sync).is_ok() {
             self.unmounting.insert(self.next_sync, id.to_owned());
         }
     }
@@ -212,7 +212,7 @@ impl Server {
     }
 
     fn report_exit(&mut self, id: &str, exit: ExitRecord) {
-        let mounts = self.containers.remove(id).and_then(|container| container.mounts);
+        let root = self.containers.remove(id).and_then(|container| container.root);
         for (client, _) in self.clients.values_mut() {
             if client.attachment.as_ref().is_some_and(|a| a.container == id) {
                 client.notify(Notice::AttachEnded);
@@ -221,8 +221,8 @@ impl Server {
                 client.notify(Notice::Exited { container: id.to_owned(), exit: exit.clone() });
             }
         }
-        if let Some(mounts) = mounts {
-            self.unmount(id, mounts);
+        if let Some(root) = root {
+            self.unmount(id, root);
         }
         if self.scratch.capacity() > OUTPUT_READ_BYTES {
             self.scratch = Vec::new();

@@ -132,9 +132,9 @@ pub(super) struct Container {
     pub(super) input: Option<Input>,
     pub(super) stdin_once: bool,
     pub(super) durable: bool,
-    /// Its mount namespace, held open beyond its exit: otherwise its last process would unmount everything before its exit becomes
-    /// visible. `None` if it exited before this could be opened.
-    pub(super) mounts: Option<OwnedFd>,
+    /// Its root, held open beyond its exit: otherwise its last process would wait for the disk before its exit becomes visible. Its
+    /// other mounts must not wait with it: the kernel visits each sysfs for every link that it deletes. `None` if it has exited too soon.
+    pub(super) root: Option<OwnedFd>,
     pub(super) cleanup: Option<Cleanup>,
     /// Set when it is being stopped because the host or the shim shuts down.
     pub(super) shutdown: Option<Shutdown>,

@@ -1,14 +1,14 @@
 //! Starts containers and execs.
 
 use std::collections::VecDeque;
-use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::time::Instant;
 
-use nix::fcntl::{FcntlArg, OFlag, fcntl};
+use nix::fcntl::{FcntlArg, OFlag, fcntl, open};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::epoll::EpollFlags;
+use nix::sys::stat::Mode;
 
 use super::launch::{self, NotStarted, Process, Streams};
 use super::leases::{self, Leases};
@@ -201,7 +201,12 @@ impl Server {
                     input,
                     stdin_once: start.stdin_once,
                     durable: start.durable,
-                    mounts: File::open(format!("/proc/{}/ns/mnt", run.pid)).ok().map(OwnedFd::from),
+                    root: open(
+                        format!("/proc/{}/root", run.pid).as_str(),
+                        OFlag::O_PATH | OFlag::O_CLOEXEC,
+                        Mode::empty(),
+                    )
+                    .ok(),
                     cleanup: None,
                     shutdown: None,
                 };

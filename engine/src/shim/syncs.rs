@@ -26,8 +26,8 @@ pub(super) enum Work {
     Data,
     /// Sync the whole file (fsync).
     All,
-    /// Only close it: closing the last descriptor of a mount namespace unmounts everything in it, and unmounting an overlay waits until
-    /// the whole file system below is written (`ovl_sync_fs`).
+    /// Only close it: closing the last descriptor of an overlay unmounts it, which waits until the whole file system below is written
+    /// (`ovl_sync_fs`).
     Close,
 }
 
