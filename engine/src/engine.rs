@@ -27,6 +27,7 @@ mod release;
 mod shim_choice;
 mod snapshots;
 mod step;
+mod trash;
 mod update;
 mod usage;
 mod volumes;

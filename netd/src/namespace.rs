@@ -55,11 +55,11 @@ impl Namespace {
 
     /// Moves the calling thread into it, permanently. Only for threads created for this.
     pub fn enter(&self) -> io::Result<()> {
-        // Root of a user namespace may not enter the host's, even from there.
-        if self.is_current() {
-            return Ok(());
+        match setns(&self.file, CloneFlags::CLONE_NEWNET) {
+            // Root of a user namespace may not enter the host's, even from there.
+            Err(_) if self.is_current() => Ok(()),
+            entered => Ok(entered?),
         }
-        setns(&self.file, CloneFlags::CLONE_NEWNET).map_err(io::Error::from)
     }
 
     /// Runs `work` inside: on this thread if it is there already, otherwise on a new one.

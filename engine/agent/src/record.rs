@@ -9,6 +9,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
+use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use orch_engine::duplicate::{self, Content};
 use orch_spec::assignment::{TaskAssignment, TaskId};
 use serde::Serialize;
@@ -83,7 +84,7 @@ impl Records {
     /// # Errors
     /// The file system's.
     pub fn write_task(&self, id: &TaskId, record: &TaskRecord) -> Result<(), RecordError> {
-        write(&self.tasks, id, &encode(&self.tasks, id, record)?, false)
+        write(&self.tasks, id, &encode(&self.tasks, id, record)?, Lifetime::Boot)
     }
 
     /// Writes the record of a standalone container. It is on disk when this returns, except for one that is removed on exit anyway.
@@ -94,7 +95,7 @@ impl Records {
         let id = &local.task.id;
         let (text, path) = (encode(&self.locals, id, local)?, path(&self.locals, id));
         duplicate::remove_copy(&path);
-        write(&self.locals, id, &text, !local.auto_remove)?;
+        write(&self.locals, id, &text, if local.auto_remove { Lifetime::Run } else { Lifetime::Durable })?;
         duplicate::write_copy(&path, &text);
         Ok(())
     }
@@ -174,7 +175,19 @@ fn encode(dir: &Path, id: &TaskId, value: &impl Serialize) -> Result<Vec<u8>, Re
     serde_json::to_vec(value).map_err(|e| RecordError { doing: "write", path: path(dir, id), source: e.into() })
 }
 
-fn write(dir: &Path, id: &TaskId, text: &[u8], sync: bool) -> Result<(), RecordError> {
+/// How long a record is needed.
+#[derive(Clone, Copy, PartialEq)]
+enum Lifetime {
+    /// Until its container exits, which is often before the file would reach the disk.
+    Run,
+    /// While the host is up.
+    Boot,
+    /// Also after a power failure.
+    Durable,
+}
+
+fn write(dir: &Path, id: &TaskId, text: &[u8], lifetime: Lifetime) -> Result<(), RecordError> {
+    let sync = lifetime == Lifetime::Durable;
     let target = path(dir, id);
     let part = dir.join(format!("{id}.part"));
     let written = || -> std::io::Result<()> {
@@ -182,6 +195,12 @@ fn write(dir: &Path, id: &TaskId, text: &[u8], sync: bool) -> Result<(), RecordE
         file.write_all(text)?;
         if sync {
             file.sync_all()?;
+        }
+        // ext4 and btrfs write a file out when it replaces another, but not when the two are exchanged.
+        if lifetime == Lifetime::Run
+            && renameat2(AT_FDCWD, &part, AT_FDCWD, &target, RenameFlags::RENAME_EXCHANGE).is_ok()
+        {
+            return std::fs::remove_file(&part);
         }
         std::fs::rename(&part, &target)?;
         if sync {

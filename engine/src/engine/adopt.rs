@@ -1,7 +1,7 @@
 //! Opening an engine: loads the records, adopts running containers and records lost ones.
 
-use std::path::{Path, PathBuf};
-use std::sync::mpsc::{Receiver, sync_channel};
+use std::path::Path;
+use std::sync::mpsc::sync_channel;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
@@ -89,24 +89,11 @@ pub(super) fn open(config: EngineConfig) -> Result<Arc<Inner>, EngineError> {
         events: event::EventHub::default(),
         trash,
     });
-    start_trash(&inner.data.trash, to_delete).map_err(IoError::on("start a thread to empty", &inner.data.trash))?;
+    super::trash::start(&inner.data.trash, to_delete)
+        .map_err(IoError::on("start a thread to empty", &inner.data.trash))?;
     inner.adopt()?;
     inner.sweep_run_dir();
     Ok(inner)
-}
-
-/// Deletes what is in the trash, including leftovers of earlier engines.
-fn start_trash(trash: &Path, to_delete: Receiver<PathBuf>) -> std::io::Result<()> {
-    let left: Vec<PathBuf> = std::fs::read_dir(trash)?.flatten().map(|entry| entry.path()).collect();
-    std::thread::Builder::new().name("engine-trash".to_owned()).stack_size(256 << 10).spawn(move || {
-        for path in left.into_iter().chain(to_delete) {
-            if let Err(e) = directory::remove_tree(&path) {
-                // Retried at the next start.
-                tracing::warn!(path = %path.display(), error = %e, "failed to delete a trash directory");
-            }
-        }
-    })?;
-    Ok(())
 }
 
 impl Inner {

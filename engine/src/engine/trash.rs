@@ -1,0 +1,37 @@
+//! Deletes the directories of removed containers and volumes, after the command that has removed them has its answer.
+
+use std::path::{Path, PathBuf};
+use std::sync::mpsc::Receiver;
+use std::time::{Duration, Instant};
+
+use crate::container::directory;
+
+/// Removals are over after this time without one. Until then a deletion would take the processor and the disk from them.
+const QUIET_TIME: Duration = Duration::from_millis(50);
+/// Space becomes free even if removals never pause.
+const MAX_DELAY: Duration = Duration::from_secs(1);
+
+/// Starts the thread. It begins with the leftovers of earlier engines.
+pub(super) fn start(trash: &Path, to_delete: Receiver<PathBuf>) -> std::io::Result<()> {
+    let left: Vec<PathBuf> = std::fs::read_dir(trash)?.flatten().map(|entry| entry.path()).collect();
+    std::thread::Builder::new().name("engine-trash".to_owned()).stack_size(256 << 10).spawn(move || {
+        for path in left.into_iter().chain(std::iter::from_fn(|| next_batch(&to_delete)).flatten()) {
+            if let Err(e) = directory::remove_tree(&path) {
+                // Retried at the next start.
+                tracing::warn!(path = %path.display(), error = %e, "failed to delete a trash directory");
+            }
+        }
+    })?;
+    Ok(())
+}
+
+fn next_batch(to_delete: &Receiver<PathBuf>) -> Option<Vec<PathBuf>> {
+    let mut batch = vec![to_delete.recv().ok()?];
+    let began = Instant::now();
+    while began.elapsed() < MAX_DELAY
+        && let Ok(path) = to_delete.recv_timeout(QUIET_TIME)
+    {
+        batch.push(path);
+    }
+    Some(batch)
+}
