@@ -24,7 +24,7 @@ use crate::{Shared, burst, execute, ingress, lease, now_ms, ready, report, sleep
 /// A burst of changes is over after this time without a change; free memory is then returned to the kernel.
 const MEMORY_RELEASE_DELAY: Duration = Duration::from_secs(2);
 /// Between two releases of free memory: each takes the allocator's locks.
-const MEMORY_RELEASE_INTERVAL: Duration = Duration::from_secs(20);
+const MEMORY_RELEASE_INTERVAL: Duration = Duration::from_secs(5);
 /// By then the command that has caused a start has its answer.
 const PREPARATION_DELAY: Duration = Duration::from_millis(10);
 /// Concurrent operations. Most of them wait: for the kernel's network lock, for a file system, for a grace period to end.
