@@ -421,6 +421,10 @@ impl Inner {
 
     fn kill(&self, id: &ContainerId, signal: i32) -> Result<(), EngineError> {
         let container = self.container(id)?;
+        if !container.state().phase.is_alive() {
+            // A client can see the first output before the start is recorded.
+            drop(lock(&container.operation));
+        }
         self.signal(&container, signal)?;
         if signal == libc::SIGKILL && container.state().phase == Phase::Paused {
             // v1's freezer delays even SIGKILL.
