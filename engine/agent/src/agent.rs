@@ -169,5 +169,6 @@ impl Agent {
         if let Err(e) = self.shared.netd.teardown() {
             tracing::warn!(error = chain(&e), "failed to remove the networks");
         }
+        self.shared.engine.wait_for_trash();
     }
 }

@@ -4,12 +4,27 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
 
+use super::Engine;
 use crate::container::directory;
 
 /// Removals are over after this time without one. Until then a deletion would take the processor and the disk from them.
 const QUIET_TIME: Duration = Duration::from_millis(50);
 /// Space becomes free even if removals never pause.
 const MAX_DELAY: Duration = Duration::from_secs(1);
+/// What takes longer is left to the next engine.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl Engine {
+    /// Gives pending deletions a moment before the process exits.
+    pub fn wait_for_trash(&self) {
+        let began = Instant::now();
+        while began.elapsed() < EXIT_TIMEOUT
+            && self.inner.data.trash.read_dir().is_ok_and(|mut left| left.next().is_some())
+        {
+            std::thread::sleep(QUIET_TIME / 5);
+        }
+    }
+}
 
 /// Starts the thread. It begins with the leftovers of earlier engines.
 pub(super) fn start(trash: &Path, to_delete: Receiver<PathBuf>) -> std::io::Result<()> {
