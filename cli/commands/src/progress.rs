@@ -1,6 +1,7 @@
 //! Follows a stack until it reaches the desired state: applies the changes of the control plane, evaluates them (purely), and prints them.
 
 pub(crate) mod build;
+mod interruption;
 pub(crate) mod transfer;
 mod writer;
 
@@ -33,6 +34,7 @@ pub(crate) struct ObservedStack {
     known: bool,
     /// Restarts of each task by its restart policy when it was first observed.
     restarts: BTreeMap<String, u32>,
+    first_desired: interruption::FirstDesired,
 }
 
 impl ObservedStack {
@@ -93,6 +95,7 @@ impl ObservedStack {
             StackChange::Task { task, .. } => {
                 let step = traced_step(&task);
                 self.restarts.entry(task.id.clone()).or_insert(task.status.restarts);
+                self.first_desired.note(&task);
                 self.tasks.insert(task.id.clone(), *task);
                 vec![step]
             }
@@ -155,6 +158,7 @@ impl ObservedStack {
         self.since = self.since.map(|since| active.map_or(since, |begun| begun.min(since)));
         self.networks = stack.networks.into_iter().map(|n| (n.name.clone(), n)).collect();
         self.volumes = stack.volumes.into_iter().map(|v| (v.name.clone(), v)).collect();
+        stack.tasks.iter().for_each(|task| self.first_desired.note(task));
         self.tasks = stack.tasks.into_iter().map(|t| (t.id.clone(), t)).collect();
         self.tasks.values().map(traced_step).collect()
     }
@@ -353,6 +357,9 @@ pub(crate) fn verdict(
             Verdict::Waiting(observed.tasks.values().map(waiting).collect())
         };
     }
+    if let Some(text) = interruption::find(observed, services, desired) {
+        return Verdict::Failed(vec![failure_of_stack(&text)]);
+    }
     let mut missing = Vec::new();
     let mut failures = Vec::new();
     let up = matches!(desired, DesiredState::Created | DesiredState::Started | DesiredState::Ready);
@@ -538,7 +545,11 @@ fn judge(task: &TaskView, desired: DesiredState, now: u64, restarts: u32) -> Jud
         },
         DesiredState::Stopped => match state {
             TaskState::Exited | TaskState::Created | TaskState::Failed | TaskState::Removed => Good,
-            TaskState::Pending | TaskState::Assigned if task.desired == DesiredTask::Stopped => Good,
+            TaskState::Pending | TaskState::Assigned | TaskState::Preparing
+                if matches!(task.desired, DesiredTask::Stopped | DesiredTask::Created) =>
+            {
+                Good
+            }
             _ => Waiting,
         },
         DesiredState::Removed | DesiredState::StackRemoved => {

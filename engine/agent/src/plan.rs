@@ -402,7 +402,7 @@ fn task_operation(
         // A command waits for such a start, so it fails instead of waiting forever.
         let is_awaited = matches!(cause, StartCause::Desired | StartCause::Requested);
         let has_lost_owner =
-            || owners(task).filter_map(|owner| by_id.get(owner)).any(|owner| has_exited_for_good(owner, observed, now));
+            || owners(task).filter_map(|owner| by_id.get(owner)).any(|owner| stays_down(owner, observed, now));
         has_lease(task, observed)
             && has_resources(task, observed)
             && (namespaces_run(task, observed) || is_awaited && has_lost_owner())
@@ -477,11 +477,14 @@ fn has_lease(task: &TaskAssignment, observed: &Observed) -> bool {
     task.lease_ms.is_none_or(|length| !observed.lease.is_over(length, observed.boot_time))
 }
 
-/// Whether a task has exited by itself, and is not restarted.
-fn has_exited_for_good(task: &TaskAssignment, observed: &Observed, now: u64) -> bool {
-    let seen = observed.tasks.get(&task.id).filter(|seen| !seen.record.stopped_by_request);
-    task.desired == DesiredTask::Running
-        && seen.is_some_and(|seen| crate::task::state(task, seen, now) == TaskState::Exited)
+/// Whether a task has exited or sleeps, and nothing is about to start it.
+fn stays_down(task: &TaskAssignment, observed: &Observed, now: u64) -> bool {
+    let Some(seen) = observed.tasks.get(&task.id).filter(|seen| seen.activity.is_none()) else { return false };
+    if let Some(sleep) = sleep_of(task, seen) {
+        return seen.is_asleep() && !seen.must_wake && task.wakes == sleep.wakes;
+    }
+    let is_wanted_again = task.desired == DesiredTask::Running && seen.record.stopped_by_request;
+    !is_wanted_again && crate::task::state(task, seen, now) == TaskState::Exited
 }
 
 /// Whether a restart was requested that has not been executed yet.

@@ -292,6 +292,10 @@ fn evaluate_start(state: &State, task: &Task, cache: &mut Cache) -> Gate {
         }
     }
     check_dependencies(state, task, cache, &mut gate);
+    if gate.blocked.is_empty() && state.follows(rules::EXITED_OWNERS) {
+        gate.blocked =
+            task.namespace_parents().find_map(|owner| lost_owner(state.tasks.get(owner))).unwrap_or_default();
+    }
     if gate.waiting.is_empty() {
         check_shared_steps(state, task, &mut gate);
     }
@@ -454,9 +458,6 @@ fn check_dependencies(state: &State, task: &Task, cache: &mut Cache, gate: &mut 
         if !alive {
             let name = state.tasks.get(parent).map_or(parent.as_str(), |parent| parent.container_name.as_str());
             gate.waiting.push(Wait::namespace(name, "run"));
-            if state.follows(rules::EXITED_OWNERS) && state.tasks.get(parent).is_some_and(has_exited_for_good) {
-                gate.blocked = format!("container {name}, whose namespace it joins, has exited");
-            }
         }
     }
     if task.ungated {
@@ -484,11 +485,15 @@ fn check_dependencies(state: &State, task: &Task, cache: &mut Cache, gate: &mut 
     }
 }
 
-/// Whether a task has exited by itself, and no restart is pending.
-fn has_exited_for_good(task: &Task) -> bool {
-    has_exited(task)
-        && task.desired == DesiredTask::Running
-        && task.desired_generation <= task.status.restart_generation
+/// Why a task's namespaces cannot be joined without a further command.
+fn lost_owner(owner: Option<&Task>) -> Option<String> {
+    let Some(owner) = owner else { return Some("the container whose namespace it joins was removed".to_owned()) };
+    let has_ended = matches!(owner.status.state, TaskState::Exited | TaskState::Failed)
+        && !owner.status.again
+        && owner.desired_generation <= owner.status.restart_generation;
+    let stays_down =
+        !owner.has_process() && (has_ended || matches!(owner.desired, DesiredTask::Created | DesiredTask::Stopped));
+    stays_down.then(|| format!("container {}, whose namespace it joins, is not running", owner.container_name))
 }
 
 /// One replica runs the shared `pre_start` steps before the others start.

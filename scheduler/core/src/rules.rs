@@ -89,9 +89,9 @@ pub(crate) const STACK_DATA: u32 = 26;
 
 /// Pulls check signatures. Until then the API refuses rules for them.
 pub(crate) const SIGNATURES: u32 = 26;
-/// A task that is stopped before its start was reported may run, until its node confirms the stop.
+/// `stop` and `kill` cancel every pending start. Such a task may run until its node confirms the stop.
 pub(crate) const CONFIRMED_STOPS: u32 = 26;
-/// A task is blocked if it would join a namespace of a container that has exited for good.
+/// A task is blocked if it would join a namespace of a container that stays down.
 pub(crate) const EXITED_OWNERS: u32 = 26;
 
 /// The newest rule of this version. The first release has none.

@@ -95,8 +95,46 @@ fn start_in_the_namespace_of_an_exited_container_fails() {
   guest: {image: busybox, command: ['true'], network_mode: 'service:owner', depends_on: {owner: {condition: service_completed_successfully}}}",
     );
     for command in [&["up", "-d"][..], &["restart"]] {
-        host.orch(command).fails().says(&["whose namespace it joins, has exited"]);
+        host.orch(command).fails().says(&["whose namespace it joins, is not running"]);
     }
     host.down();
     host.leaves_no_trace();
+}
+
+#[test]
+fn start_in_the_namespace_of_a_stopped_container_fails_and_can_be_cancelled() {
+    let host = Host::with_busybox();
+    host.stack(
+        "services:
+  owner: {image: busybox, init: true, command: [sleep, '999']}
+  guest: {image: busybox, init: true, command: [sleep, '999'], network_mode: 'service:owner'}
+  task: {image: busybox, command: ['true'], network_mode: 'service:owner', deploy: {mode: replicated-job}}",
+    );
+    host.orch(&["up", "-d", "--wait"]).ok();
+    for command in ["restart guest", "up -d --no-deps guest", "run -T --rm --no-deps guest true", "job run task"] {
+        host.orch(&["stop"]).ok();
+        host.orch(&Vec::from_iter(command.split(' '))).fails().says(&["whose namespace it joins, is not running"]);
+    }
+    host.orch(&["stop"]).ok();
+    host.orch(&["start", "--wait", "owner"]).ok();
+    assert_eq!(host.orch(&["ps", "-q"]).ok().text().lines().count(), 1, "the stop has cancelled the other starts");
+    host.down();
+    host.leaves_no_trace();
+}
+
+#[test]
+fn wait_fails_if_another_command_undoes_it() {
+    let host = Host::with_busybox();
+    host.stack("services: {web: {image: busybox, command: [sleep, '999'], healthcheck: {test: [CMD, 'false'], start_period: 1h}}}");
+    for (first, progress, second, event) in [
+        ("up -d --wait", "not healthy yet", "stop -t 0", "stopped"),
+        ("up -d --wait", "not healthy yet", "down -t 0", "removed"),
+        ("stop -t 5", "Stopping", "start", "started"),
+    ] {
+        host.orch(&["up", "-d"]).ok();
+        let waiting = host.start(&Vec::from_iter(first.split(' ')));
+        waiting.says(progress);
+        host.orch(&Vec::from_iter(second.split(' '))).ok();
+        waiting.exits_within(WAIT_TIMEOUT).fails().says(&[&format!("service web was {event} by another command")]);
+    }
 }

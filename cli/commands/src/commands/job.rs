@@ -177,6 +177,12 @@ async fn start(settings: &Settings, client: &Client, args: JobRun) -> Result<Exi
         }
     }
     let number = run.run.number;
+    let tasks = service::get(client, &run.id).await?.tasks;
+    if let Some(task) = tasks.iter().find(|task| !task.blocked.is_empty()) {
+        let text = format!("run {number} of job {} cannot start: {}", job.name, task.blocked);
+        let hint = format!("it starts once that changes; `orch job rm -f {} {number}` removes it", job.name);
+        return Err(Failure::new(Exit::Failed, text).hint(hint).into());
+    }
     let timed_out = || Failure::new(Exit::Deadline, format!("run {number} has not ended yet; it continues"));
     if !args.detach {
         let selection = LogSelection { follow: true, tail: "all".to_owned(), since: None, until: None };

@@ -204,6 +204,12 @@ pub(super) async fn run(settings: &Settings, args: Run) -> Result<Exit> {
     let connection = client.call(&routes::ATTACH, [&task.status.container], &attach).await?;
     // Start the container only now, so that no output is lost.
     desired(&client, &made.task, DesiredTask::Running, false).await?;
+    // With --rm, it may already be removed.
+    if let Ok(view) = client.call(&routes::TASK, [&made.task], &()).await
+        && !view.blocked.is_empty()
+    {
+        return Err(not_started(&client, &view).await?.into());
+    }
     let options = SessionOptions { stdin, tty, signals: true, detach_keys: "ctrl-p,ctrl-q" };
     let ended = session::run(connection, &options).await;
     if args.rm
@@ -245,6 +251,16 @@ async fn desired(client: &Client, task: &str, desired: DesiredTask, remove_volum
     Ok(())
 }
 
+/// Removes a task that cannot start, and returns the reason.
+async fn not_started(client: &Client, task: &TaskView) -> Result<Failure> {
+    let why = if task.blocked.is_empty() { &task.status.error } else { &task.blocked };
+    desired(client, &task.id, DesiredTask::Removed, true).await?;
+    Ok(Failure::new(
+        Exit::Code(task.status.error_code.unwrap_or(125)),
+        format!("container {}: {why}", task.container_name),
+    ))
+}
+
 async fn wait_created(client: &Client, task: &str, started: bool) -> Result<TaskView> {
     let mut said = String::new();
     loop {
@@ -256,12 +272,8 @@ async fn wait_created(client: &Client, task: &str, started: bool) -> Result<Task
             said.clone_from(why);
             printer::message(&format!("container {} waits: {said}", view.container_name));
         }
-        let failed = view.status.state == TaskState::Failed || !view.blocked.is_empty();
-        if failed {
-            let why = if view.blocked.is_empty() { view.status.error.clone() } else { view.blocked.clone() };
-            let exit = view.status.error_code.map_or(Exit::Code(125), Exit::Code);
-            desired(client, task, DesiredTask::Removed, true).await?;
-            return Err(Failure::new(exit, format!("container {}: {why}", view.container_name)).into());
+        if view.status.state == TaskState::Failed || !view.blocked.is_empty() {
+            return Err(not_started(client, &view).await?.into());
         }
         let reached = match view.status.state {
             TaskState::Created => !started,

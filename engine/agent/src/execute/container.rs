@@ -37,7 +37,7 @@ fn require_owners(shared: &Shared, task: &TaskAssignment) -> Result<(), TaskFail
     let mut containers = owners(task).filter_map(|owner| state.observed.tasks.get(owner)?.container.as_ref());
     containers.find(|owner| owner.state == ContainerState::Exited).map_or(Ok(()), |owner| {
         Err(TaskFailure {
-            message: format!("container {}, whose namespace it joins, has exited", owner.name),
+            message: format!("container {}, whose namespace it joins, is not running", owner.name),
             code: 125,
         })
     })

@@ -47,7 +47,8 @@ pub(crate) fn plan(state: &State, request: &Act, moment: Moment) -> Result<Plann
 
 /// Refuses to pause a task on a node that cannot do it.
 fn check_freezers(draft: &Draft<'_>, request: &Act, tasks: &[TaskId]) -> Result<(), Refusal> {
-    let paused = tasks.iter().filter_map(|id| draft.task(id)).filter(|task| operation_for(task, request).is_some());
+    let paused =
+        tasks.iter().filter_map(|id| draft.task(id)).filter(|task| operation_for(draft.state, task, request).is_some());
     for task in paused {
         let node = task.node.as_ref().and_then(|node| draft.state.nodes.get(node));
         if let Some(node) = node.filter(|node| node.facts.lists(NodeFacts::MISSING_CONTROLLERS, "freezer")) {
@@ -268,7 +269,7 @@ fn plan_each(draft: &mut Draft<'_>, request: &Act, tasks: &[TaskId]) {
     let mut downs: Vec<(TaskId, OperationId)> = Vec::new();
     for id in tasks {
         let Some(task) = draft.task(id) else { continue };
-        let Some(verb) = operation_for(task, request) else { continue };
+        let Some(verb) = operation_for(draft.state, task, request) else { continue };
         let task = draft.task_mut(id);
         match request.action {
             Action::Pause => task.desired = DesiredTask::Paused,
@@ -290,10 +291,16 @@ fn plan_each(draft: &mut Draft<'_>, request: &Act, tasks: &[TaskId]) {
 }
 
 /// The operation for this task; `None` = the action does not apply to it.
-fn operation_for(task: &Task, request: &Act) -> Option<Verb> {
+fn operation_for(state: &State, task: &Task, request: &Act) -> Option<Verb> {
     let runs =
         task.desired == DesiredTask::Running && !matches!(task.status.state, TaskState::Exited | TaskState::Failed);
+    // The status is that of the last run until the next one is reported.
+    let will_run = state.follows(rules::CONFIRMED_STOPS)
+        && task.desired == DesiredTask::Running
+        && (runs || task.status.again || task.desired_generation > task.status.restart_generation);
     match request.action {
+        Action::Stop if will_run => Some(Verb::Stop),
+        Action::Kill if will_run => Some(Verb::Kill),
         Action::Pause if runs && task.released => Some(Verb::Pause),
         Action::Unpause if task.desired == DesiredTask::Paused => Some(Verb::Unpause),
         Action::Stop if runs || task.desired == DesiredTask::Paused => Some(Verb::Stop),

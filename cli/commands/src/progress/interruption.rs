@@ -1,0 +1,55 @@
+//! Notices that another command has undone what this one waits for.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use orch_api::control::TaskView;
+use orch_spec::assignment::DesiredTask::{self, Created, Running, Stopped};
+
+use super::{DesiredState, ObservedStack};
+
+/// By service and task: the desired state when it was first observed. Without the containers of `run`.
+#[derive(Debug, Default)]
+pub(super) struct FirstDesired(BTreeMap<String, BTreeMap<String, DesiredTask>>);
+
+impl FirstDesired {
+    pub(super) fn note(&mut self, task: &TaskView) {
+        if !task.one_off {
+            self.0.entry(task.service.clone()).or_default().entry(task.id.clone()).or_insert(task.desired);
+        }
+    }
+}
+
+/// What has happened, if the wait for these services (`None` = all) would never end, or end as a false success.
+pub(super) fn find(
+    observed: &ObservedStack,
+    services: Option<&BTreeSet<String>>,
+    desired: DesiredState,
+) -> Option<String> {
+    let mut awaited =
+        observed.first_desired.0.iter().filter(|(name, _)| services.is_none_or(|all| all.contains(*name)));
+    awaited.find_map(|(name, tasks)| {
+        let service = observed.services.get(name);
+        let run = service.and_then(|service| service.job.as_ref()?.run.as_ref());
+        // The control plane itself stops and removes runs of jobs.
+        if run.is_some_and(|run| run.job != *name || !run.error.is_empty())
+            || service.is_some_and(|service| service.orphan)
+        {
+            return None;
+        }
+        let needs_running =
+            desired == DesiredState::Ready || desired == DesiredState::Started && observed.update(name).is_some();
+        let event =
+            tasks.iter().find_map(|(id, first)| match (first, observed.tasks.get(id).map(|task| task.desired)) {
+                (Running, Some(Stopped | Created)) if needs_running => Some("stopped"),
+                (Running, None) if needs_running && is_empty(observed, services) => Some("removed"),
+                (Stopped | Created, Some(Running)) if desired == DesiredState::Stopped => Some("started"),
+                _ => None,
+            })?;
+        Some(format!("service {name} was {event} by another command"))
+    })
+}
+
+/// Whether none of these services has a task left. A single task also goes when it is replaced.
+fn is_empty(observed: &ObservedStack, services: Option<&BTreeSet<String>>) -> bool {
+    !observed.tasks.values().any(|task| !task.one_off && services.is_none_or(|all| all.contains(&task.service)))
+}
