@@ -612,7 +612,11 @@ fn have_containers<'t>(mut tasks: impl Iterator<Item = &'t TaskId>, observed: &O
 fn namespaces_run(task: &TaskAssignment, observed: &Observed) -> bool {
     owners(task).all(|owner| {
         observed.tasks.get(owner).is_some_and(|seen| {
-            seen.activity.is_none() && seen.container.as_ref().is_some_and(|c| c.state == ContainerState::Running)
+            seen.activity.is_none()
+                && seen
+                    .container
+                    .as_ref()
+                    .is_some_and(|c| matches!(c.state, ContainerState::Running | ContainerState::Paused))
         })
     })
 }

@@ -491,8 +491,7 @@ fn lost_owner(owner: Option<&Task>) -> Option<String> {
     let has_ended = matches!(owner.status.state, TaskState::Exited | TaskState::Failed)
         && !owner.status.again
         && owner.desired_generation <= owner.status.restart_generation;
-    let stays_down =
-        !owner.has_process() && (has_ended || matches!(owner.desired, DesiredTask::Created | DesiredTask::Stopped));
+    let stays_down = !owner.has_process() && (has_ended || owner.is_kept_stopped());
     stays_down.then(|| format!("container {}, whose namespace it joins, is not running", owner.container_name))
 }
 

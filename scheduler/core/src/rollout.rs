@@ -97,6 +97,9 @@ fn check_replacements(state: &State, stack: &str, name: &str, rollout: &mut Roll
             };
             rollout.replacements.insert(slot, SlotReplacement { deadline, ..replacement });
             continue;
+        } else if is_left_stopped(state, task) {
+            rollout.done += 1;
+            continue;
         } else if failure(state, task).is_some() || replacement.deadline <= now {
             rollout.failed.insert(replacement.task);
         } else if task.is_ready() && !has_older_task(state, stack, name, task) {
@@ -125,12 +128,17 @@ fn has_older_task(state: &State, stack: &str, name: &str, task: &Task) -> bool {
 fn check_monitored(state: &State, rollout: &mut Rollout) {
     for (id, until) in std::mem::take(&mut rollout.monitored) {
         let Some(task) = state.tasks.get(&id).filter(|task| !task.is_retiring()) else { continue };
-        if failure(state, task).is_some() && !is_interrupted(state, task) {
+        if failure(state, task).is_some() && !is_interrupted(state, task) && !is_left_stopped(state, task) {
             rollout.failed.insert(id);
         } else if until > state.time {
             rollout.monitored.insert(id, until);
         }
     }
+}
+
+/// Whether a new task can neither become ready nor fail.
+fn is_left_stopped(state: &State, task: &Task) -> bool {
+    state.follows(rules::STOPPED_IN_UPDATES) && task.is_kept_stopped()
 }
 
 /// Whether a user stops or restarts a task with `x-auto-update`. That says nothing about its image, which a failure would ban.

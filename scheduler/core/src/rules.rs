@@ -93,6 +93,8 @@ pub(crate) const SIGNATURES: u32 = 26;
 pub(crate) const CONFIRMED_STOPS: u32 = 26;
 /// A task is blocked if it would join a namespace of a container that stays down.
 pub(crate) const EXITED_OWNERS: u32 = 26;
+/// `up` replaces stopped replicas at once, and a rolling update does not wait for a replica that a user has stopped.
+pub(crate) const STOPPED_IN_UPDATES: u32 = 26;
 
 /// The newest rule of this version. The first release has none.
 pub const NEWEST: u32 = VOLUME_STAMPS;

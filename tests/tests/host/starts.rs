@@ -138,3 +138,54 @@ fn wait_fails_if_another_command_undoes_it() {
         waiting.exits_within(WAIT_TIMEOUT).fails().says(&[&format!("service web was {event} by another command")]);
     }
 }
+
+#[test]
+fn update_starts_stopped_replicas_and_a_rollback_leaves_them() {
+    let host = Host::with_busybox();
+    let up = |version: u8| {
+        let deploy = "{replicas: 2, update_config: {order: start-first, monitor: 100ms}}";
+        host.stack(&format!("name: s\nservices: {{web: {{image: busybox, init: true, command: [sleep, '99{version}'], deploy: {deploy}}}}}"));
+        host.orch(&["up", "-d"]).ok();
+    };
+    let running = || host.orch(&["container", "ls", "-q"]).ok().text().lines().count();
+    up(1);
+    for (version, stop) in [(2, &["stop"][..]), (3, &["container", "stop", "s-web-2"])] {
+        host.orch(stop).ok();
+        up(version);
+        assert_eq!(running(), 2, "{stop:?}");
+    }
+    host.orch(&["stop"]).ok();
+    host.orch(&["service", "rollback", "web"]).ok();
+    assert_eq!(running(), 0);
+    up(2);
+    assert_eq!(running(), 2);
+}
+
+#[test]
+fn removal_of_a_container_does_not_start_its_dependents() {
+    let host = Host::with_busybox();
+    host.stack(
+        "name: s
+services:
+  migration: {image: busybox, init: true, command: [sleep, '999']}
+  app: {image: busybox, init: true, command: [sleep, '999'], depends_on: {migration: {condition: service_completed_successfully}}}",
+    );
+    let up = host.start(&["up", "-d", "--wait"]);
+    up.says("s-migration-1  Started");
+    host.orch(&["container", "rm", "-f", "s-migration-1"]).ok();
+    up.exits_within(WAIT_TIMEOUT).fails();
+    assert_eq!(host.orch(&["container", "ls", "-q"]).ok().text().trim(), "");
+}
+
+#[test]
+fn paused_container_can_be_joined_and_a_refused_join_with_rm_leaves_nothing() {
+    let host = Host::with_busybox();
+    let container = |words: &str| host.orch(&Vec::from_iter(["container"].into_iter().chain(words.split(' '))));
+    container("run -d --init --name owner busybox sleep 999").ok();
+    container("pause owner").ok();
+    container("run --rm --network container:owner busybox true").ok();
+    container("stop owner").ok();
+    container("create --rm --name guest --network container:owner busybox true").ok();
+    container("start guest").fails().says(&["owner is not running"]);
+    until(WAIT_TIMEOUT, "it is removed", || !container("ls -a").ok().text().contains("guest"));
+}

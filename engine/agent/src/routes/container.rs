@@ -241,7 +241,18 @@ pub(super) async fn restart(
 async fn restart_container(shared: &Arc<Shared>, container: ContainerId, request: StopRequest) -> Answer<()> {
     let stop_signal = signal(&request)?;
     let task = TaskId::from(container.0);
-    local::check_owners(shared, &task)?;
+    if let Err(refusal) = local::check_owners(shared, &task) {
+        // Docker's client waits for the removal that follows a failed start with `--rm`.
+        let is_removed_on_exit = shared
+            .lock()
+            .locals
+            .get(&task)
+            .is_some_and(|local| local.auto_remove && local.task.desired == DesiredTask::Created);
+        if is_removed_on_exit {
+            local::change_task(shared, &task, |task| task.desired = DesiredTask::Removed).await?;
+        }
+        return Err(refusal.into());
+    }
     let mut wanted = 0;
     local::change_task(shared, &task, |task| {
         task.desired = DesiredTask::Running;

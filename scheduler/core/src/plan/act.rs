@@ -383,6 +383,9 @@ pub(crate) fn plan_desired(state: &State, request: &SetTaskDesired, moment: Mome
             task.stop_timeout = request.timeout;
             task.stop_signal.clone_from(&request.signal);
             draft.task_operation(Verb::Remove, id, "");
+            if state.follows(rules::AS_COMPOSE) {
+                hold_dependents(&mut draft);
+            }
         }
     }
     task::check_ports(&mut draft)?;

@@ -58,7 +58,8 @@ pub(crate) fn plan(draft: &mut Draft<'_>, desired: &DesiredService<'_>, cascade:
     }
     let follows = restart_cause(&revision.spec, cascade);
     let mut rolled = Vec::new();
-    let uses_rollout = uses_rollout(draft, desired, &revision.spec);
+    let are_all_stopped = skip_rollout_of_stopped(draft, desired, &mut present);
+    let uses_rollout = !are_all_stopped && uses_rollout(draft, desired, &revision.spec);
     let is_rolling_already = is_rolling_already(draft, desired);
     if !uses_rollout && present.iter().any(|(_, reason)| reason.is_some()) {
         record_former(draft, desired);
@@ -112,6 +113,27 @@ fn uses_rollout(draft: &Draft<'_>, desired: &DesiredService<'_>, spec: &ServiceS
         && draft.restored_images.is_none()
         && !spec.deploy.mode.is_job()
         && !replacement::has_joined_containers(draft, desired.service)
+}
+
+/// Has stopped replicas recreated at once: a rolling update would leave them stopped. Returns whether that applies to all replicas.
+fn skip_rollout_of_stopped(
+    draft: &Draft<'_>,
+    desired: &DesiredService<'_>,
+    present: &mut [(TaskId, Option<RecreateReason>)],
+) -> bool {
+    if !desired.start || !draft.state.follows(rules::STOPPED_IN_UPDATES) || tries_image(draft, desired) {
+        return false;
+    }
+    let is_stopped = |id: &TaskId| draft.task(id).is_some_and(Task::is_kept_stopped);
+    let are_all_stopped = present.iter().all(|(id, _)| is_stopped(id));
+    // The update of the others runs these steps before any new replica.
+    let has_steps = draft.revision(desired.revision).spec.pre_start.iter().any(|step| !step.per_replica);
+    for (id, reason) in present.iter_mut().filter(|_| are_all_stopped || !has_steps) {
+        if let Some(reason) = reason {
+            reason.at_once |= is_stopped(id);
+        }
+    }
+    are_all_stopped
 }
 
 /// Whether this is an automatic update, or interrupts one and so inherits its unproved image.

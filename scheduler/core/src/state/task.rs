@@ -208,6 +208,11 @@ impl Task {
         )
     }
 
+    /// Whether a user has stopped it, or only created it.
+    pub(crate) fn is_kept_stopped(&self) -> bool {
+        matches!(self.desired, DesiredTask::Created | DesiredTask::Stopped)
+    }
+
     /// Whether it was ever started.
     pub fn was_started(&self) -> bool {
         self.status.started_at.is_some() || self.has_process() || self.status.state == TaskState::Exited
