@@ -232,23 +232,23 @@ fn only_ephemeral_containers_skip_syncs() {
 
 /// Unmounting an overlay waits until the host's whole file system is written: no exit of a container may wait for that.
 #[test]
-fn shim_keeps_a_containers_mounts_beyond_its_exit() {
+fn shim_keeps_a_containers_root_beyond_its_exit() {
     let host = Host::new();
     let staying = host.start_args(&["/bin/sleep", "1000"]);
     let (config, tell) = host.controlled("echo ready; until [ -e /host/end ]; do sleep 0.01; done");
     let id = host.start(config);
     eventually("it runs", || host.output(&id) == "ready\n");
-    let name = |pid: i32, which: &str| std::fs::read_link(format!("/proc/{pid}/{which}")).unwrap_or_default();
-    let mounts = name(host.state(&id).pid, "ns/mnt");
+    let device = |path: std::path::PathBuf| nix::sys::stat::stat(&path).map(|found| found.st_dev);
+    let root = device(format!("/proc/{}/root", host.state(&id).pid).into()).unwrap();
     let [shim] = host.shims()[..] else { panic!("one shim") };
     let holds = || {
         let descriptors = std::fs::read_dir(format!("/proc/{shim}/fd")).unwrap();
-        descriptors.flatten().any(|entry| std::fs::read_link(entry.path()).is_ok_and(|target| target == mounts))
+        descriptors.flatten().any(|entry| device(entry.path()) == Ok(root))
     };
     assert!(holds());
     std::fs::write(tell.join("end"), "").unwrap();
     host.wait(&id);
-    eventually("its mounts are released", || !holds());
+    eventually("its root is released", || !holds());
     assert_eq!(host.shims(), [shim], "for what runs on");
     host.engine().remove(&staying, true, false).unwrap();
 }
