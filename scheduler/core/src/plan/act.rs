@@ -213,11 +213,7 @@ fn restart(draft: &mut Draft<'_>, request: &Act, mut tasks: Vec<TaskId>) -> Resu
 
 /// Whether a dependency of the task is stopped, and stays so. The restart would wait for it without end.
 fn needs_stopped_task(draft: &Draft<'_>, task: &Task, restarted: &BTreeSet<TaskId>) -> bool {
-    let stays_stopped = |other: &Task| {
-        other.is_replica()
-            && matches!(other.desired, DesiredTask::Created | DesiredTask::Stopped)
-            && !restarted.contains(&other.id)
-    };
+    let stays_stopped = |other: &Task| other.is_replica() && other.is_kept_stopped() && !restarted.contains(&other.id);
     let mut dependencies = draft.revision(task.revision).spec.depends_on.keys();
     draft.state.follows(rules::AS_COMPOSE)
         && dependencies.any(|name| draft.tasks_of(name).into_iter().any(stays_stopped))

@@ -104,18 +104,22 @@ fn remove_own_tasks(draft: &mut Draft<'_>, desired: &DesiredService<'_>) -> Resu
 /// Whether changes are rolled out: always in a cluster, and elsewhere if the file has an `update_config` or steps that must succeed before
 /// the old tasks stop. Otherwise all tasks are replaced at once, as in Compose; so are tasks whose namespaces other containers join.
 fn uses_rollout(draft: &Draft<'_>, desired: &DesiredService<'_>, spec: &ServiceSpec) -> bool {
-    let has_steps = || spec.pre_start.iter().any(|step| !step.per_replica);
     (draft.state.is_cluster()
         || tries_image(draft, desired)
         || spec.deploy.update_config.is_some()
-        || draft.state.follows(rules::STEPS_BEFORE_ANY_UPDATE) && has_steps())
+        || draft.state.follows(rules::STEPS_BEFORE_ANY_UPDATE) && has_shared_steps(spec))
         && desired.start
         && draft.restored_images.is_none()
         && !spec.deploy.mode.is_job()
         && !replacement::has_joined_containers(draft, desired.service)
 }
 
-/// Has stopped replicas recreated at once: a rolling update would leave them stopped. Returns whether that applies to all replicas.
+/// Whether a `pre_start` step runs once for the service.
+fn has_shared_steps(spec: &ServiceSpec) -> bool {
+    spec.pre_start.iter().any(|step| !step.per_replica)
+}
+
+/// Marks stopped replicas to be recreated at once: a rolling update would leave them stopped. Returns whether all replicas are stopped.
 fn skip_rollout_of_stopped(
     draft: &Draft<'_>,
     desired: &DesiredService<'_>,
@@ -127,7 +131,7 @@ fn skip_rollout_of_stopped(
     let is_stopped = |id: &TaskId| draft.task(id).is_some_and(Task::is_kept_stopped);
     let are_all_stopped = present.iter().all(|(id, _)| is_stopped(id));
     // The update of the others runs these steps before any new replica.
-    let has_steps = draft.revision(desired.revision).spec.pre_start.iter().any(|step| !step.per_replica);
+    let has_steps = has_shared_steps(&draft.revision(desired.revision).spec);
     for (id, reason) in present.iter_mut().filter(|_| are_all_stopped || !has_steps) {
         if let Some(reason) = reason {
             reason.at_once |= is_stopped(id);
