@@ -170,11 +170,20 @@ services:
   migration: {image: busybox, init: true, command: [sleep, '999']}
   app: {image: busybox, init: true, command: [sleep, '999'], depends_on: {migration: {condition: service_completed_successfully}}}",
     );
+    for removal in
+        ["container rm -f s-migration-1", "scale migration=0", "up -d --scale migration=0 migration", "down migration"]
+    {
+        let up = host.start(&["up", "-d", "--wait"]);
+        up.says("s-migration-1  Started");
+        host.orch(&Vec::from_iter(removal.split(' '))).ok();
+        up.exits_within(WAIT_TIMEOUT).fails();
+        assert_eq!(host.orch(&["container", "ls", "-q"]).ok().text().trim(), "", "{removal}");
+    }
+    // This command asks for both.
     let up = host.start(&["up", "-d", "--wait"]);
     up.says("s-migration-1  Started");
-    host.orch(&["container", "rm", "-f", "s-migration-1"]).ok();
-    up.exits_within(WAIT_TIMEOUT).fails();
-    assert_eq!(host.orch(&["container", "ls", "-q"]).ok().text().trim(), "");
+    host.orch(&["up", "-d", "--wait", "--scale", "migration=0"]).ok();
+    assert!(host.orch(&["container", "ls"]).ok().text().contains("s-app-1"));
 }
 
 #[test]

@@ -38,9 +38,6 @@ pub(crate) fn plan(state: &State, request: &Act, moment: Moment) -> Result<Plann
             plan_each(&mut draft, request, &tasks)
         }
     }
-    if request.action == Action::Remove && state.follows(rules::AS_COMPOSE) {
-        hold_dependents(&mut draft);
-    }
     task::check_ports(&mut draft)?;
     Ok(draft.finish())
 }
@@ -59,25 +56,6 @@ fn check_freezers(draft: &Draft<'_>, request: &Act, tasks: &[TaskId]) -> Result<
         }
     }
     Ok(())
-}
-
-/// Keeps tasks from starting only because the dependency that they wait for is removed.
-pub(super) fn hold_dependents(draft: &mut Draft<'_>) {
-    let is_removed = |service: &String| {
-        let had_replicas = draft.state.service_tasks(&draft.stack.name, service).any(Task::is_replica);
-        had_replicas && draft.replicas_of(service).is_empty()
-    };
-    let waits = |task: &&Task| {
-        let mut required = draft.revision(task.revision).spec.depends_on.iter().filter(|(_, it)| it.required);
-        task.desired == DesiredTask::Running
-            && !task.released
-            && !task.ungated
-            && required.any(|(name, _)| is_removed(name))
-    };
-    let tasks = draft.state.stack_tasks(&draft.stack.name).filter_map(|task| draft.task(&task.id));
-    for id in tasks.filter(waits).map(|task| task.id.clone()).collect::<Vec<_>>() {
-        draft.task_mut(&id).desired = DesiredTask::Created;
-    }
 }
 
 /// The selected tasks, by service and number.
@@ -379,9 +357,6 @@ pub(crate) fn plan_desired(state: &State, request: &SetTaskDesired, moment: Mome
             task.stop_timeout = request.timeout;
             task.stop_signal.clone_from(&request.signal);
             draft.task_operation(Verb::Remove, id, "");
-            if state.follows(rules::AS_COMPOSE) {
-                hold_dependents(&mut draft);
-            }
         }
     }
     task::check_ports(&mut draft)?;

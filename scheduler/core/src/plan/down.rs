@@ -9,7 +9,6 @@ use super::order::order_stops;
 use super::{Moment, OperationId, Planned, ResourceKind, Verb};
 use crate::command::Down;
 use crate::error::{Missing, Refusal};
-use crate::rules;
 use crate::state::{Removing, State};
 
 pub(crate) fn plan(state: &State, request: &Down, moment: Moment) -> Result<Planned, Refusal> {
@@ -37,9 +36,6 @@ pub(crate) fn plan(state: &State, request: &Down, moment: Moment) -> Result<Plan
             remove_volumes(&mut draft, &downs);
         }
     } else {
-        if state.follows(rules::AS_COMPOSE) {
-            super::act::hold_dependents(&mut draft);
-        }
         for service in &services {
             draft.stack.services.remove(service);
         }

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use orch_spec::assignment::{DesiredTask, NetworkName, NodeId, TaskId};
 
 use super::{Moment, Operation, OperationId, Plan, Planned, ResourceKind, Verb};
-use crate::identity;
 use crate::operation::Answer;
 use crate::state::{Network, Revision, RevisionId, Stack, State, Task, TaskIndex, Tasks, Volume};
+use crate::{identity, rules};
 
 /// New and changed records; executing a plan copies them into the state.
 #[derive(Debug, Default)]
@@ -54,6 +54,8 @@ pub(crate) struct Draft<'s> {
     pub(crate) restored_images: Option<BTreeMap<String, String>>,
     /// No user watches this update, so it is monitored on a single host, too.
     pub(crate) is_automatic: bool,
+    /// Services that the plan is asked to start.
+    pub(crate) started: BTreeSet<String>,
 }
 
 impl<'s> Draft<'s> {
@@ -87,10 +89,43 @@ impl<'s> Draft<'s> {
             recreates: false,
             restored_images: None,
             is_automatic: false,
+            started: BTreeSet::new(),
         }
     }
 
     pub(crate) fn finish(mut self) -> Planned {
+        if self.state.follows(rules::AS_COMPOSE) {
+            self.hold_dependents();
+        }
+        self.finish_unattended()
+    }
+
+    /// Keeps tasks from starting only because the plan removes the dependency that they wait for.
+    fn hold_dependents(&mut self) {
+        let was_replica =
+            |task: &&Task| !task.is_replica() && self.state.tasks.get(&task.id).is_some_and(Task::is_replica);
+        let mut removed: BTreeSet<&String> =
+            self.records.tasks.values().filter(was_replica).map(|task| &task.service).collect();
+        removed.retain(|service| self.replicas_of(service).is_empty());
+        if removed.is_empty() {
+            return;
+        }
+        let waits = |task: &&Task| {
+            let mut required = self.revision(task.revision).spec.depends_on.iter().filter(|(_, it)| it.required);
+            task.desired == DesiredTask::Running
+                && !task.released
+                && !task.ungated
+                && !self.started.contains(&task.service)
+                && required.any(|(name, _)| removed.contains(name))
+        };
+        let tasks = self.state.stack_tasks(&self.stack.name).filter_map(|task| self.task(&task.id));
+        for id in tasks.filter(waits).map(|task| task.id.clone()).collect::<Vec<_>>() {
+            self.task_mut(&id).desired = DesiredTask::Created;
+        }
+    }
+
+    /// Holds no dependents, because no user would start them again.
+    pub(crate) fn finish_unattended(mut self) -> Planned {
         self.records.stack = Some(self.stack);
         self.plan.break_circles();
         let answer = Answer { plan: self.plan, warnings: self.warnings, ..Answer::default() };

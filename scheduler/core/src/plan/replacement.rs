@@ -144,7 +144,7 @@ pub(crate) fn plan_relocations(
     for (service, nodes) in missing {
         add_global(&mut draft, service, nodes)?;
     }
-    Ok(draft.finish())
+    Ok(draft.finish_unattended())
 }
 
 /// Adds one task of a global service per node.

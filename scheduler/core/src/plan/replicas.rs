@@ -31,6 +31,9 @@ pub(crate) struct Cascade {
 /// Plans one service. Its dependencies must be planned already.
 pub(crate) fn plan(draft: &mut Draft<'_>, desired: &DesiredService<'_>, cascade: &mut Cascade) -> Result<(), Refusal> {
     check(draft, desired)?;
+    if desired.start {
+        draft.started.insert(desired.service.to_owned());
+    }
     if runs_only_as_scheduled(draft, desired) {
         return remove_own_tasks(draft, desired);
     }
