@@ -74,6 +74,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
+use orch_lean::Order;
 pub use orch_oci::{
     Descriptor, Digest, DigestError, Empty, Healthcheck, History, ImageConfig, Index, Manifest, Packed, PackedBlob,
     Platform, Reference, ReferenceError, media,
@@ -277,7 +278,7 @@ impl ImageStore {
                 }
             }
         }
-        images.sort_by(|a, b| b.added.cmp(&a.added).then(a.id.cmp(&b.id)));
+        images.order_by(|a, b| b.added.cmp(&a.added).then(a.id.cmp(&b.id)));
         Ok(images)
     }
 
@@ -391,12 +392,12 @@ impl ImageStore {
         let manifest: Manifest = self
             .blobs
             .read(record.manifest, MAX_DOCUMENT_BYTES)
-            .and_then(|bytes| Ok(serde_json::from_slice(&bytes)?))
+            .and_then(|bytes| Ok(orch_lean::json::from_slice(&bytes)?))
             .map_err(damaged)?;
         let config: ImageDocument = self
             .blobs
             .read(id, MAX_DOCUMENT_BYTES)
-            .and_then(|bytes| Ok(serde_json::from_slice(&bytes)?))
+            .and_then(|bytes| Ok(orch_lean::json::from_slice(&bytes)?))
             .map_err(damaged)?;
         let chains = chains(&config.rootfs.diff_ids);
         Ok(Arc::new(Documents { manifest, config, chains, unpacked: OnceLock::new() }))

@@ -174,7 +174,7 @@ pub(crate) fn stop_config(directory: impl AsFd) -> StopConfig {
 /// Reads a record. One that is missing, empty or truncated counts as none: only a power cut leaves it truncated.
 pub(crate) fn read_json<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
     match std::fs::read(path) {
-        Ok(text) => Ok(serde_json::from_slice(&text).ok()),
+        Ok(text) => Ok(orch_lean::json::from_slice(&text).ok()),
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(e) => Err(e),
     }

@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use nix::mount::{MntFlags, umount2};
+use orch_lean::Order;
 use orch_stamp::Stamp;
 use serde::{Deserialize, Serialize};
 
@@ -258,7 +259,7 @@ impl VolumeStore {
                 Some(Err(e)) => return Err(e),
             }
         }
-        volumes.sort_by(|a, b| a.name.cmp(&b.name));
+        volumes.order_by(|a, b| a.name.cmp(&b.name));
         Ok(volumes)
     }
 

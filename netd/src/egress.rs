@@ -7,6 +7,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::{Arc, Mutex};
 
 use nix::errno::Errno;
+use orch_lean::Collect;
 
 pub use guard::{Asked, Guard};
 
@@ -72,7 +73,8 @@ impl Guards {
 
     /// Takes over the guards of an earlier agent, with the addresses that they allow.
     pub(crate) fn adopt(&self, records: &[SandboxRecord], networks: &Networks) {
-        let planned = records.iter().filter_map(|it| Some((it.config.id.clone(), self.plan(it, networks)?))).collect();
+        let planned =
+            records.iter().filter_map(|it| Some((it.config.id.clone(), self.plan(it, networks)?))).collect_map();
         let mut guarded = lock(&self.guarded);
         *guarded = planned;
         let exists = tables(&self.table)[0].exists(self.host.table().socket()).unwrap_or(false);

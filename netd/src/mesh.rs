@@ -22,6 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
 use nix::errno::Errno;
+use orch_lean::{Collect, Order};
 
 use crate::address::Mac;
 use crate::cluster::{ClusterReport, DesiredCluster, Mesh, MeshBackend, MeshPort};
@@ -76,7 +77,7 @@ pub(crate) fn rule_preferences() -> std::ops::Range<u32> {
 
 /// Numbers these peers: known ones keep their number, new ones get the lowest free ones.
 pub(crate) fn assign_numbers(peers: &[IpAddr], before: &NodeNumbers) -> NodeNumbers {
-    let mut numbers: NodeNumbers = peers.iter().filter_map(|peer| Some((*peer, *before.get(peer)?))).collect();
+    let mut numbers: NodeNumbers = peers.iter().filter_map(|peer| Some((*peer, *before.get(peer)?))).collect_map();
     let mut used: BTreeSet<u16> = numbers.values().copied().collect();
     for peer in peers {
         if !numbers.contains_key(peer)
@@ -209,7 +210,7 @@ pub(crate) fn elements(
         let element = ruleset::protocol_port(host, port.protocol, port.port);
         elements.push((if host.is_some() { Set::MeshPortsAt } else { Set::MeshPorts }, element.clone()));
         let mut backends: Vec<&MeshBackend> = reachable(port, desired).collect();
-        backends.sort();
+        backends.order();
         let weights: Vec<(IpAddr, u16)> =
             backends.iter().map(|backend| (backend.address.into(), backend.weight)).collect();
         let assigned = slots::assign(&weights);

@@ -10,6 +10,7 @@ use std::net::IpAddr;
 
 use nix::errno::Errno;
 use nix::mount::{MntFlags, umount2};
+use orch_lean::Collect;
 
 use crate::address::Mac;
 use crate::config::{Endpoint, EndpointConfig, NetworkId, OnBound, Sandbox, SandboxConfig, SandboxId};
@@ -240,7 +241,8 @@ impl Sandboxes {
         endpoints: &[Endpoint],
         networks: &Networks,
     ) -> Result<(), NetdError> {
-        let mut bridges: BTreeMap<&NetworkId, u32> = networks.iter().map(|(id, network)| (id, network.index)).collect();
+        let mut bridges: BTreeMap<&NetworkId, u32> =
+            networks.iter().map(|(id, network)| (id, network.index)).collect_map();
         self.create_lan_interfaces(outside, namespace, endpoints, networks)?;
         let is_bridged = |at: &usize| on_lans(&endpoints[*at..=*at], networks).next().is_none();
         let mut left: Vec<usize> = (0..endpoints.len()).filter(is_bridged).collect();

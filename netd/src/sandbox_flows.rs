@@ -12,6 +12,7 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::thread::JoinHandle;
 
 use nix::errno::Errno;
+use orch_lean::Collect;
 
 use crate::cluster::Service;
 use crate::conntrack::{Conntrack, Flow};
@@ -126,7 +127,7 @@ fn delete_stale(namespace: &Path, changed: &[ChangedService], services: &Mutex<A
         let mut conntrack = Conntrack::open()?;
         let failed = |error: NetlinkError| io::Error::from(error.errno);
         let changed: BTreeMap<IpAddr, bool> =
-            changed.iter().map(|service| (service.vip, service.is_available)).collect();
+            changed.iter().map(|service| (service.vip, service.is_available)).collect_map();
         let mut flows = conntrack.flows_to(&changed.keys().copied().collect()).map_err(failed)?;
         // Read after the flows, so that it includes every backend that a listed flow may have reached.
         let services = Arc::clone(&lock(services));

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use nix::sys::statfs::{FsType, statfs};
+use orch_lean::Collect;
 
 use crate::cluster::ClusterReport;
 use crate::config::{
@@ -125,8 +126,9 @@ struct Recorded {
 }
 
 fn plan(desired: &DesiredNetworking, recorded: &Recorded, observed: &Observed) -> Vec<NetOp> {
-    let wanted: BTreeMap<&SandboxId, &SandboxConfig> = desired.sandboxes.iter().map(|s| (&s.id, s)).collect();
-    let wanted_networks: BTreeMap<&NetworkId, &NetworkConfig> = desired.networks.iter().map(|n| (&n.id, n)).collect();
+    let wanted: BTreeMap<&SandboxId, &SandboxConfig> = desired.sandboxes.iter().map(|s| (&s.id, s)).collect_map();
+    let wanted_networks: BTreeMap<&NetworkId, &NetworkConfig> =
+        desired.networks.iter().map(|n| (&n.id, n)).collect_map();
     let mut plan = Vec::new();
     let idle = |id: &&SandboxId| !recorded.busy.contains(*id);
     plan.extend(
@@ -239,7 +241,7 @@ impl Sandboxes {
         let sandboxes: Vec<SandboxRecord> = record::read_all(&self.host.run_dir.sandboxes());
         let links: BTreeMap<String, u32> = {
             let links = self.host.list_links()?;
-            links.into_iter().map(|link| (link.name, link.index)).collect()
+            links.into_iter().map(|link| (link.name, link.index)).collect_map()
         };
         let clustered: Option<ClusterRecord> = record::read(&self.host.run_dir.cluster());
         if let Some(record) = &clustered {
@@ -359,8 +361,8 @@ impl Sandboxes {
     fn recorded(&self) -> Recorded {
         let state = self.state();
         Recorded {
-            networks: state.networks.iter().map(|(id, network)| (id.clone(), network.record.clone())).collect(),
-            sandboxes: state.sandboxes.iter().map(|(id, sandbox)| (id.clone(), sandbox.record.clone())).collect(),
+            networks: state.networks.iter().map(|(id, network)| (id.clone(), network.record.clone())).collect_map(),
+            sandboxes: state.sandboxes.iter().map(|(id, sandbox)| (id.clone(), sandbox.record.clone())).collect_map(),
             busy: state.busy.clone(),
             removed_links: state.removed_links.clone(),
             bridge_prefix: self.host.names.bridge_prefix(),
@@ -379,7 +381,7 @@ impl Sandboxes {
             nft::chains(self.host.table().socket(), Family::Inet).map_err(NetdError::link("list nftables chains"))?;
         let namespaces = std::fs::read_dir(self.host.run_dir.namespaces()).into_iter().flatten().flatten();
         Ok(Observed {
-            links: all.into_iter().map(|link| (link.name.clone(), link)).collect(),
+            links: all.into_iter().map(|link| (link.name.clone(), link)).collect_map(),
             addresses: addresses.into_iter().map(|(link, prefix)| (link, prefix.address)).collect(),
             namespaces: namespaces.filter_map(|entry| entry.file_name().into_string().ok()).collect(),
             has_table: chains.iter().any(|chain| chain.table == table),

@@ -9,7 +9,7 @@ use std::path::Path;
 fn main() -> io::Result<()> {
     let mut hasher = DefaultHasher::new();
     // The state holds services as the other crate writes them.
-    for folder in ["src", "../spec/src"] {
+    for folder in ["src", "../spec/src", "../../engine/lean/src"] {
         println!("cargo:rerun-if-changed={folder}");
         add(Path::new(folder), &mut hasher)?;
     }

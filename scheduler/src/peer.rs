@@ -37,7 +37,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use http_body_util::{BodyExt, Full};
+use http_body_util::BodyExt;
 use hyper::header::{CONNECTION, CONTENT_TYPE, HOST, UPGRADE};
 use hyper::{Request, StatusCode};
 use hyper_util::rt::TokioIo;
@@ -402,10 +402,9 @@ impl Peers {
 
 async fn upgrade(stream: TlsStream<TcpStream>, call: RawCall, protocol: &'static str) -> Result<Upgraded, CallError> {
     detect_dead_peer(stream.get_ref().0)?;
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    tokio::spawn(connection.with_upgrades());
+    let mut sender = orch_api::client::handshake(Box::new(stream)).await?;
     let request = Request::builder().method(&call.rule.method).uri(call.uri).header(HOST, "orch");
-    let request = request.header(CONNECTION, "Upgrade").header(UPGRADE, protocol).body(Full::new(Bytes::new()));
+    let request = request.header(CONNECTION, "Upgrade").header(UPGRADE, protocol).body(axum::body::Body::empty());
     let response = sender.send_request(request.map_err(io::Error::other)?).await?;
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         return Err(refused(response).await);
@@ -447,7 +446,7 @@ async fn refused(response: hyper::Response<hyper::body::Incoming>) -> CallError 
         Ok(body) => body.to_bytes(),
         Err(error) => return error.into(),
     };
-    match serde_json::from_slice::<ErrorBody>(&bytes) {
+    match orch_lean::json::from_slice::<ErrorBody>(&bytes) {
         Ok(body) => body.error.into(),
         Err(_) => io::Error::other(format!("{status} {}", String::from_utf8_lossy(&bytes).trim())).into(),
     }
@@ -462,15 +461,14 @@ pub async fn call<Out: DeserializeOwned>(stream: TlsStream<TcpStream>, call: Cal
 }
 
 fn decode<Out: DeserializeOwned>(answer: &[u8]) -> Result<Out, CallError> {
-    serde_json::from_slice(answer).map_err(CallError::Json)
+    orch_lean::json::from_slice(answer).map_err(CallError::Json)
 }
 
 async fn send(stream: TlsStream<TcpStream>, call: RawCall) -> Result<Bytes, CallError> {
     let body = call.body.map_err(CallError::Json)?;
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    tokio::spawn(connection);
+    let mut sender = orch_api::client::handshake(Box::new(stream)).await?;
     let request = Request::builder().method(&call.rule.method).uri(call.uri).header(HOST, "orch");
-    let request = request.header(CONTENT_TYPE, "application/json").body(Full::new(body));
+    let request = request.header(CONTENT_TYPE, "application/json").body(body.into());
     let response = sender.send_request(request.map_err(io::Error::other)?).await?;
     if !response.status().is_success() {
         return Err(refused(response).await);

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use orch_lean::Collect;
 use orch_spec::model::Ulimit;
 
 use crate::exit::Failure;
@@ -9,7 +10,7 @@ use crate::exit::Failure;
 /// Parses `KEY[=VALUE]` texts; a missing value is empty.
 pub(crate) fn labels(texts: &[String]) -> BTreeMap<String, String> {
     let pairs = texts.iter().map(|text| text.split_once('=').unwrap_or((text, "")));
-    pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
+    pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect_map()
 }
 
 /// Parses `NAME[=VALUE]`; `inherit` looks a missing value up.
@@ -23,7 +24,7 @@ pub(crate) fn variable(text: &str, inherit: impl FnOnce(&str) -> Option<String>)
 /// Parses the values of `--build-arg`. As with Docker, an argument that is set nowhere is not passed.
 pub(crate) fn build_arguments(texts: &[String], inherit: impl Fn(&str) -> Option<String>) -> BTreeMap<String, String> {
     let variables = texts.iter().map(|text| variable(text, &inherit));
-    variables.filter_map(|(name, value)| Some((name, value?))).collect()
+    variables.filter_map(|(name, value)| Some((name, value?))).collect_map()
 }
 
 /// Parses the values of `--ulimit`.
@@ -32,7 +33,7 @@ pub(crate) fn build_arguments(texts: &[String], inherit: impl Fn(&str) -> Option
 /// For the first invalid one.
 pub(crate) fn ulimits(texts: &[String]) -> Result<BTreeMap<String, Ulimit>, Failure> {
     let parse = |text: &String| Ulimit::parse_named(text).map_err(|e| Failure::usage(format!("--ulimit {text}: {e}")));
-    texts.iter().map(parse).collect()
+    texts.iter().map(parse).try_collect_map()
 }
 
 /// The fields of a value such as `a=1,"b=2,3"`: separated by commas, except within double quotes.

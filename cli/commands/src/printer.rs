@@ -146,7 +146,11 @@ fn template(text: &str) -> Result<Template, Failure> {
 
 /// Fills a template from a row.
 fn fill(template: &Template, row: &impl Serialize, form: Form) -> Result<String> {
-    let row = serde_json::to_value(row)?;
+    fill_from_json(template, &serde_json::to_vec(row)?, form)
+}
+
+fn fill_from_json(template: &Template, row: &[u8], form: Form) -> Result<String> {
+    let row: serde_json::Value = orch_lean::json::from_slice(row)?;
     template.fill(&row, &BTreeMap::new(), form).map_err(|error| match error {
         template::Error::Field(name) => {
             let known: Vec<&str> = row.as_object().into_iter().flat_map(|row| row.keys().map(String::as_str)).collect();

@@ -9,6 +9,7 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
 use anyhow::Result;
+use orch_lean::Collect;
 use orch_spec::copy::CopyOf;
 use orch_spec::load::{LoadRequest, ReadError, Skip, Source, is_true, load as load_spec};
 use orch_spec::model::{DevicePlace, MountSource, MountSpec, NoDevice, PortSpec, ServiceSpec, StackSpec};
@@ -140,7 +141,7 @@ impl Loaded {
 
     /// The services whose images can be built: the stack's, and those of other profiles that these are built on.
     pub(crate) fn buildable(&self) -> BTreeMap<&String, &ServiceSpec> {
-        self.spec.services.iter().chain(&self.inner.bases).collect()
+        self.spec.services.iter().chain(&self.inner.bases).collect_map()
     }
 
     /// Whether the file gives a service's image a name. Otherwise that follows from the stack's, and no registry has it.
@@ -238,7 +239,7 @@ fn request(settings: &Settings) -> Result<LoadRequest> {
     let working_dir = current_folder()?;
     // Stack files cannot contain variables that are not UTF-8.
     let environment: BTreeMap<String, String> =
-        std::env::vars_os().filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?))).collect();
+        std::env::vars_os().filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?))).collect_map();
     Ok(LoadRequest {
         files: settings.files.clone(),
         working_dir,
@@ -473,7 +474,7 @@ pub(crate) fn declared(settings: &Settings) -> Option<Declared> {
         built: built.map(|(name, _)| name.to_string()).collect(),
         images: entries("services")
             .filter_map(|(name, service)| Some((name.to_string(), service.node.get("image")?.as_text()?.to_owned())))
-            .collect(),
+            .collect_map(),
         volumes,
     })
 }
@@ -595,7 +596,7 @@ pub(crate) fn service(keys: &serde_json::Value) -> Result<ServiceSpec> {
         project_directory: Some(folder.clone()),
         working_dir: folder,
         // An env_file entry without a value is taken from the environment.
-        environment: std::env::vars().filter(|(name, _)| name == "HOME" || !source.env_files.is_empty()).collect(),
+        environment: std::env::vars().filter(|(name, _)| name == "HOME" || !source.env_files.is_empty()).collect_map(),
         ..LoadRequest::default()
     };
     let mut loaded = load_spec(&request, &source);

@@ -24,10 +24,13 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use orch_api::background;
 use orch_launch::{AgentOptions, READY_LINE, data_lock};
 use orch_scheduler::Control;
 use orch_scheduler::peer::{entry, restore};
 use tokio::signal::unix::{SignalKind, signal};
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::prelude::*;
 
 use crate::{rootless, unix_socket};
 use clients::Activity;
@@ -51,14 +54,7 @@ pub fn run(args: &AgentOptions) -> Result<()> {
     orch_engine::memory::limit_arenas(MALLOC_ARENAS);
     orch_engine::open_files::raise_limit();
     orch_netd::enable_port_helpers();
-    tracing_subscriber::fmt()
-        .with_env_filter(
-            tracing_subscriber::EnvFilter::try_from_env("ORCH_LOG")
-                .unwrap_or_else(|_| tracing_subscriber::EnvFilter::new("info")),
-        )
-        .with_writer(std::io::stderr)
-        .with_ansi(false)
-        .init();
+    start_log();
     // Commands start the agent by /proc/self/exe, so tools such as `ps` and `ss` would show it as "exe".
     let _ = nix::sys::prctl::set_name(c"orch");
     // A session of its own, independent of the terminal. Fails for a session leader, which is fine.
@@ -86,6 +82,19 @@ pub fn run(args: &AgentOptions) -> Result<()> {
     match result? {
         End::Exit => Ok(()),
         End::Restart => Err(restart(&args)),
+    }
+}
+
+/// Logs to standard error, by the levels of `ORCH_LOG`.
+fn start_log() {
+    let text = std::env::var("ORCH_LOG").unwrap_or_else(|_| "info".to_owned());
+    let parts: Vec<&str> = text.split(',').map(str::trim).filter(|part| !part.is_empty()).collect();
+    let levels = parts.join(",").parse::<Targets>().ok().filter(|_| !text.contains('['));
+    let filter = levels.clone().unwrap_or_else(|| Targets::new().with_default(tracing::Level::INFO));
+    let output = tracing_subscriber::fmt::layer().with_writer(std::io::stderr).with_ansi(false);
+    tracing_subscriber::registry().with(output).with(filter).init();
+    if levels.is_none() {
+        tracing::warn!("ORCH_LOG={text:?} is ignored: write levels such as `info,orch_netd=debug`");
     }
 }
 
@@ -127,7 +136,7 @@ async fn serve(args: &AgentOptions, lock: nix::fcntl::Flock<std::fs::File>, mut 
             supervisor.stopping();
             let _ = tokio::time::timeout(OPEN_REQUESTS_TIMEOUT, activity.answered()).await;
             let agent = composition.agent.clone();
-            let _ = tokio::task::spawn_blocking(move || {
+            let _ = background::spawn_blocking(move || {
                 if supervisor::host_is_shutting_down() {
                     tracing::info!("the host is shutting down: stopping containers");
                     agent.stop_for_host_shutdown();
@@ -150,7 +159,7 @@ async fn serve(args: &AgentOptions, lock: nix::fcntl::Flock<std::fs::File>, mut 
     }
     composition.agent.log_drivers().finish().await;
     let releasing = composition.agent.clone();
-    let _ = tokio::task::spawn_blocking(move || releasing.release()).await;
+    let _ = background::spawn_blocking(move || releasing.release()).await;
     if let Some(control) = &composition.control {
         control.shutdown().await;
     }

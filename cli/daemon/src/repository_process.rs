@@ -23,7 +23,7 @@ pub fn main() -> ExitCode {
     orch_engine::open_files::raise_limit();
     let _ = nix::sys::prctl::set_name(c"orch-repository");
     let mut line = String::new();
-    let Ok(Ok(job)) = io::stdin().lock().read_line(&mut line).map(|_| serde_json::from_str(&line)) else {
+    let Ok(Ok(job)) = io::stdin().lock().read_line(&mut line).map(|_| orch_lean::json::from_str(&line)) else {
         return ExitCode::FAILURE;
     };
     let ((sender, result), done) = (mpsc::channel(), Arc::new(AtomicU64::new(0)));
@@ -130,7 +130,7 @@ fn run(job: RepositoryJob, progress: orch_repository::Progress<'_>) -> Result<Re
             }
         }
         RepositoryAction::Commit { backup, volumes, replaces } => {
-            let volumes: Vec<_> = serde_json::from_value(volumes.into()).map_err(failed)?;
+            let volumes: Vec<_> = orch_lean::json::from_value(&volumes.into()).map_err(failed)?;
             let time =
                 jiff::Timestamp::from_millisecond(i64::try_from(backup.time).map_err(failed)?).map_err(failed)?;
             let (stack, name, cause, document) =

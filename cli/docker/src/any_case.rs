@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 
 use serde::de::value::{MapDeserializer, SeqDeserializer};
-use serde::de::{DeserializeOwned, IntoDeserializer, Visitor};
+use serde::de::{DeserializeOwned, Expected, IntoDeserializer, Visitor};
 use serde::{Deserializer, forward_to_deserialize_any};
 use serde_json::{Error, Map, Value};
 
@@ -39,7 +39,41 @@ fn rename(fields: &mut Map<String, Value>, names: &[&str]) {
 }
 
 /// A value, and the unknown fields so far.
-struct AnyCase<'v>(&'v mut Value, &'v RefCell<Vec<String>>);
+struct AnyCase<'v>(&'v mut Value, &'v Unknown);
+
+type Unknown = RefCell<Vec<String>>;
+
+fn items<'v>(items: &'v mut [Value], unknown: &'v Unknown) -> impl Iterator<Item = AnyCase<'v>> {
+    items.iter_mut().map(|item| AnyCase(item, unknown))
+}
+
+fn entries<'v>(
+    fields: &'v mut Map<String, Value>,
+    unknown: &'v Unknown,
+) -> impl Iterator<Item = (&'v str, AnyCase<'v>)> {
+    fields.iter_mut().map(|(name, value)| (name.as_str(), AnyCase(value, unknown)))
+}
+
+impl<'v> AnyCase<'v> {
+    /// The fields of a struct, with the names of its type.
+    fn fields(
+        self,
+        names: &[&str],
+        expected: &dyn Expected,
+    ) -> Result<impl Iterator<Item = (&'v str, Self)> + use<'v>, Error> {
+        // PHP and Lua write an empty object so.
+        if self.0.as_array().is_some_and(Vec::is_empty) {
+            *self.0 = Map::new().into();
+        }
+        let Value::Object(fields) = self.0 else {
+            return Err(serde::de::Error::custom(format!("invalid type: expected an object for {expected}")));
+        };
+        rename(fields, names);
+        let unknown = fields.iter().filter(|(name, value)| !names.contains(&name.as_str()) && is_set(value));
+        self.1.borrow_mut().extend(unknown.map(|(name, _)| name.clone()));
+        Ok(entries(fields, self.1))
+    }
+}
 
 impl IntoDeserializer<'_, Error> for AnyCase<'_> {
     type Deserializer = Self;
@@ -55,14 +89,12 @@ impl<'de> Deserializer<'de> for AnyCase<'_> {
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         let Self(value, unknown) = self;
         match value {
-            Value::Array(items) => {
-                SeqDeserializer::new(items.iter_mut().map(|item| AnyCase(item, unknown))).deserialize_any(visitor)
-            }
-            Value::Object(fields) => {
-                let fields = fields.iter_mut().map(|(name, value)| (name.as_str(), AnyCase(value, unknown)));
-                MapDeserializer::new(fields).deserialize_any(visitor)
-            }
-            plain => plain.clone().deserialize_any(visitor),
+            Value::Array(items) => SeqDeserializer::new(self::items(items, unknown)).deserialize_any(visitor),
+            Value::Object(fields) => MapDeserializer::new(entries(fields, unknown)).deserialize_any(visitor),
+            Value::Null => visitor.visit_unit(),
+            Value::Bool(flag) => visitor.visit_bool(*flag),
+            Value::Number(number) => (&*number).deserialize_any(visitor),
+            Value::String(text) => visitor.visit_str(text),
         }
     }
 
@@ -76,12 +108,7 @@ impl<'de> Deserializer<'de> for AnyCase<'_> {
         names: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Error> {
-        if let Value::Object(fields) = self.0 {
-            rename(fields, names);
-            let unknown = fields.iter().filter(|(name, value)| !names.contains(&name.as_str()) && is_set(value));
-            self.1.borrow_mut().extend(unknown.map(|(name, _)| name.clone()));
-        }
-        self.deserialize_any(visitor)
+        MapDeserializer::new(self.fields(names, &visitor)?).deserialize_any(visitor)
     }
 
     forward_to_deserialize_any! {

@@ -53,7 +53,7 @@ pub(crate) async fn read<T: DeserializeOwned>(body: Body) -> Result<T, Refusal> 
         .map_err(|_| Refusal::invalid(format!("cannot read the request body; the limit is {MAX_JSON_BYTES} bytes")))?;
     let invalid = |e: serde_json::Error| Refusal::invalid(format!("invalid JSON: {e}"));
     let text: &[u8] = if matches!(bytes.trim_ascii(), b"" | b"null") { b"{}" } else { &bytes };
-    let mut value: Value = serde_json::from_slice(text).map_err(invalid)?;
+    let mut value: Value = orch_lean::json::from_slice(text).map_err(invalid)?;
     if !value.is_object() {
         return Err(Refusal::invalid("invalid JSON: the body is no object"));
     }

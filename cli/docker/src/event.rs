@@ -8,6 +8,7 @@ use std::time::Duration;
 use axum::extract::State;
 use bytes::{BufMut, BytesMut};
 use jiff::Timestamp;
+use orch_api::background;
 use orch_api::node::{ContainerEvent, ContainerView, EventQuery};
 use orch_api::routes;
 use orch_spec::assignment::Health;
@@ -230,7 +231,7 @@ pub(crate) async fn events(State(docker): State<Arc<Docker>>, query: Query) -> A
     let mut news = docker.events.last.subscribe();
     let mut number = if since.or(until).is_some() { 0 } else { *news.borrow() };
     let (sender, body) = stream::body();
-    tokio::spawn(async move {
+    background::spawn(async move {
         let left = until.map(|until| {
             let left = until.as_nanosecond() - Timestamp::now().as_nanosecond();
             Duration::from_nanos(u64::try_from(left).unwrap_or(0)) + AGENT_EVENT_DELAY

@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, VecDeque};
 use std::hash::{BuildHasher, RandomState};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use axum::Json;
 use axum::extract::{Path, Request, State};
 use axum::http::StatusCode;
 use axum::response::IntoResponse;
+use orch_api::background;
 use orch_api::client::Upgraded;
+use orch_api::json::Json;
 use orch_api::node::{ContainerView, ExecRequest};
 use orch_api::routes;
 use orch_api::stream::{Frame, Kind, read_frame};
@@ -191,7 +192,7 @@ pub(crate) async fn start(State(docker): State<Arc<Docker>>, Path(id): Path<Stri
                 return Err(refusal);
             }
         };
-        tokio::spawn(async move {
+        background::spawn(async move {
             let code = loop {
                 match read_frame(&mut process).await {
                     Ok(Some(frame)) if frame.kind == Kind::Exit => break End::Exited(frame.number().unwrap_or(0)),

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
+use orch_lean::Collect;
 use regex_lite::Regex;
 use serde::Deserialize;
 
@@ -36,7 +37,7 @@ impl Filters {
             return Ok(Self::default());
         }
         let parsed: BTreeMap<String, Values> =
-            serde_json::from_str(text).map_err(|e| Refusal::invalid(format!("invalid filter: {e}")))?;
+            orch_lean::json::from_str(text).map_err(|e| Refusal::invalid(format!("invalid filter: {e}")))?;
         let filters = parsed.into_iter().map(|(name, values)| {
             let values = match values {
                 Values::List(values) => values,
@@ -45,7 +46,7 @@ impl Filters {
             };
             (name, values)
         });
-        Ok(Self(filters.collect()))
+        Ok(Self(filters.collect_map()))
     }
 
     /// The values of a filter; empty if it is not set.

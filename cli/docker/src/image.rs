@@ -6,12 +6,12 @@ mod transfer;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use axum::Json;
 use axum::extract::{Path, Request, State};
 use axum::http::StatusCode;
 use axum::response::IntoResponse;
 use jiff::Timestamp;
 use orch_api::client::ClientError;
+use orch_api::json::Json;
 use orch_api::query::{ImageListQuery, ImageQuery, ImageRemovalQuery, TagQuery};
 use orch_api::routes;
 use serde_json::{Value, json};
@@ -57,7 +57,7 @@ impl Docker {
         }
         let Some(text) = query.get("platform") else { return Ok(()) };
         let wanted: Value =
-            serde_json::from_str(text).map_err(|e| Refusal::invalid(format!("invalid platform: {e}")))?;
+            orch_lean::json::from_str(text).map_err(|e| Refusal::invalid(format!("invalid platform: {e}")))?;
         let parts = ["os", "architecture"].map(|field| wanted[field].as_str().unwrap_or_default());
         crate::platform::check(name, &self.image(name).await?, Some(&parts.join("/")))
     }

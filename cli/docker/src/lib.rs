@@ -40,6 +40,7 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use axum::http::{Request, Response};
+use orch_api::background;
 use orch_api::client::Client;
 use tower::ServiceExt;
 
@@ -85,7 +86,7 @@ impl DockerApi {
             data_dir: tokio::sync::OnceCell::new(),
         };
         let inner = Arc::new(docker);
-        tokio::spawn(event::follow_agent(Arc::downgrade(&inner)));
+        background::spawn(event::follow_agent(Arc::downgrade(&inner)));
         Self { inner }
     }
 

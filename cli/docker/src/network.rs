@@ -5,12 +5,12 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::IntoResponse;
 use jiff::Timestamp;
 use orch_api::control::{NetworkConnect, NetworkCreate, NetworkView};
+use orch_api::json::Json;
 use orch_api::node::ContainerView;
 use orch_api::query::ContainerListQuery;
 use orch_api::routes;
@@ -130,7 +130,7 @@ fn document(network: &NetworkView, containers: &[ContainerView], in_cluster: boo
     // In a cluster, the networks of stacks span its nodes.
     let spans_nodes =
         network.driver == "overlay" || in_cluster && network.driver == "bridge" && !network.stack.is_empty();
-    let requested = network.labels.get(IPAM_LABEL).and_then(|text| serde_json::from_str(text).ok());
+    let requested = network.labels.get(IPAM_LABEL).and_then(|text| orch_lean::json::from_str(text).ok());
     // Subnets that the client did not choose are shown as well.
     let mut pools = pools(network);
     if let Some(requested) = requested {
@@ -194,7 +194,7 @@ fn is_built_in(network: &NetworkView) -> bool {
 }
 
 fn matches(network: &NetworkView, shown: &Value, filters: &Filters) -> Answer<bool> {
-    let labels: BTreeMap<String, String> = serde_json::from_value(shown["Labels"].clone()).unwrap_or_default();
+    let labels: BTreeMap<String, String> = orch_lean::json::from_value(&shown["Labels"]).unwrap_or_default();
     let is_used = shown["Containers"].as_object().is_some_and(|containers| !containers.is_empty());
     let dangling = filters.flag("dangling")?;
     Ok(filters.any("name", |name| name_matches(&network.name, name))

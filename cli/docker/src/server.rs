@@ -11,6 +11,7 @@ use axum::http::{HeaderValue, Request, Response};
 use axum::response::IntoResponse;
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use orch_api::background;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::UnixListener;
 use tokio::sync::Semaphore;
@@ -39,7 +40,7 @@ pub async fn serve(listener: &UnixListener, api: &DockerApi) {
         match listener.accept().await {
             Ok((stream, _)) => {
                 let router = router.clone();
-                tokio::spawn(async move {
+                background::spawn(async move {
                     serve_connection(ClientStream::new(stream), router).await;
                     drop(place);
                 });

@@ -4,6 +4,7 @@ mod image_source;
 
 use std::sync::{Arc, Mutex};
 
+use orch_api::background;
 use orch_api::control::NodeLink;
 use orch_api::exposition::Exposition;
 use orch_api::histogram::Histogram;
@@ -105,7 +106,7 @@ impl Agent {
         crate::copies::refresh_all(&shared);
         crate::log_driver::adopt(&shared, &containers);
         reconcile::spawn(&shared, link);
-        tokio::spawn(disk_space::watch(shared.clone()));
+        background::spawn(disk_space::watch(shared.clone()));
         build::clean(&shared);
         Ok(Self { shared, host_has_booted })
     }

@@ -4,6 +4,7 @@ use std::io::Write;
 
 use axum::body::{Body, Bytes};
 use futures_util::StreamExt;
+use orch_api::background;
 
 /// How long the rest of a body is read after its reader has failed. Otherwise the sender sees a broken pipe instead of the reason.
 const LINGER: std::time::Duration = std::time::Duration::from_secs(2);
@@ -33,7 +34,7 @@ pub(crate) fn written_body<E: std::error::Error>(
     write: impl FnOnce(&mut dyn Write) -> Result<(), E> + Send + 'static,
 ) -> Body {
     let (sender, receiver) = tokio::sync::mpsc::channel::<std::io::Result<Bytes>>(MAX_QUEUED_CHUNKS);
-    tokio::task::spawn_blocking(move || {
+    background::spawn_blocking(move || {
         let failure = {
             let mut writer = std::io::BufWriter::with_capacity(64 * 1024, ChunkWriter(sender.clone()));
             let result = write(&mut writer).map_err(|e| std::io::Error::other(crate::chain(&e)));
@@ -53,7 +54,7 @@ pub(crate) fn written_body<E: std::error::Error>(
 pub(crate) fn body_reader(body: Body) -> impl std::io::Read + Send + 'static {
     let (sender, receiver) = tokio::sync::mpsc::channel::<std::io::Result<Bytes>>(MAX_QUEUED_CHUNKS);
     let mut stream = body.into_data_stream();
-    tokio::spawn(async move {
+    background::spawn(async move {
         while let Some(chunk) = stream.next().await {
             if sender.send(chunk.map_err(std::io::Error::other)).await.is_err() {
                 break;

@@ -13,6 +13,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use orch_api::background;
 use orch_api::build::{BuildContext, BuildEvent, BuildProblem, BuildRequest};
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_build::{
@@ -24,6 +25,7 @@ use orch_dockerfile::ignore::Ignore;
 use orch_dockerfile::problem::Problem;
 use orch_engine::image::Platform;
 use orch_engine::rights::Rights;
+use orch_lean::Collect;
 use tokio::sync::mpsc;
 
 use crate::image::disk_space;
@@ -63,7 +65,7 @@ pub(crate) fn run(
 pub(crate) fn clean(shared: &Arc<Shared>) {
     if shared.config.data_dir.join("build").exists() {
         let shared = shared.clone();
-        tokio::task::spawn_blocking(move || {
+        background::spawn_blocking(move || {
             if let Err(error) = shared.builder() {
                 tracing::warn!(%error, "cannot remove the leftovers of builds");
             }
@@ -134,7 +136,7 @@ fn build(
     let rights = rights.map_err(|error| wrong(format!("cannot read the rights of the calling process: {error}")))?;
     let rights = rights.unwrap_or_default();
     let secrets: BTreeMap<String, Vec<u8>> =
-        std::mem::take(&mut request.secrets).into_iter().map(|(name, secret)| (name, secret.0)).collect();
+        std::mem::take(&mut request.secrets).into_iter().map(|(name, secret)| (name, secret.0)).collect_map();
     let access = ContextAccess {
         ssh: request.ssh.get("default"),
         secrets: &secrets,

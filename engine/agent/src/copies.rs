@@ -2,6 +2,7 @@
 
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_engine::volume::{VolumeError, VolumeInfo};
+use orch_lean::Collect;
 use orch_stamp::LocalCopy;
 
 use crate::{Shared, chain, lock};
@@ -11,7 +12,7 @@ pub(crate) fn refresh_all(shared: &Shared) {
     let turn = lock(&shared.observing_volumes);
     match shared.engine.volumes().list() {
         Ok(volumes) => {
-            let copies = volumes.into_iter().filter_map(|volume| read(shared, volume)).collect();
+            let copies = volumes.into_iter().filter_map(|volume| read(shared, volume)).collect_map();
             shared.lock().observed.copies = copies;
         }
         Err(error) => tracing::warn!(error = chain(&error), "cannot list the volumes"),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use orch_lean::Collect;
 use orch_spec::assignment::{Assignment, NodeReport, VolumeReports};
 use orch_stamp::LocalCopy;
 
@@ -31,7 +32,7 @@ impl Reported {
                 let gone = known.keys().filter(|name| !copies.contains_key(*name));
                 let gone = gone.map(|name| (name.clone(), LocalCopy::Missing));
                 let new = copies.iter().filter(|(name, copy)| known.get(*name) != Some(copy));
-                let copies = new.map(|(name, copy)| (name.clone(), copy.clone())).chain(gone).collect();
+                let copies = new.map(|(name, copy)| (name.clone(), copy.clone())).chain(gone).collect_map();
                 NodeReport::Volumes { all: false, copies }
             }
         };

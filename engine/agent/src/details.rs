@@ -57,7 +57,7 @@ pub(crate) fn details(shared: &Arc<Shared>, info: &ContainerInfo) -> Result<Cont
 
 /// Converts between two types with the same JSON.
 fn convert<T: DeserializeOwned>(value: &impl Serialize) -> Result<T, ErrorDetail> {
-    let converted = serde_json::to_value(value).and_then(serde_json::from_value);
+    let converted = serde_json::to_vec(value).and_then(|text| orch_lean::json::from_slice(&text));
     converted.map_err(|error| ErrorDetail::new(ErrorCode::Failed, format!("cannot describe the container: {error}")))
 }
 

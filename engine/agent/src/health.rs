@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use orch_api::background;
 use orch_engine::config::{ContainerId, ProcessConfig};
 use orch_engine::image::Healthcheck;
 use orch_spec::assignment::{Health, TaskId};
@@ -148,7 +149,7 @@ pub(crate) async fn report(shared: &Arc<Shared>, run: &Run, course: Course, resu
         shared.journal.record_health(&run.container, course.health);
         let (shared, task) = (shared.clone(), run.task.clone());
         // A failed write is logged; probing continues.
-        let _ = tokio::task::spawn_blocking(move || shared.save_task(&task)).await;
+        let _ = background::spawn_blocking(move || shared.save_task(&task)).await;
     }
     true
 }
@@ -179,7 +180,7 @@ async fn run_probe(shared: &Arc<Shared>, container: &ContainerId, probe: &Probe)
     let start = now_ns();
     let process = ProcessConfig { args: probe.command.clone(), ..ProcessConfig::default() };
     let (engine, container, timeout) = (shared.engine.clone(), container.clone(), probe.timeout);
-    let result = tokio::task::spawn_blocking(move || crate::probe::run(&engine, &container, process, timeout)).await;
+    let result = background::spawn_blocking(move || crate::probe::run(&engine, &container, process, timeout)).await;
     let (exit_code, output) = match result {
         Ok(Ok(outcome)) => outcome,
         Ok(Err(e)) => (None, crate::chain(&e)),

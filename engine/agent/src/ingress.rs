@@ -8,6 +8,7 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use orch_api::background;
 use orch_engine::image::ImageConfig;
 use orch_ingress::Proxy;
 use orch_spec::assignment::{IngressAssignment, IngressReport, NodeReport, TaskId};
@@ -73,7 +74,7 @@ pub(crate) async fn supervise(shared: Arc<Shared>, reports: mpsc::Sender<NodeRep
                 .await;
         let (inner, began) = (shared.clone(), Instant::now());
         let step =
-            tokio::task::spawn_blocking(move || (supervisor.step(&inner, assignment.ingress.as_ref()), supervisor));
+            background::spawn_blocking(move || (supervisor.step(&inner, assignment.ingress.as_ref()), supervisor));
         let report;
         (report, supervisor) = step.await.unwrap_or_default();
         if let Some(new) = report.as_ref().filter(|_| report != reported) {

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use orch_api::node::ContainerEvent;
 use orch_engine::config::{ContainerConfig, ContainerId};
 use orch_engine::engine::{Event, EventKind};
+use orch_lean::Collect;
 use orch_spec::assignment::Health;
 use tokio::sync::watch;
 
@@ -49,7 +50,7 @@ impl Subject {
 impl Journal {
     /// A journal that knows the existing containers.
     pub(crate) fn new<'c>(containers: impl Iterator<Item = &'c ContainerConfig>) -> Self {
-        let subjects = containers.map(|config| (config.id.clone(), Subject::of(config))).collect();
+        let subjects = containers.map(|config| (config.id.clone(), Subject::of(config))).collect_map();
         Self { entries: Mutex::new(Entries { subjects, ..Entries::default() }), published: watch::Sender::new(0) }
     }
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use orch_api::background;
 use orch_api::lease::{Lease, LeaseRenewal};
 use orch_engine::lease::{HostLease, boot_time_ms};
 use tokio::sync::watch;
@@ -42,7 +43,7 @@ pub(crate) async fn renew(shared: Arc<Shared>, mut renewals: watch::Receiver<Opt
         let renewal = *renewals.borrow_and_update();
         if let Some(renewal) = renewal {
             let inner = shared.clone();
-            let _ = tokio::task::spawn_blocking(move || apply(&inner, renewal)).await;
+            let _ = background::spawn_blocking(move || apply(&inner, renewal)).await;
         }
         if renewals.changed().await.is_err() {
             // The sender lives as long as the node is connected, on a single host not even so long.

@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use orch_api::background;
 use orch_api::control::{AddressRequest, NetworkConnect};
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::node::{ContainerRequest, Created};
 use orch_engine::config::ContainerId;
 use orch_engine::image::{Image, ImageError};
 use orch_engine::volume::FileSystem;
+use orch_lean::Collect;
 use orch_spec::assignment::{
     DesiredTask, EndpointAssignment, NetworkName, PortAssignment, TaskAssignment, TaskId, TaskNetwork,
 };
@@ -76,7 +78,7 @@ pub(crate) async fn create(
     let local = LocalTask { task, auto_remove: request.auto_remove, reserved };
     let (inner, created) = (shared.clone(), Created { id, name });
     // All on one thread, so that it completes even if the client disconnects.
-    let adding = tokio::task::spawn_blocking(move || {
+    let adding = background::spawn_blocking(move || {
         let written = inner.records.write_local(&local);
         let mut state = inner.lock();
         state.names.remove(&created.name);
@@ -172,7 +174,7 @@ fn volumes(spec: &ServiceSpec) -> BTreeMap<String, String> {
             MountSource::Volume { name: Some(name), .. } => Some((name.clone(), name.clone())),
             _ => None,
         })
-        .collect()
+        .collect_map()
 }
 
 async fn assemble(
@@ -241,7 +243,7 @@ async fn assemble(
             mac,
             interface_name: attachment.and_then(|a| a.interface_name.clone()),
             gw_priority: attachment.map_or(0, |a| a.gw_priority),
-            links: spec.links.iter().map(|link| (link.alias.clone(), link.target.clone())).collect(),
+            links: spec.links.iter().map(|link| (link.alias.clone(), link.target.clone())).collect_map(),
             link_local: attachment.map(|a| a.link_local_ips.clone()).unwrap_or_default(),
         });
     }
@@ -409,7 +411,7 @@ async fn change_endpoints(
 /// without the state's lock: on a busy disk that can take seconds. It completes even if the client disconnects.
 async fn save(shared: &Arc<Shared>, id: &TaskId) -> Result<(), ErrorDetail> {
     let (inner, id) = (shared.clone(), id.clone());
-    let saving = tokio::task::spawn_blocking(move || {
+    let saving = background::spawn_blocking(move || {
         let saved = inner.records.save_local(|| inner.lock().locals.get(&id).cloned());
         inner.touch();
         saved
@@ -507,7 +509,7 @@ pub(crate) fn remove_record(shared: &Arc<Shared>, id: &TaskId) {
         let (inner, id) = (shared.clone(), id.clone());
         release_addresses(shared.clone(), id.to_string(), local.reserved);
         // Nothing needs to wait for this: ids are never reused.
-        tokio::task::spawn_blocking(move || inner.records.remove_local(&id));
+        background::spawn_blocking(move || inner.records.remove_local(&id));
     }
 }
 
@@ -515,7 +517,7 @@ fn release_addresses(shared: Arc<Shared>, holder: String, networks: Vec<String>)
     if networks.is_empty() {
         return;
     }
-    tokio::spawn(async move {
+    background::spawn(async move {
         for network in networks {
             if let Err(e) = shared.control.release_address(network, holder.clone()).await {
                 tracing::warn!(container = holder, error = %e, "failed to release a container address");

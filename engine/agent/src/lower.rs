@@ -11,6 +11,7 @@ use orch_engine::config::{
 use orch_engine::container::merge::{ContainerRequest, MergeError, Merged, merge};
 use orch_engine::image::{Healthcheck, ImageConfig};
 use orch_engine::volume::is_generated_name;
+use orch_lean::Collect;
 use orch_spec::assignment::{TaskAssignment, TaskId, TaskNetwork};
 use orch_spec::model::{HealthTest, LoggingSpec, MountSource, NamespaceMode, NoDevice, SeccompProfile, ServiceSpec};
 use orch_spec::ready::Ready;
@@ -246,7 +247,7 @@ fn merged(task: &TaskAssignment, context: &LowerContext<'_>) -> Result<Merged, L
         user: spec.user.clone(),
         stop_signal: spec.stop_signal.clone(),
         healthcheck: spec.healthcheck.as_ref().map(health),
-        labels: spec.labels.iter().filter(|(k, _)| !reserved(k)).map(|(k, v)| (k.clone(), v.clone())).collect(),
+        labels: spec.labels.iter().filter(|(k, _)| !reserved(k)).map(|(k, v)| (k.clone(), v.clone())).collect_map(),
         mounts: mounts(task, context)?,
         tty: spec.tty,
     };
@@ -311,7 +312,7 @@ fn process(task: &TaskAssignment, merged: &Merged) -> ProcessConfig {
             Some(SeccompProfile::Profile(text)) => Seccomp::Profile(text.clone()),
             Some(SeccompProfile::Builtin) | None => Seccomp::Default,
         },
-        ulimits: spec.ulimits.iter().map(|(name, limit)| (name.clone(), (limit.soft, limit.hard))).collect(),
+        ulimits: spec.ulimits.iter().map(|(name, limit)| (name.clone(), (limit.soft, limit.hard))).collect_map(),
         oom_score_adj: spec.oom_score_adj.unwrap_or(0),
         ..merged.process.clone()
     }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use orch_engine::config::{ContainerId, MountKind};
 use orch_engine::container::Phase;
 use orch_engine::engine::{ContainerInfo, Engine};
+use orch_lean::Collect;
 use orch_netd::Netd;
 use orch_spec::assignment::{DesiredTask, Health, NetworkName, TaskId};
 use orch_spec::ready::Ready;
@@ -72,7 +73,7 @@ pub(crate) fn observed(info: &ContainerInfo) -> Option<ObservedContainer> {
         Phase::Exited => ContainerState::Exited,
         Phase::Removing => return None,
     };
-    let created = serde_json::from_value::<CallerData>(info.config.caller.clone()).unwrap_or_default().created_at;
+    let created = orch_lean::json::from_value::<CallerData>(&info.config.caller).unwrap_or_default().created_at;
     let millis = |nanos: Option<i64>| nanos.and_then(|n| u64::try_from(n / 1_000_000).ok());
     let mounts = info.config.mounts.iter();
     let anonymous =
@@ -95,7 +96,7 @@ pub(crate) fn observed(info: &ContainerInfo) -> Option<ObservedContainer> {
 
 /// The readiness condition and the health probe of a container; `None` if it has neither.
 pub(crate) fn checks(info: &ContainerInfo) -> Option<(Option<Ready>, Option<Probe>)> {
-    let data: CallerData = serde_json::from_value(info.config.caller.clone()).unwrap_or_default();
+    let data: CallerData = orch_lean::json::from_value(&info.config.caller).unwrap_or_default();
     let probe = data.healthcheck.as_ref().and_then(Probe::new);
     (data.ready.is_some() || probe.is_some()).then_some((data.ready, probe))
 }
@@ -129,7 +130,7 @@ pub(crate) fn refresh(shared: &Arc<Shared>, container: &ContainerId) {
 pub(crate) fn refresh_all(shared: &Arc<Shared>) {
     let turn = lock(&shared.observing);
     let infos: BTreeMap<ContainerId, ContainerInfo> =
-        shared.engine.list().into_iter().map(|i| (i.config.id.clone(), i)).collect();
+        shared.engine.list().into_iter().map(|i| (i.config.id.clone(), i)).collect_map();
     let mut state = shared.lock();
     let known: Vec<(TaskId, ContainerId)> = state
         .observed

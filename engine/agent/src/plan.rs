@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use orch_api::lease::Lease;
+use orch_lean::Collect;
 use orch_netd::Prefix;
 use orch_spec::assignment::{
     Assignment, DesiredTask, NetworkAssignment, NetworkName, TaskAssignment, TaskId, TaskNetwork, TaskState,
@@ -238,7 +239,7 @@ pub struct NodePlan {
 /// Plans. `desired` are all tasks of this node: those of the assignment and those of standalone containers.
 pub fn plan(assignment: &Assignment, desired: &[&TaskAssignment], observed: &Observed, now: u64) -> NodePlan {
     let mut out = NodePlan::default();
-    let by_id: BTreeMap<&TaskId, &TaskAssignment> = desired.iter().map(|t| (&t.id, *t)).collect();
+    let by_id: BTreeMap<&TaskId, &TaskAssignment> = desired.iter().map(|t| (&t.id, *t)).collect_map();
     // Containers of another control plane are kept: one that has lost its log comes back with a new identity.
     let is_ours = |seen: &ObservedTask| {
         seen.cluster.is_empty() || assignment.cluster.is_empty() || seen.cluster == assignment.cluster

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use orch_api::background;
 use orch_api::control::NodeLink;
 use orch_engine::config::ContainerId;
 use orch_engine::engine::EventKind;
@@ -68,7 +69,7 @@ pub(crate) fn spawn(shared: &Arc<Shared>, link: NodeLink) {
     let NodeLink { mut assignments, reports, leases } = link;
     // Receives assignments.
     let to = shared.clone();
-    tokio::spawn(async move {
+    background::spawn(async move {
         loop {
             let assignment = assignments.borrow_and_update().clone();
             // Version 0 means that nothing has been assigned yet.
@@ -91,7 +92,7 @@ pub(crate) fn spawn(shared: &Arc<Shared>, link: NodeLink) {
                 to.touch();
                 for container in to_kill {
                     let to = to.clone();
-                    tokio::task::spawn_blocking(move || {
+                    background::spawn_blocking(move || {
                         // Fails if the container has exited in the meantime, which is fine.
                         let _ = to.engine.kill(&container, nix::libc::SIGKILL);
                     });
@@ -125,19 +126,19 @@ pub(crate) fn spawn(shared: &Arc<Shared>, link: NodeLink) {
         .unwrap_or_else(
             |e| tracing::error!(error = %e, "failed to start the engine event thread; changes are only found by sweeps"),
         );
-    tokio::spawn(ingress::supervise(shared.clone(), reports.clone()));
-    tokio::spawn(crate::network::encryption::watch(shared.clone(), reports.clone()));
-    tokio::spawn(crate::log_driver::report_losses(shared.clone(), reports.clone()));
-    tokio::spawn(report::report_devices(shared.clone(), reports.clone()));
-    tokio::spawn(report::report_changes(shared.clone(), reports));
-    tokio::spawn(lease::renew(shared.clone(), leases));
-    tokio::spawn(cluster::apply_changes(shared.clone()));
-    tokio::spawn(underlay::watch(shared.clone()));
+    background::spawn(ingress::supervise(shared.clone(), reports.clone()));
+    background::spawn(crate::network::encryption::watch(shared.clone(), reports.clone()));
+    background::spawn(crate::log_driver::report_losses(shared.clone(), reports.clone()));
+    background::spawn(report::report_devices(shared.clone(), reports.clone()));
+    background::spawn(report::report_changes(shared.clone(), reports));
+    background::spawn(lease::renew(shared.clone(), leases));
+    background::spawn(cluster::apply_changes(shared.clone()));
+    background::spawn(underlay::watch(shared.clone()));
     let removing = shared.clone();
-    tokio::spawn(async move { removing.network.removals.delete_lingering_links(&removing.netd).await });
-    tokio::spawn(run(shared.clone()));
-    tokio::spawn(prepare_sandboxes(shared.clone()));
-    tokio::spawn(release_free_memory(shared.clone()));
+    background::spawn(async move { removing.network.removals.delete_lingering_links(&removing.netd).await });
+    background::spawn(run(shared.clone()));
+    background::spawn(prepare_sandboxes(shared.clone()));
+    background::spawn(release_free_memory(shared.clone()));
     shared.touch();
 }
 
@@ -149,7 +150,7 @@ async fn prepare_sandboxes(shared: Arc<Shared>) {
         let mut version = shared.version.subscribe();
         while shared.lock().backoff.in_progress() > 0 && version.changed().await.is_ok() {}
         let netd = shared.netd.clone();
-        let _ = tokio::task::spawn_blocking(move || netd.prepare_sandbox()).await;
+        let _ = background::spawn_blocking(move || netd.prepare_sandbox()).await;
     }
 }
 
@@ -158,7 +159,7 @@ async fn release_free_memory(shared: Arc<Shared>) {
     let mut version = shared.version.subscribe();
     while version.changed().await.is_ok() {
         while let Ok(Ok(())) = tokio::time::timeout(MEMORY_RELEASE_DELAY, version.changed()).await {}
-        let _ = tokio::task::spawn_blocking(orch_engine::memory::release_free_memory).await;
+        let _ = background::spawn_blocking(orch_engine::memory::release_free_memory).await;
         tokio::time::sleep(MEMORY_RELEASE_INTERVAL).await;
     }
 }
@@ -201,7 +202,7 @@ async fn run(shared: Arc<Shared>) {
         for operation in plan.operations {
             tracing::debug!(%operation, "plan");
             if let Operation::FetchImage(image) = operation {
-                tokio::spawn(fetch::fetch(shared.clone(), image));
+                background::spawn(fetch::fetch(shared.clone(), image));
                 continue;
             }
             let waits = matches!(
@@ -210,10 +211,10 @@ async fn run(shared: Arc<Shared>) {
             );
             let turn = if waits { stops.clone() } else { operations.clone() };
             let shared = shared.clone();
-            tokio::spawn(async move {
+            background::spawn(async move {
                 let Ok(_turn) = turn.acquire_owned().await else { return };
                 let (inner, executed) = (shared.clone(), operation.clone());
-                let done = tokio::task::spawn_blocking(move || execute::execute(&inner, &executed)).await;
+                let done = background::spawn_blocking(move || execute::execute(&inner, &executed)).await;
                 if let Err(e) = &done {
                     tracing::error!(error = %e, "an operation panicked");
                 }
@@ -231,7 +232,7 @@ async fn run(shared: Arc<Shared>) {
 /// Checks all containers, and repairs networks that other programs have changed.
 async fn sweep(shared: &Arc<Shared>) {
     let inner = shared.clone();
-    let swept = tokio::task::spawn_blocking(move || {
+    let swept = background::spawn_blocking(move || {
         refresh_all(&inner);
         crate::copies::refresh_all(&inner);
         cluster::apply(&inner);
@@ -295,9 +296,9 @@ fn watch_health(
                 let age = Duration::from_millis(now_ms().saturating_sub(started.unwrap_or_else(now_ms)));
                 let run =
                     health::Run { task: id.clone(), container: container.clone(), started_at: started, age, known };
-                tokio::spawn(watch_run(shared.clone(), probes.clone(), run, checks))
+                background::spawn(watch_run(shared.clone(), probes.clone(), run, checks))
             }
-            None => tokio::spawn(std::future::ready(())),
+            None => background::spawn(std::future::ready(())),
         };
         watched.insert(id, (container, started, handle));
     }

@@ -160,9 +160,9 @@ fn read_all<T: DeserializeOwned>(dir: &Path, bad: &mut Vec<PathBuf>) -> BTreeMap
 
 fn read_one<T: DeserializeOwned>(path: &Path) -> Option<T> {
     match duplicate::read(path).ok()? {
-        Content::Whole(text) | Content::Unconfirmed(text) => serde_json::from_slice(&text).ok(),
+        Content::Whole(text) | Content::Unconfirmed(text) => orch_lean::json::from_slice(&text).ok(),
         Content::Restored(text) => {
-            let value = serde_json::from_slice(&text).ok()?;
+            let value = orch_lean::json::from_slice(&text).ok()?;
             tracing::warn!(path = %path.display(), "restored a damaged record from its copy");
             // The copy stays, so if this write fails the file is restored at the next start.
             let _ = std::fs::write(path, &text);

@@ -1,10 +1,10 @@
 //! Refused requests, and the engine's errors as the API reports them.
 
-use axum::Json;
 use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use orch_api::error::{ErrorBody, ErrorCode, ErrorDetail};
+use orch_api::json::Json;
 use orch_build::ChangeError;
 use orch_engine::engine::{EngineError, PartError};
 use orch_engine::image::ImageError;

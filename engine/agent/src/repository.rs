@@ -66,8 +66,8 @@ fn converse(
     let (input, output) = child.stdin.as_mut().zip(child.stdout.as_mut()).ok_or(io::ErrorKind::BrokenPipe)?;
     input.write_all((serde_json::to_string(job)? + "\n").as_bytes())?;
     for line in BufReader::new(output).lines() {
-        match serde_json::from_str(&line?)? {
-            StepReport::Done(answer) => return Ok(Ok(serde_json::from_value(answer)?)),
+        match orch_lean::json::from_str(&line?)? {
+            StepReport::Done(answer) => return Ok(Ok(orch_lean::json::from_value(&answer)?)),
             StepReport::Failed(error) => return Ok(Err(error)),
             StepReport::Progress(done, _) => progress.done.store(done, Ordering::Relaxed),
             StepReport::Waiting => {}

@@ -20,10 +20,11 @@ mod volume;
 
 use std::sync::Arc;
 
-use axum::Json;
 use axum::Router;
 use axum::extract::DefaultBodyLimit;
+use orch_api::background;
 use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_api::json::Json;
 use orch_api::router::Serve;
 use orch_api::routes;
 use orch_engine::config::ContainerId;
@@ -35,7 +36,7 @@ type Answer<T> = Result<Json<T>, Refusal>;
 
 /// Runs blocking work on a thread.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, Refusal> + Send + 'static) -> Result<T, Refusal> {
-    match tokio::task::spawn_blocking(work).await {
+    match background::spawn_blocking(work).await {
         Ok(result) => result,
         Err(e) => Err(ErrorDetail::new(ErrorCode::Failed, format!("the request handler panicked: {e}")).into()),
     }

@@ -9,6 +9,7 @@ use std::os::fd::AsFd;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use orch_api::background;
 use orch_engine::config::ContainerId;
 use orch_netd::SandboxId;
 use orch_netd::idle::SynFilter;
@@ -69,7 +70,7 @@ pub(crate) fn follow(shared: &Arc<Shared>, watchers: &mut Watchers) {
         }
         let (known, changed) = former.remove(&task.id).unwrap_or_default();
         if !std::mem::replace(&mut seen.is_watched, true) {
-            tokio::spawn(Watcher { shared: shared.clone(), id: task.id.clone(), changed: changed.clone() }.run());
+            background::spawn(Watcher { shared: shared.clone(), id: task.id.clone(), changed: changed.clone() }.run());
         } else if known != Some(now) {
             changed.notify_one();
         }
@@ -97,7 +98,7 @@ impl AsyncFilter {
         work: impl FnOnce(&mut SynFilter) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         let filter = self.filter.clone();
-        tokio::task::spawn_blocking(move || work(&mut lock(&filter))).await?
+        background::spawn_blocking(move || work(&mut lock(&filter))).await?
     }
 }
 
@@ -117,7 +118,7 @@ impl Watcher {
     async fn save(&self) {
         let (shared, id) = (self.shared.clone(), self.id.clone());
         // A failed write is logged.
-        let _ = tokio::task::spawn_blocking(move || shared.save_task(&id)).await;
+        let _ = background::spawn_blocking(move || shared.save_task(&id)).await;
         self.shared.touch();
     }
 
@@ -152,7 +153,7 @@ impl Watcher {
         let (netd, id) = (self.shared.netd.clone(), SandboxId(self.id.to_string()));
         let ports = self.with(|task, _| task.spec.tcp_ports()).unwrap_or_default();
         let open = move || SynFilter::new(&netd.sandbox(&id).ok_or(io::ErrorKind::NotFound)?.netns, ports);
-        let filter = tokio::task::spawn_blocking(open).await??;
+        let filter = background::spawn_blocking(open).await??;
         let filter = AsyncFilter {
             arrivals: Receiver::from_owned_fd_unchecked(filter.as_fd().try_clone_to_owned()?)?,
             filter: Arc::new(Mutex::new(filter)),

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use orch_engine::config::ContainerId;
+use orch_lean::Collect;
 use orch_spec::assignment::{
     Assignment, DesiredTask, NetworkAssignment, NetworkName, OverlayAssignment, TaskAssignment, TaskId, TaskState,
     TaskStatus,
@@ -116,7 +117,7 @@ impl State {
             return;
         }
         let assignment = self.assignment.clone();
-        let known: BTreeMap<&TaskId, &TaskAssignment> = former.tasks.iter().map(|task| (&task.id, task)).collect();
+        let known: BTreeMap<&TaskId, &TaskAssignment> = former.tasks.iter().map(|task| (&task.id, task)).collect_map();
         let tasks: Vec<&TaskAssignment> =
             assignment.tasks.iter().filter(|task| known.get(&task.id) != Some(task)).collect();
         let mut changed: BTreeSet<Resource> = tasks.iter().flat_map(|task| resources(task)).collect();
@@ -346,7 +347,7 @@ impl State {
     /// Containers of tasks, for joining their namespaces.
     pub fn containers_of<'a>(&self, tasks: impl Iterator<Item = &'a TaskId>) -> BTreeMap<TaskId, ContainerId> {
         let of = |id: &TaskId| Some((id.clone(), self.observed.tasks.get(id)?.container.as_ref()?.id.clone()));
-        tasks.filter_map(of).collect()
+        tasks.filter_map(of).collect_map()
     }
 
     /// Whether a container is running, as last observed.

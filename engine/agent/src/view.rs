@@ -6,6 +6,7 @@ use std::sync::Arc;
 use orch_api::node::{Addresses, ContainerView};
 use orch_engine::config::MountKind;
 use orch_engine::engine::ContainerInfo;
+use orch_lean::Collect;
 use orch_spec::assignment::{TaskAssignment, TaskId, TaskNetwork, TaskState};
 
 use crate::lower::{CallerData, label};
@@ -32,7 +33,7 @@ pub(crate) fn one(shared: &Arc<Shared>, info: &ContainerInfo) -> ContainerView {
     let labels = &info.config.labels;
     let text = |key: &str| labels.get(key).cloned().unwrap_or_default();
     let task_id = TaskId::from(text(label::TASK));
-    let caller: CallerData = serde_json::from_value(info.config.caller.clone()).unwrap_or_default();
+    let caller: CallerData = orch_lean::json::from_value(&info.config.caller).unwrap_or_default();
     let state = shared.lock();
     let task = state.task(&task_id);
     let seen = state.observed.tasks.get(&task_id);
@@ -110,7 +111,7 @@ fn networks(task: &TaskAssignment, seen: Option<&ObservedTask>) -> BTreeMap<Stri
             let ipv6 = text(e.ipv6.map(|a| a.to_string()));
             (e.network.0.clone(), Addresses { ipv4, ipv6 })
         })
-        .collect();
+        .collect_map();
     if let Some(seen) = seen.filter(|seen| seen.sandbox) {
         networks.retain(|name, _| seen.attached.iter().any(|network| network.0 == *name));
         for leaving in &seen.attached {
@@ -136,7 +137,7 @@ fn network_errors(
                 why(&e.network).or_else(|| failures.get(&Resource::Network(e.network.clone())))?.clone(),
             ))
         })
-        .collect()
+        .collect_map()
 }
 
 #[cfg(test)]

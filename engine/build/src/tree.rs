@@ -19,6 +19,7 @@ use nix::sys::stat::{FileStat, Mode, SFlag, fstat, fstatat};
 use orch_dockerfile::ignore::Ignore;
 use orch_engine::image::Digest;
 use orch_engine::rights::Rights;
+use orch_lean::Order;
 
 /// Links that a path may lead through: as in Linux.
 const MAX_LINKS: usize = 40;
@@ -263,7 +264,7 @@ impl Tree {
                 Err(errno) => return Err(io::Error::from(errno)),
             }
         }
-        children.sort_by(|one, other| one.name.cmp(&other.name));
+        children.order_by(|one, other| one.name.cmp(&other.name));
         Ok(children)
     }
 

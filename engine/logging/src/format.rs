@@ -14,6 +14,7 @@ use std::io::{self, Write};
 
 use orch_engine::logs::Stream;
 use orch_engine::logs::entry::LogLine;
+use orch_lean::Collect;
 use orch_spec::log_driver::{Address, Format, LogDriver, Origin};
 use orch_spec::template;
 
@@ -85,7 +86,7 @@ impl Encoder {
         let labels =
             origin.labels.iter().map(|(name, value)| (&**name, &**value)).filter(|(name, _)| driver.labels.has(name));
         let env = origin.env.iter().filter_map(|it| it.split_once('=')).filter(|(name, _)| driver.env.has(name));
-        let subject = Subject { driver, origin, tag, extra: labels.chain(env).collect() };
+        let subject = Subject { driver, origin, tag, extra: labels.chain(env).collect_map() };
         let (encode, skips_empty) = match driver.destination.format {
             Format::Fluentd { sub_second, request_ack } => (fluentd::encoder(&subject, sub_second, request_ack), false),
             Format::Gelf { .. } => (gelf::encoder(&subject), true),

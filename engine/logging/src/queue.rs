@@ -59,7 +59,7 @@ impl Queue {
         let mut queue = Self { directory: directory.to_owned(), max_file, files, cursor, partial, rotated: 0 };
         queue.open_new_files()?;
         let stored = std::fs::read(directory.join(POSITION_FILE)).unwrap_or_default();
-        let Ok(stored) = serde_json::from_slice::<Position>(&stored) else { return Ok(queue) };
+        let Ok(stored) = orch_lean::json::from_slice::<Position>(&stored) else { return Ok(queue) };
         queue.rotated = 1;
         for (index, file) in queue.files.iter().enumerate() {
             let metadata = file.metadata()?;

@@ -1,5 +1,6 @@
 //! Checks the settings that depend on the host.
 
+use orch_lean::Collect;
 use orch_spec::log_driver::{Tls, encoded_pairs};
 use orch_spec::model::LoggingSpec;
 
@@ -10,7 +11,7 @@ use crate::error::DriverError;
 /// # Errors
 /// When either is invalid.
 pub fn host_default(driver: Option<&str>, options: Option<&str>) -> Result<LoggingSpec, DriverError> {
-    let options = encoded_pairs(options.unwrap_or_default()).map_err(DriverError::List)?.into_iter().collect();
+    let options = encoded_pairs(options.unwrap_or_default()).map_err(DriverError::List)?.into_iter().collect_map();
     let logging = LoggingSpec { driver: driver.filter(|name| !name.is_empty()).map(str::to_owned), options };
     let unused = match (logging.log_driver()?, driver.unwrap_or_default()) {
         (Some(driver), _) => driver.unused,

@@ -111,6 +111,9 @@ impl<R: Read> Read for Meter<R> {
 /// The decompressed content of a source.
 pub type Inflated<R> = Meter<Decoder<Counted<Peeked<R>>>>;
 
+/// One type for all sources that stay on their thread. Each further type would copy the code of all decoders.
+pub type AnySource<'s> = Box<dyn BufRead + 's>;
+
 /// Decompresses a source within the limits; also returns its format.
 pub fn inflate<R: BufRead>(source: R, hash: bool, limits: InflateLimits) -> io::Result<(Inflated<R>, Compression)> {
     let (head, source) = peek(source, 6)?;
@@ -123,8 +126,8 @@ pub fn inflate<R: BufRead>(source: R, hash: bool, limits: InflateLimits) -> io::
 ///
 /// # Errors
 /// When the source cannot be read.
-pub fn decompress(source: impl BufRead) -> io::Result<impl Read> {
-    inflate(source, false, InflateLimits::LAYER).map(|(content, _)| content)
+pub fn decompress<'s>(source: impl BufRead + 's) -> io::Result<Inflated<AnySource<'s>>> {
+    inflate::<AnySource<'s>>(Box::new(source), false, InflateLimits::LAYER).map(|(content, _)| content)
 }
 
 #[cfg(test)]

@@ -14,6 +14,7 @@ use hickory_resolver::net::runtime::TokioRuntimeProvider;
 use hickory_resolver::proto::rr::{Name, RecordType};
 use hickory_resolver::system_conf::parse_resolv_conf;
 use hickory_resolver::{Resolver, TokioResolver};
+use orch_lean::Order;
 use tokio::time::{Instant, timeout_at};
 
 use crate::wait::Wait;
@@ -150,7 +151,7 @@ impl NameServer {
                 };
             }
         }
-        addresses.sort_by_key(IpAddr::is_ipv6);
+        addresses.order_by_key(IpAddr::is_ipv6);
         if addresses.is_empty() { otherwise } else { Answer::Addresses(addresses) }
     }
 }

@@ -253,7 +253,7 @@ async fn parse(
         return Err(crate::answer::failure(host, "a token server", user.as_deref(), status, &headers, &said));
     }
     let body = body::read(response, "a token", &transport.limits).await?;
-    serde_json::from_slice(&body)
+    orch_lean::json::from_slice(&body)
         .map_err(|_| Failure::unusable(&host, "the token", "is not in the form that it should have"))
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use orch_lean::Order;
 use zstd::bulk::Decompressor;
 
 use crate::error::Error;
@@ -75,7 +76,7 @@ impl<'a> BlobReader<'a> {
         wanted: &mut [(Place, Id, T)],
         mut take: impl FnMut(&[(Place, Id, T)], &[u8], &[u8]) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        wanted.sort_by_key(|(place, id, _)| (*place, *id));
+        wanted.order_by_key(|(place, id, _)| (*place, *id));
         let gap = if self.vault.storage.is_remote { MAX_REMOTE_GAP_BYTES } else { MAX_LOCAL_GAP_BYTES };
         let mut rest = &*wanted;
         while let Some(&(first, ..)) = rest.first() {

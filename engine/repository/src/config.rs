@@ -42,7 +42,7 @@ pub(crate) fn open(storage: &Storage, passphrase: &str, tidy: bool) -> Result<(C
         let name = Name::File(Kind::Key, id);
         let attempt = storage.read(name, MAX_SMALL_FILE_BYTES).and_then(|text| {
             let Some(text) = text else { return Ok(None) };
-            let file: KeyFile = serde_json::from_slice(&text).map_err(|error| storage.damaged(name, error))?;
+            let file: KeyFile = orch_lean::json::from_slice(&text).map_err(|error| storage.damaged(name, error))?;
             if opened.is_some() && !file.is_ours() {
                 return Ok(None);
             }
@@ -67,7 +67,7 @@ pub(crate) fn open(storage: &Storage, passphrase: &str, tidy: bool) -> Result<(C
         let no_key = keys.is_empty().then(|| storage.damaged(Kind::Key.folder(), "there is no key"));
         return Err(damage.or(no_key).unwrap_or_else(|| Error::Passphrase { location: storage.location.clone() }));
     };
-    let config: Config = serde_json::from_slice(&text).map_err(|error| storage.damaged(Name::Config, error))?;
+    let config: Config = orch_lean::json::from_slice(&text).map_err(|error| storage.damaged(Name::Config, error))?;
     if !matches!(config.version, 1 | 2) {
         let (location, version) = (&storage.location, config.version);
         let reason = format!("the repository {location} has version {version} of the format; 1 and 2 are supported");

@@ -82,7 +82,7 @@ impl KeyFile {
     pub(crate) fn open(&self, passphrase: &str) -> Result<Option<Cipher>, &'static str> {
         let Some(text) = self.derive(passphrase)?.open(&self.data.0) else { return Ok(None) };
         let invalid = "it holds no master key";
-        let MasterKey { mac, encrypt } = serde_json::from_slice(&text).or(Err(invalid))?;
+        let MasterKey { mac, encrypt } = orch_lean::json::from_slice(&text).or(Err(invalid))?;
         let key = [encrypt.0, mac.k.0, mac.r.0].concat().try_into().or(Err(invalid))?;
         Ok(Some(Cipher::new(&key)))
     }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Mutex;
 
+use orch_lean::Order;
 use serde::{Deserialize, Serialize};
 
 use crate::backup::{Backup, NewBackup};
@@ -144,7 +145,7 @@ impl Snapshots {
                 break;
             }
         }
-        found.sort_by_key(|snapshot| snapshot.backup.as_ref().map(|backup| backup.time));
+        found.order_by_key(|snapshot| snapshot.backup.as_ref().map(|backup| backup.time));
         Ok((found, std::mem::take(&mut *locked(&damage))))
     }
 }

@@ -54,7 +54,7 @@ impl Vault {
         if text.len() > limit {
             return Err(self.storage.damaged(name, "it is too large"));
         }
-        serde_json::from_slice(&text).map(Some).map_err(|error| self.storage.damaged(name, error))
+        orch_lean::json::from_slice(&text).map(Some).map_err(|error| self.storage.damaged(name, error))
     }
 
     pub(crate) fn add(&self, kind: Kind, value: &impl Serialize) -> Result<Id, Error> {

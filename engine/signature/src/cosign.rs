@@ -32,14 +32,15 @@ struct Signed {
 
 fn read(layer: &Descriptor, content: &[u8], image: Digest) -> Option<Signed> {
     let (document, decode) =
-        (serde_json::from_slice::<Value>(content).ok()?, |text: &str| BASE64_STANDARD.decode(text).ok());
+        (orch_lean::json::from_slice::<Value>(content).ok()?, |text: &str| BASE64_STANDARD.decode(text).ok());
     if let Some(signature) = layer.annotations.get(ANNOTATION) {
         let names_image = document["critical"]["image"]["docker-manifest-digest"].as_str()? == image.to_string();
         return Some(Signed { message: content.to_vec(), signature: decode(signature)?, names_image, bundle: None });
     }
     let envelope = Some(&document["dsseEnvelope"]).filter(|it| it["payloadType"] == STATEMENT)?;
     let payload = decode(envelope["payload"].as_str()?)?;
-    let statement = serde_json::from_slice::<Value>(&payload).ok().filter(|it| it["predicateType"] == PREDICATE)?;
+    let statement =
+        orch_lean::json::from_slice::<Value>(&payload).ok().filter(|it| it["predicateType"] == PREDICATE)?;
     Some(Signed {
         message: sigstore_verify::types::pae(STATEMENT, &payload),
         signature: decode(envelope["signatures"][0]["sig"].as_str()?)?,

@@ -16,6 +16,7 @@ use nix::sys::stat::{
 };
 use nix::sys::time::TimeSpec;
 use nix::unistd::{Gid, Uid, UnlinkatFlags, linkat, symlinkat, unlinkat};
+use orch_lean::Order;
 
 use super::PATH_ITSELF;
 use crate::owner;
@@ -109,7 +110,7 @@ pub(crate) fn names(directory: &OwnedFd) -> io::Result<Vec<std::ffi::CString>> {
             names.push(entry.file_name().to_owned());
         }
     }
-    names.sort();
+    names.order();
     Ok(names)
 }
 

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use orch_lean::Collect;
+
 use super::files::chown_to_user;
 use super::{Container, EngineError, FilesError, Inner, PartError};
 use crate::cdi::Registry;
@@ -133,7 +135,7 @@ impl Inner {
             let state = self.container(id).ok()?.state();
             state.phase.is_alive().then(|| (id.clone(), Identity { pid: state.pid, start_time: state.start_time }))
         })
-        .collect()
+        .collect_map()
     }
 }
 

@@ -101,14 +101,14 @@ impl ImageStore {
         below: &Below,
     ) -> Result<(FreshBlob, LayerDraft, Digest, Compression), ImageError> {
         let reading = |source| store("read the archive to import", source);
-        let (head, source) = peek(io::BufReader::with_capacity(IMPORT_CHUNK_BYTES, source), 6).map_err(reading)?;
+        let (head, mut source) = peek(io::BufReader::with_capacity(IMPORT_CHUNK_BYTES, source), 6).map_err(reading)?;
         match Compression::detect(&head) {
             // Other tools do not support such layers: store it like a plain tar.
             Compression::Xz | Compression::Bzip2 => {
-                let (tar, _) = inflate(source, false, &self.limits).map_err(reading)?;
-                self.receive_as(Compression::None, tar, below)
+                let (mut tar, _) = inflate(source, false, &self.limits).map_err(reading)?;
+                self.receive_as(Compression::None, &mut tar, below)
             }
-            compression => self.receive_as(compression, source, below),
+            compression => self.receive_as(compression, &mut source, below),
         }
     }
 
@@ -116,7 +116,7 @@ impl ImageStore {
     fn receive_as(
         &self,
         compression: Compression,
-        source: impl Read,
+        source: &mut dyn Read,
         below: &Below,
     ) -> Result<(FreshBlob, LayerDraft, Digest, Compression), ImageError> {
         let layer = self.layers.begin().map_err(|source| store("begin a layer", source))?;

@@ -108,7 +108,7 @@ impl Layers {
 
     /// The record in a layer's directory; `None` if a power cut may have damaged the layer.
     fn read_record(&self, home: &Path) -> Option<LayerRecord> {
-        let record: LayerRecord = serde_json::from_slice(&std::fs::read(home.join(LAYER_FILE)).ok()?).ok()?;
+        let record: LayerRecord = orch_lean::json::from_slice(&std::fs::read(home.join(LAYER_FILE)).ok()?).ok()?;
         let is_whole = record.unsynced_boot.as_deref().is_none_or(|boot| boot == self.disk.boot());
         is_whole.then_some(record)
     }

@@ -3,7 +3,7 @@
 use std::io::{self, BufRead, Read};
 use std::sync::mpsc::{Receiver, Sender, channel, sync_channel};
 
-use orch_oci::{Compression, InflateLimits, Inflated};
+use orch_oci::{AnySource, Compression, InflateLimits, Inflated};
 
 use super::unpack::UnpackLimits;
 
@@ -80,16 +80,17 @@ impl Read for Pieces {
 }
 
 /// Decompresses a source within the limits; also returns its format.
-pub(crate) fn inflate<R: BufRead>(
-    source: R,
+pub(crate) fn inflate<'s>(
+    source: impl BufRead + 's,
     hash: bool,
     limits: &UnpackLimits,
-) -> io::Result<(Inflated<R>, Compression)> {
-    orch_oci::inflate(source, hash, InflateLimits { bytes: limits.bytes, ratio: limits.ratio })
+) -> io::Result<(Inflated<AnySource<'s>>, Compression)> {
+    orch_oci::inflate(Box::new(source), hash, InflateLimits { bytes: limits.bytes, ratio: limits.ratio })
 }
 
 /// Like [`inflate`] for a layer blob, with hashing.
 pub(crate) fn inflate_layer<R: BufRead>(blob: R, limits: &UnpackLimits) -> io::Result<(Inflated<R>, Compression)> {
-    let (meter, compression) = inflate(blob, true, limits)?;
+    let (meter, compression) =
+        orch_oci::inflate(blob, true, InflateLimits { bytes: limits.bytes, ratio: limits.ratio })?;
     Ok((meter, compression.for_layer()?))
 }

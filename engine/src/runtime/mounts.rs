@@ -4,6 +4,7 @@ use std::fs;
 use std::path::{Component, Path};
 
 use nix::sys::statfs::{PROC_SUPER_MAGIC, statfs};
+use orch_lean::Order;
 
 use super::context::PrepareContext;
 use super::edits::EditedMount;
@@ -133,7 +134,7 @@ pub(super) fn plan(
         }
     }
     // A stable sort keeps mounts of equal depth in the order in which they were written.
-    asked.sort_by_key(|mount| mount.target.split('/').count());
+    asked.order_by_key(|mount| mount.target.split('/').count());
     planned.extend(asked);
     Ok(planned)
 }

@@ -1,5 +1,6 @@
 //! Turns the default profile and Docker's JSON profiles into a [`Policy`].
 
+use orch_lean::{Collect, Order};
 use serde::Deserialize;
 
 use super::ProfileError;
@@ -36,7 +37,7 @@ const MAX_RULES: usize = 1 << 16;
 pub(super) fn default_policy(capabilities: u64) -> Policy {
     let calls = |abi: Abi| {
         let rules = |permission| rules(permission, capabilities);
-        SYSCALLS.iter().filter_map(|call| Some((call.number(abi)?, rules(call.permission)?))).collect::<Calls>()
+        SYSCALLS.iter().filter_map(|call| Some((call.number(abi)?, rules(call.permission)?))).collect_map()
     };
     let abis = [NATIVE].iter().chain(COMPATIBLE).map(|abi| (*abi, calls(*abi))).collect();
     Policy { default: verdict::errno(libc::EPERM), unknown_is_missing: true, abis }
@@ -129,7 +130,7 @@ struct Condition {
 
 /// A profile's text as a policy for a container with these capabilities on this kernel.
 pub(super) fn custom_policy(text: &str, capabilities: u64) -> Result<Policy, ProfileError> {
-    let profile: Profile = serde_json::from_str(text)?;
+    let profile: Profile = orch_lean::json::from_str(text)?;
     let default = action(&profile.default_action, profile.default_errno_ret)?;
     let mut abis: Vec<(Abi, Calls)> = abis(&profile).into_iter().map(|abi| (abi, Calls::new())).collect();
     let mut count = 0;
@@ -160,7 +161,7 @@ pub(super) fn custom_policy(text: &str, capabilities: u64) -> Result<Policy, Pro
     }
     // Unconditional rules come first, regardless of their order (libseccomp).
     for (_, calls) in &mut abis {
-        calls.values_mut().for_each(|rules| rules.sort_by_key(|rule| !rule.tests.is_empty()));
+        calls.values_mut().for_each(|rules| rules.order_by_key(|rule| !rule.tests.is_empty()));
     }
     let refuses = !matches!(default, verdict::ALLOW | verdict::LOG);
     Ok(Policy { default, unknown_is_missing: refuses, abis })

@@ -2,6 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use orch_lean::Order;
+
 use super::mirror::{self, Index, Mirror, Source};
 use super::{Progress, Size, SnapshotError, SnapshotStore, Turn};
 use crate::lock::lock;
@@ -115,7 +117,7 @@ impl Take<'_> {
                     mirror.changing.iter().map(|(path, size)| (std::path::Path::new(&part.key).join(path), *size)),
                 );
             }
-            overdue.sort_by_key(|(_, size)| std::cmp::Reverse(*size));
+            overdue.order_by_key(|(_, size)| std::cmp::Reverse(*size));
             let mut seen = std::collections::BTreeSet::new();
             overdue.retain(|(path, _)| seen.len() < 3 && seen.insert(path.clone()));
             return Err(SnapshotError::Overdue { changing: overdue });

@@ -9,6 +9,7 @@ use std::io::{self, Read, Write};
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 
+use orch_lean::Collect;
 use orch_stamp::{Phase, Proof};
 use sha2::{Digest as _, Sha256};
 
@@ -230,7 +231,7 @@ fn digest(archive: impl Read) -> io::Result<Content> {
         add(&entry.link);
         let attributes =
             entry.xattrs.iter().filter(|(name, _)| name != HOST_ATTRIBUTE).map(|(name, value)| (name, value));
-        for (name, value) in attributes.collect::<BTreeMap<_, _>>() {
+        for (name, value) in attributes.collect_map() {
             add(&[b"SCHILY.xattr.", name.as_slice()].concat());
             add(value);
         }

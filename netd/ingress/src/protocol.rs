@@ -87,5 +87,5 @@ pub(crate) fn receive<T: DeserializeOwned>(stream: &UnixStream) -> io::Result<(T
     if stream.take(u64::from_be_bytes(length).min(MAX_MESSAGE_BYTES)).read_to_end(&mut text)? == 0 {
         return Err(io::ErrorKind::ConnectionAborted.into());
     }
-    Ok((serde_json::from_slice(&text)?, listeners))
+    Ok((orch_lean::json::from_slice(&text)?, listeners))
 }

@@ -7,6 +7,7 @@ use std::sync::atomic::AtomicUsize;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use orch_certificate::Certificate;
+use orch_lean::Order;
 use orch_spec::assignment::{IngressAssignment, KeyedChain, RouteBackend};
 use orch_spec::ingress::{self, IpNet, Route, host};
 use sha2::{Digest, Sha256};
@@ -79,7 +80,7 @@ impl Table {
             });
         }
         for (name, host) in &mut table.hosts {
-            host.entries.sort_by_key(|entry| std::cmp::Reverse((entry.route.path.len(), entry.route.is_restricted())));
+            host.entries.order_by_key(|entry| std::cmp::Reverse((entry.route.path.len(), entry.route.is_restricted())));
             let Some(pair) = assigned.certificates.get(name) else { continue };
             let known = former.hosts.get(name).and_then(|host| host.certificate.as_ref());
             // Certificate and key are two secrets, which do not fit between their updates.

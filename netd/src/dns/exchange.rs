@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, socket};
+use orch_lean::Order;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, UdpSocket};
 use tokio::task::{JoinSet, spawn_blocking};
@@ -169,7 +170,7 @@ impl Exchange {
         let now = Instant::now();
         let mut slow = lock(&self.slow);
         slow.retain(|_, until| *until > now);
-        servers.sort_by_key(|server| slow.contains_key(&server.address));
+        servers.order_by_key(|server| slow.contains_key(&server.address));
     }
 
     /// Records servers that were queried before the fastest one and answered later or not at all.

@@ -181,7 +181,7 @@ fn exchange(mut connection: &UnixStream, request: &Request) -> io::Result<Answer
     connection.write_all(line.as_bytes())?;
     line.clear();
     BufReader::new(connection).read_line(&mut line)?;
-    Ok(serde_json::from_str(&line)?)
+    Ok(orch_lean::json::from_str(&line)?)
 }
 
 /// Connects again whenever the connection ends.

@@ -93,7 +93,7 @@ pub fn hold_ports(folder: &Path) -> io::Result<()> {
 impl Server {
     fn answer_all(&self, mut agent: &UnixStream) -> io::Result<()> {
         for line in BufReader::new(agent).lines() {
-            let answer = self.answer(serde_json::from_str(&line?)?);
+            let answer = self.answer(orch_lean::json::from_str(&line?)?);
             agent.write_all((serde_json::to_string(&answer)? + "\n").as_bytes())?;
         }
         Ok(())

@@ -15,10 +15,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{Stream, StreamExt, TryStreamExt};
 use http_body_util::{BodyExt, Full, StreamBody, combinators::BoxBody};
 use hyper::body::{Frame, Incoming};
+use hyper::client::conn::http1::SendRequest;
 use hyper::header::{CONNECTION, CONTENT_ENCODING, CONTENT_TYPE, HOST, HeaderName, UPGRADE};
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
@@ -199,6 +201,15 @@ async fn connect_tcp(address: &str) -> std::io::Result<TcpStream> {
             () = tokio::time::sleep(ATTEMPT_DELAY), if tries.len() < MAX_ATTEMPTS => {}
         }
     }
+}
+
+/// Starts HTTP/1 on a connection, for callers that build their own requests. Each further type of stream or body would copy hyper's code.
+pub fn handshake(stream: Box<dyn Connection>) -> BoxFuture<'static, hyper::Result<SendRequest<axum::body::Body>>> {
+    Box::pin(async {
+        let (sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
+        tokio::spawn(connection.with_upgrades());
+        Ok(sender)
+    })
 }
 
 /// A client of one agent.
@@ -386,7 +397,7 @@ impl Client {
             return Ok(response);
         }
         let bytes = response.into_body().collect().await.map_err(|e| broken(path, e))?.to_bytes();
-        let detail = serde_json::from_slice::<ErrorBody>(&bytes).map(|b| b.error).unwrap_or_else(|_| {
+        let detail = orch_lean::json::from_slice::<ErrorBody>(&bytes).map(|b| b.error).unwrap_or_else(|_| {
             let text = String::from_utf8_lossy(&bytes);
             ErrorDetail::new(ErrorCode::Failed, format!("{path}: {status} {}", text.trim()))
         });
@@ -465,7 +476,7 @@ impl Received {
     fn decode<T: DeserializeOwned>(self) -> Result<T, ClientError> {
         // An empty answer stands for "done": `()` and `Option` decode from null.
         let text: &[u8] = if self.bytes.is_empty() { b"null" } else { &self.bytes };
-        serde_json::from_slice(text).map_err(|source| ClientError::Answer { doing: self.doing, source })
+        orch_lean::json::from_slice(text).map_err(|source| ClientError::Answer { doing: self.doing, source })
     }
 }
 
@@ -585,7 +596,8 @@ impl<T: DeserializeOwned> Lines<T> {
     }
 
     fn decode(&self, line: &[u8]) -> Result<T, ClientError> {
-        serde_json::from_slice(line).map_err(|source| ClientError::Answer { doing: self.bytes.doing.clone(), source })
+        orch_lean::json::from_slice(line)
+            .map_err(|source| ClientError::Answer { doing: self.bytes.doing.clone(), source })
     }
 }
 

@@ -6,6 +6,7 @@
 #![forbid(unsafe_code)]
 
 pub mod access;
+pub mod background;
 pub mod backup;
 pub mod build;
 pub mod client;
@@ -22,6 +23,7 @@ pub mod image;
 pub mod ingress;
 pub mod inspect;
 pub mod job;
+pub mod json;
 pub mod lease;
 pub mod node;
 pub mod object;

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use orch_lean::Order;
 use orch_spec::assignment::{
     Backend, DesiredTask, Health, MeshAssignment, MeshPeer, MeshPortAssignment, NetworkName, NodeId, OverlayAssignment,
     OverlayPeer, RemoteEndpoint, ServiceAssignment, TaskId, TaskState,
@@ -215,7 +216,7 @@ pub(crate) fn of_stack(state: &State, stack: &str) -> Endpoints {
     for (name, service) in &record.services {
         let mut tasks: Vec<&Task> = state.service_tasks(stack, name).filter(|task| !task.one_off).collect();
         tasks.retain(|task| task.serving != Serving::No);
-        tasks.sort_by_key(|task| (task.slot, task.sequence));
+        tasks.order_by_key(|task| (task.slot, task.sequence));
         // A busy node may also become suspect. If no task is ready, healthy tasks on suspect nodes are better than none.
         let is_last = tasks.iter().all(|task| task.serving != Serving::Ready);
         let revision = state.revision(service.revision);
@@ -322,7 +323,7 @@ pub(crate) fn services<'p>(
         .flat_map(|part| part.services.iter().filter(|(network, _)| here.contains(network)))
         .flat_map(|(_, services)| services.iter().cloned())
         .collect();
-    all.sort_by(|a, b| (&a.network, &a.stack, &a.service).cmp(&(&b.network, &b.stack, &b.service)));
+    all.order_by(|a, b| (&a.network, &a.stack, &a.service).cmp(&(&b.network, &b.stack, &b.service)));
     all
 }
 
@@ -361,7 +362,7 @@ pub(crate) fn overlay<'p>(
     let of_tasks = parts.filter_map(|part| part.remotes.get(&network.name)).flatten().cloned();
     let all = of_tasks.chain(network.reservations.values().flat_map(reserved));
     let mut endpoints: Vec<RemoteEndpoint> = all.filter(|endpoint| known.contains(&endpoint.node)).collect();
-    endpoints.sort();
+    endpoints.order();
     Some(OverlayAssignment {
         vni,
         udp_port: settings.overlay_port,

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use orch_lean::Collect;
 use orch_spec::assignment::{
     Backend, DesiredTask, IngressAssignment, KeyedChain, RouteAssignment, RouteBackend, TaskState,
 };
@@ -94,7 +95,7 @@ pub(crate) fn of_stack(state: &State, stack: &str) -> Part {
         certificates: state
             .stack_routes(stack)
             .filter_map(|it| Some((it.route.host.clone(), it.own_certificate()?)))
-            .collect(),
+            .collect_map(),
     }
 }
 
@@ -219,7 +220,7 @@ impl State {
     /// Whether a route would take requests from a host of a stack that `is_other` selects.
     pub(crate) fn foreign_hosts<'s>(&'s self, is_other: impl Fn(&str) -> bool) -> impl Fn(&Route) -> Option<&'s str> {
         let owners: BTreeMap<&str, &str> =
-            self.routes().filter(|it| is_other(it.stack)).map(|it| (&*it.route.host, it.stack)).collect();
+            self.routes().filter(|it| is_other(it.stack)).map(|it| (&*it.route.host, it.stack)).collect_map();
         move |route| owners.get(&*route.host).or_else(|| owners.get(&*host::wildcard(&route.host)?)).copied()
     }
 

@@ -9,6 +9,7 @@ mod spread;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use orch_lean::{Collect, Order};
 use orch_spec::assignment::{NodeId, PortAssignment, TaskId};
 use orch_spec::model::ServiceSpec;
 
@@ -29,7 +30,7 @@ pub(crate) fn demand(spec: &ServiceSpec) -> Usage {
         cpus: resources.reserved_cpus.map_or(0, |cpus| cpus.0),
         memory: resources.reserved_memory.map_or(0, |memory| unsigned(memory.0)),
         pids: resources.pids.map_or(0, unsigned),
-        generic: resources.generic.iter().map(|(kind, count)| (kind.clone(), unsigned(*count))).collect(),
+        generic: resources.generic.iter().map(|(kind, count)| (kind.clone(), unsigned(*count))).collect_map(),
     }
 }
 
@@ -296,7 +297,7 @@ impl<'s> NodeCheck<'s> {
             others.filter(|port| port.host_ports != (0, 0)).map(|port| (false, port)).collect();
         claims.extend(self.ports.iter().map(|port| (true, port)));
         // The range that ends first chooses first: if that fails, no other order works.
-        claims.sort_by_key(|(own, port)| (port.host_ports.1, port.host_ports.0, *own));
+        claims.order_by_key(|(own, port)| (port.host_ports.1, port.host_ports.0, *own));
         let mut taken: BTreeSet<(&str, u16)> = BTreeSet::new();
         for (_, port) in claims {
             let free = (port.host_ports.0..=port.host_ports.1).find(|number| taken.insert((&port.protocol, *number)));
@@ -498,7 +499,7 @@ fn beside_network_owner(state: &State, task: &Task, check: &NodeCheck<'_>) -> BT
     let fits = |home: &&NodeId| {
         state.nodes.get(*home).is_some_and(|node| check.obstacle(home, node, replaced(state, task)).is_none())
     };
-    home.filter(fits).map(|home| (task.id.clone(), home.clone())).into_iter().collect()
+    home.filter(fits).map(|home| (task.id.clone(), home.clone())).into_iter().collect_map()
 }
 
 /// Mixes the bits of a number (the finaliser of splitmix64), so that ties are not always broken alike.

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use orch_lean::Collect;
 use orch_spec::ingress::Route;
 
 use crate::error::Clash;
@@ -101,7 +102,7 @@ impl State {
         if let Some(present) = self.stack_routes(stack).find(|it| it.service == service) {
             former.keep_restrictions(present.revision);
         }
-        let owners: BTreeMap<_, _> = self.stack_routes(stack).map(|it| (it.route.place(), it.service)).collect();
+        let owners: BTreeMap<_, _> = self.stack_routes(stack).map(|it| (it.route.place(), it.service)).collect_map();
         let foreign = self.foreign_hosts(|other| other != stack);
         let is_free =
             move |route: &&Route| owners.get(&route.place()).map_or(foreign(route).is_none(), |it| *it == service);

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 
+use orch_lean::Collect;
 use orch_spec::assignment::NodeId;
 use orch_stamp::{Claim, Expected, LocalCopy, Phase};
 
@@ -187,7 +188,8 @@ impl State {
                 volume.data.clone().filter(is_present).or_else(|| self.new_data(volume, node, claim, moment.nonce));
             let of_data = self.stamps(name).filter(|(_, stamp)| volume.includes(stamp)).map(|(node, _)| node);
             let others = of_data.chain(&volume.pinned).chain(&volume.moved_from).chain(volume.retired.keys());
-            let retired = others.filter(|other| *other != node).map(|other| (other.clone(), Phase::Aside)).collect();
+            let retired =
+                others.filter(|other| *other != node).map(|other| (other.clone(), Phase::Aside)).collect_map();
             if let Some(volume) = self.volumes.get_mut(name) {
                 (volume.data, volume.retired) = (data, retired);
             }

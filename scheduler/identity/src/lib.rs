@@ -247,7 +247,7 @@ impl Identity {
     pub fn membership(&self) -> Result<Option<Membership>, IdentityError> {
         let Some(bytes) = self.read(MEMBERSHIP_FILE)? else { return Ok(None) };
         let path = self.path(MEMBERSHIP_FILE);
-        serde_json::from_slice(&bytes).map(Some).map_err(|e| IdentityError::Content { path, source: e.into() })
+        orch_lean::json::from_slice(&bytes).map(Some).map_err(|e| IdentityError::Content { path, source: e.into() })
     }
 
     /// Saves the membership.

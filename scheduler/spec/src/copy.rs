@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
+use orch_lean::Collect;
 use sha2::{Digest, Sha256};
 
 use crate::code;
@@ -144,7 +145,7 @@ fn container_names(tree: &Node, copy: &CopyOf) -> BTreeMap<String, String> {
         Some(fixed) => (fixed.to_owned(), format!("{fixed}-{}", copy.name)),
         None => (format!("{}-{name}-1", copy.original), format!("{}-{name}-1", copy.stack())),
     });
-    names.collect()
+    names.collect_map()
 }
 
 /// The names of the images that the original builds, and those of the copy's.
@@ -154,7 +155,7 @@ fn image_names(tree: &Node, copy: &CopyOf) -> BTreeMap<String, String> {
         let image = service.get("image").and_then(Node::as_text).map(|image| untagged(image).to_owned());
         (image.unwrap_or_else(|| format!("{}-{name}", copy.original)), format!("{}-{name}", copy.stack()))
     });
-    names.collect()
+    names.collect_map()
 }
 
 fn untagged(image: &str) -> &str {

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 pub use ipnet::IpNet;
+use orch_lean::Collect;
 use serde::{Deserialize, Serialize};
 
 use crate::model::{Data, NetworkMode, Protocol, ServiceSpec};
@@ -253,7 +254,7 @@ impl Route {
             self.allow.as_ref().map(|all| Data::List(all.iter().map(|it| text(it)).collect())),
             self.basic_auth.clone().map(Data::Text),
         ];
-        Data::Map(KEYS.into_iter().zip(values).filter_map(|(key, value)| Some((key.to_owned(), value?))).collect())
+        Data::Map(KEYS.into_iter().zip(values).filter_map(|(key, value)| Some((key.to_owned(), value?))).collect_map())
     }
 
     /// Host and path, which identify it.

@@ -9,6 +9,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 
+use orch_lean::Order;
 use serde_json::Value;
 
 use parse::{Command, Node, Operand, Pipeline};
@@ -216,7 +217,7 @@ impl Run<'_> {
             Value::Array(list) => list.into_iter().enumerate().map(|(place, entry)| (place.into(), entry)).collect(),
             Value::Object(map) => {
                 let mut entries: Vec<_> = map.into_iter().collect();
-                entries.sort_by(|one, other| one.0.cmp(&other.0));
+                entries.order_by(|one, other| one.0.cmp(&other.0));
                 entries.into_iter().map(|(key, entry)| (key.into(), entry)).collect()
             }
             other => return fail(format!("range can't iterate over {other}")),

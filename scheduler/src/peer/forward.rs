@@ -15,9 +15,9 @@ use axum::http::{HeaderValue, Method, StatusCode};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use http_body_util::{Full, LengthLimitError};
+use http_body_util::LengthLimitError;
 use hyper::header::{CONTENT_TYPE, HOST};
-use hyper_util::rt::TokioIo;
+use orch_api::background;
 use orch_api::client::{REQUEST_HEADER, STALE};
 use orch_api::cluster::PeerView;
 use orch_api::error::{ErrorBody, ErrorCode, ErrorDetail};
@@ -267,7 +267,7 @@ fn initiator(request: &Request) -> Option<Initiator> {
     match caller {
         Some(caller) if caller.role == Role::Manager => {
             let named = request.headers().get(INITIATOR_HEADER)?;
-            serde_json::from_slice(named.as_bytes()).ok()
+            orch_lean::json::from_slice(named.as_bytes()).ok()
         }
         // A worker asks for its own agent, for example for an address.
         Some(caller) if caller.role.is_node() => None,
@@ -291,7 +291,7 @@ impl Change {
     async fn carry_out(&self) -> Result<Response, ErrorDetail> {
         let request = Request::from_parts(self.parts.clone(), Body::from(self.body.clone()));
         let carrying_out =
-            tokio::spawn(request::within(self.number, self.initiator.clone(), self.next.clone().run(request)));
+            background::spawn(request::within(self.number, self.initiator.clone(), self.next.clone().run(request)));
         match carrying_out.await {
             Ok(response) => check_leader(response).await,
             Err(_) => Ok(Refused::from(ErrorDetail::new(ErrorCode::Failed, "the request broke off inside the agent"))
@@ -336,10 +336,8 @@ impl Change {
     }
 
     async fn relay(&self, stream: impl orch_api::client::Connection + 'static) -> Result<Response, axum::Error> {
-        let (mut sender, connection) =
-            hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(axum::Error::new)?;
-        tokio::spawn(connection);
-        let mut request = hyper::Request::new(Full::new(self.body.clone()));
+        let mut sender = orch_api::client::handshake(Box::new(stream)).await.map_err(axum::Error::new)?;
+        let mut request = hyper::Request::new(self.body.clone().into());
         *request.method_mut() = self.parts.method.clone();
         *request.uri_mut() = self.parts.uri.clone();
         let headers = request.headers_mut();
@@ -367,7 +365,7 @@ async fn check_leader(response: Response) -> Result<Response, ErrorDetail> {
     }
     let (parts, body) = response.into_parts();
     let body = to_bytes(body, MAX_FORWARDED_BYTES).await.unwrap_or_default();
-    match serde_json::from_slice::<ErrorBody>(&body) {
+    match orch_lean::json::from_slice::<ErrorBody>(&body) {
         Ok(ErrorBody { error }) if error.code == ErrorCode::LeaderChanged => Err(error),
         _ => Ok(Response::from_parts(parts, Body::from(body))),
     }

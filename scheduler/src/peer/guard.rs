@@ -9,6 +9,7 @@ use axum::extract::{MatchedPath, Request, State as Inject};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use orch_api::access::{Access, Confinement};
+use orch_api::background;
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::tls::whenever_valid;
 use orch_api::{clock, routes};
@@ -171,7 +172,7 @@ async fn check(Inject(admission): Inject<Arc<dyn Admission>>, mut request: Reque
             if let Some((control, closer)) = admission.control().zip(request.extensions().get::<Closer>())
                 && !admitted.role.is_node()
             {
-                tokio::spawn(close_when_revoked(control.clone(), admitted.name.clone(), closer.clone()));
+                background::spawn(close_when_revoked(control.clone(), admitted.name.clone(), closer.clone()));
             }
             match admission.control().filter(|_| !admitted.stacks.is_empty()) {
                 Some(control) => {

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use orch_api::background;
 use orch_api::routes;
 use orch_api::session::{self, Beat, HEARTBEAT};
 use orch_api::tls::{MANAGER_NAME, node_name};
@@ -146,7 +147,7 @@ pub async fn beat(peers: Peers) {
         for manager in others {
             let (node, address) = manager.clone();
             let sending = keep_sending(peers.clone(), ManagerAddress { node, address });
-            connections.entry(manager).or_insert_with(|| tokio::spawn(sending));
+            connections.entry(manager).or_insert_with(|| background::spawn(sending));
         }
         if membership.changed().await.is_err() {
             return;

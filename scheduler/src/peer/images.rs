@@ -14,11 +14,12 @@ use axum::body::Body;
 use axum::extract::{Path, Query, Request, State as Inject};
 use axum::http::Uri;
 use axum::response::Response;
-use axum::{Extension, Json, Router};
+use axum::{Extension, Router};
 use futures_util::future::join_all;
 use orch_api::client::Client;
 use orch_api::error::{ErrorCode, ErrorDetail, chain};
 use orch_api::image::{Holder, Holders, NamedImage};
+use orch_api::json::Json;
 use orch_api::node::ImageView;
 use orch_api::plane::TrustRules;
 use orch_api::query::{BlobQuery, ImageListQuery, ImageQuery, ImagesQuery, SourceQuery};
@@ -27,6 +28,7 @@ use orch_api::router::Serve;
 use orch_api::routes;
 use orch_api::tls::node_name;
 use orch_core::{NodeState, State, Task};
+use orch_lean::Order;
 use orch_spec::assignment::NodeId;
 use orch_spec::role::Role;
 
@@ -81,7 +83,7 @@ fn candidates(state: &State, image: &str, asker: &NodeId) -> Vec<Source> {
             (!source.ready, !runs(&source.holder.node), turn, source)
         })
         .collect();
-    sources.sort_by_key(|(unready, idle, turn, _)| (*unready, *idle, *turn));
+    sources.order_by_key(|(unready, idle, turn, _)| (*unready, *idle, *turn));
     sources.into_iter().map(|(.., source)| source).collect()
 }
 

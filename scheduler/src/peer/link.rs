@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use orch_api::background;
 use orch_api::clock::now_ms;
 use orch_api::cluster::PeerView;
 use orch_api::control::NodeLink;
@@ -82,7 +83,7 @@ fn own_assignments(leader: &Leader) -> watch::Receiver<Arc<Assignment>> {
         return control.assignments(node);
     }
     let (sender, assignments) = watch::channel(Arc::default());
-    tokio::spawn(async move {
+    background::spawn(async move {
         if !control.catch_up(CONFIRMED_STATE_TIMEOUT).await {
             tracing::warn!("no leader has confirmed this manager's state: its containers follow the last known one");
         }
@@ -96,7 +97,7 @@ pub fn local(leader: Leader) -> NodeLink {
     let node = leader.peers.node().clone();
     let (assignments, leases) = (own_assignments(&leader), leader.peers.leases());
     let (reports, mut receiver) = mpsc::channel(AGENT_REPORT_QUEUE);
-    tokio::spawn(async move {
+    background::spawn(async move {
         let mut membership = leader.peers.membership();
         let mut facts: Option<NodeReport> = None;
         let mut waiting: Vec<NodeReport> = Vec::new();
@@ -208,7 +209,7 @@ pub fn remote(peers: Peers, knowledge: ClusterInfo) -> NodeLink {
     let (reports, receiver) = mpsc::channel(AGENT_REPORT_QUEUE);
     let (sender, assignments) = watch::channel(Arc::default());
     let leases = peers.leases();
-    tokio::spawn(run_sessions(peers, knowledge, sender, receiver));
+    background::spawn(run_sessions(peers, knowledge, sender, receiver));
     NodeLink { assignments, reports, leases }
 }
 
@@ -349,7 +350,7 @@ impl Conversation<'_> {
         let (reader, mut writer) = tokio::io::split(connection);
         let (received, mut messages) = mpsc::channel(16);
         // A separate task reads the frames: a read that is cancelled halfway would lose the position in the stream.
-        let reading = AbortOnDrop(tokio::spawn(read(reader, received)));
+        let reading = AbortOnDrop(background::spawn(read(reader, received)));
         for said in self.outbox.again() {
             session::write(&mut writer, &said).await?;
         }

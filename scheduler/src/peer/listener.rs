@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::rt::TokioIo;
+use orch_api::background;
 use orch_identity::certificate::Certificate;
 use rustls::server::Acceptor;
 use tokio::net::{TcpListener, TcpStream};
@@ -55,7 +56,7 @@ pub async fn serve(listener: TcpListener, peers: Peers, ways: Routers) {
                 continue;
             }
         };
-        tokio::spawn(receive(stream, peers.clone(), ways.clone(), slot));
+        background::spawn(receive(stream, peers.clone(), ways.clone(), slot));
     }
 }
 
@@ -128,13 +129,9 @@ async fn connection(stream: TcpStream, peers: &Peers, router: Router, mut slot: 
         request.extensions_mut().insert(Closer(closer.clone()));
         arrival::answer(router.clone(), request, CLIENT_TIMEOUT)
     });
-    let mut builder = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new()).http1_only();
-    builder
-        .http1()
-        .max_buf_size(MAX_HEADER_BYTES)
-        .header_read_timeout(CLIENT_TIMEOUT)
-        .timer(hyper_util::rt::TokioTimer::new());
-    let served = slot.hold(builder.serve_connection_with_upgrades(TokioIo::new(stream), service)).await;
+    let mut builder = hyper::server::conn::http1::Builder::new();
+    builder.max_buf_size(MAX_HEADER_BYTES).header_read_timeout(CLIENT_TIMEOUT).timer(hyper_util::rt::TokioTimer::new());
+    let served = slot.hold(builder.serve_connection(TokioIo::new(stream), service).with_upgrades()).await;
     if let Some(Err(error)) = served {
         tracing::debug!(?from, %error, "a connection of another host failed");
     }

@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use orch_api::background;
 use orch_spec::assignment::NodeId;
 use tokio::net::TcpStream;
 
@@ -107,7 +108,7 @@ impl Reach {
         if let Some(address) = address.filter(|_| wanted && !probes.under_way) {
             probes.under_way = true;
             let (all, node) = (self.0.clone(), node.clone());
-            tokio::spawn(async move {
+            background::spawn(async move {
                 let began = Instant::now();
                 let answered = answers(address).await;
                 let mut inner = lock(&all);

@@ -13,6 +13,7 @@ use axum::http::{HeaderValue, StatusCode, Uri};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use hyper_util::rt::TokioIo;
+use orch_api::background;
 use orch_api::error::{ErrorCode, ErrorDetail, chain};
 use orch_api::route::Server;
 use orch_api::{routes, tls};
@@ -113,8 +114,7 @@ pub(super) async fn relay(
     stream: impl orch_api::client::Connection + 'static,
     mut request: Request,
 ) -> Result<Response, hyper::Error> {
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    tokio::spawn(connection.with_upgrades());
+    let mut sender = orch_api::client::handshake(Box::new(stream)).await?;
     let upgrade = request.headers().get(UPGRADE).cloned();
     let caller = upgrade.is_some().then(|| hyper::upgrade::on(&mut request));
     let (parts, body) = request.into_parts();
@@ -132,7 +132,7 @@ pub(super) async fn relay(
     let mut response = sender.send_request(onward).await?;
     if let (StatusCode::SWITCHING_PROTOCOLS, Some(caller)) = (response.status(), caller) {
         let node = hyper::upgrade::on(&mut response);
-        tokio::spawn(async move {
+        background::spawn(async move {
             if let (Ok(caller), Ok(node)) = (caller.await, node.await) {
                 // When either side closes, the other one is closed too.
                 let _ = tokio::io::copy_bidirectional(&mut TokioIo::new(caller), &mut TokioIo::new(node)).await;

@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use orch_api::background;
 use orch_api::backup::{RemoteVolume, RestoreQuery, Restored};
 use orch_api::clock;
 use orch_api::cluster::PORT;
@@ -57,7 +58,7 @@ pub async fn restore(
     if !query.force {
         check_replaceable(control, present.as_ref())?;
     }
-    let decoding = tokio::task::spawn_blocking(move || Backup::decode(&content)).await;
+    let decoding = background::spawn_blocking(move || Backup::decode(&content)).await;
     let decoded = decoding.map_err(|e| failed("read the backup", &e))?;
     let Backup { term, mut state } =
         decoded.map_err(|e| ErrorDetail::new(ErrorCode::Invalid, format!("the backup: {e}")))?;

@@ -2,13 +2,15 @@
 
 use std::sync::Arc;
 
+use axum::Router;
 use axum::body::Bytes;
 use axum::extract::{DefaultBodyLimit, Query, State as Inject};
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
-use axum::{Json, Router};
+use orch_api::background;
 use orch_api::backup::{BackupSchedule, BackupsView, RestoreQuery, Restored};
 use orch_api::error::{ErrorCode, ErrorDetail, chain};
+use orch_api::json::Json;
 use orch_api::router::Serve;
 use orch_api::routes;
 use orch_backup::Backup;
@@ -45,7 +47,7 @@ pub(super) fn routes(server: Server) -> Router {
 
 async fn backup(Inject(server): Injected) -> Result<Response, Refused> {
     let (term, state) = server.leader.control.snapshot();
-    let encoding = tokio::task::spawn_blocking(move || Backup::encode(term, &state)).await;
+    let encoding = background::spawn_blocking(move || Backup::encode(term, &state)).await;
     let content = encoding.map_err(|e| ErrorDetail::new(ErrorCode::Failed, format!("encode the state: {e}")))?;
     Ok(([(CONTENT_TYPE, "application/octet-stream")], content).into_response())
 }

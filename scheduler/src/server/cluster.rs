@@ -10,10 +10,11 @@ mod worker;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::Router;
 use axum::extract::{DefaultBodyLimit, State as Inject};
-use axum::{Json, Router};
 use orch_api::cluster::{ClusterView, InitRequest, JoinRequest, Joined, LeaveRequest, PeerView, VersionView};
 use orch_api::error::{ErrorCode, ErrorDetail, chain};
+use orch_api::json::Json;
 use orch_api::query::ForceQuery;
 use orch_api::router::Serve;
 use orch_api::tls::digest;

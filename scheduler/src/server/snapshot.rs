@@ -3,10 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::Router;
 use axum::extract::{DefaultBodyLimit, Path, Query, State as Inject};
-use axum::{Json, Router};
 use orch_api::control::{ImageResolver, IndexResponse};
 use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_api::json::Json;
 use orch_api::router::Serve;
 use orch_api::routes;
 use orch_api::snapshot::{

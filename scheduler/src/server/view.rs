@@ -14,6 +14,7 @@ use orch_api::service::UpdateView;
 use orch_api::tls::digest;
 use orch_core::{Network, NetworkPhase, Node, NodeState, RevisionId, Rollout, Service, State, Task, Volume};
 use orch_identity::hex;
+use orch_lean::{Collect, Order};
 use orch_spec::assignment::{DesiredTask, Health, NodeId, PortAssignment, TaskState, TaskStatus};
 use orch_spec::model::{DependencyCondition, DeployMode, HealthTest, RestartPolicy, ServiceSpec};
 
@@ -71,7 +72,7 @@ pub(crate) fn objects<'s>(state: &'s State, name: &str) -> (Vec<&'s Network>, Ve
 pub(crate) fn stack(state: &State, name: &str) -> Option<StackView> {
     let stack = state.stacks.get(name)?;
     let mut tasks: Vec<&Task> = state.stack_tasks(name).collect();
-    tasks.sort_by(|a, b| a.order().cmp(&b.order()));
+    tasks.order_by(|a, b| a.order().cmp(&b.order()));
     let (networks, volumes) = objects(state, name);
     let specs = stack.services.values().map(|service| &state.revision(service.revision).spec);
     let waited = specs.flat_map(|spec| &spec.depends_on);
@@ -109,7 +110,7 @@ pub(crate) fn replicas_of_global(state: &State, stack: &str) -> BTreeMap<String,
     let services = state.stacks.get(stack).into_iter().flat_map(|stack| &stack.services);
     let global = services.filter(|(_, service)| state.revision(service.revision).spec.deploy.mode.is_global());
     let replicas = |name: &String| count(state.service_tasks(stack, name).filter(|task| task.is_replica()).count());
-    global.map(|(name, _)| (name.clone(), replicas(name))).collect()
+    global.map(|(name, _)| (name.clone(), replicas(name))).collect_map()
 }
 
 /// A service of a stack.
@@ -263,7 +264,7 @@ pub(crate) fn task(state: &State, task: &Task) -> TaskView {
             };
             (key.unwrap_or_else(|| endpoint.network.0.clone()), view)
         })
-        .collect();
+        .collect_map();
     TaskView {
         id: task.id.to_string(),
         stack: task.stack.clone(),
@@ -448,7 +449,7 @@ pub(crate) fn node(state: &State, id: &NodeId, node: &Node) -> NodeView {
             .iter()
             .filter(|(peer, _)| *peer != id)
             .filter_map(|(peer, why)| Some((state.nodes.get(peer)?.facts.hostname.clone(), why.clone())))
-            .collect(),
+            .collect_map(),
         faulty: state.faulty_services(node).cloned().collect(),
         certificate: certificate(state, id).to_owned(),
         unpublished: unpublished::of_node(id, node).map(str::to_owned).collect(),

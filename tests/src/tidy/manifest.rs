@@ -109,13 +109,16 @@ pub const ARROWS: &[(&str, &[&str])] = &[
         ],
     ),
     (TEST_NEEDS, &[]),
+    (LEAN, &[]),
 ];
 
 /// The crate that the tests of every crate may use.
 const TEST_NEEDS: &str = "orch-test-needs";
+/// The crate that every crate may use.
+const LEAN: &str = "orch-lean";
 
 /// The crates that must be pure: text and values in, values out.
-pub const PURE: &[&str] = &["orch-spec", "orch-core", "orch-dockerfile", "orch-oci", "orch-stamp"];
+pub const PURE: &[&str] = &["orch-spec", "orch-core", "orch-dockerfile", "orch-oci", "orch-stamp", LEAN];
 
 /// What makes a crate impure: an executor, system calls, sockets, the raft library. Direct or not.
 pub const IMPURE: &[&str] = &[
@@ -225,7 +228,10 @@ pub fn forbidden_arrows(packages: &[Package]) -> Vec<String> {
             continue;
         };
         for dependency in package.dependencies.iter().filter(|d| ours.contains(d.as_str())) {
-            if !allowed.contains(&dependency.as_str()) && *dependency != package.name && dependency != TEST_NEEDS {
+            if !allowed.contains(&dependency.as_str())
+                && *dependency != package.name
+                && ![TEST_NEEDS, LEAN].contains(&dependency.as_str())
+            {
                 findings.push(format!("{} → {dependency}: a forbidden arrow", package.name));
             }
         }

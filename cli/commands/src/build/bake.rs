@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use orch_api::build::BuildRequest;
+use orch_lean::Collect;
 use orch_spec::model::BuildSpec;
 use serde_json::{Map, Value, json};
 
@@ -20,7 +21,7 @@ fn target(spec: &BuildSpec, build: &BuildRequest) -> Value {
         None => text.clone(),
     };
     let contexts: BTreeMap<&String, String> =
-        spec.additional_contexts.iter().map(|(name, text)| (name, context(text))).collect();
+        spec.additional_contexts.iter().map(|(name, text)| (name, context(text))).collect_map();
     let keys = [
         ("context", json!(context(&spec.context))),
         ("contexts", json!(contexts)),

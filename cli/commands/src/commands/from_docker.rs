@@ -10,6 +10,7 @@ use orch_api::client::{Client, escape};
 use orch_api::node::VolumeView;
 use orch_api::query::{ImageListQuery, VolumeImportQuery, VolumeRemovalQuery};
 use orch_api::routes;
+use orch_lean::Collect;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
@@ -73,9 +74,7 @@ async fn get(socket: &Path, path: &str) -> Result<Body> {
         Failure::new(Exit::Failed, format!("cannot reach Docker at {}: {error}", socket.display()))
             .hint("start it, or name its socket with --socket")
     })?;
-    let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(hyper_util::rt::TokioIo::new(connected)).await?;
-    tokio::spawn(connection);
+    let mut sender = orch_api::client::handshake(Box::new(connected)).await?;
     let response = sender.send_request(hyper::Request::get(path).header("host", "docker").body(Body::empty())?).await?;
     if response.headers().get("server").is_some_and(|server| server == "orch") {
         return Err(Failure::new(Exit::Failed, format!("{} is orch's own socket", socket.display()))
@@ -92,7 +91,7 @@ async fn get(socket: &Path, path: &str) -> Result<Body> {
 
 async fn listing<T: DeserializeOwned>(socket: &Path, path: &str) -> Result<T> {
     let text = to_bytes(get(socket, path).await?, MAX_LISTING_BYTES).await?;
-    serde_json::from_slice(&text).with_context(|| format!("read Docker's answer to {path}"))
+    orch_lean::json::from_slice(&text).with_context(|| format!("read Docker's answer to {path}"))
 }
 
 /// A stream that can be sent to the agent, which asks for one that threads may share.
@@ -255,7 +254,7 @@ async fn transfer(client: &Client, source: &str, volume: &Volume) -> Result<Stri
     }
     // With the label of an anonymous volume, a prune would take the copy before any container has it.
     let labels = volume.labels.iter().flatten().filter(|(key, _)| *key != ANONYMOUS);
-    let labels = Some(serde_json::to_string(&labels.collect::<BTreeMap<_, _>>())?);
+    let labels = Some(serde_json::to_string(&labels.collect_map())?);
     let archive = client.call(&routes::EXPORT_VOLUME, [source], &()).await?;
     let pieces =
         stream::unfold(archive, |mut archive| async move { Some((archive.next().await.transpose()?, archive)) });

@@ -15,15 +15,16 @@ use std::process::Stdio;
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
+use axum::Router;
 use axum::body::to_bytes;
 use axum::extract::{Query, Request, State};
 use axum::http::{HeaderValue, Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::serve::ListenerExt;
-use axum::{Json, Router};
 use base64::Engine;
 use orch_api::client::Client;
 use orch_api::error::{ErrorBody, ErrorCode, ErrorDetail};
+use orch_api::json::Json;
 use serde::Deserialize;
 use tempfile::NamedTempFile;
 use tokio::net::TcpListener;

@@ -6,6 +6,7 @@ use orch_api::client::{Client, ClientError};
 use orch_api::cluster::{ClusterView, VersionView};
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::routes;
+use orch_lean::Order;
 use orch_spec::model::{LIVE_KEYS, StackSpec};
 
 /// Names the version of each node, and the managers for whose upgrade new behaviour waits. Empty on a worker, which does not know them.
@@ -13,7 +14,7 @@ pub(super) fn lines(view: &ClusterView) -> Vec<String> {
     // The newest first. Two builds of one version may know different rules.
     let mut builds: BTreeMap<(u32, &str), Vec<&str>> = BTreeMap::new();
     let mut nodes: Vec<&VersionView> = view.versions.iter().collect();
-    nodes.sort_by_key(|node| &node.hostname);
+    nodes.order_by_key(|node| &node.hostname);
     for node in &nodes {
         builds.entry((node.rules, node.version.as_str())).or_default().push(&node.hostname);
     }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
+use orch_lean::Collect;
 
 use orch_api::control::PlanView;
 
@@ -96,7 +97,7 @@ impl ProgressWriter {
             _ => None,
         });
         let changed = Some(plan.operations.iter().map(|op| op.resource.clone()).collect());
-        Self { changed, passed: passed.collect(), ..self }
+        Self { changed, passed: passed.collect_map(), ..self }
     }
 
     /// Prints the steps of a plan that may be over before the stack is watched: new networks and volumes, and restarts.

@@ -6,8 +6,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use axum::Router;
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::rt::TokioIo;
 use orch_agent::LocalProcess;
+use orch_api::background;
 use orch_scheduler::peer::guard::LocalUser;
 use orch_scheduler::server::arrival;
 use tokio::io::{AsyncRead, AsyncWrite, BufReader};
@@ -89,7 +90,7 @@ pub(super) async fn accept(listener: &UnixListener, router: &Router, activity: &
         let (sender, closed) = oneshot::channel();
         silent.push_back(sender);
         let (router, activity) = (router.clone(), activity.clone());
-        tokio::spawn(async move {
+        background::spawn(async move {
             activity.connections.fetch_add(1, Ordering::Relaxed);
             let caller = Caller { user: local_user::of(&stream), process: local_user::process(&stream) };
             let stream = tokio::select! {
@@ -144,13 +145,12 @@ pub(super) async fn serve<S>(
             answer
         }
     });
-    let mut builder = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new()).http1_only();
+    let mut builder = hyper::server::conn::http1::Builder::new();
     builder
-        .http1()
         .max_buf_size(HEADER_MAX_BYTES.max(64 * 1024))
         .header_read_timeout(header_time)
         .timer(hyper_util::rt::TokioTimer::new());
-    if let Err(e) = builder.serve_connection_with_upgrades(TokioIo::new(stream), service).await {
+    if let Err(e) = builder.serve_connection(TokioIo::new(stream), service).with_upgrades().await {
         tracing::debug!(error = %e, "connection closed with an error");
     }
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use orch_agent::Agent;
+use orch_api::background;
 use orch_api::client::{Client, ClientError};
 use orch_api::control::{AddressRequest, AddressResponse, ImageResolver};
 use orch_api::error::{ErrorCode, ErrorDetail};
@@ -16,6 +17,7 @@ use orch_api::query::{BlobQuery, HolderQuery, ImageQuery, SourceQuery};
 use orch_api::routes;
 use orch_api::tls::{MANAGER_NAME, node_name};
 use orch_core::{Command, ReportOrder};
+use orch_lean::Collect;
 use orch_scheduler::peer::forward::{Leader, Place};
 use orch_scheduler::peer::{Peers, images};
 use orch_spec::assignment::NodeReport;
@@ -49,7 +51,7 @@ impl NodeImages {
 
     async fn report_new_routes(&self) {
         let agent = self.agent.clone();
-        let Ok(facts) = tokio::task::spawn_blocking(move || agent.facts()).await else { return };
+        let Ok(facts) = background::spawn_blocking(move || agent.facts()).await else { return };
         let changed = {
             let mut reported = self.reported_routes.lock().unwrap_or_else(PoisonError::into_inner);
             let changed = *reported != facts.routes;
@@ -72,14 +74,14 @@ impl ImageResolver for NodeImages {
         Box::pin(async move {
             self.report_new_routes().await;
             let elsewhere = images::resolve(&self.leader, &references).await;
-            let here = tokio::task::spawn_blocking(move || agent.named_images(&references)).await.unwrap_or_default();
+            let here = background::spawn_blocking(move || agent.named_images(&references)).await.unwrap_or_default();
             let newest = |(reference, local): (String, Option<NamedImage>)| {
                 let remote = elsewhere.get(&reference).cloned();
                 (reference, local.into_iter().chain(remote).max_by_key(|named| named.since))
             };
-            let found: BTreeMap<String, Option<NamedImage>> = here.into_iter().map(newest).collect();
+            let found: BTreeMap<String, Option<NamedImage>> = here.into_iter().map(newest).collect_map();
             self.record_platforms(found.values().flatten()).await;
-            found.into_iter().map(|(reference, named)| (reference, named.map(|named| named.id))).collect()
+            found.into_iter().map(|(reference, named)| (reference, named.map(|named| named.id))).collect_map()
         })
     }
 }

@@ -8,6 +8,7 @@ use std::sync::{Mutex, PoisonError};
 
 use orch_api::build::{BuildContext, ContextOffer};
 use orch_api::routes;
+use orch_lean::Collect;
 
 use super::filesync::{Selection, Transfer, patterns};
 use super::grpc::{Code, Status};
@@ -40,7 +41,7 @@ impl KnownFiles {
             let (known, digest) = known.get(path)?;
             (known == version).then(|| (*number, digest.clone()))
         };
-        files.iter().filter_map(digest).collect()
+        files.iter().filter_map(digest).collect_map()
     }
 
     /// Remembers files beside those that other builds of the project use.
@@ -106,7 +107,7 @@ pub(super) async fn send(
         .listing
         .files()
         .map(|(number, entry)| (number, (entry.path.clone(), (entry.size, entry.modified))))
-        .collect();
+        .collect_map();
     let mut digests = docker.buildkit.files.digests(&project, &files);
     let mut wanted: Vec<u32> = files.keys().copied().filter(|number| !digests.contains_key(number)).collect();
     let mut spool = Spool::new()?;
@@ -132,7 +133,7 @@ pub(super) async fn send(
             let digest = digests.remove(&number)?;
             Some((path, (version, digest)))
         });
-        docker.buildkit.files.remember(&project, known.collect());
+        docker.buildkit.files.remember(&project, known.collect_map());
     }
     Ok(BuildContext::Received(answer.id))
 }

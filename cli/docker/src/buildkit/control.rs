@@ -9,6 +9,7 @@ use futures_util::Stream;
 use hyper::body::Incoming;
 use orch_api::node::PruneRequest;
 use orch_api::routes;
+use orch_lean::Collect;
 
 use super::export::export;
 use super::grpc::{self, Code, Messages, Status, framed};
@@ -205,7 +206,7 @@ async fn bridge(docker: &Docker, id: &str, request: BridgeRequest) -> Result<Bri
     let Built { image, answer } =
         build(docker, &job, &solve, &request.frontend, &request.attributes, &request.inputs).await?;
     let reference = (!image.is_empty()).then(|| Reference { definition: Some(definition(&image)), id: image });
-    let metadata = answer.into_iter().map(|(name, text)| (name, text.into_bytes())).collect();
+    let metadata = answer.into_iter().map(|(name, text)| (name, text.into_bytes())).collect_map();
     Ok(BridgeResponse { result: Some(BuildResult { reference, references: None, metadata }) })
 }
 

@@ -9,6 +9,7 @@ use axum::http::HeaderMap;
 use bytes::Bytes;
 use hyper::body::Incoming;
 use orch_api::build::{ContextEntry, ContextEntryKind};
+use orch_lean::Collect;
 use prost::Message;
 use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
@@ -193,7 +194,7 @@ impl Listing {
             let modified = entry.modified.div_euclid(1_000_000_000);
             Some((entry.path.clone(), ContextEntry { mode: entry.permissions(), modified, kind }))
         };
-        self.entries.iter().filter_map(entry).collect()
+        self.entries.iter().filter_map(entry).collect_map()
     }
 }
 

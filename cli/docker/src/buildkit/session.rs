@@ -15,6 +15,7 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::client::conn::http2::{SendRequest, handshake};
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use orch_api::background;
 use orch_api::client::escape;
 use prost::Message;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
@@ -70,7 +71,7 @@ impl Offer {
 pub(crate) async fn open(State(docker): State<Arc<Docker>>, mut request: Request) -> Answer {
     let offer = Offer::parse(request.headers())?;
     let (upgrade, response) = hijack(&mut request)?;
-    tokio::spawn(async move {
+    background::spawn(async move {
         let Ok(client) = upgrade.await else { return };
         docker.buildkit.sessions.keep(offer, client).await;
     });
@@ -85,7 +86,7 @@ pub(super) fn open_in_call(
 ) -> Result<impl Stream<Item = Result<Bytes, Status>> + use<>, Status> {
     let offer = Offer::parse(metadata)?;
     let (client, answers) = tunnel(messages);
-    tokio::spawn(async move { docker.buildkit.sessions.keep(offer, TokioIo::new(client)).await });
+    background::spawn(async move { docker.buildkit.sessions.keep(offer, TokioIo::new(client)).await });
     Ok(answers)
 }
 
@@ -97,7 +98,7 @@ where
 {
     let (connection, call) = tokio::io::duplex(PIECE_BYTES);
     let (reader, mut writer) = tokio::io::split(call);
-    tokio::spawn(async move {
+    background::spawn(async move {
         while let Ok(Some(piece)) = messages.next::<Piece>().await {
             if writer.write_all(&piece.data).await.is_err() {
                 break;

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use orch_api::control::NetworkView;
 use orch_api::node::{Addresses, ContainerView};
+use orch_lean::Collect;
 use orch_spec::model::ServiceSpec;
 use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
@@ -92,7 +93,7 @@ fn of_service(view: &ContainerView, spec: &ServiceSpec, name: &str, network: Opt
             .mac_address
             .or_else(|| spec.mac_address.clone().filter(|_| is_first))
             .unwrap_or_default(),
-        driver_opts: attachment.interface_name.map(|name| (INTERFACE_NAME.to_owned(), name)).into_iter().collect(),
+        driver_opts: attachment.interface_name.map(|name| (INTERFACE_NAME.to_owned(), name)).into_iter().collect_map(),
         gw_priority: attachment.gw_priority,
     }
 }

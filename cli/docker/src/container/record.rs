@@ -7,6 +7,7 @@ use orch_api::client::ClientError;
 use orch_api::inspect::{ContainerDetails, Mount, MountKind, RuntimeConfig};
 use orch_api::node::ContainerView;
 use orch_api::routes;
+use orch_lean::Collect;
 use orch_spec::model::ServiceSpec;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -191,7 +192,7 @@ impl Docker {
         let data_dir =
             self.data_dir.get_or_try_init(|| async { Ok(self.orch.call(&routes::INFO, [], &()).await?.data_dir) });
         let data_dir = data_dir.await.map_err(|e: ClientError| missing(e, id))?;
-        let stored = inspected.config.annotations.get(ANNOTATION).and_then(|text| serde_json::from_str(text).ok());
+        let stored = inspected.config.annotations.get(ANNOTATION).and_then(|text| orch_lean::json::from_str(text).ok());
         let (record, spec) = match stored {
             Some(record) => (record, None),
             None => {
@@ -236,7 +237,7 @@ pub(crate) fn own_labels(labels: &BTreeMap<String, String>) -> BTreeMap<String, 
         .iter()
         .filter(|(key, _)| !key.starts_with(OWN_PREFIX))
         .map(|(key, value)| (key.clone(), value.clone()))
-        .collect();
+        .collect_map();
     if labels.contains_key("orch.stack") {
         let mut add = |key: &str, value: &str| {
             own.entry(format!("{COMPOSE}{key}")).or_insert_with(|| value.to_owned());

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use orch_api::background;
 use orch_api::error::ErrorDetail;
 use orch_api::registry::{ImageSource, PullImage, RegistryLogin};
 use orch_engine::image::{Digest, Reference};
@@ -34,7 +35,7 @@ impl ImageSource for Agent {
 
     async fn move_tag(&self, name: String, digest: String) -> Result<(), ErrorDetail> {
         let (shared, digest) = (self.shared.clone(), Digest::parse(&digest).map_err(|error| failed(&error))?);
-        let moving = tokio::task::spawn_blocking(move || {
+        let moving = background::spawn_blocking(move || {
             let images = shared.engine.images();
             images.tag(&format!("{name}@{digest}"), &name).and_then(|()| images.confirm(&name, digest, now_ms()))
         });

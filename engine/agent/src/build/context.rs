@@ -20,6 +20,7 @@ use std::time::{Duration, SystemTime};
 use orch_api::build::{ContextAnswer, ContextEntry, ContextEntryKind, ContextOffer};
 use orch_build::ContextTooLarge;
 use orch_engine::image::Digest;
+use orch_lean::Order;
 use sha2::{Digest as _, Sha256};
 
 /// Files and contexts that no build has used for this time are removed.
@@ -122,7 +123,7 @@ impl ReceivedContexts {
         if !tree.exists() {
             fs::create_dir_all(&trees)?;
             let entries: BTreeMap<String, ContextEntry> =
-                serde_json::from_slice(&fs::read(self.folder.join("lists").join(&id))?)?;
+                orch_lean::json::from_slice(&fs::read(self.folder.join("lists").join(&id))?)?;
             check(&entries)?;
             let part = tempfile::Builder::new().prefix("part-").tempdir_in(&trees)?;
             self.complete(part.path(), &entries)?;
@@ -222,7 +223,7 @@ impl ReceivedContexts {
                 lists.push((list.metadata()?.modified()?, list.file_name()));
             }
         }
-        lists.sort();
+        lists.order();
         let mut lists = lists.into_iter();
         while self.bytes_beside(&needed, false)? > self.most - offer.bytes {
             // Versions that no context uses any more go first.

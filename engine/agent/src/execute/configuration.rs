@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use orch_engine::config::{ContainerConfig, ContainerId, Mount};
 use orch_engine::image::Image;
+use orch_lean::Collect;
 use orch_netd::dns::resolv_conf;
 use orch_netd::dns::resolv_conf::ResolvOverrides;
 use orch_spec::assignment::{TaskAssignment, TaskId, TaskNetwork, VolumeAssignment};
@@ -39,7 +40,7 @@ pub(super) fn configuration(
         let joined = [task.pid_of.as_ref(), task.ipc_of.as_ref(), owner.as_ref().map(|owner| &owner.id)];
         (
             state.containers_of(joined.into_iter().flatten().chain(source_containers.iter().map(|(source, _)| source))),
-            state.assignment.volumes.iter().filter_map(bound).collect(),
+            state.assignment.volumes.iter().filter_map(bound).collect_map(),
             state.assignment.cluster.clone(),
             owner,
             source_containers,
@@ -138,7 +139,7 @@ fn mounted_images(shared: &Arc<Shared>, task: &TaskAssignment) -> BTreeMap<Strin
         MountSource::Image { image, .. } => Some(image),
         _ => None,
     });
-    names.filter_map(|name| Some((name.clone(), shared.engine.images().find(name).ok()?.id.to_string()))).collect()
+    names.filter_map(|name| Some((name.clone(), shared.engine.images().find(name).ok()?.id.to_string()))).collect_map()
 }
 
 /// Longest chain of tasks that each join the network of the next one. The control plane and `container run` only let a task join an

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use orch_lean::Collect;
 use orch_netd::{NetworkConfig, NetworkId};
 use orch_spec::assignment::{NetworkAssignment, NetworkName};
 use orch_spec::network_option;
@@ -132,7 +133,7 @@ pub(crate) fn repair_networks(shared: &Arc<Shared>) {
             return;
         }
         let by_name: BTreeMap<&NetworkName, &NetworkAssignment> =
-            state.assignment.networks.iter().map(|n| (&n.name, n)).collect();
+            state.assignment.networks.iter().map(|n| (&n.name, n)).collect_map();
         let networks = state.observed.networks.iter().filter_map(|n| lower_network(by_name.get(n)?).ok()).collect();
         let sandboxes = shared.netd.sandboxes().into_iter().map(|s| s.config).collect();
         orch_netd::config::DesiredNetworking { networks, sandboxes }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use orch_api::background;
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_engine::image::Digest;
 
@@ -25,7 +26,7 @@ pub(crate) async fn watch(shared: Arc<Shared>) {
 pub(crate) async fn free_space(shared: &Arc<Shared>, wanted: u64) {
     let Ok(needed) = needed(shared).await else { return };
     let shared = shared.clone();
-    let freeing = tokio::task::spawn_blocking(move || {
+    let freeing = background::spawn_blocking(move || {
         let used = used(&shared, needed);
         match shared.engine.images().free_disk_space(&used, wanted, now_ms()) {
             Ok(cleared) if cleared.is_short => {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
+use orch_api::background;
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::registry::{TransferEvent, TransferStage};
 use orch_engine::image::{Descriptor, MissingContent, Naming, Offer, Platform, Reference, TransferError};
@@ -53,7 +54,7 @@ impl Download<'_> {
 
     pub(crate) async fn adopt(&self, offer: Offer) -> Result<(), ErrorDetail> {
         let shared = self.shared.clone();
-        let adopted = tokio::task::spawn_blocking(move || shared.engine.images().adopt(&offer).map(drop)).await;
+        let adopted = background::spawn_blocking(move || shared.engine.images().adopt(&offer).map(drop)).await;
         adopted.map_err(|error| failed(&error))?.map_err(|error| refused(&error))
     }
 
@@ -101,7 +102,7 @@ impl Download<'_> {
         self.progress.send_modify(|event| event.current += offset);
         let (sender, receiver) = mpsc::channel::<std::io::Result<Bytes>>(MAX_QUEUED_LAYER_CHUNKS);
         let shared = self.shared.clone();
-        let writing = tokio::task::spawn_blocking(move || {
+        let writing = background::spawn_blocking(move || {
             let mut incoming = incoming;
             let read = incoming.read(reader(receiver), false);
             read.map(|()| shared.engine.images().finish_transfer(incoming))

@@ -10,9 +10,11 @@ use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
+use orch_api::background;
 use orch_api::error::ErrorCode;
 use orch_api::image::{BlobStream, Holder, ImageName, ImageOffer, MissingBlob, NamedImage};
 use orch_engine::image::{BlobTransfer, Digest, MissingContent, Naming, Offer, TransferError, is_disk_full};
+use orch_lean::Collect;
 use orch_spec::assignment::TaskAssignment;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
@@ -64,7 +66,7 @@ pub(crate) fn named(shared: &Shared, references: &[String]) -> BTreeMap<String, 
         let named = found.map(|(id, since)| NamedImage { id: id.to_string(), since, platform: platform(id) });
         (reference.clone(), named)
     };
-    references.iter().map(name).collect()
+    references.iter().map(name).collect_map()
 }
 
 /// Converts an offer of the image store to the API's type.
@@ -265,7 +267,7 @@ impl Fetch<'_> {
             self.blob(&missing, holder).await?;
         }
         let inner = self.shared.clone();
-        let adopted = tokio::task::spawn_blocking(move || inner.engine.images().adopt(&offer).map(drop)).await;
+        let adopted = background::spawn_blocking(move || inner.engine.images().adopt(&offer).map(drop)).await;
         adopted.map_err(|error| FetchError::transient(error.to_string()))?.map_err(|error| match error {
             // Another request removed a layer in the meantime.
             TransferError::Incomplete { .. } => FetchError::transient(chain(&error)),
@@ -323,7 +325,7 @@ impl Fetch<'_> {
             return Err(FetchError::transient(text));
         }
         let inner = self.shared.clone();
-        let kept = tokio::task::spawn_blocking(move || inner.engine.images().finish_transfer(incoming)).await;
+        let kept = background::spawn_blocking(move || inner.engine.images().finish_transfer(incoming)).await;
         // If several nodes sent parts of a damaged layer, any of them may be at fault: the whole layer is fetched again.
         kept.map_err(|error| FetchError::transient(error.to_string()))?
             .map_err(|error| FetchError { is_transient: sources > 1, ..FetchError::from(error) })
@@ -337,7 +339,7 @@ async fn receive(
 ) -> Result<(BlobTransfer, std::io::Result<()>), FetchError> {
     let (sender, receiver) = mpsc::channel(MAX_QUEUED_LAYER_CHUNKS);
     let BlobStream { compressed, mut bytes } = stream;
-    let writing = tokio::task::spawn_blocking(move || {
+    let writing = background::spawn_blocking(move || {
         let read = incoming.read(reader(receiver), compressed);
         (incoming, read)
     });

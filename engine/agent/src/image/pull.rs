@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use orch_api::background;
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::registry::{PullImage, PullWhen, TransferEvent, TransferStage};
 use orch_engine::image::{Digest, Offer, Platform, Reference};
@@ -33,7 +34,7 @@ pub(crate) fn start(
     running.insert(key.clone(), progress.clone());
     drop(running);
     let (shared, logins) = (shared.clone(), logins.clone());
-    tokio::spawn(async move {
+    background::spawn(async move {
         let transfer = Transfer { shared: &shared, image: &image, logins: &logins, progress: &progress };
         let began = Instant::now();
         let mut work = std::pin::pin!(transfer.run());
@@ -174,7 +175,7 @@ impl Transfer<'_> {
     /// Records that the registry has confirmed the tag now.
     async fn confirm(&self, digest: Digest) -> Result<(), ErrorDetail> {
         let (shared, name) = (self.shared.clone(), self.image.name.clone());
-        let noted = tokio::task::spawn_blocking(move || shared.engine.images().confirm(&name, digest, now_ms())).await;
+        let noted = background::spawn_blocking(move || shared.engine.images().confirm(&name, digest, now_ms())).await;
         noted.map_err(|error| failed(&error))?.map_err(|error| failed(&error))
     }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use orch_api::background;
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::registry::{TransferEvent, TransferStage};
 use orch_engine::image::{PushCompression, Reference};
@@ -73,14 +74,14 @@ async fn transfer(
     let failed = |error: &dyn std::error::Error| ErrorDetail::new(ErrorCode::Failed, chain(error));
     let target = Reference::parse(image).map_err(|error| ErrorDetail::new(ErrorCode::Invalid, error.to_string()))?;
     let (inner, name) = (shared.clone(), image.to_owned());
-    let packing = tokio::task::spawn_blocking(move || inner.engine.images().pack_all(&name, compression));
+    let packing = background::spawn_blocking(move || inner.engine.images().pack_all(&name, compression));
     let packed =
         packing.await.map_err(|error| failed(&error))?.map_err(|error| crate::refusal::image_detail(&error))?;
     let packed: Vec<_> = packed.into_iter().map(Arc::new).collect();
     let pushed = shared.images.registries.push_variants(&target, &packed, logins, progress).await;
     let pushed = pushed.map_err(|error| ErrorDetail::new(failure::code(&error.failure), chain(&error)))?;
     let (inner, name, digest) = (shared.clone(), image.to_owned(), pushed.digest);
-    let noting = tokio::task::spawn_blocking(move || inner.engine.images().confirm(&name, digest, now_ms()));
+    let noting = background::spawn_blocking(move || inner.engine.images().confirm(&name, digest, now_ms()));
     if let Ok(Err(error)) = noting.await {
         tracing::warn!(image, error = chain(&error), "failed to record the digest of a pushed image");
     }

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use nix::sys::statvfs::{FsFlags, Statvfs, statvfs};
 use orch_api::exposition::{Column, Exposition, Kind, Labels, counter, gauge};
+use orch_lean::Collect;
 
 use super::{device, numbers, read};
 use crate::AgentConfig;
@@ -113,7 +114,7 @@ pub(super) fn device_files() -> BTreeMap<String, String> {
         let number = format!("{}:{}", words.next()?, words.next()?);
         Some((number, format!("/dev/{}", words.next()?)))
     };
-    read("/proc/diskstats").lines().filter_map(names).collect()
+    read("/proc/diskstats").lines().filter_map(names).collect_map()
 }
 
 /// File systems that hold data on this host, with their mount points. Those of other hosts are left out: asking for their size blocks

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use orch_engine::cgroup::{DeviceIo, Measures, Pressure};
+use orch_lean::Collect;
 
 use super::{numbers, read};
 
@@ -87,7 +88,7 @@ fn disks(text: &str) -> BTreeMap<String, DeviceIo> {
         };
         super::disk::is_whole(name).then(|| (format!("{major}:{minor}"), io))
     };
-    text.lines().filter_map(disk).collect()
+    text.lines().filter_map(disk).collect_map()
 }
 
 #[cfg(test)]

@@ -9,6 +9,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
+use orch_api::background;
+use orch_lean::Collect;
 use orch_netd::{
     Backend, DesiredCluster, Mesh, MeshBackend, MeshPort, NetworkId, Overlay, Protocol, RemoteEndpoint, Service,
     Underlay,
@@ -112,11 +114,11 @@ fn addresses<'a>(
     let meshed = assignment.mesh.iter().flat_map(|mesh| mesh.own.iter().chain(&mesh.peers));
     let meshed = meshed.map(|peer| (&peer.node, peer.underlay));
     let members = overlays.iter().flat_map(|(_, overlay)| &overlay.peers).map(|peer| (&peer.node, peer.underlay));
-    members.chain(meshed).collect()
+    members.chain(meshed).collect_map()
 }
 
 fn lower_overlay(network: &NetworkId, overlay: &OverlayAssignment) -> Overlay {
-    let nodes: BTreeMap<&NodeId, IpAddr> = overlay.peers.iter().map(|peer| (&peer.node, peer.underlay)).collect();
+    let nodes: BTreeMap<&NodeId, IpAddr> = overlay.peers.iter().map(|peer| (&peer.node, peer.underlay)).collect_map();
     let remote = overlay.endpoints.iter().filter_map(|endpoint| {
         let (ipv4, ipv6) = match endpoint.ip {
             IpAddr::V4(v4) => (Some(v4), None),
@@ -214,7 +216,7 @@ pub(crate) async fn apply_changes(shared: Arc<Shared>) {
 
 async fn apply_on_thread(shared: &Arc<Shared>) -> bool {
     let inner = shared.clone();
-    tokio::task::spawn_blocking(move || apply(&inner)).await.unwrap_or_else(|e| {
+    background::spawn_blocking(move || apply(&inner)).await.unwrap_or_else(|e| {
         tracing::error!(error = %e, "applying the cluster network configuration panicked");
         false
     })

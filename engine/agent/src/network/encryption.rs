@@ -5,6 +5,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use orch_api::background;
+use orch_lean::Collect;
 use orch_netd::DesiredCluster;
 use orch_netd::cluster::{Clear, EncryptedPeer, Encryption};
 use orch_netd::key::{Key, KeyFiles};
@@ -60,7 +62,7 @@ pub(super) fn add(shared: &Shared, assignment: &Assignment, desired: &mut Desire
         key_folder,
         key: keys.as_ref().ok().map(|(key, _)| *key),
         has_user_space: assigned.has_user_space,
-        peers: peers.collect(),
+        peers: peers.collect_map(),
     });
     Some(Arc::new(Encrypting { assigned: assigned.clone(), peers: mesh.peers.clone(), keys }))
 }
@@ -99,7 +101,7 @@ pub(crate) async fn watch(shared: Arc<Shared>, reports: mpsc::Sender<NodeReport>
     loop {
         let encrypting = changes.borrow_and_update().clone();
         let netd = shared.netd.clone();
-        let status = tokio::task::spawn_blocking(move || netd.check_encryption()).await.ok().flatten();
+        let status = background::spawn_blocking(move || netd.check_encryption()).await.ok().flatten();
         if let Some((encrypting, status)) = encrypting.as_ref().zip(status.as_ref()) {
             let report = report(encrypting, status);
             let repeated = sent.as_ref().filter(|(sent, _)| *sent == report).map(|(_, at)| at.elapsed());

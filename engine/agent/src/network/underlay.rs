@@ -7,6 +7,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
+use orch_api::background;
+use orch_lean::Collect;
 use orch_spec::assignment::{Assignment, NodeId, UNPUBLISHED_SEPARATOR};
 
 use crate::shared::Path;
@@ -19,7 +21,7 @@ const MIN_SCHEDULE_INTERVAL: Duration = Duration::from_secs(1);
 fn paths(assignment: &Assignment) -> BTreeMap<NodeId, Path> {
     let Some(mesh) = &assignment.mesh else { return BTreeMap::new() };
     let Some(own) = &mesh.own else { return BTreeMap::new() };
-    mesh.peers.iter().map(|peer| (peer.node.clone(), (own.underlay, peer.underlay))).collect()
+    mesh.peers.iter().map(|peer| (peer.node.clone(), (own.underlay, peer.underlay))).collect_map()
 }
 
 /// This host's address if the kernel must compute the checksums inside tunnels.
@@ -64,7 +66,7 @@ pub(crate) async fn watch(shared: Arc<Shared>) {
 
 async fn probe(shared: &Arc<Shared>, node: &NodeId, path: Path) {
     let (netd, (_, peer)) = (shared.netd.clone(), path);
-    let verdict = match tokio::task::spawn_blocking(move || netd.probe_underlay(peer)).await {
+    let verdict = match background::spawn_blocking(move || netd.probe_underlay(peer)).await {
         Ok(Ok(verdict)) => Some(verdict),
         Ok(Err(e)) => {
             tracing::debug!(node = %node.0, error = chain(&e), "failed to probe the network path to a node");

@@ -5,9 +5,11 @@ use std::sync::Arc;
 use axum::body::Body;
 use axum::extract::{DefaultBodyLimit, State};
 use axum::http::Response;
-use axum::{Extension, Json, Router};
+use axum::{Extension, Router};
+use orch_api::background;
 use orch_api::build::{ArchiveAnswer, BuildRequest, ContextAnswer, ContextOffer};
 use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_api::json::Json;
 use orch_api::router::Serve;
 use orch_api::routes;
 use orch_build::{BuildError, Cancel};
@@ -70,10 +72,10 @@ async fn build_image(
     let (sender, receiver) = mpsc::channel(MAX_QUEUED_EVENTS);
     let cancel = Cancel::default();
     let (watched, ended) = (sender.clone(), cancel.clone());
-    let working = tokio::task::spawn_blocking(move || {
+    let working = background::spawn_blocking(move || {
         build::run(&shared, request, caller.map(|Extension(caller)| caller), &sender, &cancel);
     });
-    tokio::spawn(async move {
+    background::spawn(async move {
         tokio::select! {
             () = watched.closed() => ended.cancel(),
             _ = working => {}

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use axum::Json;
 use axum::body::Body;
 use axum::extract::{Path, State};
 use axum::http::Response;
 use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_api::json::Json;
 use orch_api::node::{CommitRequest, ContainerUpdate, ImageView, PathChange};
 use orch_engine::config::{ContainerConfig, ContainerId, Resources};
 use orch_engine::copy::ChangeKind;
@@ -107,7 +107,7 @@ fn with_settings(mut image: ImageConfig, container: &ContainerConfig, spec: &Ser
     image.stop_signal = spec.stop_signal.clone().unwrap_or(image.stop_signal);
     image.labels.extend(spec.labels.iter().map(|(key, value)| (key.clone(), value.clone())));
     if let Some(check) = &spec.healthcheck {
-        let caller: CallerData = serde_json::from_value(container.caller.clone()).unwrap_or_default();
+        let caller: CallerData = orch_lean::json::from_value(&container.caller).unwrap_or_default();
         image.healthcheck = caller.healthcheck.or_else(|| Some(crate::lower::health(check)));
     }
     let exposed = spec.expose.iter().flat_map(|ports| (ports.start..=ports.end).map(|port| (port, ports.protocol)));

@@ -3,13 +3,14 @@
 use std::io::{BufReader, Cursor, Read};
 use std::sync::Arc;
 
-use axum::Json;
 use axum::body::Body;
 use axum::extract::{Path, Query, Request, State};
 use axum::http::Response;
 use hyper_util::rt::TokioIo;
+use orch_api::background;
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::inspect::ContainerDetails;
+use orch_api::json::Json;
 use orch_api::node::{
     AttachRequest, ContainerRequest, ContainerView, Created, PathView, StopRequest, UserView, WaitQuery, WaitUntil,
 };
@@ -18,6 +19,7 @@ use orch_api::stream::{Frame, Kind, write_frame};
 use orch_engine::config::ContainerId;
 use orch_engine::container::merge::parse_signal;
 use orch_engine::copy::CopyIn;
+use orch_lean::Order;
 use orch_spec::assignment::{DesiredTask, TaskId, TaskState};
 
 use super::session::{attach as attach_session, exit_code, pump_attach, switching, upgrade};
@@ -36,7 +38,7 @@ pub(super) async fn list(
         matches!(s, TaskState::Running | TaskState::Paused | TaskState::Restarting | TaskState::Stopping)
     };
     views.retain(|v| query.all || alive(v.state));
-    views.sort_by(|a, b| b.created_at.cmp(&a.created_at));
+    views.order_by(|a, b| b.created_at.cmp(&a.created_at));
     Json(views)
 }
 
@@ -109,7 +111,7 @@ pub(super) async fn run(State(shared): State<Arc<Shared>>, request: Request) -> 
     let started =
         |state| matches!(state, TaskState::Running | TaskState::Exited | TaskState::Restarting | TaskState::Removed);
     wait_for_state(&shared, &id, started).await?;
-    tokio::spawn(async move {
+    background::spawn(async move {
         let Ok(upgraded) = on.await else { return };
         let mut connection = TokioIo::new(upgraded);
         let hello = serde_json::to_vec(&created).unwrap_or_default();
@@ -135,7 +137,7 @@ pub(super) async fn attach(
         let task = TaskId::from(container.0.as_str());
         local::change_task(&shared, &task, |task| task.desired = DesiredTask::Running).await?;
     }
-    tokio::spawn(async move {
+    background::spawn(async move {
         if let Ok(upgraded) = on.await {
             pump_attach(shared, TokioIo::new(upgraded), container, session, true).await;
         }

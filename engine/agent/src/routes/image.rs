@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use axum::Json;
 use axum::body::Body;
 use axum::extract::{Query, RawQuery, State};
 use axum::http::Response;
 use orch_api::client::unescape;
 use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_api::json::Json;
 use orch_api::node::ImageView;
 use orch_api::query::{ImageListQuery, ImageQuery, ImageRemovalQuery, TagQuery};
 use orch_engine::image::{Image, ImageError, ImportOptions, Platform};

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use axum::Json;
 use axum::extract::{Query, State};
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::ingress::{RequestQuery, Requests};
+use orch_api::json::Json;
 use orch_ingress::Proxy;
 use orch_spec::ingress::host;
 

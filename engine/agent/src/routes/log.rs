@@ -6,6 +6,7 @@ use std::time::Duration;
 use axum::body::{Body, Bytes};
 use axum::extract::{Path, Query, State};
 use axum::http::Response;
+use orch_api::background;
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::node::{FollowEnd, HOOK_STREAM, LogLine, LogQuery};
 use orch_engine::config::ContainerId;
@@ -70,7 +71,7 @@ async fn stored(shared: Arc<Shared>, id: &str, query: LogQuery) -> Result<Respon
     })
     .await?;
     let (sender, receiver) = tokio::sync::mpsc::channel::<std::io::Result<Bytes>>(4);
-    tokio::task::spawn_blocking(move || send(reader, hooks, &sender));
+    background::spawn_blocking(move || send(reader, hooks, &sender));
     let stream =
         futures_util::stream::unfold(receiver, |mut receiver| async move { Some((receiver.recv().await?, receiver)) });
     Ok(Response::new(Body::from_stream(stream)))

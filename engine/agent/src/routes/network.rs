@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use axum::Json;
 use axum::extract::{Path, State};
 use orch_api::control::NetworkConnect;
+use orch_api::json::Json;
 use orch_spec::assignment::TaskId;
 
 use super::{Answer, find};

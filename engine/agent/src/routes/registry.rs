@@ -3,14 +3,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::Router;
 use axum::body::Body;
 use axum::extract::{DefaultBodyLimit, State};
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderValue, Response};
-use axum::{Json, Router};
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, stream};
+use orch_api::background;
 use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_api::json::Json;
 use orch_api::registry::{
     FoundRepository, LoginRequest, LoginResponse, LookupRequest, OutdatedRequest, PullImage, PullRequest, PushRequest,
     RemoteManifest, SearchRequest, TagState, TransferEvent, TransferStage,
@@ -58,7 +60,7 @@ async fn pull(State(shared): State<Arc<Shared>>, Json(request): Json<PullRequest
     let (sender, receiver) = mpsc::channel(MAX_QUEUED_EVENTS);
     for image in request.images {
         let (shared, logins, sender) = (shared.clone(), logins.clone(), sender.clone());
-        tokio::spawn(async move { follow_pull(&shared, image, &logins, &sender).await });
+        background::spawn(async move { follow_pull(&shared, image, &logins, &sender).await });
     }
     events(receiver)
 }
@@ -108,7 +110,7 @@ async fn push(State(shared): State<Arc<Shared>>, Json(request): Json<PushRequest
     for image in request.images {
         let (shared, logins, sender) = (shared.clone(), logins.clone(), sender.clone());
         let (events, mut transfer) = watch::channel(TransferEvent { image: image.clone(), ..TransferEvent::default() });
-        tokio::spawn(async move {
+        background::spawn(async move {
             // The first one to end stops the other: a push is cancelled when its client disconnects.
             let following = async {
                 let last = follow(&mut transfer, &sender).await;

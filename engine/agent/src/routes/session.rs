@@ -4,14 +4,15 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Json;
 use axum::body::Body;
 use axum::extract::{FromRequest, Path, Request, State};
 use axum::http::header::{CONNECTION, UPGRADE};
 use axum::http::{HeaderValue, Response, StatusCode};
 use bytes::Bytes;
 use hyper_util::rt::TokioIo;
+use orch_api::background;
 use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_api::json::Json;
 use orch_api::node::ExecRequest;
 use orch_api::stream::{Frame, Kind, PROTOCOL, read_frame, write_frame};
 use orch_engine::config::{ContainerId, ProcessConfig};
@@ -50,7 +51,7 @@ pub(super) async fn upgrade<T: DeserializeOwned>(
     let on = hyper::upgrade::on(&mut request);
     let Json(body) = Json::<T>::from_request(request, &())
         .await
-        .map_err(|e| ErrorDetail::new(ErrorCode::Invalid, format!("invalid request: {}", e.body_text())))?;
+        .map_err(|(_, why)| ErrorDetail::new(ErrorCode::Invalid, format!("invalid request: {why}")))?;
     Ok((body, on))
 }
 
@@ -97,7 +98,7 @@ pub(super) async fn exec(
         Ok(session)
     })
     .await?;
-    tokio::spawn(async move {
+    background::spawn(async move {
         let Ok(upgraded) = on.await else { return };
         let mut connection = TokioIo::new(upgraded);
         if detach {
@@ -115,7 +116,7 @@ pub(super) async fn exec(
 async fn pump_exec(connection: Connection, mut session: ExecSession) {
     let (reader, writer) = tokio::io::split(connection);
     let (sender, frames) = mpsc::channel(MAX_QUEUED_FRAMES);
-    let writing = tokio::spawn(write_all(writer, frames));
+    let writing = background::spawn(write_all(writer, frames));
     let mut readers = Vec::new();
     let mut input = session.stdin.take().and_then(|fd| Input::pipe(fd).ok()).unwrap_or(Input::Closed);
     // The session keeps the terminal itself, which it needs to resize it.
@@ -131,9 +132,9 @@ async fn pump_exec(connection: Connection, mut session: ExecSession) {
     let session = Arc::new(session);
     let waiting = {
         let session = session.clone();
-        tokio::task::spawn_blocking(move || session.wait(None))
+        background::spawn_blocking(move || session.wait(None))
     };
-    let incoming = tokio::spawn(exec_input(reader, input, session.clone(), sender.downgrade()));
+    let incoming = background::spawn(exec_input(reader, input, session.clone(), sender.downgrade()));
     let code = waiting.await.ok().flatten().unwrap_or(1);
     // The command's output is sent before its exit code. The timeout is for background processes, which can keep the pipe open
     // indefinitely.
@@ -234,13 +235,13 @@ pub(super) async fn pump_attach(
 ) {
     let (mut reader, writer) = tokio::io::split(connection);
     let (sender, frames) = mpsc::channel(MAX_QUEUED_FRAMES);
-    let writing = tokio::spawn(write_all(writer, frames));
+    let writing = background::spawn(write_all(writer, frames));
     let input = session.input();
     let detaching = input.clone();
     let engine = shared.engine.clone();
     let (of, to) = (container.clone(), shared.clone());
     let client = sender.downgrade();
-    let mut incoming = tokio::spawn(async move {
+    let mut incoming = background::spawn(async move {
         loop {
             let frame = read_frame(&mut reader).await;
             let (engine, of, input) = (engine.clone(), of.clone(), input.clone());
@@ -248,7 +249,7 @@ pub(super) async fn pump_attach(
                 Ok(Some(frame)) => {
                     // Writing to a container that does not read blocks: not on a thread of the runtime.
                     // An error means that the input is closed; resizes and signals may still come.
-                    let done = tokio::task::spawn_blocking(move || match frame.kind {
+                    let done = background::spawn_blocking(move || match frame.kind {
                         Kind::Stdin => drop(input.write(&frame.payload)),
                         Kind::StdinEof => drop(input.end()),
                         Kind::Resize => {
@@ -277,7 +278,7 @@ pub(super) async fn pump_attach(
     });
     let outgoing = sender.clone();
     let ending = session.input();
-    let mut receiving = tokio::task::spawn_blocking(move || receive(session, &outgoing));
+    let mut receiving = background::spawn_blocking(move || receive(session, &outgoing));
     tokio::select! {
         received = &mut receiving => {
             if matches!(received, Ok(true)) {

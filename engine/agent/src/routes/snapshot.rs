@@ -5,16 +5,19 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::{Duration, Instant};
 
+use axum::Router;
 use axum::body::{Body, Bytes};
 use axum::extract::{Path, Query, State};
 use axum::http::Response;
-use axum::{Json, Router};
+use orch_api::background;
 use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_api::json::Json;
 use orch_api::router::Serve;
 use orch_api::routes;
 use orch_api::snapshot::step::{ChangesQuery, Step, StepReport, Taken, TakenVolume};
 use orch_engine::snapshot::{Part, Progress, SnapshotError};
 use orch_engine::volume::{Restore, VolumeError};
+use orch_lean::Collect;
 use serde_json::{Value, json};
 use tokio::sync::mpsc::{Sender, channel};
 
@@ -57,7 +60,7 @@ async fn step(State(steps): State<Arc<Steps>>, Json(step): Json<Step>) -> Respon
     // A step sends two reports of waiting and its result.
     let ((reports, received), progress) = (channel(3), Arc::new(Progress::default()));
     let cancel = CancelOnDrop(progress.clone());
-    tokio::task::spawn_blocking(move || {
+    background::spawn_blocking(move || {
         let result = steps.run(step, &progress, &reports);
         let _ = reports.try_send(result.map_or_else(StepReport::Failed, StepReport::Done));
     });
@@ -133,7 +136,7 @@ impl Steps {
         let mut take = engine.snapshots().begin(engine.volumes(), id, &parts, base, progress)?;
         wait(None)?;
         let paused = engine.pause_for(&mut take, Duration::from_millis(max_pause_ms), |until| wait(Some(until)))?;
-        let sizes = take.finish()?.into_iter().map(|(key, size)| (key, (size.files, size.bytes))).collect();
+        let sizes = take.finish()?.into_iter().map(|(key, size)| (key, (size.files, size.bytes))).collect_map();
         Ok(Taken { sizes, paused_ms: u64::try_from(paused.as_millis()).unwrap_or(u64::MAX) })
     }
 

@@ -3,16 +3,17 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use axum::Json;
 use axum::extract::State;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_api::json::Json;
 use orch_api::node::{DiskUse, Info, PruneRequest, Pruned};
 use orch_api::{routes, unenforced};
 use orch_engine::engine::EngineError;
 use orch_engine::image::PruneFilter;
 use orch_engine::privilege::Privilege;
+use orch_lean::Collect;
 use orch_spec::assignment::{DesiredTask, TaskId, TaskState};
 
 use super::{Answer, blocking};
@@ -21,7 +22,7 @@ use crate::task::ContainerState;
 use crate::{Shared, facts, local, view};
 
 pub(super) async fn description() -> Response {
-    ([(CONTENT_TYPE, "application/json")], routes::OPENAPI_DOCUMENT).into_response()
+    ([(CONTENT_TYPE, "application/json")], routes::openapi_document()).into_response()
 }
 
 pub(super) async fn info(State(shared): State<Arc<Shared>>) -> Answer<Info> {
@@ -97,7 +98,7 @@ fn unenforced(shared: &Shared) -> BTreeMap<String, String> {
     let layout = shared.engine.layout();
     let missing = unenforced::CONTROLLERS.into_iter().filter(|(controller, _)| !layout.has(controller));
     let mut limits: BTreeMap<_, _> =
-        missing.map(|(controller, limit)| (limit.to_owned(), layout.why_missing(controller))).collect();
+        missing.map(|(controller, limit)| (limit.to_owned(), layout.why_missing(controller))).collect_map();
     if layout.is_empty() {
         limits.insert(unenforced::PARENT_GROUP.to_owned(), layout.why_missing(""));
     }
@@ -130,8 +131,8 @@ pub(super) async fn disk_use(State(shared): State<Arc<Shared>>) -> Answer<DiskUs
                 usage.volumes.iter().map(|(_, bytes, _)| bytes).sum(),
                 usage.volumes.iter().filter(|(_, _, users)| users.is_empty()).map(|(_, bytes, _)| bytes).sum(),
             ),
-            container_sizes: usage.containers.iter().map(|c| (c.id.0.clone(), c.layer)).collect(),
-            volume_sizes: usage.volumes.iter().map(|(volume, bytes, _)| (volume.name.clone(), *bytes)).collect(),
+            container_sizes: usage.containers.iter().map(|c| (c.id.0.clone(), c.layer)).collect_map(),
+            volume_sizes: usage.volumes.iter().map(|(volume, bytes, _)| (volume.name.clone(), *bytes)).collect_map(),
         }))
     })
     .await

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use axum::Json;
 use axum::body::Body;
 use axum::extract::{Path, Query, RawQuery, State};
 use axum::http::header::CONTENT_ENCODING;
 use axum::http::{HeaderMap, HeaderValue, Response};
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::image::{ImageOffer, NamedImage, Offered, ZSTD};
+use orch_api::json::Json;
 use orch_api::query::{BlobQuery, ImageQuery};
 use orch_engine::image::{Digest, TransferError};
 

@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use axum::Json;
 use axum::extract::{Path, Query, State};
 use jiff::{SignedDuration, Zoned};
+use orch_api::json::Json;
 use orch_api::node::{InterfaceStats, Stats, StatsDetails, Top};
 use orch_api::query::DetailQuery;
 use orch_engine::engine::ProcessInfo;
 use orch_engine::lease::boot_time_ms;
+use orch_lean::Collect;
 
 use super::{Answer, blocking, find};
 use crate::Shared;
@@ -61,7 +62,7 @@ pub(super) async fn stats(
 /// The interfaces of a process's namespace but `lo`.
 fn interfaces(pid: i32) -> BTreeMap<String, InterfaceStats> {
     let others = Interface::of_process(pid).into_iter().filter(|interface| interface.name != "lo");
-    others.filter_map(|interface| interface.stats().map(|stats| (interface.name, stats))).collect()
+    others.filter_map(|interface| interface.stats().map(|stats| (interface.name, stats))).collect_map()
 }
 
 /// A title, and the text of a process below it.

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use axum::Json;
 use axum::body::Body;
 use axum::extract::{Path, Query, State};
 use axum::http::Response;
 use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_api::json::Json;
 use orch_api::node::{StampView, VolumeSummary, VolumeView};
 use orch_api::query::{VolumeImportQuery, VolumeRemovalQuery};
 use orch_engine::volume::{FileSystem, Import, Removal, VolumeError, VolumeInfo};
@@ -117,7 +117,7 @@ pub(super) async fn import(
     blocking(move || {
         copies::check_writable(&shared, &name)?;
         let source = proof(query.source.as_deref())?;
-        let labels = serde_json::from_str(query.labels.as_deref().unwrap_or("{}"))
+        let labels = orch_lean::json::from_str(query.labels.as_deref().unwrap_or("{}"))
             .map_err(|error| ErrorDetail::new(ErrorCode::Invalid, format!("invalid labels: {error}")))?;
         let options = Import { replace: query.replace, copy_of: query.copy_of, source, labels };
         shared.engine.import_volume(&name, reader, &options)?;

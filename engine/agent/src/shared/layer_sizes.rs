@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use orch_engine::config::ContainerId;
+use orch_lean::Collect;
 
 use crate::lock;
 
@@ -34,7 +35,7 @@ impl LayerSizes {
         if !measured.is_walking && measured.next_walk.is_none_or(|due| due <= begun) {
             let sizes = self.clone();
             let thread = std::thread::Builder::new().name("layer-sizes".to_owned()).spawn(move || {
-                let bytes = walk().into_iter().collect();
+                let bytes = walk().into_iter().collect_map();
                 let next_walk = Some(Instant::now() + MIN_PAUSE.max(begun.elapsed() * PAUSE_FACTOR));
                 *lock(&sizes.0) = Measured { bytes, is_walking: false, next_walk };
             });

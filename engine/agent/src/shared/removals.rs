@@ -4,6 +4,7 @@
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
+use orch_api::background;
 use orch_netd::{Netd, SandboxId};
 use tokio::sync::Notify;
 
@@ -67,7 +68,7 @@ impl Removals {
             // If removals never pause, links that the kernel is about to delete are deleted here too.
             let _ = tokio::time::timeout(MAX_QUIET_WAIT, quiet).await;
             let netd = netd.clone();
-            match tokio::task::spawn_blocking(move || netd.delete_lingering_links()).await {
+            match background::spawn_blocking(move || netd.delete_lingering_links()).await {
                 Ok(Ok(())) => {}
                 Ok(Err(e)) => tracing::warn!(error = chain(&e), "failed to delete the links of removed containers"),
                 Err(e) => tracing::error!(error = %e, "deleting the links of removed containers panicked"),

@@ -77,6 +77,6 @@ impl Http {
 
 /// OTLP's partial success. Protobuf's JSON allows a number or a text.
 fn rejected_records(answer: &[u8]) -> Option<u64> {
-    let count = &serde_json::from_slice::<Value>(answer).ok()?["partialSuccess"]["rejectedLogRecords"];
+    let count = &orch_lean::json::from_slice::<Value>(answer).ok()?["partialSuccess"]["rejectedLogRecords"];
     count.as_u64().or_else(|| count.as_str()?.parse().ok())
 }

@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 use std::io::Write;
 
 use orch_engine::logs::entry::format_time;
+use orch_lean::Collect;
 
 use super::{Encode, Subject, field_name};
 
 pub(super) fn encoder(Subject { origin, tag, extra, .. }: &Subject<'_>) -> Encode {
     // The journal ignores a client's fields that begin with `_` or a digit.
     let name = |name| field_name(name, "").trim_start_matches(|c: char| !c.is_alphabetic()).to_ascii_uppercase();
-    let mut fields: BTreeMap<_, _> = extra.iter().map(|(key, value)| (name(key), *value)).collect();
+    let mut fields: BTreeMap<_, _> = extra.iter().map(|(key, value)| (name(key), *value)).collect_map();
     fields.retain(|name, _| !matches!(&**name, "" | "MESSAGE" | "PRIORITY" | "SYSLOG_TIMESTAMP"));
     let own = [
         ("CONTAINER_ID", origin.short_id()),

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use orch_lean::{Collect, Order};
 use orch_spec::assignment::{NodeFacts, NodeId, TaskId};
 use orch_spec::model::{Constraint, ConstraintOperator, ServiceSpec};
 
@@ -149,7 +150,7 @@ impl fmt::Display for Explanation {
             return f.write_str("there are no nodes");
         }
         let mut counts: Vec<(Obstacle, usize)> = self.counts().into_iter().collect();
-        counts.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
+        counts.order_by_key(|(_, count)| std::cmp::Reverse(*count));
         let parts: Vec<String> = counts
             .iter()
             .map(|(obstacle, count)| {
@@ -257,7 +258,7 @@ impl State {
         let is_new = |(image, platform): &(String, String)| {
             self.is_cluster() && !platform.is_empty() && self.platforms.get(image) != Some(platform)
         };
-        images.filter(is_new).collect()
+        images.filter(is_new).collect_map()
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use orch_lean::Order;
 use orch_spec::assignment::{DesiredTask, TaskId, TaskState};
 use orch_spec::model::{RestartCondition, ServiceSpec};
 
@@ -359,7 +360,7 @@ fn scale_down(
     };
     let mut surplus_tasks: Vec<(bool, u32, TaskId)> =
         present.iter().map(|(id, reason)| (reason.is_some() || is_outdated(id), slot(id), id.clone())).collect();
-    surplus_tasks.sort();
+    surplus_tasks.order();
     let surplus_tasks: Vec<TaskId> = surplus_tasks.into_iter().rev().take(surplus).map(|(_, _, id)| id).collect();
     for id in &surplus_tasks {
         draft.retire(id);

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use orch_lean::Collect;
 use orch_spec::assignment::{FileAssignment, NetworkName};
 use orch_spec::model::{
     ContentBytes, FileObjectSpec, GrantSpec, MountSource, NetworkMode, NetworkSpec, ServiceSpec, StackSpec,
@@ -60,7 +61,7 @@ pub(crate) fn with_live_keys(
     let routes = revision.spec.routes().map_err(|why| invalid(&why))?;
     let secrets = revision.spec.unmounted_secrets().into_iter().map(|key| Ok((key.clone(), secret(&key)?)));
     let updates_itself = revision.spec.auto_update().map_err(|why| invalid(&why))?.is_some();
-    let unmounted_secrets = secrets.collect::<Result<_, Refusal>>()?;
+    let unmounted_secrets = secrets.try_collect_map::<_, _, Refusal>()?;
     Ok(Revision {
         routes,
         updates_itself,
@@ -139,7 +140,7 @@ fn networks(stack: &StackSpec, service: &str, spec: &ServiceSpec) -> Result<BTre
                         Err(SpecFault::Undefined { service, kind: "network", key }.into())
                     }
                 })
-                .collect()
+                .try_collect_map()
         }
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use orch_lean::Collect;
 use orch_spec::assignment::DesiredTask;
 use orch_spec::model::StackSpec;
 
@@ -56,7 +57,7 @@ fn applied(state: &State, request: &RunOneOff) -> Result<StackSpec, Refusal> {
         stack.services.iter().map(|(name, service)| (name.clone(), (*state.revision(service.revision).spec).clone()));
     Ok(StackSpec {
         name: request.stack.clone(),
-        services: services.collect(),
+        services: services.collect_map(),
         copy: stack.data.copy.clone(),
         ..StackSpec::default()
     })

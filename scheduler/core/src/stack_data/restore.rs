@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use orch_lean::{Collect, Order};
 use orch_spec::assignment::{NodeId, TaskId};
 use orch_spec::snapshot::Cause;
 use orch_stamp::{Claim, Expected, LocalCopy, Phase};
@@ -158,7 +159,7 @@ impl State {
         let is_fill = images.is_none();
         let mut parts: Vec<&SnapshotPart> = source.parts.iter().collect();
         // A node may have pulled the volumes of a global service for several hosts. Its own comes first.
-        parts.sort_by_key(|part| part.key.split_once('@').is_some_and(|(_, host)| host != part.hostname));
+        parts.order_by_key(|part| part.key.split_once('@').is_some_and(|(_, host)| host != part.hostname));
         for part in parts {
             let is_copied = copied.is_none_or(|copied| copied.contains(&part.key));
             let found = match part.anonymous() {
@@ -222,7 +223,7 @@ impl State {
             .iter()
             .flatten()
             .filter(|(service, id)| !id.is_empty() && request.options.scale.get(*service) != Some(&0));
-        let images = used.map(|(service, id)| (id.clone(), name(service))).collect();
+        let images = used.map(|(service, id)| (id.clone(), name(service))).collect_map();
         Ok(Prepared { plan: RestorePlan { answer, exchanges, images }, request, records, former })
     }
 

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use orch_lean::Collect;
 use orch_spec::assignment::{EncryptionReport, IngressReport, NodeFacts, NodeId, TaskId};
 use orch_stamp::LocalCopy;
 use serde::{Deserialize, Serialize};
@@ -218,7 +219,7 @@ impl Usage {
             cpus: self.cpus.min(other.cpus),
             memory: self.memory.min(other.memory),
             pids: self.pids.min(other.pids),
-            generic: generic.collect(),
+            generic: generic.collect_map(),
         }
     }
 }
@@ -231,7 +232,10 @@ impl Node {
             cpus: u64::from(self.facts.cpus) * 1_000_000_000,
             memory: self.facts.memory,
             pids: self.facts.pids,
-            generic: generic.iter().map(|(kind, count)| (kind.clone(), u64::try_from(*count).unwrap_or(0))).collect(),
+            generic: generic
+                .iter()
+                .map(|(kind, count)| (kind.clone(), u64::try_from(*count).unwrap_or(0)))
+                .collect_map(),
         }
     }
 

@@ -1,5 +1,7 @@
 //! One service.
 
+use orch_lean::Collect;
+
 use super::{
     Binder, data, data_map, extensions, flag, int, items, optional_map, parsed, section, text, text_map, texts,
 };
@@ -116,7 +118,7 @@ fn networking(spec: &mut ServiceSpec, node: &Node) {
     };
     if spec.network_mode == NetworkMode::Stack {
         spec.networks =
-            section(node, "networks").map(|(key, entry)| (key.to_owned(), attachment(&entry.node))).collect();
+            section(node, "networks").map(|(key, entry)| (key.to_owned(), attachment(&entry.node))).collect_map();
     }
     spec.mac_address = text(node, "mac_address");
     let link = |text: &String| {
@@ -127,7 +129,7 @@ fn networking(spec: &mut ServiceSpec, node: &Node) {
     spec.external_links = texts(node, "external_links").iter().map(link).collect();
     spec.extra_hosts = section(node, "extra_hosts")
         .map(|(host, entry)| (host.to_owned(), entry.node.items().iter().filter_map(Node::scalar_text).collect()))
-        .collect();
+        .collect_map();
     spec.dns = texts(node, "dns");
     spec.dns_search = texts(node, "dns_search");
     spec.dns_opt = texts(node, "dns_opt");
@@ -258,7 +260,7 @@ fn life(spec: &mut ServiceSpec, node: &Node) {
             };
             (name.to_owned(), dependency)
         })
-        .collect();
+        .collect_map();
     spec.healthcheck = node.some("healthcheck").map(healthcheck);
     // An invalid one is reported by the checks.
     let restart = text(node, "restart").filter(|text| !text.is_empty());
@@ -377,7 +379,7 @@ fn deploy_resources(node: &Node) -> DeployResources {
             .iter()
             .filter_map(|item| item.get("discrete_resource_spec"))
             .filter_map(|item| Some((text(item, "kind")?, int(item, "value")?)))
-            .collect(),
+            .collect_map(),
         devices: items(reservations, "devices").iter().map(|node| device_request(node, None)).collect(),
     });
     DeployResources { limits: limits.unwrap_or_default(), reservations: reservations.unwrap_or_default() }
@@ -438,21 +440,21 @@ fn resources(spec: &mut ServiceSpec, node: &Node) {
         .filter_map(|(name, entry)| {
             Some((name.to_owned(), Ulimit { soft: int(&entry.node, "soft")?, hard: int(&entry.node, "hard")? }))
         })
-        .collect();
+        .collect_map();
     spec.sysctls = text_map(node, "sysctls");
     spec.gpus = items(node, "gpus").iter().map(|node| device_request(node, Some("gpu"))).collect();
 }
 
 fn blkio(node: &Node) -> BlkioConfig {
     let rates = |key: &str| {
-        items(node, key).iter().filter_map(|limit| Some((text(limit, "path")?, parsed(limit, "rate")?))).collect()
+        items(node, key).iter().filter_map(|limit| Some((text(limit, "path")?, parsed(limit, "rate")?))).collect_map()
     };
     BlkioConfig {
         weight: int(node, "weight"),
         weight_device: items(node, "weight_device")
             .iter()
             .filter_map(|limit| Some((text(limit, "path")?, int(limit, "weight")?)))
-            .collect(),
+            .collect_map(),
         device_read_bps: rates("device_read_bps"),
         device_write_bps: rates("device_write_bps"),
         device_read_iops: rates("device_read_iops"),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use orch_lean::Collect;
 use percent_encoding::percent_decode_str;
 use regex_lite::Regex;
 
@@ -28,7 +29,13 @@ pub(super) struct Options<'a>(BTreeMap<&'a str, &'a str>);
 
 impl<'a> Options<'a> {
     pub(super) fn new(options: &'a BTreeMap<String, String>) -> Self {
-        Self(options.iter().filter(|(_, value)| !value.is_empty()).map(|(name, value)| (&**name, &**value)).collect())
+        Self(
+            options
+                .iter()
+                .filter(|(_, value)| !value.is_empty())
+                .map(|(name, value)| (&**name, &**value))
+                .collect_map(),
+        )
     }
 
     pub(super) fn or<T>(

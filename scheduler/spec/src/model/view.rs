@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use orch_lean::Collect;
+
 use super::service::HookSpec;
 use super::value::Data;
 
@@ -47,7 +49,7 @@ impl<'d> View<'d> {
 
     /// A mapping of texts; entries without a value have none.
     pub(super) fn map(self, key: &str) -> BTreeMap<String, Option<String>> {
-        self.key(key).entries().map(|(key, value)| (key.clone(), scalar(value))).collect()
+        self.key(key).entries().map(|(key, value)| (key.clone(), scalar(value))).collect_map()
     }
 
     /// A boolean; false when it is missing.

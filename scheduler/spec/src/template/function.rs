@@ -1,5 +1,6 @@
 //! The functions of templates: those of Go, and those that Docker adds.
 
+use orch_lean::Order;
 use serde_json::{Number, Value};
 
 use super::{Form, Item, Result, fail, has_fields};
@@ -88,7 +89,7 @@ pub(super) fn text(value: &Value, form: Form) -> String {
         Value::Object(map) if has_fields(map) => {
             // Docker's structures begin with these; the order of the other fields is not known.
             let mut fields = Vec::from_iter(map);
-            fields.sort_by_key(|(name, _)| (*name != "Type", *name != "Name"));
+            fields.order_by_key(|(name, _)| (*name != "Type", *name != "Name"));
             format!("{{{}}}", fields.iter().map(|(_, entry)| text(entry, form)).collect::<Vec<_>>().join(" "))
         }
         Value::Object(map) => {

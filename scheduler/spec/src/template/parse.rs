@@ -167,7 +167,7 @@ fn tokens(text: &str) -> Result<Vec<Token>> {
             _ if first.is_ascii_digit() || matches!(first, '-' | '+') => {
                 let digits = |letter: char| letter.is_ascii_digit() || matches!(letter, '.' | '-' | '+');
                 let length = rest.find(|letter| !digits(letter)).unwrap_or(rest.len());
-                let number = serde_json::from_str(rest[..length].trim_start_matches('+'));
+                let number = orch_lean::json::from_str(rest[..length].trim_start_matches('+'));
                 (Token::Literal(number.map_err(|_| format!("bad number {:?}", &rest[..length]))?), length)
             }
             _ if is_name(first) => {

@@ -19,6 +19,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use axum::Router;
+use orch_api::background;
 use orch_api::error::ErrorDetail;
 use orch_core::{Answer, Command, DataCommand, State};
 pub(crate) use restore::Source;
@@ -51,7 +52,7 @@ impl Data {
     pub fn start(leader: Leader, own_node: Router) -> Self {
         let (jobs, turns, obstacles, job_ended) = Default::default();
         let data = Self(Arc::new(Inner { leader, own_node, jobs, turns, obstacles, job_ended }));
-        tokio::spawn(due::run(data.clone()));
+        background::spawn(due::run(data.clone()));
         data
     }
 

@@ -6,9 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use orch_api::background;
 use orch_api::error::{ErrorDetail, chain};
 use orch_core::{Command, MemberChange, NodeState, SecurityCommand, State};
 use orch_identity::Membership;
+use orch_lean::Collect;
 use orch_spec::assignment::NodeId;
 use orch_spec::role::Role;
 use tokio::sync::watch;
@@ -38,7 +40,7 @@ const CONFIRMATION_INTERVAL: Duration = Duration::from_millis(300);
 pub async fn run(leader: Leader, pulse: LastHeartbeats) {
     let own = leader.peers.node().clone();
     let (reach, awake) = (Reach::default(), watch_stalls(leader.control.clone()));
-    tokio::spawn(confirm_leadership(leader.clone(), pulse.confirmation.clone()));
+    background::spawn(confirm_leadership(leader.clone(), pulse.confirmation.clone()));
     let seen = {
         let reach = reach.clone();
         move |node: &NodeId, from: Instant| {
@@ -62,7 +64,7 @@ pub async fn run(leader: Leader, pulse: LastHeartbeats) {
             Observation { state, has_heartbeat: pulse.received_since(node, from), silent_ms }
         }
     };
-    tokio::spawn(observe_nodes(leader.control.clone(), seen));
+    background::spawn(observe_nodes(leader.control.clone(), seen));
     let mut unseated_managers = Unseated::default();
     let (mut applied, mut leadership) = (leader.control.watch(), leader.control.leadership());
     let mut membership = leader.peers.membership();
@@ -113,7 +115,7 @@ async fn changed_and_gathered(
 /// The time since which this process has run without a stall. Without other nodes that is always now.
 fn watch_stalls(control: Control) -> watch::Receiver<Instant> {
     let (since, awake) = watch::channel(Instant::now());
-    tokio::spawn(async move {
+    background::spawn(async move {
         let mut applied = control.watch();
         let mut stalls = StallDetector::default();
         stalls.poll(Instant::now());
@@ -141,7 +143,7 @@ fn watch_stalls(control: Control) -> watch::Receiver<Instant> {
 /// The addresses at which the nodes accept connections.
 fn addresses(state: &State) -> BTreeMap<NodeId, SocketAddr> {
     let members = state.security.members.iter();
-    members.filter_map(|(node, member)| Some((node.clone(), member.address.parse().ok()?))).collect()
+    members.filter_map(|(node, member)| Some((node.clone(), member.address.parse().ok()?))).collect_map()
 }
 
 /// Records the leader's own address in the log: a manager without others does not do it by raft's messages. Returns whether it is recorded.

@@ -1,7 +1,7 @@
 //! The admission of nodes, and their certificates.
 
+use axum::Extension;
 use axum::extract::State as Inject;
-use axum::{Extension, Json};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use orch_api::clock;
@@ -9,6 +9,7 @@ use orch_api::cluster::{
     Admission, AdmissionRequest, CertificateAnswer, CertificateRequest, Readmission, ReadmissionRequest,
 };
 use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_api::json::Json;
 use orch_core::security::Candidate;
 use orch_core::{SecurityCommand, State};
 use orch_identity::authority::Request as CertificateSigning;

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use axum::Json;
 use axum::extract::{Path, State as Inject};
 use orch_api::clock;
 use orch_api::cluster::{ClientCertificate, ClientRequest, ClientView};
 use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_api::json::Json;
 use orch_core::security::ClientGrant;
 use orch_core::{SecurityCommand, State};
 use orch_identity::authority::CLIENT_LIFE;

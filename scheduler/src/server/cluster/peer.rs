@@ -1,11 +1,13 @@
 //! A manager's answers to its members: sessions, heartbeats, raft, proposals, addresses and departures.
 
+use axum::Extension;
 use axum::extract::{Path, Query, Request, State as Inject};
 use axum::response::{IntoResponse, Response};
-use axum::{Extension, Json};
+use orch_api::background;
 use orch_api::cluster::KnownManagers;
 use orch_api::control::{AddressRequest, AddressResponse, IndexResponse};
 use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_api::json::Json;
 use orch_api::query::{ForceQuery, HolderQuery, SessionQuery};
 use orch_api::session::{HEARTBEAT, RAFT, SESSION};
 use orch_core::{Command, Refusal, SecurityCommand};
@@ -28,7 +30,7 @@ pub(super) async fn exchange_addresses(Inject(manager): Injected, body: Body<Kno
     let known = exchange::known(&manager.leader);
     // The caller needs the answer soon, and addresses of hosts that are down take seconds to check.
     let leader = manager.leader.clone();
-    tokio::spawn(async move { exchange::learn(&leader, given.managers).await });
+    background::spawn(async move { exchange::learn(&leader, given.managers).await });
     Ok(Json(known))
 }
 
@@ -73,7 +75,7 @@ pub(super) async fn open_session(
         return Err(detail.into());
     }
     let upgraded = upgrade(&mut request, SESSION)?;
-    tokio::spawn(async move {
+    background::spawn(async move {
         if let Ok(upgraded) = upgraded.await {
             let connection = hyper_util::rt::TokioIo::new(upgraded);
             session::serve(manager.leader.clone(), admitted, number, since, connection).await;
@@ -88,7 +90,7 @@ pub(super) async fn open_heartbeat(
     mut request: Request,
 ) -> Result<Response, Refused> {
     let upgraded = upgrade(&mut request, HEARTBEAT)?;
-    tokio::spawn(async move {
+    background::spawn(async move {
         if let Ok(upgraded) = upgraded.await {
             let connection = hyper_util::rt::TokioIo::new(upgraded);
             let (leader, pulse) = (manager.leader.clone(), manager.pulse.clone());
@@ -104,7 +106,7 @@ pub(super) async fn open_raft(
     mut request: Request,
 ) -> Result<Response, Refused> {
     let upgraded = upgrade(&mut request, RAFT)?;
-    tokio::spawn(async move {
+    background::spawn(async move {
         if let Ok(upgraded) = upgraded.await {
             let connection = hyper_util::rt::TokioIo::new(upgraded);
             let Leader { peers, control, .. } = manager.leader.clone();
@@ -117,7 +119,7 @@ pub(super) async fn open_raft(
 pub(super) async fn proposal(Inject(manager): Injected, body: Body<Box<RawValue>>) -> Reply<IndexResponse> {
     // As the log reads it: `Json<Command>` would add a second reader of all commands to the program.
     let command: Command =
-        serde_json::from_slice(body?.get().as_bytes()).map_err(|error| Refused::unreadable(&error))?;
+        orch_lean::json::from_slice(body?.0.get().as_bytes()).map_err(|error| Refused::unreadable(&error))?;
     let (index, _) = manager.leader.control.propose(command).await?;
     Ok(Json(IndexResponse { index }))
 }

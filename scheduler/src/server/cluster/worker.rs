@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
+use axum::Router;
 use axum::extract::State as Inject;
 use axum::routing::on;
-use axum::{Json, Router};
 use orch_api::cluster::{ClusterView, JoinRequest, Joined, KnownManagers, LeaveRequest, PeerView};
 use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_api::json::Json;
 use orch_api::router::{Serve, method_filter};
 use orch_api::routes;
 use orch_api::tls::digest;

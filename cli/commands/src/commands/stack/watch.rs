@@ -18,6 +18,7 @@ use orch_api::control::{ActRequest, Action, TaskView};
 use orch_api::node::ExecRequest;
 use orch_api::routes;
 use orch_api::stream::{Kind, read_frame};
+use orch_lean::Collect;
 use orch_spec::assignment::{DesiredTask, TaskState};
 use orch_spec::model::{HookSpec, WatchAction};
 use tokio::sync::mpsc;
@@ -153,7 +154,7 @@ impl<'a> Watcher<'a> {
                         loaded: self.loaded,
                         prune: self.prune,
                         rules: self.rules.clone(),
-                        containers: later.keys().map(|service| (service.clone(), self.containers_of(service))).collect(),
+                        containers: later.keys().map(|service| (service.clone(), self.containers_of(service))).collect_map(),
                     };
                     let work = std::mem::take(&mut later);
                     if self.settings.verbose {

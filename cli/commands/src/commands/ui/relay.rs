@@ -7,8 +7,7 @@ use axum::body::{Body, Bytes, to_bytes};
 use axum::http::header::{CONTENT_TYPE, HOST};
 use axum::http::{Method, Request, StatusCode};
 use axum::response::Response;
-use hyper::client::conn::http1::{SendRequest, handshake};
-use hyper_util::rt::TokioIo;
+use hyper::client::conn::http1::SendRequest;
 use orch_api::client::{ClientError, Endpoint, REQUEST_HEADER};
 use orch_api::error::{ErrorCode, ErrorDetail, chain};
 use orch_api::route::Call;
@@ -41,8 +40,7 @@ impl Relay {
         let stream = self.endpoint.connect().await;
         let stream = stream.map_err(|source| ClientError::Connect { to: self.endpoint.to_string(), source })?;
         let broken = |source| ClientError::Broken { doing: request.uri().to_string(), source };
-        let (sender, connection) = handshake(TokioIo::new(stream)).await.map_err(|error| broken(error.into()))?;
-        tokio::spawn(connection);
+        let sender = orch_api::client::handshake(stream).await.map_err(|error| broken(error.into()))?;
         self.send_on(sender, request).await.map_err(broken)
     }
 
@@ -52,7 +50,7 @@ impl Relay {
             let (head, body) = self.send(&Request::get(call.into_raw().uri).body(Bytes::new())?).await?.into_parts();
             let bytes = to_bytes(body, usize::MAX).await?;
             anyhow::ensure!(head.status != StatusCode::SERVICE_UNAVAILABLE, "unavailable");
-            Ok(head.status.is_success().then(|| serde_json::from_slice(&bytes)).transpose()?)
+            Ok(head.status.is_success().then(|| orch_lean::json::from_slice(&bytes)).transpose()?)
         };
         tokio::time::timeout(READ_TIMEOUT, reading).await?
     }

@@ -8,6 +8,7 @@ use orch_api::client::{Client, ClientError};
 use orch_api::error::ErrorCode;
 use orch_api::node::{PruneRequest, Pruned};
 use orch_api::routes;
+use orch_lean::Collect;
 
 use super::removal::{remove, remove_here};
 use crate::commands::prune::report;
@@ -59,7 +60,8 @@ pub(crate) async fn everywhere(client: &Client, request: &PruneRequest) -> Resul
         let pruned = client.send(routes::PRUNE.with([], request).on_node(&node.id)).await;
         pruned.map(|pruned| (pruned.removed.len(), pruned.reclaimed)).map_err(|error| error.to_string())
     }));
-    let mut removed: BTreeMap<&str, Removed> = nodes.iter().map(|node| node.id.as_str()).zip(pruned.await).collect();
+    let mut removed: BTreeMap<&str, Removed> =
+        nodes.iter().map(|node| node.id.as_str()).zip(pruned.await).collect_map();
     if request.all_volumes {
         prune_volumes_everywhere(client, &mut removed).await?;
     }
@@ -121,5 +123,5 @@ async fn volume_bytes(client: &Client, nodes: &BTreeMap<&str, Removed>) -> BTree
         let usage = client.send(routes::DISK_USE.with([], &()).on_node(node)).await.ok()?;
         Some((node.to_owned(), usage.volumes.0))
     }));
-    usage.await.into_iter().flatten().collect()
+    usage.await.into_iter().flatten().collect_map()
 }

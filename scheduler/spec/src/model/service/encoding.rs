@@ -1,6 +1,7 @@
 //! Reads a service through one function that is not generic. The derived reader is large, and the program would have a copy of it for each
 //! crate and each source of JSON.
 
+use orch_lean::json::Objects;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::Value;
@@ -25,9 +26,9 @@ impl<'de> Deserialize<'de> for ServiceSpec {
 
 #[inline(never)]
 fn from_json(value: &Value) -> Result<ServiceSpec, String> {
-    ServiceSpec::deserialize(value).map_err(|error| {
+    ServiceSpec::deserialize(Objects(value)).map_err(|error| {
         let is_wrong = |(name, field): &(&String, &Value)| {
-            ServiceSpec::deserialize(&Value::from_iter([(name.as_str(), (*field).clone())])).is_err()
+            ServiceSpec::deserialize(Objects(&Value::from_iter([(name.as_str(), (*field).clone())]))).is_err()
         };
         match value.as_object().into_iter().flatten().find(is_wrong) {
             Some((name, _)) => format!("{name}: {error}"),

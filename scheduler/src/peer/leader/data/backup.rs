@@ -8,6 +8,7 @@ use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::snapshot::step::{RepositoryAction, RepositoryAnswer, RepositoryJob, Sizes, Step, StoredBackup};
 use orch_api::snapshot::{RepositoryAccess, WorkResult};
 use orch_core::{CopiedFiles, DataCommand, StackSnapshot};
+use orch_lean::Collect;
 use orch_spec::assignment::NodeId;
 
 use super::job::Job;
@@ -184,7 +185,7 @@ impl Repository<'_> {
             .await?
             .into_iter()
             .flat_map(|it| it.sizes)
-            .collect();
+            .collect_map();
         for part in &mut snapshot.parts {
             part.size = sizes.get(&part.key).map(|&(files, bytes)| CopiedFiles { files, bytes });
         }

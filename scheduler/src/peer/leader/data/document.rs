@@ -53,7 +53,7 @@ pub(super) fn decode(backup: &StoredBackup) -> Result<StackSnapshot, ErrorDetail
     let wrong = |why: &dyn std::fmt::Display| {
         ErrorDetail::new(ErrorCode::Failed, format!("/snapshot.json of backup {:?} cannot be used: {why}", backup.name))
     };
-    match serde_json::from_slice(backup.document.as_bytes()).map_err(|error| wrong(&error))? {
+    match orch_lean::json::from_slice(backup.document.as_bytes()).map_err(|error| wrong(&error))? {
         Format { format: FORMAT } => {}
         Format { format } => {
             return Err(wrong(&format!("it has format {format}")).with_hint("install a newer version of orch"));
@@ -62,7 +62,7 @@ pub(super) fn decode(backup: &StoredBackup) -> Result<StackSnapshot, ErrorDetail
     // Its message could show a part of a secret.
     let unreadable = |error: serde_json::Error| wrong(&format!("line {} is not valid", error.line()));
     let Document { copy, cause, paused_ms, volumes, content, .. } =
-        serde_json::from_slice(backup.document.as_bytes()).map_err(unreadable)?;
+        orch_lean::json::from_slice(backup.document.as_bytes()).map_err(unreadable)?;
     check_name(&backup.name).map_err(|why| wrong(&why))?;
     if volumes.iter().map(|volume| &volume.key).collect::<BTreeSet<_>>().len() != volumes.len() {
         return Err(wrong(&"it names a volume twice"));

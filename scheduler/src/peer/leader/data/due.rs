@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use orch_api::background;
 use orch_api::clock::now_ms;
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::snapshot::step::Step;
@@ -83,7 +84,7 @@ pub(super) async fn run(data: Data) {
         for work in work {
             running
                 .entry(work)
-                .or_insert_with_key(|work| AbortOnDrop(tokio::spawn(carry_out(data.clone(), work.clone()))));
+                .or_insert_with_key(|work| AbortOnDrop(background::spawn(carry_out(data.clone(), work.clone()))));
         }
         let rest = next.map(|next| Duration::from_millis(next - now).min(CLOCK_CHECK_INTERVAL));
         tokio::select! {

@@ -20,7 +20,7 @@ impl Data {
     /// The images of all nodes.
     async fn images(&self) -> Result<Vec<ImageView>, ErrorDetail> {
         let body = self.ask(self.own_node(), routes::IMAGES.with([], &Default::default()).into_raw(), None).await?;
-        let listed = serde_json::from_slice(&to_bytes(body, MAX_JSON_BYTES).await.unwrap_or_default());
+        let listed = orch_lean::json::from_slice(&to_bytes(body, MAX_JSON_BYTES).await.unwrap_or_default());
         listed.map_err(|error| ErrorDetail::new(ErrorCode::Failed, format!("cannot list the images: {error}")))
     }
 
@@ -32,7 +32,7 @@ impl Data {
         for node in nodes {
             let call = routes::INSPECT_IMAGE.with([], &ImageQuery::new(image)).into_raw();
             let Ok(body) = self.ask(&node, call, None).await else { continue };
-            let found: Value = serde_json::from_slice(&to_bytes(body, MAX_JSON_BYTES).await.ok()?).ok()?;
+            let found: Value = orch_lean::json::from_slice(&to_bytes(body, MAX_JSON_BYTES).await.ok()?).ok()?;
             let fields = Value::from_iter(ESSENTIAL_FIELDS.map(|field| found[field].clone()));
             return Some((found["Id"].as_str()?.to_owned(), fields.to_string()));
         }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use orch_api::background;
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::snapshot::{WorkResult, WorkView};
 use orch_spec::assignment::NodeId;
@@ -85,7 +86,7 @@ impl Data {
         jobs.insert(id, job.clone());
         let work = request::within(Number::new(), request::initiator(), Box::pin(work(self.clone(), job.clone())));
         let (mut leadership, own) = (self.control().leadership(), Filling { data: self.clone(), job: job.clone() });
-        tokio::spawn(async move {
+        background::spawn(async move {
             let term = leadership.wait_for(|now| now.is_leader).await.map(|now| now.term).unwrap_or_default();
             let result = tokio::select! {
                 result = work => result,

@@ -83,7 +83,7 @@ impl Data {
             return Ok(response.into_body());
         }
         let bytes = to_bytes(response.into_body(), MAX_REFUSAL_BYTES).await.unwrap_or_default();
-        let refusal = serde_json::from_slice(&bytes).map(|ErrorBody { error }| error).ok();
+        let refusal = orch_lean::json::from_slice(&bytes).map(|ErrorBody { error }| error).ok();
         let old =
             || ErrorDetail::new(ErrorCode::Conflict, "its version of orch has no snapshots").with_hint("upgrade it");
         Err(on(hostname.as_deref(), refusal.filter(|_| !matches!(status.as_u16(), 403 | 404)).unwrap_or_else(old)))
@@ -117,7 +117,7 @@ impl Running {
         let mut searched = 0;
         loop {
             while let Some(end) = self.received[searched..].iter().position(|byte| *byte == b'\n') {
-                let report = serde_json::from_slice(self.received.drain(..=searched + end).as_slice());
+                let report = orch_lean::json::from_slice(self.received.drain(..=searched + end).as_slice());
                 searched = 0;
                 match report.map_err(|error| silent(hostname, &error.to_string()))? {
                     StepReport::Progress(done, total) => job.advance(&self.node, done, total),
@@ -138,6 +138,6 @@ impl Running {
 
     pub(super) async fn finish<T: DeserializeOwned>(&mut self, job: &Job) -> Result<T, ErrorDetail> {
         let result = self.next(job).await?.unwrap_or_default();
-        serde_json::from_value(result).map_err(|error| silent(self.hostname.as_deref(), &error.to_string()))
+        orch_lean::json::from_value(&result).map_err(|error| silent(self.hostname.as_deref(), &error.to_string()))
     }
 }

@@ -10,6 +10,7 @@ use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::snapshot::WorkResult;
 use orch_api::snapshot::step::Step;
 use orch_core::{DataCommand, Exchange, RestoreStack, RestoreTarget, SnapshotPhase, StackSnapshot, State};
+use orch_lean::Collect;
 use orch_spec::assignment::NodeId;
 
 use super::job::{Job, interrupted};
@@ -80,7 +81,7 @@ impl Data {
         }
         let replaced = matches!(target, RestoreTarget::Stack { .. }).then_some(&stack);
         self.check_volumes(job, None, replaced, &mut plan.exchanges).await?;
-        let filled = plan.exchanges.iter().map(|it| (it.key.clone(), it.volume.clone())).collect();
+        let filled = plan.exchanges.iter().map(|it| (it.key.clone(), it.volume.clone())).collect_map();
         let mut result = WorkResult { filled, ..WorkResult::default() };
         let (index, answer) = if dry_run {
             (self.read(|state| state.index), plan.answer)

@@ -9,6 +9,7 @@ use orch_api::snapshot::WorkResult;
 use orch_api::snapshot::step::{Step, Taken, TakenVolume};
 use orch_core::stack_data::Sizes;
 use orch_core::{CopiedFiles, DataCommand, DataFault, Naming, Refusal, StackSnapshot};
+use orch_lean::Collect;
 use orch_spec::assignment::NodeId;
 use orch_spec::snapshot::DEFAULT_MAX_PAUSE_MS;
 
@@ -81,7 +82,7 @@ impl Data {
             .iter()
             .flat_map(|it| &it.sizes)
             .map(|(key, &(files, bytes))| (key.clone(), CopiedFiles { files, bytes }));
-        let (sizes, paused_ms) = (sizes.collect(), taken.iter().map(|it| it.paused_ms).max().unwrap_or(0));
+        let (sizes, paused_ms) = (sizes.collect_map(), taken.iter().map(|it| it.paused_ms).max().unwrap_or(0));
         Ok((snapshot, sizes, paused_ms))
     }
 
