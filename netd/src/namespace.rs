@@ -1,7 +1,6 @@
 //! Network namespaces, and running code inside them.
 //!
-//! A thread's namespace affects everything it does, so no caller's thread is ever moved. Work in another namespace runs on a new thread,
-//! which ends there.
+//! A thread's namespace affects everything it does, so a caller's thread is back in its own before a call returns.
 
 use std::fs::File;
 use std::io;
@@ -11,6 +10,7 @@ use std::path::Path;
 use std::thread;
 
 use nix::sched::{CloneFlags, setns};
+use nix::unistd::{getpid, gettid};
 
 /// The calling thread's network namespace.
 const THREAD_NAMESPACE: &str = "/proc/thread-self/ns/net";
@@ -53,7 +53,7 @@ impl Namespace {
         self.identity == other.identity
     }
 
-    /// Moves the calling thread into it, permanently. Only for threads created for this.
+    /// Moves the calling thread into it, permanently. Only within [`excursion`], or for threads created for this.
     pub fn enter(&self) -> io::Result<()> {
         match setns(&self.file, CloneFlags::CLONE_NEWNET) {
             // Root of a user namespace may not enter the host's, even from there.
@@ -62,7 +62,7 @@ impl Namespace {
         }
     }
 
-    /// Runs `work` inside: on this thread if it is there already, otherwise on a new one.
+    /// Runs `work` inside.
     ///
     /// # Errors
     /// When the thread cannot be created or may not enter (needs `CAP_SYS_ADMIN`).
@@ -70,13 +70,34 @@ impl Namespace {
         if self.is_current() {
             return Ok(work());
         }
-        thread::scope(|scope| {
-            let inside = thread::Builder::new().name("netd-netns".into()).spawn_scoped(scope, || {
-                self.enter()?;
-                Ok(work())
-            })?;
-            inside.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
-        })
+        excursion(|| self.enter().map(|()| work()))?
+    }
+}
+
+/// Runs work that changes its thread's network namespace. The caller's is the same afterwards, also after a panic.
+pub(crate) fn excursion<T: Send>(work: impl FnOnce() -> T + Send) -> io::Result<T> {
+    let home = File::open(THREAD_NAMESPACE)?;
+    // The main thread stands for the process in /proc, and root of a user namespace cannot return to the host's.
+    if gettid() != getpid() && setns(&home, CloneFlags::CLONE_NEWNET).is_ok() {
+        let _return = Return(home);
+        return Ok(work());
+    }
+    thread::scope(|scope| {
+        let other = thread::Builder::new().name("netd-netns".into()).spawn_scoped(scope, work)?;
+        Ok(other.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+    })
+}
+
+/// Enters this namespace when it is dropped.
+struct Return(File);
+
+impl Drop for Return {
+    fn drop(&mut self) {
+        if let Err(error) = setns(&self.0, CloneFlags::CLONE_NEWNET) {
+            // The same call has just succeeded. Later work of this thread must never run in a container's network.
+            tracing::error!(%error, "failed to return to a network namespace");
+            std::process::abort();
+        }
     }
 }
 
@@ -89,5 +110,23 @@ impl AsRawFd for Namespace {
 impl AsFd for Namespace {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.file.as_fd()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn thread_returns_from_an_excursion_also_after_a_panic() {
+        orch_test_needs::root();
+        let home = Namespace::current().unwrap();
+        let other = excursion(|| nix::sched::unshare(CloneFlags::CLONE_NEWNET).map(|()| Namespace::current().unwrap()))
+            .unwrap()
+            .unwrap();
+        assert!(home.is_current() && !other.is(&home));
+        assert!(other.run(|| home.run(|| home.is_current()).unwrap() && other.is_current()).unwrap());
+        assert!(std::panic::catch_unwind(|| other.run(|| panic!("inside"))).is_err());
+        assert!(home.is_current());
     }
 }

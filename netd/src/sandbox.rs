@@ -1,6 +1,6 @@
 //! Sandboxes: a network namespace each, bound to a file so that it outlives every process, with its endpoints.
 //!
-//! A sandbox is created on a thread of its own, which ends in the new namespace. From the host's side it creates all veth pairs in one
+//! The thread that creates a sandbox moves between the two namespaces. From the host's side it creates all veth pairs in one
 //! system call, with their far ends already in the new namespace; another call configures everything inside.
 
 use std::cmp::Reverse;
@@ -19,7 +19,7 @@ use crate::held_port::HeldPort;
 use crate::lan::on_lans;
 use crate::link::{LinkBatch, LinkSocket, VethPair};
 use crate::name::Names;
-use crate::namespace::Namespace;
+use crate::namespace::{Namespace, excursion};
 use crate::nft::table::Change;
 use crate::publish::{self, sandbox_elements};
 use crate::record::{self, SandboxRecord};
@@ -190,45 +190,41 @@ impl Sandboxes {
         bound: OnBound<'_>,
     ) -> Result<(), NetdError> {
         let path = self.host.run_dir.namespace(&record.config.id.0);
-        std::thread::scope(|scope| {
-            let work = || {
-                self.host
-                    .namespace
-                    .enter()
-                    .and_then(|()| self.spare.enter_new())
-                    .map_err(NetdError::system("create a network namespace"))?;
-                let namespace = Namespace::bind_current(&path)
-                    .map_err(NetdError::system(format!("bind a network namespace to {}", path.display())))?;
-                bound(&path);
-                set_interface_defaults(record.config.endpoints.iter().any(|endpoint| endpoint.ipv6.is_some()))?;
-                self.host.namespace.enter().map_err(NetdError::system("enter the host's network namespace"))?;
-                let mut outside = LinkSocket::open().map_err(NetdError::system("open an rtnetlink socket"))?;
-                self.create_pairs(&mut outside, &namespace, record, &record.endpoints, networks)?;
-                namespace.enter().map_err(NetdError::system("enter a sandbox's network namespace"))?;
-                let mut inside = LinkSocket::open().map_err(NetdError::system("open an rtnetlink socket"))?;
-                let indices = record.endpoints.iter().map(|endpoint| index_of(&endpoint.interface));
-                let indices = indices.collect::<Result<Vec<u32>, _>>()?;
-                let mut batch = LinkBatch::new();
-                batch.set_up(LOOPBACK_INDEX, None);
-                for (endpoint, index) in record.endpoints.iter().zip(&indices) {
-                    configure_endpoint(&mut batch, endpoint, *index, networks)?;
-                }
-                for DefaultRoute { config, gateway, mtu } in default_routes(&record.config.endpoints, networks) {
-                    let at = record.endpoints.iter().position(|endpoint| endpoint.network == config.network);
-                    batch.add_default_route(gateway, indices[at.expect("every configured endpoint is planned")], mtu);
-                }
-                let action = format!("configure the interfaces of sandbox {}", record.config.id);
-                inside.send(batch).map_err(NetdError::first_link(action))?;
-                refresh_carriers(&mut outside, &record.endpoints, networks);
-                for (name, value) in &record.config.sysctls {
-                    sysctl::write(name, value)?;
-                }
-                Ok(())
-            };
-            let thread = std::thread::Builder::new().name("netd-sandbox".into()).spawn_scoped(scope, work);
-            let thread = thread.map_err(NetdError::system("start a thread"))?;
-            thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
-        })
+        let work = || {
+            self.host
+                .namespace
+                .enter()
+                .and_then(|()| self.spare.enter_new())
+                .map_err(NetdError::system("create a network namespace"))?;
+            let namespace = Namespace::bind_current(&path)
+                .map_err(NetdError::system(format!("bind a network namespace to {}", path.display())))?;
+            bound(&path);
+            set_interface_defaults(record.config.endpoints.iter().any(|endpoint| endpoint.ipv6.is_some()))?;
+            self.host.namespace.enter().map_err(NetdError::system("enter the host's network namespace"))?;
+            let mut outside = LinkSocket::open().map_err(NetdError::system("open an rtnetlink socket"))?;
+            self.create_pairs(&mut outside, &namespace, record, &record.endpoints, networks)?;
+            namespace.enter().map_err(NetdError::system("enter a sandbox's network namespace"))?;
+            let mut inside = LinkSocket::open().map_err(NetdError::system("open an rtnetlink socket"))?;
+            let indices = record.endpoints.iter().map(|endpoint| index_of(&endpoint.interface));
+            let indices = indices.collect::<Result<Vec<u32>, _>>()?;
+            let mut batch = LinkBatch::new();
+            batch.set_up(LOOPBACK_INDEX, None);
+            for (endpoint, index) in record.endpoints.iter().zip(&indices) {
+                configure_endpoint(&mut batch, endpoint, *index, networks)?;
+            }
+            for DefaultRoute { config, gateway, mtu } in default_routes(&record.config.endpoints, networks) {
+                let at = record.endpoints.iter().position(|endpoint| endpoint.network == config.network);
+                batch.add_default_route(gateway, indices[at.expect("every configured endpoint is planned")], mtu);
+            }
+            let action = format!("configure the interfaces of sandbox {}", record.config.id);
+            inside.send(batch).map_err(NetdError::first_link(action))?;
+            refresh_carriers(&mut outside, &record.endpoints, networks);
+            for (name, value) in &record.config.sysctls {
+                sysctl::write(name, value)?;
+            }
+            Ok(())
+        };
+        excursion(work).map_err(NetdError::system("leave the network namespace"))?
     }
 
     /// Creates veth pairs into `namespace`. Two obstacles are removed once: the link of an earlier sandbox with the same name that the
