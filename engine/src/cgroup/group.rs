@@ -413,6 +413,11 @@ impl Cgroup {
         })
     }
 
+    /// Removes only the v2 directory. Success proves that no process is left.
+    pub(crate) fn remove_v2(&self) -> bool {
+        self.directory_of("").is_some_and(|directory| fs::remove_dir(directory).is_ok())
+    }
+
     /// Removes our parents that are empty.
     pub fn remove_parents(&self) {
         for hierarchy in self.layout.v2.iter().chain(&self.layout.v1) {

@@ -108,6 +108,15 @@ impl Engine {
         self.inner.stop(id, signal, timeout)
     }
 
+    /// Announces that a running container will be removed, also after a power cut. Its exit is then reported without waiting for the disk.
+    pub fn expect_removal(&self, id: &ContainerId) {
+        let link = self.inner.container(id).and_then(|container| container.running_link("stop it"));
+        if let Some(link) = link.ok().filter(|link| link.reads_plans()) {
+            // The stop that follows reports a shim that fails.
+            let _ = link.call(Request::ExpectRemoval { container: id.0.clone() }, Vec::new());
+        }
+    }
+
     /// Freezes a container.
     ///
     /// # Errors

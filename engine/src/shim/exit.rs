@@ -47,7 +47,10 @@ impl Server {
         let Some(cleanup) = container.cleanup.as_mut().filter(|cleanup| cleanup.recording.is_none()) else { return };
         // Read before the group is removed with its counter.
         cleanup.oom |= container.group.oom_kills() > 0;
-        let removed = remove_if_empty(&container.group) || {
+        // The removal of the container follows, and includes the group. So the report need not wait for all hierarchies.
+        let is_emptied = !container.durable && container.group.remove_v2();
+        self.emptied.extend(is_emptied.then(|| container.group.clone()));
+        let removed = is_emptied || remove_if_empty(&container.group) || {
             // A process that cannot be killed keeps the group from becoming empty.
             let _ = container.group.kill();
             remove_if_empty(&container.group)
@@ -66,6 +69,12 @@ impl Server {
         }
         self.close_streams(id);
         self.record_exit(id);
+    }
+
+    pub(super) fn remove_emptied_groups(&mut self) {
+        for group in self.emptied.drain(..) {
+            remove_if_empty(&group);
+        }
     }
 
     fn close_streams(&mut self, id: &str) {

@@ -13,9 +13,10 @@ pub use crate::record::{ExitRecord, Loss, RunRecord};
 /// Version of these types.
 pub const VERSION: u16 = 1;
 
-/// A fingerprint of the source of all types in a plan, and of [`LogPlan`], which comes with it.
+/// A fingerprint of the source of all types in a plan, of [`LogPlan`], which comes with it, and of these messages.
 pub const PLAN_FORMAT: u32 = {
-    let sources: [&[u8]; 10] = [
+    let sources: [&[u8]; 11] = [
+        include_bytes!("protocol.rs"),
         include_bytes!("../runtime/plan.rs"),
         include_bytes!("../identity.rs"),
         include_bytes!("../ids.rs"),
@@ -101,6 +102,11 @@ pub enum Request {
     },
     /// Exit if no container runs.
     Leave,
+    /// A container will be removed after its exit, so its exit record need not be synced. Only for shims of this [`PLAN_FORMAT`].
+    ExpectRemoval {
+        /// The container.
+        container: String,
+    },
 }
 
 /// How to start a container.

@@ -14,7 +14,7 @@ use nix::sys::wait::{Id, WaitPidFlag, waitid, waitpid};
 use orch_lean::Collect;
 
 use super::client::{Attachment, Client};
-use super::launch::ShimError;
+use super::launch::{ShimError, remove_if_empty};
 use super::leases::Leases;
 use super::process::{Container, Exec, ReadResult};
 use super::protocol::{Message, Notice, Reply, Request, Running, Target};
@@ -73,6 +73,8 @@ pub(super) struct Server {
     pub(super) execs: BTreeMap<u64, Exec>,
     /// One group below each parent in which this shim has created groups: the parents are removed when it exits.
     pub(super) parents: BTreeMap<String, Cgroup>,
+    /// Groups of exited containers whose v1 directories are removed when the loop is idle.
+    pub(super) emptied: Vec<Cgroup>,
     pub(super) boot_id: String,
     buffer: Vec<u8>,
     pub(super) scratch: Vec<u8>,
@@ -122,6 +124,7 @@ impl Server {
             containers: BTreeMap::new(),
             execs: BTreeMap::new(),
             parents: BTreeMap::new(),
+            emptied: Vec::new(),
             boot_id,
             buffer: vec![0; OUTPUT_READ_BYTES],
             scratch: Vec::new(),
@@ -179,7 +182,13 @@ impl Server {
             }
             self.handle_timeouts();
             self.flush_clients();
+            if count == 0
+                && let Some(group) = self.emptied.pop()
+            {
+                remove_if_empty(&group);
+            }
             if self.is_done() {
+                self.remove_emptied_groups();
                 self.parents.values().for_each(Cgroup::remove_parents);
                 return Ok(());
             }
@@ -214,7 +223,9 @@ impl Server {
     fn timeout(&self) -> EpollTimeout {
         let containers = self.containers.values();
         let is_timed = |c: &Container| c.shutdown.as_ref().is_some_and(|shutdown| shutdown.kill_at.is_some());
-        let wait = if containers.clone().any(is_timed) {
+        let wait = if !self.emptied.is_empty() {
+            Some(Duration::ZERO)
+        } else if containers.clone().any(is_timed) {
             Some(TERMINAL_POLL_INTERVAL)
         } else if containers.clone().any(Container::is_cleaning_up) {
             Some(CLEANUP_POLL_INTERVAL)
@@ -410,6 +421,10 @@ impl Server {
             Request::Resize { container, rows, columns } => (self.resize(&container, rows, columns), Vec::new()),
             Request::CloseStdin { container } => {
                 self.close_input(&container, false);
+                (Reply::Done, Vec::new())
+            }
+            Request::ExpectRemoval { container } => {
+                self.containers.entry(container).and_modify(|container| container.durable = false);
                 (Reply::Done, Vec::new())
             }
             Request::Leave if !self.runs_something() => {

@@ -51,6 +51,8 @@ impl Server {
 
     fn begin(&mut self, requester: (u64, u64), start: Start, mut descriptors: Vec<OwnedFd>) -> Result<(), NotStarted> {
         let began_at = Instant::now();
+        // The last run of this container had the same group.
+        self.remove_emptied_groups();
         let supervise = |e: io::Error| NotStarted::new("supervise the container", &e);
         let directory = descriptors.pop().ok_or_else(|| supervise(io::ErrorKind::InvalidInput.into()))?;
         let log = LogWriter::new(directory.try_clone().map_err(supervise)?, start.log);

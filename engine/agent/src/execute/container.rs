@@ -167,6 +167,9 @@ pub(super) fn stop_container(shared: &Arc<Shared>, id: &TaskId, by_request: bool
         let task = shared.lock().task(id).cloned().or(task);
         let signal = task.as_ref().and_then(|t| t.stop_signal.as_deref()).and_then(parse_signal);
         let timeout = task.as_ref().and_then(|t| t.stop_timeout);
+        if task.is_some_and(|task| task.desired == DesiredTask::Removed) {
+            shared.engine.expect_removal(&container);
+        }
         if let Err(e) = shared.engine.stop(&container, signal, timeout)
             && !matches!(e, EngineError::NotFound { .. })
         {
