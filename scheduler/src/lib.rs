@@ -30,7 +30,6 @@ pub mod replica;
 mod reports;
 mod request;
 pub mod schedule;
-pub mod seal;
 pub mod server;
 mod service_name;
 mod shared_binds;
@@ -44,6 +43,8 @@ mod threads;
 pub mod transport;
 pub mod urgency;
 mod version;
+
+pub use orch_identity::seal;
 
 pub use control::{Control, ControlConfig};
 pub use error::{ProposeError, StartError};

@@ -9,6 +9,7 @@ mod authorities;
 pub mod authority;
 pub mod certificate;
 pub mod moved;
+pub mod seal;
 pub mod token;
 
 use std::io::{self, Write};

@@ -62,7 +62,7 @@ impl Seal {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 let mut key = [0; KEY_BYTES];
                 SystemRandom::new().fill(&mut key).map_err(|_| io::Error::other("no random numbers"))?;
-                orch_identity::write_private(path, &key)?;
+                crate::write_private(path, &key)?;
                 Ok(Self::new(key))
             }
             Err(error) => Err(error),
