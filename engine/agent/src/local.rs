@@ -414,6 +414,7 @@ async fn save(shared: &Arc<Shared>, id: &TaskId) -> Result<(), ErrorDetail> {
     let saving = background::spawn_blocking(move || {
         let saved = inner.records.save_local(|| inner.lock().locals.get(&id).cloned());
         inner.touch();
+        inner.cut_stops_short();
         saved
     });
     let saved = saving.await.map_err(|e| ErrorDetail::new(ErrorCode::Failed, e.to_string()))?;

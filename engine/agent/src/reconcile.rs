@@ -77,26 +77,20 @@ pub(crate) fn spawn(shared: &Arc<Shared>, link: NodeLink) {
                 // Before planning: a container may resolve its dependencies as its first act.
                 names::apply(&to, &assignment);
                 crate::image::trust::remember(&to, &assignment);
-                let (current, to_kill) = {
+                let current = {
                     let mut state = to.lock();
                     if !state.assigned || assignment.version >= state.assignment.version {
                         state.assign(assignment);
                     }
                     state.report_networks_never_created();
-                    (state.assignment.clone(), state.stops_to_kill())
+                    state.assignment.clone()
                 };
                 // Also before planning: a network takes its MTU from the overlay below it.
                 if cluster::is_affected(&to, &current) {
                     cluster::update(&to, &current).await;
                 }
                 to.touch();
-                for container in to_kill {
-                    let to = to.clone();
-                    background::spawn_blocking(move || {
-                        // Fails if the container has exited in the meantime, which is fine.
-                        let _ = to.engine.kill(&container, nix::libc::SIGKILL);
-                    });
-                }
+                to.cut_stops_short();
             }
             if assignments.changed().await.is_err() {
                 return;

@@ -69,6 +69,15 @@ impl Shared {
         self.dirty.notify_one();
     }
 
+    /// Kills containers whose stop a later request has overtaken. The loop plans nothing for them until they exit.
+    pub(crate) fn cut_stops_short(&self) {
+        for container in self.lock().stops_to_kill() {
+            let engine = self.engine.clone();
+            // Fails if the container has exited in the meantime, which is fine.
+            orch_api::background::spawn_blocking(move || engine.kill(&container, nix::libc::SIGKILL));
+        }
+    }
+
     /// Writes a task's record if it differs from its file; most tasks never need one.
     pub(crate) fn save_task(&self, id: &TaskId) {
         let changed = |t: &ObservedTask| (t.record != t.saved).then(|| t.record.clone());

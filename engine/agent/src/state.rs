@@ -218,20 +218,19 @@ impl State {
         self.report_networks_never_created();
     }
 
-    /// Containers within their grace period that are now to be killed: a second Ctrl-C, `kill`.
+    /// Containers that are stopping and are now to be killed: by a second Ctrl-C, `kill`, or a timeout of 0.
     pub fn stops_to_kill(&self) -> Vec<ContainerId> {
-        let is_killed = |t: &&TaskAssignment| {
-            let kill = t.stop_signal.as_deref().is_some_and(orch_spec::signal::is_kill);
-            kill && matches!(t.desired, DesiredTask::Stopped | DesiredTask::Removed)
+        let killed = |task: &TaskAssignment| {
+            let seen = self.observed.tasks.get(&task.id).filter(|seen| seen.activity == Some(Activity::Stopping))?;
+            let is_due = task.stop_signal.as_deref().is_some_and(orch_spec::signal::is_kill)
+                || task.stop_timeout == Some(0) && seen.is_in_grace_period;
+            Some(seen.container.as_ref().filter(|_| is_due)?.id.clone())
         };
-        self.assignment
-            .tasks
-            .iter()
-            .filter(is_killed)
-            .filter_map(|t| self.observed.tasks.get(&t.id))
-            .filter(|seen| seen.activity == Some(Activity::Stopping))
-            .filter_map(|seen| seen.container.as_ref().map(|c| c.id.clone()))
-            .collect()
+        let stopping = self
+            .desired()
+            .into_iter()
+            .filter(|task| matches!(task.desired, DesiredTask::Stopped | DesiredTask::Removed));
+        stopping.filter_map(killed).collect()
     }
 
     /// Statuses that differ from the last report; they count as reported from now on.

@@ -169,6 +169,8 @@ pub struct ObservedTask {
     pub is_watched: bool,
     /// A connection or a session has come since that watcher last looked.
     pub must_wake: bool,
+    /// A stop waits for its grace period to end.
+    pub is_in_grace_period: bool,
     /// Open sessions of `exec` and `attach`.
     pub sessions: usize,
     /// Why it cannot sleep.

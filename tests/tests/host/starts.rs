@@ -198,3 +198,32 @@ fn paused_container_can_be_joined_and_a_refused_join_with_rm_leaves_nothing() {
     container("start guest").fails().says(&["owner is not running"]);
     until(WAIT_TIMEOUT, "it is removed", || !container("ls -a").ok().text().contains("guest"));
 }
+
+#[test]
+fn later_request_ends_the_grace_period_of_a_stop() {
+    let host = Host::with_busybox();
+    let script = "trap 'echo ignored' TERM; echo ready; while :; do sleep 0.1; done";
+    host.stack(&format!(
+        "name: s\nservices: {{a: {{image: busybox, container_name: slow, command: [sh, -c, {script:?}]}}}}"
+    ));
+    let overtake = |first: &[&str], second: &str| {
+        let logged =
+            |word| until(WAIT_TIMEOUT, word, || host.orch(&["container", "logs", "slow"]).ok().text().contains(word));
+        logged("ready");
+        let stop = host.start(first);
+        logged("ignored");
+        host.start(&Vec::from_iter(second.split(' '))).exits_within(WAIT_TIMEOUT).ok();
+        let _ = stop.exits_within(WAIT_TIMEOUT);
+        assert_eq!(host.orch(&["container", "ls", "-q"]).ok().text().trim(), "", "{second}");
+    };
+    for second in ["container kill slow", "container stop -t 0 slow", "container rm -f slow"] {
+        host.orch(&["container", "run", "-d", "--rm", "--name", "slow", "busybox", "sh", "-c", script]).ok();
+        overtake(&["container", "stop", "-t", "999", "slow"], second);
+    }
+    for (first, second) in
+        [("stop", "stop -t 0"), ("stop", "down -t 0"), ("down", "down -t 0"), ("stop", "container stop -t 0 slow")]
+    {
+        host.orch(&["up", "-d", "--force-recreate"]).ok();
+        overtake(&[first, "-t", "999"], second);
+    }
+}

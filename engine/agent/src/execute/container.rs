@@ -164,9 +164,12 @@ pub(super) fn stop_container(shared: &Arc<Shared>, id: &TaskId, by_request: bool
         }
         hooks::pre_stop(shared, id, &container);
         // Signal and timeout may have changed while the hooks ran, for example to a kill.
-        let task = shared.lock().task(id).cloned().or(task);
+        let mut state = shared.lock();
+        let task = state.task(id).cloned().or(task);
         let signal = task.as_ref().and_then(|t| t.stop_signal.as_deref()).and_then(parse_signal);
         let timeout = task.as_ref().and_then(|t| t.stop_timeout);
+        state.observed.tasks.entry(id.clone()).and_modify(|seen| seen.is_in_grace_period = timeout != Some(0));
+        drop(state);
         if task.is_some_and(|task| task.desired == DesiredTask::Removed) {
             shared.engine.expect_removal(&container);
         }

@@ -43,6 +43,7 @@ impl From<NetdError> for TaskFailure {
 pub(super) fn finish(shared: &Arc<Shared>, id: &TaskId) {
     if let Some(seen) = shared.lock().observed.tasks.get_mut(id) {
         seen.activity = None;
+        seen.is_in_grace_period = false;
     }
     // The task may have been the last user of a volume's file system.
     shared.engine.release_volumes();

@@ -273,8 +273,9 @@ fn operation_for(state: &State, task: &Task, request: &Act) -> Option<Verb> {
     let will_run = state.follows(rules::CONFIRMED_STOPS)
         && task.desired == DesiredTask::Running
         && (runs || task.status.again || task.desired_generation > task.status.restart_generation);
+    let ends_grace_period = state.follows(rules::CONFIRMED_STOPS) && request.timeout == Some(0) && task.has_process();
     match request.action {
-        Action::Stop if will_run => Some(Verb::Stop),
+        Action::Stop if will_run || ends_grace_period && task.desired == DesiredTask::Stopped => Some(Verb::Stop),
         Action::Kill if will_run => Some(Verb::Kill),
         Action::Pause if runs && task.released => Some(Verb::Pause),
         Action::Unpause if task.desired == DesiredTask::Paused => Some(Verb::Unpause),
@@ -337,7 +338,7 @@ pub(crate) fn plan_desired(state: &State, request: &SetTaskDesired, moment: Mome
             let text = format!("container {} has already been started; stop or remove it instead", task.container_name);
             return Err(SpecFault::Options(text).into());
         }
-        desired if desired == task.desired => {}
+        desired if desired == task.desired => draft.end_grace_period(id),
         DesiredTask::Created => draft.task_mut(id).desired = DesiredTask::Created,
         DesiredTask::Paused => {
             draft.task_mut(id).desired = DesiredTask::Paused;

@@ -74,13 +74,12 @@ fn scope(draft: &mut Draft<'_>, request: &Down) -> Result<BTreeSet<String>, Refu
 fn remove_tasks(draft: &mut Draft<'_>, services: &BTreeSet<String>, volumes: bool) -> Vec<(TaskId, OperationId)> {
     let mut downs = Vec::new();
     for service in services {
-        let tasks: Vec<TaskId> = draft
-            .tasks_of(service)
-            .into_iter()
-            .filter(|task| !task.is_retiring())
-            .map(|task| task.id.clone())
-            .collect();
+        let tasks: Vec<TaskId> = draft.tasks_of(service).into_iter().map(|task| task.id.clone()).collect();
         for id in tasks {
+            if draft.task(&id).is_some_and(|task| task.is_retiring()) {
+                draft.end_grace_period(&id);
+                continue;
+            }
             draft.retire(&id);
             draft.task_mut(&id).remove_volumes |= volumes;
             downs.push((id.clone(), draft.task_operation(Verb::Remove, &id, "")));

@@ -271,4 +271,16 @@ impl<'s> Draft<'s> {
             task.stop_timeout = timeout;
         }
     }
+
+    /// Lets a timeout of 0 end the grace period of a task that is stopping already.
+    pub(crate) fn end_grace_period(&mut self, id: &TaskId) {
+        let is_stopping =
+            |task: &Task| matches!(task.desired, DesiredTask::Stopped | DesiredTask::Removed) && task.has_process();
+        if self.timeout == Some(0)
+            && self.state.follows(rules::CONFIRMED_STOPS)
+            && self.task(id).is_some_and(is_stopping)
+        {
+            self.task_mut(id).stop_timeout = Some(0);
+        }
+    }
 }
