@@ -10,6 +10,7 @@ use std::sync::{Arc, Condvar, Mutex};
 use std::thread::JoinHandle;
 
 use nix::errno::Errno;
+use orch_lean::Collect;
 
 use crate::lock::lock;
 use crate::netlink::{self, Batch, DUMP, NetlinkError, NetlinkSocket, attribute, nest};
@@ -230,7 +231,7 @@ impl Conntrack {
     fn delete_selected(&mut self, selection: &Selection) -> Result<usize, NetlinkError> {
         let selects = |flow: &Flow| selection.selects(flow);
         let forwarded = selection.forwards.iter().map(|forward| forward.target);
-        let targets: BTreeSet<IpAddr> = selection.targets.iter().copied().chain(forwarded).collect();
+        let targets: BTreeSet<IpAddr> = selection.targets.iter().copied().chain(forwarded).collect_set();
         let mut flows = Vec::new();
         if targets.len() + 2 * selection.udp_ports.len() > MAX_FILTERED_DUMPS {
             flows = self.list(libc::AF_UNSPEC, |_| {}, selects)?;

@@ -28,6 +28,7 @@ use crate::state::Networks;
 use crate::tunnel::{self, Tunnel, TunnelSetup, overhead};
 use crate::wireguard::Wireguard;
 use install::Installed;
+use orch_lean::Collect;
 
 /// Tunnels, services and cluster-wide ports. Its locks are taken before the host's.
 #[derive(Debug)]
@@ -134,7 +135,7 @@ impl Fabric {
         networks: &Networks,
         report: &mut ClusterReport,
     ) -> Result<Arc<DesiredCluster>, NetdError> {
-        let old: BTreeSet<(Set, Element)> = self.elements().into_iter().collect();
+        let old: BTreeSet<(Set, Element)> = self.elements().into_iter().collect_set();
         let before = self.save(desired)?;
         // Inner addresses are confined to their link before the filter admits them.
         report.failed.extend(self.wireguard().apply(desired, false).err());
@@ -148,7 +149,7 @@ impl Fabric {
             let bridges = networks.values().map(|network| network.record.bridge.clone()).collect();
             lock(&self.ports).reserve_missing(&self.host, &bridges, desired, report);
         }
-        let new: BTreeSet<(Set, Element)> = self.elements().into_iter().collect();
+        let new: BTreeSet<(Set, Element)> = self.elements().into_iter().collect_set();
         let (removed, added) = (old.difference(&new).cloned().collect(), new.difference(&old).cloned().collect());
         self.change_table(removed, added, report);
         if self.cluster().previous_mesh.take().is_some() {

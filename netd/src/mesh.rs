@@ -78,7 +78,7 @@ pub(crate) fn rule_preferences() -> std::ops::Range<u32> {
 /// Numbers these peers: known ones keep their number, new ones get the lowest free ones.
 pub(crate) fn assign_numbers(peers: &[IpAddr], before: &NodeNumbers) -> NodeNumbers {
     let mut numbers: NodeNumbers = peers.iter().filter_map(|peer| Some((*peer, *before.get(peer)?))).collect_map();
-    let mut used: BTreeSet<u16> = numbers.values().copied().collect();
+    let mut used: BTreeSet<u16> = numbers.values().copied().collect_set();
     for peer in peers {
         if !numbers.contains_key(peer)
             && let Some(free) = (1..=MAX_PEERS).find(|number| !used.contains(number))
@@ -238,7 +238,7 @@ pub(crate) fn removed_forwards(before: &DesiredCluster, after: &DesiredCluster) 
                 .map(move |backend| PortForward { target: backend.address.into(), protocol, host_port })
                 .collect::<Vec<_>>()
         };
-        ports(desired).flat_map(forwards).collect()
+        ports(desired).flat_map(forwards).collect_set()
     };
     all(before).difference(&all(after)).copied().collect()
 }
@@ -316,7 +316,7 @@ impl MeshPorts {
 
     /// Releases ports that are no longer published.
     pub(crate) fn release_unused(&mut self, desired: &DesiredCluster) {
-        let wanted: BTreeSet<PortKey> = ports(desired).map(key).collect();
+        let wanted: BTreeSet<PortKey> = ports(desired).map(key).collect_set();
         let unused: Vec<PortKey> = self.held.keys().filter(|key| !wanted.contains(key)).copied().collect();
         HeldPort::close(unused.iter().filter_map(|key| self.held.remove(key)).flatten().collect());
     }
@@ -328,7 +328,7 @@ impl MeshPorts {
 
     /// The ports that are reserved.
     pub(crate) fn keys(&self) -> BTreeSet<PortKey> {
-        self.held.keys().copied().collect()
+        self.held.keys().copied().collect_set()
     }
 }
 

@@ -260,7 +260,7 @@ impl Sandboxes {
             }
             let Err(errors) = outside.send(batch) else { break };
             // Each pair takes two requests, so the index of a failed request identifies the pair.
-            let failed: BTreeSet<usize> = errors.iter().map(|error| left[error.request / 2]).collect();
+            let failed: BTreeSet<usize> = errors.iter().map(|error| left[error.request / 2]).collect_set();
             let can_retry = errors
                 .iter()
                 .filter(|error| error.request % 2 == 0)

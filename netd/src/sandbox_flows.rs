@@ -128,7 +128,7 @@ fn delete_stale(namespace: &Path, changed: &[ChangedService], services: &Mutex<A
         let failed = |error: NetlinkError| io::Error::from(error.errno);
         let changed: BTreeMap<IpAddr, bool> =
             changed.iter().map(|service| (service.vip, service.is_available)).collect_map();
-        let mut flows = conntrack.flows_to(&changed.keys().copied().collect()).map_err(failed)?;
+        let mut flows = conntrack.flows_to(&changed.keys().copied().collect_set()).map_err(failed)?;
         // Read after the flows, so that it includes every backend that a listed flow may have reached.
         let services = Arc::clone(&lock(services));
         let is_backend = |vip: IpAddr, target: IpAddr| {

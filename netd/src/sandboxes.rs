@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
+use orch_lean::Collect;
+
 use crate::address::Prefix;
 use crate::cluster::{ClusterReport, DesiredCluster};
 use crate::config::{Sandbox, SandboxId};
@@ -224,7 +226,7 @@ impl Sandboxes {
             .into_iter()
             .filter(|link| is_own(&link.name))
             .map(|link| link.index)
-            .collect();
+            .collect_set();
         let routes = links.routes().map_err(NetdError::link("list routes"))?;
         let addresses = links.addresses().map_err(NetdError::link("list addresses"))?;
         drop(links);

@@ -30,6 +30,8 @@ use std::io;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 
+use orch_lean::Collect;
+
 use self::slots::ServiceSlots;
 use self::table::{Difference, ServiceTable};
 use crate::cluster::{ClusterReport, Service};
@@ -82,7 +84,7 @@ type Changes = BTreeMap<(Vec<IpAddr>, Vec<IpAddr>), (Difference, Vec<ChangedServ
 fn stale(old: &ServiceSlots, before: &[IpAddr], new: &ServiceSlots, after: &[IpAddr]) -> Vec<ChangedService> {
     let changed = |vip: &IpAddr| {
         let now = new.services.get(vip).filter(|_| after.binary_search(vip).is_ok());
-        let staying: BTreeSet<IpAddr> = now.iter().flat_map(|now| &now.backends).map(|it| it.address).collect();
+        let staying: BTreeSet<IpAddr> = now.iter().flat_map(|now| &now.backends).map(|it| it.address).collect_set();
         let has_lost = old.services.get(vip)?.backends.iter().any(|backend| !staying.contains(&backend.address));
         has_lost.then_some(ChangedService { vip: *vip, is_available: now.is_some() })
     };
@@ -181,7 +183,7 @@ impl Balancer {
 
     /// Writes the services of a sandbox that is new or whose networks changed. `rewrite`: an earlier agent may have written others.
     pub(crate) fn update_sandbox(&self, record: &SandboxRecord, rewrite: bool) -> Result<(), NetdError> {
-        let networks = record.endpoints.iter().map(|endpoint| endpoint.network.clone()).collect();
+        let networks = record.endpoints.iter().map(|endpoint| endpoint.network.clone()).collect_set();
         let mut sandboxes = lock(&self.sandboxes);
         let slots = Arc::clone(&sandboxes.slots);
         let services = &slots.services;
@@ -222,7 +224,7 @@ impl Balancer {
     pub(crate) fn adopt_without_services(&self, records: &[SandboxRecord]) {
         let mut sandboxes = lock(&self.sandboxes);
         for record in records {
-            let networks = record.endpoints.iter().map(|endpoint| endpoint.network.clone()).collect();
+            let networks = record.endpoints.iter().map(|endpoint| endpoint.network.clone()).collect_set();
             let client = Client { networks, table: None, needs_rewrite: false };
             sandboxes.clients.insert(record.config.id.clone(), client);
         }

@@ -203,8 +203,8 @@ fn plan_sandbox(
 ) -> Vec<NetOp> {
     let id = &config.id;
     let mut plan = Vec::new();
-    let is: BTreeSet<&NetworkId> = record.endpoints.iter().map(|endpoint| &endpoint.network).collect();
-    let wanted: BTreeSet<&NetworkId> = config.endpoints.iter().map(|endpoint| &endpoint.network).collect();
+    let is: BTreeSet<&NetworkId> = record.endpoints.iter().map(|endpoint| &endpoint.network).collect_set();
+    let wanted: BTreeSet<&NetworkId> = config.endpoints.iter().map(|endpoint| &endpoint.network).collect_set();
     plan.extend(is.difference(&wanted).map(|network| NetOp::Disconnect(id.clone(), (*network).clone())));
     plan.extend(wanted.difference(&is).map(|network| NetOp::Connect(id.clone(), (*network).clone())));
     for endpoint in record.endpoints.iter().filter(|endpoint| wanted.contains(&endpoint.network)) {
@@ -382,7 +382,7 @@ impl Sandboxes {
         let namespaces = std::fs::read_dir(self.host.run_dir.namespaces()).into_iter().flatten().flatten();
         Ok(Observed {
             links: all.into_iter().map(|link| (link.name.clone(), link)).collect_map(),
-            addresses: addresses.into_iter().map(|(link, prefix)| (link, prefix.address)).collect(),
+            addresses: addresses.into_iter().map(|(link, prefix)| (link, prefix.address)).collect_set(),
             namespaces: namespaces.filter_map(|entry| entry.file_name().into_string().ok()).collect(),
             has_table: chains.iter().any(|chain| chain.table == table),
             interfaces,

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use axum::Router;
 use axum::extract::DefaultBodyLimit;
 use axum::http::Uri;
-use axum::routing::{any, delete, get, post};
+use axum::routing::{any, delete};
+use orch_api::router::{get, post};
 
 use crate::container::{archive, changes, create, inspect, lifecycle, list, log, session, top};
 use crate::refusal::Refusal;

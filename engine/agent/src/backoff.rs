@@ -3,6 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use orch_lean::Collect;
+
 use crate::plan::Operation;
 use crate::retry_delay::retry_delay;
 
@@ -71,7 +73,7 @@ impl Backoff {
         if self.attempts.is_empty() {
             return;
         }
-        let needed: BTreeSet<&Operation> = needed.iter().collect();
+        let needed: BTreeSet<&Operation> = needed.iter().collect_set();
         self.attempts.retain(|operation, attempts| attempts.in_progress || needed.contains(operation));
     }
 

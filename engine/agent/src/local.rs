@@ -83,7 +83,7 @@ pub(crate) async fn create(
         let mut state = inner.lock();
         state.names.remove(&created.name);
         written?;
-        state.retry_resources(&crate::plan::resources(&local.task).collect());
+        state.retry_resources(&crate::plan::resources(&local.task).collect_set());
         state.locals.insert(local.task.id.clone(), local);
         drop(state);
         inner.touch();

@@ -57,7 +57,7 @@ pub(crate) fn adopt(engine: &Engine, netd: &Netd, records: &Records) -> State {
     for sandbox in sandboxes {
         let seen = state.observed.tasks.entry(TaskId::from(sandbox.config.id.0.clone())).or_default();
         seen.sandbox = true;
-        seen.attached = sandbox.endpoints.into_iter().map(|endpoint| NetworkName(endpoint.network.0)).collect();
+        seen.attached = sandbox.endpoints.into_iter().map(|endpoint| NetworkName(endpoint.network.0)).collect_set();
     }
     netd.networks().iter().for_each(|network| state.observed.add_network(network));
     state.observed.volumes = engine.volumes().list().unwrap_or_default().into_iter().map(|v| v.name).collect();

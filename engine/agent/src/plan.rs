@@ -299,9 +299,10 @@ fn networks<'a>(
         observed.subnets.get(&network.name).is_some_and(|present| *present != subnets(network))
             && !is_held(&network.name)
     };
-    let outdated: BTreeSet<&NetworkName> = assignment.networks.iter().filter(is_outdated).map(|n| &n.name).collect();
+    let outdated: BTreeSet<&NetworkName> =
+        assignment.networks.iter().filter(is_outdated).map(|n| &n.name).collect_set();
     let wanted: BTreeSet<&NetworkName> =
-        assignment.networks.iter().map(|n| &n.name).filter(|name| !outdated.contains(name)).collect();
+        assignment.networks.iter().map(|n| &n.name).filter(|name| !outdated.contains(name)).collect_set();
     for network in &assignment.networks {
         let name = &network.name;
         let is_taken = || {
@@ -320,7 +321,7 @@ fn networks<'a>(
         .filter(|t| observed.tasks.get(&t.id).is_some_and(|seen| seen.sandbox || seen.activity.is_some()))
         .flat_map(|t| networks_of(t))
         .chain(observed.tasks.values().flat_map(|seen| &seen.attached))
-        .collect();
+        .collect_set();
     let strays = observed.tasks.iter().any(|(id, seen)| seen.sandbox && !by_id.contains_key(id));
     for name in &observed.networks {
         let is_unused = !wanted.contains(name) && !in_use.contains(name) && !strays;
@@ -516,7 +517,7 @@ fn change_networks(task: &TaskAssignment, seen: &ObservedTask, observed: &Observ
     if !seen.sandbox || !matches!(task.network, TaskNetwork::Endpoints { .. }) {
         return;
     }
-    let wanted: BTreeSet<&NetworkName> = networks_of(task).collect();
+    let wanted: BTreeSet<&NetworkName> = networks_of(task).collect_set();
     let is_available = |name: &NetworkName| observed.networks.contains(name) && !observed.busy_networks.contains(name);
     let left = seen.attached.iter().find(|name| !wanted.contains(name));
     let mut missing = wanted.into_iter().filter(|name| !seen.attached.contains(*name) && is_available(name));

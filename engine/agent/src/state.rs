@@ -120,7 +120,7 @@ impl State {
         let known: BTreeMap<&TaskId, &TaskAssignment> = former.tasks.iter().map(|task| (&task.id, task)).collect_map();
         let tasks: Vec<&TaskAssignment> =
             assignment.tasks.iter().filter(|task| known.get(&task.id) != Some(task)).collect();
-        let mut changed: BTreeSet<Resource> = tasks.iter().flat_map(|task| resources(task)).collect();
+        let mut changed: BTreeSet<Resource> = tasks.iter().flat_map(|task| resources(task)).collect_set();
         let is_new = |network: &&NetworkAssignment| !former.networks.iter().any(|other| is_same(other, network));
         let networks = assignment.networks.iter().filter(is_new).map(|network| Resource::Network(network.name.clone()));
         changed.extend(networks);
@@ -270,7 +270,7 @@ impl State {
         if !self.assigned {
             return Vec::new();
         }
-        let assigned: BTreeSet<&TaskId> = self.assignment.tasks.iter().map(|t| &t.id).collect();
+        let assigned: BTreeSet<&TaskId> = self.assignment.tasks.iter().map(|t| &t.id).collect_set();
         let empty = |seen: &ObservedTask| seen.container.is_none() && !seen.sandbox && seen.activity.is_none();
         let gone: Vec<TaskId> = self
             .observed

@@ -1,6 +1,6 @@
-//! Collects into a `BTreeMap`. `collect` sorts first, with 5 kB of code for each use.
+//! Collects into B-trees. `collect` sorts first, with 5 kB of code for each use.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Alternatives to [`Iterator::collect`].
 pub trait Collect: Iterator + Sized {
@@ -26,6 +26,16 @@ pub trait Collect: Iterator + Sized {
         }
         Ok(map)
     }
+
+    /// The items as a set. All uses of `collect` for one type of item share their code, so this is for rare types.
+    fn collect_set(self) -> BTreeSet<Self::Item>
+    where
+        Self::Item: Ord,
+    {
+        let mut set = BTreeSet::new();
+        set.extend(self);
+        set
+    }
 }
 
 impl<I: Iterator> Collect for I {}
@@ -39,7 +49,8 @@ mod tests {
         fn results_equal_those_of_collect(pairs: Vec<(u8, u8)>) {
             let all = || pairs.iter().copied();
             assert_eq!(all().collect_map(), all().collect());
-            let check = |pair: (u8, u8)| if pair.1 < 4 { Err(pair) } else { Ok(pair) };
+            assert_eq!(all().collect_set(), all().collect());
+        let check = |pair: (u8, u8)| if pair.1 < 4 { Err(pair) } else { Ok(pair) };
             assert_eq!(all().map(check).try_collect_map(), all().map(check).collect());
         }
     }

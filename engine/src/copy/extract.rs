@@ -93,7 +93,11 @@ fn followed(root: &Root, path: &Path) -> io::Result<Option<PathBuf>> {
 ///
 /// # Errors
 /// [`CopyError`]: the files so far stay.
-pub fn extract(root: &Root, directory: &str, archive: impl Read, options: &CopyIn) -> Result<(), CopyError> {
+pub fn extract(root: &Root, directory: &str, mut archive: impl Read, options: &CopyIn) -> Result<(), CopyError> {
+    extract_any(root, directory, &mut archive, options)
+}
+
+fn extract_any(root: &Root, directory: &str, archive: &mut dyn Read, options: &CopyIn) -> Result<(), CopyError> {
     let base = Path::new(directory);
     root.open(base, OFlag::O_PATH | OFlag::O_DIRECTORY).map_err(inside("find the directory", base))?;
     let mut archive = Archive::new(archive);

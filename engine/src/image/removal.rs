@@ -8,6 +8,7 @@ use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use orch_lean::Collect;
 use orch_oci::{Digest, chains};
 use serde::{Deserialize, Serialize};
 
@@ -257,7 +258,7 @@ impl ImageStore {
                 freed += bytes;
             }
         }
-        let homes: BTreeSet<PathBuf> = needed.chains.iter().map(|chain| self.layers.home(*chain)).collect();
+        let homes: BTreeSet<PathBuf> = needed.chains.iter().map(|chain| self.layers.home(*chain)).collect_set();
         for (path, record) in self.layers.list().map_err(failed)? {
             match record {
                 Some(record) if needed.chains.contains(&record.chain_id) => {}

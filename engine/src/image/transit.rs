@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use orch_lean::Collect;
 use orch_oci::Digest;
 
 use super::blobs::FreshBlob;
@@ -65,6 +66,6 @@ impl Transit {
     pub(super) fn wanted(&mut self) -> BTreeSet<Digest> {
         self.remove_expired();
         let layers = self.wanted.values().flat_map(|(layers, _)| layers);
-        layers.chain(self.arrived.keys()).chain(&self.claimed).copied().collect()
+        layers.chain(self.arrived.keys()).chain(&self.claimed).copied().collect_set()
     }
 }

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Component, Path};
 
 use nix::sys::statfs::{PROC_SUPER_MAGIC, statfs};
-use orch_lean::Order;
+use orch_lean::{Collect, Order};
 
 use super::context::PrepareContext;
 use super::edits::EditedMount;
@@ -295,7 +295,7 @@ fn with_writable_mounts(top: PlannedMount) -> Result<Vec<PlannedMount>, PrepareE
         below => below.map_err(|error| PrepareError::Read { path: source.clone(), source: error })?,
     };
     let below: std::collections::BTreeSet<&Path> =
-        below.iter().map(|path| path.as_path()).filter(|path| !path.as_os_str().is_empty()).collect();
+        below.iter().map(|path| path.as_path()).filter(|path| !path.as_os_str().is_empty()).collect_set();
     let outermost = below.iter().filter(|path| !path.ancestors().skip(1).any(|above| below.contains(above)));
     let mut mounts: Vec<PlannedMount> =
         outermost.map(|path| bind(format!("{}/{}", top.target, path.display()), source.join(path), 0)).collect();

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use orch_lean::Collect;
 use orch_spec::assignment::{IngressAssignment, NodeId};
 use rustls::ServerConfig;
 use rustls::server::{ClientHello, ResolvesServerCert};
@@ -64,7 +65,7 @@ impl Server {
     pub(crate) fn configure(&self, node: &NodeId, assigned: &IngressAssignment) {
         let table = Table::new(assigned, &self.table(), |backend| self.backends.get(backend, node));
         self.table.send_replace(Arc::new(table));
-        self.backends.keep_only(&assigned.routes.iter().flat_map(|route| &route.backends).collect());
+        self.backends.keep_only(&assigned.routes.iter().flat_map(|route| &route.backends).collect_set());
     }
 
     /// Ends what has been unused for too long.

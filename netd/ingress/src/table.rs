@@ -7,7 +7,7 @@ use std::sync::atomic::AtomicUsize;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use orch_certificate::Certificate;
-use orch_lean::Order;
+use orch_lean::{Collect, Order};
 use orch_spec::assignment::{IngressAssignment, KeyedChain, RouteBackend};
 use orch_spec::ingress::{self, IpNet, Route, host};
 use sha2::{Digest, Sha256};
@@ -76,7 +76,7 @@ impl Table {
                 counter: Arc::clone(
                     counter.or_insert_with_key(|key| former.counters.get(key).cloned().unwrap_or_default()),
                 ),
-                users: users.map(|line| Sha256::digest(line).into()).collect(),
+                users: users.map(|line| Sha256::digest(line).into()).collect_set(),
             });
         }
         for (name, host) in &mut table.hosts {

@@ -5,6 +5,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
+use orch_lean::Order;
+
 use crate::address::address_in;
 use crate::config::{Destination, Hosts};
 use crate::error::NetdError;
@@ -120,7 +122,7 @@ impl Guard {
         if due.is_empty() {
             return Ok(());
         }
-        due.sort_unstable();
+        due.order();
         due.dedup();
         let mut change = Transaction::new();
         for (set, key) in due.iter().map(|(address, port)| element(&self.chain, *address, *port)) {

@@ -3,13 +3,16 @@
 //! The traits here have no methods and generate no code. A handler that takes the whole request or builds its own response is not checked
 //! in that part.
 
+use std::sync::Arc;
+
 use axum::body::{Body, Bytes};
-use axum::extract::{Path, RawQuery, State};
+use axum::extract::{Path, RawQuery, Request, State};
 use axum::handler::Handler;
 use axum::http::HeaderMap;
 use axum::response::Response;
-use axum::routing::{MethodFilter, on};
+use axum::routing::{MethodFilter, MethodRouter, on};
 use axum::{Extension, Router};
+use futures_util::future::BoxFuture;
 
 use crate::route::{Blob, Json, Opaque, Query, Route, Rule, Tar};
 
@@ -29,8 +32,34 @@ impl<S: Clone + Send + Sync + 'static> Serve<S> for Router<S> {
         H: Handler<T, S> + Handles<T, In, Out, N>,
         T: 'static,
     {
-        self.route(route.rule.path, on(method_filter(route.rule), handler))
+        self.route(route.rule.path, on(method_filter(route.rule), boxed(handler)))
     }
+}
+
+/// Any handler. axum's services are compiled for each type of handler.
+#[derive(Clone)]
+struct Boxed<S>(Arc<dyn Fn(Request, S) -> BoxFuture<'static, Response> + Send + Sync>);
+
+fn boxed<T, S>(handler: impl Handler<T, S>) -> Boxed<S> {
+    Boxed(Arc::new(move |request, state| Box::pin(handler.clone().call(request, state))))
+}
+
+impl<S: Clone + 'static> Handler<(), S> for Boxed<S> {
+    type Future = BoxFuture<'static, Response>;
+
+    fn call(self, request: Request, state: S) -> Self::Future {
+        self.0(request, state)
+    }
+}
+
+/// As [`axum::routing::get`], for routes outside of the table.
+pub fn get<T, S: Clone + Send + Sync + 'static>(handler: impl Handler<T, S>) -> MethodRouter<S> {
+    axum::routing::get(boxed(handler))
+}
+
+/// As [`axum::routing::post`], for routes outside of the table.
+pub fn post<T, S: Clone + Send + Sync + 'static>(handler: impl Handler<T, S>) -> MethodRouter<S> {
+    axum::routing::post(boxed(handler))
 }
 
 /// The method of a route, for axum.
@@ -71,7 +100,7 @@ impl<In, const N: usize, T> Extracts<In, N> for Extension<T> {}
 impl<In, const N: usize, T> Extracts<In, N> for Option<Extension<T>> {}
 impl<In, const N: usize> Extracts<In, N> for HeaderMap {}
 impl<In, const N: usize> Extracts<In, N> for RawQuery {}
-impl<In, const N: usize> Extracts<In, N> for axum::extract::Request {}
+impl<In, const N: usize> Extracts<In, N> for Request {}
 impl<In, const N: usize, T: Extracts<In, N>, E> Extracts<In, N> for Result<T, E> {}
 impl<In> Extracts<In, 1> for Path<String> {}
 impl<In> Extracts<In, 2> for Path<(String, String)> {}

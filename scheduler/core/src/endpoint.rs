@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use orch_lean::Order;
+use orch_lean::{Collect, Order};
 use orch_spec::assignment::{
     Backend, DesiredTask, Health, MeshAssignment, MeshPeer, MeshPortAssignment, NetworkName, NodeId, OverlayAssignment,
     OverlayPeer, RemoteEndpoint, ServiceAssignment, TaskId, TaskState,
@@ -149,7 +149,7 @@ impl State {
             let known = wanted.entry(node.clone()).or_default();
             *known = version.max(*known);
         };
-        let names: BTreeSet<&NetworkName> = self.stack_tasks(stack).flat_map(Task::networks).collect();
+        let names: BTreeSet<&NetworkName> = self.stack_tasks(stack).flat_map(Task::networks).collect_set();
         for network in names.into_iter().filter_map(|name| self.networks.get(name)) {
             network.nodes.iter().for_each(|node| want(node, network.endpoints_changed));
         }
@@ -178,7 +178,7 @@ impl State {
     pub(crate) fn next_vni(&mut self) -> u32 {
         let base = self.vni_base();
         let taken: BTreeSet<u32> =
-            self.networks.values().flat_map(|network| [network.vni, network.planned().vni]).flatten().collect();
+            self.networks.values().flat_map(|network| [network.vni, network.planned().vni]).flatten().collect_set();
         // The first number of the range is that of the ingress mesh.
         let found = (1..VNIS_PER_CLUSTER)
             .map(|step| 1 + (self.vni_cursor + step - 1) % (VNIS_PER_CLUSTER - 1))
@@ -318,7 +318,7 @@ pub(crate) fn services<'p>(
     parts: impl Iterator<Item = &'p Endpoints>,
     networks: &[&Network],
 ) -> Vec<ServiceAssignment> {
-    let here: BTreeSet<&NetworkName> = networks.iter().map(|network| &network.name).collect();
+    let here: BTreeSet<&NetworkName> = networks.iter().map(|network| &network.name).collect_set();
     let mut all: Vec<ServiceAssignment> = parts
         .flat_map(|part| part.services.iter().filter(|(network, _)| here.contains(network)))
         .flat_map(|(_, services)| services.iter().cloned())
@@ -358,7 +358,7 @@ pub(crate) fn overlay<'p>(
         .filter(|(id, _)| *id != own)
         .filter_map(|(id, node)| Some(OverlayPeer { node: id.clone(), underlay: underlay(state, id, node, own)? }));
     let peers: Vec<OverlayPeer> = peers.collect();
-    let known: BTreeSet<&NodeId> = peers.iter().map(|peer| &peer.node).collect();
+    let known: BTreeSet<&NodeId> = peers.iter().map(|peer| &peer.node).collect_set();
     let of_tasks = parts.filter_map(|part| part.remotes.get(&network.name)).flatten().cloned();
     let all = of_tasks.chain(network.reservations.values().flat_map(reserved));
     let mut endpoints: Vec<RemoteEndpoint> = all.filter(|endpoint| known.contains(&endpoint.node)).collect();

@@ -164,7 +164,7 @@ impl State {
     /// The ports on which a task gets requests; `None` = that of its image.
     pub(crate) fn route_ports(&self, task: &Task) -> BTreeSet<Option<u16>> {
         let forwarded = self.present_routes(task).into_iter().flatten().filter(|route| route.redirect.is_none());
-        forwarded.map(|route| self.as_served_by(task, route).port).collect()
+        forwarded.map(|route| self.as_served_by(task, route).port).collect_set()
     }
 
     fn routed_address(&self, task: &Task) -> Option<IpAddr> {

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, Ipv6Addr};
 
+use orch_lean::Collect;
 use orch_spec::assignment::TaskId;
 use petgraph::Direction;
 use petgraph::graph::{DiGraph, NodeIndex};
@@ -147,7 +148,7 @@ impl Plan {
             .map(|node| self.graph.edges_directed(node, Direction::Incoming).count())
             .collect();
         let mut ready: BTreeSet<OperationId> =
-            self.graph.node_indices().filter(|node| missing[node.index()] == 0).collect();
+            self.graph.node_indices().filter(|node| missing[node.index()] == 0).collect_set();
         let mut numbers = vec![0_u32; self.len()];
         let mut listed = Vec::with_capacity(self.len());
         while let Some(node) = ready.pop_first() {

@@ -123,7 +123,7 @@ impl<'s> NodeCheck<'s> {
             bound: task.bound.as_ref(),
             ports: task.ports().iter().filter(|port| port.host_ports != (0, 0)).cloned().collect(),
             first_volume: pinned.first().map(|(name, _)| *name),
-            volume_nodes: pinned.into_iter().map(|(_, node)| node).collect(),
+            volume_nodes: pinned.into_iter().map(|(_, node)| node).collect_set(),
             moving_volume: local_volumes(state, revision).find(|name| state.is_moving(name)),
             unreported_volume: local_volumes(state, revision)
                 .find(|name| state.volumes.get(*name).is_some_and(|volume| state.home(volume) == Home::Unreported)),
@@ -362,7 +362,7 @@ fn groups(state: &State) -> Vec<Vec<TaskId>> {
         groups.entry(key).or_default().push((task.sequence, task.id.clone()));
     }
     let by_age = |mut group: Vec<(u64, TaskId)>| {
-        group.sort_unstable();
+        group.order();
         group.into_iter().map(|(_, id)| id).collect()
     };
     groups.into_values().map(by_age).collect()
@@ -494,7 +494,7 @@ fn decide(state: &State, tasks: &[TaskId], nonce: u64) -> BTreeMap<TaskId, NodeI
 /// A joined container runs on the node of its network owner.
 fn beside_network_owner(state: &State, task: &Task, check: &NodeCheck<'_>) -> BTreeMap<TaskId, NodeId> {
     let parents = task.namespace_parents().filter_map(|id| state.tasks.get(id));
-    let homes: BTreeSet<Option<&NodeId>> = parents.map(|parent| parent.node.as_ref()).collect();
+    let homes: BTreeSet<Option<&NodeId>> = parents.map(|parent| parent.node.as_ref()).collect_set();
     let home = homes.first().copied().flatten().filter(|_| homes.len() == 1);
     let fits = |home: &&NodeId| {
         state.nodes.get(*home).is_some_and(|node| check.obstacle(home, node, replaced(state, task)).is_none())

@@ -2,7 +2,7 @@
 //!
 //! Routes keep their restrictions, since those need no new container. `x-egress` belongs to the container, and goes back with a warning.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use orch_lean::Collect;
@@ -18,9 +18,7 @@ impl Revision {
         let restrictions = |of: &Self| {
             let users = |route: &Route| Some(of.unmounted_secrets.get(route.basic_auth.as_ref()?)?.digest.clone());
             let restricted = of.routes.iter().filter(|it| it.is_restricted());
-            restricted
-                .map(|it| (it.host.clone(), it.path.clone(), it.allow.clone(), users(it)))
-                .collect::<BTreeSet<_>>()
+            restricted.map(|it| (it.host.clone(), it.path.clone(), it.allow.clone(), users(it))).collect_set()
         };
         if restrictions(present).is_subset(&restrictions(self)) {
             return false;

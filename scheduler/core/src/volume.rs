@@ -40,7 +40,7 @@ impl State {
     /// A volume and all that must be on the same node, because services mount them together.
     pub fn joined_volumes(&self, name: &str) -> BTreeSet<String> {
         let services = self.stacks.values().flat_map(|stack| stack.services.values().map(|service| service.revision));
-        let used: BTreeSet<RevisionId> = services.chain(self.tasks.values().map(|task| task.revision)).collect();
+        let used: BTreeSet<RevisionId> = services.chain(self.tasks.values().map(|task| task.revision)).collect_set();
         let used: Vec<&Revision> =
             used.iter().map(|id| &**self.revision(*id)).filter(|revision| !revision.volumes.is_empty()).collect();
         let mut joined = BTreeSet::from([name.to_owned()]);

@@ -294,7 +294,7 @@ impl ServiceSpec {
     pub fn tcp_ports(&self) -> BTreeSet<u16> {
         let published = self.ports.iter().filter(|port| port.protocol == Protocol::Tcp).map(|port| port.target);
         let exposed = self.expose.iter().filter(|port| port.protocol == Protocol::Tcp);
-        published.chain(exposed.flat_map(|port| [port.start, port.end])).collect()
+        published.chain(exposed.flat_map(|port| [port.start, port.end])).collect_set()
     }
 
     /// The keys of the secrets that orch uses for it: those of its routes and of its automatic updates.

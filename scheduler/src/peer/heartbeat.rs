@@ -14,6 +14,7 @@ use orch_api::session::{self, Beat, HEARTBEAT};
 use orch_api::tls::{MANAGER_NAME, node_name};
 use orch_core::State;
 use orch_identity::ManagerAddress;
+use orch_lean::Collect;
 use orch_spec::assignment::NodeId;
 
 use super::forward::{Leader, Place, place_in};
@@ -136,7 +137,7 @@ pub async fn beat(peers: Peers) {
     loop {
         let managers = membership.borrow_and_update().as_ref().map(|known| known.managers.clone()).unwrap_or_default();
         let others = managers.into_iter().filter(|manager| manager.node != *peers.node());
-        let others: BTreeSet<(NodeId, String)> = others.map(|manager| (manager.node, manager.address)).collect();
+        let others: BTreeSet<(NodeId, String)> = others.map(|manager| (manager.node, manager.address)).collect_set();
         connections.retain(|manager, connection| {
             let stays = others.contains(manager);
             if !stays {

@@ -58,7 +58,8 @@ pub(crate) fn summary(state: &State, name: &str) -> Option<StackSummary> {
 pub(crate) fn objects<'s>(state: &'s State, name: &str) -> (Vec<&'s Network>, Vec<&'s Volume>) {
     let services =
         state.stacks.get(name).into_iter().flat_map(|stack| stack.services.values().map(|service| service.revision));
-    let revisions: BTreeSet<RevisionId> = services.chain(state.stack_tasks(name).map(|task| task.revision)).collect();
+    let revisions: BTreeSet<RevisionId> =
+        services.chain(state.stack_tasks(name).map(|task| task.revision)).collect_set();
     let revisions: Vec<_> = revisions.into_iter().map(|id| state.revision(id)).collect();
     let networks: BTreeSet<&str> =
         revisions.iter().flat_map(|r| r.networks.values().map(|name| name.as_str())).collect();

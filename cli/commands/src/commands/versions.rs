@@ -46,7 +46,7 @@ fn waiting(nodes: &[&VersionView]) -> Option<String> {
 pub(super) fn outdated<'n>(nodes: impl Iterator<Item = (&'n str, u32)> + Clone) -> Vec<&'n str> {
     let newest = nodes.clone().map(|(_, rules)| rules).max().unwrap_or(0);
     let mut outdated: Vec<&str> = nodes.filter(|(_, rules)| *rules < newest).map(|(hostname, _)| hostname).collect();
-    outdated.sort_unstable();
+    outdated.order();
     outdated
 }
 

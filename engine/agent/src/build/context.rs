@@ -72,7 +72,7 @@ impl ReceivedContexts {
             _ => None,
         });
         let mut missing: Vec<String> = digests.filter(|digest| !has_content(&self.files_of(digest))).cloned().collect();
-        missing.sort_unstable();
+        missing.order();
         missing.dedup();
         if !missing.is_empty() {
             self.make_room(offer, &id)?;

@@ -6,6 +6,7 @@ use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use orch_lean::Collect;
 use orch_netd::config::{Destination, Hosts, OnBound};
 use orch_netd::{EndpointConfig, NetworkId, PortRequest, Protocol, SandboxConfig, SandboxId};
 use orch_spec::assignment::{EndpointAssignment, NetworkName, PortAssignment, PublishedPort, TaskAssignment, TaskId};
@@ -89,7 +90,7 @@ pub(super) fn sandbox(
         .collect();
     if let Some(seen) = shared.lock().observed.tasks.get_mut(&task.id) {
         seen.sandbox = true;
-        seen.attached = sandbox.endpoints.iter().map(|endpoint| NetworkName(endpoint.network.0.clone())).collect();
+        seen.attached = sandbox.endpoints.iter().map(|endpoint| NetworkName(endpoint.network.0.clone())).collect_set();
         seen.unattached.clear();
         seen.record.ports = published;
     }

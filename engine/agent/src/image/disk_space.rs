@@ -7,6 +7,7 @@ use std::time::Duration;
 use orch_api::background;
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_engine::image::Digest;
+use orch_lean::Collect;
 
 use crate::{Shared, chain, now_ms};
 
@@ -61,5 +62,5 @@ pub(crate) fn used(shared: &Shared, mut needed: BTreeSet<String>) -> BTreeSet<Di
         needed.extend(task.spec.further_images().chain([&task.image_id]).cloned());
     }
     let id = |image: &String| Digest::parse(image).ok().or_else(|| shared.engine.images().id_of(image));
-    needed.iter().filter_map(id).chain(shared.engine.used_images()).collect()
+    needed.iter().filter_map(id).chain(shared.engine.used_images()).collect_set()
 }

@@ -62,7 +62,8 @@ pub(crate) fn lower(
         return DesiredCluster::default();
     }
     let nodes = addresses(assignment, &overlays);
-    let peers: BTreeSet<IpAddr> = nodes.iter().filter(|(node, _)| **node != own).map(|(_, address)| *address).collect();
+    let peers: BTreeSet<IpAddr> =
+        nodes.iter().filter(|(node, _)| **node != own).map(|(_, address)| *address).collect_set();
     let remote = |container: &orch_spec::assignment::Backend| match container.address {
         IpAddr::V4(address) if container.node != *own => Some((address, *nodes.get(&container.node)?)),
         _ => None,

@@ -314,7 +314,7 @@ impl State {
 
     /// The smallest unused node number.
     pub(crate) fn free_number(&self) -> u16 {
-        let taken: BTreeSet<u16> = self.nodes.values().map(|node| node.number).collect();
+        let taken: BTreeSet<u16> = self.nodes.values().map(|node| node.number).collect_set();
         (1..u16::MAX).find(|number| !taken.contains(number)).unwrap_or(u16::MAX)
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use orch_lean::Collect;
 use orch_spec::assignment::{DesiredTask, Health, NetworkName, NodeId, TaskId, TaskNetwork, TaskState, TaskStatus};
 use serde::{Deserialize, Serialize};
 
@@ -254,7 +255,7 @@ impl Task {
             Some(TaskNetwork::Task(id)) => Some(id),
             _ => None,
         };
-        let all: BTreeSet<&TaskId> = network.into_iter().chain(&self.pid_of).chain(&self.ipc_of).collect();
+        let all: BTreeSet<&TaskId> = network.into_iter().chain(&self.pid_of).chain(&self.ipc_of).collect_set();
         all.into_iter()
     }
 

@@ -91,7 +91,7 @@ async fn announce(peers: &Peers, known: &Membership) -> io::Result<()> {
     // The source address determines the link.
     let socket = UdpSocket::bind(SocketAddr::new(own.ip(), 0)).await?;
     let managers = known.managers.iter().filter_map(|manager| manager.address.parse::<SocketAddr>().ok());
-    let ports: BTreeSet<u16> = managers.map(|address| address.port()).chain([own.port()]).collect();
+    let ports: BTreeSet<u16> = managers.map(|address| address.port()).chain([own.port()]).collect_set();
     for port in ports {
         let to = match own.ip() {
             IpAddr::V4(_) => SocketAddr::new(ALL_HOSTS.into(), port),

@@ -179,7 +179,7 @@ fn save_managers(leader: &Leader) -> bool {
 fn recorded_addresses(state: &State) -> BTreeSet<(NodeId, String)> {
     let managers = state.members.managers.values().map(|manager| (manager.node.clone(), manager.address.clone()));
     let members = state.security.members.iter().map(|(node, member)| (node.clone(), member.address.clone()));
-    managers.chain(members).collect()
+    managers.chain(members).collect_set()
 }
 
 /// Managers without a place in the log, with the time since which this leader has seen them so.

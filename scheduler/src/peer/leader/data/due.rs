@@ -9,6 +9,7 @@ use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::snapshot::step::Step;
 use orch_core::stack_data::{Due, Sizes};
 use orch_core::{CopiedFiles, DataCommand, RestoreKind, State};
+use orch_lean::Collect;
 use orch_spec::assignment::NodeId;
 use orch_stamp::LocalCopy;
 use tokio::time::{Instant, sleep};
@@ -44,7 +45,7 @@ enum Work {
 /// The work that is due, and the time of the next.
 fn due(state: &State, now: u64, expiry_from: u64) -> (BTreeSet<Work>, Option<u64>) {
     let (mut work, mut next): (BTreeSet<Work>, _) =
-        (state.due_data_steps().into_iter().map(Work::Step).collect(), None);
+        (state.due_data_steps().into_iter().map(Work::Step).collect_set(), None);
     work.extend(survey::due(state).into_iter().map(|(node, ids)| Work::Survey(node, ids)));
     for stack in state.stacks.values() {
         let expires_at = stack.data.expires_at.filter(|_| stack.removing.is_none());
