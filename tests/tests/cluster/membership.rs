@@ -399,6 +399,18 @@ services:
     let slot = far["slot"].to_string();
     let said = host.orch(&["exec", "-T", "--index", &slot, "talk", "sh", "-c", "echo on $(hostname); exit 7"]);
     assert!(said.code == 7 && said.text().starts_with("on "), "{} {}", said.text(), said.stderr);
+    let input: String = (0..1_000_000).map(|number| format!("{number}\n")).collect();
+    // The second command exits while input still arrives.
+    for (script, length) in [("cat", input.len()), ("head -c 3000000", 3_000_000)] {
+        let echoed =
+            host.invoke(&["exec", "-T", "--index", &slot, "talk", "sh", "-c", script]).stdin(input.as_bytes()).run();
+        assert!(
+            echoed.code == 0 && echoed.stdout == input[..length],
+            "{script}: {} bytes, {}",
+            echoed.stdout.len(),
+            echoed.stderr
+        );
+    }
     let logs = host.orch(&["logs", "talk"]).ok();
     assert_eq!(logs.text().matches("here is").count(), 2, "{}", logs.text());
     let copied = host.folder().join("hosts").to_string_lossy().into_owned();

@@ -8,8 +8,9 @@ use orch_api::client::Upgraded;
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::node::Created;
 use orch_api::stream::{Frame, Kind, read_frame, write_frame};
-use tokio::io::{AsyncReadExt, WriteHalf};
+use tokio::io::{AsyncReadExt, ReadHalf, WriteHalf};
 use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::sync::Notify;
 
 use crate::exit::{Exit, Failure};
 use crate::printer;
@@ -76,38 +77,58 @@ async fn session(
     options: &SessionOptions<'_>,
     started: impl FnOnce(&Created) -> Result<()>,
 ) -> Result<Ended> {
-    let mut started = Some(started);
-    let mut keys = DetachKeys::parse(if options.tty { options.detach_keys } else { "" })?;
-    let (mut reader, mut writer) = tokio::io::split(connection);
+    let keys = DetachKeys::parse(if options.tty { options.detach_keys } else { "" })?;
+    let (reader, writer) = tokio::io::split(connection);
     let raw = (options.tty && options.stdin).then(RawMode::enter).flatten();
-    let mut window_change = signal(SignalKind::window_change())?;
-    let mut passed = forwarded_signals(options.signals && raw.is_none())?;
+    let signals = (signal(SignalKind::window_change())?, forwarded_signals(options.signals && raw.is_none())?);
+    let has_started = Notify::new();
+    // Each direction has its own loop: input must not interrupt the read of a frame, and a full connection must not stop the output.
+    tokio::select! {
+        ended = show_output(reader, started, &has_started) => ended,
+        () = send_input(writer, options, keys, signals, &has_started) => Ok(Ended::Detached),
+    }
+}
+
+async fn show_output(
+    mut reader: ReadHalf<Upgraded>,
+    started: impl FnOnce(&Created) -> Result<()>,
+    has_started: &Notify,
+) -> Result<Ended> {
+    let mut started = Some(started);
+    while let Some(frame) = read_frame(&mut reader).await? {
+        match frame.kind {
+            Kind::Stdout => printer::bytes(&frame.payload),
+            Kind::Stderr => printer::error_bytes(&frame.payload),
+            Kind::Notice => printer::message(&String::from_utf8_lossy(&frame.payload)),
+            Kind::Exit => return Ok(Ended::Exited(frame.number().unwrap_or(1))),
+            Kind::Error => return Err(refused(&frame)),
+            Kind::Started => {
+                if let (Some(started), Ok(made)) = (started.take(), orch_lean::json::from_slice(&frame.payload))
+                    && let Err(error) = started(&made)
+                {
+                    printer::message(&format!("warning: {error:#}"));
+                }
+                has_started.notify_one();
+            }
+            _ => {}
+        }
+    }
+    Err(Failure::new(Exit::Failed, "the agent closed the connection").into())
+}
+
+/// Sends input, window sizes and signals until the user detaches.
+async fn send_input(
+    mut writer: WriteHalf<Upgraded>,
+    options: &SessionOptions<'_>,
+    mut keys: DetachKeys,
+    (mut window_change, mut passed): (Signal, Vec<(i32, Signal)>),
+    has_started: &Notify,
+) {
     let mut stdin = tokio::io::stdin();
     let mut buffer = vec![0u8; 32 * 1024];
     let mut input_open = options.stdin;
-    let ended = loop {
+    loop {
         tokio::select! {
-            frame = read_frame(&mut reader) => {
-                let Some(frame) = frame? else {
-                    break Err(Failure::new(Exit::Failed, "the agent closed the connection").into());
-                };
-                match frame.kind {
-                    Kind::Stdout => printer::bytes(&frame.payload),
-                    Kind::Stderr => printer::error_bytes(&frame.payload),
-                    Kind::Notice => printer::message(&String::from_utf8_lossy(&frame.payload)),
-                    Kind::Exit => break Ok(Ended::Exited(frame.number().unwrap_or(1))),
-                    Kind::Error => break Err(refused(&frame)),
-                    Kind::Started => {
-                        if let (Some(started), Ok(made)) = (started.take(), orch_lean::json::from_slice(&frame.payload))
-                            && let Err(error) = started(&made)
-                        {
-                            printer::message(&format!("warning: {error:#}"));
-                        }
-                        resize(&mut writer, options.tty).await;
-                    }
-                    _ => {}
-                }
-            }
             count = stdin.read(&mut buffer), if input_open => {
                 let count = count.unwrap_or(0);
                 if count == 0 {
@@ -118,20 +139,19 @@ async fn session(
                 }
                 let (pass, detach) = keys.filter(&buffer[..count]);
                 if detach {
-                    break Ok(Ended::Detached);
+                    return;
                 }
                 if !pass.is_empty() && write_frame(&mut writer, &Frame::new(Kind::Stdin, pass)).await.is_err() {
                     input_open = false;
                 }
             }
+            () = has_started.notified() => resize(&mut writer, options.tty).await,
             _ = window_change.recv() => resize(&mut writer, options.tty).await,
             number = next_signal(&mut passed) => {
                 let _ = write_frame(&mut writer, &Frame::signal(number)).await;
             }
         }
-    };
-    drop(raw);
-    ended
+    }
 }
 
 async fn resize(writer: &mut WriteHalf<Upgraded>, tty: bool) {

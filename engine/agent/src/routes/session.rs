@@ -23,6 +23,7 @@ use serde::de::DeserializeOwned;
 use tokio::io::{AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
+use tokio::task::JoinHandle;
 
 use super::standard::{Input, forward_pipe, forward_terminal};
 use super::{Refusal, blocking, detail, find};
@@ -136,15 +137,39 @@ async fn pump_exec(connection: Connection, mut session: ExecSession) {
     };
     let incoming = background::spawn(exec_input(reader, input, session.clone(), sender.downgrade()));
     let code = waiting.await.ok().flatten().unwrap_or(1);
-    // The command's output is sent before its exit code. The timeout is for background processes, which can keep the pipe open
-    // indefinitely.
     for reader in readers {
-        let _ = tokio::time::timeout(Duration::from_secs(2), reader).await;
+        wait_for_output(reader, &sender).await;
     }
     let _ = sender.send(Frame::exit(code)).await;
     drop(sender);
     let _ = writing.await;
-    incoming.abort();
+    linger(incoming);
+}
+
+/// Waits for the rest of an exited command's output. Background processes can keep its pipe open indefinitely, so there is a timeout; it
+/// does not run while a slow client holds up the queue.
+async fn wait_for_output(mut reader: JoinHandle<()>, queue: &mpsc::Sender<Frame>) {
+    /// More than the frames of a full pipe. The queue is fair, so the reader gets a place in each round.
+    const ROUNDS: u32 = 100;
+    for _ in 0..ROUNDS {
+        if queue.reserve().await.is_err()
+            || tokio::time::timeout(Duration::from_secs(2) / ROUNDS, &mut reader).await.is_ok()
+        {
+            return;
+        }
+    }
+}
+
+/// Reads input until the client disconnects. Closing a socket with unread input resets it, which drops the output that is under way.
+fn linger(mut incoming: JoinHandle<()>) {
+    /// For a client that has vanished.
+    const LINGER_TIMEOUT: Duration = Duration::from_secs(600);
+    if !incoming.is_finished() {
+        background::spawn(async move {
+            let _ = tokio::time::timeout(LINGER_TIMEOUT, &mut incoming).await;
+            incoming.abort();
+        });
+    }
 }
 
 /// Waits for the delivery of a client's input; `None` if the client disconnects meanwhile. That would show in its next input, which is not read
@@ -304,7 +329,7 @@ pub(super) async fn pump_attach(
     }
     drop(sender);
     let _ = writing.await;
-    incoming.abort();
+    linger(incoming);
 }
 
 /// Waits for a container to exit, and returns its exit code.
@@ -389,6 +414,32 @@ fn receive(mut session: AttachSession, to: &mpsc::Sender<Frame>) -> bool {
         };
         if to.blocking_send(frame).is_err() {
             return false;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn slow_client_gets_all_output_before_the_exit() {
+        let (queue, mut frames) = mpsc::channel(1);
+        let output = queue.clone();
+        let reader = tokio::spawn(async move {
+            for _ in 0..32 {
+                output.send(Frame::new(Kind::Stdout, Vec::new())).await.unwrap();
+            }
+            // A background process holds the pipe.
+            std::future::pending().await
+        });
+        tokio::spawn(async move {
+            wait_for_output(reader, &queue).await;
+            queue.send(Frame::exit(0)).await
+        });
+        for kind in [Kind::Stdout; 32].into_iter().chain([Kind::Exit]) {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            assert_eq!(frames.recv().await.unwrap().kind, kind);
         }
     }
 }
