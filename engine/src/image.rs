@@ -93,7 +93,7 @@ pub use filter::{FilterError, PruneFilter};
 pub use import::ImportOptions;
 pub use load::Loaded;
 pub use offer::{MissingContent, Naming, Offer};
-pub use orch_oci::decompress;
+pub use orch_oci::{decompress, verify_checksum};
 pub use pack::PushCompression;
 pub use removal::{DiskUsage, Pruned, Removed};
 pub use source::BlobReader;

@@ -175,6 +175,7 @@ impl Builder {
             let end = io::repeat(0).take(ARCHIVE_END_BYTES);
             extract(&root, "/", (&mut content).chain(end), &CopyIn::default())?;
             bytes += content.bytes_read();
+            orch_oci::verify_checksum(&mut content)?;
         } else {
             std::fs::rename(&archive, folder.join("Dockerfile"))?;
         }

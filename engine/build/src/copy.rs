@@ -127,10 +127,12 @@ fn unpack(target: &Target<'_>, tree: &Tree, found: &Found, destination: &[u8]) -
     let folder = Target { mode: None, ..*target }.folder_for_content(destination)?;
     let options = CopyIn { keep_owner: true, replace_kinds: true, owner: target.owner, ..CopyIn::default() };
     // The folder is the archive's root, also for links in it. Some archives end right after the last file.
-    let content = open()?.chain(io::repeat(0).take(ARCHIVE_END_BYTES));
-    extract(&Root::from(folder), "/", content, &options).map_err(|error| {
-        StepFailure::new(format!("cannot unpack {}: {}", shown(&found.path), orch_engine::chain(&error)))
-    })?;
+    let mut content = open()?.chain(io::repeat(0).take(ARCHIVE_END_BYTES));
+    let failed = |error: &dyn std::error::Error| {
+        StepFailure::new(format!("cannot unpack {}: {}", shown(&found.path), orch_engine::chain(error)))
+    };
+    extract(&Root::from(folder), "/", &mut content, &options).map_err(|error| failed(&error))?;
+    orch_oci::verify_checksum(&mut content).map_err(|error| failed(&error))?;
     Ok(true)
 }
 

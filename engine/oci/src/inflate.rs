@@ -130,6 +130,17 @@ pub fn decompress<'s>(source: impl BufRead + 's) -> io::Result<Inflated<AnySourc
     inflate::<AnySource<'s>>(Box::new(source), false, InflateLimits::LAYER).map(|(content, _)| content)
 }
 
+/// Reads on behind the end of a tar archive, so that its decoder reaches the checksum.
+///
+/// # Errors
+/// When the checksum is wrong. Padding behind the compressed stream is no error, as with tar(1).
+pub fn verify_checksum(rest: &mut dyn Read) -> io::Result<()> {
+    // The decoders have no kinds for their errors. The second text is that of bzip2.
+    let is_damage =
+        |error: &io::Error| ["checksum", "invalid data"].iter().any(|text| error.to_string().contains(text));
+    io::copy(&mut rest.take(MIN_CHECKED_BYTES), &mut io::sink()).err().filter(is_damage).map_or(Ok(()), Err)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -18,7 +18,7 @@ pub use compression::{Compression, Decoder, Peeked, peek};
 pub use config::{Empty, Healthcheck, History, ImageConfig};
 pub use digest::{Digest, DigestError, Hasher, chains};
 pub use document::{ArchivedImage, Descriptor, ImageDocument, Index, Manifest, RootFs, media};
-pub use inflate::{AnySource, InflateLimits, Inflated, decompress, inflate};
+pub use inflate::{AnySource, InflateLimits, Inflated, decompress, inflate, verify_checksum};
 pub use packed::{BlobSource, Packed, PackedBlob};
 pub use platform::Platform;
 pub use reference::{Reference, ReferenceError};

@@ -132,3 +132,29 @@ RUN test -z \"$SSH_AUTH_SOCK\"
     );
     host.leaves_no_trace();
 }
+
+#[test]
+fn archive_with_a_wrong_checksum_is_refused_and_a_padded_one_is_not() {
+    let host = Host::with_busybox();
+    host.write("sent/Dockerfile", "FROM busybox\n");
+    host.write("add/Dockerfile", "FROM busybox\nADD archive /x/\n");
+    host.orch(&["container", "create", "--name", "c", "busybox", "true"]).ok();
+    let damage = "printf XXXX | dd of=add/archive bs=1 seek=150000 conv=notrunc";
+    for (program, change) in
+        [("gzip", damage), ("xz", damage), ("zstd", damage), ("gzip", "head -c 999 /dev/zero >>add/archive")]
+    {
+        let script = format!(
+            "head -c 300000 /dev/urandom >sent/f; tar c -C sent Dockerfile f | {program} >add/archive; {change}"
+        );
+        host.sh(Place::Host, &format!("cd {}; {script}", host.folder().display()));
+        let archive = std::fs::read(host.folder().join("add/archive")).unwrap();
+        for command in [&["image", "build", "add"][..], &["image", "build", "-"], &["container", "cp", "-", "c:/"]] {
+            let outcome = host.invoke(command).stdin(&archive[..]).run();
+            if change == damage {
+                outcome.fails().says(&["checksum"]);
+            } else {
+                outcome.ok();
+            }
+        }
+    }
+}

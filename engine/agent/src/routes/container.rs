@@ -477,21 +477,28 @@ pub(super) async fn archive_in(
             // As in Docker, a container without a user keeps the owners of the archive.
             options.owner = (!user.is_empty()).then(|| shared.engine.user_ids(&container, &user)).transpose()?;
         }
-        let archive = uncompressed(reader)
-            .map_err(|e| ErrorDetail::new(ErrorCode::Invalid, format!("cannot read the archive: {e}")))?;
-        Ok(shared.engine.copy_in(&container, &query.path, archive, &options)?)
+        let unreadable = |e| ErrorDetail::new(ErrorCode::Invalid, format!("cannot read the archive: {e}"));
+        let (mut archive, is_plain) = uncompressed(reader).map_err(unreadable)?;
+        shared.engine.copy_in(&container, &query.path, &mut archive, &options)?;
+        if !is_plain {
+            orch_engine::image::verify_checksum(&mut archive).map_err(unreadable)?;
+        }
+        Ok(())
     })
     .await?;
     Ok(Json(()))
 }
 
-/// An archive that may be compressed. A plain one has no limit of size.
-fn uncompressed(mut body: impl Read + Send + 'static) -> std::io::Result<Box<dyn Read>> {
+/// An archive that may be compressed, and whether it is plain. A plain one has no limit of size.
+fn uncompressed(mut body: impl Read + Send + 'static) -> std::io::Result<(Box<dyn Read>, bool)> {
     /// Where the header of a tar has its magic word.
     const MAGIC: std::ops::Range<usize> = 257..262;
     let mut head = Vec::new();
     (&mut body).take(MAGIC.end as u64).read_to_end(&mut head)?;
     let is_plain = head.get(MAGIC) == Some(b"ustar");
     let whole = Cursor::new(head).chain(body);
-    Ok(if is_plain { Box::new(whole) } else { Box::new(orch_engine::image::decompress(BufReader::new(whole))?) })
+    Ok((
+        if is_plain { Box::new(whole) } else { Box::new(orch_engine::image::decompress(BufReader::new(whole))?) },
+        is_plain,
+    ))
 }
