@@ -29,7 +29,7 @@ use orch_launch::{AgentOptions, READY_LINE, data_lock};
 use orch_scheduler::Control;
 use orch_scheduler::peer::{entry, restore};
 use tokio::signal::unix::{SignalKind, signal};
-use tracing_subscriber::filter::Targets;
+use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::prelude::*;
 
 use crate::{rootless, unix_socket};
@@ -89,7 +89,9 @@ pub fn run(args: &AgentOptions) -> Result<()> {
 fn start_log() {
     let text = std::env::var("ORCH_LOG").unwrap_or_else(|_| "info".to_owned());
     let parts: Vec<&str> = text.split(',').map(str::trim).filter(|part| !part.is_empty()).collect();
-    let levels = parts.join(",").parse::<Targets>().ok().filter(|_| !text.contains('['));
+    // A word that is no level selects a crate, so a mistyped level would end all output.
+    let is_valid = |part: &&str| part.contains('=') || part.starts_with("orch") || part.parse::<LevelFilter>().is_ok();
+    let levels = parts.join(",").parse::<Targets>().ok().filter(|_| parts.iter().any(is_valid) && !text.contains('['));
     let filter = levels.clone().unwrap_or_else(|| Targets::new().with_default(tracing::Level::INFO));
     let output = tracing_subscriber::fmt::layer().with_writer(std::io::stderr).with_ansi(false);
     tracing_subscriber::registry().with(output).with(filter).init();
