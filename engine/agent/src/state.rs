@@ -222,15 +222,12 @@ impl State {
     pub fn stops_to_kill(&self) -> Vec<ContainerId> {
         let killed = |task: &TaskAssignment| {
             let seen = self.observed.tasks.get(&task.id).filter(|seen| seen.activity == Some(Activity::Stopping))?;
-            let is_due = task.stop_signal.as_deref().is_some_and(orch_spec::signal::is_kill)
+            let stays_down = matches!(task.desired, DesiredTask::Stopped | DesiredTask::Removed);
+            let is_due = stays_down && task.stop_signal.as_deref().is_some_and(orch_spec::signal::is_kill)
                 || task.stop_timeout == Some(0) && seen.is_in_grace_period;
             Some(seen.container.as_ref().filter(|_| is_due)?.id.clone())
         };
-        let stopping = self
-            .desired()
-            .into_iter()
-            .filter(|task| matches!(task.desired, DesiredTask::Stopped | DesiredTask::Removed));
-        stopping.filter_map(killed).collect()
+        self.desired().into_iter().filter_map(killed).collect()
     }
 
     /// Statuses that differ from the last report; they count as reported from now on.

@@ -213,16 +213,24 @@ fn later_request_ends_the_grace_period_of_a_stop() {
         let stop = host.start(first);
         logged("ignored");
         host.start(&Vec::from_iter(second.split(' '))).exits_within(WAIT_TIMEOUT).ok();
-        let _ = stop.exits_within(WAIT_TIMEOUT);
+        let stopped = stop.exits_within(WAIT_TIMEOUT);
+        if first[0] == "down" {
+            stopped.ok();
+        }
         assert_eq!(host.orch(&["container", "ls", "-q"]).ok().text().trim(), "", "{second}");
     };
     for second in ["container kill slow", "container stop -t 0 slow", "container rm -f slow"] {
         host.orch(&["container", "run", "-d", "--rm", "--name", "slow", "busybox", "sh", "-c", script]).ok();
         overtake(&["container", "stop", "-t", "999", "slow"], second);
     }
-    for (first, second) in
-        [("stop", "stop -t 0"), ("stop", "down -t 0"), ("down", "down -t 0"), ("stop", "container stop -t 0 slow")]
-    {
+    for (first, second) in [
+        ("stop", "stop -t 0"),
+        ("stop", "down -t 0"),
+        ("down", "down -t 0"),
+        ("down", "kill"),
+        ("down", "container kill slow"),
+        ("stop", "container stop -t 0 slow"),
+    ] {
         host.orch(&["up", "-d", "--force-recreate"]).ok();
         overtake(&[first, "-t", "999"], second);
     }

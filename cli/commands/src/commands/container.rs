@@ -176,7 +176,11 @@ async fn act_on_task(client: &Client, view: &ContainerView, action: Action, stop
         remove_volumes: false,
         stop: false,
     };
-    if matches!(action, Action::Pause | Action::Kill) && !matches!(view.state, TaskState::Running | TaskState::Paused) {
+    let runs = matches!(
+        (view.state, action),
+        (TaskState::Running | TaskState::Paused, _) | (TaskState::Stopping, Action::Kill)
+    );
+    if matches!(action, Action::Pause | Action::Kill) && !runs {
         return Err(Failure::new(Exit::Failed, format!("container {} is not running", view.name)).into());
     }
     let get_task = async || client.call(&routes::TASK, [&view.task], &()).await;

@@ -87,8 +87,10 @@ fn selected(draft: &Draft<'_>, request: &Act) -> Result<Vec<TaskId>, Refusal> {
             Action::Remove | Action::Stop => !draft.state.follows(rules::LEAVE_ONE_OFFS),
             Action::Start | Action::Restart | Action::Pause | Action::Unpause => false,
         };
+        let kills_removed = request.action == Action::Kill && draft.state.follows(rules::CONFIRMED_STOPS);
+        let is_present = |task: &Task| !task.is_retiring() || kills_removed && task.hand_over.is_none();
         let tasks =
-            draft.tasks_of(service).into_iter().filter(|task| !task.is_retiring() && (with_one_offs || !task.one_off));
+            draft.tasks_of(service).into_iter().filter(|task| is_present(task) && (with_one_offs || !task.one_off));
         found.extend(tasks.map(|task| task.id.clone()));
     }
     let mut seen = BTreeSet::new();
@@ -245,6 +247,7 @@ fn plan_each(draft: &mut Draft<'_>, request: &Act, tasks: &[TaskId]) {
     for id in tasks {
         let Some(task) = draft.task(id) else { continue };
         let Some(verb) = operation_for(draft.state, task, request) else { continue };
+        let stays_removed = task.is_retiring() && draft.state.follows(rules::CONFIRMED_STOPS);
         let task = draft.task_mut(id);
         match request.action {
             Action::Pause => task.desired = DesiredTask::Paused,
@@ -254,7 +257,12 @@ fn plan_each(draft: &mut Draft<'_>, request: &Act, tasks: &[TaskId]) {
                 task.remove_volumes = request.remove_volumes;
                 task.stop_timeout = request.timeout.or(task.stop_timeout);
             }
-            Action::Stop | Action::Kill => stop(task, request),
+            Action::Stop | Action::Kill => {
+                stop(task, request);
+                if stays_removed {
+                    (task.desired, task.hand_over) = (DesiredTask::Removed, None);
+                }
+            }
             Action::Start | Action::Restart => {}
         }
         let operation = draft.task_operation(verb, id, "");
