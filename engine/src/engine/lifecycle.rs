@@ -580,8 +580,7 @@ impl Inner {
                 containers.names.remove(&config.name);
             }
         }
-        // Deleted at the next start if the thread has ended.
-        let _ = self.trash.send(discarded);
+        self.delete_discarded(discarded);
         if volumes {
             self.remove_anonymous_volumes(&config);
         }

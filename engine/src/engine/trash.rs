@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
 
-use super::Engine;
+use super::{Engine, Inner};
 use crate::container::directory;
 
 /// Removals are over after this time without one. Until then a deletion would take the processor and the disk from them.
@@ -13,6 +13,20 @@ const QUIET_TIME: Duration = Duration::from_millis(50);
 const MAX_DELAY: Duration = Duration::from_secs(1);
 /// What takes longer is left to the next engine.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// With less free space, the next command may need what this one has removed.
+const LOW_SPACE_BYTES: u64 = 256 << 20;
+
+impl Inner {
+    /// Deletes a directory of the trash: soon, or now if the disk is nearly full.
+    pub(super) fn delete_discarded(&self, path: PathBuf) {
+        let is_low = self.images.0.disk_space().is_ok_and(|space| space.free_bytes < LOW_SPACE_BYTES);
+        if !is_low || directory::remove_tree(&path).is_err() {
+            // Deleted at the next start if the thread has ended.
+            let _ = self.trash.send(path);
+        }
+    }
+}
 
 impl Engine {
     /// Gives pending deletions a moment before the process exits.

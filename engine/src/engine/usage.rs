@@ -169,8 +169,7 @@ impl Inner {
             volume::VolumeError::NotFound { name } => EngineError::NotFound { kind: "volume", name },
             other => other.into(),
         })?;
-        // Deleted at the next start if the thread has ended.
-        let _ = self.trash.send(discarded);
+        self.delete_discarded(discarded);
         Ok(())
     }
 }

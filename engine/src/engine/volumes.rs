@@ -58,8 +58,7 @@ impl Engine {
         self.inner.held_volumes.wait_for(|held| held == name);
         let user = || self.inner.active_user(name);
         if let Some(former) = self.inner.volumes.import(name, archive, options, user)? {
-            // Deleted at the next start if the thread has ended.
-            let _ = self.inner.trash.send(former);
+            self.inner.delete_discarded(former);
         }
         Ok(())
     }
