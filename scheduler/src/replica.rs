@@ -454,7 +454,7 @@ impl Replica {
 
     /// A write and all earlier ones are done.
     pub fn written(&mut self, number: u64, space: Space) {
-        if space.size < self.space.size && space.size <= self.compact_next_at {
+        if space.size < self.space.size {
             self.compact_at = self.compact_next_at;
         }
         self.space = space;
