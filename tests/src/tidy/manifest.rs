@@ -343,6 +343,7 @@ mod tests {
             node("orch-dockerfile", &[]),
             node("orch-oci", &[]),
             node("orch-stamp", &[]),
+            node(LEAN, &[]),
             node("parser", &["io"]),
             node("io", &["mio"]),
         ]);
