@@ -147,16 +147,10 @@ async fn pump_exec(connection: Connection, mut session: ExecSession) {
 }
 
 /// Waits for the rest of an exited command's output. Background processes can keep its pipe open indefinitely, so there is a timeout; it
-/// does not run while a slow client holds up the queue.
-async fn wait_for_output(mut reader: JoinHandle<()>, queue: &mpsc::Sender<Frame>) {
-    /// More than the frames of a full pipe. The queue is fair, so the reader gets a place in each round.
-    const ROUNDS: u32 = 100;
-    for _ in 0..ROUNDS {
-        if queue.reserve().await.is_err()
-            || tokio::time::timeout(Duration::from_secs(2) / ROUNDS, &mut reader).await.is_ok()
-        {
-            return;
-        }
+/// begins when the queue has room for a full pipe, however slow the client is.
+async fn wait_for_output(reader: JoinHandle<()>, queue: &mpsc::Sender<Frame>) {
+    if queue.reserve_many(MAX_QUEUED_FRAMES).await.is_ok() {
+        let _ = tokio::time::timeout(Duration::from_secs(2), reader).await;
     }
 }
 
@@ -424,10 +418,10 @@ mod tests {
 
     #[tokio::test]
     async fn slow_client_gets_all_output_before_the_exit() {
-        let (queue, mut frames) = mpsc::channel(1);
+        let (queue, mut frames) = mpsc::channel(MAX_QUEUED_FRAMES);
         let output = queue.clone();
         let reader = tokio::spawn(async move {
-            for _ in 0..32 {
+            for _ in 0..MAX_QUEUED_FRAMES + 32 {
                 output.send(Frame::new(Kind::Stdout, Vec::new())).await.unwrap();
             }
             // A background process holds the pipe.
@@ -437,8 +431,8 @@ mod tests {
             wait_for_output(reader, &queue).await;
             queue.send(Frame::exit(0)).await
         });
-        for kind in [Kind::Stdout; 32].into_iter().chain([Kind::Exit]) {
-            tokio::time::sleep(Duration::from_millis(100)).await;
+        for kind in [Kind::Stdout; MAX_QUEUED_FRAMES + 32].into_iter().chain([Kind::Exit]) {
+            tokio::time::sleep(Duration::from_millis(80)).await;
             assert_eq!(frames.recv().await.unwrap().kind, kind);
         }
     }
