@@ -135,9 +135,9 @@ pub fn decompress<'s>(source: impl BufRead + 's) -> io::Result<Inflated<AnySourc
 /// # Errors
 /// When the checksum is wrong. Padding behind the compressed stream is no error, as with tar(1).
 pub fn verify_checksum(rest: &mut dyn Read) -> io::Result<()> {
-    // The decoders have no kinds for their errors. The second text is that of bzip2.
+    // The decoders have no kinds for their errors.
     let is_damage =
-        |error: &io::Error| ["checksum", "invalid data"].iter().any(|text| error.to_string().contains(text));
+        |error: &io::Error| ["checksum", "bzip2: invalid data"].iter().any(|text| error.to_string().contains(text));
     io::copy(&mut rest.take(MIN_CHECKED_BYTES), &mut io::sink()).err().filter(is_damage).map_or(Ok(()), Err)
 }
 

@@ -140,9 +140,13 @@ fn archive_with_a_wrong_checksum_is_refused_and_a_padded_one_is_not() {
     host.write("add/Dockerfile", "FROM busybox\nADD archive /x/\n");
     host.orch(&["container", "create", "--name", "c", "busybox", "true"]).ok();
     let damage = "printf XXXX | dd of=add/archive bs=1 seek=150000 conv=notrunc";
-    for (program, change) in
-        [("gzip", damage), ("xz", damage), ("zstd", damage), ("gzip", "head -c 999 /dev/zero >>add/archive")]
-    {
+    for (program, change) in [
+        ("gzip", damage),
+        ("xz", damage),
+        ("zstd", damage),
+        ("xz", "echo some text behind it >>add/archive"),
+        ("gzip", "head -c 999 /dev/zero >>add/archive"),
+    ] {
         let script = format!(
             "head -c 300000 /dev/urandom >sent/f; tar c -C sent Dockerfile f | {program} >add/archive; {change}"
         );
