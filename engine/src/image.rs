@@ -392,12 +392,12 @@ impl ImageStore {
         let manifest: Manifest = self
             .blobs
             .read(record.manifest, MAX_DOCUMENT_BYTES)
-            .and_then(|bytes| Ok(orch_lean::json::from_slice(&bytes)?))
+            .and_then(|bytes| Ok(serde_json::from_slice(&bytes)?))
             .map_err(damaged)?;
         let config: ImageDocument = self
             .blobs
             .read(id, MAX_DOCUMENT_BYTES)
-            .and_then(|bytes| Ok(orch_lean::json::from_slice(&bytes)?))
+            .and_then(|bytes| Ok(serde_json::from_slice(&bytes)?))
             .map_err(damaged)?;
         let chains = chains(&config.rootfs.diff_ids);
         Ok(Arc::new(Documents { manifest, config, chains, unpacked: OnceLock::new() }))

@@ -167,7 +167,8 @@ pub(crate) struct StopConfig {
 pub(crate) fn stop_config(directory: impl AsFd) -> StopConfig {
     let flags = OFlag::O_RDONLY | OFlag::O_CLOEXEC | OFlag::O_NOFOLLOW;
     let file = openat(directory.as_fd(), CONFIG_FILE, flags, Mode::empty());
-    let config = file.ok().and_then(|file| serde_json::from_reader(io::BufReader::new(std::fs::File::from(file))).ok());
+    let config =
+        file.ok().and_then(|file| orch_lean::json::from_str(&io::read_to_string(std::fs::File::from(file)).ok()?).ok());
     config.unwrap_or(StopConfig { stop_signal: libc::SIGTERM, stop_timeout: 10 })
 }
 

@@ -1,4 +1,6 @@
 //! Reads JSON by serde_json, with one copy of a type's reader for bytes, text and values. A struct must be an object.
+//!
+//! Not for stored documents of other programs, such as images: releases have accepted `[]` for an object in them.
 
 mod objects;
 

@@ -281,7 +281,7 @@ fn document<T: serde::de::DeserializeOwned>(
     let bad = |reason: String| LoadError::Document { document: name.into(), reason };
     let bytes = blob.read(MAX_DOCUMENT_BYTES).map_err(|error| bad(format!("cannot be read: {error}")))?;
     members.spend(MIN_DOCUMENT_COST_BYTES.max(bytes.len() as u64), name)?;
-    let value = orch_lean::json::from_slice(&bytes).map_err(|error| bad(format!("is malformed: {error}")))?;
+    let value = serde_json::from_slice(&bytes).map_err(|error| bad(format!("is malformed: {error}")))?;
     Ok((value, bytes))
 }
 
@@ -393,7 +393,7 @@ fn oci_images(members: &Members, index: &Index) -> Result<Vec<Described>, LoadEr
             if depth > MAX_INDEX_DEPTH {
                 return Err(bad(format!("is an index nested deeper than {MAX_INDEX_DEPTH}")));
             }
-            let inner: Index = orch_lean::json::from_slice(&bytes).map_err(parse_error)?;
+            let inner: Index = serde_json::from_slice(&bytes).map_err(parse_error)?;
             // The name is in the outer entry and applies to the image that will be selected.
             for mut found in inner.manifests.into_iter().rev() {
                 for (key, value) in &descriptor.annotations {
@@ -404,7 +404,7 @@ fn oci_images(members: &Members, index: &Index) -> Result<Vec<Described>, LoadEr
             }
             continue;
         }
-        let manifest: Manifest = orch_lean::json::from_slice(&bytes).map_err(parse_error)?;
+        let manifest: Manifest = serde_json::from_slice(&bytes).map_err(parse_error)?;
         if let Some(image) = oci_image(members, &descriptor, &manifest, &mut images)? {
             images.push(image);
         }

@@ -63,12 +63,12 @@ pub(super) fn check(offer: &Offer) -> Result<Checked, TransferError> {
         return Err(TransferError::Digest { expected: offer.id, actual, was_resumed: false });
     }
     let parse = |error: serde_json::Error| wrong(format!("is malformed: {error}"));
-    let kinds: Kinds = orch_lean::json::from_str(&offer.manifest).map_err(parse)?;
+    let kinds: Kinds = serde_json::from_slice(offer.manifest.as_bytes()).map_err(parse)?;
     if let Some(reason) = kinds.refusal() {
         return Err(TransferError::Kind { id: offer.id, reason });
     }
-    let manifest: Manifest = orch_lean::json::from_str(&offer.manifest).map_err(parse)?;
-    let config: ImageDocument = orch_lean::json::from_str(&offer.config).map_err(parse)?;
+    let manifest: Manifest = serde_json::from_slice(offer.manifest.as_bytes()).map_err(parse)?;
+    let config: ImageDocument = serde_json::from_slice(offer.config.as_bytes()).map_err(parse)?;
     if manifest.config.digest != offer.id {
         return Err(wrong(format!("has the manifest of another image, {}", manifest.config.digest)));
     }

@@ -128,7 +128,7 @@ impl ImageStore {
         refs: &Refs,
         compression: PushCompression,
     ) -> io::Result<(Packed, Vec<(Digest, GzipForm)>)> {
-        let mut document: Value = orch_lean::json::from_slice(&manifest)?;
+        let mut document: Value = serde_json::from_slice(&manifest)?;
         let mut blobs = Vec::new();
         let mut fresh = Vec::new();
         let mut is_changed = false;
@@ -166,8 +166,8 @@ impl ImageStore {
             blobs.push(PackedBlob { descriptor, sources, content: Box::new(content) });
         }
         let manifest = if is_changed { as_oci(document)? } else { manifest };
-        let packed: Manifest = orch_lean::json::from_slice(&manifest)?;
-        let platform = orch_lean::json::from_slice(&config)?;
+        let packed: Manifest = serde_json::from_slice(&manifest)?;
+        let platform = serde_json::from_slice(&config)?;
         blobs.push(PackedBlob { descriptor: packed.config, sources: Vec::new(), content: Box::new(config) });
         let media_type = if packed.media_type.is_empty() { media::MANIFEST.to_owned() } else { packed.media_type };
         Ok((Packed { digest: Digest::of(&manifest), media_type, manifest, platform, blobs }, fresh))

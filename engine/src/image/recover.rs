@@ -71,9 +71,9 @@ fn rebuild(root: &Path, blobs: &Blobs) -> io::Result<Refs> {
 
 /// The image whose manifest this blob is, if all its other blobs exist.
 fn image_of(blobs: &Blobs, digest: Digest) -> Option<Digest> {
-    let manifest: Manifest = orch_lean::json::from_slice(&blobs.read(digest, MAX_DOCUMENT_BYTES).ok()?).ok()?;
+    let manifest: Manifest = serde_json::from_slice(&blobs.read(digest, MAX_DOCUMENT_BYTES).ok()?).ok()?;
     let id = manifest.config.digest;
-    let config: ImageDocument = orch_lean::json::from_slice(&blobs.read(id, MAX_DOCUMENT_BYTES).ok()?).ok()?;
+    let config: ImageDocument = serde_json::from_slice(&blobs.read(id, MAX_DOCUMENT_BYTES).ok()?).ok()?;
     let is_whole = config.rootfs.diff_ids.len() == manifest.layers.len()
         && manifest.layers.iter().all(|layer| blobs.has(layer.digest));
     is_whole.then_some(id)

@@ -130,7 +130,7 @@ struct Condition {
 
 /// A profile's text as a policy for a container with these capabilities on this kernel.
 pub(super) fn custom_policy(text: &str, capabilities: u64) -> Result<Policy, ProfileError> {
-    let profile: Profile = orch_lean::json::from_str(text)?;
+    let profile: Profile = serde_json::from_slice(text.as_bytes())?;
     let default = action(&profile.default_action, profile.default_errno_ret)?;
     let mut abis: Vec<(Abi, Calls)> = abis(&profile).into_iter().map(|abi| (abi, Calls::new())).collect();
     let mut count = 0;

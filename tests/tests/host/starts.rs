@@ -235,3 +235,15 @@ fn later_request_ends_the_grace_period_of_a_stop() {
         overtake(&[first, "-t", "999"], second);
     }
 }
+
+#[test]
+fn image_with_empty_arrays_for_objects_opens_as_in_the_releases() {
+    let host = Host::with_busybox();
+    host.write("odd/manifest.json", r#"[{"Config": "c.json", "RepoTags": ["odd:latest"], "Layers": ["l.tar"]}]"#);
+    host.write("odd/c.json", r#"{"os": "linux", "architecture": "amd64", "config": {"ExposedPorts": {"80/tcp": []}}, "rootfs": {"type": "layers", "diff_ids": ["sha256:SUM"]}}"#);
+    let pack = "tar cf l.tar manifest.json; sed -i s/SUM/$(sha256sum <l.tar | cut -c-64)/ c.json; tar cf ../odd.tar *";
+    host.sh(Place::Host, &format!("cd {}/odd; {pack}", host.folder().display()));
+    host.orch(&["image", "load", "-i", "odd.tar"]).ok();
+    host.stop_agent();
+    assert!(host.orch(&["image", "inspect", "odd"]).ok().text().contains("80/tcp"));
+}

@@ -161,7 +161,7 @@ impl LoginFile {
             place: self.place.clone(),
             reason: format!("has an invalid login for {server}; run `orch login {}` to replace it", server.host),
         };
-        let entry: Entry = orch_lean::json::from_str(entry.get()).map_err(|_| fault())?;
+        let entry: Entry = serde_json::from_slice(entry.get().as_bytes()).map_err(|_| fault())?;
         let (username, password) = if entry.auth.is_empty() {
             (entry.username, entry.password)
         } else {
