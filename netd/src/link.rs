@@ -26,6 +26,9 @@ use crate::netlink::{Batch, CREATE, DUMP, EXCL, NetlinkError, NetlinkSocket, con
 
 use std::os::fd::AsRawFd;
 
+/// Index of `lo` in every namespace.
+pub(crate) const LOOPBACK_INDEX: u32 = 1;
+
 /// A link as observed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ObservedLink {

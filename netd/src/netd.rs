@@ -140,11 +140,18 @@ impl Netd {
         self.sandboxes.create_sandbox(config, bound)
     }
 
-    /// Creates the namespace of the next sandbox ahead, while there is a network. Call it when nothing waits.
-    pub fn prepare_sandbox(&self) {
-        if !self.sandboxes.state().networks.is_empty() {
-            self.sandboxes.spare.fill(&self.sandboxes.host.namespace);
-        }
+    /// Creates the namespace of a later sandbox, if one is due and there is a network. Returns whether it did. Call it when nothing waits.
+    pub fn prepare_sandbox(&self) -> bool {
+        self.has_networks() && self.sandboxes.spares.add_one(&self.sandboxes.host.namespace)
+    }
+
+    /// Drops prepared namespaces that no sandbox has needed. One stays while there is a network.
+    pub fn expire_prepared_sandboxes(&self) {
+        self.sandboxes.spares.expire(self.has_networks().into());
+    }
+
+    fn has_networks(&self) -> bool {
+        !self.sandboxes.state().networks.is_empty()
     }
 
     /// Adds an endpoint to an existing sandbox.

@@ -17,7 +17,7 @@ use crate::config::{Endpoint, EndpointConfig, NetworkId, OnBound, Sandbox, Sandb
 use crate::error::{NetdError, NetdErrors};
 use crate::held_port::HeldPort;
 use crate::lan::on_lans;
-use crate::link::{LinkBatch, LinkSocket, VethPair};
+use crate::link::{LOOPBACK_INDEX, LinkBatch, LinkSocket, VethPair};
 use crate::name::Names;
 use crate::namespace::{Namespace, excursion};
 use crate::nft::table::Change;
@@ -29,8 +29,6 @@ use crate::sysctl::{self, SysctlError};
 
 /// Threads that unmount, nearly always idle: as many as an agent runs operations at once.
 const MAX_UNMOUNT_THREADS: usize = 16;
-/// Index of `lo` in every namespace.
-const LOOPBACK_INDEX: u32 = 1;
 
 /// The endpoints with names, MACs and host interfaces. `taken`: interface names in use.
 fn plan_endpoints(
@@ -194,7 +192,7 @@ impl Sandboxes {
             self.host
                 .namespace
                 .enter()
-                .and_then(|()| self.spare.enter_new())
+                .and_then(|()| self.spares.enter_new())
                 .map_err(NetdError::system("create a network namespace"))?;
             let namespace = Namespace::bind_current(&path)
                 .map_err(NetdError::system(format!("bind a network namespace to {}", path.display())))?;

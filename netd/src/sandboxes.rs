@@ -18,7 +18,7 @@ use crate::link::LinkSocket;
 use crate::lock::lock;
 use crate::name::{BRIDGE_PREFIX, TUNNEL_PREFIX};
 use crate::record::{self, SandboxRecord};
-use crate::spare::Spare;
+use crate::spare::Spares;
 use crate::state::{Networks, SandboxState, State, Vacated};
 
 /// How often to check whether the kernel has removed a link.
@@ -33,7 +33,7 @@ pub(crate) struct Sandboxes {
     pub(crate) host: Arc<Host>,
     pub(crate) fabric: Fabric,
     pub(crate) guards: Guards,
-    pub(crate) spare: Spare,
+    pub(crate) spares: Spares,
     state: Mutex<State>,
     /// Serialises changes of networks and of the cluster. It is locked before `state`.
     network_changes: Mutex<()>,
@@ -61,7 +61,7 @@ impl Sandboxes {
             guards: Guards::new(Arc::clone(&host)),
             host,
             fabric,
-            spare: Spare::default(),
+            spares: Spares::default(),
             state: Mutex::default(),
             network_changes: Mutex::default(),
             vacated: Mutex::default(),
@@ -133,7 +133,6 @@ impl Sandboxes {
         let links = self.host.links_for_forwarding();
         let state = self.state();
         if standalone && state.networks.is_empty() && state.sandboxes.is_empty() && state.busy.is_empty() {
-            self.spare.clear();
             self.host.clean_up(links, errors);
         }
     }

@@ -136,15 +136,30 @@ pub(crate) fn spawn(shared: &Arc<Shared>, link: NodeLink) {
     shared.touch();
 }
 
-/// Prepares the next sandbox after each start, once no operation competes with it.
+/// Prepares further sandboxes after starts, while no operation competes with that.
 async fn prepare_sandboxes(shared: Arc<Shared>) {
+    let is_busy = |shared: &Shared| shared.lock().backoff.in_progress() > 0;
+    let mut version = shared.version.subscribe();
     loop {
-        shared.network.sandbox_created.notified().await;
+        let created = tokio::time::timeout(SWEEP_INTERVAL, shared.network.sandbox_created.notified()).await;
+        shared.netd.expire_prepared_sandboxes();
+        if created.is_err() {
+            continue;
+        }
+        let idle = async { while is_busy(&shared) && version.changed().await.is_ok() {} };
+        // A stop can take long, and expiry must not wait for it.
+        let _ = tokio::time::timeout(SWEEP_INTERVAL, idle).await;
         tokio::time::sleep(PREPARATION_DELAY).await;
-        let mut version = shared.version.subscribe();
-        while shared.lock().backoff.in_progress() > 0 && version.changed().await.is_ok() {}
-        let netd = shared.netd.clone();
-        let _ = background::spawn_blocking(move || netd.prepare_sandbox()).await;
+        let inner = shared.clone();
+        let prepare = move || {
+            while !is_busy(&inner) {
+                if !inner.netd.prepare_sandbox() {
+                    return;
+                }
+            }
+            inner.network.sandbox_created.notify_one();
+        };
+        let _ = background::spawn_blocking(prepare).await;
     }
 }
 

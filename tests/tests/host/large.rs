@@ -93,3 +93,27 @@ fn copies_into_new_folders_merge_like_all_others() {
         "/a/b /a/c\n/a/b/f:two/a/b/f\n/a/b/g:two/a/b/g\n/a/c/f:one/a/c/f\n/etc/new/f:one/etc/new/f"
     );
 }
+
+#[test]
+fn namespaces_that_are_made_ahead_are_bounded_and_used_once() {
+    let host = Host::with_busybox();
+    let namespaces = |pattern: String| -> BTreeSet<String> {
+        host.sh(Place::Host, &format!("readlink {pattern} | grep ^net:")).lines().map(str::to_owned).collect()
+    };
+    let held = || namespaces(format!("/proc/{}/fd/*", host.agent().expect("an agent runs").pid));
+    let before = held();
+    host.stack(&format!("services: {{idle: {{{IDLE}, scale: 70}}}}"));
+    host.up();
+    until(WAIT_TIMEOUT, "namespaces are made ahead", || held().len() == before.len() + 64);
+    host.down();
+    let spares = &held() - &before;
+    assert_eq!(spares.len(), 64);
+    host.orch(&["up", "-d", "--scale", "idle=3"]).ok();
+    let used = ["1", "2", "3"].map(|index| {
+        host.orch(&["exec", "-T", "--index", index, "idle", "readlink", "/proc/1/ns/net"]).ok().text().to_owned()
+    });
+    let used = BTreeSet::from(used);
+    assert!(used.len() == 3 && used.is_subset(&spares) && used.is_disjoint(&held()), "{used:?} of {spares:?}");
+    host.down();
+    host.leaves_no_trace();
+}

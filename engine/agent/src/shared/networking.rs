@@ -21,7 +21,7 @@ pub(crate) struct Networking {
     pub(crate) applying: Applying,
     pub(crate) underlays: Mutex<Underlays>,
     pub(crate) removals: Removals,
-    /// A sandbox may have taken the namespace that netd creates ahead.
+    /// A sandbox may have taken a namespace that netd creates ahead.
     pub(crate) sandbox_created: tokio::sync::Notify,
     /// The encryption that netd has got.
     pub(crate) encryption: watch::Sender<Option<Arc<Encrypting>>>,
