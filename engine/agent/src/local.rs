@@ -75,11 +75,16 @@ pub(crate) async fn create(
         options: request.options,
         ..TaskAssignment::default()
     };
-    let local = LocalTask { task, auto_remove: request.auto_remove, reserved };
+    let mut local = LocalTask { task, auto_remove: request.auto_remove, reserved };
     let (inner, created) = (shared.clone(), Created { id, name });
     // All on one thread, so that it completes even if the client disconnects.
     let adding = background::spawn_blocking(move || {
+        // Only this request would start it, once its client is attached. After a crash until then, the next agent removes it.
+        if at_once && local.auto_remove && desired == DesiredTask::Created {
+            local.task.desired = DesiredTask::Removed;
+        }
         let written = inner.records.write_local(&local);
+        local.task.desired = desired;
         let mut state = inner.lock();
         state.names.remove(&created.name);
         written?;

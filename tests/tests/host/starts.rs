@@ -247,3 +247,19 @@ fn image_with_empty_arrays_for_objects_opens_as_in_the_releases() {
     host.stop_agent();
     assert!(host.orch(&["image", "inspect", "odd"]).ok().text().contains("80/tcp"));
 }
+
+#[test]
+fn run_with_rm_leaves_no_container_if_the_agent_dies_before_its_start() {
+    let host = Host::with_busybox();
+    host.orch(&["container", "run", "-d", "--name", "other", "busybox", "sleep", "infinity"]).ok();
+    let count = || host.orch(&["container", "ls", "-a", "-q"]).ok().text().lines().count();
+    // The client cannot attach while the shim is stopped.
+    let shim = host.shims()[0].pid;
+    host.sh(Place::Host, &format!("kill -STOP {shim}"));
+    let run = host.start(&["container", "run", "--rm", "busybox", "sleep", "infinity"]);
+    until(WAIT_TIMEOUT, "it is created", || count() == 2);
+    host.kill_agent();
+    host.sh(Place::Host, &format!("kill -CONT {shim}"));
+    run.exits_within(WAIT_TIMEOUT).fails();
+    until(WAIT_TIMEOUT, "it is removed", || count() == 1);
+}
