@@ -266,6 +266,7 @@ impl Compiler<'_> {
             inherit_mode: false,
             terminals: false,
         }];
+        let mut entries = Vec::new();
         for (directory, names) in cgroup.v1_views() {
             // `cpu,cpuacct` as one directory, and a link for each controller.
             let joined =
@@ -274,14 +275,12 @@ impl Compiler<'_> {
             set_attributes(&tree, &directory, (false, Propagation::Private), mount.attrs)?;
             let inside = text("a control group", &format!("{}/{joined}", mount.target))?;
             ops.push(Op::Tree { tree: self.keep(tree), target: inside, place: Place::Directory });
-            if names.len() > 1 {
-                let link = |name: &String| {
-                    Ok(Entry::Link { name: text("a controller", name)?, target: text("a controller", &joined)? })
-                };
-                let entries = names.iter().map(link).collect::<Result<_, LaunchError>>()?;
-                ops.push(Op::Populate { directory: target.clone(), entries });
+            entries.push(Entry::Directory { name: text("a controller", &joined)?, mode: 0o755 });
+            for name in names.iter().filter(|_| names.len() > 1) {
+                entries.push(Entry::Link { name: text("a controller", name)?, target: text("a controller", &joined)? });
             }
         }
+        ops.insert(1, Op::Populate { directory: target, entries });
         // As in Docker, this tmpfs itself stays writable: systemd makes a place for its own hierarchy there.
         Ok(ops)
     }
