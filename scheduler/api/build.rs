@@ -1,4 +1,4 @@
-//! Compresses the OpenAPI document, which the program contains, to a tenth.
+//! Compresses the OpenAPI document, which the program contains.
 
 use std::fs::File;
 use std::io;
