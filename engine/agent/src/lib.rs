@@ -10,6 +10,7 @@
 #![forbid(unsafe_code)]
 
 mod agent;
+mod archive;
 pub mod backoff;
 mod body;
 pub mod boot;

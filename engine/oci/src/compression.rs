@@ -88,16 +88,40 @@ impl<R: BufRead> Decoder<R> {
             Compression::Bzip2 => Self::Bzip2(Box::new(MultiBzDecoder::new(source))),
         })
     }
+
+    /// Whether this error of a read arose where a stream would begin.
+    fn is_between_streams(&self, error: &io::Error) -> bool {
+        // These decoders have no kinds for their errors.
+        let says = |texts: &[&str]| texts.iter().any(|text| error.to_string().contains(text));
+        match self {
+            Self::Plain(_) => false,
+            Self::Gzip(decoder) => {
+                decoder.header().is_none()
+                    && matches!(error.kind(), io::ErrorKind::InvalidInput | io::ErrorKind::UnexpectedEof)
+            }
+            Self::Zstd(_) => says(&["Unknown frame descriptor"]),
+            Self::Xz(_) => says(&["after stream", "stream padding", "incomplete XZ magic"]),
+            Self::Bzip2(_) => error.get_ref().and_then(|inner| inner.downcast_ref()) == Some(&bzip2::Error::DataMagic),
+        }
+    }
 }
+
+/// The bytes after a complete stream begin no further one.
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+pub(crate) struct TrailingBytes(io::Error);
 
 impl<R: BufRead> Read for Decoder<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        match self {
+        let read = match self {
             Self::Plain(source) => source.read(buffer),
             Self::Gzip(source) => source.read(buffer),
             Self::Zstd(source) => source.read(buffer),
             Self::Xz(source) => source.read(buffer),
             Self::Bzip2(source) => source.read(buffer),
-        }
+        };
+        read.map_err(|error| {
+            if self.is_between_streams(&error) { io::Error::new(error.kind(), TrailingBytes(error)) } else { error }
+        })
     }
 }

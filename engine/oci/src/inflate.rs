@@ -4,7 +4,7 @@ use std::io::{self, BufRead, Read};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::compression::{Compression, Decoder, Peeked, peek};
+use crate::compression::{Compression, Decoder, Peeked, TrailingBytes, peek};
 use crate::digest::{Digest, Hasher};
 
 /// Limits of a decompressed stream.
@@ -130,15 +130,13 @@ pub fn decompress<'s>(source: impl BufRead + 's) -> io::Result<Inflated<AnySourc
     inflate::<AnySource<'s>>(Box::new(source), false, InflateLimits::LAYER).map(|(content, _)| content)
 }
 
-/// Reads on behind the end of a tar archive, so that its decoder reaches the checksum.
+/// Reads the rest of a decompressed stream, so that its decoder reaches the checksum.
 ///
 /// # Errors
-/// When the checksum is wrong. Padding behind the compressed stream is no error, as with tar(1).
+/// When the checksum is wrong or missing. Padding behind the compressed stream is no error, as with tar(1).
 pub fn verify_checksum(rest: &mut dyn Read) -> io::Result<()> {
-    // The decoders have no kinds for their errors.
-    let is_damage =
-        |error: &io::Error| ["checksum", "bzip2: invalid data"].iter().any(|text| error.to_string().contains(text));
-    io::copy(&mut rest.take(MIN_CHECKED_BYTES), &mut io::sink()).err().filter(is_damage).map_or(Ok(()), Err)
+    let is_damage = |error: &io::Error| !error.get_ref().is_some_and(|inner| inner.is::<TrailingBytes>());
+    io::copy(rest, &mut io::sink()).err().filter(is_damage).map_or(Ok(()), Err)
 }
 
 #[cfg(test)]

@@ -85,12 +85,15 @@ pub(crate) fn inflate<'s>(
     hash: bool,
     limits: &UnpackLimits,
 ) -> io::Result<(Inflated<AnySource<'s>>, Compression)> {
-    orch_oci::inflate(Box::new(source), hash, InflateLimits { bytes: limits.bytes, ratio: limits.ratio })
+    orch_oci::inflate(Box::new(source), hash, inflate_limits(limits))
 }
 
 /// Like [`inflate`] for a layer blob, with hashing.
 pub(crate) fn inflate_layer<R: BufRead>(blob: R, limits: &UnpackLimits) -> io::Result<(Inflated<R>, Compression)> {
-    let (meter, compression) =
-        orch_oci::inflate(blob, true, InflateLimits { bytes: limits.bytes, ratio: limits.ratio })?;
+    let (meter, compression) = orch_oci::inflate(blob, true, inflate_limits(limits))?;
     Ok((meter, compression.for_layer()?))
+}
+
+fn inflate_limits(limits: &UnpackLimits) -> InflateLimits {
+    InflateLimits { bytes: limits.bytes, ratio: limits.ratio }
 }

@@ -140,13 +140,22 @@ fn archive_with_a_wrong_checksum_is_refused_and_a_padded_one_is_not() {
     host.write("add/Dockerfile", "FROM busybox\nADD archive /x/\n");
     host.orch(&["container", "create", "--name", "c", "busybox", "true"]).ok();
     let damage = "printf XXXX | dd of=add/archive bs=1 seek=150000 conv=notrunc";
-    for (program, change) in [
-        ("gzip", damage),
-        ("xz", damage),
-        ("zstd", damage),
-        ("xz", "echo some text behind it >>add/archive"),
-        ("gzip", "head -c 999 /dev/zero >>add/archive"),
-    ] {
+    let (cut, text) = ("truncate -s -3 add/archive", "echo some text behind it >>add/archive");
+    let changes = [damage, cut, text, "echo >>add/archive", "head -c 999 /dev/zero >>add/archive"];
+    let copied = || host.sh(Place::Host, &format!("cd {}; sha256sum <copy", host.folder().display()));
+    let content = || {
+        host.orch(&["container", "cp", "c:/f", "copy"]).ok();
+        copied()
+    };
+    host.orch(&["container", "cp", "sent/Dockerfile", "c:/f"]).ok();
+    for (program, change) in
+        ["gzip", "xz", "zstd", "bzip2"].into_iter().flat_map(|it| changes.map(|change| (it, change)))
+    {
+        // A damaged first block of bzip2 hides that the file is an archive.
+        if (program, change) == ("bzip2", damage) {
+            continue;
+        }
+        let before = content();
         let script = format!(
             "head -c 300000 /dev/urandom >sent/f; tar c -C sent Dockerfile f | {program} >add/archive; {change}"
         );
@@ -156,9 +165,12 @@ fn archive_with_a_wrong_checksum_is_refused_and_a_padded_one_is_not() {
             let outcome = host.invoke(command).stdin(&archive[..]).run();
             if change == damage {
                 outcome.fails().says(&["checksum"]);
+            } else if change == cut {
+                outcome.fails();
             } else {
                 outcome.ok();
             }
         }
+        assert_eq!(content() == before, [damage, cut].contains(&change), "{program}: {change}");
     }
 }

@@ -1,6 +1,5 @@
 //! Containers: list, create, change, copy files.
 
-use std::io::{BufReader, Cursor, Read};
 use std::sync::Arc;
 
 use axum::body::Body;
@@ -24,6 +23,7 @@ use orch_spec::assignment::{DesiredTask, TaskId, TaskState};
 
 use super::session::{attach as attach_session, exit_code, pump_attach, switching, upgrade};
 use super::{Answer, Refusal, blocking, find};
+use crate::archive::uncompressed;
 use crate::body::{body_reader, written_body};
 use crate::details::details;
 use crate::task::status;
@@ -478,27 +478,9 @@ pub(super) async fn archive_in(
             options.owner = (!user.is_empty()).then(|| shared.engine.user_ids(&container, &user)).transpose()?;
         }
         let unreadable = |e| ErrorDetail::new(ErrorCode::Invalid, format!("cannot read the archive: {e}"));
-        let (mut archive, is_plain) = uncompressed(reader).map_err(unreadable)?;
-        shared.engine.copy_in(&container, &query.path, &mut archive, &options)?;
-        if !is_plain {
-            orch_engine::image::verify_checksum(&mut archive).map_err(unreadable)?;
-        }
-        Ok(())
+        let archive = uncompressed(reader, &shared.config.data_dir).map_err(unreadable)?;
+        Ok(shared.engine.copy_in(&container, &query.path, archive, &options)?)
     })
     .await?;
     Ok(Json(()))
-}
-
-/// An archive that may be compressed, and whether it is plain. A plain one has no limit of size.
-fn uncompressed(mut body: impl Read + Send + 'static) -> std::io::Result<(Box<dyn Read>, bool)> {
-    /// Where the header of a tar has its magic word.
-    const MAGIC: std::ops::Range<usize> = 257..262;
-    let mut head = Vec::new();
-    (&mut body).take(MAGIC.end as u64).read_to_end(&mut head)?;
-    let is_plain = head.get(MAGIC) == Some(b"ustar");
-    let whole = Cursor::new(head).chain(body);
-    Ok((
-        if is_plain { Box::new(whole) } else { Box::new(orch_engine::image::decompress(BufReader::new(whole))?) },
-        is_plain,
-    ))
 }
