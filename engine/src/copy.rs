@@ -17,7 +17,7 @@ use std::path::PathBuf;
 
 use nix::fcntl::OFlag;
 
-pub use extract::{CopyIn, extract};
+pub use extract::{CopyIn, extract, verify_entries};
 pub use layer::{Change, ChangeKind, record_creator};
 pub use pack::PathStat;
 

@@ -3,6 +3,7 @@
 use std::io::{self, BufReader, Cursor, Read, Seek};
 use std::path::Path;
 
+use orch_engine::copy::verify_entries;
 use orch_engine::image::{decompress, verify_checksum};
 
 /// Where the header of a tar has its magic word.
@@ -24,6 +25,9 @@ pub(crate) fn uncompressed(mut body: impl Read + 'static, scratch: &Path) -> io:
         file.rewind()?;
         decompress(BufReader::new(file.try_clone()?))
     };
-    verify_checksum(&mut content()?)?;
+    let mut trial = content()?;
+    verify_entries(&mut trial)?;
+    verify_checksum(&mut trial)?;
+    drop(trial);
     Ok(Box::new(content()?))
 }

@@ -89,6 +89,16 @@ fn followed(root: &Root, path: &Path) -> io::Result<Option<PathBuf>> {
     Err(Errno::ELOOP.into())
 }
 
+/// Reads all entries of an archive, and writes none.
+///
+/// # Errors
+/// When it is damaged or cut.
+pub fn verify_entries(archive: &mut dyn Read) -> io::Result<()> {
+    let mut archive = Archive::new(archive);
+    while archive.next()?.is_some() {}
+    Ok(())
+}
+
 /// Extracts into `directory`, which must exist.
 ///
 /// # Errors
@@ -280,7 +290,10 @@ impl Place<'_> {
         }
         if kind == Kind::File {
             let write = |file: File| fill(&file).and_then(|()| finish(&file.into(), uid, gid, entry));
-            return if self.options.update { self.replace_file(write) } else { self.new_file(write) };
+            // An archive that ends within a file must not cost the one that is there.
+            let exists =
+                || open_unfollowed(self.parent, self.name).is_ok_and(|(_, stat)| tree::kind(&stat) == SFlag::S_IFREG);
+            return if self.options.update || exists() { self.replace_file(write) } else { self.new_file(write) };
         }
         self.clear_destination(false)?;
         match kind {

@@ -174,3 +174,19 @@ fn archive_with_a_wrong_checksum_is_refused_and_a_padded_one_is_not() {
         assert_eq!(content() == before, [damage, cut].contains(&change), "{program}: {change}");
     }
 }
+
+#[test]
+fn archive_that_ends_within_a_file_keeps_the_old_one() {
+    let host = Host::with_busybox();
+    host.orch(&["container", "run", "-d", "--name", "c", "busybox", "sleep", "infinity"]).ok();
+    let inside = |script| host.orch(&["container", "exec", "c", "sh", "-c", script]).ok().text().to_owned();
+    inside("mkdir /to; echo old | tee /to/first /to/second");
+    for (filter, first) in [("gzip", "old"), ("(zstd; echo damaged frame)", "old"), ("cat", "new")] {
+        let pack =
+            format!("echo new >first; seq 9999 >second; tar cf whole first second; head -c 9999 whole | {filter} >cut");
+        host.sh(Place::Host, &format!("cd {}; {pack}", host.folder().display()));
+        let archive = std::fs::read(host.folder().join("cut")).unwrap();
+        host.invoke(&["container", "cp", "-", "c:/to"]).stdin(&archive[..]).run().fails();
+        assert_eq!(inside("cd /to; echo $(ls -A) $(cat *)"), format!("first second {first} old"), "{filter}");
+    }
+}
