@@ -9,7 +9,7 @@ use std::path::{Component, Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use nix::errno::Errno;
-use nix::fcntl::{AT_FDCWD, AtFlags, OFlag, openat, readlinkat, renameat};
+use nix::fcntl::{AT_FDCWD, AtFlags, OFlag, OpenHow, ResolveFlag, openat, openat2, readlinkat, renameat};
 use nix::sys::stat::{
     FchmodatFlags, Mode, SFlag, UtimensatFlags, fchmod, fchmodat, fstat, futimens, makedev, mkdirat, mknodat, utimensat,
 };
@@ -272,11 +272,9 @@ struct Place<'a> {
 
 impl Place<'_> {
     fn put(&self, entry: &Entry, fill: impl FnOnce(&File) -> Result<(), Failure>) -> Result<(), Failure> {
-        let (kind, modified) = (entry.kind, modified(entry));
         let (uid, gid) =
             if self.options.update { self.present_owner()? } else { owner(self.root, self.options, entry)? };
-        let mode = Mode::from_bits_truncate(entry.mode);
-        if kind == Kind::Directory {
+        if entry.kind == Kind::Directory {
             self.clear_destination(true)?;
             match mkdirat(self.parent, self.name.as_c_str(), Mode::S_IRWXU) {
                 Ok(()) | Err(Errno::EEXIST) => {}
@@ -288,19 +286,24 @@ impl Place<'_> {
             let Ok(made) = made else { return Ok(()) };
             return finish(&made, uid, gid, entry);
         }
-        if kind == Kind::File {
-            let write = |file: File| fill(&file).and_then(|()| finish(&file.into(), uid, gid, entry));
-            // An archive that ends within a file must not cost the one that is there.
-            let exists =
-                || open_unfollowed(self.parent, self.name).is_ok_and(|(_, stat)| tree::kind(&stat) == SFlag::S_IFREG);
-            return if self.options.update || exists() { self.replace_file(write) } else { self.new_file(write) };
+        let create = |name: &CStr| match entry.kind {
+            Kind::File => finish(&self.create_file(name, fill)?.into(), uid, gid, entry),
+            _ => self.create_node(name, entry, (uid, gid)),
+        };
+        match open_unfollowed(self.parent, self.name) {
+            Err(_) if !self.options.update => create(self.name),
+            _ => self.replace(create),
         }
-        self.clear_destination(false)?;
+    }
+
+    /// Creates a link, a pipe or a device.
+    fn create_node(&self, name: &CStr, entry: &Entry, (uid, gid): (Uid, Gid)) -> Result<(), Failure> {
+        let (kind, modified, mode) = (entry.kind, modified(entry), Mode::from_bits_truncate(entry.mode));
         match kind {
             Kind::Symlink => {
-                symlinkat(OsStr::from_bytes(&entry.link), self.parent, self.name.as_c_str())?;
-                crate::owner::set_at(self.parent, self.name.as_c_str(), uid, gid)?;
-                utimensat(self.parent, self.name.as_c_str(), &modified, &modified, UtimensatFlags::NoFollowSymlink)?;
+                symlinkat(OsStr::from_bytes(&entry.link), self.parent, name)?;
+                crate::owner::set_at(self.parent, name, uid, gid)?;
+                utimensat(self.parent, name, &modified, &modified, UtimensatFlags::NoFollowSymlink)?;
                 Ok(())
             }
             Kind::HardLink => {
@@ -309,7 +312,7 @@ impl Place<'_> {
                 let directory = first.parent().unwrap_or(Path::new("/"));
                 let directory = self.root.open(directory, OFlag::O_PATH | OFlag::O_DIRECTORY)?;
                 let first = first.file_name().ok_or(Errno::EINVAL)?;
-                linkat(&directory, first, self.parent, self.name.as_c_str(), AtFlags::empty())?;
+                linkat(&directory, first, self.parent, name, AtFlags::empty())?;
                 Ok(())
             }
             Kind::Fifo | Kind::CharDevice | Kind::BlockDevice => {
@@ -319,49 +322,68 @@ impl Place<'_> {
                     _ => SFlag::S_IFCHR,
                 };
                 let device = makedev(entry.device.0, entry.device.1);
-                mknodat(self.parent, self.name.as_c_str(), node, mode, device).map_err(|errno| match errno {
+                mknodat(self.parent, name, node, mode, device).map_err(|errno| match errno {
                     Errno::EPERM if Privilege::current().is_in_user_namespace => {
                         io::Error::other("only the host's root can create a device node")
                     }
                     errno => errno.into(),
                 })?;
-                crate::owner::set_at(self.parent, self.name.as_c_str(), uid, gid)?;
+                crate::owner::set_at(self.parent, name, uid, gid)?;
                 // Through a descriptor: a process of the container may have put a link there meanwhile. The umask has limited the mode.
-                let (made, _) = open_unfollowed(self.parent, self.name)?;
+                let (made, _) = open_unfollowed(self.parent, name)?;
                 let path = format!("/proc/self/fd/{}", made.as_raw_fd());
                 fchmodat(AT_FDCWD, path.as_str(), mode, FchmodatFlags::FollowSymlink)?;
-                utimensat(self.parent, self.name.as_c_str(), &modified, &modified, UtimensatFlags::NoFollowSymlink)?;
+                utimensat(self.parent, name, &modified, &modified, UtimensatFlags::NoFollowSymlink)?;
                 Ok(())
             }
-            Kind::File | Kind::Directory => unreachable!("both have returned above"),
+            Kind::File | Kind::Directory => unreachable!("`put` creates both"),
         }
     }
 
-    fn new_file(&self, write: impl FnOnce(File) -> Result<(), Failure>) -> Result<(), Failure> {
-        self.clear_destination(false)?;
-        self.write_file(self.name, write)
-    }
-
-    /// Replaces a file at once: a program that reads it finds the old or the new one, never none or a part.
-    fn replace_file(&self, write: impl FnOnce(File) -> Result<(), Failure>) -> Result<(), Failure> {
+    /// Replaces the destination at once: a program finds the old or the new one, and a failure keeps the old one.
+    fn replace(&self, create: impl FnOnce(&CStr) -> Result<(), Failure>) -> Result<(), Failure> {
         static NEXT: AtomicU64 = AtomicU64::new(0);
+        self.refuse_mount()?;
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
         let new = CString::new(format!(".orch-new-{}-{number}", std::process::id())).map_err(io::Error::from)?;
-        let replaced = self.write_file(&new, write).and_then(|()| {
+        let replaced = create(&new).and_then(|()| {
             if matches!(open_unfollowed(self.parent, self.name), Ok((_, stat)) if kind(&stat) == SFlag::S_IFDIR) {
                 self.clear_destination(false)?;
             }
             Ok(renameat(self.parent, new.as_c_str(), self.parent, self.name.as_c_str())?)
         });
-        if replaced.is_err() {
-            let _ = unlinkat(self.parent, new.as_c_str(), UnlinkatFlags::NoRemoveDir);
-        }
+        // Also after success: renaming does nothing if both names are links to one file.
+        let _ = unlinkat(self.parent, new.as_c_str(), UnlinkatFlags::NoRemoveDir);
         replaced
     }
 
-    fn write_file(&self, name: &CStr, write: impl FnOnce(File) -> Result<(), Failure>) -> Result<(), Failure> {
-        let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
-        write(openat(self.parent, name, flags, Mode::S_IRUSR | Mode::S_IWUSR)?.into())
+    /// The kernel protects a mount point only within its own namespace. From here, removing it would detach the mount.
+    fn refuse_mount(&self) -> Result<(), Failure> {
+        let how = OpenHow::new().flags(PATH_ITSELF | OFlag::O_CLOEXEC).resolve(ResolveFlag::RESOLVE_NO_XDEV);
+        match openat2(self.parent, self.name.as_c_str(), how) {
+            Err(Errno::EXDEV) => {
+                Err(io::Error::new(io::ErrorKind::ResourceBusy, "it is a mount, which cannot be replaced").into())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn create_file(&self, name: &CStr, fill: impl FnOnce(&File) -> Result<(), Failure>) -> Result<File, Failure> {
+        let open = |name: &CStr, how| {
+            openat(self.parent, name, how | OFlag::O_WRONLY | OFlag::O_CLOEXEC, Mode::S_IRUSR | Mode::S_IWUSR)
+                .map(File::from)
+        };
+        // Where the file system allows it, a temporary name is given last, so that a crash leaves none.
+        if name != self.name.as_c_str()
+            && let Ok(file) = open(c".", OFlag::O_TMPFILE)
+        {
+            fill(&file)?;
+            let path = format!("/proc/self/fd/{}", file.as_raw_fd());
+            linkat(AT_FDCWD, path.as_str(), self.parent, name, AtFlags::AT_SYMLINK_FOLLOW)?;
+            return Ok(file);
+        }
+        let file = open(name, OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_NOFOLLOW)?;
+        fill(&file).map(|()| file)
     }
 
     /// The owner of what exists at the destination, else that of its directory.
@@ -391,6 +413,7 @@ impl Place<'_> {
         if directory && is_directory {
             return Ok(());
         }
+        self.refuse_mount()?;
         // What is in it is the container's own: files that came by updates are deleted by updates.
         if self.options.update && kind(&stat) == SFlag::S_IFDIR {
             return Ok(unlinkat(self.parent, self.name.as_c_str(), UnlinkatFlags::RemoveDir)?);

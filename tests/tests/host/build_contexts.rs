@@ -190,3 +190,37 @@ fn archive_that_ends_within_a_file_keeps_the_old_one() {
         assert_eq!(inside("cd /to; echo $(ls -A) $(cat *)"), format!("first second {first} old"), "{filter}");
     }
 }
+
+#[test]
+fn archive_replaces_no_mount_and_its_links_lose_no_file() {
+    let host = Host::with_busybox();
+    let folder = host.folder().display().to_string();
+    host.write("mounted", "old");
+    host.orch(&[
+        "container",
+        "run",
+        "-d",
+        "--name",
+        "c",
+        "-v",
+        &format!("{folder}/mounted:/m:ro"),
+        "busybox",
+        "sleep",
+        "infinity",
+    ])
+    .ok();
+    let copy = |pack: &str| {
+        host.sh(Place::Host, &format!("cd {folder}; {pack}"));
+        let archive = std::fs::read(host.folder().join("tar")).unwrap();
+        host.invoke(&["container", "cp", "-", "c:/"]).stdin(&archive[..]).run()
+    };
+    copy("echo new >m; tar cf tar m").fails().says(&["it is a mount"]);
+    copy("ln -sf f m; tar cf tar m").fails().says(&["it is a mount"]);
+    // The second entry is a link to itself.
+    copy("echo new >f; ln f g; tar cf tar f f").ok();
+    copy("tar cf tar g f; tar --delete -f tar g").fails();
+    let found = host.orch(&["container", "exec", "c", "sh", "-c", "echo $(cat /f /m) /.orch-new*"]);
+    assert_eq!(found.ok().text(), "new old /.orch-new*");
+    host.orch(&["container", "stop", "-t", "0", "c"]).ok();
+    copy("tar cf tar m").fails().says(&["it is a mount"]);
+}
