@@ -224,3 +224,11 @@ fn archive_replaces_no_mount_and_its_links_lose_no_file() {
     host.orch(&["container", "stop", "-t", "0", "c"]).ok();
     copy("tar cf tar m").fails().says(&["it is a mount"]);
 }
+
+#[test]
+fn archive_on_standard_input_for_several_replicas_gets_a_warning() {
+    let host = Host::with_busybox();
+    host.stack("services: {a: {image: busybox, command: 'true', scale: 2}}");
+    host.orch(&["create"]).ok();
+    host.invoke(&["cp", "-", "a:/"]).stdin(&[0; 1024][..]).run().ok().says(&["only the first replica"]);
+}

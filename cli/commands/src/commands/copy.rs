@@ -61,7 +61,13 @@ pub(super) async fn stack(settings: &Settings, args: Cp) -> Result<Exit> {
             copy_out(&client, from.first().map_or("", String::as_str), &path, to, args.follow_link).await
         }
         (from, Side::Container(service, path)) => {
-            let to = containers(service).await?;
+            let mut to = containers(service).await?;
+            if matches!(from, Side::Stream) && to.len() > 1 {
+                printer::message(
+                    "warning: only the first replica gets standard input; `--index N` selects another one",
+                );
+                to.truncate(1);
+            }
             for container in to {
                 copy_in(&client, &from, &container, &path, args.archive, args.follow_link).await?;
             }
