@@ -6,6 +6,7 @@
 
 pub(crate) mod extract;
 pub(crate) mod layer;
+mod mounts;
 pub(crate) mod owner;
 pub(crate) mod pack;
 mod pax;

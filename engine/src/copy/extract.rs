@@ -9,14 +9,15 @@ use std::path::{Component, Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use nix::errno::Errno;
-use nix::fcntl::{AT_FDCWD, AtFlags, OFlag, OpenHow, ResolveFlag, openat, openat2, readlinkat, renameat};
+use nix::fcntl::{AT_FDCWD, AtFlags, OFlag, openat, readlinkat, renameat};
 use nix::sys::stat::{
     FchmodatFlags, Mode, SFlag, UtimensatFlags, fchmod, fchmodat, fstat, futimens, makedev, mkdirat, mknodat, utimensat,
 };
 use nix::sys::time::TimeSpec;
 use nix::unistd::{Gid, Uid, UnlinkatFlags, linkat, symlinkat, unlinkat};
 
-use super::tree::{self, kind, open_unfollowed};
+use super::mounts::{is_mount, remove_around_mounts};
+use super::tree::{kind, open_unfollowed};
 use super::{CopyError, PATH_ITSELF, inside, pax};
 use crate::privilege::Privilege;
 use crate::root::Root;
@@ -39,6 +40,7 @@ pub struct CopyIn {
     pub keep_top: bool,
     /// The archive updates the files of a program: entries named `.wh.NAME` remove NAME with everything below it, as in image layers; a
     /// file replaces whatever has its name, and belongs to the owner of what it replaces, a new one to the owner of its directory.
+    /// Mounts stay as they are.
     pub update: bool,
 }
 
@@ -169,8 +171,9 @@ fn remove_entry(root: &Root, directory: &Path, name: &OsStr) -> Result<(), CopyE
     if matches!(name.as_bytes(), b"" | b"." | b"..") {
         return Err(CopyError::Outside(directory.join(name)));
     }
-    let removed =
-        root.open(directory, OFlag::O_PATH | OFlag::O_DIRECTORY).and_then(|parent| tree::remove(&parent, name));
+    let removed = root
+        .open(directory, OFlag::O_PATH | OFlag::O_DIRECTORY)
+        .and_then(|parent| remove_around_mounts(&parent, &CString::new(name.as_bytes())?));
     match removed {
         Err(e) if matches!(e.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Ok(()),
         other => other.map_err(inside("remove", directory.join(name))),
@@ -274,6 +277,11 @@ impl Place<'_> {
     fn put(&self, entry: &Entry, fill: impl FnOnce(&File) -> Result<(), Failure>) -> Result<(), Failure> {
         let (uid, gid) =
             if self.options.update { self.present_owner()? } else { owner(self.root, self.options, entry)? };
+        let merges = || entry.kind == Kind::Directory && self.is_directory();
+        if is_mount(self.parent, self.name) && !merges() {
+            let busy = io::Error::new(io::ErrorKind::ResourceBusy, "it is a mount, which cannot be replaced");
+            return if self.options.update { Ok(()) } else { Err(busy.into()) };
+        }
         if entry.kind == Kind::Directory {
             self.clear_destination(true)?;
             match mkdirat(self.parent, self.name.as_c_str(), Mode::S_IRWXU) {
@@ -343,11 +351,10 @@ impl Place<'_> {
     /// Replaces the destination at once: a program finds the old or the new one, and a failure keeps the old one.
     fn replace(&self, create: impl FnOnce(&CStr) -> Result<(), Failure>) -> Result<(), Failure> {
         static NEXT: AtomicU64 = AtomicU64::new(0);
-        self.refuse_mount()?;
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
         let new = CString::new(format!(".orch-new-{}-{number}", std::process::id())).map_err(io::Error::from)?;
         let replaced = create(&new).and_then(|()| {
-            if matches!(open_unfollowed(self.parent, self.name), Ok((_, stat)) if kind(&stat) == SFlag::S_IFDIR) {
+            if self.is_directory() {
                 self.clear_destination(false)?;
             }
             Ok(renameat(self.parent, new.as_c_str(), self.parent, self.name.as_c_str())?)
@@ -357,15 +364,8 @@ impl Place<'_> {
         replaced
     }
 
-    /// The kernel protects a mount point only within its own namespace. From here, removing it would detach the mount.
-    fn refuse_mount(&self) -> Result<(), Failure> {
-        let how = OpenHow::new().flags(PATH_ITSELF | OFlag::O_CLOEXEC).resolve(ResolveFlag::RESOLVE_NO_XDEV);
-        match openat2(self.parent, self.name.as_c_str(), how) {
-            Err(Errno::EXDEV) => {
-                Err(io::Error::new(io::ErrorKind::ResourceBusy, "it is a mount, which cannot be replaced").into())
-            }
-            _ => Ok(()),
-        }
+    fn is_directory(&self) -> bool {
+        open_unfollowed(self.parent, self.name).is_ok_and(|(_, stat)| kind(&stat) == SFlag::S_IFDIR)
     }
 
     fn create_file(&self, name: &CStr, fill: impl FnOnce(&File) -> Result<(), Failure>) -> Result<File, Failure> {
@@ -413,13 +413,12 @@ impl Place<'_> {
         if directory && is_directory {
             return Ok(());
         }
-        self.refuse_mount()?;
         // What is in it is the container's own: files that came by updates are deleted by updates.
         if self.options.update && kind(&stat) == SFlag::S_IFDIR {
             return Ok(unlinkat(self.parent, self.name.as_c_str(), UnlinkatFlags::RemoveDir)?);
         }
         if self.options.update || self.options.replace_kinds && is_directory {
-            return Ok(tree::remove(self.parent, OsStr::from_bytes(self.name.as_bytes()))?);
+            return Ok(remove_around_mounts(self.parent, self.name)?);
         }
         if directory != is_directory && !self.options.replace_kinds {
             return Err(Failure::Io(if directory { Errno::ENOTDIR } else { Errno::EISDIR }.into()));

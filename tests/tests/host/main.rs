@@ -38,6 +38,7 @@ mod ready;
 mod refusal;
 mod released;
 mod removals;
+mod replacing;
 mod snapshots;
 mod stack_builds;
 mod starts;
