@@ -117,6 +117,7 @@ fn extract_any(root: &Root, directory: &str, archive: &mut dyn Read, options: &C
     let mut is_first = options.follow;
     // Times of directories are set last, when nothing is written into them any more.
     let mut directories = Vec::new();
+    let mut refused = None;
     let mut buffer = vec![0; COPY_BUFFER_BYTES];
     while let Some(entry) = archive.next().map_err(|error| CopyError::Archive(error.into()))? {
         let path = relative(Path::new(OsStr::from_bytes(&entry.path)))?;
@@ -149,7 +150,14 @@ fn extract_any(root: &Root, directory: &str, archive: &mut dyn Read, options: &C
         let name = CString::new(name.as_bytes()).map_err(|_| CopyError::Outside(path.clone()))?;
         let place = Place { root, places: &places, parent: &parent, name: &name, options };
         let fill = |file: &File| copy_content(&mut archive, &entry, file, &mut buffer);
-        place.put(&entry, fill).map_err(|e| e.on(root, &parent, &target))?;
+        match place.put(&entry, fill).map_err(|e| e.on(root, &parent, &target)) {
+            // The other files of an update are not sent again.
+            Err(error @ (CopyError::Inside { .. } | CopyError::NotKept(_))) if options.update => {
+                refused.get_or_insert(error);
+                continue;
+            }
+            outcome => outcome?,
+        }
         if entry.kind == Kind::Directory {
             directories.push((target, modified(&entry), default_acl(&entry)));
         }
@@ -163,7 +171,7 @@ fn extract_any(root: &Root, directory: &str, archive: &mut dyn Read, options: &C
             let _ = futimens(directory.as_fd(), &TimeSpec::UTIME_NOW, &modified);
         }
     }
-    Ok(())
+    refused.map_or(Ok(()), Err)
 }
 
 /// Removes a name and everything below it, if it exists.

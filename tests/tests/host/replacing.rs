@@ -105,7 +105,7 @@ fn archive_on_standard_input_for_several_replicas_gets_a_warning() {
 }
 
 #[test]
-fn watch_syncs_around_a_mounted_config() {
+fn watch_syncs_around_a_mounted_config_and_a_refused_file() {
     let host = Host::with_busybox();
     host.write("image/Dockerfile", "FROM busybox");
     host.stack(
@@ -119,10 +119,13 @@ services:
     );
     host.write("src/in/cfg", "local");
     host.write("src/in/z", "synced");
+    host.write("src/folder", "refused");
     host.up();
+    host.exec("s", "mkdir -p /app/folder/own");
     let _watch = host.start(&["watch", "--no-up"]);
     let shows = |text| until(WAIT_TIMEOUT, text, || host.exec("s", "cat /app/in/* || true").trim() == text);
     shows("mountedsynced");
+    host.exec("s", "rmdir /app/folder/own");
     std::fs::remove_dir_all(host.folder().join("src/in")).unwrap();
     shows("mounted");
 }

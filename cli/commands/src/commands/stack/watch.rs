@@ -232,6 +232,10 @@ impl<'a> Watcher<'a> {
                         restart_tasks(self.client, &self.loaded.spec.name, &[], vec![task.id.clone()]).await;
                     }
                     Ok(()) => {}
+                    // Repeating it would not help, and later changes must still arrive.
+                    Err(error) if !error.is_unavailable() && task.status.state == TaskState::Running => {
+                        printer::message(&format!("warning: {}: {error}", task.container_name));
+                    }
                     Err(error) => {
                         self.containers.remove(&task.status.container);
                         tracing::debug!(container = task.container_name, %error, "files are not copied yet");
