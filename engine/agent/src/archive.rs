@@ -1,6 +1,7 @@
 //! Opens the archives that clients copy into containers.
 
-use std::io::{self, BufReader, Cursor, Read, Seek};
+use std::fs::File;
+use std::io::{self, BufReader, Cursor, Read, Seek, Write};
 use std::path::Path;
 
 use orch_engine::copy::verify_entries;
@@ -15,19 +16,43 @@ pub(crate) fn uncompressed(mut body: impl Read + 'static, scratch: &Path) -> io:
     let mut head = Vec::new();
     (&mut body).take(TAR_MAGIC.end as u64).read_to_end(&mut head)?;
     let is_plain = head.get(TAR_MAGIC) == Some(b"ustar");
-    let mut whole: Box<dyn Read> = Box::new(Cursor::new(head).chain(body));
+    let whole: Box<dyn Read> = Box::new(Cursor::new(head).chain(body));
     if is_plain {
         return Ok(whole);
     }
     let mut file = tempfile::tempfile_in(scratch)?;
-    io::copy(&mut whole, &mut file)?;
-    let mut content = || {
-        file.rewind()?;
-        decompress(BufReader::new(file.try_clone()?))
-    };
-    let mut trial = content()?;
+    // Stored as it is verified, so that damage or a limit ends the upload at once.
+    let mut trial = decompress(BufReader::new(Tee { source: whole, copy: &file }))?;
     verify_entries(&mut trial)?;
     verify_checksum(&mut trial)?;
     drop(trial);
-    Ok(Box::new(content()?))
+    file.rewind()?;
+    Ok(Box::new(decompress(BufReader::new(file))?))
+}
+
+/// Writes all that is read to a file.
+struct Tee<'a> {
+    source: Box<dyn Read>,
+    copy: &'a File,
+}
+
+impl Read for Tee<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let count = self.source.read(buffer)?;
+        self.copy.write_all(&buffer[..count]).map(|()| count)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn upload_that_is_no_archive_is_refused_before_its_end() {
+        let mut upload = tempfile::tempfile().unwrap();
+        upload.write_all(&vec![b'x'; 4 << 20]).unwrap();
+        upload.rewind().unwrap();
+        assert!(uncompressed(upload.try_clone().unwrap(), &std::env::temp_dir()).is_err());
+        assert!(upload.stream_position().unwrap() < 1 << 20);
+    }
 }
