@@ -7,13 +7,11 @@ use nix::sched::{CloneFlags, unshare};
 use nix::sys::statfs::{NSFS_MAGIC, statfs};
 
 use crate::error::NetdError;
-use crate::link::{LinkBatch, LinkSocket};
+use crate::link::{LOOPBACK_INDEX, LinkBatch, LinkSocket};
 use crate::namespace::Namespace;
 use crate::nft::relayed::RELAY_MARK;
 use crate::sysctl;
 
-/// Index of `lo` in every namespace.
-const LOOPBACK_INDEX: u32 = 1;
 /// Its only route makes every address local. Any free number works.
 const LOCAL_TABLE: u32 = 100;
 
