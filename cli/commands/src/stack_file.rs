@@ -440,6 +440,8 @@ pub(crate) struct Declared {
     pub volumes: BTreeSet<String>,
     /// Those of them that no service mounts; none with `--all-resources`.
     pub unused_volumes: BTreeSet<String>,
+    /// It is valid, and no service has a profile.
+    pub is_without_profiles: bool,
 }
 
 /// What the stack file names, as far as it can be read; `None` = the stack is given by its name alone.
@@ -469,6 +471,7 @@ pub(crate) fn declared(settings: &Settings) -> Option<Declared> {
     let mounted: BTreeSet<&str> = mounts.filter_map(|mount| mount.get("source")?.as_text()).collect();
     let unused = entries("volumes").filter(|(key, _)| !settings.all_resources && !mounted.contains(&***key));
     Some(Declared {
+        is_without_profiles: loaded.spec.is_some() && loaded.profiles.is_empty(),
         unused_volumes: unused.filter_map(|(_, volume)| Some(volume.node.get("name")?.as_text()?.to_owned())).collect(),
         services: entries("services").map(|(name, _)| name.to_string()).collect(),
         built: built.map(|(name, _)| name.to_string()).collect(),

@@ -45,8 +45,9 @@ pub(crate) async fn run(settings: &Settings, mut args: Down) -> Result<Exit> {
     }
     args.remove_orphans = args.remove_orphans.or(settings.remove_orphans.then_some(true));
     let stack = stack_file::name_to_change(settings)?;
-    let profiles = if args.services.is_empty() { stack_file::profiles(settings)? } else { None };
-    let file = File { declared: stack_file::declared(settings), profiles };
+    let declared = stack_file::declared(settings);
+    let needs_profiles = args.services.is_empty() && !declared.as_ref().is_some_and(|it| it.is_without_profiles);
+    let file = File { declared, profiles: if needs_profiles { stack_file::profiles(settings)? } else { None } };
     let nothing = || printer::message(&format!("warning: nothing to remove for stack {stack}"));
     let Some(client) = connect::connect_existing(settings)? else {
         nothing();
