@@ -5,6 +5,7 @@
 pub(crate) mod folders;
 pub(crate) mod rules;
 pub(crate) mod snapshot;
+pub(crate) mod updates;
 
 /// What has happened to a file or folder.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

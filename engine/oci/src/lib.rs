@@ -22,3 +22,6 @@ pub use inflate::{AnySource, InflateLimits, Inflated, decompress, inflate, verif
 pub use packed::{BlobSource, Packed, PackedBlob};
 pub use platform::Platform;
 pub use reference::{Reference, ReferenceError};
+
+/// In an archive that updates a container, a whiteout with this extended attribute removes no folder.
+pub const KEEP_FOLDER_ATTRIBUTE: &str = "orch.keep-folder";

@@ -15,9 +15,10 @@ use nix::sys::stat::{
 };
 use nix::sys::time::TimeSpec;
 use nix::unistd::{Gid, Uid, UnlinkatFlags, linkat, symlinkat, unlinkat};
+use orch_oci::KEEP_FOLDER_ATTRIBUTE;
 
-use super::mounts::{is_mount, remove_around_mounts};
-use super::tree::{kind, open_unfollowed};
+use super::mounts::{holds_mount, is_mount, remove_around_mounts};
+use super::tree::{is_directory, kind, open_unfollowed};
 use super::{CopyError, PATH_ITSELF, inside, pax};
 use crate::privilege::Privilege;
 use crate::root::Root;
@@ -118,6 +119,14 @@ fn extract_any(root: &Root, directory: &str, archive: &mut dyn Read, options: &C
     // Times of directories are set last, when nothing is written into them any more.
     let mut directories = Vec::new();
     let mut refused = None;
+    // An update goes on after a refusal, since its other files are not sent again. Returns whether the step has succeeded.
+    let mut defer = |outcome: Result<(), CopyError>| match outcome {
+        Err(error @ (CopyError::Inside { .. } | CopyError::NotKept(_))) if options.update => {
+            refused.get_or_insert(error);
+            Ok(false)
+        }
+        outcome => outcome.map(|()| true),
+    };
     let mut buffer = vec![0; COPY_BUFFER_BYTES];
     while let Some(entry) = archive.next().map_err(|error| CopyError::Archive(error.into()))? {
         let path = relative(Path::new(OsStr::from_bytes(&entry.path)))?;
@@ -143,22 +152,17 @@ fn extract_any(root: &Root, directory: &str, archive: &mut dyn Read, options: &C
         if options.update
             && let Some(removed) = name.as_bytes().strip_prefix(WHITEOUT_PREFIX)
         {
-            remove_entry(root, parent, OsStr::from_bytes(removed))?;
+            let keeps_folder = entry.xattrs.iter().any(|(name, _)| name == KEEP_FOLDER_ATTRIBUTE.as_bytes());
+            defer(remove_entry(root, parent, OsStr::from_bytes(removed), keeps_folder))?;
             continue;
         }
-        let parent = make_directory(root, parent)?;
         let name = CString::new(name.as_bytes()).map_err(|_| CopyError::Outside(path.clone()))?;
-        let place = Place { root, places: &places, parent: &parent, name: &name, options };
-        let fill = |file: &File| copy_content(&mut archive, &entry, file, &mut buffer);
-        match place.put(&entry, fill).map_err(|e| e.on(root, &parent, &target)) {
-            // The other files of an update are not sent again.
-            Err(error @ (CopyError::Inside { .. } | CopyError::NotKept(_))) if options.update => {
-                refused.get_or_insert(error);
-                continue;
-            }
-            outcome => outcome?,
-        }
-        if entry.kind == Kind::Directory {
+        let written = make_directory(root, parent).and_then(|parent| {
+            let place = Place { root, places: &places, parent: &parent, name: &name, options };
+            let fill = |file: &File| copy_content(&mut archive, &entry, file, &mut buffer);
+            place.put(&entry, fill).map_err(|e| e.on(root, &parent, &target))
+        });
+        if defer(written)? && entry.kind == Kind::Directory {
             directories.push((target, modified(&entry), default_acl(&entry)));
         }
     }
@@ -175,13 +179,14 @@ fn extract_any(root: &Root, directory: &str, archive: &mut dyn Read, options: &C
 }
 
 /// Removes a name and everything below it, if it exists.
-fn remove_entry(root: &Root, directory: &Path, name: &OsStr) -> Result<(), CopyError> {
+fn remove_entry(root: &Root, directory: &Path, name: &OsStr, keeps_folder: bool) -> Result<(), CopyError> {
     if matches!(name.as_bytes(), b"" | b"." | b"..") {
         return Err(CopyError::Outside(directory.join(name)));
     }
-    let removed = root
-        .open(directory, OFlag::O_PATH | OFlag::O_DIRECTORY)
-        .and_then(|parent| remove_around_mounts(&parent, &CString::new(name.as_bytes())?));
+    let removed = root.open(directory, OFlag::O_PATH | OFlag::O_DIRECTORY).and_then(|parent| {
+        let name = CString::new(name.as_bytes())?;
+        if keeps_folder && is_directory(&parent, &name) { Ok(()) } else { remove_around_mounts(&parent, &name) }
+    });
     match removed {
         Err(e) if matches!(e.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Ok(()),
         other => other.map_err(inside("remove", directory.join(name))),
@@ -252,6 +257,10 @@ impl Failure {
     }
 }
 
+fn busy(reason: &str) -> Failure {
+    io::Error::new(io::ErrorKind::ResourceBusy, reason).into()
+}
+
 fn modified(entry: &Entry) -> TimeSpec {
     TimeSpec::new(entry.mtime.0, entry.mtime.1.into())
 }
@@ -285,10 +294,9 @@ impl Place<'_> {
     fn put(&self, entry: &Entry, fill: impl FnOnce(&File) -> Result<(), Failure>) -> Result<(), Failure> {
         let (uid, gid) =
             if self.options.update { self.present_owner()? } else { owner(self.root, self.options, entry)? };
-        let merges = || entry.kind == Kind::Directory && self.is_directory();
+        let merges = || entry.kind == Kind::Directory && is_directory(self.parent, self.name);
         if is_mount(self.parent, self.name) && !merges() {
-            let busy = io::Error::new(io::ErrorKind::ResourceBusy, "it is a mount, which cannot be replaced");
-            return if self.options.update { Ok(()) } else { Err(busy.into()) };
+            return Err(busy("it is a mount, which cannot be replaced"));
         }
         if entry.kind == Kind::Directory {
             self.clear_destination(true)?;
@@ -362,7 +370,7 @@ impl Place<'_> {
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
         let new = CString::new(format!(".orch-new-{}-{number}", std::process::id())).map_err(io::Error::from)?;
         let replaced = create(&new).and_then(|()| {
-            if self.is_directory() {
+            if is_directory(self.parent, self.name) {
                 self.clear_destination(false)?;
             }
             Ok(renameat(self.parent, new.as_c_str(), self.parent, self.name.as_c_str())?)
@@ -370,10 +378,6 @@ impl Place<'_> {
         // Also after success: renaming does nothing if both names are links to one file.
         let _ = unlinkat(self.parent, new.as_c_str(), UnlinkatFlags::NoRemoveDir);
         replaced
-    }
-
-    fn is_directory(&self) -> bool {
-        open_unfollowed(self.parent, self.name).is_ok_and(|(_, stat)| kind(&stat) == SFlag::S_IFDIR)
     }
 
     fn create_file(&self, name: &CStr, fill: impl FnOnce(&File) -> Result<(), Failure>) -> Result<File, Failure> {
@@ -426,6 +430,9 @@ impl Place<'_> {
             return Ok(unlinkat(self.parent, self.name.as_c_str(), UnlinkatFlags::RemoveDir)?);
         }
         if self.options.update || self.options.replace_kinds && is_directory {
+            if holds_mount(self.parent, self.name, 0)? {
+                return Err(busy("it holds a mount, which cannot be replaced"));
+            }
             return Ok(remove_around_mounts(self.parent, self.name)?);
         }
         if directory != is_directory && !self.options.replace_kinds {

@@ -9,11 +9,28 @@ use nix::errno::Errno;
 use nix::unistd::{UnlinkatFlags, unlinkat};
 
 use super::PATH_ITSELF;
-use super::tree::{MAX_COPY_DEPTH, names, open_unfollowed};
+use super::tree::{MAX_COPY_DEPTH, is_directory, names, open_unfollowed};
 use crate::sys::{beneath, own, raw};
 
 pub(super) fn is_mount(parent: &OwnedFd, name: &CStr) -> bool {
     beneath::open(parent.as_raw_fd(), name, PATH_ITSELF.bits(), 0, raw::NO_XDEV).map(own).err() == Some(Errno::EXDEV)
+}
+
+/// Whether there is a mount below a name.
+pub(super) fn holds_mount(parent: &OwnedFd, name: &CStr, depth: usize) -> io::Result<bool> {
+    if !is_directory(parent, name) {
+        return Ok(false);
+    }
+    if depth > MAX_COPY_DEPTH {
+        return Err(Errno::ENAMETOOLONG.into());
+    }
+    let (directory, _) = open_unfollowed(parent, name)?;
+    for child in names(&directory)? {
+        if is_mount(&directory, &child) || holds_mount(&directory, &child, depth + 1)? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Removes a name with everything below it, except for mounts and the directories that lead to them.

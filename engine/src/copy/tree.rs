@@ -153,6 +153,11 @@ pub(crate) fn kind(stat: &FileStat) -> SFlag {
     SFlag::from_bits_truncate(stat.st_mode & SFlag::S_IFMT.bits())
 }
 
+/// Whether a name is a directory, and no link to one.
+pub(super) fn is_directory(parent: &OwnedFd, name: &CStr) -> bool {
+    open_unfollowed(parent, name).is_ok_and(|(_, stat)| kind(&stat) == SFlag::S_IFDIR)
+}
+
 fn copy_level(from: &OwnedFd, to: &Rc<OwnedFd>, copier: &mut Copier, depth: usize) -> io::Result<()> {
     if depth > MAX_COPY_DEPTH {
         return Err(Errno::ENAMETOOLONG.into());

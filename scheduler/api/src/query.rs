@@ -182,7 +182,7 @@ pub struct UnpackQuery {
     pub owners: bool,
     /// Follow a symbolic link at the end of the path.
     pub follow: bool,
-    /// Entries named `.wh.NAME` remove NAME, and files get the owner of what they replace.
+    /// Entries named `.wh.NAME` remove NAME (no folder if they have the attribute `orch.keep-folder`), and files get the owner of what they replace.
     pub update: bool,
     /// `false` lets a file replace a folder, and a folder a file.
     pub keep_kinds: Option<bool>,

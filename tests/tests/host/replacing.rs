@@ -1,5 +1,6 @@
 //! What `cp`, `watch` and `ADD` keep when an archive is damaged or meets a mount.
 
+use nix::sys::signal::Signal;
 use orch_tests::host::Host;
 use orch_tests::machine::Place;
 use orch_tests::wait::{WAIT_TIMEOUT, until};
@@ -125,7 +126,47 @@ services:
     let _watch = host.start(&["watch", "--no-up"]);
     let shows = |text| until(WAIT_TIMEOUT, text, || host.exec("s", "cat /app/in/* || true").trim() == text);
     shows("mountedsynced");
-    host.exec("s", "rmdir /app/folder/own");
+    std::fs::remove_file(host.folder().join("src/folder")).unwrap();
     std::fs::remove_dir_all(host.folder().join("src/in")).unwrap();
     shows("mounted");
+    assert_eq!(host.exec("s", "ls /app/folder").trim(), "own");
+}
+
+#[test]
+fn watch_neither_writes_nor_removes_through_a_link_that_was_a_folder_at_some_time() {
+    let host = Host::with_busybox();
+    host.stack(
+        "volumes: {app: {}}
+services:
+  s:
+    image: busybox
+    command: sleep infinity
+    stop_grace_period: 0s
+    volumes: ['app:/app']
+    tmpfs: [/app/memory]
+    develop: {watch: [{path: src, action: sync, target: /app}]}",
+    );
+    host.write("src/first", "");
+    host.up();
+    host.exec("s", "mkdir /app/own; echo own >/app/own/f");
+    let watch = host.start(&["watch", "--no-up"]);
+    watch.says("watching the files of s");
+    let shows = |path: &str, text: &str| {
+        until(WAIT_TIMEOUT, text, || host.exec("s", &format!("cat /app/{path} 2>/dev/null || true")).trim() == text);
+        assert_eq!(host.exec("s", "cat /app/own/f").trim(), "own");
+    };
+    for (change, text) in
+        [("ln -s own x", "own"), ("rm x; mkdir x; echo new >x/f", "new"), ("rm -r x; ln -s own x", "own")]
+    {
+        // Both steps arrive as one change.
+        watch.signal(Signal::SIGSTOP);
+        host.sh(Place::Host, &format!("cd {}/src; {change}", host.folder().display()));
+        watch.signal(Signal::SIGCONT);
+        shows("x/f", text);
+    }
+    // The stopped container refuses this file, so it gets all updates again when it runs.
+    host.orch(&["stop"]).ok();
+    host.write("src/memory/f", "late");
+    host.orch(&["start"]).ok();
+    shows("memory/f", "late");
 }

@@ -9,8 +9,9 @@ use orch_dockerfile::problem::Problem;
 use orch_spec::model::{MountSource, MountSpec, ServiceSpec, WatchAction, WatchRule};
 
 use super::Change;
+use super::updates::{self, Files, Update};
 
-/// Files that editors and tools create for a moment, as in Compose, and git's own.
+/// Files that editors and tools create for a moment, as in Compose, git's own, and whiteouts, which would remove another file.
 const IGNORED_EVERYWHERE: &str = "\
 **/*___jb_old___
 **/*___jb_tmp___
@@ -26,6 +27,7 @@ const IGNORED_EVERYWHERE: &str = "\
 **/.*.kate-swp
 **/*-go-tmp-umask
 **/.git
+**/.wh.*
 ";
 
 /// Patterns that are relative to a folder.
@@ -160,8 +162,8 @@ pub(crate) struct Changed {
 pub(crate) struct Work {
     /// Build the image, and recreate the containers if it has changed.
     pub rebuild: bool,
-    /// Files to copy or to remove, by path in the container, with the file on this host. A removed one has none.
-    pub files: BTreeMap<String, Option<PathBuf>>,
+    /// Files to copy or to remove.
+    pub files: Files,
     /// Those that a process reads only when it starts.
     pub restart: bool,
     /// Rules whose command is to be run, by index.
@@ -180,7 +182,8 @@ pub(crate) fn work(rules: &[Rule], changes: &[Changed]) -> BTreeMap<String, Work
                 // The folder that is synchronised stays when it is removed here, as during a switch of branches.
                 let Some(target) = rule.target(path, *is_folder) else { continue };
                 if !rule.reaches_mount(Path::new(&target), *change) {
-                    own.files.insert(target, (*change == Change::Written).then(|| path.clone()));
+                    let source = (*change == Change::Written).then(|| path.clone());
+                    own.files.insert(target, Update { source, is_folder: *is_folder, has_changed_kind: false });
                 }
             }
             match rule.watch.action {
@@ -202,7 +205,7 @@ impl Work {
     pub(crate) fn add(&mut self, mut other: Self) {
         self.rebuild |= other.rebuild;
         self.restart |= other.restart;
-        self.files.append(&mut other.files);
+        updates::merge(&mut self.files, other.files);
         self.commands.append(&mut other.commands);
     }
 }
@@ -238,7 +241,7 @@ mod tests {
         let mut words = Vec::new();
         for work in work(&rules, &changes.collect::<Vec<_>>()).into_values() {
             for (target, file) in &work.files {
-                words.push(format!("{}{target}", if file.is_some() { '+' } else { '-' }));
+                words.push(format!("{}{target}", if file.source.is_some() { '+' } else { '-' }));
             }
             words.extend(work.rebuild.then(|| "rebuild".to_owned()));
             words.extend(work.restart.then(|| "restart".to_owned()));
@@ -299,7 +302,8 @@ mod tests {
         ] {
             assert_eq!(work_for(&sync(keys.clone()), ignore_file, all), expected, "{keys} {ignore_file}");
         }
-        let temporary = "+/p/src/.a.py.swp +/p/src/4913 +/p/src/a.py~ +/p/src/.git/HEAD +/p/src/.idea/x";
+        let temporary =
+            "+/p/src/.a.py.swp +/p/src/4913 +/p/src/a.py~ +/p/src/.git/HEAD +/p/src/.idea/x +/p/src/.wh.a.py";
         assert_eq!(work_for(&sync(serde_json::json!({})), "", temporary), "");
     }
 

@@ -50,6 +50,9 @@ impl Snapshot {
             changes.extend(self.forget(path));
             return changes;
         };
+        if self.files.get(path).is_some_and(|before| before.is_folder != now.is_folder) {
+            changes.extend(self.forget(path));
+        }
         let before = self.files.insert(path.to_owned(), now);
         if before.is_none_or(|before| !before.is_same(&now) || (is_written && !now.is_folder)) {
             changes.push(Changed { path: path.to_owned(), change: Change::Written, is_folder: now.is_folder });
@@ -124,7 +127,7 @@ mod tests {
             ("/a/sub/y 1", "+/a/sub/y"),
             ("/a.txt 1", "+/a.txt"),
             // A folder becomes a file, and a file goes.
-            ("/a/sub 1", "-/a/sub/y +/a/sub"),
+            ("/a/sub 1", "-/a/sub/y -/a/sub +/a/sub"),
             ("/a/x -", "-/a/x"),
             ("/a/x -", ""),
             ("/a -", "-/a/sub -/a"),

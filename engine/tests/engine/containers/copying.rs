@@ -130,6 +130,19 @@ fn copy_both_ways(user_namespace: UserNamespace) {
 }
 
 #[test]
+fn file_over_a_folder_that_holds_a_mount_removes_nothing() {
+    let host = Host::new();
+    let (mut config, _directory) = host.controlled("echo kept >/folder/own; echo up; sleep 1000");
+    config.mounts.push(Mount { target: "/folder/deep/mount".to_owned(), ..config.mounts[0].clone() });
+    let id = host.start(config);
+    eventually("it is up", || host.output(&id) == "up\n");
+    let options = CopyIn { replace_kinds: true, ..CopyIn::default() };
+    let error = host.engine().copy_in(&id, "/", pack(&[("folder", "file")]).as_slice(), &options).unwrap_err();
+    assert!(chain(&error).contains("holds a mount"), "{}", chain(&error));
+    assert_eq!(std::fs::read_to_string(upper(&host, &id).join("folder/own")).unwrap(), "kept\n");
+}
+
+#[test]
 fn copying_sees_the_mounts_of_a_running_container() {
     let host = Host::new();
     let (config, directory) = host.controlled("echo up; sleep 1000");

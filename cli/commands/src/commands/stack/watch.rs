@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow};
 use futures_util::future::{LocalBoxFuture, OptionFuture, join_all};
-use orch_api::client::Client;
+use orch_api::client::{Client, ClientError};
 use orch_api::control::{ActRequest, Action, TaskView};
 use orch_api::node::ExecRequest;
 use orch_api::routes;
@@ -23,7 +23,6 @@ use orch_spec::assignment::{DesiredTask, TaskState};
 use orch_spec::model::{HookSpec, WatchAction};
 use tokio::sync::mpsc;
 
-use self::sync::Files;
 use super::apply;
 use super::follow::Watch as StackWatch;
 use crate::args::Watch;
@@ -36,6 +35,7 @@ use crate::settings::{Progress, Settings};
 use crate::stack_file::{self, Loaded};
 use crate::watch::folders;
 use crate::watch::rules::{self, Changed, Rule, Work};
+use crate::watch::updates::{self, Files};
 
 /// Builds, restarts and commands begin after this time without a change. Switching branches leaves shorter gaps.
 const BURST_GAP: Duration = Duration::from_millis(100);
@@ -196,7 +196,7 @@ impl<'a> Watcher<'a> {
         }
         let begun = Instant::now();
         let copied = self.copied.entry(service.to_owned()).or_default();
-        copied.files.extend(files.clone());
+        updates::merge(&mut copied.files, files.clone());
         copied.restart |= restart;
         let containers: Vec<TaskView> =
             self.containers_of(service).into_iter().filter(|t| self.containers.contains(&t.status.container)).collect();
@@ -207,7 +207,7 @@ impl<'a> Watcher<'a> {
             match result {
                 Ok(()) => count += 1,
                 // All files are copied again when the stack's next change arrives, as after a restart of the agent.
-                Err(error) if error.is_unavailable() => drop(self.containers.remove(&task.status.container)),
+                Err(error) if may_succeed_later(task, &error) => drop(self.containers.remove(&task.status.container)),
                 Err(error) => printer::message(&format!("warning: {}: {error}", task.container_name)),
             }
         }
@@ -228,22 +228,26 @@ impl<'a> Watcher<'a> {
                     continue;
                 };
                 match sync::copy(self.client, &task.status.container, files.clone()).await {
-                    Ok(()) if *restart && task.status.state == TaskState::Running => {
-                        restart_tasks(self.client, &self.loaded.spec.name, &[], vec![task.id.clone()]).await;
-                    }
                     Ok(()) => {}
-                    // Repeating it would not help, and later changes must still arrive.
-                    Err(error) if !error.is_unavailable() && task.status.state == TaskState::Running => {
-                        printer::message(&format!("warning: {}: {error}", task.container_name));
-                    }
-                    Err(error) => {
+                    Err(error) if may_succeed_later(&task, &error) => {
                         self.containers.remove(&task.status.container);
                         tracing::debug!(container = task.container_name, %error, "files are not copied yet");
+                        continue;
                     }
+                    // The other files have arrived.
+                    Err(error) => printer::message(&format!("warning: {}: {error}", task.container_name)),
+                }
+                if *restart && task.status.state == TaskState::Running {
+                    restart_tasks(self.client, &self.loaded.spec.name, &[], vec![task.id.clone()]).await;
                 }
             }
         }
     }
+}
+
+/// Whether a failed copy is worth repeating: the agent may return, and a container gets its tmpfs when it starts.
+fn may_succeed_later(task: &TaskView, error: &ClientError) -> bool {
+    error.is_unavailable() || task.status.state != TaskState::Running
 }
 
 /// `web  copied src/app.py  12 ms`.
@@ -252,7 +256,7 @@ fn copied_text(service: &str, files: &Files, containers: usize, time: Duration) 
     let mut names: Vec<String> = files
         .iter()
         .take(NAMES_SHOWN_MAX)
-        .map(|(path, file)| if file.is_some() { name(path) } else { format!("{} (removed)", name(path)) })
+        .map(|(path, file)| if file.source.is_some() { name(path) } else { format!("{} (removed)", name(path)) })
         .collect();
     if files.len() > NAMES_SHOWN_MAX {
         names.push(format!("{} more", files.len() - NAMES_SHOWN_MAX));

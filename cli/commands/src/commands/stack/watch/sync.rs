@@ -1,19 +1,17 @@
 //! Copies changed files into a container: one archive that also removes files.
 
-use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::{Context, Result};
 use orch_api::client::{Client, ClientError};
 use orch_api::query::UnpackQuery;
 use orch_api::routes;
+use orch_oci::KEEP_FOLDER_ATTRIBUTE;
 use tar::{Builder, EntryType, Header};
 
 use crate::commands::chunks::chunks;
-
-/// Files by absolute path in the container, with the file on this host; removed ones have none.
-pub(super) type Files = BTreeMap<String, Option<PathBuf>>;
+use crate::watch::updates::Files;
 
 /// Copies files into a container.
 ///
@@ -32,12 +30,16 @@ pub(super) async fn copy(client: &Client, container: &str, files: Files) -> Resu
 fn pack(writer: impl Write, files: &Files) -> Result<()> {
     let mut builder = Builder::new(writer);
     // First, because a file may take the place of a folder.
-    for target in files.iter().filter(|(_, file)| file.is_none()).map(|(target, _)| Path::new(target)) {
+    for (target, update) in files.iter().filter(|(_, update)| update.source.is_none() || update.has_changed_kind) {
+        if update.source.is_some() || !update.is_folder {
+            builder.append_pax_extensions([(format!("SCHILY.xattr.{KEEP_FOLDER_ATTRIBUTE}").as_str(), &b"1"[..])])?;
+        }
+        let target = Path::new(target);
         let name = target.file_name().unwrap_or_default().to_string_lossy();
         add(&mut builder, EntryType::Regular, &target.with_file_name(format!(".wh.{name}")), None, io::empty())?;
     }
-    for (target, file) in files {
-        let Some(file) = file else { continue };
+    for (target, update) in files {
+        let Some(file) = &update.source else { continue };
         match pack_file(&mut builder, Path::new(target), file) {
             // Removed since: the next change says so.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -93,6 +95,7 @@ fn relative(target: &Path) -> &Path {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::watch::updates::Update;
 
     #[test]
     fn archive_removes_first_and_skips_what_is_gone() {
@@ -101,13 +104,15 @@ mod tests {
         std::fs::write(path("a.py"), "one").unwrap();
         std::fs::create_dir(path("lib")).unwrap();
         std::os::unix::fs::symlink("a.py", path("link")).unwrap();
-        let files = Files::from([
+        let files = [
             ("/app/a.py".to_owned(), Some(path("a.py"))),
             ("/app/lib".to_owned(), Some(path("lib"))),
             ("/app/link".to_owned(), Some(path("link"))),
             ("/app/missing".to_owned(), Some(path("missing"))),
             ("/app/old.py".to_owned(), None),
-        ]);
+        ];
+        let update = |(target, source)| (target, Update { source, is_folder: false, has_changed_kind: false });
+        let files = Files::from(files.map(update));
         let mut archive = Vec::new();
         pack(&mut archive, &files).unwrap();
         let mut archive = tar::Archive::new(archive.as_slice());
