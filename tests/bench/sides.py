@@ -127,14 +127,17 @@ class Orch(Side):
                     found[kind].append(pid)
         return found
 
-    def close(self):
-        self.down()
+    def stop_agent(self) -> None:
         for pid in self.processes()["daemon"]:
             os.kill(int(pid), 15)
             for _ in range(500):
                 if not Path(f"/proc/{pid}").exists():
                     break
                 time.sleep(0.02)
+
+    def close(self):
+        self.down()
+        self.stop_agent()
         subprocess.run(["umount", "-l", self.folder], check=False)
 
 
