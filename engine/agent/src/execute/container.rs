@@ -170,8 +170,7 @@ pub(super) fn stop_container(shared: &Arc<Shared>, id: &TaskId, by_request: bool
         let timeout = task.as_ref().and_then(|t| t.stop_timeout);
         state.observed.tasks.entry(id.clone()).and_modify(|seen| seen.is_in_grace_period = timeout != Some(0));
         drop(state);
-        let is_removed = task.is_some_and(|task| task.desired == DesiredTask::Removed);
-        if is_removed {
+        if task.is_some_and(|task| task.desired == DesiredTask::Removed) {
             shared.engine.expect_removal(&container);
         }
         if let Err(e) = shared.engine.stop(&container, signal, timeout)
@@ -181,10 +180,6 @@ pub(super) fn stop_container(shared: &Arc<Shared>, id: &TaskId, by_request: bool
             succeeded = false;
         }
         refresh(shared, &container);
-        if is_removed && succeeded {
-            // The kernel frees the namespace while other containers still stop. The removal repeats this if it fails.
-            remove_sandbox(shared, id);
-        }
     }
     finish(shared, id);
     succeeded
