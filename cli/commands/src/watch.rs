@@ -1,7 +1,8 @@
 //! Watches source files for `develop.watch`: which files have changed, and what that causes.
 //!
-//! [`rules`] and [`snapshot`] are pure; [`folders`] reads the kernel's events.
+//! [`rules`], [`backlog`] and [`snapshot`] are pure; [`folders`] reads the kernel's events.
 
+pub(crate) mod backlog;
 pub(crate) mod folders;
 pub(crate) mod rules;
 pub(crate) mod snapshot;

@@ -164,9 +164,45 @@ services:
         watch.signal(Signal::SIGCONT);
         shows("x/f", text);
     }
-    // The stopped container refuses this file, so it gets all updates again when it runs.
+    // Each run has an empty tmpfs.
     host.orch(&["stop"]).ok();
     host.write("src/memory/f", "late");
     host.orch(&["start"]).ok();
     shows("memory/f", "late");
+    host.orch(&["restart"]).ok();
+    shows("memory/f", "late");
+}
+
+#[test]
+fn watch_repeats_its_updates_only_in_a_new_volume() {
+    let host = Host::with_busybox();
+    host.stack(
+        "volumes: {named: {}}
+services:
+  s:
+    image: busybox
+    command: sleep infinity
+    stop_grace_period: 0s
+    volumes: ['named:/app/named', /app/anonymous, './host:/bound']
+    develop: {watch: [{path: src, action: sync, target: /app}, {path: src/named, action: sync, target: /bound}]}",
+    );
+    host.write("src/named/removed", "");
+    host.up();
+    let watch = host.start(&["watch", "--no-up"]);
+    watch.says("watching the files of s");
+    let read = "echo $(cat /app/anonymous/* /app/named/* /bound/* /app/z 2>/dev/null)";
+    let shows = |text| until(WAIT_TIMEOUT, text, || host.exec("s", read).trim() == text);
+    std::fs::remove_file(host.folder().join("src/named/removed")).unwrap();
+    for file in ["src/anonymous/f", "src/named/f", "src/z"] {
+        host.write(file, "sent ");
+    }
+    shows("sent sent sent sent");
+    host.write("src/z", "last");
+    shows("sent sent sent last");
+    host.exec("s", "echo own | tee /app/*/f /bound/f /app/named/removed");
+    host.orch(&["up", "-d", "--force-recreate"]).ok();
+    shows("own own own own last");
+    host.orch(&["down", "-v"]).ok();
+    host.up();
+    shows("sent sent own last");
 }

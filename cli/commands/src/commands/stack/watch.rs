@@ -3,6 +3,7 @@
 //! Files are copied as soon as they have changed. Builds, restarts and commands wait until no more changes come, so that a switch of
 //! branches causes one of each.
 
+mod mounts;
 mod sync;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,6 +16,7 @@ use anyhow::{Result, anyhow};
 use futures_util::future::{LocalBoxFuture, OptionFuture, join_all};
 use orch_api::client::{Client, ClientError};
 use orch_api::control::{ActRequest, Action, TaskView};
+use orch_api::error::ErrorCode;
 use orch_api::node::ExecRequest;
 use orch_api::routes;
 use orch_api::stream::{Kind, read_frame};
@@ -33,9 +35,10 @@ use crate::printer;
 use crate::progress::{ObservedStack, ProgressWriter};
 use crate::settings::{Progress, Settings};
 use crate::stack_file::{self, Loaded};
+use crate::watch::backlog::{Backlog, Mount, Pending};
 use crate::watch::folders;
 use crate::watch::rules::{self, Changed, Rule, Work};
-use crate::watch::updates::{self, Files};
+use crate::watch::updates::Files;
 
 /// Builds, restarts and commands begin after this time without a change. Switching branches leaves shorter gaps.
 const BURST_GAP: Duration = Duration::from_millis(100);
@@ -66,19 +69,11 @@ pub(crate) struct Watcher<'a> {
     prune: bool,
     rules: Arc<Vec<Rule>>,
     changes: mpsc::UnboundedReceiver<Vec<Changed>>,
-    /// All files copied since the beginning, by service: a new container gets them too.
-    copied: BTreeMap<String, Copied>,
-    /// Containers that have them.
-    containers: BTreeSet<String>,
+    /// By service.
+    backlogs: BTreeMap<String, Backlog>,
+    /// By container.
+    mounts: BTreeMap<String, Vec<Mount>>,
     observed: ObservedStack,
-}
-
-/// The files copied into the containers of a service.
-#[derive(Default)]
-struct Copied {
-    files: Files,
-    /// A container reads some of them only when it starts.
-    restart: bool,
 }
 
 impl<'a> Watcher<'a> {
@@ -95,19 +90,19 @@ impl<'a> Watcher<'a> {
     ) -> Result<Self> {
         let rules = Arc::new(rules_of(loaded, services)?);
         let (present, changes) = folders::watch(rules.clone())?;
-        let mut copied: BTreeMap<String, Copied> = BTreeMap::new();
+        let mut backlogs: BTreeMap<String, Backlog> = BTreeMap::new();
         if rules.iter().any(|rule| rule.watch.initial_sync) {
             let initial: Vec<Changed> =
                 present.into_iter().filter(|file| is_copied_initially(&rules, &file.path)).collect();
             for (service, work) in rules::work(&rules, &initial) {
                 // Another service may watch the same files without asking for this.
                 if rules.iter().any(|rule| rule.watch.initial_sync && rule.service == service) {
-                    copied.insert(service, Copied { files: work.files, restart: work.restart });
+                    backlogs.entry(service).or_default().add(&Pending { files: work.files, restart: work.restart });
                 }
             }
         }
-        let (containers, observed) = (BTreeSet::new(), ObservedStack::default());
-        Ok(Self { settings, client, loaded, prune, rules, changes, copied, containers, observed })
+        let (mounts, observed) = (BTreeMap::new(), ObservedStack::default());
+        Ok(Self { settings, client, loaded, prune, rules, changes, backlogs, mounts, observed })
     }
 
     /// Carries out the rules until an error. `shows_stack`: prints what happens to the containers.
@@ -133,7 +128,7 @@ impl<'a> Watcher<'a> {
                     if std::mem::take(&mut is_first) {
                         printer::message(&self.summary());
                     }
-                    self.supply_new_containers().await;
+                    self.catch_up().await;
                 }
                 changed = self.changes.recv() => {
                     let Some(mut changed) = changed else { return Err(anyhow!("watching the files ended unexpectedly")) };
@@ -195,59 +190,69 @@ impl<'a> Watcher<'a> {
             return;
         }
         let begun = Instant::now();
-        let copied = self.copied.entry(service.to_owned()).or_default();
-        updates::merge(&mut copied.files, files.clone());
-        copied.restart |= restart;
-        let containers: Vec<TaskView> =
-            self.containers_of(service).into_iter().filter(|t| self.containers.contains(&t.status.container)).collect();
-        let results =
-            join_all(containers.iter().map(|task| sync::copy(self.client, &task.status.container, files.clone())));
-        let mut count = 0;
-        for (task, result) in containers.iter().zip(results.await) {
-            match result {
-                Ok(()) => count += 1,
-                // All files are copied again when the stack's next change arrives, as after a restart of the agent.
-                Err(error) if may_succeed_later(task, &error) => drop(self.containers.remove(&task.status.container)),
-                Err(error) => printer::message(&format!("warning: {}: {error}", task.container_name)),
-            }
-        }
+        let new = Pending { files, restart };
+        self.backlogs.entry(service.to_owned()).or_default().add(&new);
+        let count = self.deliver(service, restart).await;
         if count > 0 && self.settings.progress != Progress::Quiet {
-            printer::message(&copied_text(service, &files, count, begun.elapsed()));
+            printer::message(&copied_text(service, &new.files, count, begun.elapsed()));
         }
     }
 
-    /// Copies all files of this session into containers that are new.
-    async fn supply_new_containers(&mut self) {
-        let services: BTreeSet<String> = self.rules.iter().map(|rule| rule.service.clone()).collect();
-        for service in services {
-            for task in self.containers_of(&service) {
-                if !self.containers.insert(task.status.container.clone()) {
-                    continue;
-                }
-                let Some(Copied { files, restart }) = self.copied.get(&service).filter(|c| !c.files.is_empty()) else {
-                    continue;
-                };
-                match sync::copy(self.client, &task.status.container, files.clone()).await {
-                    Ok(()) => {}
-                    Err(error) if may_succeed_later(&task, &error) => {
-                        self.containers.remove(&task.status.container);
-                        tracing::debug!(container = task.container_name, %error, "files are not copied yet");
-                        continue;
-                    }
-                    // The other files have arrived.
+    /// Copies what containers lack after a change of the stack.
+    async fn catch_up(&mut self) {
+        self.mounts.retain(|container, _| self.observed.tasks.values().any(|task| task.status.container == *container));
+        for service in self.backlogs.keys().cloned().collect::<Vec<_>>() {
+            self.deliver(&service, false).await;
+        }
+    }
+
+    /// Copies the backlog of a service. Returns how many of its containers are up to date.
+    async fn deliver(&mut self, service: &str, restart_follows: bool) -> usize {
+        let mut containers = Vec::new();
+        for task in self.containers_of(service) {
+            let container = &task.status.container;
+            if !self.mounts.contains_key(container) {
+                match mounts::read(self.client, &task).await {
+                    Ok(mounts) => drop(self.mounts.insert(container.clone(), mounts)),
+                    Err(error) if may_succeed_later(&error) => {}
                     Err(error) => printer::message(&format!("warning: {}: {error}", task.container_name)),
                 }
-                if *restart && task.status.state == TaskState::Running {
-                    restart_tasks(self.client, &self.loaded.spec.name, &[], vec![task.id.clone()]).await;
+            }
+            containers.extend(self.mounts.get(container).map(|mounts| (mounts::of_run(mounts.clone(), &task), task)));
+        }
+        let Some(backlog) = self.backlogs.get_mut(service) else { return 0 };
+        // A container whose start has failed is not among them, and keeps its layer.
+        backlog.retain(|mount| {
+            containers.iter().map(|(it, _)| it).chain(self.mounts.values()).any(|it| it.contains(mount))
+        });
+        let taken: Vec<Pending> = containers.iter().map(|(mounts, _)| backlog.take(mounts)).collect();
+        let copies = containers.iter().zip(&taken);
+        let results = join_all(
+            copies.clone().map(|((_, task), it)| sync::copy(self.client, &task.status.container, it.files.clone())),
+        );
+        let mut count = 0;
+        for (((mounts, task), taken), result) in copies.zip(results.await) {
+            match result {
+                Ok(()) => count += 1,
+                Err(error) if may_succeed_later(&error) => {
+                    backlog.put_back(mounts, taken);
+                    continue;
                 }
+                // The other files have arrived.
+                Err(error) => printer::message(&format!("warning: {}: {error}", task.container_name)),
+            }
+            if taken.restart && !restart_follows && task.status.state == TaskState::Running {
+                restart_tasks(self.client, &self.loaded.spec.name, &[], vec![task.id.clone()]).await;
             }
         }
+        count
     }
 }
 
-/// Whether a failed copy is worth repeating: the agent may return, and a container gets its tmpfs when it starts.
-fn may_succeed_later(task: &TaskView, error: &ClientError) -> bool {
-    error.is_unavailable() || task.status.state != TaskState::Running
+/// Whether a failed copy is worth repeating: the agent may return, and the next container gets the volumes of a removed one.
+fn may_succeed_later(error: &ClientError) -> bool {
+    error.is_unavailable()
+        || matches!(error, ClientError::Refused(e) if matches!(e.code, ErrorCode::NotFound | ErrorCode::Conflict))
 }
 
 /// `web  copied src/app.py  12 ms`.

@@ -18,6 +18,9 @@ use crate::watch::updates::Files;
 /// # Errors
 /// When the agent refuses them or does not answer.
 pub(super) async fn copy(client: &Client, container: &str, files: Files) -> Result<(), ClientError> {
+    if files.is_empty() {
+        return Ok(());
+    }
     let query = UnpackQuery { path: "/".to_owned(), update: true, ..UnpackQuery::default() };
     let broken = |source: io::Error| ClientError::Broken { doing: "packing files".to_owned(), source: source.into() };
     let (reader, writer) = io::pipe().map_err(broken)?;
