@@ -257,6 +257,20 @@ fn changed_network_does_not_wait_for_containers_of_run() {
 }
 
 #[test]
+fn down_with_a_profile_off_removes_orphans_and_keeps_their_volumes() {
+    let services = [("a", ""), ("b", "profiles: [more]"), ("c", "volumes: [/data]")];
+    let host = host_with(&services, "");
+    host.orch(&["--profile", "more", "up", "-d"]).ok();
+    host.exec("c", "echo kept >/data/f");
+    write(&host, &services[..2], "");
+    host.orch(&["down", "-v"]).ok();
+    assert_eq!(running(&host), ["s-b-1"]);
+    write(&host, &services, "");
+    host.up();
+    assert_eq!(host.exec("c", "cat /data/f").trim(), "kept");
+}
+
+#[test]
 fn down_of_a_service_removes_orphans_on_request() {
     let host = host_with(&[("a", ""), ("b", ""), ("c", "")], "");
     host.up();

@@ -101,7 +101,7 @@ fn plan(args: &Down, stack: &str, view: &StackView, volumes: &[VolumeView], file
     let orphans: Vec<&String> = view.services.iter().filter(|it| is_orphan(it)).map(|it| &it.name).collect();
     let deployed = || view.services.iter().map(|service| service.name.clone());
     let scope = match (Scope::new(&args.services, view, file.profiles.as_ref()), args.remove_orphans) {
-        (Scope::Only(names), Some(true)) => {
+        (Scope::Only(names), asked) if asked.unwrap_or(args.services.is_empty()) => {
             let mut names = scope::deployed(names, view, file.declared.as_ref());
             names.extend(orphans.iter().copied().filter(|name| !args.services.contains(name)).cloned());
             Scope::Only(names)
@@ -141,7 +141,10 @@ fn plan(args: &Down, stack: &str, view: &StackView, volumes: &[VolumeView], file
     };
     let some = |names: Vec<String>| (!names.is_empty()).then(|| request(names, args.volumes));
     removal.requests = match scope {
-        Scope::Only(names) => some(names).into_iter().collect(),
+        Scope::Only(names) => {
+            let (names, others): (Vec<_>, Vec<_>) = names.into_iter().partition(is_asked);
+            some(names).into_iter().chain((!others.is_empty()).then(|| request(others, false))).collect()
+        }
         // A request for the whole stack with volumes takes all of them.
         Scope::Whole if !args.volumes || removal.kept.is_empty() && asked.len() == services.len() => {
             vec![request(Vec::new(), args.volumes)]
