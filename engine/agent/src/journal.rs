@@ -30,7 +30,7 @@ struct Entries {
     subjects: BTreeMap<ContainerId, Subject>,
 }
 
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, PartialEq)]
 struct Subject {
     name: String,
     image: String,
@@ -104,7 +104,11 @@ impl Journal {
     ) {
         let mut entries = lock(&self.entries);
         if let Some(config) = config {
-            entries.subjects.insert(id.clone(), Subject::of(config));
+            let subject = Subject::of(config);
+            // The events of a container share its labels.
+            if entries.subjects.get(id) != Some(&subject) {
+                entries.subjects.insert(id.clone(), subject);
+            }
         }
         let Subject { name, image, labels } = entries.subjects.get(id).cloned().unwrap_or_default();
         entries.last_number += 1;

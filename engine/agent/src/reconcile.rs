@@ -167,7 +167,10 @@ async fn prepare_sandboxes(shared: Arc<Shared>) {
 async fn release_free_memory(shared: Arc<Shared>) {
     let mut version = shared.version.subscribe();
     while version.changed().await.is_ok() {
-        while let Ok(Ok(())) = tokio::time::timeout(MEMORY_RELEASE_DELAY, version.changed()).await {}
+        let quiet =
+            async { while let Ok(Ok(())) = tokio::time::timeout(MEMORY_RELEASE_DELAY, version.changed()).await {} };
+        // A busy host is never quiet.
+        let _ = tokio::time::timeout(MEMORY_RELEASE_INTERVAL, quiet).await;
         let _ = background::spawn_blocking(orch_engine::memory::release_free_memory).await;
         tokio::time::sleep(MEMORY_RELEASE_INTERVAL).await;
     }
