@@ -263,3 +263,23 @@ fn run_with_rm_leaves_no_container_if_the_agent_dies_before_its_start() {
     run.exits_within(WAIT_TIMEOUT).fails();
     until(WAIT_TIMEOUT, "it is removed", || count() == 1);
 }
+
+#[test]
+fn next_command_after_run_with_rm_finds_no_container_even_if_the_removal_is_slow() {
+    let host = Host::with_busybox();
+    let list = || host.orch(&["container", "ls", "-a", "-q"]).ok().text().to_owned();
+    for options in [&[][..], &["--name", "chosen"], &["-p", "8080:80"], &["-v", "/data"]] {
+        let command = ["busybox", "sh", "-c", "echo runs >&2; exec sleep infinity"];
+        let run = host.start(&[&["container", "run", "--rm"], options, &command].concat());
+        run.says("runs");
+        let details: serde_json::Value =
+            serde_json::from_str(host.orch(&["container", "inspect", &list()]).ok().text()).unwrap();
+        let pid = &details.get(0).unwrap_or(&details)["pid"];
+        host.sh(Place::Host, &format!("cd {RUN}/engine/containers/*; seq 50000 | xargs mkdir; kill -9 {pid}"));
+        run.exits_within(WAIT_TIMEOUT).fails();
+        if options.is_empty() {
+            assert_eq!(list(), "");
+        }
+        assert_eq!(host.sh(Place::Host, &format!("ls {RUN}/engine/containers")).trim(), "", "{options:?}");
+    }
+}

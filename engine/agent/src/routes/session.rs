@@ -18,7 +18,6 @@ use orch_api::stream::{Frame, Kind, PROTOCOL, read_frame, write_frame};
 use orch_engine::config::{ContainerId, ProcessConfig};
 use orch_engine::engine::{AttachEvent, AttachOptions, AttachSession, ExecOptions, ExecSession};
 use orch_engine::logs::Stream;
-use orch_spec::assignment::TaskId;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::mpsc;
@@ -303,7 +302,7 @@ pub(super) async fn pump_attach(
             if matches!(received, Ok(true)) {
                 let ended = async {
                     let code = exit_code(&to, &container).await;
-                    removed(&to, &container).await;
+                    super::auto_removal::before_answer(&to, &container).await;
                     let _ = sender.send(Frame::exit(code)).await;
                 };
                 // The output also ends for a client that detaches or reads too slowly, long before the container exits.
@@ -348,21 +347,6 @@ pub(super) async fn exit_code(shared: &Arc<Shared>, container: &ContainerId) -> 
             return 1;
         }
     }
-}
-
-/// Waits until a container that was run with `--rm` is removed, so that the next one can use its name, ports and volumes. The timeout is
-/// longer than any successful removal.
-async fn removed(shared: &Arc<Shared>, container: &ContainerId) {
-    let task = TaskId::from(container.0.as_str());
-    let mut version = shared.version.subscribe();
-    let removed = async {
-        while shared.lock().locals.get(&task).is_some_and(|local| local.auto_remove) {
-            if version.changed().await.is_err() {
-                return;
-            }
-        }
-    };
-    let _ = tokio::time::timeout(Duration::from_secs(10), removed).await;
 }
 
 /// Waits until the start of a container fails; never returns if it succeeds.
