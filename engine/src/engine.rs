@@ -239,6 +239,8 @@ pub(crate) struct Inner {
     spawning: Mutex<()>,
     /// Held while the tmpfs of secrets is mounted, unmounted, or gets a container's directory.
     injecting: Mutex<()>,
+    /// Held while a control group is removed. The kernel removes one at a time, and lets the other threads spin.
+    removing_group: Mutex<()>,
     events: event::EventHub,
     /// Queue of the thread that empties the trash.
     trash: SyncSender<PathBuf>,

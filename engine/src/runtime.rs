@@ -49,6 +49,5 @@ pub use plan::{
 pub use prepare::{ExecConfig, RunningContainer, cgroup_path, prepare, prepare_exec};
 pub(crate) use prepare::{cgroup_below, cgroup_root, check_user_namespace, mounts_of_stopped, with_edits};
 pub use stdio::{PipeEnds, Stdio};
-pub use sysctls::default_network_sysctls;
 pub(crate) use user::ids_of;
 pub(crate) use user_namespace::missing as user_namespaces_missing;

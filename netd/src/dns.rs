@@ -18,7 +18,7 @@ mod datagram;
 mod exchange;
 mod forwarder;
 mod host;
-mod listener;
+pub(crate) mod listener;
 pub(crate) mod nat;
 mod query;
 mod random;

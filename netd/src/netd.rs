@@ -198,6 +198,12 @@ impl Netd {
         Ok(())
     }
 
+    /// Deletes those of these links whose sandbox is removed. [`Self::delete_lingering_links`] makes up for a failure.
+    pub fn delete_removed_links(&self, mut links: Vec<String>) {
+        links.retain(|name| self.sandboxes.state().removed_links.contains(name));
+        let _ = self.sandboxes.host.delete_links(&links);
+    }
+
     /// All networks.
     pub fn networks(&self) -> Vec<NetworkConfig> {
         self.sandboxes.state().networks.values().map(|network| network.record.config.clone()).collect()

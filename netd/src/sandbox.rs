@@ -24,6 +24,7 @@ use crate::nft::table::Change;
 use crate::publish::{self, sandbox_elements};
 use crate::record::{self, SandboxRecord};
 use crate::sandboxes::Sandboxes;
+use crate::spare::NO_IPV6_SETTING;
 use crate::state::{NetworkState, Networks, SandboxState};
 use crate::sysctl::{self, SysctlError};
 
@@ -189,7 +190,8 @@ impl Sandboxes {
     ) -> Result<(), NetdError> {
         let path = self.host.run_dir.namespace(&record.config.id.0);
         let work = || {
-            self.host
+            let is_spare = self
+                .host
                 .namespace
                 .enter()
                 .and_then(|()| self.spares.enter_new())
@@ -197,7 +199,7 @@ impl Sandboxes {
             let namespace = Namespace::bind_current(&path)
                 .map_err(NetdError::system(format!("bind a network namespace to {}", path.display())))?;
             bound(&path);
-            set_interface_defaults(record.config.endpoints.iter().any(|endpoint| endpoint.ipv6.is_some()))?;
+            set_interface_defaults(record.config.endpoints.iter().any(|endpoint| endpoint.ipv6.is_some()), is_spare)?;
             self.host.namespace.enter().map_err(NetdError::system("enter the host's network namespace"))?;
             let mut outside = LinkSocket::open().map_err(NetdError::system("open an rtnetlink socket"))?;
             self.create_pairs(&mut outside, &namespace, record, &record.endpoints, networks)?;
@@ -525,10 +527,11 @@ fn refresh_carriers(outside: &mut LinkSocket, endpoints: &[Endpoint], networks: 
 }
 
 /// Defaults for interfaces that are created in this namespace.
-fn set_interface_defaults(ipv6: bool) -> Result<(), SysctlError> {
-    if !ipv6 {
-        // Not for `lo`: programs expect [::1] to exist.
-        return sysctl::write_if_there("net.ipv6.conf.default.disable_ipv6", "1");
+fn set_interface_defaults(ipv6: bool, is_spare: bool) -> Result<(), SysctlError> {
+    match (ipv6, is_spare) {
+        (false, true) => return Ok(()),
+        (false, false) => return sysctl::write_if_there(NO_IPV6_SETTING, "1"),
+        (true, _) => sysctl::write_if_there(NO_IPV6_SETTING, "0")?,
     }
     // Addresses are assigned by the caller only, and are unique.
     sysctl::write_if_there("net.ipv6.conf.default.accept_ra", "0")?;

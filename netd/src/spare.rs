@@ -21,6 +21,9 @@ const SPARE_LIFETIME: Duration = Duration::from_secs(60);
 /// A namespace inherits this setting when it is created, and netd changes it with its networks.
 const FORWARDING_SETTING: &str = "net.ipv4.ip_forward";
 
+/// Most sandboxes set it. It does not apply to `lo`: programs expect [::1] to exist.
+pub(crate) const NO_IPV6_SETTING: &str = "net.ipv6.conf.default.disable_ipv6";
+
 #[derive(Debug, Default)]
 pub(crate) struct Spares(Mutex<Stock<Spare>>);
 
@@ -31,13 +34,13 @@ struct Spare {
 }
 
 impl Spares {
-    /// Moves the calling thread from the host's namespace into one that nothing has used.
-    pub(crate) fn enter_new(&self) -> io::Result<()> {
+    /// Moves the calling thread from the host's namespace into one that nothing has used. Returns whether it was made ahead.
+    pub(crate) fn enter_new(&self) -> io::Result<bool> {
         sysctl::note_namespace();
         let spare = lock(&self.0).take();
         match spare.filter(|spare| spare.host_forwarding == sysctl::read(FORWARDING_SETTING)) {
-            Some(spare) => spare.namespace.enter(),
-            None => Ok(unshare(CloneFlags::CLONE_NEWNET)?),
+            Some(spare) => spare.namespace.enter().map(|()| true),
+            None => Ok(unshare(CloneFlags::CLONE_NEWNET).map(|()| false)?),
         }
     }
 
@@ -51,6 +54,8 @@ impl Spares {
             batch.set_up(LOOPBACK_INDEX, None);
             LinkSocket::open().ok()?.send(batch).ok()?;
             dns::nat::install().ok()?;
+            dns::listener::reserve_listen_port();
+            sysctl::write_if_there(NO_IPV6_SETTING, "1").ok()?;
             Some(Spare { namespace: Namespace::current().ok()?, host_forwarding })
         };
         if lock(&self.0).due == 0 {

@@ -10,9 +10,9 @@ mod reference;
 
 use std::ffi::OsString;
 
-use clap::{ArgAction, ArgMatches, Args, CommandFactory, FromArgMatches};
+use clap::{ArgAction, ArgMatches, Args, CommandFactory, FromArgMatches, Subcommand};
 
-use crate::args::{Cli, Global, STACK_OPTIONS};
+use crate::args::{Cli, ContainerCommand, Global, STACK_OPTIONS};
 use crate::flag_values;
 
 /// Commands that work on a stack file.
@@ -41,12 +41,16 @@ pub(crate) fn command() -> clap::Command {
 
 /// The grammar with only the commands that these words name. clap copies the global options into every command.
 fn short_command(words: &[OsString]) -> clap::Command {
-    let all = Cli::command();
     let is_named = |command: &&clap::Command| {
         command.get_all_aliases().chain([command.get_name()]).any(|name| words.iter().any(|word| word == name))
     };
     let short = Global::augment_args(clap::Command::new("orch")).subcommand_required(true);
-    complete(short.subcommands(all.get_subcommands().filter(is_named)))
+    if words.get(1).is_some_and(|word| word == "container") {
+        let group = clap::Command::new("container").subcommand_required(true);
+        let all = ContainerCommand::augment_subcommands(group.clone());
+        return complete(short.subcommand(group.subcommands(all.get_subcommands().filter(is_named))));
+    }
+    complete(short.subcommands(Cli::command().get_subcommands().filter(is_named)))
 }
 
 fn complete(all: clap::Command) -> clap::Command {

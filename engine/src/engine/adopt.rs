@@ -86,6 +86,7 @@ pub(super) fn open(config: EngineConfig) -> Result<Arc<Inner>, EngineError> {
         links: Mutex::default(),
         spawning: Mutex::new(()),
         injecting: Mutex::new(()),
+        removing_group: Mutex::new(()),
         events: event::EventHub::default(),
         trash,
     });
@@ -357,7 +358,15 @@ impl Inner {
     pub(super) fn remove_group(&self, container: &Container) {
         let group = container.config().group.clone();
         let watched = lock(&self.links).values().any(|link| link.is_of(&group) && !link.is_ended());
-        let remove = |cgroup: Cgroup| if watched { cgroup.remove_itself() } else { cgroup.remove() };
+        let remove_at_once = |cgroup: &Cgroup| {
+            let _turn = lock(&self.removing_group);
+            cgroup.remove_at_once()
+        };
+        let remove = |cgroup: Cgroup| match watched {
+            true if remove_at_once(&cgroup) => Ok(()),
+            true => cgroup.remove_itself(),
+            false => cgroup.remove(),
+        };
         let removed = self.cgroup(container).and_then(|cgroup| Ok(remove(cgroup)?));
         if let Err(error) = removed {
             tracing::warn!(container = %container.id, error = &error as &dyn std::error::Error, "failed to remove a cgroup");

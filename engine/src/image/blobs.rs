@@ -10,8 +10,9 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::SystemTime;
+use std::time::{Duration, Instant, SystemTime};
 
 use orch_oci::{Digest, Hasher};
 
@@ -25,7 +26,12 @@ pub(crate) struct Blobs {
     ingest: PathBuf,
     next: AtomicU64,
     disk: Disk,
+    /// The latest call of [`Self::mark_used`] that has reached the disk.
+    marked: Mutex<Option<(Digest, Instant)>>,
 }
+
+/// The resolution of file times. One start uses its image four times.
+const MARK_INTERVAL: Duration = Duration::from_millis(4);
 
 /// Smaller blobs are transferred again faster than they are worth keeping.
 const MIN_KEPT_BYTES: u64 = 1 << 20;
@@ -82,7 +88,13 @@ impl std::fmt::Debug for Discard {
 impl Blobs {
     /// `root` must contain `blobs/sha256` and `ingest`.
     pub(crate) fn new(root: &Path, disk: Disk) -> Self {
-        Self { directory: root.join("blobs/sha256"), ingest: root.join("ingest"), next: AtomicU64::new(0), disk }
+        Self {
+            directory: root.join("blobs/sha256"),
+            ingest: root.join("ingest"),
+            next: AtomicU64::new(0),
+            disk,
+            marked: Mutex::default(),
+        }
     }
 
     pub(crate) fn directory(&self) -> &Path {
@@ -183,6 +195,12 @@ impl Blobs {
 
     /// Records that an image is in use: sets the modification time of its configuration. Not synced.
     pub(crate) fn mark_used(&self, id: Digest) {
+        let mut marked = crate::lock::lock(&self.marked);
+        if marked.is_some_and(|(last, at)| last == id && at.elapsed() < MARK_INTERVAL) {
+            return;
+        }
+        *marked = Some((id, Instant::now()));
+        drop(marked);
         if let Some((path, _)) = self.find(id)
             && let Ok(file) = File::open(path)
         {

@@ -230,8 +230,16 @@ impl Server {
                 client.notify(Notice::Exited { container: id.to_owned(), exit: exit.clone() });
             }
         }
-        if let Some(root) = root {
-            self.unmount(id, root);
+        self.exited.push((id.to_owned(), root));
+    }
+
+    /// Frees what exited containers have held.
+    pub(super) fn release_roots(&mut self) {
+        if self.exited.is_empty() {
+            return;
+        }
+        for (id, root) in std::mem::take(&mut self.exited) {
+            root.into_iter().for_each(|root| self.unmount(&id, root));
         }
         if self.scratch.capacity() > OUTPUT_READ_BYTES {
             self.scratch = Vec::new();

@@ -14,7 +14,7 @@ use nix::sys::wait::{Id, WaitPidFlag, waitid, waitpid};
 use orch_lean::Collect;
 
 use super::client::{Attachment, Client};
-use super::launch::{ShimError, remove_if_empty};
+use super::launch::ShimError;
 use super::leases::Leases;
 use super::process::{Container, Exec, ReadResult};
 use super::protocol::{Message, Notice, Reply, Request, Running, Target};
@@ -40,6 +40,8 @@ const SLOW_CLIENT_TIMEOUT: Duration = Duration::from_secs(10);
 const SHIM_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Events read from epoll at once.
 const MAX_EPOLL_EVENTS: usize = 64;
+/// By then the agent has removed the groups of exited containers, unless it is absent.
+const GROUP_REMOVAL_DELAY: Duration = Duration::from_millis(100);
 
 /// The kind of a watched descriptor.
 #[derive(Debug, Clone)]
@@ -75,6 +77,8 @@ pub(super) struct Server {
     pub(super) parents: BTreeMap<String, Cgroup>,
     /// Groups of exited containers whose v1 directories are removed when the loop is idle.
     pub(super) emptied: Vec<Cgroup>,
+    /// Containers whose exit is about to be sent, with their roots.
+    pub(super) exited: Vec<(String, Option<OwnedFd>)>,
     pub(super) boot_id: String,
     buffer: Vec<u8>,
     pub(super) scratch: Vec<u8>,
@@ -125,6 +129,7 @@ impl Server {
             execs: BTreeMap::new(),
             parents: BTreeMap::new(),
             emptied: Vec::new(),
+            exited: Vec::new(),
             boot_id,
             buffer: vec![0; OUTPUT_READ_BYTES],
             scratch: Vec::new(),
@@ -182,10 +187,9 @@ impl Server {
             }
             self.handle_timeouts();
             self.flush_clients();
-            if count == 0
-                && let Some(group) = self.emptied.pop()
-            {
-                remove_if_empty(&group);
+            self.release_roots();
+            if count == 0 {
+                self.remove_emptied_groups();
             }
             if self.is_done() {
                 self.remove_emptied_groups();
@@ -223,9 +227,7 @@ impl Server {
     fn timeout(&self) -> EpollTimeout {
         let containers = self.containers.values();
         let is_timed = |c: &Container| c.shutdown.as_ref().is_some_and(|shutdown| shutdown.kill_at.is_some());
-        let wait = if !self.emptied.is_empty() {
-            Some(Duration::ZERO)
-        } else if containers.clone().any(is_timed) {
+        let wait = if containers.clone().any(is_timed) {
             Some(TERMINAL_POLL_INTERVAL)
         } else if containers.clone().any(Container::is_cleaning_up) {
             Some(CLEANUP_POLL_INTERVAL)
@@ -234,6 +236,8 @@ impl Server {
             .any(|o| o.poll_at.is_some() || o.paused_until.is_some())
         {
             Some(TERMINAL_POLL_INTERVAL)
+        } else if !self.emptied.is_empty() {
+            Some(GROUP_REMOVAL_DELAY)
         } else if let Some(first) = self.starting.values().map(Starting::deadline).min() {
             // Slightly later, so that the deadline has passed when it is checked.
             Some(first.saturating_duration_since(Instant::now()) + CLEANUP_POLL_INTERVAL)

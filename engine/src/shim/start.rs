@@ -38,6 +38,7 @@ impl Server {
             self.answer(requester, Reply::Refused { message }, Vec::new());
             return;
         }
+        self.release_roots();
         if self.unmounting.values().any(|other| *other == start.container) {
             self.delayed.push(DelayedStart { requester, start, descriptors });
             return;

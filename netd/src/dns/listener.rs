@@ -158,7 +158,7 @@ fn open_socket(kind: SockType) -> io::Result<std::os::fd::OwnedFd> {
 
 /// Reserves our port, which is in the ephemeral range. Otherwise the kernel could give it to an outgoing socket while no agent runs, and
 /// the next agent could not listen. Best effort; existing reservations are kept.
-fn reserve_listen_port() {
+pub(crate) fn reserve_listen_port() {
     const RESERVED_PORTS: &str = "net.ipv4.ip_local_reserved_ports";
     let Some(reserved) = sysctl::read(RESERVED_PORTS) else { return };
     if reserved.split(',').any(|range| range == "35353") {

@@ -13,7 +13,7 @@ use orch_spec::assignment::{DesiredTask, Health, TaskAssignment, TaskId, TaskNet
 use super::configuration::{configuration, standalone_network};
 use super::outcome::{TaskFailure, container_of, finish};
 use super::pre_start;
-use super::sandbox::{owner_namespace, remove_sandbox, sandbox, start_beside_sandbox};
+use super::sandbox::{discard_sandbox, owner_namespace, sandbox, start_beside_sandbox};
 use crate::observe::{observed, refresh};
 use crate::plan::{Resource, StartCause, owners, resources};
 use crate::random::random_id;
@@ -204,7 +204,7 @@ pub(super) fn remove_container(shared: &Arc<Shared>, id: &TaskId) -> bool {
         let container = state.observed.tasks.get(id).and_then(|t| t.container.as_ref());
         (container.map(|c| (c.id.clone(), c.anonymous_volumes.clone())), volumes, last)
     };
-    let mut succeeded = remove_sandbox(shared, id);
+    let mut succeeded = discard_sandbox(shared, id);
     if let Some((container, targets)) = container {
         shared.removed_logs.keep(&shared.engine, &container, id);
         shared.log_drivers.open_files(&container.0);

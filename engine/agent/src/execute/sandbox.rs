@@ -13,8 +13,8 @@ use orch_spec::assignment::{EndpointAssignment, NetworkName, PortAssignment, Pub
 use orch_spec::egress;
 
 use super::outcome::TaskFailure;
-use crate::Shared;
 use crate::network::names;
+use crate::{Shared, burst};
 
 /// The network namespace of a task, for containers that join it; on the host's network that is the host's.
 pub(super) fn owner_namespace(shared: &Arc<Shared>, owner: &TaskId) -> Option<PathBuf> {
@@ -70,7 +70,8 @@ pub(super) fn sandbox(
                     id: id.clone(),
                     endpoints: endpoints.iter().map(lower_endpoint).collect::<Result<_, _>>()?,
                     ports: ports.iter().map(|port| lower_port(port, default_address)).collect::<Result<_, _>>()?,
-                    sysctls: orch_engine::runtime::default_network_sysctls(),
+                    // The container sets them at each start.
+                    sysctls: Vec::new(),
                     egress: egress.map(|list| list.into_iter().map(lower_destination).collect()),
                 },
                 bound,
@@ -159,6 +160,19 @@ fn lower_port(port: &PortAssignment, default_address: Option<IpAddr>) -> Result<
         target: port.target,
         protocol,
     })
+}
+
+/// Removes the sandbox of a container that is removed too. The last one of a burst deletes the links of all.
+pub(super) fn discard_sandbox(shared: &Arc<Shared>, id: &TaskId) -> bool {
+    let removals = &shared.network.removals;
+    if burst::is_on(shared) {
+        removals.hold(&shared.netd, &SandboxId(id.to_string()));
+    }
+    let is_removed = remove_sandbox(shared, id);
+    if !shared.lock().observed.tasks.values().any(|seen| seen.sandbox && seen.record.stopped_by_request) {
+        removals.delete_held_links(&shared.netd);
+    }
+    is_removed
 }
 
 pub(super) fn remove_sandbox(shared: &Arc<Shared>, id: &TaskId) -> bool {

@@ -1,6 +1,7 @@
 //! Removes sandboxes from the kernel in batches: whenever the kernel takes links down, it waits for a grace period with its network lock
 //! held, once per message regardless of the number of links in it.
 
+use std::fs::File;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -15,6 +16,11 @@ const LINK_DELETION_DELAY: Duration = Duration::from_secs(1);
 /// Upper bound on waiting for a quiet period of [`LINK_DELETION_DELAY`].
 const MAX_QUIET_WAIT: Duration = Duration::from_secs(10);
 
+/// Each held namespace takes a descriptor.
+const MAX_HELD_NAMESPACES: usize = 64;
+/// They are released after this time without a removal.
+const HOLD_TIME: Duration = Duration::from_millis(100);
+
 /// Removals that arrive while a batch is being removed form the next batch.
 #[derive(Debug, Default)]
 pub(crate) struct Removals {
@@ -22,6 +28,14 @@ pub(crate) struct Removals {
     batch_done: Condvar,
     /// Wakes [`Self::delete_lingering_links`].
     removed: Notify,
+    /// See [`Self::hold`].
+    held: Mutex<Held>,
+}
+
+#[derive(Debug, Default)]
+struct Held {
+    namespaces: Vec<File>,
+    links: Vec<String>,
 }
 
 #[derive(Debug, Default)]
@@ -58,15 +72,48 @@ impl Removals {
         }
     }
 
+    /// Keeps the namespace of a sandbox for a moment after its removal. The kernel would clean up the first few of a burst, and get to the
+    /// links of the others 40 ms later.
+    pub(crate) fn hold(&self, netd: &Netd, id: &SandboxId) {
+        let Some(sandbox) = netd.sandbox(id) else { return };
+        let mut held = lock(&self.held);
+        if held.namespaces.len() < MAX_HELD_NAMESPACES
+            && let Ok(namespace) = File::open(&sandbox.netns)
+        {
+            held.namespaces.push(namespace);
+            held.links.extend(sandbox.endpoints.into_iter().map(|endpoint| endpoint.host_interface));
+        }
+    }
+
+    /// Deletes the links of the held namespaces with one request.
+    pub(crate) fn delete_held_links(&self, netd: &Netd) {
+        let links = std::mem::take(&mut lock(&self.held).links);
+        netd.delete_removed_links(links);
+    }
+
+    /// Waits until no sandbox was removed for [`LINK_DELETION_DELAY`], at most [`MAX_QUIET_WAIT`]. Releases the held namespaces.
+    async fn quiet(&self) {
+        let quiet = async {
+            loop {
+                while tokio::time::timeout(HOLD_TIME, self.removed.notified()).await.is_ok() {}
+                *lock(&self.held) = Held::default();
+                if tokio::time::timeout(LINK_DELETION_DELAY, self.removed.notified()).await.is_err() {
+                    return;
+                }
+            }
+        };
+        if tokio::time::timeout(MAX_QUIET_WAIT, quiet).await.is_err() {
+            *lock(&self.held) = Held::default();
+        }
+    }
+
     /// Background task: deletes veth links of removed sandboxes that the kernel has not cleaned up. Links disappear with their namespace, which
     /// something can hold for minutes: one TCP connection with an unacknowledged last packet is enough.
     pub(crate) async fn delete_lingering_links(&self, netd: &Arc<Netd>) {
         loop {
             self.removed.notified().await;
-            let quiet =
-                async { while tokio::time::timeout(LINK_DELETION_DELAY, self.removed.notified()).await.is_ok() {} };
             // If removals never pause, links that the kernel is about to delete are deleted here too.
-            let _ = tokio::time::timeout(MAX_QUIET_WAIT, quiet).await;
+            self.quiet().await;
             let netd = netd.clone();
             match background::spawn_blocking(move || netd.delete_lingering_links()).await {
                 Ok(Ok(())) => {}
