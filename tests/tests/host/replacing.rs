@@ -202,7 +202,11 @@ services:
     host.exec("s", "echo own | tee /app/*/f /bound/f /app/named/removed");
     host.orch(&["up", "-d", "--force-recreate"]).ok();
     shows("own own own own last");
+    host.orch(&["snapshot", "create", "one"]).ok();
+    host.orch(&["snapshot", "restore", "one"]).ok();
+    host.write("src/z", "next");
+    shows("own own own own next");
     host.orch(&["down", "-v"]).ok();
     host.up();
-    shows("sent sent own last");
+    shows("sent sent own next");
 }

@@ -73,6 +73,7 @@ pub(crate) struct Watcher<'a> {
     backlogs: BTreeMap<String, Backlog>,
     /// By container.
     mounts: BTreeMap<String, Vec<Mount>>,
+    volumes: mounts::KnownVolumes,
     observed: ObservedStack,
 }
 
@@ -102,7 +103,18 @@ impl<'a> Watcher<'a> {
             }
         }
         let (mounts, observed) = (BTreeMap::new(), ObservedStack::default());
-        Ok(Self { settings, client, loaded, prune, rules, changes, backlogs, mounts, observed })
+        Ok(Self {
+            settings,
+            client,
+            loaded,
+            prune,
+            rules,
+            changes,
+            backlogs,
+            mounts,
+            volumes: BTreeMap::new(),
+            observed,
+        })
     }
 
     /// Carries out the rules until an error. `shows_stack`: prints what happens to the containers.
@@ -212,7 +224,7 @@ impl<'a> Watcher<'a> {
         for task in self.containers_of(service) {
             let container = &task.status.container;
             if !self.mounts.contains_key(container) {
-                match mounts::read(self.client, &task).await {
+                match mounts::read(self.client, &task, &mut self.volumes).await {
                     Ok(mounts) => drop(self.mounts.insert(container.clone(), mounts)),
                     Err(error) if may_succeed_later(&error) => {}
                     Err(error) => printer::message(&format!("warning: {}: {error}", task.container_name)),
