@@ -9,6 +9,7 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use orch_lean::Order;
+use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
 
 use crate::config::{ContainerConfig, ContainerId};
 use crate::duplicate::{self, Content};
@@ -58,6 +59,13 @@ pub(crate) fn create(
             Err(e)
         }
     }
+}
+
+/// Asks ext4 to give the directory of each container a block group of its own, as `chattr +T` does. Without a journal, it checks all
+/// recently deleted inodes of a group for each new file. Other file systems refuse the flag.
+pub(crate) fn spread(containers: &Path) -> io::Result<()> {
+    let folder = File::open(containers)?;
+    Ok(ioctl_setflags(&folder, ioctl_getflags(&folder)? | IFlags::TOPDIR)?)
 }
 
 /// Replaces the configuration (rename, update), durably.

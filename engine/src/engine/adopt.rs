@@ -41,6 +41,8 @@ pub(super) fn open(config: EngineConfig) -> Result<Arc<Inner>, EngineError> {
     let (trash, to_delete) = sync_channel(MAX_QUEUED_TRASH);
     let snapshots =
         crate::snapshot::SnapshotStore::new(config.data_dir.join("snapshots"), data.trash.clone(), trash.clone());
+    // Only a hint.
+    let _ = directory::spread(&data.containers);
     let Found { whole, unreadable } =
         directory::scan(&data.containers).map_err(IoError::on("read", &data.containers))?;
     let mut containers = Containers::default();
