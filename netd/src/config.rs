@@ -22,6 +22,15 @@ pub struct NetdConfig {
 /// Gets the file of a sandbox's namespace, while the rest of the sandbox is still being created.
 pub type OnBound<'a> = &'a (dyn Fn(&std::path::Path) + Sync);
 
+/// Whether a namespace has the rules and the reserved port of its DNS.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DnsRules {
+    /// They were made ahead, and no container has run there.
+    Installed,
+    /// They must be checked.
+    Unknown,
+}
+
 /// Name of a network, chosen by the caller, unique in the instance.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]

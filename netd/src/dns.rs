@@ -45,7 +45,7 @@ pub use listener::AttachError;
 pub use nat::NatError;
 pub use table::{DnsTable, Lookup, NameError, NameRecord, NetworkRecords, RecordKind, SandboxDns, Wanted};
 
-use crate::config::{NetworkId, SandboxId};
+use crate::config::{DnsRules, NetworkId, SandboxId};
 use crate::egress::Guard;
 use crate::lock::lock;
 use datagram::{Datagrams, Serving};
@@ -208,7 +208,7 @@ impl Dns {
     /// # Errors
     /// When the namespace cannot be entered, its port is in use, or the kernel refuses the rules. Then the sandbox is not served.
     pub fn attach(&self, sandbox: SandboxId, namespace: &Path) -> Result<(), AttachError> {
-        self.attach_guarded(sandbox, namespace, None)
+        self.attach_guarded(sandbox, namespace, None, DnsRules::Unknown)
     }
 
     /// Like [`attach`](Self::attach). With a guard, only the names of its list are forwarded, and their addresses are allowed.
@@ -217,6 +217,7 @@ impl Dns {
         sandbox: SandboxId,
         namespace: &Path,
         guard: Option<Arc<Guard>>,
+        rules: DnsRules,
     ) -> Result<(), AttachError> {
         let open = |path| crate::namespace::Namespace::open(path);
         let replaced = {
@@ -231,7 +232,7 @@ impl Dns {
             self.release(old);
         }
         // Without the lock, so that many sandboxes can start concurrently.
-        let Sockets { client, udp, tcp } = listener::open(&sandbox, namespace, guard)?;
+        let Sockets { client, udp, tcp } = listener::open(&sandbox, namespace, guard, rules)?;
         let serving = self
             .datagrams()
             .add(udp, client.clone())

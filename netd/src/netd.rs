@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::address::Prefix;
 use crate::cluster::{ClusterReport, DesiredCluster};
 use crate::config::{
-    DesiredNetworking, Endpoint, EndpointConfig, NetdConfig, NetworkConfig, NetworkId, OnBound, PortRequest,
+    DesiredNetworking, DnsRules, Endpoint, EndpointConfig, NetdConfig, NetworkConfig, NetworkId, OnBound, PortRequest,
     PublishedPort, Sandbox, SandboxConfig, SandboxId,
 };
 use crate::egress::Guard;
@@ -132,11 +132,15 @@ impl Netd {
 
     /// Creates a sandbox with all its endpoints and ports, ready for traffic. After a failure nothing of it is left.
     pub fn create_sandbox(&self, config: &SandboxConfig) -> Result<Sandbox, NetdError> {
-        self.sandboxes.create_sandbox(config, &|_| {})
+        self.sandboxes.create_sandbox(config, &|_| {}).map(|(sandbox, _)| sandbox)
     }
 
     /// The same, and calls `bound` with the file of the namespace as soon as that exists.
-    pub fn create_sandbox_with(&self, config: &SandboxConfig, bound: OnBound<'_>) -> Result<Sandbox, NetdError> {
+    pub fn create_sandbox_with(
+        &self,
+        config: &SandboxConfig,
+        bound: OnBound<'_>,
+    ) -> Result<(Sandbox, DnsRules), NetdError> {
         self.sandboxes.create_sandbox(config, bound)
     }
 

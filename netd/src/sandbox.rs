@@ -13,7 +13,7 @@ use nix::mount::{MntFlags, umount2};
 use orch_lean::Collect;
 
 use crate::address::Mac;
-use crate::config::{Endpoint, EndpointConfig, NetworkId, OnBound, Sandbox, SandboxConfig, SandboxId};
+use crate::config::{DnsRules, Endpoint, EndpointConfig, NetworkId, OnBound, Sandbox, SandboxConfig, SandboxId};
 use crate::error::{NetdError, NetdErrors};
 use crate::held_port::HeldPort;
 use crate::lan::on_lans;
@@ -116,7 +116,11 @@ impl Sandboxes {
         }
     }
 
-    pub(crate) fn create_sandbox(&self, config: &SandboxConfig, bound: OnBound<'_>) -> Result<Sandbox, NetdError> {
+    pub(crate) fn create_sandbox(
+        &self,
+        config: &SandboxConfig,
+        bound: OnBound<'_>,
+    ) -> Result<(Sandbox, DnsRules), NetdError> {
         let id = &config.id;
         let _busy = self.claim(id, true)?;
         let endpoints = plan_endpoints(&self.host.names, id, &config.endpoints, &mut BTreeSet::new());
@@ -144,7 +148,7 @@ impl Sandboxes {
         endpoints: &[Endpoint],
         networks: &Networks,
         bound: OnBound<'_>,
-    ) -> Result<Sandbox, NetdError> {
+    ) -> Result<(Sandbox, DnsRules), NetdError> {
         let id = &config.id;
         // Ports come first: they are the most likely to fail, and releasing them is cheap.
         let targets = publish::targets(config, networks);
@@ -155,10 +159,12 @@ impl Sandboxes {
         self.host.prepare_namespace_dir()?;
         record::write(&self.host.run_dir.sandbox(&id.0), &record)?;
         let add = sandbox_elements(&record, networks);
+        let mut dns_rules = DnsRules::Unknown;
         let created = self
             .guards
             .set(&record, networks)
             .and_then(|()| self.create_namespace(&record, networks, bound))
+            .map(|rules| dns_rules = rules)
             .and_then(|()| {
                 // Pending deletions of flows to an earlier owner of the address must not hit new flows.
                 self.host.flows.wait_for(&publish::forwards(&record.ports, &targets));
@@ -178,7 +184,7 @@ impl Sandboxes {
         self.delete_flows_to_ports(&record.ports);
         let sandbox = self.describe(&record);
         self.state().sandboxes.insert(id.clone(), SandboxState { record, ports: held });
-        Ok(sandbox)
+        Ok((sandbox, dns_rules))
     }
 
     /// Creates the namespace with its interfaces and settings.
@@ -187,7 +193,7 @@ impl Sandboxes {
         record: &SandboxRecord,
         networks: &Networks,
         bound: OnBound<'_>,
-    ) -> Result<(), NetdError> {
+    ) -> Result<DnsRules, NetdError> {
         let path = self.host.run_dir.namespace(&record.config.id.0);
         let work = || {
             let is_spare = self
@@ -222,7 +228,7 @@ impl Sandboxes {
             for (name, value) in &record.config.sysctls {
                 sysctl::write(name, value)?;
             }
-            Ok(())
+            Ok(if is_spare { DnsRules::Installed } else { DnsRules::Unknown })
         };
         excursion(work).map_err(NetdError::system("leave the network namespace"))?
     }

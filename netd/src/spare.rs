@@ -25,20 +25,23 @@ const FORWARDING_SETTING: &str = "net.ipv4.ip_forward";
 pub(crate) const NO_IPV6_SETTING: &str = "net.ipv6.conf.default.disable_ipv6";
 
 #[derive(Debug, Default)]
-pub(crate) struct Spares(Mutex<Stock<Spare>>);
+pub(crate) struct Spares {
+    stock: Mutex<Stock<Spare>>,
+    host_forwarding: sysctl::OpenSetting,
+}
 
 #[derive(Debug)]
 struct Spare {
     namespace: Namespace,
-    host_forwarding: Option<String>,
+    host_forwarding: Option<u8>,
 }
 
 impl Spares {
     /// Moves the calling thread from the host's namespace into one that nothing has used. Returns whether it was made ahead.
     pub(crate) fn enter_new(&self) -> io::Result<bool> {
         sysctl::note_namespace();
-        let spare = lock(&self.0).take();
-        match spare.filter(|spare| spare.host_forwarding == sysctl::read(FORWARDING_SETTING)) {
+        let spare = lock(&self.stock).take();
+        match spare.filter(|spare| spare.host_forwarding == self.host_forwarding.read(FORWARDING_SETTING)) {
             Some(spare) => spare.namespace.enter().map(|()| true),
             None => Ok(unshare(CloneFlags::CLONE_NEWNET).map(|()| false)?),
         }
@@ -48,7 +51,7 @@ impl Spares {
     pub(crate) fn add_one(&self, host: &Namespace) -> bool {
         let create = || {
             host.enter().ok()?;
-            let host_forwarding = sysctl::read(FORWARDING_SETTING);
+            let host_forwarding = self.host_forwarding.read(FORWARDING_SETTING);
             unshare(CloneFlags::CLONE_NEWNET).ok()?;
             let mut batch = LinkBatch::new();
             batch.set_up(LOOPBACK_INDEX, None);
@@ -58,15 +61,15 @@ impl Spares {
             sysctl::write_if_there(NO_IPV6_SETTING, "1").ok()?;
             Some(Spare { namespace: Namespace::current().ok()?, host_forwarding })
         };
-        if lock(&self.0).due == 0 {
+        if lock(&self.stock).due == 0 {
             return false;
         }
-        excursion(create).ok().flatten().map(|spare| lock(&self.0).add(spare, Instant::now())).is_some()
+        excursion(create).ok().flatten().map(|spare| lock(&self.stock).add(spare, Instant::now())).is_some()
     }
 
     /// Drops those that have waited too long, except for `keep` of them.
     pub(crate) fn expire(&self, keep: usize) {
-        lock(&self.0).expire(keep, Instant::now());
+        lock(&self.stock).expire(keep, Instant::now());
     }
 }
 

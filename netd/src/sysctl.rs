@@ -2,9 +2,10 @@
 
 use std::fs::File;
 use std::io::{self, Write};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use nix::fcntl::{AT_FDCWD, OFlag, openat};
 use nix::mount::{MsFlags, mount};
@@ -51,6 +52,20 @@ pub(crate) fn interface(name: &str) -> String {
 /// Reads a setting; `None` when this kernel does not have it.
 pub(crate) fn read(name: &str) -> Option<String> {
     open(name, OFlag::O_RDONLY).and_then(io::read_to_string).ok().map(|text| text.trim_end().to_owned())
+}
+
+/// A setting with one digit that is read often. It stays that of the namespace where it is first read.
+#[derive(Debug, Default)]
+pub(crate) struct OpenSetting(OnceLock<File>);
+
+impl OpenSetting {
+    pub(crate) fn read(&self, name: &str) -> Option<u8> {
+        if self.0.get().is_none() {
+            let _ = self.0.set(open(name, OFlag::O_RDONLY).ok()?);
+        }
+        let mut text = [0; 8];
+        self.0.get()?.read_at(&mut text, 0).ok().map(|_| text[0])
+    }
 }
 
 /// Writes a setting.

@@ -12,7 +12,7 @@ use nix::sys::socket::{
 
 use super::nat::{self, NatError};
 use super::{DNS_ADDRESS, DNS_LISTEN_PORT};
-use crate::config::SandboxId;
+use crate::config::{DnsRules, SandboxId};
 use crate::egress::Guard;
 use crate::namespace::Namespace;
 use crate::sysctl;
@@ -118,10 +118,15 @@ pub(crate) struct Sockets {
 }
 
 /// Creates the sockets and the rules inside the namespace.
-pub(crate) fn open(sandbox: &SandboxId, path: &Path, guard: Option<Arc<Guard>>) -> Result<Sockets, AttachError> {
+pub(crate) fn open(
+    sandbox: &SandboxId,
+    path: &Path,
+    guard: Option<Arc<Guard>>,
+    rules: DnsRules,
+) -> Result<Sockets, AttachError> {
     let enter = |source| AttachError::Namespace { path: path.to_owned(), source };
     let namespace = Namespace::open(path).map_err(enter)?;
-    let (udp, tcp) = namespace.run(|| open_here(sandbox)).map_err(enter)??;
+    let (udp, tcp) = namespace.run(|| open_here(sandbox, rules)).map_err(enter)??;
     let client = DnsClient {
         sandbox: sandbox.clone(),
         namespace: Arc::new(namespace),
@@ -132,12 +137,14 @@ pub(crate) fn open(sandbox: &SandboxId, path: &Path, guard: Option<Arc<Guard>>) 
     Ok(Sockets { client: Arc::new(client), udp, tcp })
 }
 
-fn open_here(sandbox: &SandboxId) -> Result<(UdpSocket, TcpListener), AttachError> {
-    reserve_listen_port();
+fn open_here(sandbox: &SandboxId, rules: DnsRules) -> Result<(UdpSocket, TcpListener), AttachError> {
     let listening = |protocol| move |source| AttachError::Listen { sandbox: sandbox.clone(), protocol, source };
     let udp = open_socket(SockType::Datagram).map_err(listening("udp"))?;
     let tcp = open_socket(SockType::Stream).map_err(listening("tcp"))?;
-    nat::install().map_err(|source| AttachError::Nat { sandbox: sandbox.clone(), source })?;
+    if rules == DnsRules::Unknown {
+        reserve_listen_port();
+        nat::install().map_err(|source| AttachError::Nat { sandbox: sandbox.clone(), source })?;
+    }
     Ok((udp.into(), tcp.into()))
 }
 

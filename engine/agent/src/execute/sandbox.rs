@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use orch_lean::Collect;
-use orch_netd::config::{Destination, Hosts, OnBound};
+use orch_netd::config::{Destination, DnsRules, Hosts, OnBound};
 use orch_netd::{EndpointConfig, NetworkId, PortRequest, Protocol, SandboxConfig, SandboxId};
 use orch_spec::assignment::{EndpointAssignment, NetworkName, PortAssignment, PublishedPort, TaskAssignment, TaskId};
 use orch_spec::egress;
@@ -56,13 +56,13 @@ pub(super) fn sandbox(
     let id = SandboxId(task.id.to_string());
     let default_address = if ports.is_empty() { None } else { host_binding(shared, endpoints) };
     let egress = task.spec.egress().map_err(|message| TaskFailure { message, code: 125 })?;
-    let sandbox = match shared.netd.sandbox(&id) {
+    let (sandbox, dns_rules) = match shared.netd.sandbox(&id) {
         Some(sandbox) if egress.is_some() && sandbox.config.egress.is_none() => {
             let message =
                 "an older orch has created this container without its `x-egress`; `orch up` recreates it".to_owned();
             return Err(TaskFailure { message, code: 125 });
         }
-        Some(sandbox) => sandbox,
+        Some(sandbox) => (sandbox, DnsRules::Unknown),
         None => shared
             .netd
             .create_sandbox_with(
@@ -97,7 +97,7 @@ pub(super) fn sandbox(
     }
     shared.dns.set_sandbox(id.clone(), names::sandbox(task));
     let guard = shared.netd.guard(&id);
-    shared.dns.attach_guarded(id, &sandbox.netns, guard).map_err(|e| TaskFailure::new(&e))?;
+    shared.dns.attach_guarded(id, &sandbox.netns, guard, dns_rules).map_err(|e| TaskFailure::new(&e))?;
     names::add_starting(shared, task);
     Ok(sandbox.netns)
 }

@@ -9,6 +9,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use orch_netd::config::DnsRules;
 use orch_netd::dns::{NetworkRecords, RecordKind, SandboxDns, resolv_conf};
 use orch_netd::{NetworkId, SandboxId};
 use orch_spec::assignment::{
@@ -184,9 +185,12 @@ pub(crate) fn attach_all(shared: &Arc<Shared>) {
             ..SandboxDns::default()
         };
         shared.dns.set_sandbox(sandbox.config.id.clone(), dns);
-        if let Err(e) =
-            shared.dns.attach_guarded(sandbox.config.id.clone(), &sandbox.netns, shared.netd.guard(&sandbox.config.id))
-        {
+        if let Err(e) = shared.dns.attach_guarded(
+            sandbox.config.id.clone(),
+            &sandbox.netns,
+            shared.netd.guard(&sandbox.config.id),
+            DnsRules::Unknown,
+        ) {
             tracing::warn!(sandbox = %sandbox.config.id, error = chain(&e), "failed to start the name server in a network namespace");
         }
     }
