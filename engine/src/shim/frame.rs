@@ -119,7 +119,8 @@ impl Reader {
     /// `Closed` at the end of the stream, `Socket`.
     pub fn fill(&mut self, socket: impl AsFd) -> Result<bool, FrameError> {
         let before = self.buffer.len();
-        self.buffer.resize(before + FRAME_READ_BYTES, 0);
+        // Optimised for size, `resize` writes byte by byte.
+        self.buffer.extend_from_slice(&vec![0; FRAME_READ_BYTES]);
         let result = sys_descriptor::receive(socket.as_fd(), &mut self.buffer[before..], &mut self.descriptors);
         self.buffer.truncate(before + result.as_ref().copied().unwrap_or(0));
         match result {
