@@ -49,6 +49,7 @@ pub trait ImageResolver: Send + Sync + 'static {
 pub struct ApplyRequest {
     /// The stack; its name must be the one in the path.
     #[cfg_attr(test, schemars(with = "crate::schema::Model"))]
+    #[serde(serialize_with = "orch_spec::model::sparse::stack")]
     pub spec: Arc<StackSpec>,
     /// Absolute paths of the files it was read from, for `ls`.
     #[serde(default)]

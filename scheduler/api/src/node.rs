@@ -19,6 +19,7 @@ pub struct ContainerRequest {
     pub name: String,
     /// What to run.
     #[cfg_attr(test, schemars(with = "crate::schema::Model"))]
+    #[serde(serialize_with = "orch_spec::model::sparse::service")]
     pub spec: ServiceSpec,
     /// Remove it once it has exited.
     pub auto_remove: bool,

@@ -302,6 +302,7 @@ pub struct UpdateService {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ApplyStack {
     /// The stack.
+    #[serde(serialize_with = "orch_spec::model::sparse::stack")]
     pub spec: Arc<StackSpec>,
     /// Paths of its files.
     pub files: Vec<String>,

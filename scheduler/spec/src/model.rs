@@ -14,6 +14,7 @@ mod digest;
 mod mount;
 mod network;
 mod service;
+pub mod sparse;
 mod value;
 mod view;
 

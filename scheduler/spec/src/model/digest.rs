@@ -5,7 +5,6 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 use std::fmt;
-use std::sync::LazyLock;
 
 /// Says how the digest is made; a change of the rules must change it.
 const DIGEST_VERSION: &[u8] = b"orch-service-digest-1\n";
@@ -77,22 +76,15 @@ impl StackSpec {
 
 /// JSON with sorted keys, without top-level keys at their default and without nested nulls.
 fn canonical_text(service: &ServiceSpec) -> String {
-    fn to_value(spec: &ServiceSpec) -> Value {
-        serde_json::to_value(spec).expect("a spec has only text keys and finite numbers")
-    }
-    static DEFAULT: LazyLock<Value> = LazyLock::new(|| to_value(&ServiceSpec::default()));
-    let mut value = to_value(service);
-    if let (Value::Object(map), Value::Object(default)) = (&mut value, &*DEFAULT) {
-        map.retain(|key, value| default.get(key) != Some(value));
-        for (key, value) in map.iter_mut() {
-            // In `environment` a null is a statement: the variable is removed.
-            if key != "environment" {
-                prune_nulls(value);
-            }
+    let mut map = super::sparse::set_fields(service).expect("a spec has only text keys and finite numbers");
+    for (key, value) in &mut map {
+        // In `environment` a null is a statement: the variable is removed.
+        if key != "environment" {
+            prune_nulls(value);
         }
-        map.sort_keys();
     }
-    value.to_string()
+    map.sort_keys();
+    Value::Object(map).to_string()
 }
 
 fn prune_nulls(value: &mut Value) {

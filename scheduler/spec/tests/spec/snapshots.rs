@@ -110,6 +110,22 @@ fn canonical_form_loads_again_as_the_same_stack() {
 }
 
 #[test]
+fn sparse_json_leaves_out_exactly_the_defaults() {
+    let default = serde_json::to_value(orch_spec::model::ServiceSpec::default()).expect("serialises");
+    for script in scripts("good") {
+        let (loaded, ..) = run(&std::fs::read_to_string(&script).expect("readable"));
+        let spec = loaded.spec.expect("a good stack has a spec");
+        let mut expected = serde_json::to_value(&spec).expect("serialises");
+        for service in expected["services"].as_object_mut().expect("a map").values_mut() {
+            service.as_object_mut().expect("a map").retain(|key, value| default[key] != *value);
+        }
+        let sparse = orch_spec::model::sparse::stack(&spec, serde_json::value::Serializer).expect("serialises");
+        assert_eq!(sparse, expected, "{}", script.display());
+        assert_eq!(spec, serde_json::from_str(&sparse.to_string()).expect("deserialises"));
+    }
+}
+
+#[test]
 fn spec_survives_json_and_postcard_and_debug_hides_secrets() {
     for script in scripts("good") {
         let (loaded, ..) = run(&std::fs::read_to_string(&script).expect("readable"));
