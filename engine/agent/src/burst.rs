@@ -15,18 +15,28 @@ const MAX_PAUSE: Duration = Duration::from_secs(1);
 const QUIET_TIME_PER_OPERATION: Duration = Duration::from_millis(8);
 const MAX_QUIET_TIME: Duration = Duration::from_millis(100);
 
+/// A report costs as much as a start: the control plane stores it and derives all assignments again.
+const MIN_REPORT_INTERVAL: Duration = Duration::from_millis(200);
+
 /// Whether many operations are queued.
 pub(crate) fn is_on(shared: &Shared) -> bool {
     shared.lock().backoff.in_progress() > FREE_OPERATIONS
 }
 
+/// What checks every task.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Round {
+    Plan,
+    Report,
+}
+
 /// Waits until the round after one at `last` is due.
-pub(crate) async fn pause(shared: &Shared, last: Instant) {
+pub(crate) async fn pause(shared: &Shared, round: Round, last: Instant) {
     let (mut version, mut peak) = (shared.version.subscribe(), 0);
     loop {
         let queued = shared.lock().backoff.in_progress();
         peak = queued.max(peak);
-        let timeout = timeout(queued, peak, last.elapsed());
+        let timeout = timeout(round, queued, peak, last.elapsed());
         if timeout.is_zero() || tokio::time::timeout(timeout, version.changed()).await.is_err() {
             return;
         }
@@ -34,14 +44,14 @@ pub(crate) async fn pause(shared: &Shared, last: Instant) {
 }
 
 /// How long to wait for a further change. A round is due when half of the queue is done, so a slow host has no more rounds than a fast one,
-/// and the last change never waits.
-fn timeout(queued: usize, peak: usize, since_round: Duration) -> Duration {
-    if queued <= peak / 2 {
-        return Duration::ZERO;
-    }
+/// and the last change never waits. A short burst gets one report, at its end.
+fn timeout(round: Round, queued: usize, peak: usize, since_round: Duration) -> Duration {
     let count = u32::try_from(queued.saturating_sub(FREE_OPERATIONS)).unwrap_or(u32::MAX);
-    let pause = (PAUSE_PER_OPERATION * count).min(MAX_PAUSE).saturating_sub(since_round);
-    pause.min(QUIET_TIME_PER_OPERATION * count).min(MAX_QUIET_TIME)
+    let mut pause = if queued <= peak / 2 { Duration::ZERO } else { (PAUSE_PER_OPERATION * count).min(MAX_PAUSE) };
+    if round == Round::Report && peak > FREE_OPERATIONS && queued > 0 {
+        pause = pause.max(MIN_REPORT_INTERVAL);
+    }
+    pause.saturating_sub(since_round).min(QUIET_TIME_PER_OPERATION * count.max(1)).min(MAX_QUIET_TIME)
 }
 
 #[cfg(test)]
@@ -59,7 +69,28 @@ mod tests {
             ("the longest pause", 1000, 1000, 990, 10),
             ("the last round was long ago", 1000, 1000, 5000, 0),
         ] {
-            assert_eq!(timeout(queued, peak, Duration::from_millis(since_round)).as_millis(), expected, "{case}");
+            assert_eq!(
+                timeout(Round::Plan, queued, peak, Duration::from_millis(since_round)).as_millis(),
+                expected,
+                "{case}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_short_burst_gets_one_report() {
+        for (case, queued, peak, since_round, expected) in [
+            ("few operations", 4, 4, 0, 0),
+            ("half is done", 25, 50, 150, 50),
+            ("half is done after the interval", 25, 50, 200, 0),
+            ("the last operation may hang", 1, 50, 100, 8),
+            ("all is done", 0, 50, 100, 0),
+        ] {
+            assert_eq!(
+                timeout(Round::Report, queued, peak, Duration::from_millis(since_round)).as_millis(),
+                expected,
+                "{case}"
+            );
         }
     }
 }

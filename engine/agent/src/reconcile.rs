@@ -197,7 +197,7 @@ async fn run(shared: Arc<Shared>) {
                 }
             }
         }
-        burst::pause(&shared, began).await;
+        burst::pause(&shared, burst::Round::Plan, began).await;
         began = Instant::now();
         let (plan, gone) = {
             let mut state = shared.lock();

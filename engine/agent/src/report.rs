@@ -11,8 +11,8 @@ use crate::{Shared, burst, now_ms};
 
 /// Pause after a report, as a multiple of the time that it took to check every task.
 const REPORT_PAUSE_FACTOR: u32 = 8;
-/// The resolution of timers. Shorter pauses are left out.
-const MIN_REPORT_PAUSE: Duration = Duration::from_millis(1);
+/// Shorter pauses add up until they reach this, so the last reports of a command do not wait.
+const MIN_REPORT_PAUSE: Duration = Duration::from_millis(5);
 /// The check may have been slow only because the host was busy.
 const MAX_REPORT_PAUSE: Duration = Duration::from_millis(20);
 /// Between two reads of the files that describe devices. Drivers write them at boot and when they are updated.
@@ -25,6 +25,7 @@ pub(crate) async fn report_changes(shared: Arc<Shared>, reports: mpsc::Sender<No
     if reports.send(NodeReport::Facts(facts)).await.is_err() {
         return;
     }
+    let mut due = Instant::now();
     loop {
         let began;
         let (copies, changed, networks, volumes, applied) = {
@@ -37,7 +38,7 @@ pub(crate) async fn report_changes(shared: Arc<Shared>, reports: mpsc::Sender<No
             let networks = std::mem::take(&mut state.networks_removed);
             (copies, changed, networks, std::mem::take(&mut state.volumes_removed), applied)
         };
-        let due = began + (began.elapsed() * REPORT_PAUSE_FACTOR).min(MAX_REPORT_PAUSE);
+        due = due.max(began) + (began.elapsed() * REPORT_PAUSE_FACTOR).min(MAX_REPORT_PAUSE);
         // Before the statuses: a task with a container has its volumes.
         let mut batch = Vec::from_iter(copies);
         if !changed.is_empty() {
@@ -66,7 +67,7 @@ pub(crate) async fn report_changes(shared: Arc<Shared>, reports: mpsc::Sender<No
         if due >= Instant::now() + MIN_REPORT_PAUSE {
             tokio::time::sleep_until(due.into()).await;
         }
-        burst::pause(&shared, reported).await;
+        burst::pause(&shared, burst::Round::Report, reported).await;
     }
 }
 

@@ -595,6 +595,11 @@ impl<T: DeserializeOwned> Lines<T> {
         }
     }
 
+    /// Whether a further object has begun to arrive.
+    pub fn has_next(&self) -> bool {
+        !self.buffer.trim_ascii_start().is_empty()
+    }
+
     fn decode(&self, line: &[u8]) -> Result<T, ClientError> {
         orch_lean::json::from_slice(line)
             .map_err(|source| ClientError::Answer { doing: self.bytes.doing.clone(), source })

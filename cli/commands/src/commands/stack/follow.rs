@@ -21,10 +21,8 @@ use crate::settings::Settings;
 /// A container without a health check becomes ready after some uptime, without a change in the stack.
 const STACK_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A verdict checks every task. Larger stacks therefore get one for many changes.
+/// A verdict checks every task. Larger stacks therefore get one for all changes that arrive together.
 const SMALL_STACK_TASKS: usize = 32;
-/// Much longer than the check of a task takes.
-const VERDICT_PAUSE_PER_TASK: Duration = Duration::from_micros(20);
 
 /// How long to wait for a lost agent: its supervisor restarts it within this time.
 pub(crate) const AGENT_RESTART_TIMEOUT: Duration = Duration::from_secs(30);
@@ -69,19 +67,16 @@ pub(crate) async fn follow(client: &Client, settings: &Settings, what: &Follow<'
     let mut watch = Watch::open(settings, client, what.stack).await?;
     let mut missing = Vec::new();
     // While changes wait for their verdict: when it is due.
-    let (mut next_verdict, mut postponed) = (Instant::now(), None);
+
     loop {
         let change = {
             let mut next = std::pin::pin!(watch.next());
             loop {
                 // A stack can become ready without a change: a container without a health check needs only some uptime.
-                let check = postponed.unwrap_or_else(|| Instant::now() + STACK_CHECK_INTERVAL);
+                let check = Instant::now() + STACK_CHECK_INTERVAL;
                 let until = deadline.map_or(check, |d| d.min(check));
                 if let Ok(change) = tokio::time::timeout_at(until, &mut next).await {
-                    break Some(change?);
-                }
-                if postponed.is_some() {
-                    break None;
+                    break change?;
                 }
                 if deadline.is_some_and(|d| d <= Instant::now()) {
                     progress.finish();
@@ -95,19 +90,15 @@ pub(crate) async fn follow(client: &Client, settings: &Settings, what: &Follow<'
             }
         };
         let is_first = !observed.is_known();
-        let steps = change.map(|change| observed.fold(change)).unwrap_or_default();
+        let steps = observed.fold(change);
         let untouched = if is_first { untouched(&observed, what) } else { BTreeSet::new() };
         for step in steps.iter().filter(|step| !(step.settled && untouched.contains(&step.resource))) {
             progress.show(step);
         }
-        let began = Instant::now();
-        let may_wait =
-            observed.tasks.len() > SMALL_STACK_TASKS && !steps.is_empty() && !steps.iter().any(|step| step.failed);
-        postponed = (may_wait && began < next_verdict).then_some(next_verdict);
-        if postponed.is_some() {
+        let may_wait = observed.tasks.len() > SMALL_STACK_TASKS && !steps.iter().any(|step| step.failed);
+        if may_wait && watch.changes.as_ref().is_some_and(Lines::has_next) {
             continue;
         }
-        next_verdict = began + VERDICT_PAUSE_PER_TASK * u32::try_from(observed.tasks.len()).unwrap_or(u32::MAX);
         if what.show_logs {
             last_lines.update(&observed);
         }
