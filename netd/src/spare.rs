@@ -18,8 +18,6 @@ use crate::{dns, sysctl};
 const MAX_SPARES: usize = 64;
 /// Covers a `down` and the next `up`, or the batches of an update.
 const SPARE_LIFETIME: Duration = Duration::from_secs(60);
-/// A namespace inherits this setting when it is created, and netd changes it with its networks.
-const FORWARDING_SETTING: &str = "net.ipv4.ip_forward";
 
 /// Most sandboxes set it. It does not apply to `lo`: programs expect [::1] to exist.
 pub(crate) const NO_IPV6_SETTING: &str = "net.ipv6.conf.default.disable_ipv6";
@@ -27,12 +25,13 @@ pub(crate) const NO_IPV6_SETTING: &str = "net.ipv6.conf.default.disable_ipv6";
 #[derive(Debug, Default)]
 pub(crate) struct Spares {
     stock: Mutex<Stock<Spare>>,
-    host_forwarding: sysctl::OpenSetting,
+    host_forwarding: sysctl::Forwarding,
 }
 
 #[derive(Debug)]
 struct Spare {
     namespace: Namespace,
+    /// A namespace inherits this setting when it is created, and netd changes it with its networks.
     host_forwarding: Option<u8>,
 }
 
@@ -41,7 +40,7 @@ impl Spares {
     pub(crate) fn enter_new(&self) -> io::Result<bool> {
         sysctl::note_namespace();
         let spare = lock(&self.stock).take();
-        match spare.filter(|spare| spare.host_forwarding == self.host_forwarding.read(FORWARDING_SETTING)) {
+        match spare.filter(|spare| spare.host_forwarding == self.host_forwarding.read()) {
             Some(spare) => spare.namespace.enter().map(|()| true),
             None => Ok(unshare(CloneFlags::CLONE_NEWNET).map(|()| false)?),
         }
@@ -51,13 +50,13 @@ impl Spares {
     pub(crate) fn add_one(&self, host: &Namespace) -> bool {
         let create = || {
             host.enter().ok()?;
-            let host_forwarding = self.host_forwarding.read(FORWARDING_SETTING);
+            let host_forwarding = self.host_forwarding.read();
             unshare(CloneFlags::CLONE_NEWNET).ok()?;
             let mut batch = LinkBatch::new();
             batch.set_up(LOOPBACK_INDEX, None);
             LinkSocket::open().ok()?.send(batch).ok()?;
             dns::nat::install().ok()?;
-            dns::listener::reserve_listen_port();
+            dns::listener::reserve_listen_port().ok()?;
             sysctl::write_if_there(NO_IPV6_SETTING, "1").ok()?;
             Some(Spare { namespace: Namespace::current().ok()?, host_forwarding })
         };

@@ -54,14 +54,14 @@ pub(crate) fn read(name: &str) -> Option<String> {
     open(name, OFlag::O_RDONLY).and_then(io::read_to_string).ok().map(|text| text.trim_end().to_owned())
 }
 
-/// A setting with one digit that is read often. It stays that of the namespace where it is first read.
+/// `net.ipv4.ip_forward`, held open since each start reads it. It stays that of the namespace where it is first read.
 #[derive(Debug, Default)]
-pub(crate) struct OpenSetting(OnceLock<File>);
+pub(crate) struct Forwarding(OnceLock<File>);
 
-impl OpenSetting {
-    pub(crate) fn read(&self, name: &str) -> Option<u8> {
+impl Forwarding {
+    pub(crate) fn read(&self) -> Option<u8> {
         if self.0.get().is_none() {
-            let _ = self.0.set(open(name, OFlag::O_RDONLY).ok()?);
+            let _ = self.0.set(open("net.ipv4.ip_forward", OFlag::O_RDONLY).ok()?);
         }
         let mut text = [0; 8];
         self.0.get()?.read_at(&mut text, 0).ok().map(|_| text[0])

@@ -142,7 +142,9 @@ fn open_here(sandbox: &SandboxId, rules: DnsRules) -> Result<(UdpSocket, TcpList
     let udp = open_socket(SockType::Datagram).map_err(listening("udp"))?;
     let tcp = open_socket(SockType::Stream).map_err(listening("tcp"))?;
     if rules == DnsRules::Unknown {
-        reserve_listen_port();
+        if let Err(error) = reserve_listen_port() {
+            tracing::debug!(%error, "failed to reserve the DNS port");
+        }
         nat::install().map_err(|source| AttachError::Nat { sandbox: sandbox.clone(), source })?;
     }
     Ok((udp.into(), tcp.into()))
@@ -164,16 +166,14 @@ fn open_socket(kind: SockType) -> io::Result<std::os::fd::OwnedFd> {
 }
 
 /// Reserves our port, which is in the ephemeral range. Otherwise the kernel could give it to an outgoing socket while no agent runs, and
-/// the next agent could not listen. Best effort; existing reservations are kept.
-pub(crate) fn reserve_listen_port() {
+/// the next agent could not listen. Existing reservations are kept.
+pub(crate) fn reserve_listen_port() -> Result<(), sysctl::SysctlError> {
     const RESERVED_PORTS: &str = "net.ipv4.ip_local_reserved_ports";
-    let Some(reserved) = sysctl::read(RESERVED_PORTS) else { return };
+    let Some(reserved) = sysctl::read(RESERVED_PORTS) else { return Ok(()) };
     if reserved.split(',').any(|range| range == "35353") {
-        return;
+        return Ok(());
     }
     let wanted =
         if reserved.is_empty() { DNS_LISTEN_PORT.to_string() } else { format!("{reserved},{DNS_LISTEN_PORT}") };
-    if let Err(error) = sysctl::write(RESERVED_PORTS, &wanted) {
-        tracing::debug!(%error, "failed to reserve the DNS port");
-    }
+    sysctl::write(RESERVED_PORTS, &wanted)
 }
