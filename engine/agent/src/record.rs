@@ -11,7 +11,7 @@ use std::sync::Mutex;
 
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use orch_engine::duplicate::{self, Content};
-use orch_spec::assignment::{DesiredTask, TaskAssignment, TaskId};
+use orch_spec::assignment::{TaskAssignment, TaskId};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize as SerializeDerive};
@@ -96,10 +96,7 @@ impl Records {
         let (text, path) = (encode(&self.locals, id, local)?, path(&self.locals, id));
         duplicate::remove_copy(&path);
         write(&self.locals, id, &text, if local.auto_remove { Lifetime::Run } else { Lifetime::Durable })?;
-        // Nothing is lost with the record of a container that is being removed anyway.
-        if !(local.auto_remove && local.task.desired == DesiredTask::Removed) {
-            duplicate::write_copy(&path, &text);
-        }
+        duplicate::write_copy(&path, &text);
         Ok(())
     }
 

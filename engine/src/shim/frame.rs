@@ -3,6 +3,7 @@
 //! Header, little endian: body length u32 · protocol version u16 · number of descriptors u16. Descriptors arrive with or before the
 //! first byte of the frame they belong to, in order (unix(7)), so a reader keeps them in a queue and takes as many as the header says.
 
+use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
@@ -118,11 +119,14 @@ impl Reader {
     /// # Errors
     /// `Closed` at the end of the stream, `Socket`.
     pub fn fill(&mut self, socket: impl AsFd) -> Result<bool, FrameError> {
-        let before = self.buffer.len();
-        // Optimised for size, `resize` writes byte by byte.
-        self.buffer.extend_from_slice(&vec![0; FRAME_READ_BYTES]);
-        let result = sys_descriptor::receive(socket.as_fd(), &mut self.buffer[before..], &mut self.descriptors);
-        self.buffer.truncate(before + result.as_ref().copied().unwrap_or(0));
+        thread_local! {
+            /// Cleared only once: after each fork, the shim pays for every page that it writes.
+            static RECEIVED: RefCell<Vec<u8>> = RefCell::new(vec![0; FRAME_READ_BYTES]);
+        }
+        let result = RECEIVED.with_borrow_mut(|bytes| {
+            sys_descriptor::receive(socket.as_fd(), bytes, &mut self.descriptors)
+                .inspect(|length| self.buffer.extend_from_slice(&bytes[..*length]))
+        });
         match result {
             Ok(0) => Err(FrameError::Closed),
             Ok(_) => Ok(true),
