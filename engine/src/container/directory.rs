@@ -61,7 +61,7 @@ pub(crate) fn create(
     }
 }
 
-/// Asks ext4 to give the directory of each container a block group of its own, as `chattr +T` does. Without a journal, it checks all
+/// Asks ext4 to spread the directories of containers over its block groups, as `chattr +T` does. Without a journal, it checks all
 /// recently deleted inodes of a group for each new file. Other file systems refuse the flag.
 pub(crate) fn spread(containers: &Path) -> io::Result<()> {
     let folder = File::open(containers)?;

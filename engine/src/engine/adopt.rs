@@ -41,7 +41,7 @@ pub(super) fn open(config: EngineConfig) -> Result<Arc<Inner>, EngineError> {
     let (trash, to_delete) = sync_channel(MAX_QUEUED_TRASH);
     let snapshots =
         crate::snapshot::SnapshotStore::new(config.data_dir.join("snapshots"), data.trash.clone(), trash.clone());
-    // Only a hint.
+    // A refusal costs only time.
     let _ = directory::spread(&data.containers);
     let Found { whole, unreadable } =
         directory::scan(&data.containers).map_err(IoError::on("read", &data.containers))?;
