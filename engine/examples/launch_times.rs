@@ -36,7 +36,7 @@ fn measure(root: &Path, count: usize) -> Result<(), Box<dyn Error>> {
         ("host ipc", |config, _| config.namespaces.ipc = Share::Host),
         ("no filter", |config, _| config.process.seccomp = Seccomp::Unconfined),
         ("no masks", |config, _| config.systempaths_unconfined = true),
-        ("v2 groups only", |_, context| context.layout.v1.clear()),
+        ("v2 groups only", |_, context| std::sync::Arc::make_mut(&mut context.layout.v1).clear()),
         ("reaper", |config, _| config.init = true),
     ];
     say(format_args!(

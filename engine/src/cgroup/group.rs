@@ -105,7 +105,7 @@ impl Cgroup {
     }
 
     pub(super) fn directories(&self) -> impl Iterator<Item = PathBuf> + '_ {
-        self.layout.v2.iter().chain(&self.layout.v1).map(|hierarchy| hierarchy.directory(&self.path))
+        self.layout.v2.iter().chain(self.layout.v1.iter()).map(|hierarchy| hierarchy.directory(&self.path))
     }
 
     /// Whether the group exists in any hierarchy.
@@ -115,7 +115,7 @@ impl Cgroup {
     }
 
     fn make(&self) -> Result<(), CgroupError> {
-        for hierarchy in self.layout.v2.iter().chain(&self.layout.v1) {
+        for hierarchy in self.layout.v2.iter().chain(self.layout.v1.iter()) {
             let mut tries = 0;
             loop {
                 match self.make_in(hierarchy) {
@@ -420,7 +420,7 @@ impl Cgroup {
 
     /// Removes our parents that are empty.
     pub fn remove_parents(&self) {
-        for hierarchy in self.layout.v2.iter().chain(&self.layout.v1) {
+        for hierarchy in self.layout.v2.iter().chain(self.layout.v1.iter()) {
             let mut parent = self.path.as_str();
             while let Some((above, _)) = parent.rsplit_once('/') {
                 if fs::remove_dir(hierarchy.directory(above)).is_err_and(|e| e.kind() != io::ErrorKind::NotFound) {

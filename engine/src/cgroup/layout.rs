@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::{fs, io};
 
 use serde::{Deserialize, Serialize};
@@ -109,7 +110,7 @@ pub struct Layout {
     /// cgroup v2, with or without controllers.
     pub v2: Option<Hierarchy>,
     /// cgroup v1, one per mount.
-    pub v1: Vec<Hierarchy>,
+    pub v1: Arc<Vec<Hierarchy>>,
 }
 
 impl Layout {
@@ -124,7 +125,7 @@ impl Layout {
         let own = read("/proc/self/cgroup")?;
         let mut layout = Self::parse(&read("/proc/self/mountinfo")?, &own);
         let is_contained = layout.is_contained(&own, &read("/proc/1/cgroup").unwrap_or_default());
-        layout.v1.retain_mut(|hierarchy| {
+        Arc::make_mut(&mut layout.v1).retain_mut(|hierarchy| {
             if !is_contained {
                 hierarchy.base.clear();
             }
@@ -232,7 +233,7 @@ impl Layout {
                 hierarchy.base = base;
             }
         };
-        for hierarchy in &mut self.v1 {
+        for hierarchy in Arc::make_mut(&mut self.v1) {
             adopt(hierarchy, &hierarchy.controllers.clone());
         }
         if let Some(v2) = &mut self.v2 {
@@ -258,7 +259,7 @@ impl Layout {
             };
             // A later mount of control groups covers an earlier one at its place.
             if matches!(kind, "cgroup" | "cgroup2") {
-                layout.v1.retain(|known| !known.mount.starts_with(&mount));
+                Arc::make_mut(&mut layout.v1).retain(|known| !known.mount.starts_with(&mount));
                 layout.v2.take_if(|known| known.mount.starts_with(&mount));
             }
             match kind {
@@ -278,7 +279,7 @@ impl Layout {
                         .collect();
                     // Mounted twice: one is enough.
                     if !layout.v1.iter().any(|known| known.controllers == controllers) {
-                        layout.v1.push(Hierarchy { mount, base: base(&controllers), controllers });
+                        Arc::make_mut(&mut layout.v1).push(Hierarchy { mount, base: base(&controllers), controllers });
                     }
                 }
                 _ => {}

@@ -297,7 +297,7 @@ mod tests {
             if controller.is_empty() {
                 layout.v2 = Some(hierarchy);
             } else {
-                layout.v1.push(hierarchy);
+                std::sync::Arc::make_mut(&mut layout.v1).push(hierarchy);
             }
         }
         Cgroup::open(&layout, "web").unwrap().measures()

@@ -292,7 +292,7 @@ mod tests {
         let controllers = ["cpu", "cpuset", "io", "memory", "pids"].map(str::to_owned).into();
         Layout {
             v2: Some(Hierarchy { mount: "/sys/fs/cgroup".into(), base: String::new(), controllers }),
-            v1: Vec::new(),
+            v1: Vec::new().into(),
         }
     }
 
@@ -308,7 +308,7 @@ mod tests {
                 base: String::new(),
                 controllers: BTreeSet::new(),
             }),
-            v1: ["cpu,cpuacct", "cpuset", "memory", "pids", "blkio"].map(hierarchy).to_vec(),
+            v1: ["cpu,cpuacct", "cpuset", "memory", "pids", "blkio"].map(hierarchy).to_vec().into(),
         }
     }
 
@@ -393,7 +393,7 @@ mod tests {
 
     #[test]
     fn limit_without_its_controller_is_left_out() {
-        let bare = Layout { v2: v1().v2, v1: Vec::new() };
+        let bare = Layout { v2: v1().v2, v1: Vec::new().into() };
         assert!(lines(&Resources { memory: Some(64 << 20), ..Resources::default() }, &bare).is_empty());
     }
 }

@@ -104,7 +104,7 @@ fn cgroup_v2_alone_filters_freezes_and_kills() {
     let script = "cat /proc/self/cgroup | grep ^0; mknod /disk b 8 0; cat /disk; mknod /mem c 1 1; cat /mem; mknod /n c 1 3 && echo x > /n && echo null; \
         cat /sys/fs/cgroup/cgroup.procs | head -1; echo ready; while :; do :; done";
     let mut fixture = shell(script);
-    fixture.context.layout.v1.clear();
+    fixture.context.layout.v1 = Vec::new().into();
     if fixture.context.layout.v2.is_none() {
         return orch_test_needs::skip("a cgroup2 mount");
     }
