@@ -154,6 +154,8 @@ pub(crate) fn refresh_all(shared: &Arc<Shared>) {
 /// Stores one observation of a container; `info` is `None` if it no longer exists. An exit counts for the restart back-off, and its code is
 /// kept for waiting requests.
 fn update(state: &mut State, task: &TaskId, container: &ContainerId, info: Option<&ContainerInfo>) {
+    let new = info.and_then(observed);
+    state.keep_unreported(task, new.as_ref(), crate::now_ms());
     let Some(info) = info else {
         if let Some(seen) = state.observed.tasks.get_mut(task)
             && seen.container.as_ref().is_some_and(|c| c.id == *container)
@@ -163,7 +165,6 @@ fn update(state: &mut State, task: &TaskId, container: &ContainerId, info: Optio
         }
         return;
     };
-    let new = observed(info);
     let seen = state.observed.tasks.entry(task.clone()).or_default();
     seen.cluster = info.config.labels.get(label::CLUSTER).cloned().unwrap_or_default();
     let old = seen.container.take();

@@ -14,10 +14,12 @@ use orch_spec::assignment::{
 use crate::backoff::Backoff;
 use crate::plan::{NodePlan, Observed, Operation, Resource, awaited_by, plan, resources};
 use crate::record::LocalTask;
-use crate::task::{Activity, ContainerState, ObservedTask, TaskError, status};
+use crate::task::{Activity, ContainerState, ObservedContainer, ObservedTask, TaskError, status};
 
 /// Exit codes and errors that are kept for requests that wait for a container, which may be removed on exit.
 const MAX_KEPT_EXITS: usize = 4096;
+/// Without a control plane, reports wait. Further starts and exits then get no events.
+const MAX_UNREPORTED_STATUSES: usize = 2048;
 
 /// The agent's state.
 #[derive(Debug, Default)]
@@ -38,6 +40,8 @@ pub struct State {
     pub backoff: Backoff,
     /// Statuses as last reported.
     pub reported: BTreeMap<TaskId, TaskStatus>,
+    /// Starts and exits that were over before a report could show them. The control plane derives its events from statuses.
+    pub unreported: Vec<TaskStatus>,
     /// [`Assignment::endpoints_version`] that is in effect in netd and the name server.
     pub endpoints_applied: u64,
     /// The same as last reported.
@@ -234,7 +238,10 @@ impl State {
 
     /// Statuses that differ from the last report; they count as reported from now on.
     pub fn changed_statuses(&mut self, now: u64) -> Vec<TaskStatus> {
-        let mut changed = Vec::new();
+        let mut changed = std::mem::take(&mut self.unreported);
+        for earlier in &changed {
+            self.reported.remove(&earlier.task);
+        }
         let mut present = BTreeSet::new();
         let awaited = self.observed.awaited_volumes(&self.assignment);
         for task in &self.assignment.tasks {
@@ -260,7 +267,21 @@ impl State {
             }
         }
         self.reported.retain(|id, _| present.contains(id));
+        changed.retain(|status| present.contains(&status.task));
         changed
+    }
+
+    /// Keeps the status of a task for the next report, if `next` replaces a start or an exit that no report has shown.
+    pub(crate) fn keep_unreported(&mut self, id: &TaskId, next: Option<&ObservedContainer>, now: u64) {
+        let seen = self.observed.tasks.get(id);
+        let times = |container: &ObservedContainer| (container.started_at, container.finished_at);
+        let Some(run @ (Some(_), _)) = seen.and_then(|seen| seen.container.as_ref()).map(times) else { return };
+        let is_reported = self.reported.get(id).is_some_and(|it| (it.started_at, it.finished_at) == run);
+        if is_reported || next.map(times) == Some(run) || self.unreported.len() >= MAX_UNREPORTED_STATUSES {
+            return;
+        }
+        let task = self.assignment.tasks.iter().find(|task| task.id == *id);
+        self.unreported.extend(task.map(|task| status(task, seen, now)));
     }
 
     /// Drops tasks that are no longer desired and have nothing left on this node. Returns them, so that their records are removed too.

@@ -212,7 +212,9 @@ pub(super) fn remove_container(shared: &Arc<Shared>, id: &TaskId) -> bool {
             Ok(()) | Err(EngineError::NotFound { .. }) => {
                 shared.log_drivers.note_removal(&container.0);
                 last.iter().for_each(|task| bequeath_volumes(shared, task, &targets));
-                if let Some(seen) = shared.lock().observed.tasks.get_mut(id) {
+                let mut state = shared.lock();
+                state.keep_unreported(id, None, crate::now_ms());
+                if let Some(seen) = state.observed.tasks.get_mut(id) {
                     seen.container = None;
                 }
             }
