@@ -191,3 +191,15 @@ fn attached_up_on_a_terminal_marks_the_states_that_last() {
     let shown = shown.prints(&["✔ network p_default  Created", "✔ container p-a-1  Exited (0)", "hello"]);
     assert!(!shown.stdout.contains("Creating"), "{:?}", shown.stdout);
 }
+
+#[test]
+fn exit_code_from_fails_when_another_command_removes_the_stack() {
+    let host = Host::with_busybox();
+    host.stack(
+        "name: cut\nservices: {test: {image: busybox, command: sh -c 'echo testing; exec sleep infinity', scale: 8}}",
+    );
+    let up = host.start(&["up", "--exit-code-from", "test"]);
+    up.prints("testing");
+    host.orch(&["down", "-t", "0"]).ok();
+    up.exits_within(WAIT_TIMEOUT).fails();
+}

@@ -354,3 +354,37 @@ fn link_is_deleted_while_a_process_still_holds_the_namespace() {
     host.sh(Place::Host, &format!("kill {holder}"));
     host.leaves_no_trace();
 }
+
+#[test]
+fn every_start_and_exit_of_a_burst_has_its_event() {
+    let host = Host::with_busybox();
+    host.stack("name: burst\nservices: {many: {image: busybox, command: sleep infinity, init: true, scale: 20}}");
+    for command in [&["up", "-d"][..], &["restart"], &["up", "-d", "--force-recreate"], &["down", "-t", "0"]] {
+        host.orch(command).ok();
+    }
+    let events = host.orch(&["events", "--no-follow", "--since-index", "0", "--format", "json"]).ok().json_lines();
+    let count = |action: &str| events.iter().filter(|event| event["action"] == action).count();
+    assert_eq!(["start", "restart"].map(count), [40, 20]);
+    // A stop that a report shows half done has its `die` twice.
+    assert!(count("die") >= 60, "{}", count("die"));
+}
+
+#[test]
+fn start_leaves_a_completed_job_alone_beside_an_inactive_profile() {
+    let host = Host::with_busybox();
+    host.stack(
+        "name: seeded\nservices:
+  app: {image: busybox, command: sleep infinity, init: true}
+  extra: {image: busybox, command: sleep infinity, init: true, profiles: [extra]}
+  seed: {image: busybox, command: 'true', deploy: {mode: replicated-job}}",
+    );
+    host.orch(&["--profile", "extra", "up", "--wait"]).ok();
+    let exits = || {
+        let events = host.orch(&["events", "--no-follow", "--since-index", "0", "--format", "json"]).ok().json_lines();
+        events.iter().filter(|event| event["action"] == "die").count()
+    };
+    host.orch(&["start", "--wait"]).ok();
+    assert_eq!(exits(), 1);
+    host.orch(&["start", "--wait", "seed"]).ok();
+    assert_eq!(exits(), 2);
+}

@@ -86,7 +86,7 @@ async fn act_and_follow(
 
 /// `start`.
 pub(crate) async fn start(settings: &Settings, mut args: Start) -> Result<Exit> {
-    let Some(services) = scope::names(settings, args.services).await? else { return Ok(Exit::Done) };
+    let Some(services) = scope::names_to_start(settings, args.services).await? else { return Ok(Exit::Done) };
     args.services = services;
     let desired = if args.wait { DesiredState::Ready } else { DesiredState::Started };
     act_and_follow(settings, request(Action::Start, &args.services), desired, args.wait_timeout).await

@@ -404,6 +404,7 @@ async fn attached(
     let mut interrupts = 0u32;
     let mut stopping: Option<Exit> = None;
     let mut is_stop_due = false;
+    let mut awaits_exit_code = false;
     let mut observed = ObservedStack::default();
     let mut ended: BTreeSet<String> = BTreeSet::new();
     // Compose's lines for the ends of containers. They follow the last output.
@@ -446,6 +447,7 @@ async fn attached(
                 let tasks = observed.tasks.values().filter(|t| !t.one_off);
                 let tasks = tasks.filter(|t| services.as_ref().is_none_or(|s| s.contains(&t.service)));
                 let tasks: Vec<_> = tasks.collect();
+                awaits_exit_code |= tasks.iter().any(|t| args.exit_code_from.as_ref() == Some(&t.service));
                 if tasks.is_empty() {
                     printer::message(&format!("stack {stack} has no containers to run"));
                     break;
@@ -516,7 +518,13 @@ async fn attached(
     }
     exits.iter().for_each(|line| printer::line(line));
     progress.finish();
-    Ok(stopping.unwrap_or(Exit::Done))
+    match (stopping, &args.exit_code_from) {
+        (None, Some(service)) if awaits_exit_code => {
+            Err(Failure::new(Exit::Failed, format!("service {service} was removed before its exit code was known"))
+                .into())
+        }
+        _ => Ok(stopping.unwrap_or(Exit::Done)),
+    }
 }
 
 /// Whether a task waits for nothing but its own node.
