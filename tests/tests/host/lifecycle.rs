@@ -379,12 +379,12 @@ fn start_leaves_a_completed_job_alone_beside_an_inactive_profile() {
   seed: {image: busybox, command: 'true', deploy: {mode: replicated-job}}",
     );
     host.orch(&["--profile", "extra", "up", "--wait"]).ok();
-    let exits = || {
+    let starts = || {
         let events = host.orch(&["events", "--no-follow", "--since-index", "0", "--format", "json"]).ok().json_lines();
-        events.iter().filter(|event| event["action"] == "die").count()
+        events.iter().filter(|event| event["action"] == "start" || event["action"] == "restart").count()
     };
     host.orch(&["start", "--wait"]).ok();
-    assert_eq!(exits(), 1);
+    assert_eq!(starts(), 3);
     host.orch(&["start", "--wait", "seed"]).ok();
-    assert_eq!(exits(), 2);
+    assert_eq!(starts(), 4);
 }
