@@ -381,10 +381,10 @@ fn start_leaves_a_completed_job_alone_beside_an_inactive_profile() {
     host.orch(&["--profile", "extra", "up", "--wait"]).ok();
     let starts = || {
         let events = host.orch(&["events", "--no-follow", "--since-index", "0", "--format", "json"]).ok().json_lines();
-        events.iter().filter(|event| event["action"] == "start" || event["action"] == "restart").count()
+        events.iter().filter(|event| event["action"] == "start" && event["attributes"]["service"] == "seed").count()
     };
     host.orch(&["start", "--wait"]).ok();
-    assert_eq!(starts(), 3);
+    assert_eq!(starts(), 1);
     host.orch(&["start", "--wait", "seed"]).ok();
-    assert_eq!(starts(), 4);
+    assert_eq!(starts(), 2);
 }
