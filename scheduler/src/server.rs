@@ -269,6 +269,7 @@ async fn act(Inject(server): Injected, Path(name): Path<String>, body: Body<ActR
         no_deps: request.no_deps,
         remove_volumes: request.remove_volumes,
         stop: request.stop,
+        implicit: request.implicit,
     };
     let (index, answer) = propose(&server, Command::Act(command)).await?;
     // A sleeping task counts as running, so the client of `start` cannot tell when it is done.

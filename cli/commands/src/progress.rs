@@ -574,6 +574,7 @@ pub(crate) fn has_finished(task: &TaskView) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use orch_api::control::{OperationView, PlanView};
     use orch_api::job::JobView;
     use orch_spec::assignment::TaskStatus;
 
@@ -596,6 +597,24 @@ mod tests {
         observed.tasks.values_mut().for_each(|t| t.again = true);
         for desired in [DesiredState::Started, DesiredState::Ready] {
             assert!(matches!(verdict(&observed, None, desired, 10_000), Verdict::Waiting(_)));
+        }
+    }
+
+    #[test]
+    fn stop_or_removal_before_the_first_observation_fails_the_wait() {
+        let start = OperationView {
+            action: "start".into(),
+            service: "web".into(),
+            task: "t".into(),
+            ..OperationView::default()
+        };
+        let plan = PlanView { operations: vec![start], ..PlanView::default() };
+        let mut stopped = task(TaskState::Created, Health::None, None);
+        stopped.tasks.values_mut().for_each(|t| t.desired = DesiredTask::Stopped);
+        for (mut observed, event) in [(stopped, "stopped"), (ObservedStack::default(), "removed")] {
+            observed.expect_starts(&plan);
+            let failure = failure_of_stack(&format!("service web was {event} by another command"));
+            assert_eq!(verdict(&observed, None, DesiredState::Ready, 10_000), Verdict::Failed(vec![failure]));
         }
     }
 

@@ -211,6 +211,9 @@ pub struct ActRequest {
     /// `remove`: stop running tasks first (`rm -s`); otherwise they are skipped.
     #[serde(default)]
     pub stop: bool,
+    /// `start`: the services follow from the stack file, and the user has named none. Completed jobs do not run again.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub implicit: bool,
 }
 
 /// `scale`.

@@ -411,6 +411,9 @@ pub struct Act {
     /// `Remove`: stop running containers first.
     #[serde(default)]
     pub stop: bool,
+    /// `start`: the services follow from the stack file, and the user has named none. Completed jobs do not run again.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub implicit: bool,
 }
 
 /// See [`Command::Scale`].

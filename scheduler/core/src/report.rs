@@ -127,6 +127,10 @@ impl State {
     /// Records the events between two statuses of a task.
     fn status_events(&mut self, moment: Moment, old: &TaskStatus, new: &TaskStatus) {
         let id = &new.task;
+        let had_died = self.follows(crate::rules::ONE_DIE_EVENT)
+            && old.finished_at.is_some()
+            && old.finished_at >= new.started_at
+            && !old.sleeping;
         let mut emit = |action: &'static str, attributes: &[(&'static str, String)]| {
             self.task_event(moment, id, action, attributes)
         };
@@ -173,7 +177,7 @@ impl State {
             TaskState::Paused => emit("pause", &[]),
             TaskState::Running if old.state == TaskState::Paused => emit("unpause", &[]),
             TaskState::Failed => emit("fail", &[("error", new.error.clone())]),
-            TaskState::Exited if !ended => emit("die", &code),
+            TaskState::Exited if !ended && !had_died => emit("die", &code),
             TaskState::Removed => emit("destroy", &[]),
             _ => {}
         }

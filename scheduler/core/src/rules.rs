@@ -95,6 +95,10 @@ pub(crate) const CONFIRMED_STOPS: u32 = 26;
 pub(crate) const EXITED_OWNERS: u32 = 26;
 /// `up` replaces stopped replicas at once, and a rolling update does not wait for a replica that a user has stopped.
 pub(crate) const STOPPED_IN_UPDATES: u32 = 26;
+/// `start` can select services without running their completed jobs again.
+pub(crate) const IMPLICIT_START: u32 = 26;
+/// An exit has one `die` event, also if two reports show it.
+pub(crate) const ONE_DIE_EVENT: u32 = 26;
 
 /// The newest rule of this version. The first release has none.
 pub const NEWEST: u32 = VOLUME_STAMPS;

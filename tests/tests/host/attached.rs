@@ -193,6 +193,20 @@ fn attached_up_on_a_terminal_marks_the_states_that_last() {
 }
 
 #[test]
+fn exit_code_from_fails_when_another_command_removes_its_service() {
+    let host = Host::with_busybox();
+    host.stack(
+        "name: cut\nservices:
+  db: {image: busybox, command: sh -c 'echo serving; exec sleep infinity', init: true, healthcheck: {test: 'false', start_period: 1h}}
+  test: {image: busybox, command: 'true', depends_on: {db: {condition: service_healthy}}}",
+);
+    let up = host.start(&["up", "--exit-code-from", "test"]);
+    up.prints("serving");
+    host.orch(&["down", "-t", "0", "test"]).ok();
+    up.exits_within(WAIT_TIMEOUT).fails();
+}
+
+#[test]
 fn exit_code_from_fails_when_another_command_removes_the_stack() {
     let host = Host::with_busybox();
     host.stack(

@@ -364,9 +364,7 @@ fn every_start_and_exit_of_a_burst_has_its_event() {
     }
     let events = host.orch(&["events", "--no-follow", "--since-index", "0", "--format", "json"]).ok().json_lines();
     let count = |action: &str| events.iter().filter(|event| event["action"] == action).count();
-    assert_eq!(["start", "restart"].map(count), [40, 20]);
-    // A stop that a report shows half done has its `die` twice.
-    assert!(count("die") >= 60, "{}", count("die"));
+    assert_eq!(["start", "restart", "die"].map(count), [40, 20, 60]);
 }
 
 #[test]

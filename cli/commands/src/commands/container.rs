@@ -175,6 +175,7 @@ async fn act_on_task(client: &Client, view: &ContainerView, action: Action, stop
         no_deps: true,
         remove_volumes: false,
         stop: false,
+        implicit: false,
     };
     let runs = matches!(
         (view.state, action),

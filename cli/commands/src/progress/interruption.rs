@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use orch_api::control::TaskView;
+use orch_api::control::{PlanView, TaskView};
 use orch_spec::assignment::DesiredTask::{self, Created, Running, Stopped};
 
 use super::{DesiredState, ObservedStack};
@@ -10,6 +10,15 @@ use super::{DesiredState, ObservedStack};
 /// By service and task: the desired state when it was first observed. Without the containers of `run`.
 #[derive(Debug, Default)]
 pub(super) struct FirstDesired(BTreeMap<String, BTreeMap<String, DesiredTask>>);
+
+impl ObservedStack {
+    /// Notes the tasks that a plan starts: another command may stop them before they are first observed.
+    pub(crate) fn expect_starts(&mut self, plan: &PlanView) {
+        for start in plan.operations.iter().filter(|op| op.action == "start" && !op.task.is_empty()) {
+            self.first_desired.0.entry(start.service.clone()).or_default().insert(start.task.clone(), Running);
+        }
+    }
+}
 
 impl FirstDesired {
     pub(super) fn note(&mut self, task: &TaskView) {

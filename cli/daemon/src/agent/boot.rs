@@ -36,6 +36,7 @@ pub(super) async fn start_stopped(leader: Leader) {
             no_deps: true,
             remove_volumes: false,
             stop: false,
+            implicit: false,
         };
         match leader.propose(Command::Act(start)).await {
             Ok(()) => tracing::info!(stack, "started services with restart: always after the boot"),

@@ -37,6 +37,7 @@ impl Docker {
             no_deps: true,
             remove_volumes: false,
             stop: false,
+            implicit: false,
         };
         self.orch.call(&routes::ACT_ON_STACK, [&view.stack], &wanted).await?;
         let reached = |task: &TaskView| match action {

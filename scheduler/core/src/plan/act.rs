@@ -100,7 +100,8 @@ fn selected(draft: &Draft<'_>, request: &Act) -> Result<Vec<TaskId>, Refusal> {
 
 /// Starts tasks and their dependencies, in dependency order.
 fn start(draft: &mut Draft<'_>, request: &Act, mut tasks: Vec<TaskId>) -> Result<(), Refusal> {
-    let are_named = !(request.services.is_empty() && request.tasks.is_empty());
+    let is_implicit = request.implicit && draft.state.follows(rules::IMPLICIT_START);
+    let are_named = !(is_implicit || request.services.is_empty() && request.tasks.is_empty());
     let named: BTreeSet<TaskId> = tasks.iter().filter(|_| are_named).cloned().collect();
     if !request.no_deps {
         add_dependencies(draft, &mut tasks);

@@ -107,6 +107,7 @@ impl Fleet {
             no_deps: false,
             remove_volumes: false,
             stop: false,
+            implicit: false,
         }))
     }
 

@@ -164,6 +164,7 @@ fn take(world: &mut World, files: &[Arc<StackSpec>], step: &Step) {
                 no_deps: *no_deps,
                 remove_volumes: false,
                 stop: *no_deps,
+                implicit: false,
             };
             let _ = world.apply(Command::Act(act));
         }

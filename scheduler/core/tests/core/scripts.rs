@@ -360,6 +360,7 @@ impl Script {
             no_deps: words.contains(&"--no-deps"),
             remove_volumes: false,
             stop: words.contains(&"--stop"),
+            implicit: false,
         }
     }
 

@@ -79,6 +79,7 @@ fn stopped_service_follows_its_volume_and_stays_stopped() {
             no_deps: false,
             remove_volumes: false,
             stop: false,
+            implicit: false,
         })
     };
     assert!(fleet.apply(act(Action::Stop)).result.is_ok());

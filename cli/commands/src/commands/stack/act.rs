@@ -32,6 +32,7 @@ fn request(action: Action, services: &[String]) -> ActRequest {
         no_deps: false,
         remove_volumes: false,
         stop: false,
+        implicit: false,
     }
 }
 
@@ -86,10 +87,12 @@ async fn act_and_follow(
 
 /// `start`.
 pub(crate) async fn start(settings: &Settings, mut args: Start) -> Result<Exit> {
-    let Some(services) = scope::names_to_start(settings, args.services).await? else { return Ok(Exit::Done) };
+    let implicit = args.services.is_empty();
+    let Some(services) = scope::names(settings, args.services).await? else { return Ok(Exit::Done) };
     args.services = services;
     let desired = if args.wait { DesiredState::Ready } else { DesiredState::Started };
-    act_and_follow(settings, request(Action::Start, &args.services), desired, args.wait_timeout).await
+    let request = ActRequest { implicit, ..request(Action::Start, &args.services) };
+    act_and_follow(settings, request, desired, args.wait_timeout).await
 }
 
 /// `stop`.

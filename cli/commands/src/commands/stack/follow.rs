@@ -61,13 +61,12 @@ pub(crate) async fn follow(client: &Client, settings: &Settings, what: &Follow<'
     let mut observed = ObservedStack::since(what.since);
     let mut last_lines = LastLines::new(client);
     if let Some(plan) = what.plan {
+        observed.expect_starts(plan);
         progress.show_begun(plan);
         progress = progress.of_plan(plan);
     }
     let mut watch = Watch::open(settings, client, what.stack).await?;
     let mut missing = Vec::new();
-    // While changes wait for their verdict: when it is due.
-
     loop {
         let change = {
             let mut next = std::pin::pin!(watch.next());
@@ -96,7 +95,7 @@ pub(crate) async fn follow(client: &Client, settings: &Settings, what: &Follow<'
             progress.show(step);
         }
         let may_wait = observed.tasks.len() > SMALL_STACK_TASKS && !steps.iter().any(|step| step.failed);
-        if may_wait && watch.changes.as_ref().is_some_and(Lines::has_next) {
+        if may_wait && watch.has_next() {
             continue;
         }
         if what.show_logs {
@@ -166,6 +165,11 @@ impl<'a> Watch<'a> {
     pub(crate) async fn open(settings: &'a Settings, client: &'a Client, stack: &str) -> Result<Self> {
         let changes = Some(client.call(&routes::WATCH_STACK, [stack], &()).await?);
         Ok(Self { settings, client, stack: stack.to_owned(), changes, lost: None })
+    }
+
+    /// Whether a further change has arrived already.
+    pub(crate) fn has_next(&self) -> bool {
+        self.changes.as_ref().is_some_and(Lines::has_next)
     }
 
     /// The next change; after a restart of the agent, the whole stack comes first. Cancellation loses nothing.

@@ -2,7 +2,6 @@
 
 use anyhow::Result;
 use orch_api::control::{ServiceView, StackView};
-use orch_spec::assignment::DesiredTask;
 
 use crate::printer;
 use crate::settings::Settings;
@@ -46,25 +45,6 @@ pub(super) fn is_orphan(service: &ServiceView, declared: Option<&Declared>) -> b
 /// # Errors
 /// When the stack file has profiles and cannot be read.
 pub(super) async fn names(settings: &Settings, given: Vec<String>) -> Result<Option<Vec<String>>> {
-    names_without(settings, given, |_, _| false).await
-}
-
-/// The same for `start`. A completed job runs again when it is named, so only the user may name it.
-pub(super) async fn names_to_start(settings: &Settings, given: Vec<String>) -> Result<Option<Vec<String>>> {
-    names_without(settings, given, |view, service| {
-        let Some(job) = &service.job else { return false };
-        let mut tasks = view.tasks.iter().filter(|task| task.service == service.name && !task.one_off);
-        job.run.as_ref().is_some_and(|run| run.finished_at.is_some())
-            || tasks.any(|task| task.desired == DesiredTask::Running && task.status.exit_code == Some(0))
-    })
-    .await
-}
-
-async fn names_without(
-    settings: &Settings,
-    given: Vec<String>,
-    needs_name: fn(&StackView, &ServiceView) -> bool,
-) -> Result<Option<Vec<String>>> {
     let profiles = if given.is_empty() { stack_file::profiles(settings)? } else { None };
     // A file that cannot be read selects nothing.
     let declared = stack_file::declared(settings).filter(|declared| !declared.services.is_empty());
@@ -75,14 +55,11 @@ async fn names_without(
     let view = client.call(&orch_api::routes::STACK, [&stack], &()).await?;
     let own = view.services.iter().filter(|service| !is_orphan(service, declared.as_ref()));
     let own: Vec<String> = own.map(|service| service.name.clone()).collect();
-    let mut names = match Scope::new(&given, &view, profiles.as_ref()) {
+    let names = match Scope::new(&given, &view, profiles.as_ref()) {
         Scope::Whole if own.len() == view.services.len() => return Ok(Some(Vec::new())),
         Scope::Whole => own,
         Scope::Only(names) => deployed(names, &view, declared.as_ref()),
     };
-    for service in view.services.iter().filter(|service| given.is_empty() && needs_name(&view, service)) {
-        names.retain(|name| *name != service.name);
-    }
     Ok(Some(names).filter(|names| !names.is_empty()))
 }
 

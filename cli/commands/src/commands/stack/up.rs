@@ -404,7 +404,10 @@ async fn attached(
     let mut interrupts = 0u32;
     let mut stopping: Option<Exit> = None;
     let mut is_stop_due = false;
-    let mut awaits_exit_code = false;
+    let decides = |service: &String| args.exit_code_from.as_ref() == Some(service);
+    let is_removed =
+        |observed: &ObservedStack| observed.gone || !observed.tasks.values().any(|t| !t.one_off && decides(&t.service));
+    let mut awaits_exit_code = plan.operations.iter().any(|op| op.action == "start" && decides(&op.service));
     let mut observed = ObservedStack::default();
     let mut ended: BTreeSet<String> = BTreeSet::new();
     // Compose's lines for the ends of containers. They follow the last output.
@@ -447,7 +450,10 @@ async fn attached(
                 let tasks = observed.tasks.values().filter(|t| !t.one_off);
                 let tasks = tasks.filter(|t| services.as_ref().is_none_or(|s| s.contains(&t.service)));
                 let tasks: Vec<_> = tasks.collect();
-                awaits_exit_code |= tasks.iter().any(|t| args.exit_code_from.as_ref() == Some(&t.service));
+                awaits_exit_code |= tasks.iter().any(|t| decides(&t.service));
+                if awaits_exit_code && stopping.is_none() && is_removed(&observed) && !watch.has_next() {
+                    break;
+                }
                 if tasks.is_empty() {
                     printer::message(&format!("stack {stack} has no containers to run"));
                     break;
@@ -482,7 +488,7 @@ async fn attached(
                 // A watched container is started again when its files change.
                 if awaited.all(|t| has_finished(t) || stopping.is_some() && t.status.state == TaskState::Created) && (!args.watch || stopping.is_some()) {
                     // The service that decides was stopped, or has never run. It does not count as a success then.
-                    let deciding = tasks.iter().filter(is_named).filter(|t| args.exit_code_from.as_ref() == Some(&t.service));
+                    let deciding = tasks.iter().filter(is_named).filter(|t| decides(&t.service));
                     if interrupts == 0 && let Some(code) = deciding.filter_map(|t| t.status.exit_code).find(|code| *code != 0) {
                         stopping = Some(Exit::Code(code));
                     }
@@ -519,7 +525,7 @@ async fn attached(
     exits.iter().for_each(|line| printer::line(line));
     progress.finish();
     match (stopping, &args.exit_code_from) {
-        (None, Some(service)) if awaits_exit_code => {
+        (None, Some(service)) if awaits_exit_code && is_removed(&observed) => {
             Err(Failure::new(Exit::Failed, format!("service {service} was removed before its exit code was known"))
                 .into())
         }
@@ -591,6 +597,7 @@ async fn act_all(
         no_deps: false,
         remove_volumes: false,
         stop: false,
+        implicit: false,
     };
     client.call(&routes::ACT_ON_STACK, [stack], &request).await?;
     Ok(())

@@ -383,6 +383,7 @@ async fn restart_tasks(client: &Client, stack: &str, services: &[String], tasks:
         no_deps: false,
         remove_volumes: false,
         stop: false,
+        implicit: false,
     };
     if let Err(error) = client.call(&routes::ACT_ON_STACK, [stack], &request).await {
         printer::message(&format!("warning: cannot restart {}: {error}", services.join(", ")));
