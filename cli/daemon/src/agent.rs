@@ -20,7 +20,6 @@ mod supervisor;
 use std::io::Write;
 use std::os::unix::process::CommandExt;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
@@ -229,7 +228,7 @@ async fn exit_reason(idle_exit: u64, composition: &Composition, activity: &Activ
                 let has_backups = |control: &Control| control.read(|state| state.backups.is_some() || state.has_data_work());
                 let makes_backups = composition.control.as_ref().is_some_and(has_backups);
                 let is_idle = composition.agent.is_idle() && composition.agent.log_drivers().is_idle();
-                if !is_alone || makes_backups || !is_idle || activity.connections.load(Ordering::Relaxed) > 0 {
+                if activity.take_had_clients() || !is_alone || makes_backups || !is_idle {
                     idle_since = Instant::now();
                 } else if idle_since.elapsed() >= Duration::from_secs(idle_exit) {
                     return "idle";

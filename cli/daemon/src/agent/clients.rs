@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use axum::Router;
@@ -31,12 +31,19 @@ const HEADER_MAX_BYTES: usize = 32 * 1024;
 /// Current connections and requests.
 #[derive(Default)]
 pub(super) struct Activity {
-    pub(super) connections: AtomicUsize,
+    connections: AtomicUsize,
+    /// A connection has ended since [`Self::take_had_clients`].
+    had_client: AtomicBool,
     /// Requests without a response. A streamed response counts from its beginning.
     unanswered: watch::Sender<usize>,
 }
 
 impl Activity {
+    /// Whether a client was connected at any time since the last call.
+    pub(super) fn take_had_clients(&self) -> bool {
+        self.had_client.swap(false, Ordering::Relaxed) || self.connections.load(Ordering::Relaxed) > 0
+    }
+
     /// Waits until every request has a response.
     pub(super) async fn answered(&self) {
         let _ = self.unanswered.subscribe().wait_for(|unanswered| *unanswered == 0).await;
@@ -100,6 +107,7 @@ pub(super) async fn accept(listener: &UnixListener, router: &Router, activity: &
             if let Some(stream) = stream {
                 serve(stream, caller, router, &activity, header_time).await;
             }
+            activity.had_client.store(true, Ordering::Relaxed);
             activity.connections.fetch_sub(1, Ordering::Relaxed);
             drop(place);
         });
@@ -178,6 +186,20 @@ mod tests {
         let listener = UnixListener::bind(&path).unwrap();
         tokio::spawn(async move { accept(&listener, &router, &Arc::default(), limits).await });
         (folder, path)
+    }
+
+    #[tokio::test]
+    async fn client_between_two_idle_checks_counts() {
+        let folder = tempfile::tempdir().unwrap();
+        let (path, router, activity) = (folder.path().join("socket"), Router::new(), Arc::default());
+        let listener = UnixListener::bind(&path).unwrap();
+        let mut client = UnixStream::connect(&path).await.unwrap();
+        client.shutdown().await.unwrap();
+        tokio::select! {
+            () = accept(&listener, &router, &activity, CLIENT_LIMITS) => unreachable!(),
+            _ = client.read_u8() => {}
+        }
+        assert_eq!([activity.take_had_clients(), activity.take_had_clients()], [true, false]);
     }
 
     #[tokio::test]
