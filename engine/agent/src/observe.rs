@@ -16,7 +16,7 @@ use crate::lower::{CallerData, is_anonymous_volume, label};
 use crate::record::Records;
 use crate::state::State;
 use crate::task::{ContainerState, ObservedContainer};
-use crate::{Shared, lock, unrecorded};
+use crate::{Shared, lock, now_ms, unrecorded};
 
 /// Builds the state of a new agent from its records, the engine and netd.
 pub(crate) fn adopt(engine: &Engine, netd: &Netd, records: &Records) -> State {
@@ -155,19 +155,19 @@ pub(crate) fn refresh_all(shared: &Arc<Shared>) {
 /// kept for waiting requests.
 fn update(state: &mut State, task: &TaskId, container: &ContainerId, info: Option<&ContainerInfo>) {
     let new = info.and_then(observed);
-    state.keep_unreported(task, new.as_ref(), crate::now_ms());
     let Some(info) = info else {
         if let Some(seen) = state.observed.tasks.get_mut(task)
             && seen.container.as_ref().is_some_and(|c| c.id == *container)
         {
-            seen.container = None;
             seen.health = Health::None;
+            state.set_container(task, None, now_ms());
         }
         return;
     };
-    let seen = state.observed.tasks.entry(task.clone()).or_default();
-    seen.cluster = info.config.labels.get(label::CLUSTER).cloned().unwrap_or_default();
-    let old = seen.container.take();
+    state.observed.tasks.entry(task.clone()).or_default().cluster =
+        info.config.labels.get(label::CLUSTER).cloned().unwrap_or_default();
+    let old = state.set_container(task, new.clone(), now_ms());
+    let Some(seen) = state.observed.tasks.get_mut(task) else { return };
     let has_exited = new.as_ref().is_some_and(|new| {
         new.state == ContainerState::Exited
             && old.as_ref().is_none_or(|old| old.state != ContainerState::Exited || old.finished_at != new.finished_at)
@@ -175,10 +175,7 @@ fn update(state: &mut State, task: &TaskId, container: &ContainerId, info: Optio
     if has_exited && let Some(new) = &new {
         seen.record.note_exit(new.started_at.unwrap_or(0), new.finished_at.unwrap_or(0));
         seen.health = Health::None;
-        let code = new.exit_code.unwrap_or(0);
-        let id = new.id.clone();
-        seen.container = Some(new.clone());
-        state.keep_exit(&id, code);
+        state.keep_exit(&new.id, new.exit_code.unwrap_or(0));
         return;
     }
     // Set at once: requests that wait for a healthy container would take `None` as "has no health check".
@@ -186,5 +183,4 @@ fn update(state: &mut State, task: &TaskId, container: &ContainerId, info: Optio
     if runs && seen.health == Health::None && checks(info).is_some() {
         seen.health = Health::Starting;
     }
-    seen.container = new;
 }

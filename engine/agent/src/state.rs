@@ -271,8 +271,19 @@ impl State {
         changed
     }
 
+    /// Replaces the container of a task, and returns the former one.
+    pub(crate) fn set_container(
+        &mut self,
+        id: &TaskId,
+        next: Option<ObservedContainer>,
+        now: u64,
+    ) -> Option<ObservedContainer> {
+        self.keep_unreported(id, next.as_ref(), now);
+        std::mem::replace(&mut self.observed.tasks.get_mut(id)?.container, next)
+    }
+
     /// Keeps the status of a task for the next report, if `next` replaces a start or an exit that no report has shown.
-    pub(crate) fn keep_unreported(&mut self, id: &TaskId, next: Option<&ObservedContainer>, now: u64) {
+    fn keep_unreported(&mut self, id: &TaskId, next: Option<&ObservedContainer>, now: u64) {
         let seen = self.observed.tasks.get(id);
         let times = |container: &ObservedContainer| (container.started_at, container.finished_at);
         let Some(run @ (Some(_), _)) = seen.and_then(|seen| seen.container.as_ref()).map(times) else { return };

@@ -265,6 +265,30 @@ fn run_with_rm_leaves_no_container_if_the_agent_dies_before_its_start() {
 }
 
 #[test]
+fn run_with_rm_goes_on_if_the_agent_dies_after_its_start() {
+    let host = Host::with_busybox();
+    let run = host.start(&[
+        "container",
+        "run",
+        "--rm",
+        "--init",
+        "--name",
+        "job",
+        "busybox",
+        "sh",
+        "-c",
+        "echo begun; sleep infinity",
+    ]);
+    run.prints("begun");
+    host.kill_agent();
+    // The new agent has planned by the end of this.
+    host.orch(&["container", "run", "--rm", "busybox", "true"]).ok();
+    host.orch(&["container", "exec", "job", "true"]).ok();
+    host.orch(&["container", "kill", "job"]).ok();
+    until(WAIT_TIMEOUT, "it is removed", || host.orch(&["container", "ls", "-a", "-q"]).ok().text().is_empty());
+}
+
+#[test]
 fn next_command_after_run_with_rm_finds_no_container_even_if_the_removal_is_slow() {
     let host = Host::with_busybox();
     let list = || host.orch(&["container", "ls", "-a", "-q"]).ok().text().to_owned();

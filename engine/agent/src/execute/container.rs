@@ -212,19 +212,13 @@ pub(super) fn remove_container(shared: &Arc<Shared>, id: &TaskId) -> bool {
             Ok(()) | Err(EngineError::NotFound { .. }) => {
                 shared.log_drivers.note_removal(&container.0);
                 last.iter().for_each(|task| bequeath_volumes(shared, task, &targets));
-                let mut state = shared.lock();
-                state.keep_unreported(id, None, crate::now_ms());
-                if let Some(seen) = state.observed.tasks.get_mut(id) {
-                    seen.container = None;
-                }
+                shared.lock().set_container(id, None, now_ms());
             }
             Err(e) => {
                 succeeded = false;
                 tracing::warn!(task = %id, error = chain(&e), "failed to remove a container");
                 let info = shared.engine.inspect(&container).ok();
-                if let Some(seen) = shared.lock().observed.tasks.get_mut(id) {
-                    seen.container = info.as_ref().and_then(observed);
-                }
+                shared.lock().set_container(id, info.as_ref().and_then(observed), now_ms());
             }
         }
     }
