@@ -23,7 +23,29 @@ pub(crate) fn is_on(shared: &Shared) -> bool {
     shared.lock().backoff.in_progress() > FREE_OPERATIONS
 }
 
-/// What checks every task.
+/// Pauses after rounds. They add up until they are worth a timer, so a single container never waits.
+pub(crate) struct Pauses {
+    end: Instant,
+    minimum: Duration,
+}
+
+impl Pauses {
+    pub(crate) fn of_at_least(minimum: Duration) -> Self {
+        Self { end: Instant::now(), minimum }
+    }
+
+    pub(crate) fn add(&mut self, round_began: Instant, pause: Duration) {
+        self.end = self.end.max(round_began) + pause;
+    }
+
+    pub(crate) async fn wait(&self) {
+        if self.end >= Instant::now() + self.minimum {
+            tokio::time::sleep_until(self.end.into()).await;
+        }
+    }
+}
+
+/// One pass of the agent over all tasks.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Round {
     Plan,
@@ -43,11 +65,12 @@ pub(crate) async fn pause(shared: &Shared, round: Round, last: Instant) {
     }
 }
 
-/// How long to wait for a further change. A round is due when half of the queue is done, so a slow host has no more rounds than a fast one,
-/// and the last change never waits. A short burst gets one report, at its end.
+/// How long to wait for a further change. A plan is due when a quarter of the queue is done, and a report at half. So a slow host
+/// has no more rounds than a fast one, and the last change never waits. A short burst gets one report, at its end.
 fn timeout(round: Round, queued: usize, peak: usize, since_round: Duration) -> Duration {
     let count = u32::try_from(queued.saturating_sub(FREE_OPERATIONS)).unwrap_or(u32::MAX);
-    let mut pause = if queued <= peak / 2 { Duration::ZERO } else { (PAUSE_PER_OPERATION * count).min(MAX_PAUSE) };
+    let due_at = if round == Round::Plan { peak * 3 / 4 } else { peak / 2 };
+    let mut pause = if queued <= due_at { Duration::ZERO } else { (PAUSE_PER_OPERATION * count).min(MAX_PAUSE) };
     if round == Round::Report && peak > FREE_OPERATIONS && queued > 0 {
         pause = pause.max(MIN_REPORT_INTERVAL);
     }
@@ -56,41 +79,28 @@ fn timeout(round: Round, queued: usize, peak: usize, since_round: Duration) -> D
 
 #[cfg(test)]
 mod tests {
+    use super::Round::{Plan, Report};
     use super::*;
 
     #[test]
-    fn a_round_waits_only_for_a_long_queue_that_moves() {
-        for (case, queued, peak, since_round, expected) in [
-            ("few operations", 4, 4, 0, 0),
-            ("a short queue", 5, 5, 0, 8),
-            ("a long queue", 1000, 1000, 0, 100),
-            ("less than half is done", 51, 100, 500, 100),
-            ("half is done", 50, 100, 500, 0),
-            ("the longest pause", 1000, 1000, 990, 10),
-            ("the last round was long ago", 1000, 1000, 5000, 0),
+    fn a_round_waits_only_for_a_queue_that_moves() {
+        for (case, round, queued, peak, since_round, expected) in [
+            ("few operations", Plan, 4, 4, 0, 0),
+            ("a short queue", Plan, 5, 5, 0, 8),
+            ("a long queue", Plan, 1000, 1000, 0, 100),
+            ("less than a quarter is done", Plan, 76, 100, 500, 100),
+            ("less than half is done", Report, 51, 100, 500, 100),
+            ("a quarter is done", Plan, 75, 100, 500, 0),
+            ("the longest pause", Plan, 1000, 1000, 990, 10),
+            ("the last round was long ago", Plan, 1000, 1000, 5000, 0),
+            ("few operations", Report, 4, 4, 0, 0),
+            ("half is done", Report, 25, 50, 150, 50),
+            ("half is done after the interval", Report, 25, 50, 200, 0),
+            ("the last operation may hang", Report, 1, 50, 100, 8),
+            ("all is done", Report, 0, 50, 100, 0),
         ] {
-            assert_eq!(
-                timeout(Round::Plan, queued, peak, Duration::from_millis(since_round)).as_millis(),
-                expected,
-                "{case}"
-            );
-        }
-    }
-
-    #[test]
-    fn a_short_burst_gets_one_report() {
-        for (case, queued, peak, since_round, expected) in [
-            ("few operations", 4, 4, 0, 0),
-            ("half is done", 25, 50, 150, 50),
-            ("half is done after the interval", 25, 50, 200, 0),
-            ("the last operation may hang", 1, 50, 100, 8),
-            ("all is done", 0, 50, 100, 0),
-        ] {
-            assert_eq!(
-                timeout(Round::Report, queued, peak, Duration::from_millis(since_round)).as_millis(),
-                expected,
-                "{case}"
-            );
+            let timeout = timeout(round, queued, peak, Duration::from_millis(since_round));
+            assert_eq!(timeout.as_millis(), expected, "{case}");
         }
     }
 }

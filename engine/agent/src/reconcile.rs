@@ -28,6 +28,8 @@ const MEMORY_RELEASE_DELAY: Duration = Duration::from_secs(2);
 const MEMORY_RELEASE_INTERVAL: Duration = Duration::from_secs(5);
 /// By then the command that has caused a start has its answer.
 const PREPARATION_DELAY: Duration = Duration::from_millis(10);
+/// After a burst, its containers and those that depend on them need the processors first.
+const BURST_PREPARATION_DELAY: Duration = Duration::from_millis(300);
 /// Concurrent operations. Most of them wait: for the kernel's network lock, for a file system, for a grace period to end.
 const MAX_CONCURRENT_OPERATIONS: usize = 16;
 /// Concurrent stops and removals. Each only waits: for a process to exit, or for network namespaces that are removed in one batch.
@@ -35,7 +37,7 @@ const MAX_CONCURRENT_STOPS: usize = 64;
 /// Pause after a planning round, as a multiple of its duration. Each round checks every task, and two hundred tasks that start together
 /// cause a thousand changes.
 const PLAN_PAUSE_FACTOR: u32 = 4;
-/// Pauses shorter than the resolution of timers add up until they reach it, so a single container never waits for a plan.
+/// The resolution of timers.
 const MIN_PLAN_PAUSE: Duration = Duration::from_millis(1);
 /// Between two sweeps, which check everything to find what an event missed.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
@@ -146,10 +148,11 @@ async fn prepare_sandboxes(shared: Arc<Shared>) {
         if created.is_err() {
             continue;
         }
+        let delay = if burst::is_on(&shared) { BURST_PREPARATION_DELAY } else { PREPARATION_DELAY };
         let idle = async { while is_busy(&shared) && version.changed().await.is_ok() {} };
         // A stop can take long, and expiry must not wait for it.
         let _ = tokio::time::timeout(SWEEP_INTERVAL, idle).await;
-        tokio::time::sleep(PREPARATION_DELAY).await;
+        tokio::time::sleep(delay).await;
         let inner = shared.clone();
         let prepare = move || {
             while !is_busy(&inner) {
@@ -183,14 +186,12 @@ async fn run(shared: Arc<Shared>) {
     let mut watched: BTreeMap<TaskId, (ContainerId, Option<u64>, tokio::task::JoinHandle<()>)> = BTreeMap::new();
     let mut sleepers = sleep::Watchers::new();
     let mut wake_at: Option<u64> = None;
-    let (mut began, mut next_plan) = (Instant::now(), Instant::now());
+    let (mut began, mut pauses) = (Instant::now(), burst::Pauses::of_at_least(MIN_PLAN_PAUSE));
     loop {
         let wait =
             wake_at.map_or(SWEEP_INTERVAL, |at| Duration::from_millis(at.saturating_sub(now_ms()))).min(SWEEP_INTERVAL);
         tokio::select! {
-            () = shared.dirty.notified() => if next_plan >= Instant::now() + MIN_PLAN_PAUSE {
-                tokio::time::sleep_until(next_plan.into()).await;
-            },
+            () = shared.dirty.notified() => pauses.wait().await,
             () = tokio::time::sleep(wait) => {
                 if wake_at.is_none_or(|at| at > now_ms()) {
                     sweep(&shared).await;
@@ -237,7 +238,7 @@ async fn run(shared: Arc<Shared>) {
         sleep::follow(&shared, &mut sleepers);
         watch_health(&shared, &probes, &mut watched);
         shared.plan_times.observe(began.elapsed());
-        next_plan = next_plan.max(began) + began.elapsed() * PLAN_PAUSE_FACTOR;
+        pauses.add(began, began.elapsed() * PLAN_PAUSE_FACTOR);
     }
 }
 

@@ -11,7 +11,7 @@ use crate::{Shared, burst, now_ms};
 
 /// Pause after a report, as a multiple of the time that it took to check every task.
 const REPORT_PAUSE_FACTOR: u32 = 8;
-/// Shorter pauses add up until they reach this, so the last reports of a command do not wait.
+/// The last reports of a command stay below this.
 const MIN_REPORT_PAUSE: Duration = Duration::from_millis(5);
 /// The check may have been slow only because the host was busy.
 const MAX_REPORT_PAUSE: Duration = Duration::from_millis(20);
@@ -25,7 +25,7 @@ pub(crate) async fn report_changes(shared: Arc<Shared>, reports: mpsc::Sender<No
     if reports.send(NodeReport::Facts(facts)).await.is_err() {
         return;
     }
-    let mut due = Instant::now();
+    let mut pauses = burst::Pauses::of_at_least(MIN_REPORT_PAUSE);
     loop {
         let began;
         let (copies, changed, networks, volumes, applied) = {
@@ -38,7 +38,7 @@ pub(crate) async fn report_changes(shared: Arc<Shared>, reports: mpsc::Sender<No
             let networks = std::mem::take(&mut state.networks_removed);
             (copies, changed, networks, std::mem::take(&mut state.volumes_removed), applied)
         };
-        due = due.max(began) + (began.elapsed() * REPORT_PAUSE_FACTOR).min(MAX_REPORT_PAUSE);
+        pauses.add(began, (began.elapsed() * REPORT_PAUSE_FACTOR).min(MAX_REPORT_PAUSE));
         // Before the statuses: a task with a container has its volumes.
         let mut batch = Vec::from_iter(copies);
         if !changed.is_empty() {
@@ -64,9 +64,7 @@ pub(crate) async fn report_changes(shared: Arc<Shared>, reports: mpsc::Sender<No
         if version.changed().await.is_err() {
             return;
         }
-        if due >= Instant::now() + MIN_REPORT_PAUSE {
-            tokio::time::sleep_until(due.into()).await;
-        }
+        pauses.wait().await;
         burst::pause(&shared, burst::Round::Report, reported).await;
     }
 }
