@@ -123,7 +123,7 @@ impl RunDir {
 
     /// Creates the directories.
     pub(crate) fn create(&self) -> Result<(), NetdError> {
-        for path in [self.namespaces(), self.networks(), self.sandboxes()] {
+        for path in [self.namespaces(), self.networks(), self.sandboxes()].into_iter().filter(|path| !path.is_dir()) {
             std::fs::create_dir_all(&path).map_err(NetdError::system(format!("create {}", path.display())))?;
         }
         Ok(())

@@ -18,7 +18,9 @@ pub(crate) fn add_to<V: From<String>>(known: &mut BTreeMap<String, V>) {
     static FOUND: std::sync::OnceLock<Vec<(String, String)>> = std::sync::OnceLock::new();
     let found = FOUND.get_or_init(|| {
         let folder = crate::docker_target::config_folder();
-        let text = folder.and_then(|folder| std::fs::read(folder.join("config.json")).ok()).unwrap_or_default();
+        let Some(text) = folder.and_then(|folder| std::fs::read(folder.join("config.json")).ok()) else {
+            return Vec::new();
+        };
         variables(
             &orch_lean::json::from_slice(&text).unwrap_or_default(),
             &std::env::var("DOCKER_HOST").unwrap_or_default(),

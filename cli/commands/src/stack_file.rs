@@ -430,6 +430,8 @@ fn find_name(settings: &Settings, must_be_certain: bool) -> Result<(String, Opti
 /// What a stack file names, with all profiles.
 #[derive(Debug, Default)]
 pub(crate) struct Declared {
+    /// The name of its stack, if the file is valid and nothing overrides it.
+    pub stack: Option<String>,
     /// Its services.
     pub services: BTreeSet<String>,
     /// Those with a `build` section.
@@ -470,7 +472,9 @@ pub(crate) fn declared(settings: &Settings) -> Option<Declared> {
     let mounts = entries("services").filter_map(|(_, service)| service.node.get("volumes")?.as_list()).flatten();
     let mounted: BTreeSet<&str> = mounts.filter_map(|mount| mount.get("source")?.as_text()).collect();
     let unused = entries("volumes").filter(|(key, _)| !settings.all_resources && !mounted.contains(&***key));
+    let is_overridden = settings.project_name.is_some() || std::env::var_os("COMPOSE_PROJECT_NAME").is_some();
     Some(Declared {
+        stack: (loaded.spec.is_some() && loaded.is_name_certain && !is_overridden).then(|| loaded.name.clone()),
         is_without_profiles: loaded.spec.is_some() && loaded.profiles.is_empty(),
         unused_volumes: unused.filter_map(|(_, volume)| Some(volume.node.get("name")?.as_text()?.to_owned())).collect(),
         services: entries("services").map(|(name, _)| name.to_string()).collect(),

@@ -114,6 +114,11 @@ impl Cgroup {
         self.directories().any(|directory| directory.exists())
     }
 
+    /// Whether a removal has anything left to do: it ends with that hierarchy.
+    pub(crate) fn exists_in_last_hierarchy(&self) -> bool {
+        self.layout.v1.last().or(self.layout.v2.as_ref()).is_some_and(|last| last.directory(&self.path).exists())
+    }
+
     fn make(&self) -> Result<(), CgroupError> {
         for hierarchy in self.layout.v2.iter().chain(self.layout.v1.iter()) {
             let mut tries = 0;
@@ -511,6 +516,10 @@ fn move_to_leaf(directory: &Path) -> Result<(), CgroupError> {
 /// A new v1 cpuset is empty and refuses processes until it has processors and memory nodes.
 fn inherit_cpuset(directory: &Path) -> Result<(), CgroupError> {
     let Some(parent) = directory.parent() else { return Ok(()) };
+    // It is filled last.
+    if !read(&directory.join("cpuset.mems"))?.trim().is_empty() {
+        return Ok(());
+    }
     for file in ["cpuset.cpus", "cpuset.mems"] {
         if read(&directory.join(file))?.trim().is_empty() {
             write(&directory.join(file), read(&parent.join(file))?.trim())?;

@@ -11,6 +11,7 @@ use super::process::{Cleanup, Container, Output, Recording, Stage, reap};
 use super::protocol::{ExitRecord, Loss, Notice};
 use super::server::{OUTPUT_READ_BYTES, Server, Source};
 use super::syncs::{Syncs, Work};
+use crate::cgroup::Cgroup;
 use crate::clock::now;
 use crate::logs::Stream;
 use crate::record;
@@ -72,7 +73,7 @@ impl Server {
     }
 
     pub(super) fn remove_emptied_groups(&mut self) {
-        for group in self.emptied.drain(..) {
+        for group in self.emptied.drain(..).filter(Cgroup::exists_in_last_hierarchy) {
             remove_if_empty(&group);
         }
     }

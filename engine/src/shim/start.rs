@@ -56,7 +56,7 @@ impl Server {
         self.remove_emptied_groups();
         let supervise = |e: io::Error| NotStarted::new("supervise the container", &e);
         let directory = descriptors.pop().ok_or_else(|| supervise(io::ErrorKind::InvalidInput.into()))?;
-        let log = LogWriter::new(directory.try_clone().map_err(supervise)?, start.log);
+        let log_directory = directory.try_clone().map_err(supervise)?;
         let streams = match start.terminal {
             Some((rows, columns)) => Streams::Terminal(rows, columns),
             None => Streams::Pipes { stdin: start.stdin },
@@ -82,6 +82,11 @@ impl Server {
             && !self.parents.contains_key(parent)
         {
             self.parents.insert(parent.to_owned(), group.clone());
+        }
+        // While the child builds its root.
+        let log = LogWriter::new(log_directory, start.log);
+        if !start.durable {
+            let _ = record::reserve_exit(&directory);
         }
         let start = Start { plan: Vec::new(), ..start };
         let new = NewContainer { start, directory, log, started_at };

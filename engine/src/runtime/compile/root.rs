@@ -271,9 +271,7 @@ impl Compiler<'_> {
             // `cpu,cpuacct` as one directory, and a link for each controller.
             let joined =
                 names.iter().map(|name| name.strip_prefix("name=").unwrap_or(name)).collect::<Vec<_>>().join(",");
-            let tree =
-                raw::open_tree(libc::AT_FDCWD, &path_text(&directory)?, raw::OPEN_TREE_CLONE | raw::OPEN_TREE_CLOEXEC);
-            let tree = own(tree.map_err(|errno| open_error("bind", &directory, errno))?);
+            let tree = open_bind(&directory, "", false)?;
             set_attributes(&tree, &directory, (false, Propagation::Private), mount.attrs)?;
             let inside = text("a control group", &format!("{}/{joined}", mount.target))?;
             ops.push(Op::Tree { tree: self.keep(tree), target: inside, place: Place::Directory });

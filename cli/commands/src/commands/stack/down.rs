@@ -44,8 +44,9 @@ pub(crate) async fn run(settings: &Settings, mut args: Down) -> Result<Exit> {
         return Err(Failure::usage(format!("--rmi {other}: use `all` or `local`")).into());
     }
     args.remove_orphans = args.remove_orphans.or(settings.remove_orphans.then_some(true));
-    let stack = stack_file::name_to_change(settings)?;
     let declared = stack_file::declared(settings);
+    let stack =
+        declared.as_ref().and_then(|it| it.stack.clone()).map_or_else(|| stack_file::name_to_change(settings), Ok)?;
     let needs_profiles = args.services.is_empty() && !declared.as_ref().is_some_and(|it| it.is_without_profiles);
     let file = File { declared, profiles: if needs_profiles { stack_file::profiles(settings)? } else { None } };
     let nothing = || printer::message(&format!("warning: nothing to remove for stack {stack}"));
