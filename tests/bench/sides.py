@@ -2,6 +2,15 @@
 import json, os, re, shutil, statistics, subprocess, sys, time
 from pathlib import Path
 
+# Seconds for the kernel to finish what the previous sample has left to it.
+REST = 0.2
+
+
+def rest(count: int) -> None:
+    """Lets the kernel finish the removal of so many containers."""
+    os.sync()
+    time.sleep(REST + count / 200)
+
 
 def isolate() -> None:
     """Continues in network, mount and process namespaces of its own; the network has only loopback."""
