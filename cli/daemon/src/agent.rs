@@ -223,12 +223,12 @@ async fn exit_reason(idle_exit: u64, composition: &Composition, activity: &Activ
             _ = terminate.recv() => return "SIGTERM",
             _ = interrupt.recv() => return "SIGINT",
             () = tokio::time::sleep(interval), if idle_exit > 0 => {
-                // A member of a cluster never exits when idle, nor does an agent with scheduled backups or other work on data.
+                // A member of a cluster never exits when idle, nor does an agent with schedules or work on data.
                 let is_alone = composition.peers.membership().borrow().is_none();
-                let has_backups = |control: &Control| control.read(|state| state.backups.is_some() || state.has_data_work());
-                let makes_backups = composition.control.as_ref().is_some_and(has_backups);
+                let has_work = |control: &Control| control.read(|state| state.backups.is_some() || state.has_data_work() || state.has_scheduled_jobs());
+                let is_needed = composition.control.as_ref().is_some_and(has_work);
                 let is_idle = composition.agent.is_idle() && composition.agent.log_drivers().is_idle();
-                if activity.take_had_clients() || !is_alone || makes_backups || !is_idle {
+                if activity.take_had_clients() || !is_alone || is_needed || !is_idle {
                     idle_since = Instant::now();
                 } else if idle_since.elapsed() >= Duration::from_secs(idle_exit) {
                     return "idle";

@@ -19,6 +19,13 @@ use crate::state::{JobRun, RevisionId, Service, State};
 const MAX_ACTIVE_RUNS: usize = 100;
 
 impl State {
+    /// Whether any job has a schedule.
+    #[must_use]
+    pub fn has_scheduled_jobs(&self) -> bool {
+        let mut services = self.stacks.values().flat_map(|stack| stack.services.values());
+        services.any(|service| !service.orphan && self.revision(service.revision).spec.is_scheduled())
+    }
+
     /// For a restored state: the times up to now may have had runs that it does not know, so none of them is due.
     pub fn skip_schedules(&mut self, now_ms: u64) {
         let services = self.stacks.values_mut().flat_map(|stack| stack.services.values_mut());

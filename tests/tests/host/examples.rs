@@ -214,6 +214,13 @@ fn auto_started_agent_exits_when_idle() {
     // To detect an unwanted exit, wait more than twice the idle timeout.
     std::thread::sleep(Duration::from_millis(2500));
     assert!(host.processes().alive(agent), "it exited while a container was running");
+    host.stack(
+        "services: {a: {image: busybox, network_mode: none, x-schedule: '0 0 1 1 *', deploy: {mode: replicated-job}}}",
+    );
+    host.down();
+    host.up();
+    std::thread::sleep(Duration::from_millis(2500));
+    assert!(host.processes().alive(agent), "it exited while a job had a schedule");
     host.down();
     eventually(WAIT_TIMEOUT, "the idle agent exits", || {
         if host.processes().alive(agent) { Err("it is there") } else { Ok(()) }
