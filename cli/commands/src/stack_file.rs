@@ -432,6 +432,8 @@ fn find_name(settings: &Settings, must_be_certain: bool) -> Result<(String, Opti
 pub(crate) struct Declared {
     /// The name of its stack, if the file is valid and nothing overrides it.
     pub stack: Option<String>,
+    /// An error that may hide the name of the stack or a profile.
+    pub malformed: Option<String>,
     /// Its services.
     pub services: BTreeSet<String>,
     /// Those with a `build` section.
@@ -473,7 +475,15 @@ pub(crate) fn declared(settings: &Settings) -> Option<Declared> {
     let mounted: BTreeSet<&str> = mounts.filter_map(|mount| mount.get("source")?.as_text()).collect();
     let unused = entries("volumes").filter(|(key, _)| !settings.all_resources && !mounted.contains(&***key));
     let is_overridden = settings.project_name.is_some() || std::env::var_os("COMPOSE_PROJECT_NAME").is_some();
+    // A missing variable can give a value the wrong type, and `down` needs no variables.
+    let lacks_variable =
+        loaded.problems.iter().any(|it| [code::UNSET_VARIABLE, code::REQUIRED_VARIABLE].contains(&it.code));
+    let malformed = loaded.problems.iter().filter(|it| it.is_error()).find(|it| {
+        [code::YAML_SYNTAX, code::KEY_NOT_TEXT, code::EMPTY_FILE, code::UNKNOWN_KEY].contains(&it.code)
+            || it.code == code::WRONG_TYPE && !lacks_variable
+    });
     Some(Declared {
+        malformed: malformed.map(|problem| problem.message.clone()),
         stack: (loaded.spec.is_some() && loaded.is_name_certain && !is_overridden).then(|| loaded.name.clone()),
         is_without_profiles: loaded.spec.is_some() && loaded.profiles.is_empty(),
         unused_volumes: unused.filter_map(|(_, volume)| Some(volume.node.get("name")?.as_text()?.to_owned())).collect(),

@@ -238,3 +238,28 @@ fn names_of_files_and_processes_stay_text_in_both_clients() {
     }
     assert_eq!(docker(&["inspect", "-f", "{{.Config.Labels.l}}", "c"]).ok().stdout, format!("{name}\n"));
 }
+
+#[test]
+fn down_keeps_all_volumes_if_a_typo_may_hide_the_name_or_a_profile() {
+    let host = Host::with_busybox();
+    let file = |top: &str, key: &str| {
+        format!("{top}\nservices: {{a: {{image: busybox, volumes: ['data:/data'], {key}}}}}\nvolumes: {{data: }}")
+    };
+    host.stack(&file("", ""));
+    host.orch(&["create"]).ok();
+    let volumes = || host.orch(&["volume", "ls", "-q"]).ok().text().lines().count();
+    for (top, key) in [
+        ("name: [other]", ""),
+        ("name: {{ other }}", ""),
+        ("nmae: other", ""),
+        ("", "profile: [x]"),
+        ("", "profiles: x"),
+    ] {
+        host.stack(&file(top, key));
+        host.orch(&["down", "-v"]).fails().says(&["cannot tell which"]);
+        assert_eq!(volumes(), 1, "{top}{key}");
+    }
+    host.stack(&file("", "scale: '${UNSET}'"));
+    host.orch(&["down", "-v"]).ok();
+    assert_eq!(volumes(), 0);
+}

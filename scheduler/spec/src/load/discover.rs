@@ -227,6 +227,7 @@ impl Loader<'_> {
             .rev()
             .flat_map(|(_, documents)| documents.iter().rev())
             .find_map(|document| document.get("name"));
+        project.is_name_certain &= written.is_none_or(|node| node.as_map().is_none() && node.as_list().is_none());
         if let Some(node) = written
             && let Some(text) = node.as_text()
         {

@@ -47,6 +47,13 @@ pub(crate) async fn run(settings: &Settings, mut args: Down) -> Result<Exit> {
     let declared = stack_file::declared(settings);
     let stack =
         declared.as_ref().and_then(|it| it.stack.clone()).map_or_else(|| stack_file::name_to_change(settings), Ok)?;
+    if args.volumes
+        && settings.project_name.is_none()
+        && let Some(error) = declared.as_ref().and_then(|it| it.malformed.as_ref())
+    {
+        let hint = "`orch config` shows the errors; `orch -p NAME down -v` needs no file";
+        return Err(Failure::usage(format!("cannot tell which volumes are meant: {error}")).hint(hint).into());
+    }
     let needs_profiles = args.services.is_empty() && !declared.as_ref().is_some_and(|it| it.is_without_profiles);
     let file = File { declared, profiles: if needs_profiles { stack_file::profiles(settings)? } else { None } };
     let nothing = || printer::message(&format!("warning: nothing to remove for stack {stack}"));
