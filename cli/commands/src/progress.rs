@@ -1,7 +1,7 @@
 //! Follows a stack until it reaches the desired state: applies the changes of the control plane, evaluates them (purely), and prints them.
 
 pub(crate) mod build;
-mod interruption;
+pub(crate) mod interruption;
 pub(crate) mod transfer;
 mod writer;
 
@@ -36,6 +36,8 @@ pub(crate) struct ObservedStack {
     /// Restarts of each task by its restart policy when it was first observed.
     restarts: BTreeMap<String, u32>,
     first_desired: interruption::FirstDesired,
+    /// Services that must keep a task that is to run.
+    expected: BTreeSet<String>,
 }
 
 impl ObservedStack {
@@ -603,7 +605,7 @@ mod tests {
     #[test]
     fn stop_or_removal_before_the_first_observation_fails_the_wait() {
         let start = OperationView {
-            action: "start".into(),
+            action: "create".into(),
             service: "web".into(),
             task: "t".into(),
             ..OperationView::default()
@@ -612,7 +614,8 @@ mod tests {
         let mut stopped = task(TaskState::Created, Health::None, None);
         stopped.tasks.values_mut().for_each(|t| t.desired = DesiredTask::Stopped);
         for (mut observed, event) in [(stopped, "stopped"), (ObservedStack::default(), "removed")] {
-            observed.expect_starts(&plan);
+            observed.tasks.values().for_each(|task| observed.first_desired.note(task));
+            observed.expect_services(&plan);
             let failure = failure_of_stack(&format!("service web was {event} by another command"));
             assert_eq!(verdict(&observed, None, DesiredState::Ready, 10_000), Verdict::Failed(vec![failure]));
         }

@@ -217,3 +217,19 @@ fn exit_code_from_fails_when_another_command_removes_the_stack() {
     host.orch(&["down", "-t", "0"]).ok();
     up.exits_within(WAIT_TIMEOUT).fails();
 }
+
+#[test]
+fn exit_code_from_goes_on_while_another_service_is_replaced() {
+    let host = Host::with_busybox();
+    host.stack(
+        "services:
+  db: {image: busybox, command: sh -c 'echo serving; exec sleep infinity', init: true}
+  test: {image: busybox, command: sh -c 'echo testing; until test -e /end; do sleep 0.1; done; exit 7', init: true}",
+    );
+    let up = host.start(&["up", "--exit-code-from", "test"]);
+    up.prints("serving");
+    up.prints("testing");
+    host.orch(&["up", "-d", "--force-recreate", "db"]).ok();
+    host.orch(&["exec", "-d", "test", "touch", "/end"]).ok();
+    up.exits_within(WAIT_TIMEOUT).code(7);
+}

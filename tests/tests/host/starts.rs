@@ -125,11 +125,16 @@ fn start_in_the_namespace_of_a_stopped_container_fails_and_can_be_cancelled() {
 #[test]
 fn wait_fails_if_another_command_undoes_it() {
     let host = Host::with_busybox();
-    host.stack("services: {web: {image: busybox, command: [sleep, '999'], healthcheck: {test: [CMD, 'false'], start_period: 1h}}}");
+    host.stack(
+        "services:
+  web: {image: busybox, command: [sleep, '999'], healthcheck: {test: [CMD, 'false'], start_period: 1h}}
+  worker: {image: busybox, command: [sleep, '999']}",
+    );
     for (first, progress, second, event) in [
-        ("up -d --wait", "not healthy yet", "stop -t 0", "stopped"),
-        ("up -d --wait", "not healthy yet", "down -t 0", "removed"),
-        ("stop -t 5", "Stopping", "start", "started"),
+        ("up -d --wait", "not healthy yet", "stop -t 0 web", "stopped"),
+        ("up -d --wait web", "not healthy yet", "down -t 0", "removed"),
+        ("up -d --wait", "not healthy yet", "down -t 0 web", "removed"),
+        ("stop -t 5 web", "Stopping", "start", "started"),
     ] {
         host.orch(&["up", "-d"]).ok();
         let waiting = host.start(&Vec::from_iter(first.split(' ')));

@@ -11,11 +11,20 @@ use super::{DesiredState, ObservedStack};
 #[derive(Debug, Default)]
 pub(super) struct FirstDesired(BTreeMap<String, BTreeMap<String, DesiredTask>>);
 
+/// The services whose containers a plan starts, unless it is that of `create`.
+pub(crate) fn started_services(plan: &PlanView) -> impl Iterator<Item = &String> {
+    let starts = plan.operations.iter().filter(|op| matches!(&*op.action, "create" | "recreate" | "start" | "restart"));
+    starts.filter(|op| !op.task.is_empty()).map(|op| &op.service)
+}
+
 impl ObservedStack {
-    /// Notes the tasks that a plan starts: another command may stop them before they are first observed.
-    pub(crate) fn expect_starts(&mut self, plan: &PlanView) {
-        for start in plan.operations.iter().filter(|op| op.action == "start" && !op.task.is_empty()) {
-            self.first_desired.0.entry(start.service.clone()).or_default().insert(start.task.clone(), Running);
+    /// Notes the services that are to run after a plan. Another command may have stopped them before this first observation.
+    pub(crate) fn expect_services(&mut self, plan: &PlanView) {
+        let is_job = |name: &String| self.services.get(name).is_some_and(|service| service.job.is_some());
+        let running = self.tasks.values().filter(|t| !t.one_off && t.desired == Running && !is_job(&t.service));
+        for name in started_services(plan).chain(running.map(|task| &task.service)) {
+            self.first_desired.0.entry(name.clone()).or_default();
+            self.expected.insert(name.clone());
         }
     }
 }
@@ -53,9 +62,20 @@ pub(super) fn find(
                 (Running, None) if needs_running && is_empty(observed, services) => Some("removed"),
                 (Stopped | Created, Some(Running)) if desired == DesiredState::Stopped => Some("started"),
                 _ => None,
-            })?;
+            });
+        let is_expected = desired == DesiredState::Ready && observed.expected.contains(name);
+        let event = event.or_else(|| is_expected.then(|| end_of_all(observed, tasks.keys()))?)?;
         Some(format!("service {name} was {event} by another command"))
     })
+}
+
+/// What has happened to these tasks, if none of them is to run.
+fn end_of_all<'a>(observed: &ObservedStack, ids: impl Iterator<Item = &'a String>) -> Option<&'static str> {
+    let mut left = ids.filter_map(|id| observed.tasks.get(id)).peekable();
+    if left.peek().is_none() {
+        return Some("removed");
+    }
+    left.all(|task| matches!(task.desired, Stopped | Created)).then_some("stopped")
 }
 
 /// Whether none of these services has a task left. A single task also goes when it is replaced.

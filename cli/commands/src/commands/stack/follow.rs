@@ -61,7 +61,6 @@ pub(crate) async fn follow(client: &Client, settings: &Settings, what: &Follow<'
     let mut observed = ObservedStack::since(what.since);
     let mut last_lines = LastLines::new(client);
     if let Some(plan) = what.plan {
-        observed.expect_starts(plan);
         progress.show_begun(plan);
         progress = progress.of_plan(plan);
     }
@@ -90,6 +89,9 @@ pub(crate) async fn follow(client: &Client, settings: &Settings, what: &Follow<'
         };
         let is_first = !observed.is_known();
         let steps = observed.fold(change);
+        if is_first && let Some(plan) = what.plan {
+            observed.expect_services(plan);
+        }
         let untouched = if is_first { untouched(&observed, what) } else { BTreeSet::new() };
         for step in steps.iter().filter(|step| !(step.settled && untouched.contains(&step.resource))) {
             progress.show(step);

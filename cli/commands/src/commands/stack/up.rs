@@ -29,6 +29,7 @@ use crate::commands::transfer::pull::chosen;
 use crate::connect::connect;
 use crate::exit::{Exit, Failure};
 use crate::printer;
+use crate::progress::interruption::started_services;
 use crate::progress::{DesiredState, ObservedStack, Step, has_finished};
 use crate::settings::Settings;
 use crate::stack_file::{self, Loaded};
@@ -407,7 +408,7 @@ async fn attached(
     let decides = |service: &String| args.exit_code_from.as_ref() == Some(service);
     let is_removed =
         |observed: &ObservedStack| observed.gone || !observed.tasks.values().any(|t| !t.one_off && decides(&t.service));
-    let mut awaits_exit_code = plan.operations.iter().any(|op| op.action == "start" && decides(&op.service));
+    let mut awaits_exit_code = started_services(plan).any(decides);
     let mut observed = ObservedStack::default();
     let mut ended: BTreeSet<String> = BTreeSet::new();
     // Compose's lines for the ends of containers. They follow the last output.
@@ -552,7 +553,10 @@ fn short_name(task: &TaskView) -> &str {
 fn exit_of_all(args: &Up, task: &TaskView, is_awaited: bool) -> Option<Exit> {
     let code = task.status.exit_code.or(task.status.error_code).unwrap_or(1);
     let stops_all = match &args.exit_code_from {
-        Some(from) => task.service == *from || code != 0 || printer::is_called_compose() && !is_awaited,
+        Some(from) if task.service == *from => true,
+        // It has not crashed: an update replaces it.
+        Some(_) if task.desired == DesiredTask::Removed => false,
+        Some(_) => code != 0 || printer::is_called_compose() && !is_awaited,
         None => args.abort_on_container_exit || (args.abort_on_container_failure && code != 0),
     };
     stops_all.then_some(Exit::Code(code))
