@@ -233,3 +233,20 @@ fn exit_code_from_goes_on_while_another_service_is_replaced() {
     host.orch(&["exec", "-d", "test", "touch", "/end"]).ok();
     up.exits_within(WAIT_TIMEOUT).code(7);
 }
+
+#[test]
+fn exit_code_from_ignores_the_container_that_it_replaces_and_former_runs_of_jobs() {
+    let host = Host::with_busybox();
+    let stack = |script: &str| {
+        host.stack(&format!(
+        "services:
+  test: {{image: busybox, command: [sh, -c, '{script}'], stop_grace_period: 1s}}
+  job: {{image: busybox, command: 'false', x-schedule: '0 0 1 1 *', deploy: {{mode: replicated-job, restart_policy: {{condition: none}}}}}}"
+));
+    };
+    stack("sleep infinity");
+    host.up();
+    host.orch(&["job", "run", "--wait", "job"]).fails().says(&["failed (1)"]);
+    stack("exit 7");
+    host.orch(&["up", "--exit-code-from", "test"]).code(7);
+}

@@ -459,12 +459,13 @@ async fn attached(
                     printer::message(&format!("stack {stack} has no containers to run"));
                     break;
                 }
+                let counts = |task: &TaskView| is_own_run(task, &observed, plan, before.contains_key(&task.status.container));
                 for task in tasks.iter().filter(|t| has_finished(t) && ended.insert(t.id.clone())) {
                     if printer::is_called_compose() && shown(&task.service) && let Some(code) = task.status.exit_code {
                         exits.push(format!("{} exited with code {code}", short_name(task)));
                     }
                     let is_awaited = observed.services.get(&task.service).is_some_and(|service| service.one_shot);
-                    if stopping.is_none() && let Some(exit) = exit_of_all(args, task, is_awaited) {
+                    if stopping.is_none() && counts(task) && let Some(exit) = exit_of_all(args, task, is_awaited) {
                         (stopping, is_stop_due) = (Some(exit), true);
                     }
                 }
@@ -489,7 +490,7 @@ async fn attached(
                 // A watched container is started again when its files change.
                 if awaited.all(|t| has_finished(t) || stopping.is_some() && t.status.state == TaskState::Created) && (!args.watch || stopping.is_some()) {
                     // The service that decides was stopped, or has never run. It does not count as a success then.
-                    let deciding = tasks.iter().filter(is_named).filter(|t| decides(&t.service));
+                    let deciding = tasks.iter().filter(is_named).filter(|t| decides(&t.service) && counts(t));
                     if interrupts == 0 && let Some(code) = deciding.filter_map(|t| t.status.exit_code).find(|code| *code != 0) {
                         stopping = Some(Exit::Code(code));
                     }
@@ -532,6 +533,17 @@ async fn attached(
         }
         _ => Ok(stopping.unwrap_or(Exit::Done)),
     }
+}
+
+/// Whether the exit of a task is a result of this `up`. Containers that it replaces, orphans and other runs of jobs give none.
+fn is_own_run(task: &TaskView, observed: &ObservedStack, plan: &PlanView, existed: bool) -> bool {
+    let service = observed.services.get(&task.service);
+    let run = service.and_then(|service| service.job.as_ref()?.run.as_ref());
+    let is_other = run.is_some_and(|run| run.job != task.service) || service.is_some_and(|service| service.orphan);
+    let is_replaced = existed
+        && task.desired != DesiredTask::Running
+        && plan.operations.iter().any(|op| op.service == task.service && matches!(&*op.action, "recreate" | "remove"));
+    !is_other && !is_replaced
 }
 
 /// Whether a task waits for nothing but its own node.
