@@ -427,6 +427,15 @@ fn find_name(settings: &Settings, must_be_certain: bool) -> Result<(String, Opti
     Ok((loaded.name, loaded.copy))
 }
 
+/// The first error other than a missing variable, which `down` does not need, or a wrong value.
+fn malformed(problems: &[orch_spec::problem::Problem]) -> Option<String> {
+    let lacks_variable = problems.iter().any(|it| [code::UNSET_VARIABLE, code::REQUIRED_VARIABLE].contains(&it.code));
+    let harmless =
+        [code::REQUIRED_VARIABLE, code::BAD_VALUE, code::BAD_PORT, code::BAD_MOUNT, code::NOT_A_CHOICE, code::NO_IMAGE];
+    let mut errors = problems.iter().filter(|it| it.is_error() && !harmless.contains(&it.code));
+    errors.find(|it| !(it.code == code::WRONG_TYPE && lacks_variable)).map(|it| it.message.clone())
+}
+
 /// What a stack file names, with all profiles.
 #[derive(Debug, Default)]
 pub(crate) struct Declared {
@@ -453,7 +462,7 @@ pub(crate) fn declared(settings: &Settings) -> Option<Declared> {
     if settings.project_name.is_some() && settings.files.is_empty() {
         return None;
     }
-    let (skip, profiles) = (Skip { consistency: true, ..Skip::default() }, vec!["*".to_owned()]);
+    let (skip, profiles) = (Skip { consistency: true, env_files: true, ..Skip::default() }, vec!["*".to_owned()]);
     let request = LoadRequest { read_contents: false, all_resources: true, skip, profiles, ..request(settings).ok()? };
     let loaded = load_spec(&request, &Disk);
     // Only the environment names the stack.
@@ -475,15 +484,8 @@ pub(crate) fn declared(settings: &Settings) -> Option<Declared> {
     let mounted: BTreeSet<&str> = mounts.filter_map(|mount| mount.get("source")?.as_text()).collect();
     let unused = entries("volumes").filter(|(key, _)| !settings.all_resources && !mounted.contains(&***key));
     let is_overridden = settings.project_name.is_some() || std::env::var_os("COMPOSE_PROJECT_NAME").is_some();
-    // A missing variable can give a value the wrong type, and `down` needs no variables.
-    let lacks_variable =
-        loaded.problems.iter().any(|it| [code::UNSET_VARIABLE, code::REQUIRED_VARIABLE].contains(&it.code));
-    let malformed = loaded.problems.iter().filter(|it| it.is_error()).find(|it| {
-        [code::YAML_SYNTAX, code::KEY_NOT_TEXT, code::EMPTY_FILE, code::UNKNOWN_KEY].contains(&it.code)
-            || it.code == code::WRONG_TYPE && !lacks_variable
-    });
     Some(Declared {
-        malformed: malformed.map(|problem| problem.message.clone()),
+        malformed: malformed(&loaded.problems),
         stack: (loaded.spec.is_some() && loaded.is_name_certain && !is_overridden).then(|| loaded.name.clone()),
         is_without_profiles: loaded.spec.is_some() && loaded.profiles.is_empty(),
         unused_volumes: unused.filter_map(|(_, volume)| Some(volume.node.get("name")?.as_text()?.to_owned())).collect(),
@@ -522,7 +524,9 @@ pub(crate) fn profiles(settings: &Settings) -> Result<Option<Profiles>> {
     let Some(active) = loaded.spec.take() else {
         // Compose acts on the whole project of `-p` when it finds no file.
         let has_no_file = loaded.problems.iter().any(|problem| problem.code == code::NO_STACK_FILE);
-        if loaded.profiles.is_empty() && (settings.profiles.is_empty() || has_no_file && printer::is_called_compose()) {
+        let mut services = loaded.tree.iter().filter_map(|tree| tree.get("services")?.as_map()).flatten();
+        let has_profiles = !loaded.profiles.is_empty() || services.any(|(_, it)| it.node.get("profiles").is_some());
+        if !has_profiles && (settings.profiles.is_empty() || has_no_file && printer::is_called_compose()) {
             return Ok(None);
         }
         print_problems(&loaded, settings, News::All);

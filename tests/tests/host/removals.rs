@@ -254,12 +254,14 @@ fn down_keeps_all_volumes_if_a_typo_may_hide_the_name_or_a_profile() {
         ("nmae: other", ""),
         ("", "profile: [x]"),
         ("", "profiles: x"),
+        ("", "profiles: ['${UNSET:?}']"),
+        ("", "extends: {file: missing.yaml, service: base}"),
     ] {
         host.stack(&file(top, key));
         host.orch(&["down", "-v"]).fails().says(&["cannot tell which"]);
         assert_eq!(volumes(), 1, "{top}{key}");
     }
-    host.stack(&file("", "scale: '${UNSET}'"));
+    host.stack(&file("", "scale: '${UNSET}', user: '${UNSET:?}', env_file: missing.env"));
     host.orch(&["down", "-v"]).ok();
     assert_eq!(volumes(), 0);
 }

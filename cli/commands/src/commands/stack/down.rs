@@ -48,8 +48,8 @@ pub(crate) async fn run(settings: &Settings, mut args: Down) -> Result<Exit> {
     let stack =
         declared.as_ref().and_then(|it| it.stack.clone()).map_or_else(|| stack_file::name_to_change(settings), Ok)?;
     if args.volumes
-        && settings.project_name.is_none()
-        && let Some(error) = declared.as_ref().and_then(|it| it.malformed.as_ref())
+        && let Some(Declared { malformed: Some(error), services, .. }) = &declared
+        && (settings.project_name.is_none() || !services.is_empty())
     {
         let hint = "`orch config` shows the errors; `orch -p NAME down -v` needs no file";
         return Err(Failure::usage(format!("cannot tell which volumes are meant: {error}")).hint(hint).into());
