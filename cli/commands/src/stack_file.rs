@@ -411,6 +411,9 @@ pub(crate) fn copy_of(settings: &Settings, original: &str) -> Result<Option<Copy
 fn find_name(settings: &Settings, must_be_certain: bool) -> Result<(String, Option<CopyOf>)> {
     let from_environment = std::env::var("COMPOSE_PROJECT_NAME").ok().filter(|n| !n.is_empty());
     if let Some(name) = settings.project_name.clone().or(from_environment.filter(|_| settings.files.is_empty())) {
+        if name.is_empty() {
+            return Err(Failure::usage("the name after -p is empty").hint("`orch ls` lists the stacks").into());
+        }
         let copy = copy_of(settings, &name)?;
         return Ok((copy.as_ref().map_or(name, CopyOf::stack), copy));
     }
@@ -423,6 +426,12 @@ fn find_name(settings: &Settings, must_be_certain: bool) -> Result<(String, Opti
         print_problems(&loaded, settings, News::All);
         let hint = "`orch -p NAME …` needs no file; `orch ls` lists the stacks";
         return Err(Failure::usage("cannot tell which stack is meant").hint(hint).into());
+    }
+    for variable in loaded.unset_in_name.iter().filter(|_| must_be_certain) {
+        printer::message(&format!(
+            "warning: variable {variable} in `name` is not set: acting on stack {}",
+            loaded.name
+        ));
     }
     Ok((loaded.name, loaded.copy))
 }
@@ -486,7 +495,8 @@ pub(crate) fn declared(settings: &Settings) -> Option<Declared> {
     let is_overridden = settings.project_name.is_some() || std::env::var_os("COMPOSE_PROJECT_NAME").is_some();
     Some(Declared {
         malformed: malformed(&loaded.problems),
-        stack: (loaded.spec.is_some() && loaded.is_name_certain && !is_overridden).then(|| loaded.name.clone()),
+        stack: (loaded.spec.is_some() && loaded.is_name_certain && loaded.unset_in_name.is_empty() && !is_overridden)
+            .then(|| loaded.name.clone()),
         is_without_profiles: loaded.spec.is_some() && loaded.profiles.is_empty(),
         unused_volumes: unused.filter_map(|(_, volume)| Some(volume.node.get("name")?.as_text()?.to_owned())).collect(),
         services: entries("services").map(|(name, _)| name.to_string()).collect(),
@@ -525,7 +535,9 @@ pub(crate) fn profiles(settings: &Settings) -> Result<Option<Profiles>> {
         // Compose acts on the whole project of `-p` when it finds no file.
         let has_no_file = loaded.problems.iter().any(|problem| problem.code == code::NO_STACK_FILE);
         let mut services = loaded.tree.iter().filter_map(|tree| tree.get("services")?.as_map()).flatten();
-        let has_profiles = !loaded.profiles.is_empty() || services.any(|(_, it)| it.node.get("profiles").is_some());
+        let has_profiles = !loaded.profiles.is_empty()
+            || loaded.misspells("profiles")
+            || services.any(|(_, it)| it.node.get("profiles").is_some());
         if !has_profiles && (settings.profiles.is_empty() || has_no_file && printer::is_called_compose()) {
             return Ok(None);
         }

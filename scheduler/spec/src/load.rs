@@ -142,6 +142,8 @@ pub struct Loaded {
     pub copy: Option<CopyOf>,
     /// No file or variable that could not be read may give the project another name.
     pub is_name_certain: bool,
+    /// The variables in `name` that are not set and have no default.
+    pub unset_in_name: Vec<String>,
     /// The folder that relative paths count from.
     pub project_directory: String,
     /// The stack files of the command line (or those that were found), absolute.
@@ -156,6 +158,13 @@ impl Loaded {
     /// Whether there is an error among the problems.
     pub fn has_errors(&self) -> bool {
         self.problems.iter().any(Problem::is_error)
+    }
+
+    /// Whether an unknown key looks like this one.
+    pub fn misspells(&self, key: &str) -> bool {
+        let suggestion = crate::suggest(key, std::iter::once(key));
+        let unknown = self.problems.iter().filter(|problem| problem.code == code::UNKNOWN_KEY);
+        unknown.flat_map(|problem| &problem.labels).any(|label| Some(&label.text) == suggestion.as_ref())
     }
 }
 
@@ -179,6 +188,7 @@ pub fn load(request: &LoadRequest, source: &dyn Source) -> Loaded {
         name: project.name,
         copy: project.copy,
         is_name_certain: project.is_name_certain,
+        unset_in_name: project.unset_in_name,
         project_directory: project.folder,
         stack_files: project.files,
         environment: project

@@ -12,6 +12,7 @@ use crate::node::{Node, VariableOrigin};
 use crate::paths::{join, parent};
 use crate::problem::Problem;
 use crate::span::{Span, offset};
+use crate::suggest::closest;
 use std::collections::BTreeMap;
 
 /// The usual names in orch's order: its own first, then Compose's. `stack.yml` comes last: beside a Compose file it is what the project
@@ -39,6 +40,7 @@ pub(super) struct Project {
     /// What it is a copy of.
     pub(super) copy: Option<CopyOf>,
     pub(super) is_name_certain: bool,
+    pub(super) unset_in_name: Vec<String>,
     pub(super) profiles: Vec<String>,
 }
 
@@ -222,18 +224,22 @@ impl Loader<'_> {
             return;
         }
         project.is_name_certain = has_environment && has_files;
-        let written = parsed
-            .iter()
-            .rev()
-            .flat_map(|(_, documents)| documents.iter().rev())
-            .find_map(|document| document.get("name"));
+        let documents = || parsed.iter().flat_map(|(_, documents)| documents).rev();
+        let written = documents().find_map(|document| document.get("name"));
+        let later = documents().take_while(|document| document.get("name").is_none());
+        let keys = later.filter_map(Node::as_map).flat_map(|map| map.keys()).filter(|key| !key.starts_with("x-"));
+        project.is_name_certain &= closest("name", keys.map(|key| &**key)).is_none();
         project.is_name_certain &= written.is_none_or(|node| node.as_map().is_none() && node.as_list().is_none());
         if let Some(node) = written
             && let Some(text) = node.as_text()
         {
             let expanded = expand(text, &|name| project.environment.get(name));
             project.is_name_certain &= expanded.is_ok();
-            project.name = normal_name(&expanded.map_or_else(|_| String::new(), |expansion| expansion.text));
+            let expanded = expanded.unwrap_or_default();
+            project.name = normal_name(&expanded.text);
+            // That one gets the resulting name as its value.
+            let unset = expanded.unset.into_iter().map(|(name, ..)| name).filter(|name| name != "COMPOSE_PROJECT_NAME");
+            project.unset_in_name = unset.collect();
         }
         if project.name.is_empty() {
             project.name = normal_name(project.folder.rsplit('/').next().unwrap_or_default());

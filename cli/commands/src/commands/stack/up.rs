@@ -121,7 +121,7 @@ pub(crate) async fn create(settings: &Settings, args: Create) -> Result<Exit> {
 
 /// `scale`.
 pub(crate) async fn scale(settings: &Settings, args: Scale) -> Result<Exit> {
-    let stack = stack_file::name(settings)?;
+    let stack = stack_file::name_to_change(settings)?;
     let client = connect(settings)?;
     let request = ScaleRequest { services: scales(&args.scale)?, no_deps: args.no_deps, timeout: None };
     let services: BTreeSet<String> = request.services.keys().cloned().collect();
