@@ -452,6 +452,8 @@ pub(crate) struct Declared {
     pub stack: Option<String>,
     /// An error that may hide the name of the stack or a profile.
     pub malformed: Option<String>,
+    /// Its first error of any kind.
+    pub error: Option<String>,
     /// Its services.
     pub services: BTreeSet<String>,
     /// Those with a `build` section.
@@ -464,6 +466,38 @@ pub(crate) struct Declared {
     pub unused_volumes: BTreeSet<String>,
     /// It is valid, and no service has a profile.
     pub is_without_profiles: bool,
+}
+
+const UNKNOWN_SELECTION: &str = "cannot tell which services the profiles select";
+const WITHOUT_FILE: &str = "`orch -p NAME …` without --profile and -f acts on all services of a stack";
+
+impl Declared {
+    /// Checks that the file can choose among the deployed services.
+    ///
+    /// # Errors
+    /// When one of them has a profile, which an error in the file may hide.
+    pub(crate) fn check_selection(&self, view: &orch_api::control::StackView) -> Result<(), Failure> {
+        match &self.error {
+            Some(error) if view.services.iter().any(|service| !service.profiles.is_empty()) => {
+                Err(Failure::usage(format!("{UNKNOWN_SELECTION}: {error}")).hint(WITHOUT_FILE))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks that a command may remove volumes by this file.
+    ///
+    /// # Errors
+    /// When it is malformed.
+    pub(crate) fn check_volumes(&self, settings: &Settings) -> Result<(), Failure> {
+        match &self.malformed {
+            Some(error) if settings.project_name.is_none() || !self.services.is_empty() => {
+                let hint = "`orch config` shows the errors; `orch -p NAME …` needs no file";
+                Err(Failure::usage(format!("cannot tell which volumes are meant: {error}")).hint(hint))
+            }
+            _ => Ok(()),
+        }
+    }
 }
 
 /// What the stack file names, as far as it can be read; `None` = the stack is given by its name alone.
@@ -495,6 +529,7 @@ pub(crate) fn declared(settings: &Settings) -> Option<Declared> {
     let is_overridden = settings.project_name.is_some() || std::env::var_os("COMPOSE_PROJECT_NAME").is_some();
     Some(Declared {
         malformed: malformed(&loaded.problems),
+        error: loaded.problems.iter().find(|it| it.is_error()).map(|it| it.message.clone()),
         stack: (loaded.spec.is_some() && loaded.is_name_certain && loaded.unset_in_name.is_empty() && !is_overridden)
             .then(|| loaded.name.clone()),
         is_without_profiles: loaded.spec.is_some() && loaded.profiles.is_empty(),
@@ -535,15 +570,12 @@ pub(crate) fn profiles(settings: &Settings) -> Result<Option<Profiles>> {
         // Compose acts on the whole project of `-p` when it finds no file.
         let has_no_file = loaded.problems.iter().any(|problem| problem.code == code::NO_STACK_FILE);
         let mut services = loaded.tree.iter().filter_map(|tree| tree.get("services")?.as_map()).flatten();
-        let has_profiles = !loaded.profiles.is_empty()
-            || loaded.misspells("profiles")
-            || services.any(|(_, it)| it.node.get("profiles").is_some());
+        let has_profiles = !loaded.profiles.is_empty() || services.any(|(_, it)| it.node.get("profiles").is_some());
         if !has_profiles && (settings.profiles.is_empty() || has_no_file && printer::is_called_compose()) {
             return Ok(None);
         }
         print_problems(&loaded, settings, News::All);
-        let hint = "`orch -p NAME …` without --profile and -f acts on all services of a stack";
-        return Err(Failure::usage("cannot tell which services the profiles select").hint(hint).into());
+        return Err(Failure::usage(UNKNOWN_SELECTION).hint(WITHOUT_FILE).into());
     };
     let off: BTreeSet<String> = active.inactive_services.into_iter().collect();
     if off.is_empty() {

@@ -402,6 +402,9 @@ pub struct ServiceView {
     pub hash: String,
     /// Services it depends on.
     pub depends_on: Vec<String>,
+    /// Its profiles in the file.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub profiles: Vec<String>,
     /// Whether it has `x-auto-update`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub auto_update: bool,

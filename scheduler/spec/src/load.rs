@@ -159,13 +159,6 @@ impl Loaded {
     pub fn has_errors(&self) -> bool {
         self.problems.iter().any(Problem::is_error)
     }
-
-    /// Whether an unknown key looks like this one.
-    pub fn misspells(&self, key: &str) -> bool {
-        let suggestion = crate::suggest(key, std::iter::once(key));
-        let unknown = self.problems.iter().filter(|problem| problem.code == code::UNKNOWN_KEY);
-        unknown.flat_map(|problem| &problem.labels).any(|label| Some(&label.text) == suggestion.as_ref())
-    }
 }
 
 /// Reads a stack. Never fails as such: what is wrong is among the problems of the result.

@@ -145,6 +145,7 @@ pub(crate) fn service(state: &State, stack: &str, name: &str, one_shot: bool) ->
         update_status: service.rollout.as_ref().map(|r| r.state.as_str().into()).unwrap_or_default(),
         update: service.rollout.as_ref().map(update),
         orphan: service.orphan,
+        profiles: spec.profiles.clone(),
         auto_update: revision.updates_itself,
         auto_update_error: service.auto_update_failure().filter(|_| revision.updates_itself),
         health_check: spec

@@ -270,20 +270,32 @@ fn down_keeps_all_volumes_if_a_typo_may_hide_the_name_or_a_profile() {
 fn commands_change_no_container_if_a_typo_may_hide_the_name_or_a_profile() {
     let host = Host::with_busybox();
     let file = |top: &str, key: &str| format!("{top}\nservices: {{a: {{image: busybox, {key}}}}}");
-    host.stack(&file("", ""));
-    host.orch(&["create"]).ok();
     let containers = || host.orch(&["container", "ls", "-aq"]).ok().text().lines().count();
-    host.orch(&["-p", "", "down"]).fails().says(&["the name after -p is empty"]);
-    for (top, key) in [("", "profile: [x]"), ("nmae: other", ""), ("Name: other", "")] {
-        host.stack(&file(top, key));
-        for command in [&["down"][..], &["rm", "-f"]] {
+    let refuses = |text: &str| {
+        host.stack(text);
+        for command in [&["down"][..], &["rm", "-f"], &["stop"]] {
             host.orch(command).fails().says(&["cannot tell which"]);
         }
+        assert_eq!(containers(), 1, "{text}");
+    };
+    host.stack(&file("", ""));
+    host.orch(&["create"]).ok();
+    host.orch(&["-p", "", "down"]).fails().says(&["the name after -p is empty"]);
+    for text in [String::new(), file("nmae: other", ""), file("Name: other", "")] {
+        refuses(&text);
+        host.orch(&["scale", "a=0"]).fails().says(&["cannot tell which"]);
     }
-    host.orch(&["scale", "a=0"]).fails().says(&["cannot tell which"]);
-    assert_eq!(containers(), 1);
     host.stack(&file("x-name: other", "comand: x"));
     host.orch(&["stop"]).ok();
+    host.orch(&["rm", "-fv"]).fails().says(&["cannot tell which volumes"]);
+
+    host.stack(&file("", "profiles: [x]"));
+    host.orch(&["--profile", "x", "create"]).ok();
+    for key in ["profile: [x]", "deploy: {profiles: [x]}", "extends: {file: missing.yaml, service: base}"] {
+        refuses(&file("", key));
+    }
+    refuses("service: {a: {image: busybox, profiles: [x]}}");
+
     // `up` takes the folder's name as well.
     host.stack(&file("name: ${UNSET}", ""));
     host.orch(&["down"]).ok().says(&["variable UNSET in `name` is not set: acting on stack"]);

@@ -226,6 +226,7 @@ impl Loader<'_> {
         project.is_name_certain = has_environment && has_files;
         let documents = || parsed.iter().flat_map(|(_, documents)| documents).rev();
         let written = documents().find_map(|document| document.get("name"));
+        project.is_name_certain &= documents().any(|document| document.as_map().is_some());
         let later = documents().take_while(|document| document.get("name").is_none());
         let keys = later.filter_map(Node::as_map).flat_map(|map| map.keys()).filter(|key| !key.starts_with("x-"));
         project.is_name_certain &= closest("name", keys.map(|key| &**key)).is_none();

@@ -250,6 +250,11 @@ pub(crate) async fn pause(settings: &Settings, mut args: Services, pause: bool) 
 
 /// `rm`.
 pub(crate) async fn remove(settings: &Settings, mut args: Rm) -> Result<Exit> {
+    if args.volumes
+        && let Some(declared) = stack_file::declared(settings)
+    {
+        declared.check_volumes(settings)?;
+    }
     let Some(services) = scope::names(settings, args.services).await? else { return Ok(Exit::Done) };
     args.services = services;
     let stack = stack_file::name_to_change(settings)?;

@@ -48,11 +48,9 @@ pub(crate) async fn run(settings: &Settings, mut args: Down) -> Result<Exit> {
     let stack =
         declared.as_ref().and_then(|it| it.stack.clone()).map_or_else(|| stack_file::name_to_change(settings), Ok)?;
     if args.volumes
-        && let Some(Declared { malformed: Some(error), services, .. }) = &declared
-        && (settings.project_name.is_none() || !services.is_empty())
+        && let Some(declared) = &declared
     {
-        let hint = "`orch config` shows the errors; `orch -p NAME down -v` needs no file";
-        return Err(Failure::usage(format!("cannot tell which volumes are meant: {error}")).hint(hint).into());
+        declared.check_volumes(settings)?;
     }
     let needs_profiles = args.services.is_empty() && !declared.as_ref().is_some_and(|it| it.is_without_profiles);
     let file = File { declared, profiles: if needs_profiles { stack_file::profiles(settings)? } else { None } };
@@ -67,6 +65,12 @@ pub(crate) async fn run(settings: &Settings, mut args: Down) -> Result<Exit> {
         Err(ClientError::Refused(e)) if e.code == ErrorCode::NotFound => StackView::default(),
         Err(e) => return Err(e.into()),
     };
+    if args.services.is_empty()
+        && file.profiles.is_none()
+        && let Some(declared) = &file.declared
+    {
+        declared.check_selection(&view)?;
+    }
     if view.name.is_empty() {
         crate::commands::compose_project::refuse(&client, &stack).await?;
     } else {

@@ -43,16 +43,23 @@ pub(super) fn is_orphan(service: &ServiceView, declared: Option<&Declared>) -> b
 /// The names for a request, where none means all; `None` = no service is left.
 ///
 /// # Errors
-/// When the stack file has profiles and cannot be read.
+/// When the stack has profiles and its file cannot be read.
 pub(super) async fn names(settings: &Settings, given: Vec<String>) -> Result<Option<Vec<String>>> {
     let profiles = if given.is_empty() { stack_file::profiles(settings)? } else { None };
-    // A file that cannot be read selects nothing.
-    let declared = stack_file::declared(settings).filter(|declared| !declared.services.is_empty());
+    let declared = stack_file::declared(settings);
     if declared.is_none() && profiles.is_none() {
         return Ok(Some(given));
     }
     let (stack, client) = (stack_file::name_to_change(settings)?, crate::connect::connect(settings)?);
     let view = client.call(&orch_api::routes::STACK, [&stack], &()).await?;
+    if given.is_empty()
+        && profiles.is_none()
+        && let Some(declared) = &declared
+    {
+        declared.check_selection(&view)?;
+    }
+    // A file that cannot be read selects nothing.
+    let declared = declared.filter(|declared| !declared.services.is_empty());
     let own = view.services.iter().filter(|service| !is_orphan(service, declared.as_ref()));
     let own: Vec<String> = own.map(|service| service.name.clone()).collect();
     let names = match Scope::new(&given, &view, profiles.as_ref()) {
