@@ -194,6 +194,12 @@ pub(crate) async fn up(settings: &Settings, mut args: Up) -> Result<Exit> {
         return Ok(Exit::Done);
     }
     let services = loaded.chosen(&args.services, !args.common.no_deps)?;
+    if let Some(from) = &args.exit_code_from
+        && !chosen(&loaded.spec, services.as_ref()).any(|(name, _)| name == from)
+    {
+        let why = if loaded.spec.services.contains_key(from) { ": it is not among the services to start" } else { "" };
+        return Err(Failure::new(Exit::Failed, format!("--exit-code-from: no such service: {from}{why}")).into());
+    }
     if printer::is_called_compose() {
         as_compose::check_up(&client, &loaded.spec, services.as_ref()).await?;
     }
@@ -371,11 +377,6 @@ async fn attached(
     (before, plan): (&BTreeMap<String, (Option<u64>, bool)>, &PlanView),
 ) -> Result<Exit> {
     let stack = &loaded.spec.name;
-    if let Some(from) = &args.exit_code_from
-        && !loaded.spec.services.contains_key(from)
-    {
-        return Err(Failure::new(Exit::Failed, format!("--exit-code-from: no such service: {from}")).into());
-    }
     let style = Style {
         prefix: !args.style.no_log_prefix,
         color: settings.color_stdout && !args.style.no_color,
