@@ -249,7 +249,9 @@ impl ImageStore {
         if state.refs.is_rebuilt {
             return Ok(0);
         }
-        let needed = self.needed_by_all(state)?;
+        let mut needed = self.needed_by_all(state)?;
+        // A transfer does not fetch the blobs that were here when it began.
+        needed.blobs.extend(self.transit().wanted());
         let failed = |source| store("remove unreferenced files", source);
         let mut freed = 0;
         for (path, digest, bytes) in self.blobs.list().map_err(failed)? {

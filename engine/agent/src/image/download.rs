@@ -9,7 +9,7 @@ use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use orch_api::background;
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::registry::{TransferEvent, TransferStage};
-use orch_engine::image::{Descriptor, MissingContent, Naming, Offer, Platform, Reference, TransferError};
+use orch_engine::image::{Descriptor, ImageError, MissingContent, Naming, Offer, Platform, Reference, TransferError};
 use orch_registry::{BlobStatus, Logins, PullError, RemoteImage};
 use tokio::sync::{mpsc, watch};
 
@@ -55,7 +55,11 @@ impl Download<'_> {
     pub(crate) async fn adopt(&self, offer: Offer) -> Result<(), ErrorDetail> {
         let shared = self.shared.clone();
         let adopted = background::spawn_blocking(move || shared.engine.images().adopt(&offer).map(drop)).await;
-        adopted.map_err(|error| failed(&error))?.map_err(|error| refused(&error))
+        match adopted.map_err(|error| failed(&error))? {
+            // A prune may remove the image as soon as it is complete.
+            Ok(()) | Err(TransferError::Store(ImageError::NotFound(_))) => Ok(()),
+            Err(error) => Err(refused(&error)),
+        }
     }
 
     /// Downloads one layer. If its digest is wrong, it is requested again, from another server if there is one.
