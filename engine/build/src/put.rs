@@ -178,7 +178,7 @@ impl Target<'_> {
         Ok(real)
     }
 
-    /// Opens a folder without links in its path. Missing ones are created.
+    /// Opens a folder without links in its path. Missing ones are created; below a set-group-id folder they get its group and that bit.
     pub(crate) fn make_folders(&self, path: &[u8]) -> io::Result<OwnedFd> {
         match self.root.open(OsStr::from_bytes(path), FOLDER) {
             Err(error) if error.raw_os_error() == Some(libc::ENOENT) => {}
@@ -192,11 +192,13 @@ impl Target<'_> {
                 Err(Errno::EEXIST) => false,
                 Err(errno) => return Err(errno.into()),
             };
+            let parent = owner::stat(&folder)?;
             folder = openat(&folder, name, FOLDER, Bits::empty())?;
             if made {
-                let (uid, gid) = self.owner.unwrap_or((0, 0));
+                let setgid = parent.st_mode & libc::S_ISGID;
+                let (uid, gid) = self.owner.unwrap_or((0, if setgid == 0 { 0 } else { parent.st_gid }));
                 owner::set(&folder, Uid::from_raw(uid), Gid::from_raw(gid))?;
-                fchmod(&folder, Bits::from_bits_truncate(mode::parent_folder_mode(self.mode)))?;
+                fchmod(&folder, Bits::from_bits_truncate(mode::parent_folder_mode(self.mode) | setgid))?;
             }
         }
         Ok(folder)

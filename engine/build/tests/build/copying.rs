@@ -190,3 +190,12 @@ fn result_of_another_build_is_not_pulled() {
     request.evaluation.platform.architecture = "other".into();
     assert!(bench.run(&request).unwrap_err().to_string().contains("not for linux/other"));
 }
+
+#[test]
+fn new_folders_inherit_set_group_id() {
+    let bench = Bench::new();
+    bench.write("dir/app/a", "a");
+    fs::set_permissions(bench.context().join("dir/app"), fs::Permissions::from_mode(0o2770)).unwrap();
+    bench.build("FROM scratch\nCOPY --chown=7:8 dir /\nCOPY dir/app/a /app/n/\n");
+    assert_eq!(bench.files(), "app/ 2770 7:8\napp/a 644 7:8 a\napp/n/ 2755 0:8\napp/n/a 644 0:0 a");
+}
