@@ -241,6 +241,8 @@ pub(crate) struct Inner {
     injecting: Mutex<()>,
     /// Held while a control group is removed. The kernel removes one at a time, and lets the other threads spin.
     removing_group: Mutex<()>,
+    /// Shared while a container with volumes is created; exclusive from the check that a volume is unused until its removal.
+    volume_use: std::sync::RwLock<()>,
     events: event::EventHub,
     /// Queue of the thread that empties the trash.
     trash: SyncSender<PathBuf>,
@@ -260,6 +262,8 @@ struct Containers {
     by_id: BTreeMap<ContainerId, Arc<Container>>,
     names: BTreeMap<String, ContainerId>,
     shims: shim_choice::ShimLoads,
+    /// The images of containers that were created since the engine was opened.
+    pins: BTreeMap<ContainerId, Vec<crate::image::ImagePin>>,
     /// Containers by the first id of their own user namespace.
     ids: BTreeMap<u32, ContainerId>,
 }

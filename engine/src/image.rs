@@ -95,6 +95,7 @@ pub use load::Loaded;
 pub use offer::{MissingContent, Naming, Offer};
 pub use orch_oci::{decompress, verify_checksum};
 pub use pack::PushCompression;
+pub(crate) use removal::ImagePin;
 pub use removal::{DiskUsage, Pruned, Removed};
 pub use source::BlobReader;
 pub use unpack::{UnpackError, UnpackLimits};
@@ -169,6 +170,8 @@ struct State {
     refs: Refs,
     /// Parsed documents of the images in `refs`.
     documents: BTreeMap<Digest, Arc<Documents>>,
+    /// See [`ImageStore::pin`].
+    pins: BTreeMap<Digest, std::sync::Weak<()>>,
 }
 
 /// The parsed documents of one image.
@@ -228,7 +231,7 @@ impl ImageStore {
         let image_store = Self {
             blobs,
             layers: Arc::new(layers),
-            state: Mutex::new(State { refs, documents: BTreeMap::new() }),
+            state: Mutex::new(State { refs, documents: BTreeMap::new(), pins: BTreeMap::new() }),
             lock_layers: Mutex::new(()),
             transit: Arc::default(),
             pipeline: pipeline::Pipeline::default(),

@@ -88,6 +88,7 @@ pub(super) fn open(config: EngineConfig) -> Result<Arc<Inner>, EngineError> {
         links: Mutex::default(),
         spawning: Mutex::new(()),
         injecting: Mutex::new(()),
+        volume_use: std::sync::RwLock::default(),
         removing_group: Mutex::new(()),
         events: event::EventHub::default(),
         trash,

@@ -225,6 +225,7 @@ impl Container {
 impl Inner {
     fn create(self: &Arc<Self>, mut config: ContainerConfig) -> Result<(), EngineError> {
         check_config(&config)?;
+        let pins = super::usage::images_of(&config).map(|id| self.images.0.pin(id)).collect();
         // Repairs missing layers now, so that the start is fast and errors show at creation.
         self.layers(&config)?;
         if let (StorageKind::Overlay, Some(why)) = (self.storage.kind, &self.data.overlay_obstacle) {
@@ -253,9 +254,11 @@ impl Inner {
             config.shim = containers.shims.choose(&config.group);
             containers.shims.add(&config);
         }
+        let _volumes = self.protect_volumes(&config);
         let result = self.create_on_disk(config.clone());
         match result {
             Ok(container) => {
+                lock(&self.containers).pins.insert(id.clone(), pins);
                 lock(&self.containers).by_id.insert(id.clone(), container);
                 self.events.send(&id, &name, EventKind::Created);
                 Ok(())
@@ -574,6 +577,7 @@ impl Inner {
         {
             let mut containers = lock(&self.containers);
             containers.by_id.remove(id);
+            containers.pins.remove(id);
             containers.release_ids(&config);
             containers.shims.remove(&config);
             if containers.names.get(&config.name) == Some(id) {
@@ -617,8 +621,7 @@ impl Inner {
             if let MountKind::Volume { name, .. } = &mount.kind
                 && self.volumes.is_anonymous(name)
                 && !config.borrowed_volumes.contains(name)
-                && self.volume_users(name).is_empty()
-                && let Err(error) = self.discard_volume(name, &crate::volume::Removal::Requested)
+                && let Err(error) = self.discard_unused_volume(name, &crate::volume::Removal::Requested)
             {
                 tracing::warn!(
                     volume = name,

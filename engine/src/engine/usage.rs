@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
+use std::sync::{PoisonError, RwLockReadGuard};
 
 use super::{ContainerInfo, Engine, EngineError, Inner};
-use crate::config::{ContainerId, MountKind};
+use crate::config::{ContainerConfig, ContainerId, MountKind};
 use crate::image::{self, Digest};
 use crate::volume::{self, Removal, VolumeInfo};
 
@@ -48,12 +49,7 @@ impl Engine {
     pub fn used_images(&self) -> BTreeSet<Digest> {
         let mut used = BTreeSet::new();
         for container in self.inner.all() {
-            let config = container.config();
-            let mounted = config.mounts.iter().filter_map(|mount| match &mount.kind {
-                MountKind::Image { image_id, .. } => Some(image_id),
-                _ => None,
-            });
-            used.extend(mounted.chain([&config.image_id]).filter_map(|id| Digest::parse(id).ok()));
+            used.extend(images_of(&container.config()));
         }
         used
     }
@@ -88,7 +84,7 @@ impl Engine {
     /// # Errors
     /// `Conflict` while a container, running or not, mounts it; `HasFiles` when the reason does not hold.
     pub fn remove_volume(&self, name: &str, why: &Removal) -> Result<(), EngineError> {
-        let users = self.inner.volume_users(name);
+        let users = self.inner.discard_unused_volume(name, why)?;
         if let Some(user) = users.first() {
             let others = if users.len() > 1 { format!(" and {} more", users.len() - 1) } else { String::new() };
             let user = &user.config.name;
@@ -96,7 +92,7 @@ impl Engine {
                 "volume {name:?} is in use by container {user}{others}: `orch container rm -f {user}` removes it"
             )));
         }
-        self.inner.discard_volume(name, why)
+        Ok(())
     }
 
     /// Gives an anonymous volume another name; one that has this name gets the former. Does nothing while a container mounts either.
@@ -104,6 +100,7 @@ impl Engine {
     /// # Errors
     /// When they cannot be renamed.
     pub fn exchange_anonymous_volumes(&self, one: &str, other: &str) -> Result<(), EngineError> {
+        let _no_new_users = self.inner.volume_use.write().unwrap_or_else(PoisonError::into_inner);
         let is_unused = [one, other].iter().all(|name| self.inner.volume_users(name).is_empty());
         if is_unused && self.volumes().is_anonymous(one) {
             self.volumes().exchange(one, other)?;
@@ -125,9 +122,10 @@ impl Engine {
         for volume in self.volumes().list()? {
             if (all || volume.anonymous) && self.inner.volume_users(&volume.name).is_empty() {
                 let bytes = volume_bytes(&volume);
-                self.inner.discard_volume(&volume.name, &Removal::Requested)?;
-                pruned.bytes += bytes;
-                pruned.volumes.push(volume.name);
+                if self.inner.discard_unused_volume(&volume.name, &Removal::Requested)?.is_empty() {
+                    pruned.bytes += bytes;
+                    pruned.volumes.push(volume.name);
+                }
             }
         }
         Ok(pruned)
@@ -163,15 +161,36 @@ impl Engine {
 }
 
 impl Inner {
-    /// Moves a volume into the trash.
-    pub(super) fn discard_volume(&self, name: &str, why: &Removal) -> Result<(), EngineError> {
+    /// Keeps the volumes of a new container from being removed until it counts as their user.
+    pub(super) fn protect_volumes(&self, config: &ContainerConfig) -> Option<RwLockReadGuard<'_, ()>> {
+        let has_volumes = config.mounts.iter().any(|mount| matches!(mount.kind, MountKind::Volume { .. }));
+        has_volumes.then(|| self.volume_use.read().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Removes a volume, or returns the containers that mount it.
+    pub(super) fn discard_unused_volume(&self, name: &str, why: &Removal) -> Result<Vec<ContainerInfo>, EngineError> {
+        let no_new_users = self.volume_use.write().unwrap_or_else(PoisonError::into_inner);
+        let users = self.volume_users(name);
+        if !users.is_empty() {
+            return Ok(users);
+        }
         let discarded = self.volumes.remove(name, why).map_err(|error| match error {
             volume::VolumeError::NotFound { name } => EngineError::NotFound { kind: "volume", name },
             other => other.into(),
         })?;
+        drop(no_new_users);
         self.delete_discarded(discarded);
-        Ok(())
+        Ok(users)
     }
+}
+
+/// A container's image, and those that it mounts.
+pub(super) fn images_of(config: &ContainerConfig) -> impl Iterator<Item = Digest> {
+    let mounted = config.mounts.iter().filter_map(|mount| match &mount.kind {
+        MountKind::Image { image_id, .. } => Some(image_id),
+        _ => None,
+    });
+    mounted.chain([&config.image_id]).filter_map(|id| Digest::parse(id).ok())
 }
 
 fn layer_bytes(directory: &Path) -> u64 {

@@ -119,7 +119,7 @@ impl ImageStore {
             let _turn = self.lock_layers();
             let mut state = self.state();
             let mut refs = state.refs.clone();
-            let Some(record) = refs.images.remove(&id) else { continue };
+            let Some(record) = refs.images.remove(&id).filter(|_| !state.is_pinned(id)) else { continue };
             self.write_refs(&mut state, refs)?;
             cleared.bytes += self.sweep(&mut state)?;
             drop(state);

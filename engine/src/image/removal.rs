@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::path::PathBuf;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use orch_lean::Collect;
@@ -71,7 +72,28 @@ struct Needed {
     chains: BTreeSet<Digest>,
 }
 
+/// Marks an image as used until it is dropped.
+#[derive(Debug)]
+pub(crate) struct ImagePin {
+    _count: Arc<()>,
+}
+
+impl State {
+    pub(super) fn is_pinned(&self, id: Digest) -> bool {
+        self.pins.get(&id).is_some_and(|pin| pin.strong_count() > 0)
+    }
+}
+
 impl ImageStore {
+    /// Protects an image from removals that have listed the used images already. Check afterwards that it still exists.
+    pub(crate) fn pin(&self, id: Digest) -> ImagePin {
+        let pins = &mut self.state().pins;
+        pins.retain(|_, pin| pin.strong_count() > 0);
+        let count = pins.get(&id).and_then(Weak::upgrade).unwrap_or_default();
+        pins.insert(id, Arc::downgrade(&count));
+        ImagePin { _count: count }
+    }
+
     /// Removes a name, and with the last name, or by id, the image. `used` are the ids of images that containers use: removing one is
     /// refused. `force` removes all names of an image given by id, and all names of a used one: the files that containers need stay until
     /// [`ImageStore::prune`] finds them unused.
@@ -84,7 +106,7 @@ impl ImageStore {
         let named =
             Reference::parse(reference).ok().filter(|name| name.digest().is_none()).map(|name| name.canonical());
         let named = named.filter(|canonical| record.names.contains_key(canonical));
-        let in_use = used.contains(&id);
+        let in_use = used.contains(&id) || state.is_pinned(id);
         let mut removed = Removed::default();
         let pinned = Reference::parse(reference)
             .ok()
@@ -141,6 +163,7 @@ impl ImageStore {
         let variants = refs.kept_variants();
         for (id, record) in &state.refs.images.clone() {
             if used.contains(id)
+                || state.is_pinned(*id)
                 || !(filter.all || record.names.is_empty() && !variants.contains(id))
                 || !self.matches(&mut state, *id, filter)
             {

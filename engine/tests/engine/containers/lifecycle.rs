@@ -443,3 +443,16 @@ fn program_runs_only_after_its_network_is_ready() {
     host.wait(&id);
     assert_eq!(host.output(&id), "ran\n");
 }
+
+#[test]
+fn a_removal_that_began_before_a_container_keeps_its_image() {
+    let host = Host::new();
+    let (images, used_before) = (host.engine().images(), host.engine().used_images());
+    let config = host.container(&["/bin/sleep", "600"]);
+    let image = config.image_id.clone();
+    let id = host.start(config);
+    assert_eq!(images.prune(&used_before, true).unwrap().deleted, []);
+    assert_eq!(images.remove(&image, &used_before, true).unwrap().deleted, None);
+    host.engine().remove(&id, true, true).unwrap();
+    assert_eq!(images.prune(&used_before, true).unwrap().deleted.len(), 1);
+}

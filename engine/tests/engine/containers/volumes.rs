@@ -276,3 +276,23 @@ fn archive_has_everything_and_replaces_the_content_at_once() {
     engine.import_volume("moved", archive.as_slice(), &copy_of("7")).unwrap();
     assert!(engine.import_volume("moved", archive.as_slice(), &copy_of("8")).is_err());
 }
+
+#[test]
+fn prunes_keep_the_volumes_of_containers_that_are_created_meanwhile() {
+    let host = Host::new();
+    let engine = host.engine();
+    let mounting =
+        |n| ContainerConfig { mounts: vec![volume(&format!("v{n}"), "/v")], ..host.container(&["/bin/true"]) };
+    let configs: Vec<_> = (0..30).map(mounting).collect();
+    std::thread::scope(|scope| {
+        let creator = scope.spawn(move || {
+            for config in configs {
+                engine.create(config).unwrap();
+            }
+        });
+        while !creator.is_finished() {
+            assert_eq!(engine.prune_volumes(true).unwrap().volumes, Vec::<String>::new());
+        }
+    });
+    assert_eq!(engine.volumes().list().unwrap().len(), 30);
+}
