@@ -127,7 +127,9 @@ fn exit_code_from_returns_the_code_of_the_chosen_service() {
     host.orch(&["up", "--exit-code-from", "test"]).code(9);
     assert!(host.running().is_empty());
     host.orch(&["up", "--exit-code-from", "missing"]).fails().says(&["no such service: missing"]);
-    host.orch(&["up", "--exit-code-from", "test", "prepare"]).fails().says(&["not among the services to start"]);
+    for without in ["prepare", "--scale=test=0"] {
+        host.orch(&["up", "--exit-code-from", "test", without]).fails().says(&["not among the services to start"]);
+    }
     assert!(host.running().is_empty());
     host.down();
     host.leaves_no_trace();

@@ -194,8 +194,10 @@ pub(crate) async fn up(settings: &Settings, mut args: Up) -> Result<Exit> {
         return Ok(Exit::Done);
     }
     let services = loaded.chosen(&args.services, !args.common.no_deps)?;
+    let scales = scales(&args.common.scale)?;
     if let Some(from) = &args.exit_code_from
-        && !chosen(&loaded.spec, services.as_ref()).any(|(name, _)| name == from)
+        && !chosen(&loaded.spec, services.as_ref())
+            .any(|(name, spec)| name == from && *scales.get(name).unwrap_or(&spec.replicas()) > 0)
     {
         let why = if loaded.spec.services.contains_key(from) { ": it is not among the services to start" } else { "" };
         return Err(Failure::new(Exit::Failed, format!("--exit-code-from: no such service: {from}{why}")).into());
