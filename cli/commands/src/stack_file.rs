@@ -454,6 +454,8 @@ pub(crate) struct Declared {
     pub malformed: Option<String>,
     /// Its first error of any kind.
     pub error: Option<String>,
+    /// Its errors and unset variables.
+    pub problems: Vec<String>,
     /// Its services.
     pub services: BTreeSet<String>,
     /// Those with a `build` section.
@@ -485,7 +487,7 @@ impl Declared {
         }
     }
 
-    /// Checks that a command may remove volumes by this file.
+    /// Checks that a command may remove volumes by this file, and warns of its lesser problems.
     ///
     /// # Errors
     /// When it is malformed.
@@ -495,7 +497,10 @@ impl Declared {
                 let hint = "`orch config` shows the errors; `orch -p NAME …` needs no file";
                 Err(Failure::usage(format!("cannot tell which volumes are meant: {error}")).hint(hint))
             }
-            _ => Ok(()),
+            _ => {
+                printer::warnings(&self.problems);
+                Ok(())
+            }
         }
     }
 }
@@ -527,8 +532,10 @@ pub(crate) fn declared(settings: &Settings) -> Option<Declared> {
     let mounted: BTreeSet<&str> = mounts.filter_map(|mount| mount.get("source")?.as_text()).collect();
     let unused = entries("volumes").filter(|(key, _)| !settings.all_resources && !mounted.contains(&***key));
     let is_overridden = settings.project_name.is_some() || std::env::var_os("COMPOSE_PROJECT_NAME").is_some();
+    let problems = loaded.problems.iter().filter(|it| it.is_error() || it.code == code::UNSET_VARIABLE);
     Some(Declared {
         malformed: malformed(&loaded.problems),
+        problems: problems.map(|it| it.message.clone()).collect(),
         error: loaded.problems.iter().find(|it| it.is_error()).map(|it| it.message.clone()),
         stack: (loaded.spec.is_some() && loaded.is_name_certain && loaded.unset_in_name.is_empty() && !is_overridden)
             .then(|| loaded.name.clone()),

@@ -262,7 +262,7 @@ fn down_keeps_all_volumes_if_a_typo_may_hide_the_name_or_a_profile() {
         assert_eq!(volumes(), 1, "{top}{key}");
     }
     host.stack(&file("", "scale: '${UNSET}', user: '${UNSET:?}', env_file: missing.env"));
-    host.orch(&["down", "-v"]).ok();
+    host.orch(&["down", "-v"]).ok().says(&["warning: variable `UNSET` is not set"]);
     assert_eq!(volumes(), 0);
 }
 
