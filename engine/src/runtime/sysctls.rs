@@ -4,7 +4,7 @@ use super::error::PrepareError;
 use super::plan::{NamespacePlan, Space};
 use crate::config::{ContainerConfig, NetworkNs};
 
-/// Parameters of the IPC_SYSCTLS namespace, beside `fs.mqueue.*`.
+/// Parameters of the IPC namespace, beside `fs.mqueue.*`.
 const IPC_SYSCTLS: [&str; 8] = [
     "kernel.msgmax",
     "kernel.msgmnb",
@@ -56,7 +56,7 @@ pub(super) fn plan(
             }
         } else if of_ipc {
             if namespaces.ipc == Space::Host {
-                return refuse("it belongs to the IPC_SYSCTLS namespace, and this container uses the host's");
+                return refuse("it belongs to the IPC namespace, and this container uses the host's");
             }
         } else if dotted == "kernel.domainname" {
             if namespaces.uts == Space::Host {
