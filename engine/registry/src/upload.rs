@@ -161,6 +161,7 @@ impl<'a> Upload<'a> {
             status if status.is_success() => Ok(()),
             // A proxy before the registry limits requests, not blobs.
             StatusCode::PAYLOAD_TOO_LARGE if self.size > upload.chunk => self.send_chunks(upload).await,
+            status if is_lost(status) => Err(self.lost()),
             _ => Err(self.refusal(response).await),
         }
     }
@@ -239,6 +240,12 @@ impl<'a> Upload<'a> {
         Failure::unusable(&self.session.endpoint.host, format!("the upload of {}", self.digest), reason)
     }
 
+    /// Transient: the next attempt queries how much the registry has.
+    fn lost(&self) -> Failure {
+        let (host, reason) = (self.session.endpoint.host.clone(), "it has lost a part of the upload".to_owned());
+        Failure::Unreachable { host, proxy: None, reason, transient: true }
+    }
+
     async fn refusal(&self, response: Response) -> Failure {
         self.session.refusal(response, "this repository").await
     }
@@ -256,7 +263,8 @@ impl<'a> Upload<'a> {
         upload.range = received(response.headers());
         upload.offset = upload.range.unwrap_or_default().min(self.size);
         self.progress.set(self.digest, upload.offset);
-        Ok(true)
+        // An empty upload saves nothing, and the bytes of the broken request may still arrive in it.
+        Ok(upload.offset > 0)
     }
 
     async fn send_chunks(&self, upload: &mut Begun) -> Result<(), Failure> {
@@ -265,11 +273,8 @@ impl<'a> Upload<'a> {
             let mut request = self.request(Method::PATCH, upload.location.clone(), start, end);
             request.headers.insert(CONTENT_RANGE, range(start, end));
             let response = self.send(request, start).await?;
-            if matches!(response.status(), StatusCode::RANGE_NOT_SATISFIABLE | StatusCode::NOT_FOUND) {
-                // The next attempt queries how much there is.
-                let (host, reason) =
-                    (self.session.endpoint.host.clone(), "it has lost a part of the upload".to_owned());
-                return Err(Failure::Unreachable { host, proxy: None, reason, transient: true });
+            if is_lost(response.status()) {
+                return Err(self.lost());
             }
             if !response.status().is_success() {
                 return Err(self.refusal(response).await);
@@ -366,6 +371,11 @@ fn body(image: Arc<Packed>, at: usize, range: std::ops::Range<u64>, progress: Pu
             Some((piece, (receiver, sent)))
         }
     }))
+}
+
+/// Whether the registry has forgotten the upload, or has other bytes of it than we think.
+fn is_lost(status: StatusCode) -> bool {
+    matches!(status, StatusCode::RANGE_NOT_SATISFIABLE | StatusCode::NOT_FOUND)
 }
 
 /// Whether the registry would refuse the same request again.

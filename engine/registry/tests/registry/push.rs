@@ -174,3 +174,37 @@ async fn registry_without_chunks_gets_the_whole_layer_again() {
         assert_eq!(methods_of_layer(&server), expected, "{failures} {refusal}");
     }
 }
+
+#[tokio::test]
+async fn upload_that_the_registry_has_lost_is_repeated() {
+    for status in [404, 416] {
+        let (depot, puts) = (Depot::new("", Habit::Relative), AtomicU32::new(0));
+        let held = depot.clone();
+        let server = Server::start(move |asked| {
+            let is_first = asked.body.len() > LARGE && puts.fetch_add(1, Ordering::Relaxed) == 0;
+            if is_first { Reply::new(status, "") } else { depot.serve(asked) }
+        })
+        .await;
+        let image = packed(LARGE);
+        Client::new().push(&server.host, &image, &Logins::default()).await.unwrap();
+        assert!(held.holds(&image));
+        assert_eq!(methods_of_layer(&server), ["PUT", "PUT"], "{status}");
+    }
+}
+
+#[tokio::test]
+async fn late_bytes_of_a_broken_request_do_not_spoil_its_repetition() {
+    let depot = Depot::new("", Habit::Relative);
+    let held = depot.clone();
+    let server = Server::start(move |asked| match asked.method.as_str() {
+        // The registry answers before it has stored them.
+        "GET" if asked.path.contains("/uploads/") => Reply::new(204, "").header("range", "0-0"),
+        _ => depot.serve(asked),
+    })
+    .await;
+    server.cut_next_body(CHUNK);
+    let image = packed(4 * LARGE);
+    Client::new().push(&server.host, &image, &Logins::default()).await.unwrap();
+    assert!(held.holds(&image));
+    assert_eq!(methods_of_layer(&server), ["PUT", "PUT"]);
+}
