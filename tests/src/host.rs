@@ -23,7 +23,7 @@ use crate::output::Output;
 use crate::process::Identity;
 use crate::terminal::Terminal;
 use crate::traces::{Traces, tree};
-use crate::wait::{WAIT_TIMEOUT, eventually};
+use crate::wait::{WAIT_TIMEOUT, eventually, until};
 
 /// The run directory; /run is the machine's own.
 pub const RUN: &str = "/run/orch";
@@ -411,6 +411,9 @@ impl Host {
             "engine/init-layer/",
             "control/",
         ];
+        // The disk decides how long a deletion takes: one that discards blocks needs seconds for a few thousand files.
+        let trash = self.data().join("engine/trash");
+        until(WAIT_TIMEOUT.max(self.cleanup_timeout), "the agent has emptied its trash", || tree(&trash).is_empty());
         eventually(self.cleanup_timeout, "the data directory holds nothing of a stack", || {
             let mut left = tree(&self.data());
             left.retain(|path| !FRAME.contains(&path.as_str()) && !of_images.iter().any(|p| path.starts_with(p)));
