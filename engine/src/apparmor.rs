@@ -6,11 +6,11 @@
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::Mutex;
+
+use parking_lot::Mutex;
 
 use crate::config::AppArmor;
 use crate::identity::Identity;
-use crate::lock::lock;
 
 /// The name of the default profile.
 pub const DEFAULT_PROFILE: &str = "orch-default";
@@ -112,7 +112,7 @@ impl Profiles {
         if support == Support::Off {
             return false;
         }
-        let mut loading = lock(&self.default);
+        let mut loading = self.default.lock();
         if *loading == Loading::Loaded && is_loaded(DEFAULT_PROFILE) {
             return true;
         }

@@ -13,8 +13,6 @@ use std::fs::{self, File};
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-use orch_lean::Order;
-
 /// Largest file that is read. The largest known ones have some hundred KiB.
 const MAX_CDI_FILE_BYTES: u64 = 8 << 20;
 
@@ -35,7 +33,7 @@ fn paths(folder: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
     let is_cdi = |path: &PathBuf| path.extension().is_some_and(|kind| kind == "json" || kind == "yaml");
     let mut paths: Vec<_> = entries.filter(is_cdi).collect();
-    paths.order();
+    paths.sort();
     paths
 }
 

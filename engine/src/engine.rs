@@ -35,9 +35,11 @@ mod volumes;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::mpsc::SyncSender;
-use std::sync::{Arc, Condvar, Mutex, RwLock};
+
+use parking_lot::{Condvar, Mutex, RwLock};
 
 pub use attach::{AttachError, AttachEvent, AttachInput, AttachOptions, AttachSession};
 pub use data_dir::{DataDirError, read_format};
@@ -58,7 +60,6 @@ use crate::config::{ContainerConfig, ContainerId};
 use crate::container::{ContainerState, Phase, Unreadable};
 use crate::image::{ImageError, ImageStore};
 use crate::io_error::IoError;
-use crate::lock::lock;
 use crate::logs::reader::{LogError, LogQuery, LogReader};
 use crate::record::ExitRecord;
 use crate::runtime::PrepareError;
@@ -242,7 +243,7 @@ pub(crate) struct Inner {
     /// Held while a control group is removed. The kernel removes one at a time, and lets the other threads spin.
     removing_group: Mutex<()>,
     /// Shared while a container with volumes is created; exclusive from the check that a volume is unused until its removal.
-    volume_use: std::sync::RwLock<()>,
+    volume_use: parking_lot::RwLock<()>,
     events: event::EventHub,
     /// Queue of the thread that empties the trash.
     trash: SyncSender<PathBuf>,
@@ -340,20 +341,20 @@ impl Container {
     }
 
     pub(crate) fn config(&self) -> Arc<ContainerConfig> {
-        Arc::clone(&lock(&self.config))
+        Arc::clone(&self.config.lock())
     }
 
     pub(crate) fn name(&self) -> String {
-        lock(&self.config).name.clone()
+        self.config.lock().name.clone()
     }
 
     pub(crate) fn state(&self) -> ContainerState {
-        lock(&self.state).public.clone()
+        self.state.lock().public.clone()
     }
 
     /// The shim that runs it, if it is alive.
     fn running_link(&self, wanted: &'static str) -> Result<Arc<ShimLink>, EngineError> {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         match &state.link {
             Some(link) if state.public.phase.is_alive() => Ok(Arc::clone(link)),
             _ => Err(EngineError::Phase { name: self.name(), phase: state.public.phase, wanted }),
@@ -407,7 +408,7 @@ impl Engine {
 
     /// All containers, by id.
     pub fn list(&self) -> Vec<ContainerInfo> {
-        let containers: Vec<_> = lock(&self.inner.containers).by_id.values().cloned().collect();
+        let containers: Vec<_> = self.inner.containers.lock().by_id.values().cloned().collect();
         containers.iter().map(|c| ContainerInfo { config: c.config(), state: c.state() }).collect()
     }
 
@@ -421,7 +422,7 @@ impl Engine {
     /// # Errors
     /// `NotFound`; `Conflict` when several ids begin so.
     pub fn find(&self, reference: &str) -> Result<ContainerId, EngineError> {
-        let containers = lock(&self.inner.containers);
+        let containers = self.inner.containers.lock();
         if let Some(id) = containers.names.get(reference) {
             return Ok(id.clone());
         }
@@ -447,7 +448,7 @@ impl Engine {
     /// # Errors
     /// `NotFound`.
     pub fn start_times(&self, id: &ContainerId) -> Result<Option<StartTimes>, EngineError> {
-        Ok(lock(&self.inner.container(id)?.state).start_times)
+        Ok(self.inner.container(id)?.state.lock().start_times)
     }
 
     /// Subscribes to events from now on.
@@ -477,7 +478,7 @@ impl Engine {
 
 impl Inner {
     pub(crate) fn container(&self, id: &ContainerId) -> Result<Arc<Container>, EngineError> {
-        let found = lock(&self.containers).by_id.get(id).cloned();
+        let found = self.containers.lock().by_id.get(id).cloned();
         found.ok_or_else(|| match self.unreadable.iter().find(|container| container.id == *id) {
             Some(container) => EngineError::Conflict(container.to_string()),
             None => EngineError::NotFound { kind: "container", name: id.to_string() },
@@ -485,13 +486,13 @@ impl Inner {
     }
 
     pub(crate) fn all(&self) -> Vec<Arc<Container>> {
-        lock(&self.containers).by_id.values().cloned().collect()
+        self.containers.lock().by_id.values().cloned().collect()
     }
 }
 
 impl Drop for Inner {
     fn drop(&mut self) {
-        for link in lock(&self.links).values() {
+        for link in self.links.lock().values() {
             link.disconnect();
         }
     }

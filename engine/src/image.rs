@@ -72,14 +72,14 @@ mod variants;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::sync::{Arc, OnceLock};
 
-use orch_lean::Order;
 pub use orch_oci::{
     Descriptor, Digest, DigestError, Empty, Healthcheck, History, ImageConfig, Index, Manifest, Packed, PackedBlob,
     Platform, Reference, ReferenceError, media,
 };
 use orch_oci::{ImageDocument, chains};
+use parking_lot::{Mutex, MutexGuard};
 
 pub use crate::tar_reader::ArchiveError;
 pub use assembly::{Assembly, BuiltLayer, Hold, NewLayer, chain_of};
@@ -100,7 +100,6 @@ pub use removal::{DiskUsage, Pruned, Removed};
 pub use source::BlobReader;
 pub use unpack::{UnpackError, UnpackLimits};
 
-use crate::lock::lock;
 use blobs::Blobs;
 use disk::Disk;
 use error::store;
@@ -260,11 +259,11 @@ impl ImageStore {
 
     fn state(&self) -> MutexGuard<'_, State> {
         // The state is replaced as a whole after the disk write, so a panic elsewhere cannot have left it inconsistent.
-        lock(&self.state)
+        self.state.lock()
     }
 
     fn lock_layers(&self) -> MutexGuard<'_, ()> {
-        lock(&self.lock_layers)
+        self.lock_layers.lock()
     }
 
     /// All images, newest first.
@@ -281,7 +280,7 @@ impl ImageStore {
                 }
             }
         }
-        images.order_by(|a, b| b.added.cmp(&a.added).then(a.id.cmp(&b.id)));
+        images.sort_by(|a, b| b.added.cmp(&a.added).then(a.id.cmp(&b.id)));
         Ok(images)
     }
 

@@ -21,7 +21,6 @@ mod ids;
 pub mod image;
 mod io_error;
 pub mod lease;
-mod lock;
 pub mod logs;
 /// Limits the memory that the allocator keeps.
 pub mod memory {

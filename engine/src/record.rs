@@ -168,14 +168,14 @@ pub(crate) fn stop_config(directory: impl AsFd) -> StopConfig {
     let flags = OFlag::O_RDONLY | OFlag::O_CLOEXEC | OFlag::O_NOFOLLOW;
     let file = openat(directory.as_fd(), CONFIG_FILE, flags, Mode::empty());
     let config =
-        file.ok().and_then(|file| orch_lean::json::from_str(&io::read_to_string(std::fs::File::from(file)).ok()?).ok());
+        file.ok().and_then(|file| serde_json::from_str(&io::read_to_string(std::fs::File::from(file)).ok()?).ok());
     config.unwrap_or(StopConfig { stop_signal: libc::SIGTERM, stop_timeout: 10 })
 }
 
 /// Reads a record. One that is missing, empty or truncated counts as none: only a power cut leaves it truncated.
 pub(crate) fn read_json<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
     match std::fs::read(path) {
-        Ok(text) => Ok(orch_lean::json::from_slice(&text).ok()),
+        Ok(text) => Ok(serde_json::from_slice(&text).ok()),
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(e) => Err(e),
     }

@@ -14,7 +14,6 @@ use nix::sys::stat::fstat;
 
 use crate::identity::Identity;
 use crate::ids::IdRange;
-use crate::lock::lock;
 use crate::sys::{beneath, overlay_of_single_layers, own, raw};
 use crate::whiteout::{overlay_option, overlay_option_suffix};
 
@@ -244,8 +243,8 @@ fn mounted_overlay(
     scratch: &Path,
     is_new: bool,
 ) -> io::Result<OwnedFd> {
-    static ONE_AT_A_TIME: std::sync::Mutex<()> = std::sync::Mutex::new(());
-    let _one_at_a_time = lock(&ONE_AT_A_TIME);
+    static ONE_AT_A_TIME: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
+    let _one_at_a_time = ONE_AT_A_TIME.lock();
     let root = mount_overlay(lower, upper, scratch, is_new);
     let unmounted = umount2(scratch, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW);
     let root = root?;

@@ -8,9 +8,8 @@ mod profile;
 mod table;
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 
-use crate::lock::lock;
+use parking_lot::Mutex;
 
 /// Cached filters; a host has few pairs of profile and capabilities. A program has 3 to 6 KiB.
 const MAX_CACHED_FILTERS: usize = 64;
@@ -60,7 +59,7 @@ pub fn custom_filter(profile: &str, capabilities: u64) -> Result<Vec<u8>, Profil
 
 fn compiled(text: Option<&str>, capabilities: u64) -> Result<Vec<u8>, ProfileError> {
     let key = (text.map(str::to_owned), capabilities);
-    if let Some(program) = lock(&COMPILED).get(&key) {
+    if let Some(program) = COMPILED.lock().get(&key) {
         return Ok(program.clone());
     }
     let policy = match text {
@@ -71,7 +70,7 @@ fn compiled(text: Option<&str>, capabilities: u64) -> Result<Vec<u8>, ProfileErr
     if program.len() / 8 > 4096 {
         return Err(ProfileError::Size { instructions: program.len() / 8 });
     }
-    let mut kept = lock(&COMPILED);
+    let mut kept = COMPILED.lock();
     if kept.len() >= MAX_CACHED_FILTERS {
         kept.clear();
     }

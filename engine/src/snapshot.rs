@@ -23,16 +23,15 @@ use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::SyncSender;
-use std::sync::{Condvar, Mutex, PoisonError};
 
 pub use mirror::Index;
+use parking_lot::{Condvar, Mutex};
 use sha2::{Digest, Sha256};
 pub use space::Size;
 pub use take::{Part, Take};
 
 use crate::container::directory::{discard, make};
 use crate::io_error::IoError;
-use crate::lock::lock;
 use crate::name::is_valid_name;
 use crate::volume::VolumeError;
 
@@ -119,7 +118,7 @@ pub(crate) struct Turn<'s> {
 
 impl Drop for Turn<'_> {
     fn drop(&mut self) {
-        lock(&self.store.busy).remove(&self.id);
+        self.store.busy.lock().remove(&self.id);
         self.store.freed.notify_all();
     }
 }
@@ -167,7 +166,7 @@ fn folder_name(key: &str) -> String {
         return key.to_owned();
     }
     let shown = key.chars().map(|letter| if letter.is_ascii_alphanumeric() { letter } else { '_' });
-    let digest: String = Sha256::digest(key)[..12].iter().map(|byte| format!("{byte:02x}")).collect();
+    let digest = hex::encode(&Sha256::digest(key)[..12]);
     format!("{}+{digest}", shown.take(SHOWN_KEY_BYTES).collect::<String>())
 }
 
@@ -192,8 +191,9 @@ impl SnapshotStore {
     }
 
     pub(crate) fn turn(&self, id: &str) -> Turn<'_> {
-        let waited = self.freed.wait_while(lock(&self.busy), |busy| busy.contains(id));
-        waited.unwrap_or_else(PoisonError::into_inner).insert(id.to_owned());
+        let mut busy = self.busy.lock();
+        self.freed.wait_while(&mut busy, |busy| busy.contains(id));
+        busy.insert(id.to_owned());
         Turn { store: self, id: id.to_owned(), folder: self.folder(id) }
     }
 
@@ -293,7 +293,7 @@ impl SnapshotStore {
     /// A failing disk.
     pub fn remove(&self, id: &str) -> Result<(), SnapshotError> {
         let turn = self.turn(id);
-        lock(&self.standing).remove(id);
+        self.standing.lock().remove(id);
         self.discard(&turn.folder)
     }
 

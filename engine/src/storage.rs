@@ -10,14 +10,14 @@ mod probe;
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
+
+use parking_lot::Mutex;
 
 pub(crate) use changes::write_changes;
 pub use probe::overlay_obstacle;
 
 use crate::container::directory::{make, remove_tree};
 use crate::copy::tree::Content;
-use crate::lock::lock;
 use crate::record::boot_id;
 use crate::root::Root;
 pub use crate::storage_kind::StorageKind;
@@ -56,7 +56,7 @@ impl Storage {
             return Ok(lower.to_vec());
         }
         let tree = top.with_file_name(format!("{MERGED_PREFIX}{}", boot_id()?));
-        let _one_at_a_time = lock(&ONE_AT_A_TIME);
+        let _one_at_a_time = ONE_AT_A_TIME.lock();
         if !tree.exists() {
             for entry in std::fs::read_dir(top.parent().unwrap_or(top))? {
                 let entry = entry?;

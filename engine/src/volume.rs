@@ -11,11 +11,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
 
 use nix::mount::{MntFlags, umount2};
-use orch_lean::Order;
 use orch_stamp::Stamp;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 pub use archive::{Content, Import};
@@ -27,7 +26,6 @@ use crate::clock::now;
 use crate::container::directory::{make, remove_tree};
 use crate::copy::CopyError;
 use crate::io_error::IoError;
-use crate::lock::lock;
 use crate::mount_table::mount_points;
 use crate::name::is_valid_name;
 use crate::record::read_json;
@@ -184,7 +182,7 @@ impl VolumeStore {
         file_system: Option<FileSystem>,
     ) -> Result<VolumeInfo, VolumeError> {
         check(name)?;
-        let _changing = lock(&self.changing);
+        let _changing = self.changing.lock();
         if self.inspect(name).is_ok() {
             return Err(VolumeError::Exists { name: name.to_owned() });
         }
@@ -203,7 +201,7 @@ impl VolumeStore {
         file_system: Option<FileSystem>,
     ) -> Result<(), VolumeError> {
         check(name)?;
-        let _changing = lock(&self.changing);
+        let _changing = self.changing.lock();
         if self.inspect(name).is_err() {
             self.make(name, Stored { created: now(), anonymous: true, labels, file_system, ..Stored::default() })?;
         }
@@ -213,7 +211,7 @@ impl VolumeStore {
     /// Creates a volume unless it exists.
     pub(crate) fn ensure(&self, name: &str, anonymous: bool) -> Result<(), VolumeError> {
         check(name)?;
-        let _changing = lock(&self.changing);
+        let _changing = self.changing.lock();
         let data = self.root.join(name).join(DATA_DIRECTORY);
         if !self.is_mounted(name) && !data.is_dir() {
             self.make(name, Stored { created: now(), anonymous, ..Stored::default() })?;
@@ -259,7 +257,7 @@ impl VolumeStore {
                 Some(Err(e)) => return Err(e),
             }
         }
-        volumes.order_by(|a, b| a.name.cmp(&b.name));
+        volumes.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(volumes)
     }
 
@@ -303,13 +301,13 @@ impl VolumeStore {
     }
 
     fn is_mounted(&self, name: &str) -> bool {
-        lock(&self.mounted).contains(name)
+        self.mounted.lock().contains(name)
     }
 
     /// Mounts the file system of a volume that has its own, unless it is mounted already.
     pub(crate) fn mount(&self, name: &str) -> Result<(), VolumeError> {
         let VolumeInfo { data, file_system: Some(file_system), .. } = self.inspect(name)? else { return Ok(()) };
-        let _mounting = lock(&self.mounting);
+        let _mounting = self.mounting.lock();
         if self.is_mounted(name) {
             return Ok(());
         }
@@ -318,18 +316,18 @@ impl VolumeStore {
             device: file_system.device.clone(),
             source: file_system.explain(source),
         })?;
-        lock(&self.mounted).insert(name.to_owned());
+        self.mounted.lock().insert(name.to_owned());
         Ok(())
     }
 
     /// Unmounts the file systems of volumes that are not in use. Their content stays, unless it was in memory.
     pub(crate) fn unmount_unused(&self, needed: impl Fn(&str) -> bool) {
-        if lock(&self.mounted).is_empty() {
+        if self.mounted.lock().is_empty() {
             return;
         }
         // Checked under the lock: a later user mounts it again.
-        let _mounting = lock(&self.mounting);
-        let mounted = lock(&self.mounted).clone();
+        let _mounting = self.mounting.lock();
+        let mounted = self.mounted.lock().clone();
         for name in mounted.iter().filter(|name| !needed(name)) {
             if let Err(error) = self.unmount(name) {
                 tracing::warn!(volume = name, error = &error as &dyn std::error::Error, "failed to unmount a volume");
@@ -346,7 +344,7 @@ impl VolumeStore {
         match umount2(&data, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW) {
             // EINVAL: it is already unmounted.
             Ok(()) | Err(nix::errno::Errno::EINVAL) => {
-                lock(&self.mounted).remove(name);
+                self.mounted.lock().remove(name);
                 Ok(())
             }
             Err(errno) => Err(IoError::on("unmount", &data)(errno.into()).into()),
@@ -360,7 +358,7 @@ impl VolumeStore {
     /// Renames a volume; one that has the new name gets the former.
     pub(crate) fn exchange(&self, one: &str, other: &str) -> Result<(), VolumeError> {
         check(other)?;
-        let _changing = lock(&self.changing);
+        let _changing = self.changing.lock();
         let (from, to) = (self.root.join(one), self.root.join(other));
         let renamed = if to.exists() { crate::rename::exchange(&from, &to) } else { std::fs::rename(&from, &to) };
         Ok(renamed.map_err(IoError::on("rename", &from))?)
@@ -370,9 +368,9 @@ impl VolumeStore {
     pub(crate) fn remove(&self, name: &str, why: &Removal) -> Result<PathBuf, VolumeError> {
         check(name)?;
         // Unmount first: the trash is deleted, and the files on a file server must not be.
-        let _mounting = lock(&self.mounting);
+        let _mounting = self.mounting.lock();
         self.unmount(name)?;
-        let _changing = lock(&self.changing);
+        let _changing = self.changing.lock();
         self.delete(&self.inspect(name)?, why, || Ok(self.root.join(name)))
     }
 
@@ -384,7 +382,7 @@ impl VolumeStore {
         target: &str,
         is_shared: impl FnOnce() -> bool,
     ) -> Result<(), VolumeError> {
-        let _changing = lock(&self.changing);
+        let _changing = self.changing.lock();
         let directory = self.root.join(name);
         let data = directory.join(DATA_DIRECTORY);
         if !subpath.is_empty() {

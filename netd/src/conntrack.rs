@@ -6,13 +6,12 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Condvar, Mutex};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use nix::errno::Errno;
-use orch_lean::Collect;
+use parking_lot::{Condvar, Mutex};
 
-use crate::lock::lock;
 use crate::netlink::{self, Batch, DUMP, NetlinkError, NetlinkSocket, attribute, nest};
 use crate::nft::expression::STATUS_DNAT;
 use crate::sysctl;
@@ -169,12 +168,12 @@ impl FlowCleaner {
         let is_affected = |work: &mut Work| {
             forwards.iter().any(|forward| work.queued.may_select(forward) || work.running.may_select(forward))
         };
-        drop(wake.wait_while(lock(work), is_affected).unwrap_or_else(|poisoned| poisoned.into_inner()));
+        wake.wait_while(&mut work.lock(), is_affected);
     }
 
     fn add(&self, add: impl FnOnce(&mut Work)) {
         let (work, wake) = &*self.work;
-        let mut work = lock(work);
+        let mut work = work.lock();
         add(&mut work);
         if work.stop || !work.queued.is_empty() {
             wake.notify_all();
@@ -193,9 +192,8 @@ impl Drop for FlowCleaner {
 
 /// Waits for work and does it; false when the thread must stop.
 fn delete_next(conntrack: &mut Conntrack, (work, wake): &(Mutex<Work>, Condvar)) -> bool {
-    let mut guard = wake
-        .wait_while(lock(work), |work| work.queued.is_empty() && !work.stop)
-        .unwrap_or_else(|poisoned| poisoned.into_inner());
+    let mut guard = work.lock();
+    wake.wait_while(&mut guard, |work| work.queued.is_empty() && !work.stop);
     let selection = std::mem::take(&mut guard.queued);
     guard.running = selection.clone();
     let go_on = !guard.stop;
@@ -210,7 +208,7 @@ fn delete_next(conntrack: &mut Conntrack, (work, wake): &(Mutex<Work>, Condvar))
             }
         }
     }
-    lock(work).running = Selection::default();
+    work.lock().running = Selection::default();
     wake.notify_all();
     go_on
 }
@@ -231,7 +229,7 @@ impl Conntrack {
     fn delete_selected(&mut self, selection: &Selection) -> Result<usize, NetlinkError> {
         let selects = |flow: &Flow| selection.selects(flow);
         let forwarded = selection.forwards.iter().map(|forward| forward.target);
-        let targets: BTreeSet<IpAddr> = selection.targets.iter().copied().chain(forwarded).collect_set();
+        let targets: BTreeSet<IpAddr> = selection.targets.iter().copied().chain(forwarded).collect();
         let mut flows = Vec::new();
         if targets.len() + 2 * selection.udp_ports.len() > MAX_FILTERED_DUMPS {
             flows = self.list(libc::AF_UNSPEC, |_| {}, selects)?;

@@ -33,10 +33,11 @@ use std::io;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, mpsc as std_mpsc};
+use std::sync::{Arc, mpsc as std_mpsc};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::AbortHandle;
@@ -47,7 +48,6 @@ pub use table::{DnsTable, Lookup, NameError, NameRecord, NetworkRecords, RecordK
 
 use crate::config::{DnsRules, NetworkId, SandboxId};
 use crate::egress::Guard;
-use crate::lock::lock;
 use datagram::{Datagrams, Serving};
 use host::HostServers;
 use listener::Sockets;
@@ -168,7 +168,7 @@ impl Dns {
 
     /// Changes the table. A query sees all of the change or nothing. Several changes in one call are published together.
     pub fn update<T>(&self, change: impl FnOnce(&mut DnsTable) -> T) -> T {
-        change(&mut self.shared.table.write().unwrap_or_else(PoisonError::into_inner))
+        change(&mut self.shared.table.write())
     }
 
     /// Adds a network, or replaces all its records.
@@ -194,7 +194,7 @@ impl Dns {
 
     /// The current table.
     pub fn table(&self) -> DnsTable {
-        self.shared.table.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.shared.table.read().clone()
     }
 
     /// The host's `resolv.conf`, read now: the input of [`resolv_conf::embedded`] and [`resolv_conf::host`].
@@ -262,7 +262,7 @@ impl Dns {
     }
 
     fn attached(&self) -> MutexGuard<'_, HashMap<SandboxId, Attached>> {
-        lock(&self.attached)
+        self.attached.lock()
     }
 
     /// Statistics.

@@ -4,10 +4,10 @@ mod guard;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use nix::errno::Errno;
-use orch_lean::Collect;
+use parking_lot::Mutex;
 
 pub use guard::{Asked, Guard};
 
@@ -17,7 +17,6 @@ use crate::conntrack::Conntrack;
 use crate::error::NetdError;
 use crate::hash::hash;
 use crate::host::Host;
-use crate::lock::lock;
 use crate::nft::egress::{Kind, Rules, tables, write_base};
 use crate::nft::{Transaction, side_table};
 use crate::record::SandboxRecord;
@@ -60,7 +59,7 @@ impl Guards {
     }
 
     pub(crate) fn get(&self, id: &SandboxId) -> Option<Arc<Guard>> {
-        lock(&self.guarded).get(id).map(|(_, guard)| Arc::clone(guard))
+        self.guarded.lock().get(id).map(|(_, guard)| Arc::clone(guard))
     }
 
     fn plan(&self, record: &SandboxRecord, networks: &Networks) -> Option<(Rules, Arc<Guard>)> {
@@ -73,9 +72,9 @@ impl Guards {
 
     /// Takes over the guards of an earlier agent, with the addresses that they allow.
     pub(crate) fn adopt(&self, records: &[SandboxRecord], networks: &Networks) {
-        let planned =
-            records.iter().filter_map(|it| Some((it.config.id.clone(), self.plan(it, networks)?))).collect_map();
-        let mut guarded = lock(&self.guarded);
+        let planned: BTreeMap<_, _> =
+            records.iter().filter_map(|it| Some((it.config.id.clone(), self.plan(it, networks)?))).collect();
+        let mut guarded = self.guarded.lock();
         *guarded = planned;
         let exists = tables(&self.table)[0].exists(self.host.table().socket()).unwrap_or(false);
         // Without root, the rules of many sandboxes may exceed one transaction. An agent that does not start guards nothing.
@@ -93,7 +92,7 @@ impl Guards {
         if let Some((id, _)) = own.find(|(_, network)| network.record.config.lan.is_some()) {
             return Err(NetdError::invalid(format_args!("network {id}"), "`x-egress` cannot limit macvlan and ipvlan"));
         }
-        let mut guarded = lock(&self.guarded);
+        let mut guarded = self.guarded.lock();
         let is_first = guarded.is_empty();
         let former = guarded.insert(record.config.id.clone(), (rules.clone(), guard)).map(|(rules, _)| rules);
         let mut change = Transaction::new();
@@ -125,7 +124,7 @@ impl Guards {
         }
         let links: Vec<_> = records.iter().flat_map(|it| &it.endpoints).map(|it| it.host_interface.clone()).collect();
         let deleted = self.host.delete_links(&links);
-        let mut guarded = lock(&self.guarded);
+        let mut guarded = self.guarded.lock();
         let mut change = Transaction::new();
         for (rules, _) in records.iter().filter_map(|record| guarded.remove(&record.config.id)) {
             rules.delete_chains(&mut change, &self.table);
@@ -139,7 +138,7 @@ impl Guards {
 
     /// Writes the tables again after another program changed them.
     pub(crate) fn restore(&self) {
-        let guarded = lock(&self.guarded);
+        let guarded = self.guarded.lock();
         if !guarded.is_empty()
             && let Err(error) = self.rewrite(&guarded)
         {

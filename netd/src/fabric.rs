@@ -8,14 +8,15 @@ mod install;
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::cluster::{Clear, ClusterReport, DesiredCluster, Mesh, Overlay, Underlay};
 use crate::config::NetworkId;
 use crate::error::NetdError;
 use crate::host::Host;
 use crate::link::tunnel::Ours;
-use crate::lock::lock;
 use crate::mesh::{self, MeshPorts};
 use crate::nft::Element;
 use crate::nft::ruleset::{self, Set};
@@ -28,7 +29,6 @@ use crate::state::Networks;
 use crate::tunnel::{self, Tunnel, TunnelSetup, overhead};
 use crate::wireguard::Wireguard;
 use install::Installed;
-use orch_lean::Collect;
 
 /// Tunnels, services and cluster-wide ports. Its locks are taken before the host's.
 #[derive(Debug)]
@@ -87,11 +87,11 @@ impl Fabric {
     }
 
     fn cluster(&self) -> MutexGuard<'_, ClusterState> {
-        lock(&self.cluster)
+        self.cluster.lock()
     }
 
     pub(crate) fn wireguard(&self) -> MutexGuard<'_, Wireguard> {
-        lock(&self.wireguard)
+        self.wireguard.lock()
     }
 
     /// The desired state that was last applied.
@@ -112,7 +112,7 @@ impl Fabric {
             cluster.numbers = mesh::assign_numbers(&desired.peers, numbers);
         }
         self.wireguard().adopt();
-        lock(&self.ports).adopt(&self.host, desired);
+        self.ports.lock().adopt(&self.host, desired);
     }
 
     /// For a network that spans nodes, if the cluster has any underlay: the smallest underlay MTU of all its nodes (0 = unknown), and the
@@ -135,7 +135,7 @@ impl Fabric {
         networks: &Networks,
         report: &mut ClusterReport,
     ) -> Result<Arc<DesiredCluster>, NetdError> {
-        let old: BTreeSet<(Set, Element)> = self.elements().into_iter().collect_set();
+        let old: BTreeSet<(Set, Element)> = self.elements().into_iter().collect();
         let before = self.save(desired)?;
         // Inner addresses are confined to their link before the filter admits them.
         report.failed.extend(self.wireguard().apply(desired, false).err());
@@ -144,12 +144,12 @@ impl Fabric {
         // Rules that send packets to a container are added after the route to it, and removed before that.
         self.update_tunnels(networks, false, report);
         // Unused ports are released first, as a port may have moved from one address to another. The table forwards it until it is changed.
-        lock(&self.ports).release_unused(desired);
-        if before.mesh != desired.mesh || desired.mesh.is_some() && !lock(&self.ports).has_all(desired) {
+        self.ports.lock().release_unused(desired);
+        if before.mesh != desired.mesh || desired.mesh.is_some() && !self.ports.lock().has_all(desired) {
             let bridges = networks.values().map(|network| network.record.bridge.clone()).collect();
-            lock(&self.ports).reserve_missing(&self.host, &bridges, desired, report);
+            self.ports.lock().reserve_missing(&self.host, &bridges, desired, report);
         }
-        let new: BTreeSet<(Set, Element)> = self.elements().into_iter().collect_set();
+        let new: BTreeSet<(Set, Element)> = self.elements().into_iter().collect();
         let (removed, added) = (old.difference(&new).cloned().collect(), new.difference(&old).cloned().collect());
         self.change_table(removed, added, report);
         if self.cluster().previous_mesh.take().is_some() {
@@ -189,7 +189,7 @@ impl Fabric {
 
     /// All elements that the nftables table has for the cluster.
     pub(crate) fn elements(&self) -> Vec<(Set, Element)> {
-        let reserved = lock(&self.ports).keys();
+        let reserved = self.ports.lock().keys();
         let cluster = self.cluster();
         let mut elements = tunnel_elements(&cluster.desired);
         elements.extend(mesh::elements(&cluster.desired, &cluster.numbers, &reserved, &self.host.names));

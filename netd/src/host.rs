@@ -5,18 +5,18 @@ pub(crate) mod forwarding;
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::config::NetdConfig;
 use crate::conntrack::FlowCleaner;
 use crate::error::{NetdError, NetdErrors};
 use crate::foreign::Foreign;
 use crate::link::{LinkBatch, LinkSocket, ObservedLink};
-use crate::lock::lock;
 use crate::name::Names;
 use crate::namespace::Namespace;
 use crate::netlink::NetlinkError;
@@ -99,12 +99,12 @@ impl Host {
 
     /// The socket for links, addresses and routes.
     pub(crate) fn links(&self) -> MutexGuard<'_, LinkSocket> {
-        lock(&self.links)
+        self.links.lock()
     }
 
     /// The instance's nftables table.
     pub(crate) fn table(&self) -> MutexGuard<'_, Table> {
-        lock(&self.table)
+        self.table.lock()
     }
 
     /// Runs `work` in the host's namespace.
@@ -187,7 +187,7 @@ impl Host {
 
     /// Adapts the rules in other firewalls' forward chains to our bridges: see [`crate::foreign`]. A failure is logged and stops nothing.
     pub(crate) fn refresh_foreign(&self, patterns: &BTreeSet<String>) {
-        let mut foreign = lock(&self.foreign);
+        let mut foreign = self.foreign.lock();
         if let Err(error) = foreign.refresh(self.table().socket(), patterns) {
             tracing::warn!(%error, "failed to check the forward chains of other firewalls: they may drop container traffic");
         }
@@ -196,7 +196,7 @@ impl Host {
     /// Makes the directory of namespace files a shared mount of its own. Otherwise every mount namespace created while a sandbox exists
     /// would keep a copy of its mount, and with it the network namespace, after the sandbox is removed.
     pub(crate) fn prepare_namespace_dir(&self) -> Result<(), NetdError> {
-        let _serialised = lock(&self.layout);
+        let _serialised = self.layout.lock();
         self.run_dir.create()?;
         let path = self.run_dir.namespaces();
         let fail = |error: Errno| NetdError::system(format!("mount {}", path.display()))(error.into());
@@ -214,7 +214,7 @@ impl Host {
     pub(crate) fn clean_up(&self, links: Result<Vec<ObservedLink>, NetdError>, errors: &mut NetdErrors) {
         errors.record(links.and_then(|links| self.stop_forwarding(&links)));
         errors.record(self.table().delete());
-        let _serialised = lock(&self.layout);
+        let _serialised = self.layout.lock();
         let _ = umount2(&self.run_dir.namespaces(), MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW);
         self.run_dir.remove();
     }

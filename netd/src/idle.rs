@@ -19,7 +19,6 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::path::Path;
 
 use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, SockaddrStorage, sendto, socket};
-use orch_lean::Collect;
 
 use self::syn::Syn;
 use crate::config::Protocol;
@@ -62,7 +61,7 @@ pub struct SynFilter {
 }
 
 fn reachable(listeners: &[SocketAddr]) -> BTreeSet<u16> {
-    listeners.iter().filter(|it| !it.ip().to_canonical().is_loopback()).map(SocketAddr::port).collect_set()
+    listeners.iter().filter(|it| !it.ip().to_canonical().is_loopback()).map(SocketAddr::port).collect()
 }
 
 fn send(syn: &Syn) -> nix::Result<usize> {

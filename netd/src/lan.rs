@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 
 use nix::errno::Errno;
-use orch_lean::Collect;
 
 use crate::config::{Endpoint, Lan, LanLink, MacvlanMode, NetworkConfig, NetworkId, SandboxId};
 use crate::error::NetdError;
@@ -192,7 +191,7 @@ impl Sandboxes {
             let links = namespace.run(|| LinkSocket::open().ok()?.links().ok()).ok()??;
             Some(links.into_iter().map(|link| link.name).collect())
         };
-        sandboxes.into_iter().filter_map(|id| Some((id.clone(), names(&id)?))).collect_map()
+        sandboxes.into_iter().filter_map(|id| Some((id.clone(), names(&id)?))).collect()
     }
 }
 

@@ -42,7 +42,6 @@ pub mod idle;
 pub mod key;
 mod lan;
 mod link;
-mod lock;
 mod mesh;
 mod name;
 pub mod namespace;

@@ -22,7 +22,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
 use nix::errno::Errno;
-use orch_lean::{Collect, Order};
 
 use crate::address::Mac;
 use crate::cluster::{ClusterReport, DesiredCluster, Mesh, MeshBackend, MeshPort};
@@ -77,8 +76,8 @@ pub(crate) fn rule_preferences() -> std::ops::Range<u32> {
 
 /// Numbers these peers: known ones keep their number, new ones get the lowest free ones.
 pub(crate) fn assign_numbers(peers: &[IpAddr], before: &NodeNumbers) -> NodeNumbers {
-    let mut numbers: NodeNumbers = peers.iter().filter_map(|peer| Some((*peer, *before.get(peer)?))).collect_map();
-    let mut used: BTreeSet<u16> = numbers.values().copied().collect_set();
+    let mut numbers: NodeNumbers = peers.iter().filter_map(|peer| Some((*peer, *before.get(peer)?))).collect();
+    let mut used: BTreeSet<u16> = numbers.values().copied().collect();
     for peer in peers {
         if !numbers.contains_key(peer)
             && let Some(free) = (1..=MAX_PEERS).find(|number| !used.contains(number))
@@ -210,7 +209,7 @@ pub(crate) fn elements(
         let element = ruleset::protocol_port(host, port.protocol, port.port);
         elements.push((if host.is_some() { Set::MeshPortsAt } else { Set::MeshPorts }, element.clone()));
         let mut backends: Vec<&MeshBackend> = reachable(port, desired).collect();
-        backends.order();
+        backends.sort();
         let weights: Vec<(IpAddr, u16)> =
             backends.iter().map(|backend| (backend.address.into(), backend.weight)).collect();
         let assigned = slots::assign(&weights);
@@ -238,7 +237,7 @@ pub(crate) fn removed_forwards(before: &DesiredCluster, after: &DesiredCluster) 
                 .map(move |backend| PortForward { target: backend.address.into(), protocol, host_port })
                 .collect::<Vec<_>>()
         };
-        ports(desired).flat_map(forwards).collect_set()
+        ports(desired).flat_map(forwards).collect()
     };
     all(before).difference(&all(after)).copied().collect()
 }
@@ -316,7 +315,7 @@ impl MeshPorts {
 
     /// Releases ports that are no longer published.
     pub(crate) fn release_unused(&mut self, desired: &DesiredCluster) {
-        let wanted: BTreeSet<PortKey> = ports(desired).map(key).collect_set();
+        let wanted: BTreeSet<PortKey> = ports(desired).map(key).collect();
         let unused: Vec<PortKey> = self.held.keys().filter(|key| !wanted.contains(key)).copied().collect();
         HeldPort::close(unused.iter().filter_map(|key| self.held.remove(key)).flatten().collect());
     }
@@ -328,7 +327,7 @@ impl MeshPorts {
 
     /// The ports that are reserved.
     pub(crate) fn keys(&self) -> BTreeSet<PortKey> {
-        self.held.keys().copied().collect_set()
+        self.held.keys().copied().collect()
     }
 }
 

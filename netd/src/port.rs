@@ -12,7 +12,6 @@ use nix::sys::socket::{
     AddressFamily, Backlog, SockFlag, SockType, SockaddrIn, SockaddrIn6, SockaddrStorage, UnixAddr, bind, getsockname,
     listen, setsockopt, socket, sockopt,
 };
-use orch_lean::Order;
 
 use crate::config::{PortRequest, Protocol, PublishedPort};
 
@@ -361,7 +360,7 @@ fn owner(address: Option<IpAddr>, port: u16, protocol: Protocol) -> PortOwner {
     };
     let mut sockets: Vec<ListedSocket> = list_sockets(protocol).into_iter().filter(clashes).collect();
     // Listeners first: they are more likely the cause than their connections.
-    sockets.order_by_key(|socket| socket.state != 10);
+    sockets.sort_by_key(|socket| socket.state != 10);
     sockets
         .iter()
         .filter(|socket| socket.inode != 0)

@@ -5,15 +5,15 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use nix::sys::resource::{Resource, getrlimit};
+use parking_lot::Mutex;
 
 use crate::config::PortRequest;
 use crate::error::NetdError;
 use crate::held_port::{HeldPort, TargetAddresses};
-use crate::lock::lock;
 use crate::namespace::Namespace;
 use crate::port;
 use crate::relay::{Dialer, Relay};
@@ -63,7 +63,7 @@ impl PortHolders {
             .ok()
             .and_then(|(soft, _)| usize::try_from(soft).ok())
             .unwrap_or(usize::MAX);
-        let mut helpers = lock(&self.helpers);
+        let mut helpers = self.helpers.lock();
         // Ports get an eighth of the agent's descriptors, and half of a helper's.
         if !HAS_HELPERS.load(Ordering::Relaxed) || Arc::strong_count(&self.own) <= MAX_OWN_PORTS.min(open_files / 16) {
             let reservation = port::reserve(request, targets.ipv4.is_some())?;

@@ -9,7 +9,6 @@ use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-use orch_lean::Order;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -164,14 +163,14 @@ pub(crate) fn read<T: DeserializeOwned>(path: &Path) -> Option<T> {
 pub(crate) fn read_all<T: DeserializeOwned>(directory: &Path) -> Vec<T> {
     let Ok(entries) = std::fs::read_dir(directory) else { return Vec::new() };
     let mut paths: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
-    paths.order();
+    paths.sort();
     let is_record = |path: &&PathBuf| path.extension().is_some_and(|extension| extension == "json");
     paths.iter().filter(is_record).filter_map(|path| decode(path, std::fs::read(path))).collect()
 }
 
 /// An unreadable record (damaged, or a file of another program) is logged and removed; its objects are then leftovers.
 fn decode<T: DeserializeOwned>(path: &Path, bytes: io::Result<Vec<u8>>) -> Option<T> {
-    match bytes.and_then(|bytes| orch_lean::json::from_slice(&bytes).map_err(io::Error::from)) {
+    match bytes.and_then(|bytes| serde_json::from_slice(&bytes).map_err(io::Error::from)) {
         Ok(record) => Some(record),
         Err(error) => {
             tracing::warn!(path = %path.display(), %error, "removed an unreadable record: its network objects are treated as leftovers");

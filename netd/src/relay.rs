@@ -11,9 +11,10 @@ mod splice;
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, mpsc};
+use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::Semaphore;
@@ -24,7 +25,6 @@ pub(crate) use dialer::{Dialer, plain, transparent_socket};
 pub(crate) use flows::{Flow, Flows};
 pub(crate) use splice::join;
 
-use crate::lock::lock;
 use crate::namespace::Namespace;
 use crate::port::HeldSocket;
 
@@ -104,7 +104,7 @@ impl Relay {
 
     /// The runtime of its thread.
     pub(crate) fn handle(&self) -> io::Result<Handle> {
-        let mut runtime = lock(&self.runtime);
+        let mut runtime = self.runtime.lock();
         if let Some(running) = &*runtime {
             return Ok(running.handle.clone());
         }

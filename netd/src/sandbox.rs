@@ -10,7 +10,6 @@ use std::net::IpAddr;
 
 use nix::errno::Errno;
 use nix::mount::{MntFlags, umount2};
-use orch_lean::Collect;
 
 use crate::address::Mac;
 use crate::config::{DnsRules, Endpoint, EndpointConfig, NetworkId, OnBound, Sandbox, SandboxConfig, SandboxId};
@@ -243,8 +242,7 @@ impl Sandboxes {
         endpoints: &[Endpoint],
         networks: &Networks,
     ) -> Result<(), NetdError> {
-        let mut bridges: BTreeMap<&NetworkId, u32> =
-            networks.iter().map(|(id, network)| (id, network.index)).collect_map();
+        let mut bridges: BTreeMap<&NetworkId, u32> = networks.iter().map(|(id, network)| (id, network.index)).collect();
         self.create_lan_interfaces(outside, namespace, endpoints, networks)?;
         let is_bridged = |at: &usize| on_lans(&endpoints[*at..=*at], networks).next().is_none();
         let mut left: Vec<usize> = (0..endpoints.len()).filter(is_bridged).collect();
@@ -266,7 +264,7 @@ impl Sandboxes {
             }
             let Err(errors) = outside.send(batch) else { break };
             // Each pair takes two requests, so the index of a failed request identifies the pair.
-            let failed: BTreeSet<usize> = errors.iter().map(|error| left[error.request / 2]).collect_set();
+            let failed: BTreeSet<usize> = errors.iter().map(|error| left[error.request / 2]).collect();
             let can_retry = errors
                 .iter()
                 .filter(|error| error.request % 2 == 0)

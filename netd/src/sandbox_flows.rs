@@ -4,19 +4,18 @@
 //! and a TCP connection must break at once instead of timing out. So the flow is deleted, and the client's socket is aborted
 //! (`ECONNABORTED`) where the kernel supports that.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, mpsc};
+use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 
 use nix::errno::Errno;
-use orch_lean::Collect;
+use parking_lot::Mutex;
 
 use crate::cluster::Service;
 use crate::conntrack::{Conntrack, Flow};
-use crate::lock::lock;
 use crate::namespace::Namespace;
 use crate::netlink::{Batch, NetlinkError, NetlinkSocket};
 use crate::sysctl;
@@ -83,7 +82,7 @@ impl SandboxFlowCleaner {
 
     /// Sets the current services. Must be called before any sandbox can reach their new backends.
     pub(crate) fn set_services(&self, services: &Arc<Services>) {
-        *lock(&self.services) = Arc::clone(services);
+        *self.services.lock() = Arc::clone(services);
     }
 
     /// Deletes the stale flows of changed services in a namespace.
@@ -127,10 +126,10 @@ fn delete_stale(namespace: &Path, changed: &[ChangedService], services: &Mutex<A
         let mut conntrack = Conntrack::open()?;
         let failed = |error: NetlinkError| io::Error::from(error.errno);
         let changed: BTreeMap<IpAddr, bool> =
-            changed.iter().map(|service| (service.vip, service.is_available)).collect_map();
-        let mut flows = conntrack.flows_to(&changed.keys().copied().collect_set()).map_err(failed)?;
+            changed.iter().map(|service| (service.vip, service.is_available)).collect();
+        let mut flows = conntrack.flows_to(&changed.keys().copied().collect::<BTreeSet<_>>()).map_err(failed)?;
         // Read after the flows, so that it includes every backend that a listed flow may have reached.
-        let services = Arc::clone(&lock(services));
+        let services = Arc::clone(&services.lock());
         let is_backend = |vip: IpAddr, target: IpAddr| {
             let service = services.get(&vip).filter(|_| changed.get(&vip) == Some(&true));
             service.is_some_and(|service| service.backends.iter().any(|backend| backend.address == target))

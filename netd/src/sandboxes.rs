@@ -2,10 +2,10 @@
 //! taken before theirs.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use orch_lean::Collect;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::address::Prefix;
 use crate::cluster::{ClusterReport, DesiredCluster};
@@ -15,7 +15,6 @@ use crate::error::{NetdError, NetdErrors};
 use crate::fabric::Fabric;
 use crate::host::{Host, Outside};
 use crate::link::LinkSocket;
-use crate::lock::lock;
 use crate::name::{BRIDGE_PREFIX, TUNNEL_PREFIX};
 use crate::record::{self, SandboxRecord};
 use crate::spare::Spares;
@@ -70,12 +69,12 @@ impl Sandboxes {
 
     /// While it is locked, only file system calls are made.
     pub(crate) fn state(&self) -> MutexGuard<'_, State> {
-        lock(&self.state)
+        self.state.lock()
     }
 
     /// Serialises changes of networks and of the cluster.
     pub(crate) fn lock_networks(&self) -> MutexGuard<'_, ()> {
-        lock(&self.network_changes)
+        self.network_changes.lock()
     }
 
     /// Claims a sandbox for a change. `new`: it must not exist yet; otherwise it must.
@@ -218,14 +217,14 @@ impl Sandboxes {
         let opened = |outside: &Outside| outside.namespace.run(LinkSocket::open)?.map(Mutex::new);
         let outside = self.host.outside.as_ref().map(opened).transpose();
         let outside = outside.map_err(NetdError::system("open an rtnetlink socket"))?;
-        let mut links = outside.as_ref().map_or_else(|| self.host.links(), lock);
+        let mut links = outside.as_ref().map_or_else(|| self.host.links(), Mutex::lock);
         let own: BTreeSet<u32> = links
             .links()
             .map_err(NetdError::link("list links"))?
             .into_iter()
             .filter(|link| is_own(&link.name))
             .map(|link| link.index)
-            .collect_set();
+            .collect();
         let routes = links.routes().map_err(NetdError::link("list routes"))?;
         let addresses = links.addresses().map_err(NetdError::link("list addresses"))?;
         drop(links);

@@ -28,9 +28,9 @@ mod table;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
-use orch_lean::Collect;
+use parking_lot::Mutex;
 
 use self::slots::ServiceSlots;
 use self::table::{Difference, ServiceTable};
@@ -38,7 +38,6 @@ use crate::cluster::{ClusterReport, Service};
 use crate::config::{NetworkId, SandboxId};
 use crate::error::NetdError;
 use crate::host::Host;
-use crate::lock::lock;
 use crate::record::SandboxRecord;
 use crate::sandbox_flows::{ChangedService, SandboxFlowCleaner};
 
@@ -84,7 +83,7 @@ type Changes = BTreeMap<(Vec<IpAddr>, Vec<IpAddr>), (Difference, Vec<ChangedServ
 fn stale(old: &ServiceSlots, before: &[IpAddr], new: &ServiceSlots, after: &[IpAddr]) -> Vec<ChangedService> {
     let changed = |vip: &IpAddr| {
         let now = new.services.get(vip).filter(|_| after.binary_search(vip).is_ok());
-        let staying: BTreeSet<IpAddr> = now.iter().flat_map(|now| &now.backends).map(|it| it.address).collect_set();
+        let staying: BTreeSet<IpAddr> = now.iter().flat_map(|now| &now.backends).map(|it| it.address).collect();
         let has_lost = old.services.get(vip)?.backends.iter().any(|backend| !staying.contains(&backend.address));
         has_lost.then_some(ChangedService { vip: *vip, is_available: now.is_some() })
     };
@@ -100,7 +99,7 @@ impl Balancer {
     /// Writes changed services into all sandboxes. When this returns, the tables are up to date; connections to removed backends end soon
     /// after.
     pub(crate) fn apply(&self, services: &[Service], report: &mut ClusterReport) {
-        let mut sandboxes = lock(&self.sandboxes);
+        let mut sandboxes = self.sandboxes.lock();
         let old_slots = Arc::clone(&sandboxes.slots);
         let new_slots = Arc::new(old_slots.with(services));
         let (old, new) = (&old_slots.services, &new_slots.services);
@@ -183,8 +182,8 @@ impl Balancer {
 
     /// Writes the services of a sandbox that is new or whose networks changed. `rewrite`: an earlier agent may have written others.
     pub(crate) fn update_sandbox(&self, record: &SandboxRecord, rewrite: bool) -> Result<(), NetdError> {
-        let networks = record.endpoints.iter().map(|endpoint| endpoint.network.clone()).collect_set();
-        let mut sandboxes = lock(&self.sandboxes);
+        let networks: BTreeSet<_> = record.endpoints.iter().map(|endpoint| endpoint.network.clone()).collect();
+        let mut sandboxes = self.sandboxes.lock();
         let slots = Arc::clone(&sandboxes.slots);
         let services = &slots.services;
         let id = &record.config.id;
@@ -208,7 +207,7 @@ impl Balancer {
     pub(crate) fn adopt(&self, services: &[Service], records: &[SandboxRecord]) {
         let known = ServiceSlots::default().with(services);
         self.flows.set_services(&known.services);
-        lock(&self.sandboxes).slots = Arc::new(known);
+        self.sandboxes.lock().slots = Arc::new(known);
         for record in records {
             if let Err(error) = self.update_sandbox(record, true) {
                 tracing::warn!(%error, "a sandbox may use outdated service addresses");
@@ -222,9 +221,9 @@ impl Balancer {
 
     /// Takes over sandboxes on a node without a cluster: they have no services.
     pub(crate) fn adopt_without_services(&self, records: &[SandboxRecord]) {
-        let mut sandboxes = lock(&self.sandboxes);
+        let mut sandboxes = self.sandboxes.lock();
         for record in records {
-            let networks = record.endpoints.iter().map(|endpoint| endpoint.network.clone()).collect_set();
+            let networks: BTreeSet<_> = record.endpoints.iter().map(|endpoint| endpoint.network.clone()).collect();
             let client = Client { networks, table: None, needs_rewrite: false };
             sandboxes.clients.insert(record.config.id.clone(), client);
         }
@@ -232,7 +231,7 @@ impl Balancer {
 
     /// Forgets sandboxes and closes the sockets that keep their namespaces alive, on another thread as the kernel takes long for that.
     pub(crate) fn remove_sandboxes<'a>(&self, ids: impl Iterator<Item = &'a SandboxId>) {
-        let mut sandboxes = lock(&self.sandboxes);
+        let mut sandboxes = self.sandboxes.lock();
         let removed: Vec<Client> = ids.filter_map(|id| sandboxes.clients.remove(id)).collect();
         drop(sandboxes);
         self.flows.close(removed.into_iter().filter_map(|client| client.table).map(|table| table.socket).collect());

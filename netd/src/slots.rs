@@ -9,8 +9,6 @@
 
 use std::net::IpAddr;
 
-use orch_lean::Order as _;
-
 use crate::hash::hash;
 
 /// Numbers of slots. Twelve can be divided evenly among 1, 2, 3, 4, 6 and 12, sixty also among 5, 10, 15, 20 and 30, and so on.
@@ -108,7 +106,7 @@ fn share(weights: &[u16], total: u64, count: u64) -> Vec<u64> {
     let mut shares: Vec<u64> = weights.iter().map(|weight| exact(weight) / total).collect();
     let left = count - shares.iter().sum::<u64>();
     let mut order: Vec<usize> = (0..weights.len()).filter(|place| weights[*place] > 0).collect();
-    order.order_by_key(|place| (shares[*place] > 0, std::cmp::Reverse(exact(&weights[*place]) % total), *place));
+    order.sort_by_key(|place| (shares[*place] > 0, std::cmp::Reverse(exact(&weights[*place]) % total), *place));
     for place in order.into_iter().take(usize::try_from(left).unwrap_or(0)) {
         shares[place] += 1;
     }

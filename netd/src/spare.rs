@@ -4,13 +4,12 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use nix::sched::{CloneFlags, unshare};
+use parking_lot::Mutex;
 
 use crate::link::{LOOPBACK_INDEX, LinkBatch, LinkSocket};
-use crate::lock::lock;
 use crate::namespace::{Namespace, excursion};
 use crate::{dns, sysctl};
 
@@ -39,7 +38,7 @@ impl Spares {
     /// Moves the calling thread from the host's namespace into one that nothing has used. Returns whether it was made ahead.
     pub(crate) fn enter_new(&self) -> io::Result<bool> {
         sysctl::note_namespace();
-        let spare = lock(&self.stock).take();
+        let spare = self.stock.lock().take();
         match spare.filter(|spare| spare.host_forwarding == self.host_forwarding.read()) {
             Some(spare) => spare.namespace.enter().map(|()| true),
             None => Ok(unshare(CloneFlags::CLONE_NEWNET).map(|()| false)?),
@@ -60,15 +59,15 @@ impl Spares {
             sysctl::write_if_there(NO_IPV6_SETTING, "1").ok()?;
             Some(Spare { namespace: Namespace::current().ok()?, host_forwarding })
         };
-        if lock(&self.stock).due == 0 {
+        if self.stock.lock().due == 0 {
             return false;
         }
-        excursion(create).ok().flatten().map(|spare| lock(&self.stock).add(spare, Instant::now())).is_some()
+        excursion(create).ok().flatten().map(|spare| self.stock.lock().add(spare, Instant::now())).is_some()
     }
 
     /// Drops those that have waited too long, except for `keep` of them.
     pub(crate) fn expire(&self, keep: usize) {
-        lock(&self.stock).expire(keep, Instant::now());
+        self.stock.lock().expire(keep, Instant::now());
     }
 }
 

@@ -6,7 +6,6 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use nix::sys::statfs::{FsType, statfs};
-use orch_lean::Collect;
 
 use crate::cluster::ClusterReport;
 use crate::config::{
@@ -126,9 +125,8 @@ struct Recorded {
 }
 
 fn plan(desired: &DesiredNetworking, recorded: &Recorded, observed: &Observed) -> Vec<NetOp> {
-    let wanted: BTreeMap<&SandboxId, &SandboxConfig> = desired.sandboxes.iter().map(|s| (&s.id, s)).collect_map();
-    let wanted_networks: BTreeMap<&NetworkId, &NetworkConfig> =
-        desired.networks.iter().map(|n| (&n.id, n)).collect_map();
+    let wanted: BTreeMap<&SandboxId, &SandboxConfig> = desired.sandboxes.iter().map(|s| (&s.id, s)).collect();
+    let wanted_networks: BTreeMap<&NetworkId, &NetworkConfig> = desired.networks.iter().map(|n| (&n.id, n)).collect();
     let mut plan = Vec::new();
     let idle = |id: &&SandboxId| !recorded.busy.contains(*id);
     plan.extend(
@@ -203,8 +201,8 @@ fn plan_sandbox(
 ) -> Vec<NetOp> {
     let id = &config.id;
     let mut plan = Vec::new();
-    let is: BTreeSet<&NetworkId> = record.endpoints.iter().map(|endpoint| &endpoint.network).collect_set();
-    let wanted: BTreeSet<&NetworkId> = config.endpoints.iter().map(|endpoint| &endpoint.network).collect_set();
+    let is: BTreeSet<&NetworkId> = record.endpoints.iter().map(|endpoint| &endpoint.network).collect();
+    let wanted: BTreeSet<&NetworkId> = config.endpoints.iter().map(|endpoint| &endpoint.network).collect();
     plan.extend(is.difference(&wanted).map(|network| NetOp::Disconnect(id.clone(), (*network).clone())));
     plan.extend(wanted.difference(&is).map(|network| NetOp::Connect(id.clone(), (*network).clone())));
     for endpoint in record.endpoints.iter().filter(|endpoint| wanted.contains(&endpoint.network)) {
@@ -241,7 +239,7 @@ impl Sandboxes {
         let sandboxes: Vec<SandboxRecord> = record::read_all(&self.host.run_dir.sandboxes());
         let links: BTreeMap<String, u32> = {
             let links = self.host.list_links()?;
-            links.into_iter().map(|link| (link.name, link.index)).collect_map()
+            links.into_iter().map(|link| (link.name, link.index)).collect()
         };
         let clustered: Option<ClusterRecord> = record::read(&self.host.run_dir.cluster());
         if let Some(record) = &clustered {
@@ -361,8 +359,8 @@ impl Sandboxes {
     fn recorded(&self) -> Recorded {
         let state = self.state();
         Recorded {
-            networks: state.networks.iter().map(|(id, network)| (id.clone(), network.record.clone())).collect_map(),
-            sandboxes: state.sandboxes.iter().map(|(id, sandbox)| (id.clone(), sandbox.record.clone())).collect_map(),
+            networks: state.networks.iter().map(|(id, network)| (id.clone(), network.record.clone())).collect(),
+            sandboxes: state.sandboxes.iter().map(|(id, sandbox)| (id.clone(), sandbox.record.clone())).collect(),
             busy: state.busy.clone(),
             removed_links: state.removed_links.clone(),
             bridge_prefix: self.host.names.bridge_prefix(),
@@ -381,8 +379,8 @@ impl Sandboxes {
             nft::chains(self.host.table().socket(), Family::Inet).map_err(NetdError::link("list nftables chains"))?;
         let namespaces = std::fs::read_dir(self.host.run_dir.namespaces()).into_iter().flatten().flatten();
         Ok(Observed {
-            links: all.into_iter().map(|link| (link.name.clone(), link)).collect_map(),
-            addresses: addresses.into_iter().map(|(link, prefix)| (link, prefix.address)).collect_set(),
+            links: all.into_iter().map(|link| (link.name.clone(), link)).collect(),
+            addresses: addresses.into_iter().map(|(link, prefix)| (link, prefix.address)).collect(),
             namespaces: namespaces.filter_map(|entry| entry.file_name().into_string().ok()).collect(),
             has_table: chains.iter().any(|chain| chain.table == table),
             interfaces,

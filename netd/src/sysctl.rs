@@ -5,13 +5,12 @@ use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 
 use nix::fcntl::{AT_FDCWD, OFlag, openat};
 use nix::mount::{MsFlags, mount};
 use nix::sys::stat::Mode;
-
-use crate::lock::lock;
+use parking_lot::Mutex;
 
 /// A procfs caches one `sys/net` for each namespace that has used it, and searches them in a row: a millisecond for five hundred.
 const NAMESPACES_PER_PROCFS: usize = 64;
@@ -83,7 +82,7 @@ pub(crate) fn write(name: &str, value: &str) -> Result<(), SysctlError> {
 }
 
 fn open(name: &str, access: OFlag) -> io::Result<File> {
-    let (procfs, flags) = (lock(&PROCFS).clone(), access | OFlag::O_CLOEXEC);
+    let (procfs, flags) = (PROCFS.lock().clone(), access | OFlag::O_CLOEXEC);
     Ok(File::from(match procfs {
         Some(procfs) => openat(procfs, &path(name), flags, Mode::empty())?,
         None => openat(AT_FDCWD, &Path::new("/proc").join(path(name)), flags, Mode::empty())?,
@@ -107,7 +106,7 @@ fn mount_procfs() {
         File::open("/proc").ok()
     };
     if let Some(procfs) = std::thread::Builder::new().spawn(open).ok().and_then(|thread| thread.join().ok()?) {
-        let _former = lock(&PROCFS).replace(Arc::new(procfs));
+        let _former = PROCFS.lock().replace(Arc::new(procfs));
     }
 }
 

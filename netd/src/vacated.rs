@@ -6,7 +6,6 @@
 //! In a cluster the address may continue on another node, and callers use virtual addresses: see `sandbox_flows`.
 
 use crate::config::Endpoint;
-use crate::lock::lock;
 use crate::network::bridge_mac;
 use crate::nft::ruleset::{self, Set};
 use crate::nft::table::Change;
@@ -35,7 +34,7 @@ impl Vacated {
 impl Sandboxes {
     /// Refuses the addresses of endpoints whose links are down. They still own their addresses, so no new sandbox can have them.
     pub(crate) fn vacate<'e>(&self, endpoints: impl Iterator<Item = &'e Endpoint>) {
-        let mut vacated = lock(&self.vacated);
+        let mut vacated = self.vacated.lock();
         if !self.fabric.is_standalone() {
             return;
         }
@@ -63,7 +62,7 @@ impl Sandboxes {
 
     /// Ends the refusals of the addresses of new endpoints.
     pub(crate) fn occupy(&self, endpoints: &[Endpoint]) {
-        let mut vacated = lock(&self.vacated);
+        let mut vacated = self.vacated.lock();
         let ended =
             vacated.take(|refusal| endpoints.iter().flat_map(Endpoint::addresses).any(|new| new == refusal.address));
         self.write_refusals(&mut vacated, &ended, &[]);
@@ -71,7 +70,7 @@ impl Sandboxes {
 
     /// Ends all refusals, for a host that has joined a cluster.
     pub(crate) fn end_refusals(&self) {
-        let mut vacated = lock(&self.vacated);
+        let mut vacated = self.vacated.lock();
         let ended = vacated.take(|_| true);
         self.write_refusals(&mut vacated, &ended, &[]);
         self.delete_unused_diversions(&mut vacated);

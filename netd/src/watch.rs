@@ -5,11 +5,12 @@ use std::io::{self, Read, Write};
 use std::net::Shutdown;
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 
+use parking_lot::Mutex;
+
 use crate::error::NetdError;
-use crate::lock::lock;
 use crate::netlink::{self, Membership, Message, NetlinkSocket};
 use crate::nft;
 
@@ -66,7 +67,7 @@ impl NotificationGroup {
 
     /// Runs `change`, a bulk write, without notifications. Changes by others meanwhile are found afterwards, by the ruleset generation.
     pub(crate) fn with_notifications_paused<T>(&self, change: impl FnOnce() -> T) -> T {
-        let mut generations = lock(&self.generations);
+        let mut generations = self.generations.lock();
         let before = nft::generation(&mut generations);
         if let Err(error) = self.membership.leave() {
             tracing::debug!(%error, "failed to pause nf_tables notifications");

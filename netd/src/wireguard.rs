@@ -12,7 +12,6 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 use std::sync::Arc;
 
 use nix::errno::Errno;
-use orch_lean::Collect;
 
 use crate::address::address_in;
 use crate::cluster::{Clear, DesiredCluster, Encryption, Underlay};
@@ -287,7 +286,7 @@ impl Wireguard {
         let (underlay, encryption) = self.desired.clone()?;
         let device = self.reconcile(underlay, &encryption);
         let recent = device.iter().flat_map(|device| &device.peers).filter(|(_, age)| device::is_recent(*age));
-        let recent: BTreeSet<Key> = recent.map(|(peer, _)| peer.key).collect_set();
+        let recent: BTreeSet<Key> = recent.map(|(peer, _)| peer.key).collect();
         let has_session = |node: &IpAddr| encryption.peers[node].key.is_some_and(|key| recent.contains(&key));
         let (reached, unreached): (BTreeSet<IpAddr>, _) = encryption.peers.keys().copied().partition(has_session);
         let own = inner(underlay.address, encryption.number).address;
@@ -309,7 +308,7 @@ impl Wireguard {
         self.knock(own, encryption.peers.keys().map(address).collect(), underlay.port);
         let table = SideTable { family: Family::Inet, name: &self.host.names.wireguard_table() };
         let heard = table.elements(self.host.table().socket(), HEARD).unwrap_or_default();
-        let heard: BTreeSet<IpAddr> = heard.iter().filter_map(|element| address_in(&element.key)).collect_set();
-        encryption.peers.keys().copied().filter(|node| heard.contains(&address(node))).collect_set()
+        let heard: BTreeSet<IpAddr> = heard.iter().filter_map(|element| address_in(&element.key)).collect();
+        encryption.peers.keys().copied().filter(|node| heard.contains(&address(node))).collect()
     }
 }

@@ -8,8 +8,8 @@ use std::path::Path;
 
 fn main() -> io::Result<()> {
     let mut hasher = DefaultHasher::new();
-    // The state holds services as the other crate writes them.
-    for folder in ["src", "../spec/src", "../../engine/lean/src"] {
+    // The state holds services as the other crates read and write them.
+    for folder in ["src", "../spec/src", "../../engine/duration/src"] {
         println!("cargo:rerun-if-changed={folder}");
         add(Path::new(folder), &mut hasher)?;
     }

@@ -12,7 +12,6 @@ use orch_spec::assignment::{Assignment, NodeId};
 use tokio::sync::watch;
 
 use crate::error::{ProposeError, StartError};
-use crate::lock::{read, write};
 use crate::replica::machine::{self, Applied, Batch, Committed};
 use crate::replica::{Unreadable, decode_snapshot, encode_snapshot};
 use crate::threads::{Message, Reply, Shared, panic_text, spawn};
@@ -40,7 +39,7 @@ pub(crate) enum ApplyTask {
 /// Runs until all senders of tasks are dropped.
 pub(crate) fn run(shared: Arc<Shared>, term: u64, tasks: &Receiver<ApplyTask>, events: &Sender<Message>) {
     let assignments = {
-        let state = read(&shared.state);
+        let state = shared.state.read();
         shared.time.advance_to(state.time);
         Assignments::new(&state)
     };
@@ -98,7 +97,7 @@ impl Applier {
                 self.assignments = Assignments::new(&state);
                 self.shared.time.advance_to(state.time);
                 self.term = term;
-                *write(&self.shared.state) = Arc::new(state);
+                *self.shared.state.write() = Arc::new(state);
                 self.publish();
                 self.shared.applied.send_replace(index);
                 let _ = events.send(Message::Applied(applied));
@@ -113,7 +112,7 @@ impl Applier {
 
     fn apply(&mut self, entries: Vec<Committed>, mut replies: HashMap<u64, Reply>) -> Result<Applied, Unreadable> {
         let batch = {
-            let mut state = write(&self.shared.state);
+            let mut state = self.shared.state.write();
             // This copies the state only while a snapshot is being built from it.
             let state = Arc::make_mut(&mut *state);
             let batch = machine::apply(state, entries)?;
@@ -142,7 +141,7 @@ impl Applier {
 
     /// Builds a snapshot in the background; this thread only takes a reference to the state.
     fn build(&mut self, events: Sender<Message>) {
-        let state = read(&self.shared.state).clone();
+        let state = self.shared.state.read().clone();
         let term = self.term;
         let building = spawn("raft-snapshot", move || {
             let bytes = encode_snapshot(state.index, term, &state).into();
@@ -161,7 +160,7 @@ impl Applier {
     fn publish_to(&mut self, node: &NodeId) {
         let Some(sender) = self.nodes.get(node) else { return };
         let mut assignment = {
-            let state = read(&self.shared.state);
+            let state = self.shared.state.read();
             // A node that has not reported its facts yet has no assignment.
             if !state.nodes.contains_key(node) {
                 return;

@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::sync::Mutex;
 use std::time::Duration;
 
 use axum::body::{Body, Bytes, HttpBody};
@@ -15,10 +14,10 @@ use axum::{BoxError, Router};
 use futures_util::{StreamExt, stream};
 use http_body_util::{BodyExt, Limited};
 use orch_api::routes::takes_bytes;
+use parking_lot::Mutex;
 use tokio::io::{AsyncBufReadExt, AsyncRead, BufReader};
 use tower::Service;
 
-use crate::lock::lock;
 use crate::refused::{MAX_JSON_BYTES, too_large};
 
 /// How much of an oversized body is read and discarded before the refusal, bytes: a client does not read the response while it is sending.
@@ -29,7 +28,7 @@ static ANSWERED: Mutex<BTreeMap<StatusCode, u64>> = Mutex::new(BTreeMap::new());
 
 /// See [`ANSWERED`].
 pub(crate) fn answered() -> BTreeMap<StatusCode, u64> {
-    lock(&ANSWERED).clone()
+    ANSWERED.lock().clone()
 }
 
 /// Waits for a client's first byte, for at most `timeout`: hyper's header timeout only starts then.
@@ -50,7 +49,7 @@ where
     B::Error: Into<BoxError>,
 {
     let response = answer_within_limits(router, request.map(Body::new), timeout).await?;
-    *lock(&ANSWERED).entry(response.status()).or_default() += 1;
+    *ANSWERED.lock().entry(response.status()).or_default() += 1;
     Ok(response)
 }
 

@@ -13,8 +13,7 @@ use orch_api::registry::{ImageSource, PullImage, PullWhen, RegistryLogin};
 use orch_core::{AutoUpdateCommand, AutoUpdateStep, Command, Revision, Service, State, TaggedImage};
 use tokio::task::JoinSet;
 
-use crate::lock::lock;
-use crate::peer::leader::data::{Data, refused};
+use crate::stack_snapshots::{Data, refused};
 
 /// Longest sleep while there is a schedule: the clock may be set meanwhile.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(30);
@@ -33,7 +32,7 @@ struct Release {
 }
 
 /// The latest release of each stack, which is locked during its snapshot.
-type Releases = Arc<std::sync::Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<Option<Release>>>>>>;
+type Releases = Arc<parking_lot::Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<Option<Release>>>>>>;
 
 /// An image's name with the secret of its login. Services with the same share one question.
 type Tag = (String, Option<Vec<u8>>);
@@ -164,7 +163,7 @@ impl Due {
     async fn snapshot(&self, data: &Data, releases: &Releases) -> Result<(), ErrorDetail> {
         let newest = |state: &State| state.undo_snapshots(&self.stack).last().map(|it| it.named);
         let latest = {
-            let mut releases = lock(releases);
+            let mut releases = releases.lock();
             releases.retain(|stack, _| data.control().read(|state| state.stacks.contains_key(stack)));
             Arc::clone(releases.entry(self.stack.clone()).or_default())
         };

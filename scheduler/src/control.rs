@@ -1,9 +1,9 @@
 //! The handle of the control plane: proposes commands, reads the state, connects nodes.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Sender, channel};
-use std::sync::{Arc, TryLockError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,7 +17,6 @@ use crate::disk::{Directory, Disk};
 use crate::driver::{self, Start};
 use crate::error::{ProposeError, StartError};
 use crate::io_error::IoError;
-use crate::lock::{lock, read};
 use crate::log::LogError;
 use crate::random::random;
 use crate::replica::Leadership;
@@ -292,22 +291,18 @@ impl Control {
 
     /// Reads the state. This blocks changes, so it must be quick.
     pub fn read<T>(&self, view: impl FnOnce(&State) -> T) -> T {
-        view(&read(&self.shared.state))
+        view(&self.shared.state.read())
     }
 
     /// The whole state as it is now, and a term that is not lower than that of its last entry.
     pub fn snapshot(&self) -> (u64, Arc<State>) {
-        let state = read(&self.shared.state).clone();
+        let state = self.shared.state.read().clone();
         (self.shared.leadership.borrow().term, state)
     }
 
     /// Reads the state unless it is being changed: for threads that must not wait.
     pub fn try_read<T>(&self, view: impl FnOnce(&State) -> T) -> Option<T> {
-        match self.shared.state.try_read() {
-            Ok(state) => Some(view(&state)),
-            Err(TryLockError::Poisoned(state)) => Some(view(&state.into_inner())),
-            Err(TryLockError::WouldBlock) => None,
-        }
+        self.shared.state.try_read().map(|state| view(&state))
     }
 
     /// The index of the last applied entry, which changes with the state.
@@ -335,7 +330,7 @@ impl Control {
 
     /// Whether the control plane has stopped.
     pub fn is_gone(&self) -> bool {
-        lock(&self.shared.gone).is_some()
+        self.shared.gone.lock().is_some()
     }
 
     /// Stops the driver once pending commands are done; a leader hands the leadership over first.

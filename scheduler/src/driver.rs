@@ -10,21 +10,21 @@
 
 use std::collections::HashMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
-use std::sync::{Arc, Mutex, RwLock};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use orch_api::error::chain;
 use orch_core::Answer;
 use orch_spec::assignment::NodeId;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::{oneshot, watch};
 
 use crate::applier::{self, ApplyTask};
 use crate::disk::Disk;
 use crate::error::{ProposeError, StartError};
-use crate::lock::lock;
 use crate::log_writer;
 use crate::random::random;
 use crate::replica::{
@@ -93,7 +93,7 @@ pub(crate) fn run(start: Start, ready: Ready) {
     };
     tracing::error!(reason, "the control plane has stopped: containers keep running, the log stays unchanged");
     // Set before waiting callers get their error, which contains the reason.
-    *lock(&shared.gone) = Some(reason);
+    *shared.gone.lock() = Some(reason);
     let quarantined = Leadership { standing: Standing::Quarantined, ..Leadership::default() };
     shared.leadership.send_replace(quarantined);
     driver.end();

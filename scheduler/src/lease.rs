@@ -5,15 +5,14 @@
 //! leadership. The same read makes sure that the state here has everything that was decided before, such as that the node is down
 //! ([`orch_core::lease`]).
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use nix::time::{ClockId, clock_gettime};
 use orch_api::lease::LeaseGrant;
 use orch_core::State;
 use orch_spec::assignment::NodeId;
-
-use crate::lock::lock;
+use parking_lot::Mutex;
 
 /// An older confirmation renews nothing: the manager has lost its majority, and nodes must look for another leader.
 const MAX_CONFIRMATION_AGE_MS: u64 = 2_000;
@@ -32,13 +31,13 @@ pub struct Confirmation(Arc<Mutex<Option<u64>>>);
 impl Confirmation {
     /// Notes that this manager has led without interruption since before a linearizable read that began at this time.
     pub fn confirm(&self, began_at: u64) {
-        *lock(&self.0) = Some(began_at);
+        *self.0.lock() = Some(began_at);
     }
 
     /// Renews the leases of a node that has just sent a heartbeat, unless the state says that it is down.
     pub fn renew(&self, state: &State, node: &NodeId, now: u64) -> Option<LeaseGrant> {
         let removed_at = state.renewable_lease(node)?;
-        let age_ms = now.saturating_sub((*lock(&self.0))?);
+        let age_ms = now.saturating_sub((*self.0.lock())?);
         (age_ms <= MAX_CONFIRMATION_AGE_MS).then_some(LeaseGrant { age_ms, removed_at })
     }
 }

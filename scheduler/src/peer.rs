@@ -11,7 +11,7 @@ pub mod address;
 pub mod addresses;
 pub mod authority;
 mod confine;
-mod cutoff;
+pub(crate) mod cutoff;
 pub mod entry;
 pub mod forward;
 pub mod guard;
@@ -33,7 +33,7 @@ pub mod volumes;
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -52,6 +52,7 @@ use orch_api::tls::{self, Credentials, TlsError, Trust};
 use orch_identity::certificate::{Certificate, Unreadable};
 use orch_identity::{Identity, IdentityError, Membership};
 use orch_spec::assignment::NodeId;
+use parking_lot::Mutex;
 use rustls::server::WebPkiClientVerifier;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use serde::de::DeserializeOwned;
@@ -60,7 +61,6 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio_rustls::client::TlsStream;
 
 use crate::lease::boot_time_ms;
-use crate::lock::lock;
 
 /// An idle connection is probed this often, seconds: the kernel's minimum.
 const KEEPALIVE_SECONDS: u32 = 1;
@@ -177,12 +177,12 @@ impl Peers {
 
     /// The managers of a later state than that of this index; none if no such state is known.
     fn later_managers(&self, index: u64) -> Vec<NodeId> {
-        let (later, managers) = &*lock(&self.0.later_managers);
+        let (later, managers) = &*self.0.later_managers.lock();
         if index < *later { managers.clone() } else { Vec::new() }
     }
 
     fn set_later_managers(&self, index: u64, managers: Vec<NodeId>) {
-        let mut known = lock(&self.0.later_managers);
+        let mut known = self.0.later_managers.lock();
         if known.0 < index {
             *known = (index, managers);
         }
@@ -205,12 +205,12 @@ impl Peers {
             certificate: Certificate::read(credentials.chain.first().map_or(&[], |first| first.as_ref()))?,
             phase: orch_identity::phase(&credentials),
         };
-        *lock(&self.0.present) = Some(Arc::new(present));
+        *self.0.present.lock() = Some(Arc::new(present));
         Ok(())
     }
 
     fn present(&self) -> Option<Arc<TlsConfigs>> {
-        lock(&self.0.present).clone()
+        self.0.present.lock().clone()
     }
 
     /// The node.
@@ -264,7 +264,7 @@ impl Peers {
     /// # Errors
     /// See [`IdentityError`].
     pub fn change_membership(&self, change: impl FnOnce(&mut Membership)) -> Result<(), IdentityError> {
-        let _changing = lock(&self.0.changing);
+        let _changing = self.0.changing.lock();
         let Some(mut membership) = self.0.membership.borrow().clone() else { return Ok(()) };
         change(&mut membership);
         self.set_membership(membership)
@@ -446,7 +446,7 @@ async fn refused(response: hyper::Response<hyper::body::Incoming>) -> CallError 
         Ok(body) => body.to_bytes(),
         Err(error) => return error.into(),
     };
-    match orch_lean::json::from_slice::<ErrorBody>(&bytes) {
+    match serde_json::from_slice::<ErrorBody>(&bytes) {
         Ok(body) => body.error.into(),
         Err(_) => io::Error::other(format!("{status} {}", String::from_utf8_lossy(&bytes).trim())).into(),
     }
@@ -461,7 +461,7 @@ pub async fn call<Out: DeserializeOwned>(stream: TlsStream<TcpStream>, call: Cal
 }
 
 fn decode<Out: DeserializeOwned>(answer: &[u8]) -> Result<Out, CallError> {
-    orch_lean::json::from_slice(answer).map_err(CallError::Json)
+    serde_json::from_slice(answer).map_err(CallError::Json)
 }
 
 async fn send(stream: TlsStream<TcpStream>, call: RawCall) -> Result<Bytes, CallError> {

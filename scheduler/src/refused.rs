@@ -1,10 +1,11 @@
 //! Error responses, and the response for each error of the control plane.
 
+use axum::Json;
+use axum::extract::rejection::JsonRejection;
 use axum::extract::rejection::QueryRejection;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use orch_api::error::{ErrorBody, ErrorCode, ErrorDetail};
-use orch_api::json::{Json, JsonRejection};
 use orch_core::{Hint, Refusal};
 
 use crate::error::ProposeError;
@@ -80,8 +81,11 @@ impl From<ProposeError> for Refused {
 }
 
 impl From<JsonRejection> for Refused {
-    fn from((status, why): JsonRejection) -> Self {
-        if status == StatusCode::PAYLOAD_TOO_LARGE { too_large(None) } else { Self::unreadable(&why) }
+    fn from(rejection: JsonRejection) -> Self {
+        match rejection.status() {
+            StatusCode::PAYLOAD_TOO_LARGE => too_large(None),
+            _ => Self::unreadable(&rejection.body_text()),
+        }
     }
 }
 

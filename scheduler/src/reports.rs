@@ -3,12 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use orch_api::background;
 use orch_api::control::NodeLink;
 use orch_api::error::chain;
 use orch_api::lease::LeaseRenewal;
 use orch_core::{Command, ReportOrder};
-use orch_lean::Collect;
 use orch_spec::assignment::{NodeId, NodeReport, TaskId, TaskStatus};
 use tokio::sync::{mpsc, watch};
 
@@ -33,7 +31,7 @@ impl Control {
 /// merged, which turns a burst of statuses into a few entries without a timer.
 pub(crate) fn spawn(control: Control, node: NodeId) -> mpsc::Sender<NodeReport> {
     let (sender, mut receiver) = mpsc::channel(REPORT_QUEUE);
-    background::spawn(async move {
+    tokio::spawn(async move {
         let mut waiting = Vec::new();
         while receiver.recv_many(&mut waiting, REPORT_QUEUE).await > 0 {
             for report in merge(std::mem::take(&mut waiting)) {
@@ -71,7 +69,7 @@ pub(crate) fn merge(reports: Vec<NodeReport>) -> Vec<NodeReport> {
         match (merged.last_mut(), report) {
             (Some(NodeReport::Tasks(known)), NodeReport::Tasks(more)) => {
                 let mut places: BTreeMap<TaskId, usize> =
-                    known.iter().enumerate().map(|(place, status)| (status.task.clone(), place)).collect_map();
+                    known.iter().enumerate().map(|(place, status)| (status.task.clone(), place)).collect();
                 for status in more {
                     match places.get(&status.task) {
                         // A start and an exit must not be merged: only intermediate steps are dropped.

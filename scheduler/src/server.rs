@@ -23,7 +23,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::Json;
 use axum::Router;
+use axum::extract::rejection::JsonRejection;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{DefaultBodyLimit, Path, Query, State as Inject};
 use orch_api::control::{
@@ -32,7 +34,6 @@ use orch_api::control::{
     RunRequest, RunResponse, ScaleRequest, StackSummary, StackView, TaskView, VolumeCreate, VolumeView,
 };
 use orch_api::error::{ErrorCode, ErrorDetail};
-use orch_api::json::{Json, JsonRejection};
 use orch_api::query::{HolderQuery, TaskQuery};
 use orch_api::router::Serve;
 use orch_api::routes;
@@ -41,7 +42,6 @@ use orch_core::{
     Act, Action, Answer, ApplyStack, AttachTask, Command, DetachTask, Down, NetworkDefinition, NewNetwork, NewVolume,
     ReserveAddress, RunOneOff, Scale, SetTaskDesired, State, Task, UpOptions,
 };
-use orch_lean::Order;
 use orch_spec::assignment::{NetworkName, NodeId, TaskId};
 use orch_spec::model::{IpamPool, ServiceSpec, StackSpec};
 
@@ -394,7 +394,7 @@ async fn tasks(Inject(server): Injected, query: Asked<TaskQuery>) -> Reply<Vec<T
             .filter(|t| fits(&query.stack, &t.stack) && fits(&query.service, &t.service))
             .filter(|t| fits(&query.node, t.node.as_ref().map_or("", |node| node.as_str())));
         let mut found: Vec<&Task> = chosen.collect();
-        found.order_by(|a, b| (&a.stack, a.order()).cmp(&(&b.stack, b.order())));
+        found.sort_by(|a, b| (&a.stack, a.order()).cmp(&(&b.stack, b.order())));
         found.into_iter().map(|t| view::task(state, t)).collect()
     })))
 }

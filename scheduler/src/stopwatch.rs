@@ -4,10 +4,9 @@
 //! would wait for that hour when the former leader's clock was ahead, or end at once when the new leader's is. Clocks are only used for
 //! people, tokens and certificates.
 
-use std::sync::Mutex;
 use std::time::Instant;
 
-use crate::lock::lock;
+use parking_lot::Mutex;
 
 /// See the module. Time does not pass while no manager runs: what waits then continues to wait.
 #[derive(Debug, Default)]
@@ -20,7 +19,7 @@ fn after(time: u64, since: Instant) -> u64 {
 impl Stopwatch {
     /// Advances to the state's time. The stopwatch is never set back: a late entry does not slow time down.
     pub(crate) fn advance_to(&self, time: u64) {
-        let mut begun = lock(&self.0);
+        let mut begun = self.0.lock();
         // An empty state has no time yet.
         if time > 0 && begun.is_none_or(|(begun, since)| after(begun, since) < time) {
             *begun = Some((time, Instant::now()));
@@ -29,7 +28,7 @@ impl Stopwatch {
 
     /// The log's time now, in milliseconds; before the first entry it is `clock`.
     pub(crate) fn read(&self, clock: u64) -> u64 {
-        let begun = *lock(&self.0);
+        let begun = *self.0.lock();
         begun.map_or(clock, |(time, since)| after(time, since))
     }
 }

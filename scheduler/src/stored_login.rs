@@ -7,7 +7,7 @@ use serde_json::Value;
 /// The error quotes nothing of the secret.
 pub(crate) fn read(secret: &[u8]) -> Result<Vec<RegistryLogin>, &'static str> {
     let file: Value =
-        orch_lean::json::from_slice(secret.strip_prefix("\u{feff}".as_bytes()).unwrap_or(secret)).unwrap_or_default();
+        serde_json::from_slice(secret.strip_prefix("\u{feff}".as_bytes()).unwrap_or(secret)).unwrap_or_default();
     let login = |(server, entry): (&String, &Value)| {
         let text = |key| entry.get(key)?.as_str().filter(|it| !it.is_empty());
         let pair = text("auth").and_then(|it| String::from_utf8(BASE64_STANDARD.decode(it).ok()?).ok());

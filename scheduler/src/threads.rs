@@ -1,8 +1,8 @@
 //! What the threads of the control plane share: their messages, and the published state.
 
 use std::any::Any;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, RwLock};
 use std::thread::JoinHandle;
 
 use bytes::Bytes;
@@ -10,10 +10,10 @@ use orch_api::histogram::Histogram;
 use orch_api::quorum::LogPosition;
 use orch_core::{Answer, Members, State};
 use orch_spec::assignment::{Assignment, NodeId};
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::{OwnedSemaphorePermit, oneshot, watch};
 
 use crate::error::{ProposeError, StartError};
-use crate::lock::lock;
 use crate::log::LogError;
 use crate::replica::machine::Applied;
 use crate::replica::{Leadership, Space};
@@ -119,6 +119,6 @@ pub(crate) fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> Result<
 
 /// The error of a control plane that has stopped.
 pub(crate) fn gone(shared: &Shared) -> ProposeError {
-    let reason = lock(&shared.gone).clone();
+    let reason = shared.gone.lock().clone();
     ProposeError::Gone(reason.unwrap_or_else(|| "it was shut down".to_owned()))
 }

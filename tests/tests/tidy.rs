@@ -28,6 +28,14 @@ fn dependencies_point_down() {
 }
 
 #[test]
+fn top_folders_depend_in_one_direction() {
+    check(
+        "cli/ stands on scheduler/, and that on engine/ and netd/",
+        manifest::arrows_between_folders(&manifest::packages(&repository()).expect("cargo reads the manifests")),
+    );
+}
+
+#[test]
 fn the_specification_and_the_core_are_pure() {
     check(
         "pure crates reach no executor, system call or socket",

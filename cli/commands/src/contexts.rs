@@ -57,7 +57,7 @@ impl Contexts {
                     ));
             }
         };
-        orch_lean::json::from_str(&text).map_err(|e| {
+        serde_json::from_str(&text).map_err(|e| {
             Failure::new(Exit::Failed, format!("{} is not a valid contexts file: {e}", path.display()))
                 .hint("repair it, or remove it and create the contexts again with `orch context create`")
         })

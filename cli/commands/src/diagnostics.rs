@@ -5,7 +5,6 @@ pub(crate) mod dockerfile;
 use std::ops::Range;
 
 use annotate_snippets::{AnnotationKind, Group, Level, Renderer, Snippet};
-use orch_lean::Order;
 use orch_spec::problem::{Problem, Severity};
 use orch_spec::span::{FileId, Files};
 
@@ -30,7 +29,7 @@ pub(crate) fn print(problems: &[&Problem], files: &Files, color: bool) {
     if !errors.is_empty() {
         let count = |n: usize, noun: &str| format!("{n} {noun}{}", if n == 1 { "" } else { "s" });
         let mut touched: Vec<FileId> = errors.iter().filter_map(|p| p.labels.first()).map(|l| l.span.file).collect();
-        touched.order();
+        touched.sort();
         touched.dedup();
         printer::message(&format!("{} in {}", count(errors.len(), "error"), count(touched.len().max(1), "file")));
     }

@@ -85,7 +85,7 @@ pub(crate) fn config_folder() -> Option<PathBuf> {
 
 /// Null for a file that cannot be read.
 fn json(path: &Path) -> Value {
-    orch_lean::json::from_slice(&std::fs::read(path).unwrap_or_default()).unwrap_or_default()
+    serde_json::from_slice(&std::fs::read(path).unwrap_or_default()).unwrap_or_default()
 }
 
 fn host_of_context(name: &str) -> Option<String> {

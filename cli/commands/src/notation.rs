@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use orch_lean::Collect;
 use orch_spec::model::Ulimit;
 
 use crate::exit::Failure;
@@ -10,7 +9,7 @@ use crate::exit::Failure;
 /// Parses `KEY[=VALUE]` texts; a missing value is empty.
 pub(crate) fn labels(texts: &[String]) -> BTreeMap<String, String> {
     let pairs = texts.iter().map(|text| text.split_once('=').unwrap_or((text, "")));
-    pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect_map()
+    pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
 }
 
 /// Parses `NAME[=VALUE]`; `inherit` looks a missing value up.
@@ -24,7 +23,7 @@ pub(crate) fn variable(text: &str, inherit: impl FnOnce(&str) -> Option<String>)
 /// Parses the values of `--build-arg`. As with Docker, an argument that is set nowhere is not passed.
 pub(crate) fn build_arguments(texts: &[String], inherit: impl Fn(&str) -> Option<String>) -> BTreeMap<String, String> {
     let variables = texts.iter().map(|text| variable(text, &inherit));
-    variables.filter_map(|(name, value)| Some((name, value?))).collect_map()
+    variables.filter_map(|(name, value)| Some((name, value?))).collect()
 }
 
 /// Parses the values of `--ulimit`.
@@ -33,7 +32,7 @@ pub(crate) fn build_arguments(texts: &[String], inherit: impl Fn(&str) -> Option
 /// For the first invalid one.
 pub(crate) fn ulimits(texts: &[String]) -> Result<BTreeMap<String, Ulimit>, Failure> {
     let parse = |text: &String| Ulimit::parse_named(text).map_err(|e| Failure::usage(format!("--ulimit {text}: {e}")));
-    texts.iter().map(parse).try_collect_map()
+    texts.iter().map(parse).collect()
 }
 
 /// The fields of a value such as `a=1,"b=2,3"`: separated by commas, except within double quotes.

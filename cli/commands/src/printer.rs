@@ -5,7 +5,7 @@ use std::io::Write;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::Result;
-use orch_spec::template::{self, Form, Template};
+use orch_template::{self as template, Form, Template};
 use serde::Serialize;
 
 use crate::exit::{Exit, Failure};
@@ -150,7 +150,7 @@ fn fill(template: &Template, row: &impl Serialize, form: Form) -> Result<String>
 }
 
 fn fill_from_json(template: &Template, row: &[u8], form: Form) -> Result<String> {
-    let row: serde_json::Value = orch_lean::json::from_slice(row)?;
+    let row: serde_json::Value = serde_json::from_slice(row)?;
     template.fill(&row, &BTreeMap::new(), form).map_err(|error| match error {
         template::Error::Field(name) => {
             let known: Vec<&str> = row.as_object().into_iter().flat_map(|row| row.keys().map(String::as_str)).collect();

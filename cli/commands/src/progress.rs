@@ -11,7 +11,6 @@ use orch_api::control::{
     NetworkView, ServiceView, StackChange, StackView, TaskView, UpdateState, VolumeView, WaitView,
 };
 use orch_api::service::UpdateView;
-use orch_lean::Collect;
 use orch_spec::assignment::{DesiredTask, Health, TaskState};
 
 pub(crate) use writer::{ProgressWriter, Step};
@@ -149,7 +148,7 @@ impl ObservedStack {
     }
 
     fn replace(&mut self, stack: StackView) -> Vec<Step> {
-        self.services = stack.services.into_iter().map(|s| (s.name.clone(), s)).collect_map();
+        self.services = stack.services.into_iter().map(|s| (s.name.clone(), s)).collect();
         // An update that is already in progress is waited for as well.
         let active = self
             .services
@@ -159,10 +158,10 @@ impl ObservedStack {
             .map(|u| u.begun)
             .min();
         self.since = self.since.map(|since| active.map_or(since, |begun| begun.min(since)));
-        self.networks = stack.networks.into_iter().map(|n| (n.name.clone(), n)).collect_map();
-        self.volumes = stack.volumes.into_iter().map(|v| (v.name.clone(), v)).collect_map();
+        self.networks = stack.networks.into_iter().map(|n| (n.name.clone(), n)).collect();
+        self.volumes = stack.volumes.into_iter().map(|v| (v.name.clone(), v)).collect();
         stack.tasks.iter().for_each(|task| self.first_desired.note(task));
-        self.tasks = stack.tasks.into_iter().map(|t| (t.id.clone(), t)).collect_map();
+        self.tasks = stack.tasks.into_iter().map(|t| (t.id.clone(), t)).collect();
         self.tasks.values().map(traced_step).collect()
     }
 }

@@ -21,10 +21,7 @@ pub(crate) fn add_to<V: From<String>>(known: &mut BTreeMap<String, V>) {
         let Some(text) = folder.and_then(|folder| std::fs::read(folder.join("config.json")).ok()) else {
             return Vec::new();
         };
-        variables(
-            &orch_lean::json::from_slice(&text).unwrap_or_default(),
-            &std::env::var("DOCKER_HOST").unwrap_or_default(),
-        )
+        variables(&serde_json::from_slice(&text).unwrap_or_default(), &std::env::var("DOCKER_HOST").unwrap_or_default())
     });
     for (name, value) in found {
         known.entry(name.clone()).or_insert_with(|| value.clone().into());

@@ -15,7 +15,7 @@ struct Shown(BTreeMap<String, Vec<String>>);
 
 impl Shown {
     fn read(path: &Path) -> Self {
-        std::fs::read(path).ok().and_then(|bytes| orch_lean::json::from_slice(&bytes).ok()).unwrap_or_default()
+        std::fs::read(path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
     }
 
     /// Records the messages of a file; returns whether they differ from the last ones.

@@ -9,7 +9,6 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
 use anyhow::Result;
-use orch_lean::Collect;
 use orch_spec::copy::CopyOf;
 use orch_spec::load::{LoadRequest, ReadError, Skip, Source, is_true, load as load_spec};
 use orch_spec::model::{DevicePlace, MountSource, MountSpec, NoDevice, PortSpec, ServiceSpec, StackSpec};
@@ -141,7 +140,7 @@ impl Loaded {
 
     /// The services whose images can be built: the stack's, and those of other profiles that these are built on.
     pub(crate) fn buildable(&self) -> BTreeMap<&String, &ServiceSpec> {
-        self.spec.services.iter().chain(&self.inner.bases).collect_map()
+        self.spec.services.iter().chain(&self.inner.bases).collect()
     }
 
     /// Whether the file gives a service's image a name. Otherwise that follows from the stack's, and no registry has it.
@@ -239,7 +238,7 @@ fn request(settings: &Settings) -> Result<LoadRequest> {
     let working_dir = current_folder()?;
     // Stack files cannot contain variables that are not UTF-8.
     let environment: BTreeMap<String, String> =
-        std::env::vars_os().filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?))).collect_map();
+        std::env::vars_os().filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?))).collect();
     Ok(LoadRequest {
         files: settings.files.clone(),
         working_dir,
@@ -545,7 +544,7 @@ pub(crate) fn declared(settings: &Settings) -> Option<Declared> {
         built: built.map(|(name, _)| name.to_string()).collect(),
         images: entries("services")
             .filter_map(|(name, service)| Some((name.to_string(), service.node.get("image")?.as_text()?.to_owned())))
-            .collect_map(),
+            .collect(),
         volumes,
     })
 }
@@ -668,7 +667,7 @@ pub(crate) fn service(keys: &serde_json::Value) -> Result<ServiceSpec> {
         project_directory: Some(folder.clone()),
         working_dir: folder,
         // An env_file entry without a value is taken from the environment.
-        environment: std::env::vars().filter(|(name, _)| name == "HOME" || !source.env_files.is_empty()).collect_map(),
+        environment: std::env::vars().filter(|(name, _)| name == "HOME" || !source.env_files.is_empty()).collect(),
         ..LoadRequest::default()
     };
     let mut loaded = load_spec(&request, &source);

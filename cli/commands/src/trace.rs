@@ -2,12 +2,12 @@
 //! command ends, if OpenTelemetry's variables name a collector. A failure is only a warning.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use jiff::Timestamp;
 use orch_spec::log_driver::encoded_pairs;
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Value, json};
 
 use crate::printer;
@@ -32,7 +32,7 @@ struct Span {
 }
 
 fn current() -> MutexGuard<'static, Option<Trace>> {
-    TRACE.lock().unwrap_or_else(PoisonError::into_inner)
+    TRACE.lock()
 }
 
 fn variable(name: &str) -> Option<String> {

@@ -23,7 +23,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use orch_api::background;
 use orch_launch::{AgentOptions, READY_LINE, data_lock};
 use orch_scheduler::Control;
 use orch_scheduler::peer::{entry, restore};
@@ -137,7 +136,7 @@ async fn serve(args: &AgentOptions, lock: nix::fcntl::Flock<std::fs::File>, mut 
             supervisor.stopping();
             let _ = tokio::time::timeout(OPEN_REQUESTS_TIMEOUT, activity.answered()).await;
             let agent = composition.agent.clone();
-            let _ = background::spawn_blocking(move || {
+            let _ = tokio::task::spawn_blocking(move || {
                 if supervisor::host_is_shutting_down() {
                     tracing::info!("the host is shutting down: stopping containers");
                     agent.stop_for_host_shutdown();
@@ -161,7 +160,7 @@ async fn serve(args: &AgentOptions, lock: nix::fcntl::Flock<std::fs::File>, mut 
     composition.agent.finish_removals().await;
     composition.agent.log_drivers().finish().await;
     let releasing = composition.agent.clone();
-    let _ = background::spawn_blocking(move || releasing.release()).await;
+    let _ = tokio::task::spawn_blocking(move || releasing.release()).await;
     if let Some(control) = &composition.control {
         control.shutdown().await;
     }

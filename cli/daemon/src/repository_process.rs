@@ -11,7 +11,7 @@ use orch_api::error::{ErrorCode, ErrorDetail, chain};
 use orch_api::snapshot::RepositoryAccess;
 use orch_api::snapshot::step::{RepositoryAction, RepositoryAnswer, RepositoryJob, StepReport, StoredBackup};
 use orch_engine::snapshot::Index;
-use orch_repository::{Access, Backup, Credentials, Error, FileVersion, Location, NewBackup, Repository};
+use orch_volume_backup::{Access, Backup, Credentials, Error, FileVersion, Location, NewBackup, Repository};
 
 /// The command word.
 pub const COMMAND: &str = "repository";
@@ -23,7 +23,7 @@ pub fn main() -> ExitCode {
     orch_engine::open_files::raise_limit();
     let _ = nix::sys::prctl::set_name(c"orch-repository");
     let mut line = String::new();
-    let Ok(Ok(job)) = io::stdin().lock().read_line(&mut line).map(|_| orch_lean::json::from_str(&line)) else {
+    let Ok(Ok(job)) = io::stdin().lock().read_line(&mut line).map(|_| serde_json::from_str(&line)) else {
         return ExitCode::FAILURE;
     };
     let ((sender, result), done) = (mpsc::channel(), Arc::new(AtomicU64::new(0)));
@@ -67,7 +67,7 @@ fn access(RepositoryAccess { repo, passphrase, mut credentials }: RepositoryAcce
     Ok(Access { location, passphrase, credentials })
 }
 
-fn run(job: RepositoryJob, progress: orch_repository::Progress<'_>) -> Result<RepositoryAnswer, ErrorDetail> {
+fn run(job: RepositoryJob, progress: orch_volume_backup::Progress<'_>) -> Result<RepositoryAnswer, ErrorDetail> {
     let RepositoryJob { access: given, expected, action, folders } = job;
     let access = access(given)?;
     let may_create = matches!(action, RepositoryAction::List { may_create: true, .. }) && expected.is_none();
@@ -130,7 +130,7 @@ fn run(job: RepositoryJob, progress: orch_repository::Progress<'_>) -> Result<Re
             }
         }
         RepositoryAction::Commit { backup, volumes, replaces } => {
-            let volumes: Vec<_> = orch_lean::json::from_value(&volumes.into()).map_err(failed)?;
+            let volumes: Vec<_> = serde_json::from_value(volumes.into()).map_err(failed)?;
             let time =
                 jiff::Timestamp::from_millisecond(i64::try_from(backup.time).map_err(failed)?).map_err(failed)?;
             let (stack, name, cause, document) =

@@ -15,7 +15,6 @@ use futures_util::future::BoxFuture;
 use http_body_util::BodyExt;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
-use orch_api::background;
 use orch_api::client::Upgraded;
 use orch_api::stream::{Frame, Kind, read_frame, write_frame};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
@@ -158,7 +157,7 @@ pub(crate) fn start(
     ended: impl FnOnce(End) + Send + 'static,
 ) -> Response<Body> {
     let (response, halves) = connection.open(session.streams.tty);
-    background::spawn(async move {
+    tokio::spawn(async move {
         match halves.await {
             Some((input, output)) => forward(input, output, process, session, ended).await,
             None => ended(End::Detached),
@@ -170,7 +169,7 @@ pub(crate) fn start(
 /// The response to a client that wants only the log so far.
 pub(crate) fn replay(connection: Connection, tty: bool, mut log: Pieces) -> Response<Body> {
     let (response, halves) = connection.open(tty);
-    background::spawn(async move {
+    tokio::spawn(async move {
         let Some((_input, mut output)) = halves.await else { return };
         while !matches!(output, Output::Closed)
             && let Some(Ok(piece)) = log.recv().await

@@ -7,7 +7,6 @@ use axum::extract::{FromRequest, FromRequestParts, Request};
 use axum::http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, StatusCode};
-use orch_api::client::unescape;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -53,7 +52,7 @@ pub(crate) async fn read<T: DeserializeOwned>(body: Body) -> Result<T, Refusal> 
         .map_err(|_| Refusal::invalid(format!("cannot read the request body; the limit is {MAX_JSON_BYTES} bytes")))?;
     let invalid = |e: serde_json::Error| Refusal::invalid(format!("invalid JSON: {e}"));
     let text: &[u8] = if matches!(bytes.trim_ascii(), b"" | b"null") { b"{}" } else { &bytes };
-    let mut value: Value = orch_lean::json::from_slice(text).map_err(invalid)?;
+    let mut value: Value = serde_json::from_slice(text).map_err(invalid)?;
     if !value.is_object() {
         return Err(Refusal::invalid("invalid JSON: the body is no object"));
     }
@@ -93,11 +92,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Query {
 impl Query {
     /// Parses a query string.
     pub(crate) fn parse(text: &str) -> Self {
-        let pairs = text.split('&').filter(|pair| !pair.is_empty()).map(|pair| {
-            let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
-            (unescape(&key.replace('+', " ")), unescape(&value.replace('+', " ")))
-        });
-        Self(pairs.collect())
+        Self(form_urlencoded::parse(text.as_bytes()).into_owned().collect())
     }
 
     /// A parameter that is set and not empty.

@@ -3,16 +3,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use axum::Json;
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::HeaderMap;
 use axum::response::IntoResponse;
-use orch_api::background;
 use orch_api::build::{ArchiveAnswer, BuildContext, BuildEvent, BuildRequest, BuildStep, StepState};
-use orch_api::json::Json;
 use orch_api::node::PruneRequest;
 use orch_api::routes;
-use orch_lean::Collect;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
@@ -51,7 +49,7 @@ pub(crate) async fn build(State(docker): State<Arc<Docker>>, query: Query, heade
         return Err(Refusal::invalid(Refusal::from(error).message));
     }
     let (sender, out) = stream::body();
-    background::spawn(async move {
+    tokio::spawn(async move {
         let mut log = Log { is_quiet: query.flag("q"), tags: request.tags, steps: Vec::new() };
         let mut next = first;
         while let Some(event) = next {
@@ -72,7 +70,7 @@ pub(crate) async fn build(State(docker): State<Arc<Docker>>, query: Query, heade
 
 /// A parameter that is JSON; `null` stands for a missing one.
 fn json_of<T: DeserializeOwned + Default>(query: &Query, name: &str) -> Answer<T> {
-    let parse = |text| orch_lean::json::from_str(text).map_err(|e| Refusal::invalid(format!("invalid {name}: {e}")));
+    let parse = |text| serde_json::from_str(text).map_err(|e| Refusal::invalid(format!("invalid {name}: {e}")));
     let value: Option<T> = query.get(name).map_or(Ok(None), parse)?;
     Ok(value.unwrap_or_default())
 }
@@ -95,12 +93,12 @@ fn request(query: &Query) -> Answer<BuildRequest> {
             .collect::<Answer<_>>()?,
         target: text("target"),
         // An argument without a value is one that the client does not have.
-        args: args.into_iter().filter_map(|(name, value)| Some((name, value?))).collect_map(),
+        args: args.into_iter().filter_map(|(name, value)| Some((name, value?))).collect(),
         labels: json_of(query, "labels")?,
         platform: platform::parameter(query.get("platform"))?,
         network: text("networkmode"),
         extra_hosts,
-        ulimits: ulimits.into_iter().map(|limit| (limit.name, (limit.soft, limit.hard))).collect_map(),
+        ulimits: ulimits.into_iter().map(|limit| (limit.name, (limit.soft, limit.hard))).collect(),
         shm_size: query.number("shmsize")?.unwrap_or(0),
         no_cache: query.flag("nocache"),
         pull: query.flag("pull"),

@@ -33,7 +33,6 @@ use axum::http::header::{CONNECTION, UPGRADE};
 use axum::http::{HeaderValue, Response, StatusCode};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioExecutor;
-use orch_api::background;
 
 pub(crate) use session::open as open_session;
 pub(crate) use stream::{build, cancel};
@@ -58,7 +57,7 @@ pub(crate) struct BuildKit {
 /// `POST /grpc`.
 pub(crate) async fn serve(State(docker): State<Arc<Docker>>, mut request: Request) -> Answer {
     let (upgrade, response) = hijack(&mut request)?;
-    background::spawn(async move {
+    tokio::spawn(async move {
         let Ok(client) = upgrade.await else { return };
         let service = hyper::service::service_fn(move |request| control::answer(docker.clone(), request));
         let mut server = hyper::server::conn::http2::Builder::new(TokioExecutor::new());

@@ -2,16 +2,16 @@
 //! past.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use axum::extract::State;
 use bytes::{BufMut, BytesMut};
 use jiff::Timestamp;
-use orch_api::background;
 use orch_api::node::{ContainerEvent, ContainerView, EventQuery};
 use orch_api::routes;
 use orch_spec::assignment::Health;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
@@ -121,7 +121,7 @@ impl Journal {
 
     fn push(&self, mut event: Event) {
         let count = {
-            let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut entries = self.entries.lock();
             if event.action == "die"
                 && let Some(start) = entries.events.iter().rfind(|e| e.action == "start" && e.id == event.id)
             {
@@ -152,14 +152,14 @@ impl Journal {
     /// The attributes of a container's last exit, if that is not longer ago than `age`.
     pub(crate) fn recent_exit(&self, id: &str, age: Duration) -> Option<BTreeMap<String, String>> {
         let since = Timestamp::now().checked_sub(age).ok()?.as_nanosecond();
-        let entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+        let entries = self.entries.lock();
         let exit = entries.events.iter().rfind(|event| event.action == "die" && event.id == id)?;
         (i128::from(exit.time) >= since).then(|| exit.attributes.clone())
     }
 
     /// The events after this number, and the number of the last one.
     fn after(&self, number: u64) -> (Vec<Arc<Event>>, u64) {
-        let entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+        let entries = self.entries.lock();
         let new = usize::try_from(entries.count.saturating_sub(number)).unwrap_or(usize::MAX);
         let known = entries.events.len().saturating_sub(new);
         (entries.events.iter().skip(known).cloned().collect(), entries.count)
@@ -231,7 +231,7 @@ pub(crate) async fn events(State(docker): State<Arc<Docker>>, query: Query) -> A
     let mut news = docker.events.last.subscribe();
     let mut number = if since.or(until).is_some() { 0 } else { *news.borrow() };
     let (sender, body) = stream::body();
-    background::spawn(async move {
+    tokio::spawn(async move {
         let left = until.map(|until| {
             let left = until.as_nanosecond() - Timestamp::now().as_nanosecond();
             Duration::from_nanos(u64::try_from(left).unwrap_or(0)) + AGENT_EVENT_DELAY

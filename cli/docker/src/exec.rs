@@ -2,17 +2,17 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::{BuildHasher, RandomState};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use axum::Json;
 use axum::extract::{Path, Request, State};
 use axum::http::StatusCode;
 use axum::response::IntoResponse;
-use orch_api::background;
 use orch_api::client::Upgraded;
-use orch_api::json::Json;
 use orch_api::node::{ContainerView, ExecRequest};
 use orch_api::routes;
 use orch_api::stream::{Frame, Kind, read_frame};
+use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::json;
 use tokio::sync::mpsc;
@@ -80,7 +80,7 @@ pub(crate) struct Execs(Mutex<VecDeque<Exec>>);
 
 impl Execs {
     fn add(&self, exec: Exec) {
-        let mut execs = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut execs = self.0.lock();
         if execs.len() >= MAX_KEPT_EXECS {
             let idle = execs.iter().position(|exec| exec.phase != Phase::Running).unwrap_or(0);
             execs.remove(idle);
@@ -90,7 +90,7 @@ impl Execs {
 
     /// Calls `change` with an exec.
     fn with<T>(&self, id: &str, change: impl FnOnce(&mut Exec) -> T) -> Answer<T> {
-        let mut execs = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut execs = self.0.lock();
         let found = execs.iter_mut().find(|exec| !id.is_empty() && exec.id.starts_with(id));
         found.map(change).ok_or_else(|| Refusal::not_found(format!("No such exec instance: {id}")))
     }
@@ -192,7 +192,7 @@ pub(crate) async fn start(State(docker): State<Arc<Docker>>, Path(id): Path<Stri
                 return Err(refusal);
             }
         };
-        background::spawn(async move {
+        tokio::spawn(async move {
             let code = loop {
                 match read_frame(&mut process).await {
                     Ok(Some(frame)) if frame.kind == Kind::Exit => break End::Exited(frame.number().unwrap_or(0)),

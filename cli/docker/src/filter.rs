@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
-use orch_lean::Collect;
 use regex_lite::Regex;
 use serde::Deserialize;
 
@@ -37,7 +36,7 @@ impl Filters {
             return Ok(Self::default());
         }
         let parsed: BTreeMap<String, Values> =
-            orch_lean::json::from_str(text).map_err(|e| Refusal::invalid(format!("invalid filter: {e}")))?;
+            serde_json::from_str(text).map_err(|e| Refusal::invalid(format!("invalid filter: {e}")))?;
         let filters = parsed.into_iter().map(|(name, values)| {
             let values = match values {
                 Values::List(values) => values,
@@ -46,7 +45,7 @@ impl Filters {
             };
             (name, values)
         });
-        Ok(Self(filters.collect_map()))
+        Ok(Self(filters.collect()))
     }
 
     /// The values of a filter; empty if it is not set.

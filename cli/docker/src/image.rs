@@ -4,16 +4,17 @@ mod list;
 mod transfer;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use axum::Json;
 use axum::extract::{Path, Request, State};
 use axum::http::StatusCode;
 use axum::response::IntoResponse;
 use jiff::Timestamp;
 use orch_api::client::ClientError;
-use orch_api::json::Json;
 use orch_api::query::{ImageListQuery, ImageQuery, ImageRemovalQuery, TagQuery};
 use orch_api::routes;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 pub(crate) use list::list;
@@ -32,15 +33,15 @@ pub(crate) struct Parents(Mutex<BTreeMap<String, String>>);
 
 impl Parents {
     fn get(&self, image: &str) -> String {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).get(image).cloned().unwrap_or_default()
+        self.0.lock().get(image).cloned().unwrap_or_default()
     }
 
     pub(crate) fn set(&self, image: &str, parent: &str) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(image.to_owned(), parent.to_owned());
+        self.0.lock().insert(image.to_owned(), parent.to_owned());
     }
 
     fn forget(&self, image: &str) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(image);
+        self.0.lock().remove(image);
     }
 }
 
@@ -57,7 +58,7 @@ impl Docker {
         }
         let Some(text) = query.get("platform") else { return Ok(()) };
         let wanted: Value =
-            orch_lean::json::from_str(text).map_err(|e| Refusal::invalid(format!("invalid platform: {e}")))?;
+            serde_json::from_str(text).map_err(|e| Refusal::invalid(format!("invalid platform: {e}")))?;
         let parts = ["os", "architecture"].map(|field| wanted[field].as_str().unwrap_or_default());
         crate::platform::check(name, &self.image(name).await?, Some(&parts.join("/")))
     }

@@ -40,7 +40,6 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use axum::http::{Request, Response};
-use orch_api::background;
 use orch_api::client::Client;
 use tower::ServiceExt;
 
@@ -86,7 +85,7 @@ impl DockerApi {
             data_dir: tokio::sync::OnceCell::new(),
         };
         let inner = Arc::new(docker);
-        background::spawn(event::follow_agent(Arc::downgrade(&inner)));
+        tokio::spawn(event::follow_agent(Arc::downgrade(&inner)));
         Self { inner }
     }
 

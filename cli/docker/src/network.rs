@@ -2,18 +2,19 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::IntoResponse;
 use jiff::Timestamp;
 use orch_api::control::{NetworkConnect, NetworkCreate, NetworkView};
-use orch_api::json::Json;
 use orch_api::node::ContainerView;
 use orch_api::query::ContainerListQuery;
 use orch_api::routes;
+use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
@@ -48,12 +49,12 @@ pub(crate) struct Connections(Mutex<HashMap<(String, String), Value>>);
 impl Connections {
     pub(crate) fn get(&self, container: &str, network: &str) -> Option<Value> {
         let key = (container.to_owned(), network.to_owned());
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&key).cloned()
+        self.0.lock().get(&key).cloned()
     }
 
     fn set(&self, container: &str, network: &str, settings: Option<Value>) {
         let key = (container.to_owned(), network.to_owned());
-        let mut connections = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut connections = self.0.lock();
         match settings {
             Some(settings) => drop(connections.insert(key, settings)),
             None => drop(connections.remove(&key)),
@@ -62,7 +63,7 @@ impl Connections {
 
     /// The network is gone.
     fn forget(&self, network: &str) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).retain(|(_, name), _| name != network);
+        self.0.lock().retain(|(_, name), _| name != network);
     }
 }
 
@@ -130,7 +131,7 @@ fn document(network: &NetworkView, containers: &[ContainerView], in_cluster: boo
     // In a cluster, the networks of stacks span its nodes.
     let spans_nodes =
         network.driver == "overlay" || in_cluster && network.driver == "bridge" && !network.stack.is_empty();
-    let requested = network.labels.get(IPAM_LABEL).and_then(|text| orch_lean::json::from_str(text).ok());
+    let requested = network.labels.get(IPAM_LABEL).and_then(|text| serde_json::from_str(text).ok());
     // Subnets that the client did not choose are shown as well.
     let mut pools = pools(network);
     if let Some(requested) = requested {
@@ -194,7 +195,7 @@ fn is_built_in(network: &NetworkView) -> bool {
 }
 
 fn matches(network: &NetworkView, shown: &Value, filters: &Filters) -> Answer<bool> {
-    let labels: BTreeMap<String, String> = orch_lean::json::from_value(&shown["Labels"]).unwrap_or_default();
+    let labels: BTreeMap<String, String> = serde_json::from_value(shown["Labels"].clone()).unwrap_or_default();
     let is_used = shown["Containers"].as_object().is_some_and(|containers| !containers.is_empty());
     let dangling = filters.flag("dangling")?;
     Ok(filters.any("name", |name| name_matches(&network.name, name))

@@ -1,10 +1,10 @@
 //! Refused requests in Docker's form: a status and `{"message": …}`.
 
+use axum::Json;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use orch_api::client::ClientError;
 use orch_api::error::{ErrorDetail, chain};
-use orch_api::json::Json;
 use serde_json::json;
 
 use crate::wording::in_dockers_words;

@@ -11,7 +11,6 @@ use axum::http::{HeaderValue, Request, Response};
 use axum::response::IntoResponse;
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use orch_api::background;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::UnixListener;
 use tokio::sync::Semaphore;
@@ -40,7 +39,7 @@ pub async fn serve(listener: &UnixListener, api: &DockerApi) {
         match listener.accept().await {
             Ok((stream, _)) => {
                 let router = router.clone();
-                background::spawn(async move {
+                tokio::spawn(async move {
                     serve_connection(ClientStream::new(stream), router).await;
                     drop(place);
                 });

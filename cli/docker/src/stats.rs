@@ -3,12 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::Json;
 use axum::body::Body;
 use axum::extract::{Path, State};
 use axum::response::IntoResponse;
 use jiff::Timestamp;
-use orch_api::background;
-use orch_api::json::Json;
 use orch_api::node::{ContainerView, Stats, StatsDetails};
 use orch_api::query::DetailQuery;
 use orch_api::routes;
@@ -128,7 +127,7 @@ pub(crate) async fn stats(State(docker): State<Arc<Docker>>, Path(reference): Pa
         return Ok(Json(document(&view, &second, &first, memory)).into_response());
     }
     let (sender, receiver) = stream::pieces();
-    background::spawn(async move {
+    tokio::spawn(async move {
         let (mut before, mut now) = (Sample::default(), first);
         loop {
             if sender.send(Ok(stream::line(&document(&view, &now, &before, memory)))).await.is_err() {

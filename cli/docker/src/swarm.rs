@@ -6,13 +6,13 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::{Method, StatusCode, Uri};
 use axum::response::IntoResponse;
 use jiff::Timestamp;
 use orch_api::cluster::ClusterView;
 use orch_api::control::{NetworkView, NodeState, NodeView, TaskView};
-use orch_api::json::Json;
 use orch_api::object::ObjectView;
 use orch_api::query::ServiceQuery;
 use orch_api::route::Route;
@@ -254,7 +254,7 @@ fn matches(object: &Value, filters: &Filters) -> bool {
         [text("/Spec/Name"), text("/Name"), text("/Description/Hostname")].into_iter().find(|name| !name.is_empty());
     let labels =
         object.pointer("/Spec/Labels").or(object.pointer("/Spec/ContainerSpec/Labels")).cloned().unwrap_or_default();
-    let labels: BTreeMap<String, String> = orch_lean::json::from_value(&labels).unwrap_or_default();
+    let labels: BTreeMap<String, String> = serde_json::from_value(labels).unwrap_or_default();
     filters.any("id", |id| text("/ID").starts_with(id))
         && filters.any("name", |wanted| name.is_some_and(|name| name_matches(name, wanted)))
         && filters.any("mode", |wanted| {

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use axum::Json;
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::{HeaderValue, Method, Response};
 use axum::response::IntoResponse;
 use jiff::Timestamp;
-use orch_api::json::Json;
 use orch_api::node::{ContainerView, DiskUse, ImageView};
 use orch_api::query::{ImageListQuery, ImageQuery};
 use orch_api::routes;
@@ -107,7 +107,7 @@ pub(crate) async fn info(State(docker): State<Arc<Docker>>, asked: Version) -> A
         other => other,
     };
     let version = if info.cgroup == "v2" { "2" } else { "1" };
-    let mut document: Value = orch_lean::json::from_str(INFO).unwrap_or_default();
+    let mut document: Value = serde_json::from_str(INFO).unwrap_or_default();
     let enforces = |controller: &str| {
         let limit = orch_api::unenforced::CONTROLLERS.iter().find(|(name, _)| *name == controller);
         limit.is_some_and(|(_, limit)| !info.unenforced.contains_key(*limit))

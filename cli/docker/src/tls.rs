@@ -5,7 +5,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use orch_api::background;
 use orch_api::docker::DockerTcp;
 use orch_api::tls::{Credentials, TlsError, server_config};
 use tokio::io::{AsyncWriteExt, copy, split};
@@ -46,7 +45,7 @@ pub async fn serve_tls(listener: &TcpListener, tcp: &DockerTcp, api: &DockerApi)
             }
         };
         let (tcp, api) = (tcp.clone(), api.clone());
-        background::spawn(async move {
+        tokio::spawn(async move {
             if let Err(error) = serve_client(stream, &tcp, &api).await {
                 tracing::info!(%error, "refused a Docker client");
             }
@@ -60,7 +59,7 @@ async fn serve_client(stream: TcpStream, tcp: &DockerTcp, api: &DockerApi) -> st
     stream.set_nodelay(true)?;
     let client = tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await??;
     let (outside, inside) = UnixStream::pair()?;
-    let serving = background::spawn(serve_connection(ClientStream::new(inside), api.router()));
+    let serving = tokio::spawn(serve_connection(ClientStream::new(inside), api.router()));
     relay(client, outside).await?;
     let _ = serving.await;
     Ok(())

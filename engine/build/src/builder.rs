@@ -1,16 +1,16 @@
 //! The builder of one host: its folder, its limits and its caches.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
 use orch_engine::engine::Engine;
+use parking_lot::{Condvar, Mutex};
 
+use crate::CANCEL_CHECK_INTERVAL;
 use crate::cache::Running;
 use crate::cache_mount::CacheMounts;
 use crate::cancel::Cancel;
 use crate::run::BUILD_LABEL;
-use crate::{CANCEL_CHECK_INTERVAL, lock};
 
 /// The build cache uses at most a fifth of the disk.
 const CACHE_DISK_SHARE: u64 = 5;
@@ -34,10 +34,10 @@ pub(crate) struct Slot<'s>(&'s Slots);
 
 impl Slots {
     pub(crate) fn acquire(&self, cancel: &Cancel) -> std::io::Result<Slot<'_>> {
-        let mut free = lock(&self.free);
+        let mut free = self.free.lock();
         while *free == 0 {
             cancel.check()?;
-            free = self.changed.wait_timeout(free, CANCEL_CHECK_INTERVAL).unwrap_or_else(PoisonError::into_inner).0;
+            self.changed.wait_for(&mut free, CANCEL_CHECK_INTERVAL);
         }
         *free -= 1;
         Ok(Slot(self))
@@ -46,7 +46,7 @@ impl Slots {
 
 impl Drop for Slot<'_> {
     fn drop(&mut self) {
-        *lock(&self.0.free) += 1;
+        *self.0.free.lock() += 1;
         self.0.changed.notify_one();
     }
 }

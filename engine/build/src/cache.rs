@@ -1,12 +1,11 @@
 //! The build cache: finds entries by key. A step runs once, even if several builds need it at the same time.
 
 use std::collections::BTreeSet;
-use std::sync::{Condvar, Mutex, PoisonError};
 
 use orch_engine::image::{CacheEntry, Digest, ImageStore};
+use parking_lot::{Condvar, Mutex};
 
 use crate::cancel::Cancel;
-use crate::lock;
 
 /// The steps that run now.
 #[derive(Default)]
@@ -23,7 +22,7 @@ pub(crate) struct StepLock<'r> {
 
 impl Drop for StepLock<'_> {
     fn drop(&mut self) {
-        lock(&self.running.keys).remove(&self.key);
+        self.running.keys.lock().remove(&self.key);
         self.running.changed.notify_all();
     }
 }
@@ -31,11 +30,10 @@ impl Drop for StepLock<'_> {
 impl Running {
     /// Locks a step; waits while another build runs it.
     pub(crate) fn lock_step(&self, key: Digest, cancel: &Cancel) -> std::io::Result<StepLock<'_>> {
-        let mut keys = lock(&self.keys);
+        let mut keys = self.keys.lock();
         while !keys.insert(key) {
             cancel.check()?;
-            let waited = self.changed.wait_timeout(keys, crate::CANCEL_CHECK_INTERVAL);
-            keys = waited.unwrap_or_else(PoisonError::into_inner).0;
+            self.changed.wait_for(&mut keys, crate::CANCEL_CHECK_INTERVAL);
         }
         Ok(StepLock { running: self, key })
     }

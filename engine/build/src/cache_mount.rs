@@ -8,15 +8,15 @@ use std::collections::BTreeMap;
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use orch_dockerfile::plan::{Permissions, Sharing};
 use orch_engine::image::Digest;
+use parking_lot::{Condvar, Mutex};
 
 use crate::cancel::Cancel;
 use crate::error::StepFailure;
-use crate::lock;
 
 /// All cache mounts of this host.
 pub(crate) struct CacheMounts {
@@ -46,7 +46,7 @@ impl Used {
 
 impl Drop for Used {
     fn drop(&mut self) {
-        let mut counts = lock(&self.users.counts);
+        let mut counts = self.users.counts.lock();
         match counts.get_mut(&self.home) {
             Some(Some(count)) if *count > 1 => *count -= 1,
             _ => drop(counts.remove(&self.home)),
@@ -76,7 +76,7 @@ impl CacheMounts {
         fill: impl FnOnce(&Path) -> Result<(), StepFailure>,
     ) -> Result<Used, StepFailure> {
         let name = &Digest::of(id.as_bytes()).hex()[..32];
-        let mut counts = lock(&self.users.counts);
+        let mut counts = self.users.counts.lock();
         let home = loop {
             let first = self.root.join(name);
             let free = match sharing {
@@ -91,8 +91,7 @@ impl CacheMounts {
                 break home;
             }
             cancel.check()?;
-            let waited = self.users.changed.wait_timeout(counts, crate::CANCEL_CHECK_INTERVAL);
-            counts = waited.unwrap_or_else(PoisonError::into_inner).0;
+            self.users.changed.wait_for(&mut counts, crate::CANCEL_CHECK_INTERVAL);
         };
         match (sharing, counts.get_mut(&home)) {
             (Sharing::Shared, Some(Some(count))) => *count += 1,
@@ -142,7 +141,7 @@ impl CacheMounts {
     pub(crate) fn prune(&self, unused: Duration) -> io::Result<u64> {
         let mut freed = 0;
         for (home, bytes, used) in self.list()? {
-            let counts = lock(&self.users.counts);
+            let counts = self.users.counts.lock();
             if counts.contains_key(&home) || !used.elapsed().is_ok_and(|age| age >= unused) {
                 continue;
             }

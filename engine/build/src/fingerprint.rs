@@ -9,16 +9,15 @@ use std::io::{self, Read};
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
 use std::time::{Duration, SystemTime};
 
 use nix::sys::stat::{FileStat, SFlag, fstat, major, minor};
 use orch_dockerfile::ignore::Ignore;
 use orch_engine::image::Digest;
 use orch_engine::xattr;
+use parking_lot::Mutex;
 
 use crate::key::Key;
-use crate::lock;
 use crate::tree::{Found, Tree, check_depth, is_folder, join, kind};
 
 /// A file that was changed so recently may be changed again without a new time: file systems count in up to two seconds.
@@ -77,7 +76,7 @@ impl Contents {
     /// Writes the table if it has changed, without files that are gone.
     pub(crate) fn save(&self) -> io::Result<()> {
         let Some(path) = &self.path else { return Ok(()) };
-        let mut known = lock(&self.known);
+        let mut known = self.known.lock();
         if !known.has_new {
             return Ok(());
         }
@@ -92,7 +91,7 @@ impl Contents {
     /// The digest of a file's content and attributes.
     fn file(&self, stat: &FileStat, open: impl FnOnce() -> io::Result<File>) -> io::Result<[u8; 32]> {
         let version = Version::from_stat(stat);
-        if let Some((digest, is_used)) = lock(&self.known).files.get_mut(&version) {
+        if let Some((digest, is_used)) = self.known.lock().files.get_mut(&version) {
             *is_used = true;
             return Ok(*digest);
         }
@@ -100,7 +99,7 @@ impl Contents {
         let digest = content(&mut file)?;
         let after = Version::from_stat(&fstat(&file)?);
         if after == version && version.is_settled() {
-            let mut known = lock(&self.known);
+            let mut known = self.known.lock();
             if known.files.len() < MAX_KNOWN_FILES {
                 known.files.insert(version, (digest, true));
                 known.has_new = true;

@@ -48,7 +48,7 @@ impl Key {
 
     pub(crate) fn finish(self) -> Digest {
         let bytes: [u8; 32] = self.0.finalize().into();
-        let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+        let hex = hex::encode(bytes);
         // 32 bytes always give 64 digits.
         Digest::from_hex(&hex).unwrap_or_else(|| Digest::of(&bytes))
     }

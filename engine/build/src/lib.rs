@@ -51,7 +51,6 @@ mod step;
 mod tree;
 mod work;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 pub use builder::Builder;
@@ -67,8 +66,3 @@ pub use tree::Tree;
 
 /// Interval at which a waiting thread checks for cancellation: people notice a longer one.
 const CANCEL_CHECK_INTERVAL: Duration = Duration::from_millis(100);
-
-/// Locks a mutex even after a panic in another thread, which has ended that build; the data are plain.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}

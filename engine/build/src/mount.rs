@@ -10,7 +10,6 @@ use orch_dockerfile::ignore::Ignore;
 use orch_dockerfile::plan::{MountKind, Permissions, Run, Source};
 use orch_engine::config::{InjectedFile, Mount, MountKind as Kind};
 use orch_engine::root::Root;
-use orch_lean::Order;
 
 use crate::cache_mount::{CacheMounts, Used};
 use crate::cancel::Cancel;
@@ -197,7 +196,7 @@ pub(crate) fn missing_points(root: &Root, mounts: &Mounts) -> io::Result<Vec<Pat
             }
         }
     }
-    missing.order_by_key(|path| std::cmp::Reverse(path.components().count()));
+    missing.sort_by_key(|path| std::cmp::Reverse(path.components().count()));
     missing.dedup();
     Ok(missing)
 }

@@ -238,7 +238,7 @@ impl<'c> Command<'c> {
 fn random_id() -> io::Result<String> {
     let mut bytes = [0_u8; 32];
     io::Read::read_exact(&mut File::open("/dev/urandom")?, &mut bytes)?;
-    Ok(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
+    Ok(hex::encode(bytes))
 }
 
 /// Directories that Docker's runtime creates in an image without them.

@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use orch_dockerfile::wildcard::{Wildcard, is_pattern};
 use orch_engine::image::Digest;
-use orch_lean::Order;
 
 use crate::error::StepFailure;
 use crate::tree::{Found, Tree, is_folder, join};
@@ -139,7 +138,7 @@ fn matching(tree: &Tree, pattern: &[u8], deep: bool) -> Result<Vec<Vec<u8>>, Ste
     let mut found = Vec::new();
     let beginning = parts[..first].join(&b'/');
     descend(tree, &beginning, &parts[first..], deep, &mut found)?;
-    found.order();
+    found.sort();
     found.dedup();
     Ok(found)
 }

@@ -18,7 +18,6 @@ use crate::error::StepFailure;
 use crate::host::{BuildError, Event, StepState};
 use crate::key::Key;
 use crate::known::KnownStage;
-use crate::lock;
 use crate::parts::Parts;
 use crate::stage_files::StageFiles;
 use crate::step::sources;
@@ -46,7 +45,7 @@ impl Work<'_> {
                 let steps = if known.is_needed { known.count } else { stage.steps.len() };
                 self.report_cached(begin..begin + steps);
                 if known.is_complete(stage) {
-                    lock(&self.finished)[index] = known.files.map(Arc::new);
+                    self.finished.lock()[index] = known.files.map(Arc::new);
                 } else if known.is_needed {
                     let thread = std::thread::Builder::new().name("build".into());
                     let spawned = thread.spawn_scoped(scope, move || work.stage(index, stage, begin, known));
@@ -56,15 +55,15 @@ impl Work<'_> {
                 }
             }
         });
-        for contents in lock(&self.contents).values() {
+        for contents in self.contents.lock().values() {
             if let Err(error) = contents.save() {
                 tracing::debug!(%error, "cannot save the digests of a build context");
             }
         }
-        if let Some(error) = lock(&self.failure).take() {
+        if let Some(error) = self.failure.lock().take() {
             return Err(error);
         }
-        let files = lock(&self.finished).last().cloned().flatten().unwrap_or_default();
+        let files = self.finished.lock().last().cloned().flatten().unwrap_or_default();
         Ok(Finished { files, cached: self.cached.load(Ordering::Relaxed), entries: self.entries() })
     }
 
@@ -76,7 +75,7 @@ impl Work<'_> {
     }
 
     fn fail(&self, error: BuildError, stopped: Option<Stopped>) {
-        lock(&self.failure).get_or_insert((error, stopped));
+        self.failure.lock().get_or_insert((error, stopped));
         self.stop.cancel();
         self.changed.notify_all();
     }
@@ -95,7 +94,7 @@ impl Work<'_> {
                 return self.fail(failure.at(step.lines, self.cancel.is_cancelled()), Some(stopped));
             }
         }
-        lock(&self.finished)[index] = Some(Arc::new(files));
+        self.finished.lock()[index] = Some(Arc::new(files));
         self.changed.notify_all();
     }
 
@@ -222,7 +221,7 @@ impl Work<'_> {
                 millis: result.millis,
                 text: result.text.clone(),
             };
-            lock(&self.entries).push(StageEntry { stage, step: shared });
+            self.entries.lock().push(StageEntry { stage, step: shared });
         }
         self.add_history(step, files, Some(result));
         files.recipe = parts.after(files.recipe);
@@ -332,7 +331,7 @@ impl Work<'_> {
 
     /// The cache entries for `--cache-to`.
     fn entries(&self) -> CacheExport {
-        let entries = std::mem::take(&mut *lock(&self.entries));
+        let entries = std::mem::take(&mut *self.entries.lock());
         // The target is built on these stages.
         let mut own = BTreeSet::new();
         let mut next = self.plan.stages.len().checked_sub(1);

@@ -19,7 +19,6 @@ use nix::sys::stat::{FileStat, Mode, SFlag, fstat, fstatat};
 use orch_dockerfile::ignore::Ignore;
 use orch_engine::image::Digest;
 use orch_engine::rights::Rights;
-use orch_lean::Order;
 
 /// Links that a path may lead through: as in Linux.
 const MAX_LINKS: usize = 40;
@@ -264,7 +263,7 @@ impl Tree {
                 Err(errno) => return Err(io::Error::from(errno)),
             }
         }
-        children.order_by(|one, other| one.name.cmp(&other.name));
+        children.sort_by(|one, other| one.name.cmp(&other.name));
         Ok(children)
     }
 

@@ -1,11 +1,12 @@
 //! The state that the stages of a running build share between their threads.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
 
 use orch_dockerfile::plan::{ImageRequest, Lines, Plan, Source};
 use orch_engine::image::{BuiltLayer, Hold};
+use parking_lot::{Condvar, Mutex};
 
 use crate::CANCEL_CHECK_INTERVAL;
 use crate::builder::Builder;
@@ -14,7 +15,6 @@ use crate::cancel::Cancel;
 use crate::error::StepFailure;
 use crate::fingerprint::Contents;
 use crate::host::{BuildError, Host};
-use crate::lock;
 use crate::request::BuildRequest;
 use crate::stage_files::{StageFiles, identity};
 use crate::tree::{SharedTree, Tree};
@@ -82,14 +82,13 @@ impl<'w> Work<'w> {
 
     /// Waits for another stage.
     pub(crate) fn wait(&self, stage: usize) -> Result<Arc<StageFiles>, StepFailure> {
-        let mut finished = lock(&self.finished);
+        let mut finished = self.finished.lock();
         loop {
             if let Some(files) = &finished[stage] {
                 return Ok(Arc::clone(files));
             }
             self.stop.check()?;
-            let waited = self.changed.wait_timeout(finished, CANCEL_CHECK_INTERVAL);
-            finished = waited.unwrap_or_else(PoisonError::into_inner).0;
+            self.changed.wait_for(&mut finished, CANCEL_CHECK_INTERVAL);
         }
     }
 
@@ -100,7 +99,7 @@ impl<'w> Work<'w> {
 
     /// The files of a source.
     pub(crate) fn tree(&self, source: &Source) -> Result<SharedTree, StepFailure> {
-        if let Some(tree) = lock(&self.trees).get(source) {
+        if let Some(tree) = self.trees.lock().get(source) {
             return Ok(tree.clone());
         }
         let layers = match source {
@@ -120,7 +119,7 @@ impl<'w> Work<'w> {
                     StepFailure::new("the build has no context").hint("name a folder: `orch image build FOLDER`")
                 })?;
                 let tree = (Arc::new(tree.share()?), None);
-                lock(&self.trees).insert(source.clone(), tree.clone());
+                self.trees.lock().insert(source.clone(), tree.clone());
                 return Ok(tree);
             }
         };
@@ -130,12 +129,12 @@ impl<'w> Work<'w> {
         let empty = [self.builder.folder.join("empty")];
         let root = self.builder.engine.storage().merged(if lower.is_empty() { &empty } else { &lower })?;
         let tree = (Arc::new(Tree::from_layers(root.into(), Some(identity(&layers)))), Some(lower));
-        lock(&self.trees).insert(source.clone(), tree.clone());
+        self.trees.lock().insert(source.clone(), tree.clone());
         Ok(tree)
     }
 
     pub(crate) fn contents(&self, source: &Source, tree: &Tree) -> Arc<Contents> {
-        let mut known = lock(&self.contents);
+        let mut known = self.contents.lock();
         let folder = self.builder.folder.join("files");
         // Layers do not change, so their files are looked at only once.
         let open = || Arc::new(Contents::open(&folder, tree.identity.is_none().then_some(&tree.root)));

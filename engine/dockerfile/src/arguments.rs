@@ -90,7 +90,7 @@ pub(crate) fn json(text: &str) -> Result<Option<Vec<String>>, Fault> {
     if !text.starts_with('[') {
         return Ok(None);
     }
-    let Ok(items) = orch_lean::json::from_str::<Vec<serde_json::Value>>(text) else { return Ok(None) };
+    let Ok(items) = serde_json::from_str::<Vec<serde_json::Value>>(text) else { return Ok(None) };
     let string = |item| match item {
         serde_json::Value::String(text) => Ok(text),
         other => {

@@ -2,8 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use orch_lean::Order;
-
 use crate::lex;
 use crate::problem::Problem;
 
@@ -90,7 +88,7 @@ impl Selection {
             Some(own) => own.wants(warning.rule) && self.file.wants(warning.rule),
             None => self.file.wants(warning.rule),
         });
-        warnings.order_by_key(|warning| (warning.lines, warning.rule));
+        warnings.sort_by_key(|warning| (warning.lines, warning.rule));
         warnings.dedup();
         if self.file.error && !warnings.is_empty() { Err(warnings) } else { Ok(warnings) }
     }

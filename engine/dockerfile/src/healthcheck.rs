@@ -38,12 +38,12 @@ pub(crate) fn healthcheck(flags: &[String], text: &str) -> Result<Healthcheck, F
     };
     let interval = |name: &str| match flags.value(name) {
         None | Some("") => Ok(0),
-        Some(text) => match duration(text) {
-            None => {
+        Some(text) => match orch_duration::nanoseconds(text, orch_duration::GO_UNITS).map(u64::try_from) {
+            Err(_) | Ok(Err(_)) => {
                 Err(Fault::new(format!("--{name}={text} is not a duration")).hint("write a number and ms, s, m or h"))
             }
-            Some(1..SHORTEST_INTERVAL_NANOSECONDS) => Err(Fault::new(format!("--{name}={text} is less than 1ms"))),
-            Some(nanoseconds) => Ok(nanoseconds),
+            Ok(Ok(1..SHORTEST_INTERVAL_NANOSECONDS)) => Err(Fault::new(format!("--{name}={text} is less than 1ms"))),
+            Ok(Ok(nanoseconds)) => Ok(nanoseconds),
         },
     };
     let retries = flags.value("retries").filter(|text| !text.is_empty()).map_or(Ok(0), |text| {
@@ -60,62 +60,4 @@ pub(crate) fn healthcheck(flags: &[String], text: &str) -> Result<Healthcheck, F
         start_interval: interval("start-interval")?,
         retries,
     })
-}
-
-/// `1m30s`, `500ms`, `0`, in nanoseconds.
-fn duration(text: &str) -> Option<u64> {
-    let mut rest = text.strip_prefix('+').unwrap_or(text);
-    if rest == "0" {
-        return Some(0);
-    }
-    let mut total: u64 = 0;
-    while !rest.is_empty() {
-        let end = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
-        let (whole, fraction) = rest[..end].split_once('.').unwrap_or((&rest[..end], ""));
-        if whole.is_empty() && fraction.is_empty() || fraction.contains('.') {
-            return None;
-        }
-        rest = &rest[end..];
-        let end = rest.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(rest.len());
-        let unit: u64 = match &rest[..end] {
-            "ns" => 1,
-            "us" | "µs" | "μs" => 1_000,
-            "ms" => 1_000_000,
-            "s" => 1_000_000_000,
-            "m" => 60_000_000_000,
-            "h" => 3_600_000_000_000,
-            _ => return None,
-        };
-        rest = &rest[end..];
-        let whole: u64 = if whole.is_empty() { 0 } else { whole.parse().ok()? };
-        let fraction: f64 = format!("0.{fraction}0").parse().ok()?;
-        total = total.checked_add(whole.checked_mul(unit)?)?.checked_add((fraction * unit as f64).round() as u64)?;
-    }
-    // Go's durations are signed.
-    (!text.is_empty() && i64::try_from(total).is_ok()).then_some(total)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::duration;
-
-    #[test]
-    fn durations_are_those_of_go() {
-        for (text, nanoseconds) in [
-            ("1m30s", Some(90_000_000_000)),
-            ("1.5h", Some(5_400_000_000_000)),
-            (".5s", Some(500_000_000)),
-            ("500ms", Some(500_000_000)),
-            ("0", Some(0)),
-            ("", None),
-            ("5", None),
-            ("-1s", None),
-            ("1x", None),
-            ("1..s", None),
-            (".s", None),
-            ("99999999999h", None),
-        ] {
-            assert_eq!(duration(text), nanoseconds, "{text}");
-        }
-    }
 }

@@ -2,8 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use orch_lean::Order;
-
 use crate::checks::{Checks, Selection};
 use crate::instruction::{Instruction, Kind, StageText};
 use crate::lex::{self, Directive, Statement};
@@ -82,7 +80,7 @@ pub fn parse(text: &[u8]) -> Result<Dockerfile, Vec<Problem>> {
         let line = syntax.map_or(0, |syntax| syntax.line);
         return Err(vec![fault.at(Lines { first: line, last: line })]);
     }
-    problems.order_by_key(|problem| problem.lines);
+    problems.sort_by_key(|problem| problem.lines);
     problems.truncate(PROBLEM_LIMIT);
     Err(problems)
 }

@@ -2,8 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use orch_lean::Collect;
-
 use crate::instruction::{Instruction, Kind, StageText};
 use crate::lex::Statement;
 use crate::plan::Lines;
@@ -89,7 +87,7 @@ fn keyword_case(stages: &[StageText], warnings: &mut Vec<Problem>) {
 /// A comment right above a stage or argument is its description, and begins with its name.
 fn descriptions(statements: &[Statement], stages: &[StageText], globals: &[Instruction], warnings: &mut Vec<Problem>) {
     let comments: BTreeMap<u32, &str> =
-        statements.iter().filter_map(|s| Some((s.lines.first, s.comments.last()?.split(' ').next()?))).collect_map();
+        statements.iter().filter_map(|s| Some((s.lines.first, s.comments.last()?.split(' ').next()?))).collect();
     let mut check = |lines: Lines, names: &[String]| {
         let Some(word) = comments.get(&lines.first) else { return };
         if !names.is_empty() && !names.iter().any(|name| name == word) {

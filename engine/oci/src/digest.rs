@@ -37,21 +37,10 @@ impl Digest {
     }
 
     /// From the hex digits alone.
-    pub fn from_hex(hex: &str) -> Option<Self> {
-        let hex = hex.as_bytes();
-        if hex.len() != 64 {
-            return None;
-        }
-        let digit = |byte: u8| match byte {
-            b'0'..=b'9' => Some(byte - b'0'),
-            b'a'..=b'f' => Some(byte - b'a' + 10),
-            _ => None,
-        };
+    pub fn from_hex(digits: &str) -> Option<Self> {
         let mut bytes = [0; 32];
-        for (byte, pair) in bytes.iter_mut().zip(hex.chunks_exact(2)) {
-            *byte = digit(pair[0])? << 4 | digit(pair[1])?;
-        }
-        Some(Self(bytes))
+        hex::decode_to_slice(digits, &mut bytes).ok()?;
+        (!digits.contains(|digit: char| digit.is_ascii_uppercase())).then_some(Self(bytes))
     }
 
     /// The digest of these bytes.
@@ -76,10 +65,7 @@ impl Digest {
 
     /// The 64 hex digits.
     pub fn hex(&self) -> String {
-        const DIGITS: &[u8; 16] = b"0123456789abcdef";
-        // Lists of images compare many of them.
-        let digits = self.0.iter().flat_map(|byte| [byte >> 4, byte & 15]);
-        digits.map(|digit| char::from(DIGITS[usize::from(digit)])).collect()
+        hex::encode(self.0)
     }
 
     /// The id of a layer on top of `parent` (OCI image spec, "Layer ChainID"); for the lowest layer, its diff id.

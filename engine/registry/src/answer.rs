@@ -63,7 +63,7 @@ pub(crate) fn printable(text: &str) -> String {
 /// The registry's message, or the name of the status when it has none.
 pub(crate) fn said(status: StatusCode, body: &[u8]) -> String {
     let text = String::from_utf8_lossy(body);
-    let words = match orch_lean::json::from_str::<ErrorDocument>(&text) {
+    let words = match serde_json::from_str::<ErrorDocument>(&text) {
         Ok(document) => words_of(document),
         // The page of a proxy or a web server in between: its markup does not help people.
         Err(_) if text.trim_start().starts_with('<') => title(&text).unwrap_or_default().to_owned(),

@@ -1,10 +1,11 @@
 //! A layer's bytes, resumed after failures of connections, tokens and mirrors.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use orch_oci::{Descriptor, Digest};
+use parking_lot::Mutex;
 use reqwest::header::{CONTENT_LENGTH, CONTENT_RANGE, HeaderMap, HeaderValue, RANGE};
 use reqwest::{Method, Response, StatusCode};
 
@@ -79,12 +80,12 @@ enum State {
 impl BlobStatus {
     /// The present server, `host[:port]`.
     pub fn host(&self) -> String {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).host.clone()
+        self.0.lock().host.clone()
     }
 
     /// The reason of a long wait: `no data from registry.example for 12 s`.
     pub fn note(&self) -> Option<String> {
-        let standing = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let standing = self.0.lock();
         if let Some(note) = standing.waits.note() {
             return Some(note);
         }
@@ -101,7 +102,7 @@ impl BlobStatus {
     }
 
     fn set(&self, state: State) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).state = state;
+        self.0.lock().state = state;
     }
 }
 
@@ -128,7 +129,7 @@ impl BlobStream {
     async fn advance(&mut self) -> Result<Option<Bytes>, Failure> {
         while self.offset < self.size {
             let Some(connection) = &mut self.connection else {
-                let waits = self.status.0.lock().unwrap_or_else(PoisonError::into_inner).waits.clone();
+                let waits = self.status.0.lock().waits.clone();
                 match waits.record(self.connect()).await {
                     Ok(connection) => self.connection = Some(connection),
                     Err(failure) => self.recover(failure).await?,
@@ -174,7 +175,7 @@ impl BlobStream {
     /// Requests the remaining bytes from the current server.
     async fn connect(&mut self) -> Result<Connection, Failure> {
         let host = self.source.endpoints[self.at].host.clone();
-        self.status.0.lock().unwrap_or_else(PoisonError::into_inner).host.clone_from(&host);
+        self.status.0.lock().host.clone_from(&host);
         self.status.set(State::Waiting(Instant::now()));
         let session = self.source.session(self.at).await?;
         let mut request = Request::new(Method::GET, session.url(&format!("blobs/{}", self.digest)));

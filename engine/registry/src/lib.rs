@@ -48,7 +48,7 @@ mod wait;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 pub use blob::{BlobStatus, BlobStream};
 pub use download::DownloadOptions;
@@ -65,6 +65,7 @@ pub use wait::with_notes;
 use configuration::{Configuration, Files};
 use endpoint::{Endpoint, Purpose, Scheme};
 use names::Names;
+use parking_lot::Mutex;
 use proxy::ProxySettings;
 use session::Shared;
 use transport::Transport;
@@ -127,7 +128,7 @@ impl Registries {
     async fn configuration(&self) -> Arc<Configuration> {
         let this = self.clone();
         let read = tokio::task::spawn_blocking(move || {
-            let mut kept = this.configuration.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut kept = this.configuration.lock();
             if kept.stamp != this.files.stamp() {
                 *kept = Arc::new(Configuration::read(&this.files));
                 this.shared.transport.reset(&kept.proxies);
@@ -137,7 +138,7 @@ impl Registries {
         match read.await {
             Ok(configuration) => configuration,
             // The runtime is shutting down: no further request uses this.
-            Err(_) => Arc::clone(&self.configuration.lock().unwrap_or_else(PoisonError::into_inner)),
+            Err(_) => Arc::clone(&self.configuration.lock()),
         }
     }
 

@@ -38,7 +38,7 @@ pub(crate) fn read(content_type: Option<&str>, body: &[u8]) -> Result<Document, 
     if said.contains("manifest.v1+") && said.contains("docker") {
         return Err(OLD.to_owned());
     }
-    let view: View = orch_lean::json::from_slice(body).map_err(|error| format!("is damaged: {error}"))?;
+    let view: View = serde_json::from_slice(body).map_err(|error| format!("is damaged: {error}"))?;
     if view.schema_version == 1 {
         return Err(OLD.to_owned());
     }

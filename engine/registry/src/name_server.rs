@@ -3,7 +3,6 @@
 //! A company's server often stands before a public one, which answers sooner and does not know the company's names.
 
 use std::net::IpAddr;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -14,7 +13,7 @@ use hickory_resolver::net::runtime::TokioRuntimeProvider;
 use hickory_resolver::proto::rr::{Name, RecordType};
 use hickory_resolver::system_conf::parse_resolv_conf;
 use hickory_resolver::{Resolver, TokioResolver};
-use orch_lean::Order;
+use parking_lot::Mutex;
 use tokio::time::{Instant, timeout_at};
 
 use crate::wait::Wait;
@@ -109,7 +108,7 @@ impl NameServers {
     async fn ask(&self, name: &Name) -> Answer {
         let mut last = Answer::Silent;
         for (at, server) in self.servers.iter().enumerate() {
-            let silent_since = || server.silent_since.lock().unwrap_or_else(PoisonError::into_inner);
+            let silent_since = || server.silent_since.lock();
             let was_silent = silent_since().is_some_and(|since| since.elapsed() < SILENT_SERVER_PERIOD);
             let is_brief = was_silent && at + 1 < self.servers.len();
             match server.ask(name, if is_brief { SILENT_SERVER_TIMEOUT } else { self.timeout }).await {
@@ -151,7 +150,7 @@ impl NameServer {
                 };
             }
         }
-        addresses.order_by_key(IpAddr::is_ipv6);
+        addresses.sort_by_key(IpAddr::is_ipv6);
         if addresses.is_empty() { otherwise } else { Answer::Addresses(addresses) }
     }
 }

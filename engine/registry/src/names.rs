@@ -6,12 +6,13 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use hickory_resolver::Hosts;
 use hickory_resolver::proto::op::Query;
 use hickory_resolver::proto::rr::{Name, RecordType};
+use parking_lot::Mutex;
 use reqwest::dns::{Addrs, Resolve, Resolving};
 
 use crate::address::{Reach, Zone};
@@ -58,7 +59,7 @@ impl Names {
 
     fn read(&self) -> Arc<Read> {
         let stamp = Stamp::read([&self.hosts_file, &self.resolv_conf]);
-        let mut read = self.read.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut read = self.read.lock();
         match &*read {
             Some(read) if read.stamp == stamp => Arc::clone(read),
             _ => {
@@ -97,7 +98,7 @@ impl Names {
         if host == "localhost" || host.ends_with(".localhost") {
             return Ok(vec![Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()]);
         }
-        let recent = || read.recent.lock().unwrap_or_else(PoisonError::into_inner);
+        let recent = || read.recent.lock();
         recent().retain(|_, (since, _)| since.elapsed() < ADDRESS_LIFETIME);
         if let Some((_, addresses)) = recent().get(host) {
             return Ok(addresses.clone());

@@ -38,7 +38,7 @@ pub(crate) async fn read<T: DeserializeOwned>(
         };
     }
     let body = body::read(response, what, &session.shared.transport.limits).await?;
-    let page = orch_lean::json::from_slice(&body).map_err(|error| unusable(format!("is damaged: {error}")))?;
+    let page = serde_json::from_slice(&body).map_err(|error| unusable(format!("is damaged: {error}")))?;
     Ok((page, next))
 }
 

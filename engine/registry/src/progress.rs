@@ -1,9 +1,10 @@
 //! The progress of a push.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use orch_oci::Digest;
+use parking_lot::Mutex;
 
 use crate::wait::Waits;
 
@@ -22,7 +23,7 @@ struct Standing {
 
 impl PushProgress {
     fn with<T>(&self, look: impl FnOnce(&mut Standing) -> T) -> T {
-        look(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        look(&mut self.0.lock())
     }
 
     /// Bytes of the whole image; 0 until it is known.

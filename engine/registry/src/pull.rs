@@ -136,15 +136,14 @@ impl Registries {
         let described = async {
             let (session, top) = self.first_document(reference, logins).await?;
             let document = manifest::read(top.content_type.as_deref(), &top.body);
-            let platforms = match document
-                .map_err(|why| Failure::unusable(&session.endpoint.host, "the manifest", why))?
-            {
-                Document::Index(entries) => entries.into_iter().filter_map(|entry| entry.platform).collect(),
-                Document::Image(manifest) => {
-                    let config = Source::new(session, Vec::new(), logins).document(&manifest.config).await?;
-                    orch_lean::json::from_slice::<ConfigView>(&config).map(|view| view.platform).into_iter().collect()
-                }
-            };
+            let platforms =
+                match document.map_err(|why| Failure::unusable(&session.endpoint.host, "the manifest", why))? {
+                    Document::Index(entries) => entries.into_iter().filter_map(|entry| entry.platform).collect(),
+                    Document::Image(manifest) => {
+                        let config = Source::new(session, Vec::new(), logins).document(&manifest.config).await?;
+                        serde_json::from_slice::<ConfigView>(&config).map(|view| view.platform).into_iter().collect()
+                    }
+                };
             let descriptor = Descriptor {
                 media_type: top.content_type.unwrap_or_default(),
                 digest: top.digest,
@@ -247,7 +246,7 @@ fn no_image(wanted: &Platform, available: Vec<String>) -> Failure {
 
 /// A warning for an image of another processor: an emulator may run it, or its configuration may be wrong. Another system is refused.
 fn check_platform(config: &[u8], wanted: &Platform) -> Result<Option<String>, Failure> {
-    let Ok(ConfigView { platform: own }) = orch_lean::json::from_slice(config) else { return Ok(None) };
+    let Ok(ConfigView { platform: own }) = serde_json::from_slice(config) else { return Ok(None) };
     if platform::runs_on(&own, wanted) {
         return Ok(None);
     }

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use orch_lean::Collect;
 use orch_oci::{Descriptor, Digest, Index, Packed, Reference, media};
 use reqwest::Method;
 use reqwest::header::{CONTENT_TYPE, HeaderValue};
@@ -80,8 +79,7 @@ impl Registries {
         progress: &PushProgress,
     ) -> Result<Pushed, Failure> {
         let blobs = images.iter().flat_map(|image| &image.blobs);
-        let blobs: BTreeMap<Digest, u64> =
-            blobs.map(|blob| (blob.descriptor.digest, blob.descriptor.size)).collect_map();
+        let blobs: BTreeMap<Digest, u64> = blobs.map(|blob| (blob.descriptor.digest, blob.descriptor.size)).collect();
         progress.begin(blobs.values().sum());
         let endpoints = self.endpoints(target.registry(), target.path(), Purpose::Push).await?;
         let Some(endpoint) = endpoints.first() else {

@@ -1,9 +1,10 @@
 //! Requests to one endpoint for one repository, with the authorization that it asks for.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use orch_oci::Digest;
+use parking_lot::Mutex;
 use reqwest::header::{AUTHORIZATION, HeaderMap, HeaderName, HeaderValue, WARNING, WWW_AUTHENTICATE};
 use reqwest::{Method, Response, StatusCode, Url};
 use tokio::sync::OnceCell;
@@ -162,11 +163,11 @@ impl Session {
 
     /// Warnings.
     pub(crate) fn take_warnings(&self) -> Vec<String> {
-        std::mem::take(&mut self.notes.lock().unwrap_or_else(PoisonError::into_inner).warnings)
+        std::mem::take(&mut self.notes.lock().warnings)
     }
 
     fn warn(&self, warning: String) {
-        let mut notes = self.notes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut notes = self.notes.lock();
         if !notes.warnings.contains(&warning) {
             notes.warnings.push(warning);
         }
@@ -208,7 +209,7 @@ impl Session {
 
     /// Replaces the advice to log in, if there is a login that could not be used.
     fn with_obstacle(&self, failure: Failure) -> Failure {
-        match (failure, &self.notes.lock().unwrap_or_else(PoisonError::into_inner).obstacle) {
+        match (failure, &self.notes.lock().obstacle) {
             (Failure::Login { host, .. }, Some(obstacle)) => {
                 Failure::Configuration(format!("{host} wants a login, which was not used: {obstacle}"))
             }
@@ -292,8 +293,7 @@ impl Session {
         if let Some(login) = self.login.as_ref().filter(|login| login.registry_token && !self.is_anonymous()) {
             return Ok(Some(Ticket { header: bearer(&self.endpoint.host, &login.secret)?, token: None }));
         }
-        let known =
-            self.shared.challenges.lock().unwrap_or_else(PoisonError::into_inner).get(self.origin.as_str()).cloned();
+        let known = self.shared.challenges.lock().get(self.origin.as_str()).cloned();
         match known {
             Some(Challenge::Bearer { realm, service, .. }) => self.token(realm, service, None, None).await,
             Some(Challenge::Basic) => Ok(self.password()),
@@ -318,7 +318,7 @@ impl Session {
         }
         let Some(challenge) = challenge else { return Ok(None) };
         let address = self.origin.as_str().to_owned();
-        self.shared.challenges.lock().unwrap_or_else(PoisonError::into_inner).insert(address, challenge.clone());
+        self.shared.challenges.lock().insert(address, challenge.clone());
         match challenge {
             Challenge::Basic if refused.as_ref().is_some_and(|ticket| ticket.token.is_none()) => Ok(None),
             Challenge::Basic => Ok(self.password()),
@@ -330,13 +330,13 @@ impl Session {
     }
 
     fn go_on_without_login(&self) {
-        self.notes.lock().unwrap_or_else(PoisonError::into_inner).anonymous = true;
+        self.notes.lock().anonymous = true;
         let (host, user) = (&self.endpoint.host, self.user().unwrap_or_default());
         self.warn(format!("{host} refuses {user}; continuing without a login"));
     }
 
     fn is_anonymous(&self) -> bool {
-        self.notes.lock().unwrap_or_else(PoisonError::into_inner).anonymous
+        self.notes.lock().anonymous
     }
 
     fn password(&self) -> Option<Ticket> {
@@ -358,7 +358,7 @@ impl Session {
         let mut login = self.login.as_ref();
         if let (Some(obstacle), Some(_)) = (obstacle, login) {
             self.warn(format!("the login for {} was not used: {obstacle}", self.endpoint.host));
-            self.notes.lock().unwrap_or_else(PoisonError::into_inner).obstacle = Some(obstacle);
+            self.notes.lock().obstacle = Some(obstacle);
             login = None;
         }
         login = login.filter(|login| !login.registry_token && !self.is_anonymous());
@@ -379,7 +379,7 @@ impl Session {
 
     /// The session's scopes with those of a challenge. Artifactory's challenges have none; others name less than is needed.
     fn all_scopes(&self, challenged: Option<String>) -> Vec<String> {
-        let mut notes = self.notes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut notes = self.notes.lock();
         for scope in
             challenged.iter().flat_map(|scope| scope.split_whitespace()).chain(self.scopes.iter().map(String::as_str))
         {

@@ -35,7 +35,7 @@ fn present(fetched: Result<Fetched, Failure>) -> Result<Option<Fetched>, Failure
 }
 
 fn entries(document: Option<Fetched>) -> Vec<Descriptor> {
-    let listing: Listing = document.and_then(|it| orch_lean::json::from_slice(&it.body).ok()).unwrap_or_default();
+    let listing: Listing = document.and_then(|it| serde_json::from_slice(&it.body).ok()).unwrap_or_default();
     listing.layers.into_iter().rev().take(MAX_ENTRIES).collect()
 }
 

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use crate::endpoint::Endpoint;
 use crate::failure::Failure;
@@ -51,7 +53,7 @@ impl Source {
 
     /// Stops using a server; returns whether there is another one.
     pub(crate) fn distrust(&self, host: &str) -> bool {
-        let mut distrusted = self.distrusted.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut distrusted = self.distrusted.lock();
         let fresh = (0..self.endpoints.len()).filter(|at| self.endpoints[*at].host == host && !distrusted.contains(at));
         let fresh: Vec<usize> = fresh.collect();
         distrusted.extend(fresh);
@@ -59,6 +61,6 @@ impl Source {
     }
 
     pub(crate) fn is_distrusted(&self, at: usize) -> bool {
-        self.distrusted.lock().unwrap_or_else(PoisonError::into_inner).contains(&at)
+        self.distrusted.lock().contains(&at)
     }
 }

@@ -3,8 +3,6 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use orch_lean::Order;
-
 /// Identity, size and times of some files; of a directory also those of everything in it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Stamp(Vec<(PathBuf, [i64; 5])>);
@@ -33,7 +31,7 @@ fn add(path: &Path, depth: usize, seen: &mut Vec<(PathBuf, [i64; 5])>) {
     if data.is_dir() && depth > 0 {
         let mut entries: Vec<PathBuf> =
             std::fs::read_dir(path).into_iter().flatten().flatten().map(|e| e.path()).collect();
-        entries.order();
+        entries.sort();
         for entry in entries {
             add(&entry, depth - 1, seen);
         }

@@ -1,6 +1,5 @@
 //! The tags of a repository, and suggestions for a mistyped one.
 
-use orch_lean::Order;
 use orch_oci::Reference;
 use serde::Deserialize;
 
@@ -91,7 +90,7 @@ fn nearest(wanted: &str, tags: Vec<String>) -> Vec<String> {
         .into_iter()
         .map(|tag| (strsim::damerau_levenshtein(wanted, &tag), crate::answer::printable(&tag)))
         .collect();
-    tags.order();
+    tags.sort();
     tags.truncate(MAX_SUGGESTED_TAGS);
     tags.into_iter().map(|(_, tag)| tag).collect()
 }

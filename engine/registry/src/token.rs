@@ -1,13 +1,14 @@
 //! Tokens of registries: fetched once for concurrent requests, and cached until they expire.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use orch_oci::Digest;
+use parking_lot::Mutex;
 use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue};
 use reqwest::{Method, StatusCode, Url};
 use serde::Deserialize;
@@ -110,7 +111,7 @@ impl Tokens {
             login: login.map(|login| Digest::of(format!("{}\0{}", login.username, login.secret).as_bytes())),
         };
         let place = {
-            let mut kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut kept = self.kept.lock();
             if kept.len() >= MAX_TOKENS {
                 kept.retain(|_, place| Arc::strong_count(place) > 1);
             }
@@ -253,7 +254,7 @@ async fn parse(
         return Err(crate::answer::failure(host, "a token server", user.as_deref(), status, &headers, &said));
     }
     let body = body::read(response, "a token", &transport.limits).await?;
-    orch_lean::json::from_slice(&body)
+    serde_json::from_slice(&body)
         .map_err(|_| Failure::unusable(&host, "the token", "is not in the form that it should have"))
 }
 

@@ -6,10 +6,11 @@
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use reqwest::header::{ACCEPT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, HeaderMap, HeaderValue, LOCATION};
 use reqwest::{Body, Client, Method, Response, StatusCode, Url, redirect};
 
@@ -114,12 +115,12 @@ impl Transport {
 
     /// Forgets all connections, because certificates or addresses may have changed, and takes the proxies of the configuration files.
     pub(crate) fn reset(&self, configured: &ProxySettings) {
-        *self.proxies.lock().unwrap_or_else(PoisonError::into_inner) = self.variables.or(configured);
-        self.clients.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        *self.proxies.lock() = self.variables.or(configured);
+        self.clients.lock().clear();
     }
 
     fn proxy(&self, url: &Url) -> Option<String> {
-        self.proxies.lock().unwrap_or_else(PoisonError::into_inner).for_url(url)
+        self.proxies.lock().for_url(url)
     }
 
     /// The addresses that a request connects to: those of its host, or of the proxy.
@@ -254,7 +255,7 @@ impl Transport {
     }
 
     fn client(&self, key: ClientKey) -> Result<Client, Failure> {
-        let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut clients = self.clients.lock();
         if let Some(client) = clients.get(&key) {
             return Ok(client.clone());
         }

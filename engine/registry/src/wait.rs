@@ -2,8 +2,10 @@
 //!
 //! The waits belong to the task that runs the operation: the code between an operation and its connections does not pass them on.
 
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 /// A healthy server answers sooner, and a caller that asks once a second still shows the note within three.
 const REPORT_DELAY: Duration = Duration::from_millis(1500);
@@ -32,7 +34,7 @@ impl Wait {
         let wait = Arc::new(Self { since: Instant::now(), note });
         // Not every caller shows progress.
         let _ = WAITS.try_with(|waits| {
-            let mut waits = waits.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut waits = waits.0.lock();
             waits.retain(|wait| wait.strong_count() > 0);
             waits.push(Arc::downgrade(&wait));
         });
@@ -48,7 +50,7 @@ impl Waits {
 
     /// The note of the newest wait that has lasted: an older one may only wait for that one.
     pub(crate) fn note(&self) -> Option<String> {
-        let waits = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let waits = self.0.lock();
         let lasting = waits.iter().rev().filter_map(Weak::upgrade).find(|wait| wait.since.elapsed() >= REPORT_DELAY);
         lasting.map(|wait| wait.note.clone())
     }

@@ -101,7 +101,7 @@ impl Spec {
     /// Reads a file's text.
     pub(super) fn parse(text: &str, is_json: bool) -> Result<Self, String> {
         let spec: Self = if is_json {
-            orch_lean::json::from_str(text).map_err(|error| error.to_string())?
+            serde_json::from_str(text).map_err(|error| error.to_string())?
         } else {
             serde_saphyr::from_str(text).map_err(|error| error.to_string())?
         };

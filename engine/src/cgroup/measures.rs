@@ -3,8 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use orch_lean::Collect;
-
 use super::group::{collect_procs, number};
 use super::{Cgroup, Stats};
 
@@ -254,7 +252,7 @@ fn read_io_stat(text: &str) -> BTreeMap<String, DeviceIo> {
         };
         Some((device.to_owned(), io))
     };
-    text.lines().filter_map(device).collect_map()
+    text.lines().filter_map(device).collect()
 }
 
 /// v1's blkio files: lines of `8:0 Read 4096`.

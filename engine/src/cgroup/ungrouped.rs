@@ -3,8 +3,6 @@
 use std::collections::BTreeSet;
 use std::os::fd::AsFd;
 
-use orch_lean::Collect;
-
 use crate::identity::{Identity, Stat};
 
 /// The processes in the PID namespace of `first`.
@@ -17,7 +15,7 @@ pub(super) fn processes(first: Identity) -> BTreeSet<i32> {
         (Err(error), true) if error.kind() == std::io::ErrorKind::PermissionDenied => return descendants(first.pid),
         _ => return BTreeSet::new(),
     };
-    all().filter(|pid| namespace(*pid).is_ok_and(|other| other == own)).collect_set()
+    all().filter(|pid| namespace(*pid).is_ok_and(|other| other == own)).collect()
 }
 
 fn all() -> impl Iterator<Item = i32> {
@@ -30,7 +28,7 @@ fn all() -> impl Iterator<Item = i32> {
 
 /// A process and all below it. The first process of a PID namespace adopts its orphans, so this lacks only those of `exec`.
 fn descendants(first: i32) -> BTreeSet<i32> {
-    let children: BTreeSet<(i32, i32)> = all().filter_map(|pid| Some((Stat::of(pid)?.parent, pid))).collect_set();
+    let children: BTreeSet<(i32, i32)> = all().filter_map(|pid| Some((Stat::of(pid)?.parent, pid))).collect();
     let (mut found, mut unseen) = (BTreeSet::new(), vec![first]);
     while let Some(pid) = unseen.pop() {
         if found.insert(pid) {

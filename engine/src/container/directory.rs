@@ -8,7 +8,6 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use orch_lean::Order;
 use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
 
 use crate::config::{ContainerConfig, ContainerId};
@@ -131,7 +130,7 @@ pub(crate) fn scan(containers: &Path) -> io::Result<Found> {
             Err(reason) => found.unreadable.push(Unreadable { id, name: name_in(&path), path, reason }),
         }
     }
-    found.whole.order_by(|a, b| a.1.id.cmp(&b.1.id));
+    found.whole.sort_by(|a, b| a.1.id.cmp(&b.1.id));
     Ok(found)
 }
 
@@ -139,7 +138,7 @@ fn read_config(directory: &Path, id: &ContainerId) -> Result<ContainerConfig, St
     let path = directory.join(CONFIG_FILE);
     let content = duplicate::read(&path).map_err(|e| e.to_string())?;
     let (Content::Whole(text) | Content::Restored(text) | Content::Unconfirmed(text)) = &content;
-    let config = orch_lean::json::from_slice::<ContainerConfig>(text).map_err(|e| e.to_string())?;
+    let config = serde_json::from_slice::<ContainerConfig>(text).map_err(|e| e.to_string())?;
     if config.id != *id {
         return Err(format!("it contains the configuration of {}", config.id));
     }

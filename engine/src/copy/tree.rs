@@ -16,7 +16,6 @@ use nix::sys::stat::{
 };
 use nix::sys::time::TimeSpec;
 use nix::unistd::{Gid, Uid, UnlinkatFlags, linkat, symlinkat, unlinkat};
-use orch_lean::Order;
 
 use super::PATH_ITSELF;
 use crate::owner;
@@ -110,7 +109,7 @@ pub(crate) fn names(directory: &OwnedFd) -> io::Result<Vec<std::ffi::CString>> {
             names.push(entry.file_name().to_owned());
         }
     }
-    names.order();
+    names.sort();
     Ok(names)
 }
 

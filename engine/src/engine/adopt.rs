@@ -2,8 +2,10 @@
 
 use std::path::Path;
 use std::sync::mpsc::sync_channel;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 use super::data_dir::DataDir;
 use super::link::{self, LinkError, ShimLink};
@@ -15,7 +17,6 @@ use crate::container::directory::Found;
 use crate::container::{Phase, directory};
 use crate::image::ImageStore;
 use crate::io_error::IoError;
-use crate::lock::lock;
 use crate::record::{EXIT_FILE, ExitRecord, Loss, RUN_FILE, RunRecord, boot_id, read_json, write_exit};
 use crate::runtime::{Identity, cgroup_root};
 use crate::shim::protocol::{Notice, Request, Running, Target};
@@ -88,7 +89,7 @@ pub(super) fn open(config: EngineConfig) -> Result<Arc<Inner>, EngineError> {
         links: Mutex::default(),
         spawning: Mutex::new(()),
         injecting: Mutex::new(()),
-        volume_use: std::sync::RwLock::default(),
+        volume_use: parking_lot::RwLock::default(),
         removing_group: Mutex::new(()),
         events: event::EventHub::default(),
         trash,
@@ -105,7 +106,7 @@ impl Inner {
     fn adopt(self: &Arc<Self>) -> Result<(), EngineError> {
         for container in self.all() {
             let (run, exit) = records(&container);
-            let mut state = lock(&container.state);
+            let mut state = container.state.lock();
             if let Some(run) = &run {
                 state.public.run(run);
             }
@@ -128,7 +129,7 @@ impl Inner {
                 self.remove_later(&container);
                 continue;
             }
-            let adopted = lock(&container.state).link.is_some();
+            let adopted = container.state.lock().link.is_some();
             if !adopted && container.state().phase.is_alive() {
                 self.record_loss(&container, Loss::ShimGone);
             }
@@ -146,7 +147,7 @@ impl Inner {
         let group = name.split_once('@').map_or(name, |(group, _)| group);
         let (link, running) = self.open_link(group, name, socket, None)?;
         for Running { container: id, run } in running {
-            let known = lock(&self.containers).by_id.get(&crate::config::ContainerId(id.clone())).cloned();
+            let known = self.containers.lock().by_id.get(&crate::config::ContainerId(id.clone())).cloned();
             let Some(container) = known else {
                 if self.is_unreadable(&id) {
                     tracing::warn!(
@@ -161,7 +162,7 @@ impl Inner {
                 continue;
             };
             let frozen = self.cgroup(&container).is_ok_and(|group| group.is_frozen());
-            let mut state = lock(&container.state);
+            let mut state = container.state.lock();
             // The container may have exited after the shim replied: then the notice arrived first.
             if state.reported_exit.as_ref().is_some_and(|exit| exit.is_exit_of(&run)) {
                 continue;
@@ -205,7 +206,7 @@ impl Inner {
             }
         };
         let (link, running) = ShimLink::open(group, path, socket, child, on_notice, on_end)?;
-        lock(&self.links).insert(name.to_owned(), Arc::clone(&link));
+        self.links.lock().insert(name.to_owned(), Arc::clone(&link));
         Ok((link, running))
     }
 
@@ -213,11 +214,11 @@ impl Inner {
     pub(super) fn link(self: &Arc<Self>, config: &crate::config::ContainerConfig) -> Result<Arc<ShimLink>, LinkError> {
         let group = config.group.as_str();
         let name = link::socket_name(group, config.shim);
-        if let Some(link) = lock(&self.links).get(&name).filter(|link| !link.is_ended()) {
+        if let Some(link) = self.links.lock().get(&name).filter(|link| !link.is_ended()) {
             return Ok(Arc::clone(link));
         }
-        let _one_at_a_time = lock(&self.spawning);
-        if let Some(link) = lock(&self.links).get(&name).filter(|link| !link.is_ended()) {
+        let _one_at_a_time = self.spawning.lock();
+        if let Some(link) = self.links.lock().get(&name).filter(|link| !link.is_ended()) {
             return Ok(Arc::clone(link));
         }
         let directory = self.config.run_dir.join("shim");
@@ -237,7 +238,7 @@ impl Inner {
     fn exited(self: &Arc<Self>, id: &crate::config::ContainerId, exit: &ExitRecord) {
         let Ok(container) = self.container(id) else { return };
         {
-            let mut state = lock(&container.state);
+            let mut state = container.state.lock();
             state.reported_exit = Some(exit.clone());
             if (state.public.pid, state.public.start_time) != (exit.pid, exit.start_time) {
                 // The reply to its start has not been processed yet.
@@ -280,9 +281,9 @@ impl Inner {
 
     /// A shim connection has closed: the containers of that shim are lost.
     fn link_ended(self: &Arc<Self>, link: &Arc<ShimLink>) {
-        lock(&self.links).retain(|_, known| !Arc::ptr_eq(known, link));
+        self.links.lock().retain(|_, known| !Arc::ptr_eq(known, link));
         for container in self.all() {
-            let mine = lock(&container.state).link.as_ref().is_some_and(|its| Arc::ptr_eq(its, link));
+            let mine = container.state.lock().link.as_ref().is_some_and(|its| Arc::ptr_eq(its, link));
             if mine {
                 self.record_loss(&container, Loss::ShimKilled);
             }
@@ -328,7 +329,7 @@ impl Inner {
         };
         self.remove_group(container);
         {
-            let mut state = lock(&container.state);
+            let mut state = container.state.lock();
             if !state.public.phase.is_alive() {
                 return;
             }
@@ -360,9 +361,9 @@ impl Inner {
     /// Removes a container's cgroup. A live shim removes the parents.
     pub(super) fn remove_group(&self, container: &Container) {
         let group = container.config().group.clone();
-        let watched = lock(&self.links).values().any(|link| link.is_of(&group) && !link.is_ended());
+        let watched = self.links.lock().values().any(|link| link.is_of(&group) && !link.is_ended());
         let remove_at_once = |cgroup: &Cgroup| {
-            let _turn = lock(&self.removing_group);
+            let _turn = self.removing_group.lock();
             cgroup.remove_at_once()
         };
         let remove = |cgroup: Cgroup| match watched {

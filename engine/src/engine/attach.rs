@@ -4,14 +4,15 @@ use std::io;
 use std::net::Shutdown;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::net::UnixStream;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use super::link::LinkError;
 use super::{Engine, EngineError};
 use crate::config::ContainerId;
 use crate::container::Phase;
-use crate::lock::lock;
 use crate::logs::Stream;
 use crate::shim::frame::{FrameError, Outgoing, Reader};
 use crate::shim::protocol::{Message, Notice, Reply, Request, VERSION};
@@ -141,7 +142,7 @@ impl AttachInput {
     }
 
     fn send(&self, request: Request) -> Result<(), AttachError> {
-        let _one_at_a_time = lock(&self.sending);
+        let _one_at_a_time = self.sending.lock();
         let frame = Outgoing::new(VERSION, &Message::Request(0, request), Vec::new());
         frame.and_then(|mut frame| frame.send(self.socket.as_fd())).map(|_| ()).map_err(AttachError::Broken)
     }
@@ -196,7 +197,7 @@ impl Engine {
     /// `Conflict` when it runs without a terminal.
     pub fn resize(&self, id: &ContainerId, rows: u16, columns: u16) -> Result<(), EngineError> {
         let container = self.inner.container(id)?;
-        lock(&container.state).terminal_size = Some((rows, columns));
+        container.state.lock().terminal_size = Some((rows, columns));
         let Ok(link) = container.running_link("set the size of its terminal") else { return Ok(()) };
         match link.call(Request::Resize { container: id.0.clone(), rows, columns }, Vec::new()) {
             Ok(_) => Ok(()),

@@ -8,7 +8,6 @@ use super::{Container, Engine, EngineError, Inner};
 use crate::config::ContainerId;
 use crate::copy::{CopyError, CopyIn, CopyOut, PathStat, extract, owner, pack};
 use crate::identity::Identity;
-use crate::lock::lock;
 use crate::root::Root;
 
 impl Engine {
@@ -66,7 +65,7 @@ impl Engine {
     ) -> Result<(), EngineError> {
         let container = self.inner.container(id)?;
         self.inner.wait_for_snapshots(&container);
-        let _copying = container.copying.read().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let _copying = container.copying.read();
         let copied = self.inner.with_root(&container, |root| {
             let host = |source| CopyError::Host(source);
             let _as_root = root.ids().map(owner::CreatesAsRoot::of).transpose().map_err(host)?;
@@ -107,7 +106,7 @@ impl Inner {
         work: impl FnOnce(&Root) -> Result<T, CopyError>,
     ) -> Result<T, CopyError> {
         let failed = |source| CopyError::Root { container: container.name(), source };
-        let operation = lock(&container.operation);
+        let operation = container.operation.lock();
         let state = container.state();
         if state.phase.is_alive() {
             drop(operation);

@@ -1,12 +1,13 @@
 //! Events of this host, sent to all subscribers.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Condvar, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
+
+use parking_lot::{Condvar, Mutex};
 
 use crate::clock::now;
 use crate::config::ContainerId;
-use crate::lock::lock;
 
 /// Events queued for a slow subscriber: five hundred containers may start and exit at once. One that falls further behind receives
 /// `Lagged` and must read the state instead.
@@ -76,9 +77,9 @@ pub(crate) struct EventHub {
 impl EventHub {
     pub(crate) fn send(&self, container: &ContainerId, name: &str, kind: EventKind) {
         let event = Event { time: now(), container: container.clone(), name: name.to_owned(), kind };
-        lock(&self.listeners).retain(|listener| {
+        self.listeners.lock().retain(|listener| {
             let Some(channel) = listener.upgrade() else { return false };
-            let mut queue = lock(&channel.queue);
+            let mut queue = channel.queue.lock();
             if queue.events.len() >= MAX_QUEUED_EVENTS {
                 queue.events.clear();
                 queue.lagged = true;
@@ -91,15 +92,15 @@ impl EventHub {
 
     pub(crate) fn subscribe(&self) -> EventReceiver {
         let channel = Arc::new(Channel::default());
-        lock(&self.listeners).push(Arc::downgrade(&channel));
+        self.listeners.lock().push(Arc::downgrade(&channel));
         EventReceiver { channel }
     }
 }
 
 impl Drop for EventHub {
     fn drop(&mut self) {
-        for channel in lock(&self.listeners).iter().filter_map(Weak::upgrade) {
-            lock(&channel.queue).closed = true;
+        for channel in self.listeners.lock().iter().filter_map(Weak::upgrade) {
+            channel.queue.lock().closed = true;
             channel.filled.notify_all();
         }
     }
@@ -129,7 +130,7 @@ impl EventReceiver {
     /// `true` when the engine is closed, `false` on timeout.
     pub fn receive_within(&self, wait: Duration) -> Result<Event, bool> {
         let deadline = Instant::now() + wait;
-        let mut queue = lock(&self.channel.queue);
+        let mut queue = self.channel.queue.lock();
         loop {
             if std::mem::take(&mut queue.lagged) {
                 let container = ContainerId(String::new());
@@ -142,7 +143,7 @@ impl EventReceiver {
             if queue.closed || left.is_zero() {
                 return Err(queue.closed);
             }
-            queue = self.channel.filled.wait_timeout(queue, left).unwrap_or_else(std::sync::PoisonError::into_inner).0;
+            self.channel.filled.wait_for(&mut queue, left);
         }
     }
 }

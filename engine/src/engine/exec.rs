@@ -8,7 +8,6 @@ use super::link::{ExecExit, LinkError, ShimLink};
 use super::{Engine, EngineError};
 use crate::config::{ContainerId, ProcessConfig};
 use crate::container::Phase;
-use crate::lock::lock;
 use crate::runtime::{self, Identity, RunningContainer};
 use crate::shim::protocol::{self, Reply, Request, Target};
 
@@ -50,13 +49,13 @@ impl ExecSession {
     /// Its exit code, 128+N for a signal; waits at most for `limit`. 137 when its shim was lost, which kills it.
     pub fn wait(&self, limit: Option<Duration>) -> Option<i32> {
         let deadline = limit.and_then(|limit| Instant::now().checked_add(limit));
-        let mut code = lock(&self.exit.code);
+        let mut code = self.exit.code.lock();
         while code.is_none() {
             let left = deadline.map_or(Duration::from_secs(3600), |d| d.saturating_duration_since(Instant::now()));
             if left.is_zero() {
                 break;
             }
-            code = self.exit.reported.wait_timeout(code, left).unwrap_or_else(std::sync::PoisonError::into_inner).0;
+            self.exit.reported.wait_for(&mut code, left);
         }
         *code
     }
@@ -84,7 +83,7 @@ impl ExecSession {
 
 impl Drop for ExecSession {
     fn drop(&mut self) {
-        if self.kill_on_drop && lock(&self.exit.code).is_none() {
+        if self.kill_on_drop && self.exit.code.lock().is_none() {
             // The process or the shim may have exited by now, which is fine.
             let _ = self.signal(libc::SIGKILL, true);
         }
@@ -100,7 +99,7 @@ impl Engine {
     /// executed.
     pub fn exec(&self, id: &ContainerId, options: &ExecOptions) -> Result<ExecSession, EngineError> {
         let container = self.inner.container(id)?;
-        let _not_while_freezing = container.freezing.read().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let _not_while_freezing = container.freezing.read();
         let state = container.state();
         if state.phase != Phase::Running {
             let name = container.name();

@@ -12,7 +12,6 @@ use super::Inner;
 use crate::config::{ContainerConfig, ContainerId, InjectedFile, Share};
 use crate::container::directory::{make, remove_tree};
 use crate::io_error::IoError;
-use crate::lock::lock;
 
 /// Default /etc/hosts of a container.
 const DEFAULT_HOSTS: &str = "127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\nfe00::\tip6-localnet\nff00::\tip6-mcastprefix\nff02::1\tip6-allnodes\nff02::2\tip6-allrouters\n";
@@ -116,7 +115,7 @@ impl Inner {
         {
             // A second tmpfs would hide another container's files, and unmounting it meanwhile would send these to the disk. With a
             // directory on it, it stays mounted.
-            let _injecting = lock(&self.injecting);
+            let _injecting = self.injecting.lock();
             ensure_tmpfs(&root)?;
             remove_tree(&directory).map_err(IoError::on("remove", &directory))?;
             make(&directory, 0o710).map_err(IoError::on("create", &directory))?;
@@ -143,7 +142,7 @@ impl Inner {
                 tracing::warn!(path = %directory.display(), error = %e, "failed to remove generated files");
             }
         }
-        let _injecting = lock(&self.injecting);
+        let _injecting = self.injecting.lock();
         let empty = std::fs::read_dir(&root).is_ok_and(|mut entries| entries.next().is_none());
         if empty {
             // EINVAL: the run directory is itself on a tmpfs and nothing is mounted. EBUSY: a process uses the directory; retried at the

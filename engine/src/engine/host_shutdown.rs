@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 use super::link::ShimLink;
 use super::{Engine, Inner};
 use crate::identity::Stat;
-use crate::lock::lock;
 use crate::sys_descriptor::{pidfd_open, pidfd_signal};
 
 /// Poll interval for shims that are exiting.
@@ -20,7 +19,7 @@ impl Engine {
     /// at the latest after `limit`.
     pub fn stop_for_host_shutdown(&self, limit: Duration) {
         let deadline = Instant::now() + limit;
-        let links: Vec<Arc<ShimLink>> = lock(&self.inner.links).values().cloned().collect();
+        let links: Vec<Arc<ShimLink>> = self.inner.links.lock().values().cloned().collect();
         let ending: Vec<_> = links.into_iter().filter(|link| self.inner.terminate(link)).collect();
         while ending.iter().any(|link| !link.is_reaped()) && Instant::now() < deadline {
             std::thread::sleep(SHIM_POLL_INTERVAL);
@@ -32,7 +31,7 @@ impl Inner {
     /// Asks a shim with containers to stop them and exit. It is the parent of its containers.
     fn terminate(&self, link: &Arc<ShimLink>) -> bool {
         let runs_in = |container: &Arc<super::Container>| {
-            let state = lock(&container.state);
+            let state = container.state.lock();
             state.link.as_ref().is_some_and(|its| Arc::ptr_eq(its, link)).then_some(state.public.pid)
         };
         let found = self.all().iter().find_map(runs_in).and_then(Stat::of);

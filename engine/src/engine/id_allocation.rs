@@ -6,7 +6,6 @@
 
 use std::ops::Range;
 
-use orch_lean::Order;
 use sha2::{Digest as _, Sha256};
 
 use super::{Containers, EngineError};
@@ -100,7 +99,7 @@ fn blocks(subuid: &str, subgid: &str) -> Vec<IdRange> {
             }
         }
     }
-    blocks.order_by_key(|ids| ids.first);
+    blocks.sort_by_key(|ids| ids.first);
     // Entries may overlap.
     let mut last = 0;
     blocks.retain(|ids| {

@@ -2,7 +2,7 @@
 
 use std::os::fd::OwnedFd;
 use std::path::Path;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::link::{LinkError, SHIM_EXIT_POLL_INTERVAL, ShimLink};
@@ -13,7 +13,6 @@ use crate::config::{ContainerConfig, ContainerId, ContainerLease, InjectedFile, 
 use crate::container::{ContainerState, Phase, directory};
 use crate::io_error::IoError;
 use crate::lease::HostLease;
-use crate::lock::lock;
 use crate::logs::LogPlan;
 use crate::name::is_valid_name;
 use crate::record::{ExitRecord, Loss, write_exit};
@@ -157,9 +156,9 @@ impl Engine {
     pub fn rename(&self, id: &ContainerId, name: &str) -> Result<(), EngineError> {
         check_name(name)?;
         let container = self.inner.container(id)?;
-        let _operation = lock(&container.operation);
+        let _operation = container.operation.lock();
         let old = {
-            let mut containers = lock(&self.inner.containers);
+            let mut containers = self.inner.containers.lock();
             if containers.names.get(name).is_some_and(|owner| owner != id) {
                 return Err(EngineError::Conflict(format!("the container name {name:?} is already in use")));
             }
@@ -168,7 +167,7 @@ impl Engine {
         };
         let config = Arc::new(ContainerConfig { name: name.to_owned(), ..(*old).clone() });
         let written = directory::rewrite(&container.directory, &config);
-        let mut containers = lock(&self.inner.containers);
+        let mut containers = self.inner.containers.lock();
         if let Err(source) = written {
             if old.name != name {
                 containers.names.remove(name);
@@ -182,13 +181,13 @@ impl Engine {
         if old.name != name {
             containers.names.remove(&old.name);
         }
-        *lock(&container.config) = config;
+        *container.config.lock() = config;
         Ok(())
     }
 
     /// Dismisses shims that run nothing: called when the agent exits because it is idle.
     pub fn retire(&self) {
-        let links: Vec<Arc<ShimLink>> = lock(&self.inner.links).values().cloned().collect();
+        let links: Vec<Arc<ShimLink>> = self.inner.links.lock().values().cloned().collect();
         for link in links {
             self.inner.dismiss(&link);
         }
@@ -199,7 +198,7 @@ impl Container {
     /// Waits until `wanted` accepts the phase, at most for `limit`.
     fn wait(&self, limit: Option<Duration>, wanted: impl Fn(Phase) -> bool) -> ContainerState {
         let deadline = limit.and_then(|limit| Instant::now().checked_add(limit));
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let exit_count = state.exit_count;
         while !wanted(state.public.phase) {
             if state.exit_count != exit_count
@@ -211,7 +210,7 @@ impl Container {
             if left.is_zero() {
                 break;
             }
-            state = self.changed.wait_timeout(state, left).unwrap_or_else(PoisonError::into_inner).0;
+            self.changed.wait_for(&mut state, left);
         }
         state.public.clone()
     }
@@ -236,7 +235,7 @@ impl Inner {
         }
         let (id, name) = (config.id.clone(), config.name.clone());
         {
-            let mut containers = lock(&self.containers);
+            let mut containers = self.containers.lock();
             if containers.by_id.contains_key(&id) {
                 return Err(EngineError::Conflict(format!("the container id {id} is already in use")));
             }
@@ -258,13 +257,13 @@ impl Inner {
         let result = self.create_on_disk(config.clone());
         match result {
             Ok(container) => {
-                lock(&self.containers).pins.insert(id.clone(), pins);
-                lock(&self.containers).by_id.insert(id.clone(), container);
+                self.containers.lock().pins.insert(id.clone(), pins);
+                self.containers.lock().by_id.insert(id.clone(), container);
                 self.events.send(&id, &name, EventKind::Created);
                 Ok(())
             }
             Err(e) => {
-                let mut containers = lock(&self.containers);
+                let mut containers = self.containers.lock();
                 containers.names.remove(&name);
                 containers.release_ids(&config);
                 containers.shims.remove(&config);
@@ -312,7 +311,7 @@ impl Inner {
     ) -> Result<ContainerState, EngineError> {
         let container = self.container(id)?;
         self.wait_for_snapshots(&container);
-        let _operation = lock(&container.operation);
+        let _operation = container.operation.lock();
         let phase = container.state().phase;
         if !matches!(phase, Phase::Created | Phase::Exited) {
             return Err(EngineError::Phase { name: container.name(), phase, wanted: "start it" });
@@ -342,12 +341,12 @@ impl Inner {
         // Retries once, in case the shim exits idle at this very moment.
         for last in [false, true] {
             let link = self.link(config)?;
-            let _starting = link.starting.read().unwrap_or_else(PoisonError::into_inner);
+            let _starting = link.starting.read();
             let directory = std::fs::File::open(&container.directory).map_err(|source| {
                 EngineError::Io(IoError { doing: "open", path: container.directory.clone(), source })
             })?;
             let size = {
-                let mut state = lock(&container.state);
+                let mut state = container.state.lock();
                 state.reported_exit = None;
                 state.terminal_size
             };
@@ -359,7 +358,7 @@ impl Inner {
             match link.call(start, network_ready.into_iter().chain([directory.into()]).collect()) {
                 Ok((Reply::Started { run, times }, _)) => {
                     let has_ended = {
-                        let mut state = lock(&container.state);
+                        let mut state = container.state.lock();
                         state.public.run(&run);
                         let ns = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
                         let (prepare, ask) = (ns(prepared - begun), ns(prepared.elapsed()));
@@ -419,7 +418,7 @@ impl Inner {
         if let Err(e) = written {
             tracing::warn!(container = %container.id, error = %e, "failed to record a failed start");
         }
-        let mut state = lock(&container.state);
+        let mut state = container.state.lock();
         let was_created = state.public.phase == Phase::Created;
         state.public.exit(&exit);
         if was_created {
@@ -435,7 +434,7 @@ impl Inner {
         let container = self.container(id)?;
         if !container.state().phase.is_alive() {
             // A client can see the first output before the start is recorded.
-            drop(lock(&container.operation));
+            drop(container.operation.lock());
         }
         self.signal(&container, signal)?;
         if signal == libc::SIGKILL && container.state().phase == Phase::Paused {
@@ -458,7 +457,7 @@ impl Inner {
 
     fn thaw(&self, container: &Container) -> Result<(), EngineError> {
         self.cgroup(container)?.thaw()?;
-        let mut state = lock(&container.state);
+        let mut state = container.state.lock();
         if state.public.phase == Phase::Paused {
             state.public.phase = Phase::Running;
             drop(state);
@@ -517,7 +516,7 @@ impl Inner {
 
     fn set_paused(&self, id: &ContainerId, paused: bool) -> Result<(), EngineError> {
         let container = self.container(id)?;
-        let _operation = lock(&container.operation);
+        let _operation = container.operation.lock();
         let phase = container.state().phase;
         let (from, to, wanted) = if paused {
             (Phase::Running, Phase::Paused, "pause it")
@@ -528,9 +527,9 @@ impl Inner {
             return Err(EngineError::Phase { name: container.name(), phase, wanted });
         }
         let group = self.cgroup(&container)?;
-        let freezing = container.freezing.write().unwrap_or_else(PoisonError::into_inner);
+        let freezing = container.freezing.write();
         if paused { group.freeze() } else { group.thaw() }?;
-        let mut state = lock(&container.state);
+        let mut state = container.state.lock();
         if state.public.phase != from {
             return Err(EngineError::Phase { name: container.name(), phase: state.public.phase, wanted });
         }
@@ -548,12 +547,12 @@ impl Inner {
         if force && container.state().phase.is_alive() {
             self.force_stop(&container)?;
         }
-        let _operation = lock(&container.operation);
+        let _operation = container.operation.lock();
         if force && container.state().phase.is_alive() {
             self.force_stop(&container)?;
         }
         {
-            let mut state = lock(&container.state);
+            let mut state = container.state.lock();
             match state.public.phase {
                 Phase::Created | Phase::Exited => state.public.phase = Phase::Removing,
                 // Another caller removed it meanwhile.
@@ -570,12 +569,12 @@ impl Inner {
         let discarded = match discarded {
             Ok(path) => path,
             Err(source) => {
-                lock(&container.state).public.phase = Phase::Exited;
+                container.state.lock().public.phase = Phase::Exited;
                 return Err(EngineError::Io(IoError { doing: "remove", path: container.directory.clone(), source }));
             }
         };
         {
-            let mut containers = lock(&self.containers);
+            let mut containers = self.containers.lock();
             containers.by_id.remove(id);
             containers.pins.remove(id);
             containers.release_ids(&config);
@@ -597,17 +596,17 @@ impl Inner {
 
     /// Dismisses the shim of a group that has no containers left.
     fn dismiss_group(&self, group: &str) {
-        if lock(&self.containers).shims.has(group) {
+        if self.containers.lock().shims.has(group) {
             return;
         }
-        let links: Vec<Arc<ShimLink>> = lock(&self.links).values().filter(|link| link.is_of(group)).cloned().collect();
+        let links: Vec<Arc<ShimLink>> = self.links.lock().values().filter(|link| link.is_of(group)).cloned().collect();
         for link in links {
             self.dismiss(&link);
         }
     }
 
     fn dismiss(&self, link: &Arc<ShimLink>) {
-        let _not_while_starting = link.starting.write().unwrap_or_else(PoisonError::into_inner);
+        let _not_while_starting = link.starting.write();
         if link.call(Request::Leave, Vec::new()).is_ok() {
             let deadline = Instant::now() + SHIM_EXIT_TIMEOUT;
             while !link.is_reaped() && Instant::now() < deadline {

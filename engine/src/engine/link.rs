@@ -12,12 +12,13 @@ use std::os::unix::net::{UnixListener, UnixStream};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
-use std::sync::{Arc, Condvar, Mutex, RwLock};
 use std::time::{Duration, Instant};
 
-use crate::lock::lock;
+use parking_lot::{Condvar, Mutex, RwLock};
+
 use crate::shim::frame::{FrameError, Outgoing, Reader};
 use crate::shim::protocol::{Message, Notice, PLAN_FORMAT, Reply, Request, Running, VERSION};
 
@@ -74,7 +75,7 @@ pub(super) struct ExecExit {
 
 impl ExecExit {
     fn report(&self, code: i32) {
-        lock(&self.code).get_or_insert(code);
+        self.code.lock().get_or_insert(code);
         self.reported.notify_all();
     }
 }
@@ -122,8 +123,7 @@ fn socket_group(group: &str) -> String {
         return group.to_owned();
     }
     let digest = sha2::Sha256::digest(group.as_bytes());
-    let hex: String = digest.iter().take(20).map(|byte| format!("{byte:02x}")).collect();
-    format!("#{hex}")
+    format!("#{}", hex::encode(&digest[..20]))
 }
 
 /// A path for a socket in a directory whose own path may be too long for a socket address. The descriptor must outlive its use.
@@ -240,7 +240,7 @@ impl ShimLink {
         loop {
             match reader.next::<Message>(VERSION) {
                 Ok(Some((Message::Reply(number, reply), descriptors))) => {
-                    if let Some(waiting) = lock(&self.waiting).as_mut().and_then(|w| w.remove(&number)) {
+                    if let Some(waiting) = self.waiting.lock().as_mut().and_then(|w| w.remove(&number)) {
                         // The caller may have timed out.
                         let _ = waiting.try_send((reply, descriptors));
                     }
@@ -259,9 +259,9 @@ impl ShimLink {
     fn close(&self) {
         self.ended.store(true, Ordering::Release);
         // The dropped senders wake all waiting callers.
-        *lock(&self.waiting) = None;
+        *self.waiting.lock() = None;
         let _ = self.socket.shutdown(std::net::Shutdown::Both);
-        if let Some(mut child) = lock(&self.child).take() {
+        if let Some(mut child) = self.child.lock().take() {
             // The shim has closed its socket: it is dead or about to exit. After a malformed frame it may still be alive; then it is
             // killed, because its containers can no longer be monitored.
             let deadline = Instant::now() + Duration::from_secs(1);
@@ -274,7 +274,7 @@ impl ShimLink {
                 std::thread::sleep(SHIM_EXIT_POLL_INTERVAL);
             }
         }
-        for exit in std::mem::take(&mut *lock(&self.execs)).into_values() {
+        for exit in std::mem::take(&mut *self.execs.lock()).into_values() {
             // Processes of a dead shim are killed: as by SIGKILL.
             exit.report(137);
         }
@@ -288,18 +288,18 @@ impl ShimLink {
 
     /// Registers an exec before it is started, so that its exit is not missed.
     pub(crate) fn expect_exec(&self, number: u64, exit: Arc<ExecExit>) {
-        lock(&self.execs).insert(number, exit);
+        self.execs.lock().insert(number, exit);
         if self.is_ended() {
             self.exec_exited(number, 137);
         }
     }
 
     pub(crate) fn forget_exec(&self, number: u64) {
-        lock(&self.execs).remove(&number);
+        self.execs.lock().remove(&number);
     }
 
     pub(crate) fn exec_exited(&self, number: u64, code: i32) {
-        if let Some(exit) = lock(&self.execs).remove(&number) {
+        if let Some(exit) = self.execs.lock().remove(&number) {
             exit.report(code);
         }
     }
@@ -329,7 +329,7 @@ impl ShimLink {
     /// Closes the connection; the shim keeps running.
     pub(crate) fn disconnect(&self) {
         // The shim stays a child of this process but is not waited for: it outlives the agent.
-        drop(lock(&self.child).take());
+        drop(self.child.lock().take());
         let _ = self.socket.shutdown(std::net::Shutdown::Both);
     }
 
@@ -339,12 +339,12 @@ impl ShimLink {
         let frame = Outgoing::new(VERSION, &Message::Request(number, request), descriptors);
         let mut frame = frame.map_err(|source| LinkError::Frame { group: self.group.clone(), source })?;
         let (sender, receiver) = sync_channel(1);
-        match lock(&self.waiting).as_mut() {
+        match self.waiting.lock().as_mut() {
             Some(waiting) => waiting.insert(number, sender),
             None => return Err(self.gone()),
         };
         let sent = {
-            let _one_at_a_time = lock(&self.sending);
+            let _one_at_a_time = self.sending.lock();
             frame.send(self.socket.as_fd())
         };
         drop(frame);

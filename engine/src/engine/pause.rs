@@ -8,14 +8,14 @@ use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::Ordering;
-use std::sync::{Condvar, Mutex, PoisonError, TryLockError, TryLockResult};
 use std::time::{Duration, Instant};
+
+use parking_lot::{Condvar, Mutex};
 
 use super::{Container, Engine};
 use crate::cgroup::{Cgroup, stop};
 use crate::config::{ContainerConfig, MountKind};
 use crate::container::Phase;
-use crate::lock::lock;
 use crate::shim::pause_guard::GUARD_ARGUMENT;
 use crate::snapshot::SnapshotError;
 
@@ -35,8 +35,7 @@ pub(crate) struct HeldVolumes {
 impl HeldVolumes {
     /// Waits until a volume is not held.
     pub(crate) fn wait_for(&self, is_needed: impl Fn(&str) -> bool) {
-        let waited = self.released.wait_while(lock(&self.counts), |held| held.keys().any(|name| is_needed(name)));
-        drop(waited.unwrap_or_else(PoisonError::into_inner));
+        self.released.wait_while(&mut self.counts.lock(), |held| held.keys().any(|name| is_needed(name)));
     }
 }
 
@@ -54,7 +53,7 @@ pub(super) struct Pause<'p> {
 
 impl Drop for Pause<'_> {
     fn drop(&mut self) {
-        let mut counts = lock(&self.held.counts);
+        let mut counts = self.held.counts.lock();
         for volume in self.volumes {
             counts.entry((*volume).to_owned()).and_modify(|count| *count -= 1);
         }
@@ -90,20 +89,13 @@ fn refused(container: &Container, why: &dyn std::fmt::Display) -> SnapshotError 
     SnapshotError::Pause { container: container.name(), why: why.to_string() }
 }
 
-/// Takes a lock of a container, or gives up.
-fn acquire<G>(
-    container: &Container,
-    until: Instant,
-    mut try_lock: impl FnMut() -> TryLockResult<G>,
-) -> Result<G, SnapshotError> {
+/// Takes a lock of a container, or gives up. It polls, because a queued writer would block all readers.
+fn acquire<G>(container: &Container, until: Instant, try_lock: impl Fn() -> Option<G>) -> Result<G, SnapshotError> {
     loop {
         match try_lock() {
-            Ok(guard) => return Ok(guard),
-            Err(TryLockError::Poisoned(poisoned)) => return Ok(poisoned.into_inner()),
-            Err(TryLockError::WouldBlock) if Instant::now() < until => std::thread::sleep(BUSY_POLL_INTERVAL),
-            Err(TryLockError::WouldBlock) => {
-                return Err(refused(container, &"it is being started, removed or copied into"));
-            }
+            Some(guard) => return Ok(guard),
+            None if Instant::now() < until => std::thread::sleep(BUSY_POLL_INTERVAL),
+            None => return Err(refused(container, &"it is being started, removed or copied into")),
         }
     }
 }
@@ -118,7 +110,7 @@ impl Pause<'_> {
     ) -> Result<Duration, SnapshotError> {
         let inner = &engine.inner;
         // First, so that a container that is created after the following list does not start.
-        let mut counts = lock(&inner.held_volumes.counts);
+        let mut counts = inner.held_volumes.counts.lock();
         volumes.iter().for_each(|volume| *counts.entry((*volume).to_owned()).or_default() += 1);
         drop(counts);
         let _held = Pause { held: &inner.held_volumes, volumes };

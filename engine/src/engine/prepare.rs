@@ -3,8 +3,6 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use orch_lean::Collect;
-
 use super::files::chown_to_user;
 use super::{Container, EngineError, FilesError, Inner, PartError};
 use crate::cdi::Registry;
@@ -135,7 +133,7 @@ impl Inner {
             let state = self.container(id).ok()?.state();
             state.phase.is_alive().then(|| (id.clone(), Identity { pid: state.pid, start_time: state.start_time }))
         })
-        .collect_map()
+        .collect()
     }
 }
 

@@ -1,7 +1,5 @@
 //! Unmounts the file systems of volumes that are no longer in use.
 
-use std::sync::TryLockError;
-
 use super::{Engine, Inner};
 use crate::config::MountKind;
 
@@ -23,7 +21,7 @@ impl Inner {
             let config = container.config();
             let mounts =
                 config.mounts.iter().any(|it| matches!(&it.kind, MountKind::Volume { name: its, .. } if its == name));
-            let busy = || matches!(container.operation.try_lock(), Err(TryLockError::WouldBlock));
+            let busy = || container.operation.is_locked();
             (mounts && (busy() || container.state().phase.is_alive())).then(|| config.name.clone())
         })
     }

@@ -7,7 +7,6 @@ use crate::cgroup;
 use crate::config::{ContainerConfig, ContainerId, Resources};
 use crate::container::directory;
 use crate::io_error::IoError;
-use crate::lock::lock;
 
 impl Engine {
     /// Replaces the limits of a container. Those of a running one hold at once.
@@ -16,7 +15,7 @@ impl Engine {
     /// When the kernel refuses them, for example less memory than is used, or the configuration cannot be written.
     pub fn set_resources(&self, id: &ContainerId, resources: Resources) -> Result<(), EngineError> {
         let container = self.inner.container(id)?;
-        let _operation = lock(&container.operation);
+        let _operation = container.operation.lock();
         if container.state().phase.is_alive() {
             let settings = cgroup::settings(&resources, &self.inner.layout)?;
             self.inner.cgroup(&container)?.apply(&settings)?;
@@ -24,7 +23,7 @@ impl Engine {
         let config = Arc::new(ContainerConfig { resources, ..(*container.config()).clone() });
         directory::rewrite(&container.directory, &config)
             .map_err(IoError::on("write the configuration in", &container.directory))?;
-        *lock(&container.config) = config;
+        *container.config.lock() = config;
         Ok(())
     }
 }

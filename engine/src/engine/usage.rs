@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::sync::{PoisonError, RwLockReadGuard};
+
+use parking_lot::RwLockReadGuard;
 
 use super::{ContainerInfo, Engine, EngineError, Inner};
 use crate::config::{ContainerConfig, ContainerId, MountKind};
@@ -100,7 +101,7 @@ impl Engine {
     /// # Errors
     /// When they cannot be renamed.
     pub fn exchange_anonymous_volumes(&self, one: &str, other: &str) -> Result<(), EngineError> {
-        let _no_new_users = self.inner.volume_use.write().unwrap_or_else(PoisonError::into_inner);
+        let _no_new_users = self.inner.volume_use.write();
         let is_unused = [one, other].iter().all(|name| self.inner.volume_users(name).is_empty());
         if is_unused && self.volumes().is_anonymous(one) {
             self.volumes().exchange(one, other)?;
@@ -164,12 +165,12 @@ impl Inner {
     /// Keeps the volumes of a new container from being removed until it counts as their user.
     pub(super) fn protect_volumes(&self, config: &ContainerConfig) -> Option<RwLockReadGuard<'_, ()>> {
         let has_volumes = config.mounts.iter().any(|mount| matches!(mount.kind, MountKind::Volume { .. }));
-        has_volumes.then(|| self.volume_use.read().unwrap_or_else(PoisonError::into_inner))
+        has_volumes.then(|| self.volume_use.read())
     }
 
     /// Removes a volume, or returns the containers that mount it.
     pub(super) fn discard_unused_volume(&self, name: &str, why: &Removal) -> Result<Vec<ContainerInfo>, EngineError> {
-        let no_new_users = self.volume_use.write().unwrap_or_else(PoisonError::into_inner);
+        let no_new_users = self.volume_use.write();
         let users = self.volume_users(name);
         if !users.is_empty() {
             return Ok(users);

@@ -9,9 +9,10 @@ use std::fs::File;
 use std::io::{self, BufWriter};
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use orch_oci::{Compression, Descriptor, Digest, History, ImageConfig, ImageDocument, Platform, RootFs};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::blobs::AT_REST_LEVEL;
@@ -23,7 +24,6 @@ use super::layer_tar::{Writing, write_layer};
 use super::layers::{LayerDraft, Layers};
 use super::unpack::{copy_directory, hides_all_below};
 use super::{Image, ImageStore, Reference};
-use crate::lock::lock;
 use crate::owner;
 
 /// Tar entries are small, zstd wants large pieces.
@@ -103,13 +103,13 @@ impl NewLayer {
 impl Hold {
     /// Keeps these layers, too.
     pub fn add(&self, layers: &[BuiltLayer]) {
-        lock(&self.held).entry(self.number).or_default().push(layers.to_vec());
+        self.held.lock().entry(self.number).or_default().push(layers.to_vec());
     }
 }
 
 impl Drop for Hold {
     fn drop(&mut self) {
-        lock(&self.held).remove(&self.number);
+        self.held.lock().remove(&self.number);
         // Not earlier: each further step would wait for the disk.
         self.layers.sync_later();
     }
@@ -118,7 +118,7 @@ impl Drop for Hold {
 impl ImageStore {
     /// Creates a hold, which protects layers from removal until it is dropped.
     pub fn hold_layers(&self) -> Hold {
-        let mut held = lock(&self.held);
+        let mut held = self.held.lock();
         let number = held.last_key_value().map_or(0, |(last, _)| last + 1);
         held.insert(number, Vec::new());
         drop(held);

@@ -1,8 +1,10 @@
 //! The transfer of one blob into the store.
 
 use std::io::{self, BufReader, Read, Write};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 use super::blobs::{BlobWriter, FreshBlob};
 use super::growing::{Growth, growing};
@@ -10,7 +12,6 @@ use super::offer::MissingContent;
 use super::pipeline::{Order, Pipeline, Place, Ticket};
 use super::transit::Transit;
 use super::{Digest, ImageStore};
-use crate::lock::lock;
 
 /// Interval at which a transfer extends the deadline of its image: far shorter than needed.
 const DEADLINE_EXTENSION_INTERVAL: Duration = Duration::from_secs(60);
@@ -55,7 +56,7 @@ impl Claim {
 
 impl Drop for Claim {
     fn drop(&mut self) {
-        lock(&self.transit).claimed.remove(&self.digest);
+        self.transit.lock().claimed.remove(&self.digest);
     }
 }
 
@@ -147,7 +148,7 @@ impl BlobTransfer {
             self.growth.reached(self.writer.length());
             self.unpack();
             if self.last_extension.elapsed() > DEADLINE_EXTENSION_INTERVAL {
-                lock(&self.transit).extend_deadline(self.missing.digest);
+                self.transit.lock().extend_deadline(self.missing.digest);
                 self.last_extension = Instant::now();
             }
         }

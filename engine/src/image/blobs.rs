@@ -10,11 +10,11 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
 use orch_oci::{Digest, Hasher};
+use parking_lot::Mutex;
 
 use super::disk::{Disk, DiskFile};
 
@@ -195,7 +195,7 @@ impl Blobs {
 
     /// Records that an image is in use: sets the modification time of its configuration. Not synced.
     pub(crate) fn mark_used(&self, id: Digest) {
-        let mut marked = crate::lock::lock(&self.marked);
+        let mut marked = self.marked.lock();
         if marked.is_some_and(|(last, at)| last == id && at.elapsed() < MARK_INTERVAL) {
             return;
         }

@@ -10,18 +10,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, SystemTime};
 
-use orch_lean::Order;
 use orch_oci::Digest;
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
 use super::assembly::BuiltLayer;
 use super::disk::Disk;
 use super::error::store;
 use super::{ImageError, ImageStore};
-use crate::lock::lock;
 
 /// An entry of the build cache: the result of one step.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -72,7 +70,7 @@ impl BuildCache {
         for entry in std::fs::read_dir(&directory)? {
             let entry = entry?;
             let key = entry.file_name().to_str().and_then(Digest::from_hex);
-            let result = std::fs::read(entry.path()).ok().and_then(|text| orch_lean::json::from_slice(&text).ok());
+            let result = std::fs::read(entry.path()).ok().and_then(|text| serde_json::from_slice(&text).ok());
             match (key, result) {
                 (Some(key), Some(result)) => drop(known.insert(key, (result, entry.metadata()?.modified()?))),
                 _ => disk.remove_file(&entry.path())?,
@@ -82,7 +80,7 @@ impl BuildCache {
     }
 
     fn known(&self) -> MutexGuard<'_, BTreeMap<Digest, (CacheEntry, SystemTime)>> {
-        lock(&self.known)
+        self.known.lock()
     }
 
     /// Layers of all results.
@@ -97,7 +95,7 @@ impl BuildCache {
 
 /// The entries to remove so that the rest use at most this many bytes. A layer of several entries counts once.
 fn surplus(mut steps: Vec<RecordedEntry>, most: u64) -> Vec<Digest> {
-    steps.order_by_key(|step| std::cmp::Reverse((step.used, step.key)));
+    steps.sort_by_key(|step| std::cmp::Reverse((step.used, step.key)));
     let mut seen = BTreeSet::new();
     let mut total = 0_u64;
     let mut is_surplus = |step: &RecordedEntry| {

@@ -12,7 +12,6 @@
 
 use std::collections::BTreeSet;
 
-use orch_lean::Order;
 use orch_oci::Digest;
 
 use super::disk_space::DiskSpace;
@@ -72,7 +71,7 @@ fn removable(images: &[Candidate], now: u64) -> Vec<Digest> {
         !is_needed && (image.is_in_registry || image.is_leftover) && idle(image) >= UNNAMED_IDLE_MS
     };
     let mut found: Vec<&Candidate> = images.iter().filter(may_go).collect();
-    found.order_by_key(|image| (image.last_use, image.id));
+    found.sort_by_key(|image| (image.last_use, image.id));
     found.into_iter().map(|image| image.id).collect()
 }
 
@@ -92,7 +91,7 @@ impl ImageStore {
         let in_use = self.transit().wanted();
         let mut parts = self.blobs.parts().map_err(failed)?;
         parts.retain(|part| !in_use.contains(&part.digest));
-        parts.order_by_key(|part| part.written);
+        parts.sort_by_key(|part| part.written);
         for part in parts {
             self.disk.remove_file(&part.path).map_err(failed)?;
             cleared.parts += 1;

@@ -3,10 +3,10 @@
 use std::fs::File;
 use std::io::{self, Read};
 use std::os::unix::fs::FileExt;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
-use crate::lock::lock;
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 /// A reader that waits longer for more data gives up, so that stalled transfers do not occupy threads.
 const STALLED_TIMEOUT: Duration = Duration::from_secs(5);
@@ -32,7 +32,7 @@ struct Shared {
 
 impl Shared {
     fn length(&self) -> MutexGuard<'_, Length> {
-        lock(&self.length)
+        self.length.lock()
     }
 }
 
@@ -82,9 +82,7 @@ impl Read for GrowingFile {
                 Some(End::Abandoned) => return Err(io::Error::other("the transfer ended early")),
                 None => {}
             }
-            let (next, timeout) =
-                self.shared.changed.wait_timeout(length, STALLED_TIMEOUT).unwrap_or_else(PoisonError::into_inner);
-            length = next;
+            let timeout = self.shared.changed.wait_for(&mut length, STALLED_TIMEOUT);
             if timeout.timed_out() && length.bytes <= self.at && length.end.is_none() {
                 return Err(io::ErrorKind::TimedOut.into());
             }

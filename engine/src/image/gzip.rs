@@ -5,10 +5,9 @@
 //! version of the compressor, or another processor, may produce other bytes.
 
 use std::io::{self, Read, Write};
-use std::sync::{Condvar, Mutex, PoisonError};
 
-use crate::lock::lock;
 use flate2::{Compression, GzBuilder};
+use parking_lot::{Condvar, Mutex};
 
 /// To be increased whenever the output for the same layer changes: another part size, level or compressor. Remembered digests of other
 /// forms are ignored.
@@ -54,13 +53,13 @@ fn compress_by<W: Write + Send>(
         for _ in 0..threads.max(1) {
             scope.spawn(|| {
                 if let Err(error) = members(member_bytes, &input, &output, &written) {
-                    lock(&output).error.get_or_insert(error);
+                    output.lock().error.get_or_insert(error);
                 }
                 written.notify_all();
             });
         }
     });
-    let output = output.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let output = output.into_inner();
     output.error.map_or(Ok(output.target), Err)
 }
 
@@ -74,7 +73,7 @@ fn members<R: Read, W: Write>(
     let mut piece = Vec::with_capacity(member_bytes);
     loop {
         let number = {
-            let mut input = lock(input);
+            let mut input = input.lock();
             piece.clear();
             if !input.ended {
                 // A part that cannot be read leaves a gap in the order: the other threads must not wait for it.
@@ -93,9 +92,9 @@ fn members<R: Read, W: Write>(
         let mut encoder = GzBuilder::new().write(Vec::with_capacity(member_bytes / 2), Compression::new(GZIP_LEVEL));
         encoder.write_all(&piece)?;
         let member = encoder.finish()?;
-        let mut output = lock(output);
+        let mut output = output.lock();
         while output.next != number && output.error.is_none() {
-            output = written.wait(output).unwrap_or_else(PoisonError::into_inner);
+            written.wait(&mut output);
         }
         if output.error.is_some() {
             return Ok(());

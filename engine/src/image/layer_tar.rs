@@ -16,7 +16,6 @@ use nix::errno::Errno;
 use nix::fcntl::{AtFlags, OFlag, openat, readlinkat};
 use nix::sys::stat::{FileStat, Mode, SFlag, UtimensatFlags, fstatat, utimensat};
 use nix::sys::time::TimeSpec;
-use orch_lean::Order;
 use tar::{Builder, EntryType, Header};
 
 use super::unpack::{Unpacked, is_kept};
@@ -197,7 +196,7 @@ impl<W: Write> Writer<W> {
         if found.is_empty() {
             return Ok(());
         }
-        found.order();
+        found.sort();
         self.builder.append_pax_extensions(found.iter().map(|(name, value)| (name.as_str(), value.as_slice())))
     }
 
@@ -233,6 +232,6 @@ fn names(directory: &OwnedFd) -> io::Result<Vec<OsString>> {
             names.push(OsStr::from_bytes(name).to_owned());
         }
     }
-    names.order();
+    names.sort();
     Ok(names)
 }

@@ -9,16 +9,16 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::JoinHandle;
 
 use orch_oci::Digest;
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
 use super::disk::Disk;
 use super::unpack::Unpacked;
-use crate::lock::lock;
 
 /// Hex digits of the chain id in a directory's name. Short names keep a mount's option string below one page for a hundred layers; the
 /// whole chain id is in `layer.json` and compared, in case two chains collide in 128 bits.
@@ -84,7 +84,7 @@ impl Layers {
 
     fn unsynced(&self) -> MutexGuard<'_, Unsynced> {
         // A plain map: a panic elsewhere cannot have left it inconsistent.
-        lock(&self.unsynced)
+        self.unsynced.lock()
     }
 
     pub(crate) fn directory(&self) -> &Path {
@@ -108,7 +108,7 @@ impl Layers {
 
     /// The record in a layer's directory; `None` if a power cut may have damaged the layer.
     fn read_record(&self, home: &Path) -> Option<LayerRecord> {
-        let record: LayerRecord = orch_lean::json::from_slice(&std::fs::read(home.join(LAYER_FILE)).ok()?).ok()?;
+        let record: LayerRecord = serde_json::from_slice(&std::fs::read(home.join(LAYER_FILE)).ok()?).ok()?;
         let is_whole = record.unsynced_boot.as_deref().is_none_or(|boot| boot == self.disk.boot());
         is_whole.then_some(record)
     }

@@ -9,16 +9,16 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use orch_oci::{BlobSource, Compression, Descriptor, Digest, Hasher, Manifest, Packed, PackedBlob, media};
+use parking_lot::Mutex;
 use serde_json::Value;
 
 use super::assembly::BuiltLayer;
 use super::blobs::{AT_REST_LEVEL, decoded};
 use super::refs::{GzipForm, Refs};
 use super::{ImageError, ImageStore, MAX_DOCUMENT_BYTES, find, gzip, store};
-use crate::lock::lock;
 
 /// Compression of plain layers for a registry.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -139,7 +139,7 @@ impl ImageStore {
                 (true, PushCompression::Zstd) => layer.zstd(&stored)?,
                 (true, PushCompression::Gzip) => {
                     let known = refs.images.values().find_map(|record| record.gzip.get(&stored.digest));
-                    let is_outdated = lock(&self.outdated_gzip).contains(&stored.digest);
+                    let is_outdated = self.outdated_gzip.lock().contains(&stored.digest);
                     match known.filter(|known| known.form == gzip::GZIP_FORM && !is_outdated) {
                         Some(known) => {
                             let descriptor = described(&stored, media::LAYER_GZIP, known.digest, known.size);
@@ -186,7 +186,7 @@ impl ImageStore {
             record.gzip.extend(fresh);
         }
         self.write_refs(&mut state, refs)?;
-        lock(&self.outdated_gzip).retain(|digest| !renewed.contains(digest));
+        self.outdated_gzip.lock().retain(|digest| !renewed.contains(digest));
         Ok(())
     }
 
@@ -255,13 +255,13 @@ impl BlobSource for Content {
         let file = match self {
             Content::File(file) => Arc::clone(file),
             Content::Gzip { layer, expected, compressed, outdated } => {
-                let mut compressed = lock(compressed);
+                let mut compressed = compressed.lock();
                 match &*compressed {
                     Some(file) => Arc::clone(file),
                     None => {
                         let (file, digest, _) = layer.gzip()?;
                         if digest != *expected {
-                            lock(outdated).insert(layer.digest);
+                            outdated.lock().insert(layer.digest);
                             let text = "the layer's compressed form has changed: push the image again";
                             return Err(io::Error::other(text));
                         }

@@ -12,9 +12,10 @@
 use std::collections::VecDeque;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use orch_oci::Digest;
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::blobs::decoded;
 use super::disk::Disk;
@@ -22,7 +23,6 @@ use super::growing::GrowingFile;
 use super::layers::{LayerDraft, Layers};
 use super::stream::{inflate_layer, read_ahead};
 use super::unpack::{Assumed, UnpackLimits, Unpacked, unpack, unpack_without_lowers};
-use crate::lock::lock;
 
 /// Layers that are unpacked at once: more would only compete for the disk.
 const MAX_WORKERS: usize = 4;
@@ -70,7 +70,7 @@ struct Work {
 
 impl Work {
     fn stage(&self) -> MutexGuard<'_, Stage> {
-        lock(&self.stage)
+        self.stage.lock()
     }
 
     /// Starts the work, unless it was cancelled meanwhile.
@@ -101,7 +101,7 @@ pub(super) struct Pipeline(Arc<Mutex<Queue>>);
 
 impl Pipeline {
     fn queue(&self) -> MutexGuard<'_, Queue> {
-        lock(&self.0)
+        self.0.lock()
     }
 
     pub(super) fn submit(&self, order: Order) -> Ticket {
@@ -162,7 +162,7 @@ impl Ticket {
                 Stage::Done(early) => return early,
                 Stage::Running => {
                     *stage = Stage::Running;
-                    stage = self.0.done.wait(stage).unwrap_or_else(PoisonError::into_inner);
+                    self.0.done.wait(&mut stage);
                 }
             }
         }

@@ -11,8 +11,10 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::SystemTime;
+
+use parking_lot::Mutex;
 
 use super::disk::{Act, Disk, Watch};
 use super::remote::Remote;
@@ -91,14 +93,14 @@ impl Durable {
 
 impl Watch for Recorder {
     fn before(&self, _: Act<'_>) -> io::Result<()> {
-        let mut durable = self.durable.lock().unwrap();
+        let mut durable = self.durable.lock();
         durable.operations += 1;
         durable.cut |= durable.operations == self.stop_before;
         if durable.cut { Err(io::Error::other("the power is cut")) } else { Ok(()) }
     }
 
     fn after(&self, act: Act<'_>) {
-        let mut durable = self.durable.lock().unwrap();
+        let mut durable = self.durable.lock();
         match act {
             // After the cut, running operations of other threads do not become durable.
             _ if durable.cut => {}
@@ -255,9 +257,9 @@ fn cut_at_any_operation(scenario: Scenario, afterwards: impl Fn(&Path, &str)) {
         let root = work.path().join("store");
         fs::create_dir(&root).unwrap();
         let recorder = Arc::new(Recorder { stop_before, durable: Mutex::default() });
-        recorder.durable.lock().unwrap().keep_all(&root);
+        recorder.durable.lock().keep_all(&root);
         let acknowledged = run(scenario, &root, Disk::watched(recorder.clone()));
-        let durable = recorder.durable.lock().unwrap();
+        let durable = recorder.durable.lock();
         let step = acknowledged.len() - 1;
         for (what, rebuild) in [("only what was synced", 0), ("all names, synced contents", 1), ("everything", 2)] {
             let copy = work.path().join("copy");

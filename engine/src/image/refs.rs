@@ -185,7 +185,7 @@ impl Refs {
             Err(error) => return Err(error),
         };
         let damaged = |error: &dyn std::fmt::Display| Ok(Stored::Damaged(error.to_string()));
-        let file: RefsFile<'_> = match orch_lean::json::from_slice(&bytes) {
+        let file: RefsFile<'_> = match serde_json::from_slice(&bytes) {
             Ok(file) => file,
             Err(error) => return damaged(&error),
         };
@@ -197,7 +197,7 @@ impl Refs {
         if is_intact == Some(false) {
             return damaged(&"its checksum is wrong");
         }
-        match orch_lean::json::from_str(file.images.get()) {
+        match serde_json::from_str(file.images.get()) {
             Ok(images) => Ok(Stored::Whole(Self { images, is_rebuilt: file.is_rebuilt })),
             Err(error) => damaged(&error),
         }

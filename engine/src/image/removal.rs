@@ -9,7 +9,6 @@ use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use orch_lean::Collect;
 use orch_oci::{Digest, chains};
 use serde::{Deserialize, Serialize};
 
@@ -17,7 +16,6 @@ use super::assembly::BuiltLayer;
 use super::filter::PruneFilter;
 use super::layers::Layers;
 use super::{ImageError, ImageStore, Reference, State, find, store};
-use crate::lock::lock;
 
 /// Older parts of blobs have probably been abandoned.
 const PART_LIFETIME: Duration = Duration::from_secs(7 * 24 * 60 * 60);
@@ -283,7 +281,7 @@ impl ImageStore {
                 freed += bytes;
             }
         }
-        let homes: BTreeSet<PathBuf> = needed.chains.iter().map(|chain| self.layers.home(*chain)).collect_set();
+        let homes: BTreeSet<PathBuf> = needed.chains.iter().map(|chain| self.layers.home(*chain)).collect();
         for (path, record) in self.layers.list().map_err(failed)? {
             match record {
                 Some(record) if needed.chains.contains(&record.chain_id) => {}
@@ -310,7 +308,7 @@ impl ImageStore {
     /// The layers and blobs that running builds and the build cache need.
     fn needed_by_builds(&self) -> Needed {
         let mut needed = Needed::default();
-        let held: Vec<Vec<BuiltLayer>> = lock(&self.held).values().flatten().cloned().collect();
+        let held: Vec<Vec<BuiltLayer>> = self.held.lock().values().flatten().cloned().collect();
         for layers in held.iter().chain(&self.build_cache.layers()) {
             let diff_ids: Vec<Digest> = layers.iter().map(|layer| layer.diff_id).collect();
             needed.chains.extend(chains(&diff_ids));

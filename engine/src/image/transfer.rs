@@ -11,10 +11,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
-use std::sync::MutexGuard;
 use std::time::Instant;
 
 use orch_oci::{Digest, chains};
+use parking_lot::MutexGuard;
 
 use super::blob_transfer::{BlobTransfer, Claim};
 use super::blobs::FreshBlob;
@@ -26,7 +26,6 @@ use super::pipeline::{EarlyLayer, Place, Ticket};
 use super::transit::{Arrived, Expected, TRANSFER_TIMEOUT, Transit};
 use super::unpack::settle;
 use super::{Image, ImageStore, MAX_BLOBS};
-use crate::lock::lock;
 
 /// A layer of an image that is being adopted.
 struct Incoming {
@@ -38,7 +37,7 @@ struct Incoming {
 
 impl ImageStore {
     pub(super) fn transit(&self) -> MutexGuard<'_, Transit> {
-        lock(&self.transit)
+        self.transit.lock()
     }
 
     /// Validates an offer and returns the blobs that are neither stored nor waiting. From now on they are expected.

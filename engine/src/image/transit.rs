@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use orch_lean::Collect;
 use orch_oci::Digest;
 
 use super::blobs::FreshBlob;
@@ -66,6 +65,6 @@ impl Transit {
     pub(super) fn wanted(&mut self) -> BTreeSet<Digest> {
         self.remove_expired();
         let layers = self.wanted.values().flat_map(|(layers, _)| layers);
-        layers.chain(self.arrived.keys()).chain(&self.claimed).copied().collect_set()
+        layers.chain(self.arrived.keys()).chain(&self.claimed).copied().collect()
     }
 }

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use orch_lean::Collect;
 use orch_oci::Digest;
 
 use super::refs::Refs;
@@ -12,7 +11,7 @@ impl Refs {
     /// The variants of images with a name: they are kept like these.
     pub(super) fn kept_variants(&self) -> BTreeSet<Digest> {
         let named = self.images.values().filter(|record| !record.names.is_empty());
-        named.flat_map(|record| record.variants.iter().copied()).collect_set()
+        named.flat_map(|record| record.variants.iter().copied()).collect()
     }
 }
 

@@ -73,7 +73,7 @@ pub fn decode(line: &[u8]) -> Option<LogLine> {
         #[serde(borrow)]
         time: Cow<'a, str>,
     }
-    let raw: Raw<'_> = orch_lean::json::from_slice(line).ok()?;
+    let raw: Raw<'_> = serde_json::from_slice(line).ok()?;
     let stream = match &*raw.stream {
         "stdout" => Stream::Stdout,
         "stderr" => Stream::Stderr,

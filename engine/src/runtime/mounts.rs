@@ -4,7 +4,6 @@ use std::fs;
 use std::path::{Component, Path};
 
 use nix::sys::statfs::{PROC_SUPER_MAGIC, statfs};
-use orch_lean::{Collect, Order};
 
 use super::context::PrepareContext;
 use super::edits::EditedMount;
@@ -134,7 +133,7 @@ pub(super) fn plan(
         }
     }
     // A stable sort keeps mounts of equal depth in the order in which they were written.
-    asked.order_by_key(|mount| mount.target.split('/').count());
+    asked.sort_by_key(|mount| mount.target.split('/').count());
     planned.extend(asked);
     Ok(planned)
 }
@@ -295,7 +294,7 @@ fn with_writable_mounts(top: PlannedMount) -> Result<Vec<PlannedMount>, PrepareE
         below => below.map_err(|error| PrepareError::Read { path: source.clone(), source: error })?,
     };
     let below: std::collections::BTreeSet<&Path> =
-        below.iter().map(|path| path.as_path()).filter(|path| !path.as_os_str().is_empty()).collect_set();
+        below.iter().map(|path| path.as_path()).filter(|path| !path.as_os_str().is_empty()).collect();
     let outermost = below.iter().filter(|path| !path.ancestors().skip(1).any(|above| below.contains(above)));
     let mut mounts: Vec<PlannedMount> =
         outermost.map(|path| bind(format!("{}/{}", top.target, path.display()), source.join(path), 0)).collect();

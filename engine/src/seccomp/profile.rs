@@ -1,6 +1,5 @@
 //! Turns the default profile and Docker's JSON profiles into a [`Policy`].
 
-use orch_lean::{Collect, Order};
 use serde::Deserialize;
 
 use super::ProfileError;
@@ -37,7 +36,7 @@ const MAX_RULES: usize = 1 << 16;
 pub(super) fn default_policy(capabilities: u64) -> Policy {
     let calls = |abi: Abi| {
         let rules = |permission| rules(permission, capabilities);
-        SYSCALLS.iter().filter_map(|call| Some((call.number(abi)?, rules(call.permission)?))).collect_map()
+        SYSCALLS.iter().filter_map(|call| Some((call.number(abi)?, rules(call.permission)?))).collect()
     };
     let abis = [NATIVE].iter().chain(COMPATIBLE).map(|abi| (*abi, calls(*abi))).collect();
     Policy { default: verdict::errno(libc::EPERM), unknown_is_missing: true, abis }
@@ -161,7 +160,7 @@ pub(super) fn custom_policy(text: &str, capabilities: u64) -> Result<Policy, Pro
     }
     // Unconditional rules come first, regardless of their order (libseccomp).
     for (_, calls) in &mut abis {
-        calls.values_mut().for_each(|rules| rules.order_by_key(|rule| !rule.tests.is_empty()));
+        calls.values_mut().for_each(|rules| rules.sort_by_key(|rule| !rule.tests.is_empty()));
     }
     let refuses = !matches!(default, verdict::ALLOW | verdict::LOG);
     Ok(Policy { default, unknown_is_missing: refuses, abis })

@@ -5,15 +5,15 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use nix::sys::timerfd::{ClockId, Expiration, TimerFd, TimerFlags, TimerSetTimeFlags};
+use parking_lot::Mutex;
 
 use super::launch::NotStarted;
 use crate::cgroup::Cgroup;
 use crate::lease::{HostLease, LeasePlan, boot_time_ms};
-use crate::lock::lock;
 
 /// Pause before a container is killed again that is still there.
 const KILL_RETRY_MS: u64 = 100;
@@ -67,20 +67,20 @@ impl Leases {
 
     /// Watches a container from now on.
     pub(super) fn add(&self, id: &str, group: Cgroup, plan: LeasePlan) {
-        lock(&self.0.containers).insert(id.to_owned(), Watched { group, plan, is_over: false });
+        self.0.containers.lock().insert(id.to_owned(), Watched { group, plan, is_over: false });
         self.0.enforce();
     }
 
     /// Forgets a container; returns whether its lease had run out.
     pub(super) fn remove(&self, id: &str) -> bool {
-        lock(&self.0.containers).remove(id).is_some_and(|container| container.is_over)
+        self.0.containers.lock().remove(id).is_some_and(|container| container.is_over)
     }
 }
 
 impl Inner {
     /// Kills containers, and sets the timer to the next end of a lease.
     fn enforce(&self) {
-        let mut containers = lock(&self.containers);
+        let mut containers = self.containers.lock();
         let mut next: Option<u64> = None;
         for container in containers.values_mut() {
             let (host, now) = (HostLease::read(&container.plan.file), boot_time_ms());

@@ -11,7 +11,6 @@ use nix::sys::signal::{SigSet, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::sys::socket::sockopt::PeerCredentials;
 use nix::sys::wait::{Id, WaitPidFlag, waitid, waitpid};
-use orch_lean::Collect;
 
 use super::client::{Attachment, Client};
 use super::launch::ShimError;
@@ -701,7 +700,7 @@ impl Server {
 fn descendants(root: i32, candidates: &BTreeSet<i32>) -> Vec<OwnedFd> {
     let relation = |pid: i32| Stat::of(pid).map(|stat| (stat.parent, stat.session));
     let relations: BTreeMap<i32, (i32, i32)> =
-        candidates.iter().filter_map(|&pid| Some((pid, relation(pid)?))).collect_map();
+        candidates.iter().filter_map(|&pid| Some((pid, relation(pid)?))).collect();
     let mut family = vec![root];
     let mut next = 0;
     while next < family.len() {

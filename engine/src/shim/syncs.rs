@@ -8,11 +8,10 @@
 use std::collections::VecDeque;
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use nix::sys::eventfd::{EfdFlags, EventFd};
-
-use crate::lock::lock;
+use parking_lot::Mutex;
 
 /// Files synced at once. A journal commits those that arrive together in one go.
 const MAX_SYNC_THREADS: usize = 8;
@@ -75,7 +74,7 @@ impl Syncs {
     /// # Errors
     /// When no thread can be started: the descriptor is then closed here, without a sync.
     pub(super) fn begin(&self, file: OwnedFd, work: Work, number: u64) -> io::Result<()> {
-        let mut state = lock(&self.shared.state);
+        let mut state = self.shared.state.lock();
         state.waiting.push_back(Sync { number, file, work });
         if state.threads == MAX_SYNC_THREADS {
             return Ok(());
@@ -98,7 +97,7 @@ impl Syncs {
     pub(super) fn finished(&self) -> Vec<(u64, io::Result<()>)> {
         // The event is reset before the list is read, so that no result is missed; it may be reset already.
         let _ = self.shared.event.read();
-        std::mem::take(&mut lock(&self.shared.state).finished)
+        std::mem::take(&mut self.shared.state.lock().finished)
     }
 }
 
@@ -113,14 +112,14 @@ impl Shared {
                 Work::Close => Ok(()),
             };
             drop(sync.file);
-            lock(&self.state).finished.push((sync.number, result.map_err(Into::into)));
+            self.state.lock().finished.push((sync.number, result.map_err(Into::into)));
             // Fails only when the counter is at its maximum, and then it is readable anyway.
             let _ = self.event.write(1);
         }
     }
 
     fn next(&self) -> Option<Sync> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let next = state.waiting.pop_front();
         if next.is_none() {
             state.threads -= 1;

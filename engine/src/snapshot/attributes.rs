@@ -7,7 +7,6 @@ use std::os::fd::{AsFd, OwnedFd};
 use nix::sys::stat::{FchmodatFlags, FileStat, Mode, UtimensatFlags, fchmod, fchmodat, futimens, utimensat};
 use nix::sys::time::TimeSpec;
 use nix::unistd::{Gid, Uid};
-use orch_lean::Order;
 use serde::{Deserialize, Serialize};
 
 use crate::owner;
@@ -40,7 +39,7 @@ impl Attributes {
         for name in xattr::list(&file)?.into_iter().filter(|name| **name != *HOST_ATTRIBUTE) {
             attributes.extended.extend(xattr::get(&file, &name)?.map(|value| (name, value)));
         }
-        attributes.extended.order();
+        attributes.extended.sort();
         Ok(attributes)
     }
 

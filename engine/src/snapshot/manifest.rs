@@ -64,7 +64,7 @@ impl Manifest {
     /// Names the content: equal folders have the same.
     pub(super) fn id(&self) -> io::Result<String> {
         let digest = Sha256::digest(postcard::to_stdvec(&self.items).map_err(io::Error::other)?);
-        Ok(digest[..16].iter().map(|byte| format!("{byte:02x}")).collect())
+        Ok(hex::encode(&digest[..16]))
     }
 
     fn add_all(

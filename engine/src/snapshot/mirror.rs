@@ -18,7 +18,6 @@ use nix::fcntl::{AtFlags, OFlag, openat, readlinkat};
 use nix::sys::stat::{FileStat, Mode, SFlag, fstat, fstatat, mknodat};
 use nix::sys::statfs::{BTRFS_SUPER_MAGIC, EXT4_SUPER_MAGIC, XFS_SUPER_MAGIC, fstatfs};
 use nix::unistd::{linkat, symlinkat};
-use orch_lean::{Collect, Order};
 use serde::{Deserialize, Serialize};
 
 use super::attributes::Attributes;
@@ -333,7 +332,7 @@ impl Round<'_> {
         if !is_unchanged || touched != self.copied.files {
             Attributes::read(from)?.write(to)?;
         }
-        *entry = Entry { children: Some(children.into_iter().collect_map()), ..note };
+        *entry = Entry { children: Some(children.into_iter().collect()), ..note };
         Ok(())
     }
 
@@ -431,7 +430,7 @@ impl Round<'_> {
     fn content(&mut self, source: &File, target: &File, size: u64, has_content: bool) -> io::Result<()> {
         if self.changing.len() < NAMED_FILES || self.changing.last().is_some_and(|(_, least)| *least < size) {
             self.changing.push((self.path.clone(), size));
-            self.changing.order_by_key(|(_, size)| std::cmp::Reverse(*size));
+            self.changing.sort_by_key(|(_, size)| std::cmp::Reverse(*size));
             self.changing.truncate(NAMED_FILES);
         }
         // Only the first write to a clean page of a mapping changes the ctime.

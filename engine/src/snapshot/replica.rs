@@ -77,7 +77,7 @@ impl SnapshotStore {
         let turn = self.turn(id);
         let (folder, volumes) = (&turn.folder, open_folder(&turn.folder.join(VOLUMES_DIRECTORY))?);
         // Otherwise an update has failed half way.
-        if !crate::lock::lock(&self.standing).contains_key(id) {
+        if !self.standing.lock().contains_key(id) {
             return Err(SnapshotError::Outdated);
         }
         let send = || -> io::Result<()> {

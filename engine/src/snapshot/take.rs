@@ -2,11 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use orch_lean::Order;
-
 use super::mirror::{self, Index, Mirror, Source};
 use super::{Progress, Size, SnapshotError, SnapshotStore, Turn};
-use crate::lock::lock;
 use crate::volume::{VolumeError, VolumeStore};
 
 /// More rounds before the pause rarely shorten it.
@@ -52,7 +49,7 @@ impl SnapshotStore {
     ) -> Result<Take<'e>, SnapshotError> {
         let turn = self.turn(id);
         // Taken out until the end: after a failure or a restart nothing is known about the folder.
-        let standing = lock(&self.standing).remove(id);
+        let standing = self.standing.lock().remove(id);
         let mut standing =
             standing.filter(|known| known.iter().map(|(part, _)| part).eq(wanted)).into_iter().flatten().peekable();
         if standing.peek().is_none() {
@@ -117,7 +114,7 @@ impl Take<'_> {
                     mirror.changing.iter().map(|(path, size)| (std::path::Path::new(&part.key).join(path), *size)),
                 );
             }
-            overdue.order_by_key(|(_, size)| std::cmp::Reverse(*size));
+            overdue.sort_by_key(|(_, size)| std::cmp::Reverse(*size));
             let mut seen = std::collections::BTreeSet::new();
             overdue.retain(|(path, _)| seen.len() < 3 && seen.insert(path.clone()));
             return Err(SnapshotError::Overdue { changing: overdue });
@@ -135,7 +132,7 @@ impl Take<'_> {
         let indexes = self.parts.into_iter().zip(self.mirrors.into_iter().map(Mirror::into_index));
         let store = self.turn.store;
         if self.is_standing {
-            lock(&store.standing).insert(self.turn.id.clone(), indexes.collect());
+            store.standing.lock().insert(self.turn.id.clone(), indexes.collect());
             return Ok(sizes);
         }
         for (part, index) in indexes {

@@ -75,7 +75,7 @@ proptest! {
         std::fs::create_dir(&source).unwrap();
         let standing = here.turn("id").create_data("key").unwrap();
         let mut mirror = Mirror::new(&source, &standing, Index::default(), None).unwrap();
-        lock(&here.standing).insert("id".to_owned(), Vec::new());
+        here.standing.lock().insert("id".to_owned(), Vec::new());
         for changes in rounds {
             // Both notes and manifests count on a ctime that has advanced.
             std::thread::sleep(std::time::Duration::from_millis(12));

@@ -3,11 +3,12 @@
 use std::collections::HashMap;
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use super::own;
 use crate::device_rule::DeviceRule;
-use crate::lock::lock;
 
 // bpf(2), from include/uapi/linux/bpf.h.
 const BPF_PROG_LOAD: u32 = 5;
@@ -96,7 +97,7 @@ static LOADED: Mutex<Option<HashMap<Vec<DeviceRule>, Arc<OwnedFd>>>> = Mutex::ne
 
 /// The program for a rule set, loaded at most once by this process.
 pub(crate) fn device_program(rules: &[DeviceRule]) -> io::Result<Arc<OwnedFd>> {
-    let mut loaded = lock(&LOADED);
+    let mut loaded = LOADED.lock();
     let loaded = loaded.get_or_insert_default();
     if let Some(program) = loaded.get(rules) {
         return Ok(Arc::clone(program));

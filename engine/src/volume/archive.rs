@@ -9,7 +9,6 @@ use std::io::{self, Read, Write};
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 
-use orch_lean::Collect;
 use orch_stamp::{Phase, Proof};
 use sha2::{Digest as _, Sha256};
 
@@ -19,7 +18,6 @@ use crate::clock::now;
 use crate::container::directory::{make, remove_tree};
 use crate::copy::{CopyError, CopyIn, extract, pack};
 use crate::io_error::IoError;
-use crate::lock::lock;
 use crate::root::Root;
 use crate::tar_reader::{Archive, Extent, Kind};
 
@@ -88,7 +86,7 @@ impl VolumeStore {
             made => made.map_err(IoError::on("make", &new))?,
         }
         let replaced = self.unpack(&new, archive, name, options).and_then(|()| {
-            let _changing = lock(&self.changing);
+            let _changing = self.changing.lock();
             match self.check_replaceable(name, options, &is_used)? {
                 Some(former) => {
                     let exchange = || self.rename(&new, name, crate::rename::exchange).map(|()| new.clone());
@@ -231,7 +229,7 @@ fn digest(archive: impl Read) -> io::Result<Content> {
         add(&entry.link);
         let attributes =
             entry.xattrs.iter().filter(|(name, _)| name != HOST_ATTRIBUTE).map(|(name, value)| (name, value));
-        for (name, value) in attributes.collect_map() {
+        for (name, value) in attributes.collect::<BTreeMap<_, _>>() {
             add(&[b"SCHILY.xattr.", name.as_slice()].concat());
             add(value);
         }
@@ -254,6 +252,6 @@ fn digest(archive: impl Read) -> io::Result<Content> {
         (content.files, content.bytes) = (content.files + 1, content.bytes + entry.size);
         all.update(hash.finalize());
     }
-    content.digest = all.finalize().iter().map(|byte| format!("{byte:02x}")).collect();
+    content.digest = hex::encode(all.finalize());
     Ok(content)
 }

@@ -8,7 +8,6 @@ use std::net::{IpAddr, ToSocketAddrs};
 use std::path::Path;
 
 use nix::mount::{MsFlags, mount};
-use orch_lean::Collect;
 use serde::{Deserialize, Serialize};
 
 /// A file system to be mounted as a volume.
@@ -53,7 +52,7 @@ impl FileSystem {
     #[must_use]
     pub fn to_options(&self) -> BTreeMap<String, String> {
         let pairs = [("type", &self.kind), ("device", &self.device), ("o", &self.options)];
-        pairs.into_iter().filter(|(_, value)| !value.is_empty()).map(|(k, v)| (k.to_owned(), v.clone())).collect_map()
+        pairs.into_iter().filter(|(_, value)| !value.is_empty()).map(|(k, v)| (k.to_owned(), v.clone())).collect()
     }
 
     /// Whether it is a folder of the host.

@@ -8,7 +8,6 @@ use std::path::Path;
 use super::{DATA_DIRECTORY, Stored, VOLUME_FILE, VolumeError, VolumeInfo, VolumeStore, check};
 use crate::clock::now;
 use crate::io_error::IoError;
-use crate::lock::lock;
 use crate::mount_table::mount_points;
 
 /// How the folder of a snapshot becomes a volume.
@@ -34,7 +33,7 @@ impl VolumeStore {
         user: impl Fn() -> Option<String>,
     ) -> Result<(), VolumeError> {
         let name = &restore.volume;
-        let _changing = lock(&self.changing);
+        let _changing = self.changing.lock();
         let (present, folder) = (self.find(name)?, self.root.join(name));
         let known = present.as_ref().map(|_| self.stored(name)).transpose()?;
         if known.as_ref().is_some_and(|known| known.restored.as_deref() == Some(id))
@@ -71,7 +70,7 @@ impl VolumeStore {
         place: &Path,
         user: impl Fn() -> Option<String>,
     ) -> Result<(), VolumeError> {
-        let _changing = lock(&self.changing);
+        let _changing = self.changing.lock();
         let is_wanted =
             |volume: &VolumeInfo| data.is_none() || volume.stamp.as_ref().map(|stamp| stamp.id.as_str()) == data;
         let Some(volume) = self.find(name)?.filter(is_wanted) else { return Ok(()) };

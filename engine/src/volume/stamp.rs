@@ -10,7 +10,6 @@ use super::{Stored, VOLUME_FILE, VolumeError, VolumeInfo, VolumeStore, check, mo
 use crate::clock::now;
 use crate::container::directory::discard;
 use crate::io_error::IoError;
-use crate::lock::lock;
 
 /// Why the files of a volume may be deleted.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -82,7 +81,7 @@ impl VolumeStore {
         decide: impl FnOnce(&LocalCopy) -> Option<Stamp>,
     ) -> Result<(), VolumeError> {
         check(name)?;
-        let _changing = lock(&self.changing);
+        let _changing = self.changing.lock();
         let copy = match self.inspect(name) {
             Err(VolumeError::NotFound { .. }) => LocalCopy::Missing,
             volume => volume?.copy(),
@@ -104,7 +103,7 @@ impl VolumeStore {
         if volume.stamp.is_some() || !volume.takes_stamp() || volume.is_empty() {
             return Ok(());
         }
-        let _changing = lock(&self.changing);
+        let _changing = self.changing.lock();
         if self.inspect(&volume.name)?.stamp.is_none() {
             self.write_stamp(&volume.name, new_stamp()?)?;
         }

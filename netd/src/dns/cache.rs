@@ -4,13 +4,14 @@
 //! dropped. So the size is limited and unused entries expire, without a list to keep in order.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Instant;
+
+use parking_lot::Mutex;
 
 use super::reply::UpstreamReply;
 use super::table::Server;
 use crate::config::SandboxId;
-use crate::lock::lock;
 
 /// Entries in one generation: more distinct names than the containers of one host use within a minute.
 const MAX_CACHE_ENTRIES: usize = 4096;
@@ -54,7 +55,7 @@ pub(crate) struct Cache {
 impl Cache {
     /// A cached answer that has not expired.
     pub(crate) fn get(&self, question: &Question, now: Instant) -> Option<Arc<UpstreamReply>> {
-        let mut generations = lock(&self.generations);
+        let mut generations = self.generations.lock();
         if let Some(reply) = generations.young.get(question) {
             return reply.is_fresh(now).then(|| reply.clone());
         }
@@ -71,13 +72,13 @@ impl Cache {
         if reply.lifetime.is_zero() || reply.size() > MAX_CACHED_ANSWER_BYTES {
             return;
         }
-        let mut generations = lock(&self.generations);
+        let mut generations = self.generations.lock();
         generations.put(question.clone(), reply.clone());
     }
 
     /// Number of entries, including expired ones.
     pub(crate) fn len(&self) -> usize {
-        let generations = lock(&self.generations);
+        let generations = self.generations.lock();
         generations.young.len() + generations.old.len()
     }
 }

@@ -5,19 +5,19 @@ use std::io::{self, IoSlice, IoSliceMut};
 use std::net::{SocketAddrV4, UdpSocket};
 use std::os::fd::AsRawFd;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTimeout};
 use nix::sys::eventfd::{EfdFlags, EventFd};
 use nix::sys::socket::{MsgFlags, MultiHeaders, SockaddrIn, recvmmsg, sendmmsg};
+use parking_lot::Mutex;
 
 use super::listener::DnsClient;
 use super::query::Transport;
 use super::random::Shuffle;
 use super::serve::{ReplyTo, Shared};
-use crate::lock::lock;
 
 /// Datagrams received in one call. Under load a call costs as much as a datagram, so thirty-two make its cost negligible. It also limits
 /// what one busy sandbox gets before the next one is served.
@@ -84,7 +84,7 @@ impl Datagrams {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let set = self.set(number);
         let socket = Arc::new(socket);
-        let mut receivers = lock(&set.receivers);
+        let mut receivers = set.receivers.lock();
         set.epoll.add(&socket, EpollEvent::new(EpollFlags::EPOLLIN, number))?;
         receivers.insert(number, Receiver { socket, client });
         Ok(Serving(number))
@@ -93,7 +93,7 @@ impl Datagrams {
     /// Stops serving a socket and closes it.
     pub(crate) fn remove(&self, serving: Serving) {
         let set = self.set(serving.0);
-        let mut receivers = lock(&set.receivers);
+        let mut receivers = set.receivers.lock();
         if let Some(receiver) = receivers.remove(&serving.0) {
             let _ = set.epoll.delete(&receiver.socket);
         }
@@ -129,7 +129,7 @@ fn serve(set: &SocketSet, shared: &Arc<Shared>) {
                 return;
             }
         };
-        let receivers = lock(&set.receivers);
+        let receivers = set.receivers.lock();
         for event in &events[..count] {
             if let Some(receiver) = receivers.get(&event.data()) {
                 buffers.serve(receiver, shared);

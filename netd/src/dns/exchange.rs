@@ -4,11 +4,11 @@ use std::collections::HashMap;
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream as StdTcpStream, UdpSocket as StdUdpSocket};
 use std::os::fd::OwnedFd;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, socket};
-use orch_lean::Order;
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, UdpSocket};
 use tokio::task::{JoinSet, spawn_blocking};
@@ -17,7 +17,6 @@ use tokio::time::{sleep, timeout};
 use super::cache::Question;
 use super::reply::{NoReply, UpstreamQuery, UpstreamReply};
 use super::table::Server;
-use crate::lock::lock;
 use crate::namespace::Namespace;
 
 /// Timeout for all attempts. glibc gives up on a server after 5 s, so the answer must be sent before.
@@ -168,15 +167,15 @@ impl Exchange {
     /// Moves servers that were slow recently to the end.
     fn move_slow_last(&self, servers: &mut [Server]) {
         let now = Instant::now();
-        let mut slow = lock(&self.slow);
+        let mut slow = self.slow.lock();
         slow.retain(|_, until| *until > now);
-        servers.order_by_key(|server| slow.contains_key(&server.address));
+        servers.sort_by_key(|server| slow.contains_key(&server.address));
     }
 
     /// Records servers that were queried before the fastest one and answered later or not at all.
     fn penalise_slower(&self, winner: Server, started: &[(Server, Instant)]) {
         let now = Instant::now();
-        let mut slow = lock(&self.slow);
+        let mut slow = self.slow.lock();
         for (server, _) in started.iter().take_while(|(server, _)| *server != winner) {
             if slow.len() < MAX_SLOW_SERVERS {
                 slow.insert(server.address, now + SLOW_SERVER_PENALTY);
@@ -236,7 +235,7 @@ impl Exchange {
                 Ok(Ok(reply)) => return Some(reply),
                 outcome => tracing::debug!(server = %server.address, ?outcome, "no DNS answer over TCP"),
             }
-            let mut udp_only = lock(&self.udp_only);
+            let mut udp_only = self.udp_only.lock();
             udp_only.retain(|_, until| *until > Instant::now());
             if udp_only.len() < MAX_SLOW_SERVERS {
                 udp_only.insert(server.address, Instant::now() + UDP_ONLY_DURATION);
@@ -257,7 +256,7 @@ impl Exchange {
     }
 
     fn is_udp_only(&self, server: SocketAddr) -> bool {
-        let known = lock(&self.udp_only);
+        let known = self.udp_only.lock();
         known.get(&server).is_some_and(|until| *until > Instant::now())
     }
 
@@ -295,14 +294,14 @@ impl Exchange {
     }
 
     fn take_idle(&self, server: SocketAddr) -> Option<Idle> {
-        let mut idle = lock(&self.idle);
+        let mut idle = self.idle.lock();
         let idle = idle.get_mut(&server)?;
         idle.retain(|idle| idle.since.elapsed() < IDLE_SOCKET_TIMEOUT);
         idle.pop()
     }
 
     fn keep_idle(&self, server: SocketAddr, socket: UdpSocket, uses: u8) {
-        let mut idle = lock(&self.idle);
+        let mut idle = self.idle.lock();
         // Servers that are no longer queried must not keep sockets.
         idle.retain(|_, sockets| {
             sockets.retain(|idle| idle.since.elapsed() < IDLE_SOCKET_TIMEOUT);

@@ -4,13 +4,14 @@ use std::fs;
 use std::io::Read;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use super::cache::Upstreams;
 use super::resolv_conf::{self, ResolvConf};
 use super::table::Server;
-use crate::lock::lock;
 
 /// How often the file is checked for changes while queries arrive. One `stat` a second costs nothing and, unlike a watch, also works if the
 /// file is replaced, removed, or a link whose target changes.
@@ -53,7 +54,7 @@ impl HostServers {
 
     fn current(&self) -> MutexGuard<'_, State> {
         let now = Instant::now();
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let is_first = state.checked.is_none();
         if state.checked.is_none_or(|checked| now.duration_since(checked) >= RESOLV_CONF_CHECK_INTERVAL) {
             state.checked = Some(now);

@@ -1,4 +1,6 @@
 //! Parses the host's `resolv.conf` and renders those of containers. Pure: the callers read and write the files.
+//!
+//! Options stay text, because containers must get all of them. The crate resolv-conf keeps only those that it knows.
 
 use std::fmt::Write as _;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV6};

@@ -3,10 +3,10 @@
 use std::net::{SocketAddrV4, UdpSocket};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
-use std::sync::{PoisonError, RwLock};
 use std::time::Instant;
 
 use hickory_proto::op::ResponseCode;
+use parking_lot::RwLock;
 use tokio::sync::{mpsc, oneshot};
 
 use super::answer::{self, Verdict};
@@ -135,7 +135,7 @@ impl Shared {
             Err(Reject::Answer(answer)) => return Some(answer),
         };
         let upstreams = {
-            let table = self.table.read().unwrap_or_else(PoisonError::into_inner);
+            let table = self.table.read();
             // Without its configuration it is unknown what the sandbox may see, and whether it may query upstream servers.
             let Some(sandbox) = table.sandbox(&client.sandbox) else {
                 return Some(query.failure(ResponseCode::ServFail));

@@ -2,16 +2,15 @@
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use orch_lean::Order;
+use parking_lot::Mutex;
 
 use crate::address::address_in;
 use crate::config::{Destination, Hosts};
 use crate::error::NetdError;
 use crate::host::Host;
-use crate::lock::lock;
 use crate::nft::Transaction;
 use crate::nft::egress::{Kind, RENEWAL_INTERVAL, TIMEOUT, element, tables};
 use crate::nft::side_table::Timed;
@@ -98,7 +97,7 @@ impl Guard {
     /// Records a query, and returns whether it may be forwarded.
     pub(crate) fn permits(&self, name: &str) -> bool {
         let is_listed = self.ports(name).next().is_some();
-        let mut memory = lock(&self.memory);
+        let mut memory = self.memory.lock();
         memory.refused_queries += u64::from(!is_listed);
         if let Some((last, count)) = memory.names.get_mut(name) {
             (*last, *count) = (Instant::now(), *count + 1);
@@ -114,7 +113,7 @@ impl Guard {
         let addresses = || addresses.iter().copied().filter(|address| may_be_named(*address));
         let wanted = self.ports(name).flat_map(|port| addresses().map(move |address| (address, port)));
         let mut due: Vec<_> = {
-            let memory = lock(&self.memory);
+            let memory = self.memory.lock();
             wanted
                 .filter(|key| memory.addresses.get(key).is_none_or(|(renewed, _)| now - *renewed >= RENEWAL_INTERVAL))
                 .collect()
@@ -122,7 +121,7 @@ impl Guard {
         if due.is_empty() {
             return Ok(());
         }
-        due.order();
+        due.sort();
         due.dedup();
         let mut change = Transaction::new();
         for (set, key) in due.iter().map(|(address, port)| element(&self.chain, *address, *port)) {
@@ -135,7 +134,7 @@ impl Guard {
             Err(_) if self.list.iter().any(|entry| entry.hosts == Hosts::All) => {}
             written => written.map_err(NetdError::link("allow the addresses of a name"))?,
         }
-        let mut memory = lock(&self.memory);
+        let mut memory = self.memory.lock();
         make_room(&mut memory.addresses, MAX_ADDRESSES);
         memory.addresses.extend(due.into_iter().map(|key| (key, (now, name.to_owned()))));
         Ok(())
@@ -143,7 +142,7 @@ impl Guard {
 
     /// The remembered elements that have not expired, each with its set.
     pub(super) fn elements(&self) -> Vec<(String, Timed)> {
-        let memory = lock(&self.memory);
+        let memory = self.memory.lock();
         let elements = memory.addresses.iter().filter_map(|((address, port), (renewed, _))| {
             let (set, key) = element(&self.chain, *address, *port);
             let left = TIMEOUT.checked_sub(renewed.elapsed()).filter(|left| left.as_secs() > 0)?;
@@ -163,7 +162,7 @@ impl Guard {
             let found = found.map_err(NetdError::link("list the connections of a container"))?;
             connections.extend(found.into_iter().map(|element| (kind == Kind::Used, element)));
         }
-        let memory = lock(&self.memory);
+        let memory = self.memory.lock();
         let names: HashMap<IpAddr, &String> =
             memory.addresses.iter().map(|((address, _), (_, name))| (*address, name)).collect();
         let connections = connections.into_iter().filter_map(|(allowed, element)| {
@@ -188,7 +187,7 @@ impl Guard {
     /// When the kernel does not list its rules.
     pub fn refusals(&self) -> Result<(u64, u64), NetdError> {
         let packets = tables(&self.table)[0].counted(self.host()?.table().socket(), &self.chain);
-        Ok((lock(&self.memory).refused_queries, packets.map_err(NetdError::link("read the counter of refusals"))?))
+        Ok((self.memory.lock().refused_queries, packets.map_err(NetdError::link("read the counter of refusals"))?))
     }
 }
 

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use nix::errno::Errno;
-use orch_lean::Collect;
 
 use crate::error::NetdError;
 use crate::host::Host;
@@ -50,7 +49,7 @@ pub(super) fn execute(host: &Host, plan: &[TunnelOp], indices: &mut BTreeMap<Str
     failed.extend(tunnels.send(host, &[]));
     if lacks_index {
         match host.list_links() {
-            Ok(links) => *indices = links.into_iter().map(|link| (link.name, link.index)).collect_map(),
+            Ok(links) => *indices = links.into_iter().map(|link| (link.name, link.index)).collect(),
             Err(error) => failed.push(error),
         }
     }

@@ -12,7 +12,6 @@ use serde::{Deserialize, Serialize};
 use super::Host;
 use crate::error::NetdError;
 use crate::link::ObservedLink;
-use crate::lock::lock;
 use crate::name::is_orch_link;
 use crate::nft::Element;
 use crate::nft::ruleset::{self, Set};
@@ -68,7 +67,7 @@ fn is_host_link(link: &ObservedLink) -> bool {
 impl Host {
     /// Reads what an earlier agent recorded, and returns its elements of the nftables table.
     pub(crate) fn load_forwarding(&self) -> Vec<(Set, Element)> {
-        let mut forwarding = lock(&self.forwarding);
+        let mut forwarding = self.forwarding.lock();
         *forwarding = record::read(&self.run_dir.forwarding()).unwrap_or_default();
         forwarding.elements()
     }
@@ -88,7 +87,7 @@ impl Host {
         let links = self.list_links()?;
         let others: Vec<&ObservedLink> =
             links.iter().filter(|link| is_host_link(link) && !bridges.contains(&link.name)).collect();
-        let mut forwarding = lock(&self.forwarding);
+        let mut forwarding = self.forwarding.lock();
         let mut wanted = forwarding.clone();
         for (is_needed, blocked, name) in
             [(ipv4, &mut wanted.blocked4, IPV4_FORWARDING), (ipv6, &mut wanted.blocked6, IPV6_FORWARDING)]
@@ -141,7 +140,7 @@ impl Host {
         &self,
         links: impl Iterator<Item = &'a ObservedLink>,
     ) -> Result<(), NetdError> {
-        let mut forwarding = lock(&self.forwarding);
+        let mut forwarding = self.forwarding.lock();
         if !forwarding.blocks_links() {
             return Ok(());
         }
@@ -157,7 +156,7 @@ impl Host {
 
     /// The host's links, if forwarding may have to be turned off.
     pub(crate) fn links_for_forwarding(&self) -> Result<Vec<ObservedLink>, NetdError> {
-        if !lock(&self.forwarding).blocks_links() {
+        if !self.forwarding.lock().blocks_links() {
             return Ok(Vec::new());
         }
         self.list_links()
@@ -165,7 +164,7 @@ impl Host {
 
     /// Turns off what was turned on for containers, unless a newer link may rely on it. The table is deleted in either case.
     pub(super) fn stop_forwarding(&self, links: &[ObservedLink]) -> Result<(), NetdError> {
-        let forwarding = std::mem::take(&mut *lock(&self.forwarding));
+        let forwarding = std::mem::take(&mut *self.forwarding.lock());
         record::remove(&self.run_dir.forwarding())?;
         if forwarding == Forwarding::default() {
             return Ok(());

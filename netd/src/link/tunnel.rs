@@ -5,7 +5,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
-use orch_lean::Collect;
 use rtnetlink::packet_core::Parseable;
 use rtnetlink::packet_route::link::{
     InfoBridgePort, InfoData, InfoKind, InfoPortData, InfoPortKind, InfoVxlan, LinkAttribute, LinkInfo, LinkMessage,
@@ -291,7 +290,7 @@ impl LinkSocket {
             let tunnel = tunnel_of(&message);
             links.push((observed_link(message), tunnel));
         })?;
-        let names: BTreeMap<u32, &str> = links.iter().map(|(link, _)| (link.index, &*link.name)).collect_map();
+        let names: BTreeMap<u32, &str> = links.iter().map(|(link, _)| (link.index, &*link.name)).collect();
         for (link, tunnel) in links.iter().filter(|(link, _)| link.name.starts_with(ours.tunnel_prefix)) {
             // Another kind of link with a tunnel's name matches no tunnel, so it is recreated.
             let mut tunnel = tunnel.clone().unwrap_or_else(not_a_tunnel);
@@ -309,7 +308,7 @@ impl LinkSocket {
         self.observe_neighbours(&mut setup, &names, ours)?;
         self.observe_routes(&mut setup, &names, ours)?;
         self.observe_rules(&mut setup, ours)?;
-        let indices = links.iter().map(|(link, _)| (link.name.clone(), link.index)).collect_map();
+        let indices: BTreeMap<_, _> = links.iter().map(|(link, _)| (link.name.clone(), link.index)).collect();
         Ok((setup, indices))
     }
 

@@ -3,14 +3,13 @@
 use std::collections::HashMap;
 use std::hash::Hash;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, LazyLock, Mutex};
+use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use nix::sys::resource::{Resource, getrlimit};
+use parking_lot::Mutex;
 use tokio::net::UdpSocket;
 use tokio::task::{AbortHandle, JoinSet};
-
-use crate::lock::lock;
 
 /// How long a flow may be silent before it is forgotten: half the kernel's time for a flow with replies (120 s).
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -36,11 +35,11 @@ pub(crate) struct Flow {
 
 impl Flow {
     pub(crate) fn mark_used(&self) {
-        *lock(&self.last_used) = Instant::now();
+        *self.last_used.lock() = Instant::now();
     }
 
     async fn is_idle(&self) {
-        let deadline = || *lock(&self.last_used) + IDLE_TIMEOUT;
+        let deadline = || *self.last_used.lock() + IDLE_TIMEOUT;
         while deadline() > Instant::now() {
             tokio::time::sleep_until(deadline().into()).await;
         }
@@ -106,7 +105,7 @@ impl<K: Copy + Eq + Hash + Send + 'static> Flows<K> {
 
     /// Closes a quarter, so that sorting is rare.
     fn close_idlest(&mut self) {
-        let mut keys: Vec<_> = self.open.iter().map(|(key, (flow, _))| (*lock(&flow.last_used), *key)).collect();
+        let mut keys: Vec<_> = self.open.iter().map(|(key, (flow, _))| (*flow.last_used.lock(), *key)).collect();
         keys.sort_unstable_by_key(|(used, _)| *used);
         let closed = keys[..keys.len() / 4].iter().filter_map(|(_, key)| self.open.remove(key));
         closed.for_each(|(_, task)| task.abort());

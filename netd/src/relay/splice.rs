@@ -2,14 +2,12 @@
 
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
-use std::sync::Mutex;
 
 use nix::fcntl::{FcntlArg, OFlag, SpliceFFlags, fcntl, splice};
 use nix::sys::socket::{Shutdown, setsockopt, shutdown, sockopt};
+use parking_lot::Mutex;
 use tokio::io::Interest;
 use tokio::net::TcpStream;
-
-use crate::lock::lock;
 
 /// The most that an ordinary user's pipe may hold by default.
 const PIPE_BYTES: i32 = 1 << 20;
@@ -71,7 +69,7 @@ async fn copy(from: &TcpStream, to: &TcpStream) -> io::Result<()> {
 }
 
 fn take_pipe() -> io::Result<(OwnedFd, OwnedFd)> {
-    if let Some(pipe) = lock(&SPARE_PIPES).pop() {
+    if let Some(pipe) = SPARE_PIPES.lock().pop() {
         return Ok(pipe);
     }
     let pipe = nix::unistd::pipe2(OFlag::O_CLOEXEC | OFlag::O_NONBLOCK)?;
@@ -82,7 +80,7 @@ fn take_pipe() -> io::Result<(OwnedFd, OwnedFd)> {
 
 /// The pipe must be empty.
 fn return_pipe(pipe: (OwnedFd, OwnedFd)) {
-    let mut spare = lock(&SPARE_PIPES);
+    let mut spare = SPARE_PIPES.lock();
     if spare.len() < MAX_SPARE_PIPES {
         spare.push(pipe);
     }

@@ -9,18 +9,18 @@ use std::os::unix::net::{UnixListener, UnixStream};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use parking_lot::Mutex;
 
 use super::RelayConfig;
 use super::protocol::{Answer, Request, SOCKET_FILE};
 use crate::config::{PortRequest, PublishedPort};
 use crate::error::NetdError;
 use crate::held_port::TargetAddresses;
-use crate::lock::lock;
 use crate::port;
 
 /// The relay answers within microseconds, unless it was stopped.
@@ -53,7 +53,7 @@ pub(crate) struct RelayedPort {
 
 impl Drop for RelayedPort {
     fn drop(&mut self) {
-        let mut state = lock(&self.client.state);
+        let mut state = self.client.state.lock();
         if state.published.remove(&self.port).is_some() && !state.has_left {
             // A relay that has exited has no ports.
             let _ = self.client.call(&mut state, &Request::Withdraw(self.port));
@@ -81,7 +81,7 @@ impl RelayClient {
 
     fn start(config: RelayConfig, is_helper: bool) -> io::Result<Arc<Self>> {
         let client = Arc::new(Self { config, is_helper, state: Mutex::default() });
-        client.connection(&mut lock(&client.state))?;
+        client.connection(&mut client.state.lock())?;
         let watched = Arc::downgrade(&client);
         std::thread::Builder::new().name("netd-relay".into()).spawn(move || keep_running(&watched))?;
         Ok(client)
@@ -94,7 +94,7 @@ impl RelayClient {
         targets: TargetAddresses,
         is_known: bool,
     ) -> Result<RelayedPort, NetdError> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let answer = self.call(&mut state, &Request::Publish { request, targets, is_known });
         match answer.map_err(NetdError::system("reach the relay of published ports"))? {
             Answer::Published(port) => {
@@ -108,14 +108,14 @@ impl RelayClient {
 
     /// Closes the ports that an earlier agent has published and not recorded.
     pub(crate) fn withdraw_unknown(&self) -> io::Result<()> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let known = Request::Retain(state.published.keys().copied().collect());
         self.call(&mut state, &known).map(drop)
     }
 
     /// Disconnects. The relay keeps its ports, and exits when no sandbox is left.
     pub(crate) fn leave(&self) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.has_left = true;
         disconnect(&mut state);
     }
@@ -181,14 +181,14 @@ fn exchange(mut connection: &UnixStream, request: &Request) -> io::Result<Answer
     connection.write_all(line.as_bytes())?;
     line.clear();
     BufReader::new(connection).read_line(&mut line)?;
-    Ok(orch_lean::json::from_str(&line)?)
+    Ok(serde_json::from_str(&line)?)
 }
 
 /// Connects again whenever the connection ends.
 fn keep_running(client: &Weak<RelayClient>) {
     let mut ended: Option<Arc<UnixStream>> = None;
     while let Some(client) = client.upgrade() {
-        let mut state = lock(&client.state);
+        let mut state = client.state.lock();
         if state.has_left {
             return;
         }

@@ -6,17 +6,17 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, poll};
+use parking_lot::Mutex;
 
 use super::protocol::{Answer, Request, SOCKET_FILE};
 use super::{network, outbound};
 use crate::config::{PortRequest, Protocol, PublishedPort};
 use crate::held_port::{HeldPort, TargetAddresses};
 use crate::link::LinkSocket;
-use crate::lock::lock;
 use crate::namespace::Namespace;
 use crate::port;
 use crate::relay::{Dialer, Relay};
@@ -86,14 +86,14 @@ pub fn hold_ports(folder: &Path) -> io::Result<()> {
     let server = Server { relay, is_helper: true, ports: Mutex::default() };
     // An error means that the agent has exited.
     let _ = server.answer_all(&agent);
-    HeldPort::close(std::mem::take(&mut *lock(&server.ports)).into_values().map(|(_, held)| held).collect());
+    HeldPort::close(std::mem::take(&mut *server.ports.lock()).into_values().map(|(_, held)| held).collect());
     Ok(())
 }
 
 impl Server {
     fn answer_all(&self, mut agent: &UnixStream) -> io::Result<()> {
         for line in BufReader::new(agent).lines() {
-            let answer = self.answer(orch_lean::json::from_str(&line?)?);
+            let answer = self.answer(serde_json::from_str(&line?)?);
             agent.write_all((serde_json::to_string(&answer)? + "\n").as_bytes())?;
         }
         Ok(())
@@ -107,10 +107,10 @@ impl Server {
                     Err((port, errno)) => Answer::Refused { port, errno: errno as i32 },
                 };
             }
-            Request::Withdraw(port) => drop(lock(&self.ports).remove(&port)),
+            Request::Withdraw(port) => drop(self.ports.lock().remove(&port)),
             Request::Retain(kept) => {
                 let kept = std::collections::BTreeSet::from_iter(kept);
-                lock(&self.ports).retain(|port, _| kept.contains(port));
+                self.ports.lock().retain(|port, _| kept.contains(port));
             }
         }
         Answer::Done
@@ -126,7 +126,7 @@ impl Server {
         if protocol == Protocol::Sctp && !self.is_helper {
             return Err((host_port, Errno::EPROTONOSUPPORT));
         }
-        let mut ports = lock(&self.ports);
+        let mut ports = self.ports.lock();
         let same = PublishedPort { host_ip, host_port, target, protocol };
         match ports.get(&same).filter(|_| is_known) {
             Some((known, _)) if *known == targets => return Ok(same),

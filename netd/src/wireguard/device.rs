@@ -5,7 +5,6 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
-use orch_lean::Collect;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::Encryption;
@@ -66,12 +65,12 @@ pub(super) fn peers(encryption: &Encryption) -> BTreeMap<Key, Peer> {
         let active = |key| Peer { key, address, endpoint, keeps_alive: endpoint.is_some() };
         [peer.next_key.map(passive), peer.key.map(active)]
     });
-    of_nodes.flatten().map(|peer| (peer.key, peer)).collect_map()
+    of_nodes.flatten().map(|peer| (peer.key, peer)).collect()
 }
 
 /// The change of peers that turns `observed` into `desired`. `former`: what was desired at the last change.
 pub(super) fn plan(desired: &BTreeMap<Key, Peer>, former: &BTreeMap<Key, Peer>, observed: &Device) -> Change {
-    let present: BTreeMap<Key, _> = observed.peers.iter().map(|found| (found.0.key, found)).collect_map();
+    let present: BTreeMap<Key, _> = observed.peers.iter().map(|found| (found.0.key, found)).collect();
     let set = desired.values().filter_map(|peer| {
         let Some((is, handshake)) = present.get(&peer.key) else { return Some(*peer) };
         let has_moved =

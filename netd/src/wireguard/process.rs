@@ -58,7 +58,7 @@ fn call(socket: &Path, request: &Request) -> io::Result<Vec<u8>> {
 }
 
 fn ask(socket: &Path, change: Change) -> io::Result<Answer> {
-    Ok(orch_lean::json::from_slice(&call(socket, &Request::Change(change))?)?)
+    Ok(serde_json::from_slice(&call(socket, &Request::Change(change))?)?)
 }
 
 pub(super) fn change(socket: &Path, change: Change) -> io::Result<Device> {

@@ -77,7 +77,7 @@ async fn open(link: io::Result<File>) -> Result<Link, String> {
 async fn read(connection: &mut UnixStream) -> Option<Request> {
     let mut bytes = Vec::new();
     tokio::time::timeout(REQUEST_TIMEOUT, connection.read_to_end(&mut bytes)).await.ok()?.ok()?;
-    orch_lean::json::from_slice(&bytes).ok()
+    serde_json::from_slice(&bytes).ok()
 }
 
 async fn apply(link: &Link, Change { identity, remove, set }: Change) -> Result<Device, String> {

@@ -397,7 +397,7 @@ impl Client {
             return Ok(response);
         }
         let bytes = response.into_body().collect().await.map_err(|e| broken(path, e))?.to_bytes();
-        let detail = orch_lean::json::from_slice::<ErrorBody>(&bytes).map(|b| b.error).unwrap_or_else(|_| {
+        let detail = serde_json::from_slice::<ErrorBody>(&bytes).map(|b| b.error).unwrap_or_else(|_| {
             let text = String::from_utf8_lossy(&bytes);
             ErrorDetail::new(ErrorCode::Failed, format!("{path}: {status} {}", text.trim()))
         });
@@ -476,7 +476,7 @@ impl Received {
     fn decode<T: DeserializeOwned>(self) -> Result<T, ClientError> {
         // An empty answer stands for "done": `()` and `Option` decode from null.
         let text: &[u8] = if self.bytes.is_empty() { b"null" } else { &self.bytes };
-        orch_lean::json::from_slice(text).map_err(|source| ClientError::Answer { doing: self.doing, source })
+        serde_json::from_slice(text).map_err(|source| ClientError::Answer { doing: self.doing, source })
     }
 }
 
@@ -489,22 +489,7 @@ fn parts(call: RawCall) -> Result<(&'static Rule, String, Bytes), ClientError> {
 
 /// Decodes `%XX`.
 pub fn unescape(text: &str) -> String {
-    let bytes = text.as_bytes();
-    let (mut out, mut at) = (Vec::with_capacity(bytes.len()), 0);
-    while at < bytes.len() {
-        let hex = bytes.get(at + 1..at + 3).and_then(|hex| std::str::from_utf8(hex).ok());
-        match hex.filter(|_| bytes[at] == b'%').and_then(|hex| u8::from_str_radix(hex, 16).ok()) {
-            Some(byte) => {
-                out.push(byte);
-                at += 3;
-            }
-            None => {
-                out.push(bytes[at]);
-                at += 1;
-            }
-        }
-    }
-    String::from_utf8_lossy(&out).into_owned()
+    percent_encoding::percent_decode_str(text).decode_utf8_lossy().into_owned()
 }
 
 fn whole(body: Bytes) -> Body {
@@ -601,8 +586,7 @@ impl<T: DeserializeOwned> Lines<T> {
     }
 
     fn decode(&self, line: &[u8]) -> Result<T, ClientError> {
-        orch_lean::json::from_slice(line)
-            .map_err(|source| ClientError::Answer { doing: self.bytes.doing.clone(), source })
+        serde_json::from_slice(line).map_err(|source| ClientError::Answer { doing: self.bytes.doing.clone(), source })
     }
 }
 

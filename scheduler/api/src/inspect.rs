@@ -36,7 +36,7 @@ pub struct ContainerDetails {
 
 /// Docker's socket outlives an upgrade of the agent, whose services may then have values that the socket does not know.
 fn none_if_unknown<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Arc<ServiceSpec>>, D::Error> {
-    Ok(orch_lean::json::from_value(&Value::deserialize(from)?).ok())
+    Ok(serde_json::from_value(Value::deserialize(from)?).ok())
 }
 
 /// The health of a container.

@@ -6,7 +6,6 @@
 #![forbid(unsafe_code)]
 
 pub mod access;
-pub mod background;
 pub mod backup;
 pub mod build;
 pub mod client;
@@ -23,7 +22,6 @@ pub mod image;
 pub mod ingress;
 pub mod inspect;
 pub mod job;
-pub mod json;
 pub mod lease;
 pub mod node;
 pub mod object;

@@ -104,8 +104,8 @@ impl<In, const N: usize> Extracts<In, N> for Request {}
 impl<In, const N: usize, T: Extracts<In, N>, E> Extracts<In, N> for Result<T, E> {}
 impl<In> Extracts<In, 1> for Path<String> {}
 impl<In> Extracts<In, 2> for Path<(String, String)> {}
-impl<T, const N: usize> Extracts<Json<T>, N> for crate::json::Json<T> {}
-impl<T, const N: usize> Extracts<Opaque, N> for crate::json::Json<T> {}
+impl<T, const N: usize> Extracts<Json<T>, N> for axum::Json<T> {}
+impl<T, const N: usize> Extracts<Opaque, N> for axum::Json<T> {}
 impl<Q, const N: usize> Extracts<Query<Q>, N> for axum::extract::Query<Q> {}
 impl<Q, const N: usize> Extracts<Tar<Q>, N> for axum::extract::Query<Q> {}
 impl<Q, const N: usize> Extracts<Blob<Q>, N> for axum::extract::Query<Q> {}
@@ -117,6 +117,6 @@ impl<Q, const N: usize> Extracts<Blob<Q>, N> for Bytes {}
 #[diagnostic::on_unimplemented(message = "the route answers `{Out}`, but its handler returns `{Self}`")]
 pub trait Answers<Out> {}
 
-impl<Out> Answers<Out> for crate::json::Json<Out> {}
+impl<Out> Answers<Out> for axum::Json<Out> {}
 impl<Out> Answers<Out> for Response {}
 impl<Out, T: Answers<Out>, E> Answers<Out> for Result<T, E> {}

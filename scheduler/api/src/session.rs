@@ -7,7 +7,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use orch_lean::Collect;
 use orch_spec::assignment::{Assignment, NodeReport, TaskAssignment, TaskId};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -129,7 +128,7 @@ pub struct Gap(pub TaskId);
 impl AssignmentChange {
     /// What turns one assignment into another.
     pub fn between(old: &Assignment, new: &Assignment) -> Self {
-        let known: BTreeMap<&TaskId, &TaskAssignment> = old.tasks.iter().map(|task| (&task.id, task)).collect_map();
+        let known: BTreeMap<&TaskId, &TaskAssignment> = old.tasks.iter().map(|task| (&task.id, task)).collect();
         let order = new.tasks.iter().map(|task| task.id.clone()).collect();
         let tasks = new.tasks.iter().filter(|task| known.get(&task.id) != Some(task)).cloned().collect();
         let mut assignment = Assignment { tasks, ..new.clone() };
@@ -160,8 +159,8 @@ impl AssignmentChange {
     pub fn apply(self, old: &Assignment) -> Result<Assignment, Gap> {
         let mut assignment = self.assignment;
         let mut changed: BTreeMap<TaskId, TaskAssignment> =
-            std::mem::take(&mut assignment.tasks).into_iter().map(|task| (task.id.clone(), task)).collect_map();
-        let known: BTreeMap<&TaskId, &TaskAssignment> = old.tasks.iter().map(|task| (&task.id, task)).collect_map();
+            std::mem::take(&mut assignment.tasks).into_iter().map(|task| (task.id.clone(), task)).collect();
+        let known: BTreeMap<&TaskId, &TaskAssignment> = old.tasks.iter().map(|task| (&task.id, task)).collect();
         for id in self.order {
             let task = changed.remove(&id).or_else(|| known.get(&id).map(|task| (*task).clone()));
             assignment.tasks.push(task.ok_or(Gap(id))?);
@@ -230,7 +229,7 @@ pub async fn write(writer: &mut (impl AsyncWrite + Unpin), message: &impl Serial
 /// The connection's, and [`std::io::ErrorKind::InvalidData`] for what is not understood.
 pub async fn read<T: DeserializeOwned>(reader: &mut (impl AsyncRead + Unpin)) -> std::io::Result<Option<T>> {
     let Some(bytes) = read_bytes(reader, MAX_FRAME).await? else { return Ok(None) };
-    Ok(Some(orch_lean::json::from_slice(&bytes)?))
+    Ok(Some(serde_json::from_slice(&bytes)?))
 }
 
 #[cfg(test)]

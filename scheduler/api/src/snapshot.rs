@@ -4,7 +4,6 @@ pub mod step;
 
 use std::collections::BTreeMap;
 
-use orch_lean::Collect;
 use serde::{Deserialize, Serialize};
 
 use crate::control::{ApplyRequest, ApplyResponse};
@@ -98,9 +97,7 @@ impl RepositoryAccess {
     pub fn credentials_in(content: &[u8]) -> BTreeMap<String, String> {
         let text = Self::passphrase_in(content);
         let lines = text.lines().filter_map(|line| line.trim().trim_start_matches("export ").split_once('='));
-        lines
-            .map(|(name, value)| (name.trim().to_owned(), value.trim().trim_matches(['"', '\'']).to_owned()))
-            .collect_map()
+        lines.map(|(name, value)| (name.trim().to_owned(), value.trim().trim_matches(['"', '\'']).to_owned())).collect()
     }
 }
 

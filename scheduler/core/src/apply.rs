@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use orch_lean::Collect;
 use orch_spec::assignment::{NetworkName, TaskId};
 
 use crate::command::{Command, Entry, Outcome};
@@ -417,12 +416,12 @@ impl State {
             let former = service.history.iter().chain(former).map(|former| former.revision);
             former.chain([service.revision])
         });
-        let remembered: BTreeSet<RevisionId> = remembered.collect_set();
+        let remembered: BTreeSet<RevisionId> = remembered.collect();
         // Usually services refer to all of them, which avoids a scan of all tasks.
         if self.revisions.keys().all(|id| remembered.contains(id)) {
             return;
         }
-        let of_tasks: BTreeSet<RevisionId> = self.tasks.values().map(|task| task.revision).collect_set();
+        let of_tasks: BTreeSet<RevisionId> = self.tasks.values().map(|task| task.revision).collect();
         self.revisions.retain(|id, _| remembered.contains(id) || of_tasks.contains(id));
     }
 

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use orch_lean::{Collect, Order};
 use orch_spec::assignment::{
     Assignment, DesiredTask, Health, NameAssignment, NetworkAssignment, NetworkName, NodeId, TaskAssignment,
     TaskNetwork, TaskState, VolumeAssignment, VolumeReports,
@@ -67,7 +66,7 @@ impl Assignments {
             .flatten()
             .map(|(sequence, task)| (*sequence, task))
             .collect();
-        tasks.order_by_key(|(sequence, _)| *sequence);
+        tasks.sort_by_key(|(sequence, _)| *sequence);
         let here = state.networks.values().filter(|network| network.nodes.contains(node));
         let (leaving, staying): (Vec<&Network>, Vec<&Network>) = here.partition(|network| is_leaving(network));
         let volumes = state.volumes.values().filter(|volume| volume.nodes.contains(node));
@@ -88,7 +87,7 @@ impl Assignments {
             kept_volumes: unassigned.map(|volume| volume.name.clone()).collect(),
             volumes_with_data: state.volumes.values().filter(has_data).map(|volume| volume.name.clone()).collect(),
             encryption: state.encryption_of(node),
-            retired_volumes: state.volumes.values().filter_map(retired).collect_map(),
+            retired_volumes: state.volumes.values().filter_map(retired).collect(),
             volume_reports: match copies {
                 _ if !state.follows_stamps() => VolumeReports::None,
                 None => VolumeReports::All,
@@ -407,8 +406,8 @@ fn names(state: &State, stack: &str) -> Names {
     }
     shared
         .into_iter()
-        .map(|(network, names)| (network, names.into_iter().map(|(name, found)| (name, found.chosen())).collect_map()))
-        .collect_map()
+        .map(|(network, names)| (network, names.into_iter().map(|(name, found)| (name, found.chosen())).collect()))
+        .collect()
 }
 
 /// The virtual addresses of the task's service on a network, unless its file disables them.

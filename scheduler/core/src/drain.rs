@@ -1,6 +1,5 @@
 //! What a drain or another change of a node does to tasks, before anyone makes it.
 
-use orch_lean::Order;
 use orch_spec::assignment::{NodeId, TaskId};
 
 use crate::command::{Command, Entry, UpdateNode};
@@ -70,7 +69,7 @@ pub fn plan(state: &State, node: &NodeId) -> Vec<DrainedTask> {
     let drained = after(state, vec![Command::UpdateNode(request)]);
     let tasks = state.nodes.get(node).into_iter().flat_map(|node| &node.tasks).filter_map(|id| state.tasks.get(id));
     let mut tasks: Vec<_> = tasks.filter(|task| !task.is_retiring() && !has_ended(state, task)).collect();
-    tasks.order_by(|a, b| (&a.stack, a.order()).cmp(&(&b.stack, b.order())));
+    tasks.sort_by(|a, b| (&a.stack, a.order()).cmp(&(&b.stack, b.order())));
     let fate = |task: &Task| {
         if task.one_off {
             return Fate::Stays;

@@ -2,7 +2,6 @@
 //!
 //! Each step waits until all nodes that are not down have confirmed the one before. A node that returns gets the present step.
 
-use orch_lean::Collect;
 use orch_spec::assignment::{
     ENCRYPTION_PORT, EncryptionAssignment, EncryptionReport, EncryptionStep, NodeFacts, NodeId, NodeKeys,
 };
@@ -259,7 +258,7 @@ impl State {
             is_testing: encryption.is_testing(),
             needs_next_key: matches!(key_step(own), Some(KeyStep::Make | KeyStep::Publish(_))),
             has_user_space: reports().any(|(_, report)| report.is_user_space),
-            keys: keys.collect_map(),
+            keys: keys.collect(),
             recorded: self.nodes.get(own).and_then(|node| node.encryption.clone()),
         })
     }

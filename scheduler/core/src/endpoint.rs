@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use orch_lean::{Collect, Order};
 use orch_spec::assignment::{
     Backend, DesiredTask, Health, MeshAssignment, MeshPeer, MeshPortAssignment, NetworkName, NodeId, OverlayAssignment,
     OverlayPeer, RemoteEndpoint, ServiceAssignment, TaskId, TaskState,
@@ -149,7 +148,7 @@ impl State {
             let known = wanted.entry(node.clone()).or_default();
             *known = version.max(*known);
         };
-        let names: BTreeSet<&NetworkName> = self.stack_tasks(stack).flat_map(Task::networks).collect_set();
+        let names: BTreeSet<&NetworkName> = self.stack_tasks(stack).flat_map(Task::networks).collect();
         for network in names.into_iter().filter_map(|name| self.networks.get(name)) {
             network.nodes.iter().for_each(|node| want(node, network.endpoints_changed));
         }
@@ -178,7 +177,7 @@ impl State {
     pub(crate) fn next_vni(&mut self) -> u32 {
         let base = self.vni_base();
         let taken: BTreeSet<u32> =
-            self.networks.values().flat_map(|network| [network.vni, network.planned().vni]).flatten().collect_set();
+            self.networks.values().flat_map(|network| [network.vni, network.planned().vni]).flatten().collect();
         // The first number of the range is that of the ingress mesh.
         let found = (1..VNIS_PER_CLUSTER)
             .map(|step| 1 + (self.vni_cursor + step - 1) % (VNIS_PER_CLUSTER - 1))
@@ -216,7 +215,7 @@ pub(crate) fn of_stack(state: &State, stack: &str) -> Endpoints {
     for (name, service) in &record.services {
         let mut tasks: Vec<&Task> = state.service_tasks(stack, name).filter(|task| !task.one_off).collect();
         tasks.retain(|task| task.serving != Serving::No);
-        tasks.order_by_key(|task| (task.slot, task.sequence));
+        tasks.sort_by_key(|task| (task.slot, task.sequence));
         // A busy node may also become suspect. If no task is ready, healthy tasks on suspect nodes are better than none.
         let is_last = tasks.iter().all(|task| task.serving != Serving::Ready);
         let revision = state.revision(service.revision);
@@ -309,7 +308,7 @@ fn mac_of(address: IpAddr) -> String {
             [bytes[12], bytes[13], bytes[14], bytes[15]]
         }
     };
-    let digits: Vec<String> = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+    let digits = bytes.map(|byte| hex::encode([byte]));
     format!("02:42:{}", digits.join(":"))
 }
 
@@ -318,12 +317,12 @@ pub(crate) fn services<'p>(
     parts: impl Iterator<Item = &'p Endpoints>,
     networks: &[&Network],
 ) -> Vec<ServiceAssignment> {
-    let here: BTreeSet<&NetworkName> = networks.iter().map(|network| &network.name).collect_set();
+    let here: BTreeSet<&NetworkName> = networks.iter().map(|network| &network.name).collect();
     let mut all: Vec<ServiceAssignment> = parts
         .flat_map(|part| part.services.iter().filter(|(network, _)| here.contains(network)))
         .flat_map(|(_, services)| services.iter().cloned())
         .collect();
-    all.order_by(|a, b| (&a.network, &a.stack, &a.service).cmp(&(&b.network, &b.stack, &b.service)));
+    all.sort_by(|a, b| (&a.network, &a.stack, &a.service).cmp(&(&b.network, &b.stack, &b.service)));
     all
 }
 
@@ -358,11 +357,11 @@ pub(crate) fn overlay<'p>(
         .filter(|(id, _)| *id != own)
         .filter_map(|(id, node)| Some(OverlayPeer { node: id.clone(), underlay: underlay(state, id, node, own)? }));
     let peers: Vec<OverlayPeer> = peers.collect();
-    let known: BTreeSet<&NodeId> = peers.iter().map(|peer| &peer.node).collect_set();
+    let known: BTreeSet<&NodeId> = peers.iter().map(|peer| &peer.node).collect();
     let of_tasks = parts.filter_map(|part| part.remotes.get(&network.name)).flatten().cloned();
     let all = of_tasks.chain(network.reservations.values().flat_map(reserved));
     let mut endpoints: Vec<RemoteEndpoint> = all.filter(|endpoint| known.contains(&endpoint.node)).collect();
-    endpoints.order();
+    endpoints.sort();
     Some(OverlayAssignment {
         vni,
         udp_port: settings.overlay_port,

@@ -30,11 +30,7 @@ pub(crate) fn id_prefix(place: usize) -> String {
 
 /// SHA-256 in lower-case hexadecimal.
 pub(crate) fn sha256_hex(bytes: &[u8]) -> String {
-    hex(&Sha256::digest(bytes))
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(Sha256::digest(bytes))
 }
 
 /// Five bytes derived from the cluster's id: the random part of its IPv6 prefix (RFC 4193 §3.2.2).

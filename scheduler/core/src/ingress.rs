@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use orch_lean::Collect;
 use orch_spec::assignment::{
     Backend, DesiredTask, IngressAssignment, KeyedChain, RouteAssignment, RouteBackend, TaskState,
 };
@@ -95,7 +94,7 @@ pub(crate) fn of_stack(state: &State, stack: &str) -> Part {
         certificates: state
             .stack_routes(stack)
             .filter_map(|it| Some((it.route.host.clone(), it.own_certificate()?)))
-            .collect_map(),
+            .collect(),
     }
 }
 
@@ -164,7 +163,7 @@ impl State {
     /// The ports on which a task gets requests; `None` = that of its image.
     pub(crate) fn route_ports(&self, task: &Task) -> BTreeSet<Option<u16>> {
         let forwarded = self.present_routes(task).into_iter().flatten().filter(|route| route.redirect.is_none());
-        forwarded.map(|route| self.as_served_by(task, route).port).collect_set()
+        forwarded.map(|route| self.as_served_by(task, route).port).collect()
     }
 
     fn routed_address(&self, task: &Task) -> Option<IpAddr> {
@@ -220,7 +219,7 @@ impl State {
     /// Whether a route would take requests from a host of a stack that `is_other` selects.
     pub(crate) fn foreign_hosts<'s>(&'s self, is_other: impl Fn(&str) -> bool) -> impl Fn(&Route) -> Option<&'s str> {
         let owners: BTreeMap<&str, &str> =
-            self.routes().filter(|it| is_other(it.stack)).map(|it| (&*it.route.host, it.stack)).collect_map();
+            self.routes().filter(|it| is_other(it.stack)).map(|it| (&*it.route.host, it.stack)).collect();
         move |route| owners.get(&*route.host).or_else(|| owners.get(&*host::wildcard(&route.host)?)).copied()
     }
 

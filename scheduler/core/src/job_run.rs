@@ -1,6 +1,5 @@
 //! Runs of jobs: their deadline and result, and how many are kept.
 
-use orch_lean::Order;
 use orch_spec::assignment::{DesiredTask, TaskId, TaskState};
 
 use crate::command::Down;
@@ -136,7 +135,7 @@ pub(crate) fn drop_surplus(state: &mut State, moment: Moment, stack: &str, job: 
         .filter(|(name, run)| *name != job && !run.is_active())
         .map(|(name, run)| (run.number, name))
         .collect();
-    finished.order();
+    finished.sort();
     let surplus: Vec<String> =
         finished.iter().take(finished.len().saturating_sub(kept)).map(|(_, name)| (*name).clone()).collect();
     if surplus.is_empty() {

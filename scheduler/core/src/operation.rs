@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, Ipv6Addr};
 
-use orch_lean::Collect;
 use orch_spec::assignment::TaskId;
 use petgraph::Direction;
 use petgraph::graph::{DiGraph, NodeIndex};
@@ -148,7 +147,7 @@ impl Plan {
             .map(|node| self.graph.edges_directed(node, Direction::Incoming).count())
             .collect();
         let mut ready: BTreeSet<OperationId> =
-            self.graph.node_indices().filter(|node| missing[node.index()] == 0).collect_set();
+            self.graph.node_indices().filter(|node| missing[node.index()] == 0).collect();
         let mut numbers = vec![0_u32; self.len()];
         let mut listed = Vec::with_capacity(self.len());
         while let Some(node) = ready.pop_first() {

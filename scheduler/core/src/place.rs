@@ -9,7 +9,6 @@ mod spread;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use orch_lean::{Collect, Order};
 use orch_spec::assignment::{NodeId, PortAssignment, TaskId};
 use orch_spec::model::ServiceSpec;
 
@@ -30,7 +29,7 @@ pub(crate) fn demand(spec: &ServiceSpec) -> Usage {
         cpus: resources.reserved_cpus.map_or(0, |cpus| cpus.0),
         memory: resources.reserved_memory.map_or(0, |memory| unsigned(memory.0)),
         pids: resources.pids.map_or(0, unsigned),
-        generic: resources.generic.iter().map(|(kind, count)| (kind.clone(), unsigned(*count))).collect_map(),
+        generic: resources.generic.iter().map(|(kind, count)| (kind.clone(), unsigned(*count))).collect(),
     }
 }
 
@@ -123,7 +122,7 @@ impl<'s> NodeCheck<'s> {
             bound: task.bound.as_ref(),
             ports: task.ports().iter().filter(|port| port.host_ports != (0, 0)).cloned().collect(),
             first_volume: pinned.first().map(|(name, _)| *name),
-            volume_nodes: pinned.into_iter().map(|(_, node)| node).collect_set(),
+            volume_nodes: pinned.into_iter().map(|(_, node)| node).collect(),
             moving_volume: local_volumes(state, revision).find(|name| state.is_moving(name)),
             unreported_volume: local_volumes(state, revision)
                 .find(|name| state.volumes.get(*name).is_some_and(|volume| state.home(volume) == Home::Unreported)),
@@ -297,7 +296,7 @@ impl<'s> NodeCheck<'s> {
             others.filter(|port| port.host_ports != (0, 0)).map(|port| (false, port)).collect();
         claims.extend(self.ports.iter().map(|port| (true, port)));
         // The range that ends first chooses first: if that fails, no other order works.
-        claims.order_by_key(|(own, port)| (port.host_ports.1, port.host_ports.0, *own));
+        claims.sort_by_key(|(own, port)| (port.host_ports.1, port.host_ports.0, *own));
         let mut taken: BTreeSet<(&str, u16)> = BTreeSet::new();
         for (_, port) in claims {
             let free = (port.host_ports.0..=port.host_ports.1).find(|number| taken.insert((&port.protocol, *number)));
@@ -362,7 +361,7 @@ fn groups(state: &State) -> Vec<Vec<TaskId>> {
         groups.entry(key).or_default().push((task.sequence, task.id.clone()));
     }
     let by_age = |mut group: Vec<(u64, TaskId)>| {
-        group.order();
+        group.sort();
         group.into_iter().map(|(_, id)| id).collect()
     };
     groups.into_values().map(by_age).collect()
@@ -494,12 +493,12 @@ fn decide(state: &State, tasks: &[TaskId], nonce: u64) -> BTreeMap<TaskId, NodeI
 /// A joined container runs on the node of its network owner.
 fn beside_network_owner(state: &State, task: &Task, check: &NodeCheck<'_>) -> BTreeMap<TaskId, NodeId> {
     let parents = task.namespace_parents().filter_map(|id| state.tasks.get(id));
-    let homes: BTreeSet<Option<&NodeId>> = parents.map(|parent| parent.node.as_ref()).collect_set();
+    let homes: BTreeSet<Option<&NodeId>> = parents.map(|parent| parent.node.as_ref()).collect();
     let home = homes.first().copied().flatten().filter(|_| homes.len() == 1);
     let fits = |home: &&NodeId| {
         state.nodes.get(*home).is_some_and(|node| check.obstacle(home, node, replaced(state, task)).is_none())
     };
-    home.filter(fits).map(|home| (task.id.clone(), home.clone())).into_iter().collect_map()
+    home.filter(fits).map(|home| (task.id.clone(), home.clone())).into_iter().collect()
 }
 
 /// Mixes the bits of a number (the finaliser of splitmix64), so that ties are not always broken alike.

@@ -2,10 +2,9 @@
 //!
 //! Routes keep their restrictions, since those need no new container. `x-egress` belongs to the container, and goes back with a warning.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use orch_lean::Collect;
 use orch_spec::ingress::Route;
 
 use crate::error::Clash;
@@ -18,7 +17,9 @@ impl Revision {
         let restrictions = |of: &Self| {
             let users = |route: &Route| Some(of.unmounted_secrets.get(route.basic_auth.as_ref()?)?.digest.clone());
             let restricted = of.routes.iter().filter(|it| it.is_restricted());
-            restricted.map(|it| (it.host.clone(), it.path.clone(), it.allow.clone(), users(it))).collect_set()
+            restricted
+                .map(|it| (it.host.clone(), it.path.clone(), it.allow.clone(), users(it)))
+                .collect::<BTreeSet<_>>()
         };
         if restrictions(present).is_subset(&restrictions(self)) {
             return false;
@@ -100,7 +101,7 @@ impl State {
         if let Some(present) = self.stack_routes(stack).find(|it| it.service == service) {
             former.keep_restrictions(present.revision);
         }
-        let owners: BTreeMap<_, _> = self.stack_routes(stack).map(|it| (it.route.place(), it.service)).collect_map();
+        let owners: BTreeMap<_, _> = self.stack_routes(stack).map(|it| (it.route.place(), it.service)).collect();
         let foreign = self.foreign_hosts(|other| other != stack);
         let is_free =
             move |route: &&Route| owners.get(&route.place()).map_or(foreign(route).is_none(), |it| *it == service);

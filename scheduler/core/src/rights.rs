@@ -8,7 +8,6 @@ mod limits;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use orch_lean::Collect;
 use orch_spec::assignment::{FileAssignment, NetworkName};
 use orch_spec::lan::is_lan_driver;
 use orch_spec::model::{ServiceSpec, StackSpec};
@@ -88,7 +87,7 @@ impl Bound {
         let Some(record) = state.stacks.get(stack) else { return Ok(()) };
         let of_services = record.services.iter().map(|(name, service)| (name, service.revision));
         let of_tasks = state.stack_tasks(stack).map(|task| (&task.service, task.revision));
-        let all: BTreeSet<_> = of_services.chain(of_tasks).collect_set();
+        let all: BTreeSet<_> = of_services.chain(of_tasks).collect();
         all.into_iter()
             .try_for_each(|(service, revision)| self.check_revision(state, service, state.revision(revision)))
     }
@@ -262,7 +261,7 @@ impl Bound {
     pub(crate) fn check_planned(&self, state: &State, records: &Records) -> Result<(), Forbidden> {
         let Some(stack) = records.stack.as_ref().map(|stack| stack.name.as_str()) else { return Ok(()) };
         let foreign = state.foreign_hosts(|other| !self.stacks.contains(other));
-        let present: BTreeSet<_> = state.stack_routes(stack).map(|it| it.route.place()).collect_set();
+        let present: BTreeSet<_> = state.stack_routes(stack).map(|it| it.route.place()).collect();
         for revision in records.revisions.values() {
             if let Some(route) =
                 revision.routes.iter().find(|it| foreign(it).is_some() && !present.contains(&it.place()))

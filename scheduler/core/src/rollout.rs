@@ -5,7 +5,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use orch_lean::{Collect, Order};
 use orch_spec::assignment::{DesiredTask, Health, TaskId, TaskState};
 use orch_spec::model::FailureAction;
 
@@ -312,7 +311,7 @@ fn outdated_slots(state: &State, stack: &str, name: &str) -> Vec<u32> {
     let out_of_date = state.service_tasks(stack, name).filter(|task| task.is_replica() && task.generation < generation);
     let mut slots: Vec<(bool, u32)> =
         out_of_date.map(|task| (availability::is_available(state, task), task.slot)).collect();
-    slots.order();
+    slots.sort();
     slots.into_iter().map(|(_, slot)| slot).collect()
 }
 
@@ -337,7 +336,7 @@ fn select_slots(state: &State, stack: &str, name: &str, rollout: &mut Rollout, c
     let mut unavailable = availability::unavailable(state, stack, name);
     unavailable.tolerate(state, &rollout.failed);
     let mut unavailable_slots: BTreeSet<u32> =
-        rollout.replacements.keys().chain(unavailable.slots.keys()).copied().collect_set();
+        rollout.replacements.keys().chain(unavailable.slots.keys()).copied().collect();
     let mut chosen = Vec::new();
     for slot in slots {
         if chosen.len() == free {

@@ -85,8 +85,8 @@ pub fn encode_snapshot(index: u64, term: u64, state: &State) -> Vec<u8> {
 /// # Errors
 /// [`Unreadable`].
 pub fn decode_snapshot(bytes: &[u8]) -> Result<(u64, u64, State), Unreadable> {
-    let snapshot: Snapshot<State> = orch_lean::json::from_slice(bytes).map_err(|error| {
-        let rules = orch_lean::json::from_slice(bytes).map_or(0, |found: SnapshotRules| found.rules);
+    let snapshot: Snapshot<State> = serde_json::from_slice(bytes).map_err(|error| {
+        let rules = serde_json::from_slice(bytes).map_or(0, |found: SnapshotRules| found.rules);
         check_rules("the snapshot", rules).err().unwrap_or_else(|| unreadable("the snapshot", &error))
     })?;
     let mut state = snapshot.state;

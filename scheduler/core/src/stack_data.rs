@@ -15,7 +15,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 pub use binds::writable_binds;
-use orch_lean::Order;
 use orch_spec::assignment::NodeId;
 use orch_spec::snapshot::Cause;
 pub use replica::ReplicaGroup;
@@ -60,7 +59,7 @@ impl State {
     pub fn listed_snapshots(&self, stack: Option<&str>) -> Vec<&StackSnapshot> {
         let is_wanted = |it: &&StackSnapshot| it.is_listed() && stack.is_none_or(|stack| it.stack == stack);
         let mut listed: Vec<_> = self.snapshots.values().filter(is_wanted).collect();
-        listed.order_by_key(|snapshot| (snapshot.created_at, snapshot.named));
+        listed.sort_by_key(|snapshot| (snapshot.created_at, snapshot.named));
         listed
     }
 
@@ -79,7 +78,7 @@ impl State {
             matches!(it.cause, Cause::Up | Cause::Restore) && !it.is_imported && it.taker() == stack
         };
         let mut found: Vec<_> = self.snapshots.values().filter(|it| it.is_listed()).filter(is_wanted).collect();
-        found.order_by_key(|snapshot| (snapshot.named, snapshot.created_at));
+        found.sort_by_key(|snapshot| (snapshot.named, snapshot.created_at));
         found
     }
 

@@ -4,9 +4,8 @@
 //! not see. Then the volume is pinned to the new node, where the replacements start. Until it is released, the record names the node with the
 //! former copy. After a failure at any point, one of the nodes has the whole data, and the record says which.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use orch_lean::Collect;
 use orch_spec::assignment::NodeId;
 use orch_stamp::{Claim, Expected, LocalCopy, Phase};
 
@@ -40,7 +39,7 @@ impl State {
     /// A volume and all that must be on the same node, because services mount them together.
     pub fn joined_volumes(&self, name: &str) -> BTreeSet<String> {
         let services = self.stacks.values().flat_map(|stack| stack.services.values().map(|service| service.revision));
-        let used: BTreeSet<RevisionId> = services.chain(self.tasks.values().map(|task| task.revision)).collect_set();
+        let used: BTreeSet<RevisionId> = services.chain(self.tasks.values().map(|task| task.revision)).collect();
         let used: Vec<&Revision> =
             used.iter().map(|id| &**self.revision(*id)).filter(|revision| !revision.volumes.is_empty()).collect();
         let mut joined = BTreeSet::from([name.to_owned()]);
@@ -188,8 +187,8 @@ impl State {
                 volume.data.clone().filter(is_present).or_else(|| self.new_data(volume, node, claim, moment.nonce));
             let of_data = self.stamps(name).filter(|(_, stamp)| volume.includes(stamp)).map(|(node, _)| node);
             let others = of_data.chain(&volume.pinned).chain(&volume.moved_from).chain(volume.retired.keys());
-            let retired =
-                others.filter(|other| *other != node).map(|other| (other.clone(), Phase::Aside)).collect_map();
+            let retired: BTreeMap<_, _> =
+                others.filter(|other| *other != node).map(|other| (other.clone(), Phase::Aside)).collect();
             if let Some(volume) = self.volumes.get_mut(name) {
                 (volume.data, volume.retired) = (data, retired);
             }

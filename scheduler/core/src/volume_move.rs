@@ -4,7 +4,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use orch_lean::Collect;
 use orch_spec::assignment::{DesiredTask, NodeId};
 use orch_stamp::{Claim, Expected, Phase};
 
@@ -97,7 +96,7 @@ impl State {
             let by_client = volume.last_move.as_ref().is_none_or(|last| last.result.is_err());
             Some(Due::Remove { volume: volume.name.clone(), from, by_client })
         });
-        copies.chain(removals).collect_set()
+        copies.chain(removals).collect()
     }
 
     /// Whether the tasks that should run with this volume are ready, so that its former copy is not needed.

@@ -131,12 +131,7 @@ pub fn write_private(path: &Path, bytes: &[u8]) -> io::Result<()> {
 
 /// SHA-256 of a public key (SubjectPublicKeyInfo), hexadecimal.
 pub fn key_digest(info: &[u8]) -> String {
-    hex(&orch_api::tls::digest(info))
-}
-
-/// Bytes in hexadecimal digits.
-pub fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(orch_api::tls::digest(info))
 }
 
 impl Identity {
@@ -248,7 +243,7 @@ impl Identity {
     pub fn membership(&self) -> Result<Option<Membership>, IdentityError> {
         let Some(bytes) = self.read(MEMBERSHIP_FILE)? else { return Ok(None) };
         let path = self.path(MEMBERSHIP_FILE);
-        orch_lean::json::from_slice(&bytes).map(Some).map_err(|e| IdentityError::Content { path, source: e.into() })
+        serde_json::from_slice(&bytes).map(Some).map_err(|e| IdentityError::Content { path, source: e.into() })
     }
 
     /// Saves the membership.

@@ -5,8 +5,6 @@ mod own_container;
 mod resource;
 mod service;
 
-use orch_lean::Collect;
-
 use crate::code;
 use crate::environment::Environment;
 use crate::model::{Data, DataMap, ServiceSpec, StackSpec};
@@ -144,7 +142,7 @@ pub(super) fn items<'n>(node: &'n Node, key: &str) -> &'n [Node] {
 
 /// A mapping of texts; what has no value is the empty text.
 pub(super) fn text_map(node: &Node, key: &str) -> BTreeMap<String, String> {
-    section(node, key).map(|(key, entry)| (key.to_owned(), entry.node.scalar_text().unwrap_or_default())).collect_map()
+    section(node, key).map(|(key, entry)| (key.to_owned(), entry.node.scalar_text().unwrap_or_default())).collect()
 }
 
 pub(crate) fn logging(node: &Node) -> crate::model::LoggingSpec {
@@ -153,7 +151,7 @@ pub(crate) fn logging(node: &Node) -> crate::model::LoggingSpec {
 
 /// A mapping of texts in which "no value" is something else than the empty text.
 pub(super) fn optional_map(node: &Node, key: &str) -> BTreeMap<String, Option<String>> {
-    section(node, key).map(|(key, entry)| (key.to_owned(), entry.node.scalar_text())).collect_map()
+    section(node, key).map(|(key, entry)| (key.to_owned(), entry.node.scalar_text())).collect()
 }
 
 pub(crate) fn data(node: &Node) -> Data {
@@ -170,7 +168,7 @@ pub(crate) fn data(node: &Node) -> Data {
 }
 
 pub(super) fn data_map(node: &Node) -> DataMap {
-    node.entries().map(|(key, entry)| (key.to_string(), data(&entry.node))).collect_map()
+    node.entries().map(|(key, entry)| (key.to_string(), data(&entry.node))).collect()
 }
 
 /// The `x-*` keys.
@@ -178,5 +176,5 @@ pub(super) fn extensions(node: &Node) -> DataMap {
     node.entries()
         .filter(|(key, _)| key.starts_with("x-") && &***key != CONTENT_KEY)
         .map(|(key, entry)| (key.to_string(), data(&entry.node)))
-        .collect_map()
+        .collect()
 }

@@ -14,7 +14,6 @@ use crate::schedule;
 use crate::schema::{Kind, STACK, Support};
 use crate::span::Span;
 use crate::suggest::suggest;
-use orch_lean::Collect;
 use petgraph::algo::tarjan_scc;
 use petgraph::graphmap::DiGraphMap;
 use std::collections::BTreeMap;
@@ -429,7 +428,7 @@ impl<'a> Consistency<'a> {
 
     fn depends_on(&mut self, name: &str, service: &Node) {
         let implied: BTreeMap<String, Span> =
-            implied(service).into_iter().map(|(target, span, _)| (target, span)).collect_map();
+            implied(service).into_iter().map(|(target, span, _)| (target, span)).collect();
         let explicit: Vec<(String, Span, bool)> = service
             .get("depends_on")
             .into_iter()

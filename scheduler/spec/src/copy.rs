@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
-use orch_lean::Collect;
 use sha2::{Digest, Sha256};
 
 use crate::code;
@@ -36,8 +35,7 @@ impl CopyOf {
                 "invalid name of a copy {given:?}: use up to {MAX_NAME_BYTES} lower-case letters, digits, `-` and `_`, the first a letter or digit"
             ));
         }
-        let auto =
-            || Sha256::digest(format!("{hostname}\0{folder}"))[..4].iter().map(|it| format!("{it:02x}")).collect();
+        let auto = || hex::encode(&Sha256::digest(format!("{hostname}\0{folder}"))[..4]);
         Ok(Self { original: original.to_owned(), name: if given == AUTO { auto() } else { given.to_owned() } })
     }
 
@@ -145,7 +143,7 @@ fn container_names(tree: &Node, copy: &CopyOf) -> BTreeMap<String, String> {
         Some(fixed) => (fixed.to_owned(), format!("{fixed}-{}", copy.name)),
         None => (format!("{}-{name}-1", copy.original), format!("{}-{name}-1", copy.stack())),
     });
-    names.collect_map()
+    names.collect()
 }
 
 /// The names of the images that the original builds, and those of the copy's.
@@ -155,7 +153,7 @@ fn image_names(tree: &Node, copy: &CopyOf) -> BTreeMap<String, String> {
         let image = service.get("image").and_then(Node::as_text).map(|image| untagged(image).to_owned());
         (image.unwrap_or_else(|| format!("{}-{name}", copy.original)), format!("{}-{name}", copy.stack()))
     });
-    names.collect_map()
+    names.collect()
 }
 
 fn untagged(image: &str) -> &str {

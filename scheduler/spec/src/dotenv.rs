@@ -1,7 +1,5 @@
 //! Environment files: `.env`, `--env-file`, `env_file` and `label_file`.
 
-use orch_lean::Collect;
-
 use crate::interpolate::{TemplateError, expand};
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -270,7 +268,7 @@ impl Reader<'_> {
             return Ok(template.to_owned());
         }
         let outside: BTreeMap<&str, String> =
-            variable_names(template).filter_map(|name| (self.lookup)(name).map(|value| (name, value))).collect_map();
+            variable_names(template).filter_map(|name| (self.lookup)(name).map(|value| (name, value))).collect();
         let lookup = |name: &str| outside.get(name).or_else(|| self.known.get(name)).map(String::as_str);
         match expand(template, &lookup) {
             Ok(expansion) => {

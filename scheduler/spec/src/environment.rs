@@ -1,7 +1,5 @@
 //! The variables that a stack file is interpolated with, and where each of them comes from.
 
-use orch_lean::Collect;
-
 use crate::node::VariableOrigin;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,7 +16,7 @@ impl Environment {
         let entry = |(name, value): (&String, &String)| {
             (Arc::from(name.as_str()), (Arc::from(value.as_str()), VariableOrigin::Process))
         };
-        Self { values: values.iter().map(entry).collect_map() }
+        Self { values: values.iter().map(entry).collect() }
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<&str> {

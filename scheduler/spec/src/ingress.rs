@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 pub use ipnet::IpNet;
-use orch_lean::Collect;
 use serde::{Deserialize, Serialize};
 
 use crate::model::{Data, NetworkMode, Protocol, ServiceSpec};
@@ -254,7 +253,7 @@ impl Route {
             self.allow.as_ref().map(|all| Data::List(all.iter().map(|it| text(it)).collect())),
             self.basic_auth.clone().map(Data::Text),
         ];
-        Data::Map(KEYS.into_iter().zip(values).filter_map(|(key, value)| Some((key.to_owned(), value?))).collect_map())
+        Data::Map(KEYS.into_iter().zip(values).filter_map(|(key, value)| Some((key.to_owned(), value?))).collect())
     }
 
     /// Host and path, which identify it.
@@ -294,7 +293,7 @@ impl ServiceSpec {
     pub fn tcp_ports(&self) -> BTreeSet<u16> {
         let published = self.ports.iter().filter(|port| port.protocol == Protocol::Tcp).map(|port| port.target);
         let exposed = self.expose.iter().filter(|port| port.protocol == Protocol::Tcp);
-        published.chain(exposed.flat_map(|port| [port.start, port.end])).collect_set()
+        published.chain(exposed.flat_map(|port| [port.start, port.end])).collect()
     }
 
     /// The keys of the secrets that orch uses for it: those of its routes and of its automatic updates.

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use orch_lean::Collect;
 use serde::{Deserialize, Serialize};
 
 use crate::code;
@@ -141,7 +140,7 @@ fn declared(network: &Node) -> Option<Lan> {
 
 fn options(network: &Node) -> BTreeMap<String, String> {
     let text = |(key, entry): (&str, &Entry)| (key.to_owned(), entry.node.scalar_text().unwrap_or_default());
-    entries(network, "driver_opts").map(text).collect_map()
+    entries(network, "driver_opts").map(text).collect()
 }
 
 /// Refuses impossible options of networks.
@@ -158,7 +157,7 @@ pub(crate) fn refuse(report: &mut Report, stack: &Node) {
 /// Warns of what has no effect on a LAN: published ports, and MAC addresses with ipvlan.
 pub(crate) fn warn(report: &mut Report, stack: &Node) {
     let lans: BTreeMap<&str, Lan> =
-        entries(stack, "networks").filter_map(|(name, entry)| Some((name, declared(&entry.node)?))).collect_map();
+        entries(stack, "networks").filter_map(|(name, entry)| Some((name, declared(&entry.node)?))).collect();
     if lans.is_empty() {
         return;
     }

@@ -61,6 +61,5 @@ mod source;
 pub mod span;
 mod suggest;
 pub use suggest::suggest;
-pub mod template;
 mod words;
 mod yaml;

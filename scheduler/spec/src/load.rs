@@ -16,7 +16,6 @@ mod select;
 
 pub use crate::source::{MAX_CONTENT, ReadError, Source};
 pub use discover::{OVERRIDE_FILE_NAMES, STACK_FILE_NAMES, is_true};
-use orch_lean::{Collect, Order};
 use read::shown_path;
 
 use crate::check::Check;
@@ -166,7 +165,7 @@ pub fn load(request: &LoadRequest, source: &dyn Source) -> Loaded {
     let mut loader = Loader::new(request, source);
     let outcome = loader.run();
     let Loader { files, mut report, bases, .. } = loader;
-    report.problems.order_by_key(|problem| problem.labels.first().map(|label| (label.span.file, label.span.start)));
+    report.problems.sort_by_key(|problem| problem.labels.first().map(|label| (label.span.file, label.span.start)));
     let failed = report.has_errors();
     let (spec, tree, project) = match outcome {
         Some((spec, tree, project)) => (spec.filter(|_| !failed), Some(tree), project),
@@ -184,11 +183,7 @@ pub fn load(request: &LoadRequest, source: &dyn Source) -> Loaded {
         unset_in_name: project.unset_in_name,
         project_directory: project.folder,
         stack_files: project.files,
-        environment: project
-            .environment
-            .iter()
-            .map(|(name, value, _)| (name.to_owned(), value.to_owned()))
-            .collect_map(),
+        environment: project.environment.iter().map(|(name, value, _)| (name.to_owned(), value.to_owned())).collect(),
         profiles: project.profiles,
     }
 }

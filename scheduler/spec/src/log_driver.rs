@@ -11,10 +11,10 @@ use regex_lite::Regex;
 use serde::{Deserialize, Serialize};
 
 use crate::model::{LoggingSpec, ServiceSpec};
-use crate::template::Template;
 pub use address::Address;
 use options::Options;
 pub use options::{OptionError, encoded_pairs};
+use orch_template::Template;
 pub use origin::Origin;
 
 /// The drivers that send lines.

@@ -3,7 +3,6 @@
 use crate::bind::CONTENT_KEY;
 use crate::interpolate::escape;
 use crate::node::{Node, Value};
-use orch_lean::Order;
 use serde_json::{Map as JsonMap, Number, Value as Json};
 use std::fmt::Write as _;
 
@@ -46,7 +45,7 @@ fn json(node: &Node, escaped: bool, path: &[&str]) -> Json {
         Value::Map(map) => {
             let mut out = JsonMap::new();
             let mut keys: Vec<&str> = map.keys().map(|key| &**key).filter(|key| *key != CONTENT_KEY).collect();
-            keys.order();
+            keys.sort();
             for key in keys {
                 let inner: Vec<&str> = path.iter().copied().chain([key]).collect();
                 let value = &map[key].node;

@@ -1,7 +1,5 @@
 //! Problems as plain text: for tests, for pipes, and wherever no colours are wanted.
 
-use orch_lean::Collect;
-
 use crate::problem::{Label, Problem, Severity};
 use crate::span::{Files, SourceFile};
 use std::collections::{BTreeMap, BTreeSet};
@@ -117,7 +115,7 @@ fn closing(problems: &[Problem]) -> String {
     let errors = problems.iter().filter(|problem| problem.is_error()).count();
     let warnings = problems.len() - errors;
     let files: BTreeSet<_> =
-        problems.iter().filter_map(|problem| problem.labels.first()).map(|label| label.span.file).collect_set();
+        problems.iter().filter_map(|problem| problem.labels.first()).map(|label| label.span.file).collect();
     let count = |number: usize, word: &str| format!("{number} {word}{}", if number == 1 { "" } else { "s" });
     let mut parts = Vec::new();
     if errors > 0 {

@@ -1,4 +1,5 @@
-//! Splits a command line into words by a shell's quoting rules; nothing is expanded and nothing is run. `#` is a letter like any other.
+//! Splits a command line into words by a shell's quoting rules; nothing is expanded and nothing is run. `#` is a character like any other:
+//! the crate shlex would drop it as a comment, together with the rest of the command.
 
 /// The words of a line, or what is wrong with it.
 pub(crate) fn split(line: &str) -> Result<Vec<String>, String> {

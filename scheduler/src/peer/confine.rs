@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use axum::Json;
 use axum::body::{Body, to_bytes};
 use axum::extract::Request;
 use axum::http::header::{CONTENT_LENGTH, TRANSFER_ENCODING};
@@ -14,7 +15,6 @@ use axum::response::{IntoResponse, Response};
 use orch_api::access::Confinement;
 use orch_api::client::unescape;
 use orch_api::error::{ErrorCode, ErrorDetail};
-use orch_api::json::Json;
 use orch_api::node::ExecRequest;
 use orch_api::route::Rule;
 use orch_core::State;
@@ -120,7 +120,7 @@ async fn unprivileged(request: Request) -> Result<Request, ErrorDetail> {
     let invalid = |text: String| ErrorDetail::new(ErrorCode::Invalid, format!("invalid request: {text}"));
     let (mut parts, body) = request.into_parts();
     let body = to_bytes(body, MAX_JSON_BYTES).await.map_err(|error| invalid(error.to_string()))?;
-    let exec: ExecRequest = orch_lean::json::from_slice(&body).map_err(|error| invalid(error.to_string()))?;
+    let exec: ExecRequest = serde_json::from_slice(&body).map_err(|error| invalid(error.to_string()))?;
     if exec.privileged {
         return Err(ErrorDetail::new(
             ErrorCode::Forbidden,
@@ -141,7 +141,7 @@ async fn keep(response: Response, place: &str, stacks: &BTreeSet<String>) -> Res
     let is_own =
         |object: &Value| object.pointer(place).and_then(Value::as_str).is_some_and(|stack| stacks.contains(stack));
     let (mut parts, body) = response.into_parts();
-    let read = to_bytes(body, usize::MAX).await.ok().and_then(|body| orch_lean::json::from_slice(&body).ok());
+    let read = to_bytes(body, usize::MAX).await.ok().and_then(|body| serde_json::from_slice(&body).ok());
     parts.headers.remove(CONTENT_LENGTH);
     match read {
         Some(Value::Array(mut all)) => {

@@ -19,7 +19,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const RETURN_TIME: Duration = Duration::from_secs(10);
 
 /// A stream that fails from the moment at which a future gives a reason, also while a read or a write waits.
-pub(super) struct Cutoff<S> {
+pub(crate) struct Cutoff<S> {
     stream: S,
     /// One for each direction: two tasks may read and write, and a future wakes only the one that has polled it last.
     reading: Reason,
@@ -43,7 +43,7 @@ impl<S> Cutoff<S> {
     }
 
     /// A connection to a node.
-    pub(super) fn while_up(stream: S, control: &Control, node: &NodeId) -> Self {
+    pub(crate) fn while_up(stream: S, control: &Control, node: &NodeId) -> Self {
         let (control, node) = (control.clone(), node.clone());
         Self::new(stream, async move {
             let is_down = |state: &State| state.nodes.get(&node).is_none_or(|node| node.observed == NodeState::Down);

@@ -342,7 +342,7 @@ pub fn keep_invitation(host: &Host, number: Option<u64>, cluster: &str) -> Resul
 /// A new manager's stored invitation, if there is one.
 pub fn invitation(data_dir: &Path) -> Option<Invitation> {
     let bytes = std::fs::read(data_dir.join("identity").join(INVITATION_FILE)).ok()?;
-    orch_lean::json::from_slice(&bytes).ok()
+    serde_json::from_slice(&bytes).ok()
 }
 
 /// This manager's raft id.

@@ -17,7 +17,6 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use http_body_util::LengthLimitError;
 use hyper::header::{CONTENT_TYPE, HOST};
-use orch_api::background;
 use orch_api::client::{REQUEST_HEADER, STALE};
 use orch_api::cluster::PeerView;
 use orch_api::error::{ErrorBody, ErrorCode, ErrorDetail};
@@ -267,7 +266,7 @@ fn initiator(request: &Request) -> Option<Initiator> {
     match caller {
         Some(caller) if caller.role == Role::Manager => {
             let named = request.headers().get(INITIATOR_HEADER)?;
-            orch_lean::json::from_slice(named.as_bytes()).ok()
+            serde_json::from_slice(named.as_bytes()).ok()
         }
         // A worker asks for its own agent, for example for an address.
         Some(caller) if caller.role.is_node() => None,
@@ -291,7 +290,7 @@ impl Change {
     async fn carry_out(&self) -> Result<Response, ErrorDetail> {
         let request = Request::from_parts(self.parts.clone(), Body::from(self.body.clone()));
         let carrying_out =
-            background::spawn(request::within(self.number, self.initiator.clone(), self.next.clone().run(request)));
+            tokio::spawn(request::within(self.number, self.initiator.clone(), self.next.clone().run(request)));
         match carrying_out.await {
             Ok(response) => check_leader(response).await,
             Err(_) => Ok(Refused::from(ErrorDetail::new(ErrorCode::Failed, "the request broke off inside the agent"))
@@ -365,7 +364,7 @@ async fn check_leader(response: Response) -> Result<Response, ErrorDetail> {
     }
     let (parts, body) = response.into_parts();
     let body = to_bytes(body, MAX_FORWARDED_BYTES).await.unwrap_or_default();
-    match orch_lean::json::from_slice::<ErrorBody>(&body) {
+    match serde_json::from_slice::<ErrorBody>(&body) {
         Ok(ErrorBody { error }) if error.code == ErrorCode::LeaderChanged => Err(error),
         _ => Ok(Response::from_parts(parts, Body::from(body))),
     }

@@ -1,7 +1,7 @@
 //! Authorisation: checks the caller's certificate, the cluster's members and [`orch_api::access`] before any handler runs.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, RwLock};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use axum::Router;
@@ -9,13 +9,13 @@ use axum::extract::{MatchedPath, Request, State as Inject};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use orch_api::access::{Access, Confinement};
-use orch_api::background;
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::tls::whenever_valid;
 use orch_api::{clock, routes};
 use orch_identity::certificate::{Certificate, Validity};
 use orch_spec::assignment::NodeId;
 use orch_spec::role::Role;
+use parking_lot::RwLock;
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -23,7 +23,6 @@ use rustls::{DigitallySignedStruct, DistinguishedName, SignatureScheme};
 
 use super::{Peers, confine, cutoff};
 use crate::control::Control;
-use crate::lock::read;
 use crate::refused::Refused;
 
 /// The caller of a request.
@@ -147,7 +146,7 @@ pub struct ManagersOnly {
 impl Admission for ManagersOnly {
     fn admit(&self, certificate: &Certificate) -> Result<Role, ErrorDetail> {
         let subject = &certificate.subject;
-        let is_revoked = read(&self.revoked).contains(&subject.name);
+        let is_revoked = self.revoked.read().contains(&subject.name);
         if subject.role != Role::Manager || subject.cluster != self.cluster || is_revoked {
             let text = "this node is a worker: it serves managers only";
             return Err(ErrorDetail::new(ErrorCode::Forbidden, text).with_hint("ask a manager"));
@@ -172,7 +171,7 @@ async fn check(Inject(admission): Inject<Arc<dyn Admission>>, mut request: Reque
             if let Some((control, closer)) = admission.control().zip(request.extensions().get::<Closer>())
                 && !admitted.role.is_node()
             {
-                background::spawn(close_when_revoked(control.clone(), admitted.name.clone(), closer.clone()));
+                tokio::spawn(close_when_revoked(control.clone(), admitted.name.clone(), closer.clone()));
             }
             match admission.control().filter(|_| !admitted.stacks.is_empty()) {
                 Some(control) => {

@@ -5,22 +5,20 @@
 //! monotonic clock: a new leader knows at once which nodes are alive, and since when the former leader has been silent.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use orch_api::background;
 use orch_api::routes;
 use orch_api::session::{self, Beat, HEARTBEAT};
 use orch_api::tls::{MANAGER_NAME, node_name};
 use orch_core::State;
 use orch_identity::ManagerAddress;
-use orch_lean::Collect;
 use orch_spec::assignment::NodeId;
+use parking_lot::Mutex;
 
 use super::forward::{Leader, Place, place_in};
 use super::{Lane, Peers, Upgraded};
 use crate::lease::{Confirmation, boot_time_ms};
-use crate::lock::lock;
 
 /// How often a node sends a heartbeat.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(300);
@@ -64,18 +62,18 @@ impl Default for LastHeartbeats {
 impl LastHeartbeats {
     /// Records a node's heartbeat.
     pub fn record(&self, node: &NodeId, at: Instant) {
-        lock(&self.times).insert(node.clone(), at);
+        self.times.lock().insert(node.clone(), at);
     }
 
     /// Whether a node has sent a heartbeat since `from`.
     pub fn received_since(&self, node: &NodeId, from: Instant) -> bool {
-        let heard = lock(&self.times).get(node).copied();
+        let heard = self.times.lock().get(node).copied();
         heard.is_some_and(|heard| heard >= from)
     }
 
     /// Whether a node has ever sent a heartbeat, and how long it has been silent at `now`, counted from `from` at the earliest.
     pub fn silence(&self, node: &NodeId, from: Instant, now: Instant) -> (bool, Duration) {
-        let heard = lock(&self.times).get(node).copied();
+        let heard = self.times.lock().get(node).copied();
         (heard.is_some(), now.saturating_duration_since(heard.map_or(from, |heard| heard.max(from))))
     }
 
@@ -137,7 +135,7 @@ pub async fn beat(peers: Peers) {
     loop {
         let managers = membership.borrow_and_update().as_ref().map(|known| known.managers.clone()).unwrap_or_default();
         let others = managers.into_iter().filter(|manager| manager.node != *peers.node());
-        let others: BTreeSet<(NodeId, String)> = others.map(|manager| (manager.node, manager.address)).collect_set();
+        let others: BTreeSet<(NodeId, String)> = others.map(|manager| (manager.node, manager.address)).collect();
         connections.retain(|manager, connection| {
             let stays = others.contains(manager);
             if !stays {
@@ -148,7 +146,7 @@ pub async fn beat(peers: Peers) {
         for manager in others {
             let (node, address) = manager.clone();
             let sending = keep_sending(peers.clone(), ManagerAddress { node, address });
-            connections.entry(manager).or_insert_with(|| background::spawn(sending));
+            connections.entry(manager).or_insert_with(|| tokio::spawn(sending));
         }
         if membership.changed().await.is_err() {
             return;

@@ -7,9 +7,10 @@
 //! only.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use axum::Json;
 use axum::body::Body;
 use axum::extract::{Path, Query, Request, State as Inject};
 use axum::http::Uri;
@@ -19,7 +20,6 @@ use futures_util::future::join_all;
 use orch_api::client::Client;
 use orch_api::error::{ErrorCode, ErrorDetail, chain};
 use orch_api::image::{Holder, Holders, NamedImage};
-use orch_api::json::Json;
 use orch_api::node::ImageView;
 use orch_api::plane::TrustRules;
 use orch_api::query::{BlobQuery, ImageListQuery, ImageQuery, ImagesQuery, SourceQuery};
@@ -28,14 +28,13 @@ use orch_api::router::Serve;
 use orch_api::routes;
 use orch_api::tls::node_name;
 use orch_core::{NodeState, State, Task};
-use orch_lean::Order;
 use orch_spec::assignment::NodeId;
 use orch_spec::role::Role;
+use parking_lot::Mutex;
 
 use super::forward::Leader;
 use super::guard::Admitted;
 use super::relay::relay;
-use crate::lock::lock;
 use crate::node_name::hostname;
 use crate::refused::{Refused, Reply};
 
@@ -83,7 +82,7 @@ fn candidates(state: &State, image: &str, asker: &NodeId) -> Vec<Source> {
             (!source.ready, !runs(&source.holder.node), turn, source)
         })
         .collect();
-    sources.order_by_key(|(unready, idle, turn, _)| (*unready, *idle, *turn));
+    sources.sort_by_key(|(unready, idle, turn, _)| (*unready, *idle, *turn));
     sources.into_iter().map(|(.., source)| source).collect()
 }
 
@@ -220,7 +219,7 @@ impl Asked {
             return Ok(node);
         }
         let grant = (node.clone(), image.to_owned());
-        if lock(&self.granted).contains(&grant) {
+        if self.granted.lock().contains(&grant) {
             return Ok(node);
         }
         // Another manager may have answered the worker which image the name stands for.
@@ -235,7 +234,7 @@ impl Asked {
     }
 
     fn grant(&self, grant: (NodeId, String)) {
-        let mut granted = lock(&self.granted);
+        let mut granted = self.granted.lock();
         if granted.len() >= MAX_GRANTS {
             granted.clear();
         }

@@ -1,6 +1,5 @@
 //! Background work that the leader does for the whole cluster.
 
 pub mod backups;
-pub mod data;
 pub mod steward;
 pub mod volume_moves;

@@ -5,12 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::IpAddr;
-use std::sync::{Arc, RwLock};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use orch_api::background;
 use orch_api::clock::now_ms;
 use orch_api::cluster::PeerView;
 use orch_api::control::NodeLink;
@@ -23,13 +22,13 @@ use orch_core::ReportOrder;
 use orch_identity::ManagerAddress;
 use orch_spec::assignment::{Assignment, NodeFacts, NodeReport, TaskId, TaskState, TaskStatus};
 use orch_stamp::LocalCopy;
+use parking_lot::RwLock;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{Notify, mpsc, watch};
 
 use super::forward::Leader;
 use super::session::Delivery;
 use super::{Lane, Peers, Upgraded, session as manager};
-use crate::lock::write;
 use crate::reports::merge;
 use crate::version;
 
@@ -83,7 +82,7 @@ fn own_assignments(leader: &Leader) -> watch::Receiver<Arc<Assignment>> {
         return control.assignments(node);
     }
     let (sender, assignments) = watch::channel(Arc::default());
-    background::spawn(async move {
+    tokio::spawn(async move {
         if !control.catch_up(CONFIRMED_STATE_TIMEOUT).await {
             tracing::warn!("no leader has confirmed this manager's state: its containers follow the last known one");
         }
@@ -97,7 +96,7 @@ pub fn local(leader: Leader) -> NodeLink {
     let node = leader.peers.node().clone();
     let (assignments, leases) = (own_assignments(&leader), leader.peers.leases());
     let (reports, mut receiver) = mpsc::channel(AGENT_REPORT_QUEUE);
-    background::spawn(async move {
+    tokio::spawn(async move {
         let mut membership = leader.peers.membership();
         let mut facts: Option<NodeReport> = None;
         let mut waiting: Vec<NodeReport> = Vec::new();
@@ -209,7 +208,7 @@ pub fn remote(peers: Peers, knowledge: ClusterInfo) -> NodeLink {
     let (reports, receiver) = mpsc::channel(AGENT_REPORT_QUEUE);
     let (sender, assignments) = watch::channel(Arc::default());
     let leases = peers.leases();
-    background::spawn(run_sessions(peers, knowledge, sender, receiver));
+    tokio::spawn(run_sessions(peers, knowledge, sender, receiver));
     NodeLink { assignments, reports, leases }
 }
 
@@ -350,7 +349,7 @@ impl Conversation<'_> {
         let (reader, mut writer) = tokio::io::split(connection);
         let (received, mut messages) = mpsc::channel(16);
         // A separate task reads the frames: a read that is cancelled halfway would lose the position in the stream.
-        let reading = AbortOnDrop(background::spawn(read(reader, received)));
+        let reading = AbortOnDrop(tokio::spawn(read(reader, received)));
         for said in self.outbox.again() {
             session::write(&mut writer, &said).await?;
         }
@@ -406,8 +405,8 @@ fn update_managers(
     leader: String,
     revoked: Vec<String>,
 ) {
-    *write(&knowledge.leader) = leader;
-    *write(&knowledge.revoked) = revoked.into_iter().collect();
+    *knowledge.leader.write() = leader;
+    *knowledge.revoked.write() = revoked.into_iter().collect();
     let known = |peer: PeerView| ManagerAddress { node: peer.node.into(), address: peer.address };
     let managers = managers.into_iter().map(known).collect();
     if let Err(error) = peers.change_membership(|membership| membership.managers = managers) {
@@ -423,7 +422,7 @@ async fn read(mut reader: impl AsyncRead + Unpin, received: mpsc::Sender<Manager
     }
 }
 
-pub(super) struct AbortOnDrop(pub(super) tokio::task::JoinHandle<()>);
+pub(crate) struct AbortOnDrop(pub(crate) tokio::task::JoinHandle<()>);
 
 impl Drop for AbortOnDrop {
     fn drop(&mut self) {

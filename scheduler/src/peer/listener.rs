@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use axum::Router;
 use hyper_util::rt::TokioIo;
-use orch_api::background;
 use orch_identity::certificate::Certificate;
 use rustls::server::Acceptor;
 use tokio::net::{TcpListener, TcpStream};
@@ -56,7 +55,7 @@ pub async fn serve(listener: TcpListener, peers: Peers, ways: Routers) {
                 continue;
             }
         };
-        background::spawn(receive(stream, peers.clone(), ways.clone(), slot));
+        tokio::spawn(receive(stream, peers.clone(), ways.clone(), slot));
     }
 }
 

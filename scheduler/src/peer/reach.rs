@@ -6,16 +6,14 @@
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use orch_api::background;
 use orch_spec::assignment::NodeId;
+use parking_lot::Mutex;
 use tokio::net::TcpStream;
 
 use super::heartbeat::{DOWN_AFTER, Liveness, SUSPECT_AFTER};
-
-use crate::lock::lock;
 
 /// A node that has been silent for this long is probed: three heartbeats are missing.
 const PROBE_AFTER: Duration = Duration::from_millis(1000);
@@ -90,7 +88,7 @@ struct Inner {
 impl Reach {
     /// Updates the nodes' addresses.
     pub fn set_addresses(&self, addresses: BTreeMap<NodeId, SocketAddr>) {
-        let mut inner = lock(&self.0);
+        let mut inner = self.0.lock();
         // A node with a new address has to answer there first.
         let Inner { addresses: known, probes } = &mut *inner;
         probes.retain(|node, _| known.get(node) == addresses.get(node));
@@ -100,7 +98,7 @@ impl Reach {
     /// The state of a node that has been silent for this long, counted from `from` at the earliest. Probes its host when that can tell
     /// more. Must be called within a tokio runtime.
     pub fn liveness(&self, node: &NodeId, silent: Duration, from: Instant, now: Instant) -> Liveness {
-        let mut inner = lock(&self.0);
+        let mut inner = self.0.lock();
         let address = inner.addresses.get(node).copied();
         let probes = inner.probes.entry(node.clone()).or_default();
         let is_silent = (PROBE_AFTER..REACHABLE_DOWN_AFTER).contains(&silent);
@@ -108,10 +106,10 @@ impl Reach {
         if let Some(address) = address.filter(|_| wanted && !probes.under_way) {
             probes.under_way = true;
             let (all, node) = (self.0.clone(), node.clone());
-            background::spawn(async move {
+            tokio::spawn(async move {
                 let began = Instant::now();
                 let answered = answers(address).await;
-                let mut inner = lock(&all);
+                let mut inner = all.lock();
                 inner.probes.entry(node).or_default().finish(began, answered);
             });
         }

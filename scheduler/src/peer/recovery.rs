@@ -7,7 +7,6 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use orch_api::background;
 use orch_api::clock::now_ms;
 use orch_api::error::{ErrorCode, ErrorDetail, chain};
 use orch_api::quorum::{LogPosition, ManagerView, Quorum, RecoveryRequest, RecoveryView, SurvivorView};
@@ -82,7 +81,7 @@ pub async fn survey(control: &Control, peers: &Peers, pulse: &LastHeartbeats) ->
         .into_iter()
         .map(|(node, hostname, address)| {
             let peers = peers.clone();
-            background::spawn(async move {
+            tokio::spawn(async move {
                 let (position, error) = match position_of(&peers, &node, &address).await {
                     Ok(position) => (Some(position), String::new()),
                     Err(error) => (None, error),
@@ -196,7 +195,7 @@ pub fn complete(host: &Host) -> std::io::Result<()> {
 }
 
 fn carry_out(host: &Host, text: &[u8]) -> Result<(), ErrorDetail> {
-    let Requested { advertise } = orch_lean::json::from_slice(text).map_err(|e| failed("read the request", &e))?;
+    let Requested { advertise } = serde_json::from_slice(text).map_err(|e| failed("read the request", &e))?;
     let Some(membership) = host.peers.membership().borrow().clone() else {
         return Err(ErrorDetail::new(ErrorCode::Conflict, "this host is not in a cluster"));
     };

@@ -13,7 +13,6 @@ use axum::http::{HeaderValue, StatusCode, Uri};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use hyper_util::rt::TokioIo;
-use orch_api::background;
 use orch_api::error::{ErrorCode, ErrorDetail, chain};
 use orch_api::route::Server;
 use orch_api::{routes, tls};
@@ -110,7 +109,7 @@ async fn pass(Inject(leader): Inject<Leader>, mut request: Request, next: Next) 
     relay(stream, request).await.unwrap_or_else(|error| unreachable(&error))
 }
 
-pub(super) async fn relay(
+pub(crate) async fn relay(
     stream: impl orch_api::client::Connection + 'static,
     mut request: Request,
 ) -> Result<Response, hyper::Error> {
@@ -132,7 +131,7 @@ pub(super) async fn relay(
     let mut response = sender.send_request(onward).await?;
     if let (StatusCode::SWITCHING_PROTOCOLS, Some(caller)) = (response.status(), caller) {
         let node = hyper::upgrade::on(&mut response);
-        background::spawn(async move {
+        tokio::spawn(async move {
             if let (Ok(caller), Ok(node)) = (caller.await, node.await) {
                 // When either side closes, the other one is closed too.
                 let _ = tokio::io::copy_bidirectional(&mut TokioIo::new(caller), &mut TokioIo::new(node)).await;

@@ -9,13 +9,12 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use orch_api::background;
 use orch_api::backup::{RemoteVolume, RestoreQuery, Restored};
 use orch_api::clock;
 use orch_api::cluster::PORT;
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::quorum::Quorum;
-use orch_backup::Backup;
+use orch_cluster_backup::Backup;
 use orch_core::{State, Volume};
 use orch_identity::authority::{Authority, NODE_LIFE, Request};
 use orch_identity::certificate::Subject;
@@ -58,7 +57,7 @@ pub async fn restore(
     if !query.force {
         check_replaceable(control, present.as_ref())?;
     }
-    let decoding = background::spawn_blocking(move || Backup::decode(&content)).await;
+    let decoding = tokio::task::spawn_blocking(move || Backup::decode(&content)).await;
     let decoded = decoding.map_err(|e| failed("read the backup", &e))?;
     let Backup { term, mut state } =
         decoded.map_err(|e| ErrorDetail::new(ErrorCode::Invalid, format!("the backup: {e}")))?;

@@ -7,7 +7,6 @@ use axum::body::Body;
 use axum::extract::Request;
 use axum::http::header::{CONNECTION, UPGRADE};
 use axum::http::{HeaderValue, Response, StatusCode};
-use orch_api::background;
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::session::{self, AssignmentChange, ManagerMessage, NodeMessage};
 use orch_core::{Command, ReportOrder, State};
@@ -68,10 +67,10 @@ pub async fn serve(leader: Leader, admitted: Admitted, number: u64, since: u64, 
     }
     let (said, reports) = mpsc::channel(NODE_REPORT_QUEUE);
     let (took, taken) = mpsc::channel(NODE_REPORT_QUEUE);
-    let reading = background::spawn(read(reader, said));
+    let reading = tokio::spawn(read(reader, said));
     let connection = reading.abort_handle();
     let turn = ReportOrder { session: number, number: 0 };
-    let delivering = background::spawn(deliver(leader.clone(), node.clone(), turn, reports, took));
+    let delivering = tokio::spawn(deliver(leader.clone(), node.clone(), turn, reports, took));
     let ended = send_updates(&leader, &admitted, writer, taken, reading).await;
     tracing::info!(%node, reason = ended.map_or_else(|e| e.to_string(), str::to_owned), "a node's session ended");
     delivering.abort();

@@ -5,7 +5,7 @@
 //! Nothing here blocks: messages are dropped when a queue is full or no connection is established. Raft repeats what matters.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,12 +16,12 @@ use orch_api::tls::node_name;
 use orch_core::State;
 use orch_identity::Membership;
 use orch_spec::assignment::NodeId;
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
 use super::{CallError, Lane, Peers, addresses};
 use crate::control::Control;
-use crate::lock::lock;
 use crate::transport::{MAX_MESSAGE_BYTES, Transport};
 
 /// Small messages to one manager that may wait.
@@ -80,7 +80,7 @@ fn look_up(lookup: Lookup, peers: &Peers, control: Option<&Control>, node: &Node
 
 impl Transport for TlsTransport {
     fn send(&self, to: &NodeId, message: Bytes) {
-        let mut lanes = lock(&self.lanes);
+        let mut lanes = self.lanes.lock();
         let lanes = lanes.entry(to.clone()).or_insert_with(|| {
             let queue = |bound, lane| {
                 let (sender, queue) = mpsc::channel(bound);

@@ -3,13 +3,13 @@
 
 use std::time::Duration;
 
+use axum::Json;
 use axum::Router;
 use axum::body::{Body, to_bytes};
 use axum::extract::{Path, State as Inject};
 use axum::http::{Request, Response, StatusCode};
 use futures_util::{StreamExt, stream};
 use orch_api::error::{ErrorBody, ErrorCode, ErrorDetail, chain};
-use orch_api::json::Json;
 use orch_api::node::{VolumeSummary, VolumeView};
 use orch_api::placement::VolumeCopy;
 use orch_api::query::{VolumeImportQuery, VolumeRemovalQuery};
@@ -76,7 +76,7 @@ impl Place {
             return Ok(response);
         }
         let bytes = to_bytes(response.into_body(), MAX_ANSWER_BYTES).await.unwrap_or_default();
-        let refusal = orch_lean::json::from_slice(&bytes).map(|ErrorBody { error }| error);
+        let refusal = serde_json::from_slice(&bytes).map(|ErrorBody { error }| error);
         let mut detail =
             refusal.unwrap_or_else(|_| ErrorDetail::new(ErrorCode::Failed, String::from_utf8_lossy(&bytes)));
         detail.message = format!("{}: {}", self.hostname, detail.message);
@@ -104,7 +104,7 @@ impl Place {
         let bytes = to_bytes(response.into_body(), MAX_ANSWER_BYTES).await.unwrap_or_default();
         let broken =
             |error| ErrorDetail::new(ErrorCode::Unavailable, format!("{}: incomplete answer: {error}", self.hostname));
-        orch_lean::json::from_slice(&bytes).map_err(broken)
+        serde_json::from_slice(&bytes).map_err(broken)
     }
 
     async fn summary(&self, leader: &Leader, name: &str) -> Result<VolumeSummary, ErrorDetail> {

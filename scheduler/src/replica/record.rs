@@ -89,7 +89,7 @@ pub fn encode_command(
 /// # Errors
 /// [`Unreadable`]: a later version has written the entry.
 pub(crate) fn decode_command(index: u64, data: &[u8]) -> Result<CoreEntry, Unreadable> {
-    orch_lean::json::from_slice(data).map_err(|e| unreadable(format!("entry {index}"), &e))
+    serde_json::from_slice(data).map_err(|e| unreadable(format!("entry {index}"), &e))
 }
 
 pub(crate) fn entry_record(entry: &Entry) -> (Kind, Vec<u8>) {
@@ -124,7 +124,7 @@ pub(crate) fn conf_state(id: u64, members: &Members) -> ConfState {
 pub fn identity_of(recovered: &Recovered) -> Result<Option<Identity>, Unreadable> {
     let of_kind = |kind: Kind| recovered.records.iter().find(|record| record.kind == kind);
     if let Some(record) = of_kind(Kind::Identity) {
-        return orch_lean::json::from_slice(&record.payload).map(Some).map_err(|e| unreadable("the identity", &e));
+        return serde_json::from_slice(&record.payload).map(Some).map_err(|e| unreadable("the identity", &e));
     }
     // A log from before the version with several replicas.
     if let Some(record) = of_kind(Kind::Cluster) {
@@ -170,7 +170,7 @@ fn replay(records: &[Record], index: u64, term: u64) -> Result<Replayed, Unreada
             Kind::Mark | Kind::Cluster | Kind::Identity | Kind::Sealed => continue,
             Kind::HardState => {
                 let old: OldHardState =
-                    orch_lean::json::from_slice(&record.payload).map_err(|e| unreadable("the hard state", &e))?;
+                    serde_json::from_slice(&record.payload).map_err(|e| unreadable("the hard state", &e))?;
                 hard_state = HardState { term: old.term, vote: old.vote, commit: old.commit, ..HardState::default() };
                 continue;
             }
@@ -181,8 +181,7 @@ fn replay(records: &[Record], index: u64, term: u64) -> Result<Replayed, Unreada
                 continue;
             }
             Kind::Entry => {
-                let old: OldEntry =
-                    orch_lean::json::from_slice(&record.payload).map_err(|e| unreadable("an entry", &e))?;
+                let old: OldEntry = serde_json::from_slice(&record.payload).map_err(|e| unreadable("an entry", &e))?;
                 let data = old.data.map(|raw| raw.get().as_bytes().to_vec()).unwrap_or_default();
                 Entry { index: old.index, term: old.term, data: data.into(), ..Entry::default() }
             }

@@ -2,13 +2,13 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
+use axum::Json;
 use axum::extract::State as Inject;
 use axum::{Extension, Router};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use orch_api::cluster::{CertificateAnswer, CertificateRequest};
 use orch_api::error::{ErrorCode, ErrorDetail, chain};
-use orch_api::json::Json;
 use orch_api::router::Serve;
 use orch_api::{clock, routes};
 use orch_core::{AuthorityCommand, Command, Refusal, SecurityCommand, SecurityFault};

@@ -2,18 +2,17 @@
 
 use std::sync::Arc;
 
+use axum::Json;
 use axum::Router;
 use axum::body::Bytes;
 use axum::extract::{DefaultBodyLimit, Query, State as Inject};
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
-use orch_api::background;
 use orch_api::backup::{BackupSchedule, BackupsView, RestoreQuery, Restored};
 use orch_api::error::{ErrorCode, ErrorDetail, chain};
-use orch_api::json::Json;
 use orch_api::router::Serve;
 use orch_api::routes;
-use orch_backup::Backup;
+use orch_cluster_backup::Backup;
 
 use super::{Asked, Body, Refused, Reply};
 use crate::peer::forward::{Leader, to_leader};
@@ -47,7 +46,7 @@ pub(super) fn routes(server: Server) -> Router {
 
 async fn backup(Inject(server): Injected) -> Result<Response, Refused> {
     let (term, state) = server.leader.control.snapshot();
-    let encoding = background::spawn_blocking(move || Backup::encode(term, &state)).await;
+    let encoding = tokio::task::spawn_blocking(move || Backup::encode(term, &state)).await;
     let content = encoding.map_err(|e| ErrorDetail::new(ErrorCode::Failed, format!("encode the state: {e}")))?;
     Ok(([(CONTENT_TYPE, "application/octet-stream")], content).into_response())
 }

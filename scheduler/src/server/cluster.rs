@@ -10,17 +10,17 @@ mod worker;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::Json;
 use axum::Router;
 use axum::extract::{DefaultBodyLimit, State as Inject};
 use orch_api::cluster::{ClusterView, InitRequest, JoinRequest, Joined, LeaveRequest, PeerView, VersionView};
 use orch_api::error::{ErrorCode, ErrorDetail, chain};
-use orch_api::json::Json;
 use orch_api::query::ForceQuery;
 use orch_api::router::Serve;
 use orch_api::tls::digest;
 use orch_api::{clock, routes};
 use orch_core::{Command, MemberRole, Refusal, SecurityCommand, State};
-use orch_identity::{Membership, hex};
+use orch_identity::Membership;
 use orch_spec::assignment::NodeId;
 use orch_spec::role::Role;
 
@@ -140,7 +140,11 @@ async fn view(Inject(manager): Injected) -> Json<ClusterView> {
             voters: voters.map(|member| member.node.0.clone()).collect(),
             quorum: state.security.is_open().then(|| recovery::quorum(state, peers.node(), &manager.pulse)),
             members: members.collect(),
-            authority: if state.security.is_open() { hex(&digest(&state.security.authority)) } else { String::new() },
+            authority: if state.security.is_open() {
+                hex::encode(digest(&state.security.authority))
+            } else {
+                String::new()
+            },
             certificate_until: peers.certificate().map(|certificate| millis(certificate.not_after)),
             connected: true,
             removed: peers.is_removed(),

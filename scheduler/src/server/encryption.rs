@@ -1,10 +1,9 @@
 //! The routes of the encryption between nodes, and the check that all managers know the protections of traffic.
 
+use axum::Json;
 use axum::extract::State as Inject;
 use orch_api::encryption::{EncryptionChange, EncryptionState, EncryptionView, Implementation, NodeEncryption};
-use orch_api::json::Json;
 use orch_core::{Command, EncryptionCommand, Node, NodeState, ProtectionFault, Refusal, State};
-use orch_lean::Order;
 use orch_spec::assignment::{EncryptionStep, NodeFacts, NodeId};
 use orch_spec::model::{ServiceSpec, StackSpec};
 use orch_spec::network_option::is_encrypted;
@@ -61,7 +60,7 @@ pub(super) async fn change(Inject(server): Injected, body: Body<EncryptionChange
 
 fn view(state: &State) -> EncryptionView {
     let mut nodes: Vec<_> = state.nodes.iter().map(|(id, node)| node_view(state, id, node)).collect();
-    nodes.order_by(|one, other| one.node.cmp(&other.node));
+    nodes.sort_by(|one, other| one.node.cmp(&other.node));
     EncryptionView {
         index: state.index,
         wanted: state.encryption.is_wanted,

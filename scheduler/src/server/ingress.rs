@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::Json;
 use axum::Router;
 use axum::extract::{Path, State as Inject};
 use orch_api::control::Reachability;
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::ingress::{CertificateState, CertificateView, IngressUpdate, IngressView, RouteView};
-use orch_api::json::Json;
 use orch_api::router::Serve;
 use orch_api::routes;
 use orch_certificate::{Certificate, acme};

@@ -1,9 +1,9 @@
 //! The routes of nodes; see [`orch_api::service`] for the table.
 
+use axum::Json;
 use axum::extract::{Path, Query, State as Inject};
 use orch_api::control::{IndexResponse, NodeView};
 use orch_api::error::{ErrorCode, ErrorDetail};
-use orch_api::json::Json;
 use orch_api::query::ForceQuery;
 use orch_api::service::NodeUpdate;
 use orch_core::security::SecurityCommand;

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use axum::Json;
 use axum::Router;
 use axum::extract::{Path, State as Inject};
-use orch_api::json::Json;
 use orch_api::object::{ObjectCreate, ObjectUpdate, ObjectView};
 use orch_api::router::Serve;
 use orch_api::routes;

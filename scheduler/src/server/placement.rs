@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
+use axum::Json;
 use axum::Router;
 use axum::extract::{Path, State as Inject};
 use orch_api::control::{IndexResponse, VolumeView};
 use orch_api::error::{ErrorCode, ErrorDetail};
-use orch_api::json::Json;
 use orch_api::placement::{DrainedTaskView, TaskMoveRequest, TaskMoveView, VolumePlacement};
 use orch_api::router::Serve;
 use orch_api::routes;

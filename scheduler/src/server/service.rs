@@ -4,15 +4,14 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use axum::Json;
 use axum::extract::{Path, Query, State as Inject};
 use orch_api::control::{ApplyResponse, ServiceView};
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::job::JobRunResponse;
-use orch_api::json::Json;
 use orch_api::query::ServiceQuery;
 use orch_api::service::{NodeVerdict, ServiceDetail, ServiceUpdate, TaskExplanation};
 use orch_core::{Command, Down, Explanation, StartRun, State, Task, UpdateService};
-use orch_lean::Order;
 use orch_spec::assignment::TaskId;
 use orch_spec::model::{Constraint, Duration, FailureAction, ServiceSpec, UpdateOrder};
 
@@ -42,7 +41,7 @@ fn detail(state: &State, stack: &str, name: &str) -> Option<ServiceDetail> {
     let record = state.stacks.get(stack)?.services.get(name)?;
     let service = view::stack(state, stack)?.services.into_iter().find(|service| service.name == name)?;
     let mut tasks: Vec<&Task> = state.service_tasks(stack, name).collect();
-    tasks.order_by(|a, b| a.order().cmp(&b.order()));
+    tasks.sort_by(|a, b| a.order().cmp(&b.order()));
     let revision = state.revision(record.revision);
     let mut vips: BTreeMap<String, Vec<IpAddr>> = BTreeMap::new();
     for network in revision.networks.values().filter_map(|name| state.networks.get(name)) {

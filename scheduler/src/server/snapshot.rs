@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::Json;
 use axum::Router;
 use axum::extract::{DefaultBodyLimit, Path, Query, State as Inject};
 use orch_api::control::{ImageResolver, IndexResponse};
 use orch_api::error::{ErrorCode, ErrorDetail};
-use orch_api::json::Json;
 use orch_api::router::Serve;
 use orch_api::routes;
 use orch_api::snapshot::{
@@ -17,9 +17,9 @@ use orch_core::{DataCommand, Naming, RestoreTarget, State};
 use orch_spec::snapshot::{Cause, MAX_PAUSE_MS, NOW, is_folder};
 
 use super::{Asked, Body, Server, image, stack_data};
-use crate::peer::leader::data::job::Job;
-use crate::peer::leader::data::{Data, Source, refused};
 use crate::refused::{MAX_JSON_BYTES, Reply};
+use crate::stack_snapshots::job::Job;
+use crate::stack_snapshots::{Data, Source, refused};
 use crate::{request, snapshot_view};
 
 /// How long a request waits for the state of a new leader, which tells what an earlier one has done for it.

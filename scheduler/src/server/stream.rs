@@ -6,7 +6,6 @@ use axum::Extension;
 use axum::body::{Body, Bytes};
 use axum::extract::{Path, Query, State as Inject};
 use axum::http::Response;
-use orch_api::background;
 use orch_api::query::ClusterEventQuery;
 use serde::Serialize;
 use tokio::sync::{mpsc, watch};
@@ -33,7 +32,7 @@ fn stream(receiver: mpsc::Receiver<std::io::Result<Bytes>>) -> Response<Body> {
 
 pub(super) async fn watch(Inject(server): Inject<Arc<Server>>, Path(name): Path<String>) -> Response<Body> {
     let (sender, receiver) = mpsc::channel(STREAM_QUEUE);
-    background::spawn(async move {
+    tokio::spawn(async move {
         let mut applied = server.control.watch();
         let mut tail = StackTail::default();
         loop {
@@ -73,7 +72,7 @@ pub(super) async fn events(
 ) -> Result<Response<Body>, Refused> {
     let Query(query) = query?;
     let (sender, receiver) = mpsc::channel(STREAM_QUEUE);
-    background::spawn(async move {
+    tokio::spawn(async move {
         let mut applied = server.control.watch();
         let now = server.control.read(|state| state.index);
         let mut tail = match query.since_index {

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use orch_api::control::{Event as EventView, StackChange};
 use orch_core::{Event, State};
-use orch_lean::{Collect, Order};
 use orch_spec::assignment::{NetworkName, TaskId};
 
 use super::view;
@@ -41,7 +40,7 @@ impl StackTail {
         let unreachable = state.stack_tasks(name).filter(|task| view::down_node(state, task).is_some());
         let now = StackTail {
             index: Some(index),
-            tasks: state.stack_tasks(name).map(|task| (task.id.clone(), task.container_name.clone())).collect_map(),
+            tasks: state.stack_tasks(name).map(|task| (task.id.clone(), task.container_name.clone())).collect(),
             networks: networks.iter().map(|network| network.name.0.clone()).collect(),
             volumes: volumes.iter().map(|volume| volume.name.clone()).collect(),
             replicas_of_global: view::replicas_of_global(state, name),
@@ -78,8 +77,8 @@ fn gone(state: &State, former: StackTail, now: &StackTail, lines: &mut Vec<Stack
     if removed.len() > 1 {
         // A slow watcher gets the removals of several entries at once, in the order of their last events.
         let events = state.events.since(former.index.unwrap_or_default()).filter(|event| event.kind == "container");
-        let places: BTreeMap<&str, usize> = events.map(|event| event.name.as_str()).zip(0..).collect_map();
-        removed.order_by_key(|(_, name)| places.get(name.as_str()).copied());
+        let places: BTreeMap<&str, usize> = events.map(|event| event.name.as_str()).zip(0..).collect();
+        removed.sort_by_key(|(_, name)| places.get(name.as_str()).copied());
     }
     for (id, container_name) in removed {
         lines.push(StackChange::TaskRemoved { index, id: id.to_string(), container_name });
@@ -129,7 +128,7 @@ impl EventTail {
 
 pub(super) fn event(event: &Event) -> EventView {
     let mut attributes: BTreeMap<String, String> =
-        event.attributes.iter().map(|(key, value)| (key.clone().into_owned(), value.clone())).collect_map();
+        event.attributes.iter().map(|(key, value)| (key.clone().into_owned(), value.clone())).collect();
     if !event.stack.is_empty() {
         attributes.insert("stack".to_owned(), event.stack.clone());
     }

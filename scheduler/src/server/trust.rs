@@ -1,9 +1,9 @@
 //! The routes of the rules for signatures.
 
+use axum::Json;
 use axum::extract::{Query, State as Inject};
 use orch_api::control::IndexResponse;
 use orch_api::error::{ErrorCode, ErrorDetail};
-use orch_api::json::Json;
 use orch_api::trust::{TrustEntry, TrustQuery};
 use orch_core::{Command, State, TrustCommand};
 use orch_signature::{Digest, pattern};

@@ -13,8 +13,6 @@ use orch_api::control::{
 use orch_api::service::UpdateView;
 use orch_api::tls::digest;
 use orch_core::{Network, NetworkPhase, Node, NodeState, RevisionId, Rollout, Service, State, Task, Volume};
-use orch_identity::hex;
-use orch_lean::{Collect, Order};
 use orch_spec::assignment::{DesiredTask, Health, NodeId, PortAssignment, TaskState, TaskStatus};
 use orch_spec::model::{DependencyCondition, DeployMode, HealthTest, RestartPolicy, ServiceSpec};
 
@@ -58,8 +56,7 @@ pub(crate) fn summary(state: &State, name: &str) -> Option<StackSummary> {
 pub(crate) fn objects<'s>(state: &'s State, name: &str) -> (Vec<&'s Network>, Vec<&'s Volume>) {
     let services =
         state.stacks.get(name).into_iter().flat_map(|stack| stack.services.values().map(|service| service.revision));
-    let revisions: BTreeSet<RevisionId> =
-        services.chain(state.stack_tasks(name).map(|task| task.revision)).collect_set();
+    let revisions: BTreeSet<RevisionId> = services.chain(state.stack_tasks(name).map(|task| task.revision)).collect();
     let revisions: Vec<_> = revisions.into_iter().map(|id| state.revision(id)).collect();
     let networks: BTreeSet<&str> =
         revisions.iter().flat_map(|r| r.networks.values().map(|name| name.as_str())).collect();
@@ -73,7 +70,7 @@ pub(crate) fn objects<'s>(state: &'s State, name: &str) -> (Vec<&'s Network>, Ve
 pub(crate) fn stack(state: &State, name: &str) -> Option<StackView> {
     let stack = state.stacks.get(name)?;
     let mut tasks: Vec<&Task> = state.stack_tasks(name).collect();
-    tasks.order_by(|a, b| a.order().cmp(&b.order()));
+    tasks.sort_by(|a, b| a.order().cmp(&b.order()));
     let (networks, volumes) = objects(state, name);
     let specs = stack.services.values().map(|service| &state.revision(service.revision).spec);
     let waited = specs.flat_map(|spec| &spec.depends_on);
@@ -111,7 +108,7 @@ pub(crate) fn replicas_of_global(state: &State, stack: &str) -> BTreeMap<String,
     let services = state.stacks.get(stack).into_iter().flat_map(|stack| &stack.services);
     let global = services.filter(|(_, service)| state.revision(service.revision).spec.deploy.mode.is_global());
     let replicas = |name: &String| count(state.service_tasks(stack, name).filter(|task| task.is_replica()).count());
-    global.map(|(name, _)| (name.clone(), replicas(name))).collect_map()
+    global.map(|(name, _)| (name.clone(), replicas(name))).collect()
 }
 
 /// A service of a stack.
@@ -253,7 +250,7 @@ fn waits_for_node(state: &State, task: &Task, spec: &ServiceSpec) -> Option<Wait
 pub(crate) fn task(state: &State, task: &Task) -> TaskView {
     let revision = state.revision(task.revision);
     let current = state.stacks.get(&task.stack).and_then(|s| s.services.get(&task.service)).map(|s| s.revision);
-    let networks = task
+    let networks: BTreeMap<_, _> = task
         .endpoints()
         .iter()
         .map(|endpoint| {
@@ -266,7 +263,7 @@ pub(crate) fn task(state: &State, task: &Task) -> TaskView {
             };
             (key.unwrap_or_else(|| endpoint.network.0.clone()), view)
         })
-        .collect_map();
+        .collect();
     TaskView {
         id: task.id.to_string(),
         stack: task.stack.clone(),
@@ -407,7 +404,7 @@ pub(crate) fn former_authority(state: &State, now_ms: u64) -> Option<FormerAutho
         OutdatedNode { hostname: hostname(state, &node), state: known.into() }
     };
     Some(FormerAuthority {
-        authority: hex(&digest(&former.certificate)),
+        authority: hex::encode(digest(&former.certificate)),
         replaced_at: former.replaced_at,
         nodes: nodes.into_iter().map(node).collect(),
         clients: clients.into_iter().cloned().collect(),
@@ -451,7 +448,7 @@ pub(crate) fn node(state: &State, id: &NodeId, node: &Node) -> NodeView {
             .iter()
             .filter(|(peer, _)| *peer != id)
             .filter_map(|(peer, why)| Some((state.nodes.get(peer)?.facts.hostname.clone(), why.clone())))
-            .collect_map(),
+            .collect(),
         faulty: state.faulty_services(node).cloned().collect(),
         certificate: certificate(state, id).to_owned(),
         unpublished: unpublished::of_node(id, node).map(str::to_owned).collect(),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use orch_spec::template::{Form, Template};
+use orch_template::{Form, Template};
 use serde_json::json;
 
 use crate::input::texts;

@@ -10,16 +10,18 @@ use serde_json::Value;
 /// Our crates and the ones of ours that each may name in its manifest, as any kind of dependency. Everything else is forbidden.
 pub const ARROWS: &[(&str, &[&str])] = &[
     ("orch-stamp", &[]),
-    ("orch-spec", &["orch-stamp"]),
+    ("orch-template", &[]),
+    ("orch-duration", &[]),
+    ("orch-spec", &["orch-duration", "orch-stamp", "orch-template"]),
     ("orch-core", &["orch-spec", "orch-stamp"]),
     ("orch-api", &["orch-spec", "orch-stamp"]),
     ("orch-identity", &["orch-api", "orch-core", "orch-spec"]),
-    ("orch-backup", &["orch-core"]),
+    ("orch-cluster-backup", &["orch-core"]),
     (
         "orch-scheduler",
         &[
             "orch-api",
-            "orch-backup",
+            "orch-cluster-backup",
             "orch-certificate",
             "orch-core",
             "orch-identity",
@@ -30,14 +32,14 @@ pub const ARROWS: &[(&str, &[&str])] = &[
     ),
     ("orch-docker", &["orch-api", "orch-dockerfile", "orch-spec"]),
     ("orch-oci", &[]),
-    ("orch-dockerfile", &["orch-oci"]),
+    ("orch-dockerfile", &["orch-duration", "orch-oci"]),
     ("orch-engine", &["orch-oci", "orch-stamp"]),
     ("orch-build", &["orch-dockerfile", "orch-engine", "orch-oci"]),
     ("orch-registry", &["orch-https", "orch-oci"]),
     ("orch-https", &[]),
     ("orch-signature", &["orch-oci", "orch-spec"]),
-    ("orch-logging", &["orch-api", "orch-engine", "orch-https", "orch-spec"]),
-    ("orch-repository", &["orch-https"]),
+    ("orch-logging", &["orch-api", "orch-engine", "orch-https", "orch-spec", "orch-template"]),
+    ("orch-volume-backup", &["orch-https"]),
     ("orch-certificate", &["orch-https", "orch-spec"]),
     ("orch-ingress", &["orch-api", "orch-certificate", "orch-spec"]),
     ("orch-netd", &[]),
@@ -63,7 +65,7 @@ pub const ARROWS: &[(&str, &[&str])] = &[
         "orch-commands",
         &[
             "orch-api",
-            "orch-backup",
+            "orch-cluster-backup",
             "orch-docker",
             "orch-dockerfile",
             "orch-https",
@@ -71,6 +73,7 @@ pub const ARROWS: &[(&str, &[&str])] = &[
             "orch-launch",
             "orch-oci",
             "orch-spec",
+            "orch-template",
         ],
     ),
     (
@@ -86,7 +89,7 @@ pub const ARROWS: &[(&str, &[&str])] = &[
             "orch-launch",
             "orch-logging",
             "orch-netd",
-            "orch-repository",
+            "orch-volume-backup",
             "orch-scheduler",
             "orch-spec",
             "orch-tunnel",
@@ -106,19 +109,27 @@ pub const ARROWS: &[(&str, &[&str])] = &[
             "orch-oci",
             "orch-scheduler",
             "orch-spec",
+            "orch-template",
         ],
     ),
     (TEST_NEEDS, &[]),
-    (LEAN, &[]),
+];
+
+/// The top folders, and the others on which each may stand.
+const FOLDERS: &[(&str, &[&str])] = &[
+    ("engine", &[]),
+    ("netd", &[]),
+    ("scheduler", &["engine", "netd"]),
+    ("cli", &["scheduler", "engine", "netd"]),
+    ("tests", &["cli", "scheduler", "engine", "netd"]),
 ];
 
 /// The crate that the tests of every crate may use.
 const TEST_NEEDS: &str = "orch-test-needs";
-/// The crate that every crate may use.
-const LEAN: &str = "orch-lean";
 
 /// The crates that must be pure: text and values in, values out.
-pub const PURE: &[&str] = &["orch-spec", "orch-core", "orch-dockerfile", "orch-oci", "orch-stamp", LEAN];
+pub const PURE: &[&str] =
+    &["orch-spec", "orch-core", "orch-dockerfile", "orch-duration", "orch-oci", "orch-stamp", "orch-template"];
 
 /// What makes a crate impure: an executor, system calls, sockets, the raft library. Direct or not.
 pub const IMPURE: &[&str] = &[
@@ -150,6 +161,8 @@ const DAEMON: &[&str] = &["orch-agent", "orch-daemon", "orch-engine", "orch-netd
 pub struct Package {
     /// Its name.
     pub name: String,
+    /// The top folder that it lies in.
+    pub folder: String,
     /// What its manifest names, dev and build dependencies included.
     pub dependencies: BTreeSet<String>,
 }
@@ -167,7 +180,10 @@ pub fn packages(root: &Path) -> Result<Vec<Package>> {
     let mut packages = Vec::new();
     for package in array(&metadata["packages"]) {
         let dependencies = array(&package["dependencies"]).iter().map(|d| text(&d["name"])).collect();
-        packages.push(Package { name: text(&package["name"]), dependencies });
+        let manifest = text(&package["manifest_path"]);
+        let path = Path::new(&manifest).strip_prefix(text(&metadata["workspace_root"]))?;
+        let folder = path.iter().next().unwrap_or_default().to_string_lossy().into_owned();
+        packages.push(Package { name: text(&package["name"]), folder, dependencies });
     }
     Ok(packages)
 }
@@ -228,11 +244,23 @@ pub fn forbidden_arrows(packages: &[Package]) -> Vec<String> {
             continue;
         };
         for dependency in package.dependencies.iter().filter(|d| ours.contains(d.as_str())) {
-            if !allowed.contains(&dependency.as_str())
-                && *dependency != package.name
-                && ![TEST_NEEDS, LEAN].contains(&dependency.as_str())
-            {
+            if !allowed.contains(&dependency.as_str()) && *dependency != package.name && dependency != TEST_NEEDS {
                 findings.push(format!("{} → {dependency}: a forbidden arrow", package.name));
+            }
+        }
+    }
+    findings
+}
+
+/// Dependencies that lead from a top folder to one that is not below it.
+#[must_use]
+pub fn arrows_between_folders(packages: &[Package]) -> Vec<String> {
+    let mut findings = Vec::new();
+    for from in packages {
+        let below = FOLDERS.iter().find(|(folder, _)| *folder == from.folder).map_or(&[][..], |(_, below)| below);
+        for to in packages.iter().filter(|to| from.dependencies.contains(&to.name) && to.name != TEST_NEEDS) {
+            if to.folder != from.folder && !below.contains(&to.folder.as_str()) {
+                findings.push(format!("{} → {}: {}/ must not use {}/", from.name, to.name, from.folder, to.folder));
             }
         }
     }
@@ -280,7 +308,25 @@ mod tests {
     use super::*;
 
     fn package(name: &str, dependencies: &[&str]) -> Package {
-        Package { name: name.to_owned(), dependencies: dependencies.iter().map(|d| (*d).to_owned()).collect() }
+        let dependencies = dependencies.iter().map(|d| (*d).to_owned()).collect();
+        Package { name: name.to_owned(), folder: String::new(), dependencies }
+    }
+
+    #[test]
+    fn top_folders_use_only_those_below_them() {
+        let inside =
+            |folder: &str, name, dependencies| Package { folder: folder.into(), ..package(name, dependencies) };
+        let packages = [
+            inside("scheduler", "agent", &["engine", "spec"]),
+            inside("scheduler", "spec", &[]),
+            inside("engine", "engine", &["spec", TEST_NEEDS]),
+            inside("netd", "netd", &["engine"]),
+            inside("tests", TEST_NEEDS, &[]),
+        ];
+        assert_eq!(
+            arrows_between_folders(&packages),
+            ["engine → spec: engine/ must not use scheduler/", "netd → engine: netd/ must not use engine/"]
+        );
     }
 
     fn node(name: &str, dependencies: &[&str]) -> (String, BTreeSet<String>) {
@@ -292,7 +338,7 @@ mod tests {
         let packages = [
             package("orch-spec", &["serde"]),
             package("orch-core", &["orch-spec"]),
-            package("orch-backup", &["orch-core"]),
+            package("orch-cluster-backup", &["orch-core"]),
         ];
         assert_eq!(forbidden_arrows(&packages), Vec::<String>::new());
     }
@@ -343,7 +389,6 @@ mod tests {
             node("orch-dockerfile", &[]),
             node("orch-oci", &[]),
             node("orch-stamp", &[]),
-            node(LEAN, &[]),
             node("parser", &["io"]),
             node("io", &["mio"]),
         ]);
@@ -353,13 +398,13 @@ mod tests {
     #[test]
     fn raft_behind_another_crate_is_found_in_a_client() {
         let graph = Graph::from([
-            node("orch-commands", &["orch-backup"]),
+            node("orch-commands", &["orch-cluster-backup"]),
             node("orch-docker", &["tokio"]),
-            node("orch-backup", &["raft@0.7.0"]),
+            node("orch-cluster-backup", &["raft@0.7.0"]),
         ]);
         assert_eq!(
             daemon_in_clients(&graph),
-            ["orch-commands → orch-backup → raft@0.7.0: orch-commands must stay a client"]
+            ["orch-commands → orch-cluster-backup → raft@0.7.0: orch-commands must stay a client"]
         );
     }
 

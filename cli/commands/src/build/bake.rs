@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use orch_api::build::BuildRequest;
-use orch_lean::Collect;
 use orch_spec::model::BuildSpec;
 use serde_json::{Map, Value, json};
 
@@ -21,7 +20,7 @@ fn target(spec: &BuildSpec, build: &BuildRequest) -> Value {
         None => text.clone(),
     };
     let contexts: BTreeMap<&String, String> =
-        spec.additional_contexts.iter().map(|(name, text)| (name, context(text))).collect_map();
+        spec.additional_contexts.iter().map(|(name, text)| (name, context(text))).collect();
     let keys = [
         ("context", json!(context(&spec.context))),
         ("contexts", json!(contexts)),

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use orch_lean::Collect;
 use orch_oci::Reference;
 
 /// What the order of a build depends on.
@@ -25,7 +24,7 @@ pub(crate) fn dependencies(builds: &BTreeMap<String, Node>) -> Result<BTreeMap<S
     let makers: BTreeMap<String, &String> = builds
         .iter()
         .flat_map(|(service, build)| build.names.iter().map(move |name| (canonical(name), service)))
-        .collect_map();
+        .collect();
     let needs = |service: &String, build: &Node| {
         let by_name = build.images.iter().filter_map(|image| makers.get(&canonical(image)).copied());
         let by_service = build.services.iter().filter(|service| builds.contains_key(*service));
@@ -33,7 +32,7 @@ pub(crate) fn dependencies(builds: &BTreeMap<String, Node>) -> Result<BTreeMap<S
         by_service.chain(by_name.filter(|maker| *maker != service)).cloned().collect::<BTreeSet<String>>()
     };
     let graph: BTreeMap<String, BTreeSet<String>> =
-        builds.iter().map(|(service, build)| (service.clone(), needs(service, build))).collect_map();
+        builds.iter().map(|(service, build)| (service.clone(), needs(service, build))).collect();
     match circle(&graph) {
         Some(circle) => Err(circle),
         None => Ok(graph),
@@ -42,7 +41,7 @@ pub(crate) fn dependencies(builds: &BTreeMap<String, Node>) -> Result<BTreeMap<S
 
 /// A circle of the graph, if there is one.
 fn circle(graph: &BTreeMap<String, BTreeSet<String>>) -> Option<Vec<String>> {
-    let mut left: BTreeMap<&String, &BTreeSet<String>> = graph.iter().collect_map();
+    let mut left: BTreeMap<&String, &BTreeSet<String>> = graph.iter().collect();
     loop {
         let ready: Vec<&String> = left
             .iter()

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use orch_api::build::{BuildContext, BuildRequest, SecretBytes};
-use orch_lean::Collect;
 use orch_spec::model::{BuildSpec, ServiceSpec};
 
 /// Labels that Compose adds to the images it builds; other tools look for them.
@@ -105,8 +104,8 @@ pub(crate) fn request(
             .extra_hosts
             .iter()
             .filter_map(|(host, addresses)| Some((host.clone(), addresses.first()?.clone())))
-            .collect_map(),
-        ulimits: build.ulimits.iter().map(|(name, limit)| (name.clone(), (limit.soft, limit.hard))).collect_map(),
+            .collect(),
+        ulimits: build.ulimits.iter().map(|(name, limit)| (name.clone(), (limit.soft, limit.hard))).collect(),
         shm_size: build.shm_size.unwrap_or(0),
         entitlements,
         no_cache: build.no_cache || options.no_cache,

@@ -13,7 +13,6 @@ use orch_api::build::BuildRequest;
 use orch_api::client::Client;
 use orch_api::query::{ImageListQuery, ImageRemovalQuery, ImagesQuery};
 use orch_api::routes;
-use orch_lean::Collect;
 use orch_spec::model::{BuildSpec, PullPolicy, ServiceSpec};
 
 pub(super) use self::run::{FailedStep, run as run_builds};
@@ -47,7 +46,7 @@ impl Builds {
     pub(super) fn plan(loaded: &Loaded, services: &BTreeSet<String>, options: &BuildOptions) -> Result<Self> {
         let buildable = loaded.buildable();
         let specs: BTreeMap<String, BuildSpec> =
-            buildable.iter().filter_map(|(name, service)| Some(((*name).clone(), service.build_spec()?))).collect_map();
+            buildable.iter().filter_map(|(name, service)| Some(((*name).clone(), service.build_spec()?))).collect();
         let mut nodes = BTreeMap::new();
         for (name, spec) in &specs {
             let names = buildable.get(name).map(|service| image_names(service, spec)).unwrap_or_default();

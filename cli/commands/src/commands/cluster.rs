@@ -63,17 +63,11 @@ pub(super) async fn run(settings: &Settings, command: ClusterCommand) -> Result<
     Ok(Exit::Done)
 }
 
-/// Parses `90s`, `15m`, `24h`, `7d`, or seconds; 0 = unlimited.
+/// Parses a number of seconds, or a duration of whole seconds such as `15m` or `7d`; 0 = unlimited.
 fn parse_duration(text: &str) -> Result<u64, Failure> {
-    let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
-    let factor = match unit {
-        "" | "s" => Some(1),
-        "m" => Some(60),
-        "h" => Some(3600),
-        "d" => Some(86_400),
-        _ => None,
-    };
-    let value = number.parse::<u64>().ok().zip(factor).and_then(|(number, factor)| number.checked_mul(factor));
+    let duration = text.parse::<orch_spec::model::Duration>().ok().filter(|duration| duration.as_nanos() >= 0);
+    let whole = duration.map(|duration| duration.to_std()).filter(|duration| duration.subsec_nanos() == 0);
+    let value = text.parse().ok().or(whole.map(|duration| duration.as_secs()));
     value.ok_or_else(|| Failure::usage(format!("invalid duration: {text}")).hint("use for example 90s, 15m, 24h or 7d"))
 }
 
@@ -321,10 +315,12 @@ mod tests {
 
     #[test]
     fn durations_are_numbers_with_a_unit() {
-        for (text, expected) in [("90", 90), ("90s", 90), ("15m", 900), ("24h", 86_400), ("7d", 604_800), ("0", 0)] {
+        for (text, expected) in
+            [("90", 90), ("90s", 90), ("15m", 900), ("24h", 86_400), ("7d", 604_800), ("1h30m", 5400), ("0", 0)]
+        {
             assert_eq!(parse_duration(text).ok(), Some(expected), "{text}");
         }
-        for text in ["", "h", "1w", "-1h", "1.5h", "99999999999999999999d"] {
+        for text in ["", "h", "500ms", "-1h", "99999999999999999999d"] {
             assert!(parse_duration(text).is_err(), "{text}");
         }
     }

@@ -22,7 +22,6 @@ use axum::http::{Method, Request, Response};
 use clap::{CommandFactory, FromArgMatches};
 use orch_api::client::{Client, escape};
 use orch_docker::DockerApi;
-use orch_lean::Collect;
 use serde_json::{Value, json};
 
 use crate::args::{Docker, DockerCommand, InspectFormat};
@@ -162,7 +161,7 @@ async fn manifest(client: &Client, name: String) -> Result<Value> {
         .await?;
     let entry = |platform: &String| {
         let parts: std::collections::BTreeMap<_, _> =
-            ["os", "architecture", "variant"].into_iter().zip(platform.split('/')).collect_map();
+            ["os", "architecture", "variant"].into_iter().zip(platform.split('/')).collect();
         json!({ "platform": parts })
     };
     let manifests: Vec<Value> = found.platforms.iter().map(entry).collect();
@@ -198,7 +197,7 @@ impl Engine {
             return Ok(response);
         }
         let answer = to_bytes(response.into_body(), MAX_ANSWER_BYTES).await?;
-        let parsed: Value = orch_lean::json::from_slice(&answer).unwrap_or_default();
+        let parsed: Value = serde_json::from_slice(&answer).unwrap_or_default();
         let message = parsed["message"].as_str().map(str::to_owned);
         let message = message.unwrap_or_else(|| String::from_utf8_lossy(&answer).into_owned());
         Err(Refused { status: status.as_u16(), message }.into())
@@ -207,7 +206,7 @@ impl Engine {
     /// The JSON answer of a request; null if it is empty.
     async fn json(&self, method: Method, path: &str) -> Result<Value> {
         let answer = to_bytes(self.call(method, path).await?.into_body(), MAX_ANSWER_BYTES).await?;
-        Ok(if answer.is_empty() { Value::Null } else { orch_lean::json::from_slice(&answer)? })
+        Ok(if answer.is_empty() { Value::Null } else { serde_json::from_slice(&answer)? })
     }
 
     async fn get(&self, path: &str) -> Result<Value> {

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use orch_api::control::{StackSummary, TaskView, VolumeView};
 use orch_api::node::{ContainerView, ImageView, Stats};
-use orch_lean::Order;
 use orch_spec::assignment::TaskState;
 use serde::Serialize;
 
@@ -119,7 +118,7 @@ impl Container {
         };
         let exposed: Vec<Publisher> = exposed.filter(is_new).collect();
         self.publishers.extend(exposed);
-        self.publishers.order_by_key(|port| port.target_port);
+        self.publishers.sort_by_key(|port| port.target_port);
         self.ports = port_text(self.publishers.iter().map(|port| Port {
             published: (port.published_port != 0).then_some((port.url.as_str(), port.published_port)),
             target: port.target_port,

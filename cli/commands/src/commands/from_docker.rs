@@ -10,7 +10,6 @@ use orch_api::client::{Client, escape};
 use orch_api::node::VolumeView;
 use orch_api::query::{ImageListQuery, VolumeImportQuery, VolumeRemovalQuery};
 use orch_api::routes;
-use orch_lean::Collect;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
@@ -91,17 +90,15 @@ async fn get(socket: &Path, path: &str) -> Result<Body> {
 
 async fn listing<T: DeserializeOwned>(socket: &Path, path: &str) -> Result<T> {
     let text = to_bytes(get(socket, path).await?, MAX_LISTING_BYTES).await?;
-    orch_lean::json::from_slice(&text).with_context(|| format!("read Docker's answer to {path}"))
+    serde_json::from_slice(&text).with_context(|| format!("read Docker's answer to {path}"))
 }
 
 /// A stream that can be sent to the agent, which asks for one that threads may share.
 fn shareable<E: Into<Box<dyn std::error::Error + Send + Sync>>>(
     pieces: impl Stream<Item = Result<Bytes, E>> + Send + 'static,
 ) -> impl Stream<Item = std::io::Result<Bytes>> + Send + Sync + 'static {
-    let mut pieces = std::sync::Mutex::new(pieces.map(|piece| piece.map_err(std::io::Error::other)).boxed());
-    stream::poll_fn(move |context| {
-        pieces.get_mut().unwrap_or_else(std::sync::PoisonError::into_inner).poll_next_unpin(context)
-    })
+    let mut pieces = parking_lot::Mutex::new(pieces.map(|piece| piece.map_err(std::io::Error::other)).boxed());
+    stream::poll_fn(move |context| pieces.get_mut().poll_next_unpin(context))
 }
 
 /// Copies what orch does not have yet. One failure does not stop the others. `of_file`: the volumes of a project's stack file.
@@ -254,7 +251,7 @@ async fn transfer(client: &Client, source: &str, volume: &Volume) -> Result<Stri
     }
     // With the label of an anonymous volume, a prune would take the copy before any container has it.
     let labels = volume.labels.iter().flatten().filter(|(key, _)| *key != ANONYMOUS);
-    let labels = Some(serde_json::to_string(&labels.collect_map())?);
+    let labels = Some(serde_json::to_string(&labels.collect::<BTreeMap<_, _>>())?);
     let archive = client.call(&routes::EXPORT_VOLUME, [source], &()).await?;
     let pieces =
         stream::unfold(archive, |mut archive| async move { Some((archive.next().await.transpose()?, archive)) });

@@ -12,7 +12,6 @@ use orch_api::ingress::{
     CertificateState, CertificateView, IngressUpdate, RequestLine, RequestQuery, Requests, RouteView,
 };
 use orch_api::routes;
-use orch_lean::Order;
 
 use crate::args::{self, IngressCommand};
 use crate::cells::milliseconds;
@@ -181,7 +180,7 @@ async fn logs(
             }
         }
         anyhow::ensure!(!cursors.is_empty() || nodes.is_empty(), "no node has sent its requests");
-        lines.order_by(|one, other| one.time.cmp(&other.time));
+        lines.sort_by(|one, other| one.time.cmp(&other.time));
         let lines = &lines[lines.len().saturating_sub(tail.take().unwrap_or(usize::MAX))..];
         if !lines.is_empty() {
             printer::listing(format, *format == Format::Table, lines, &[], |_| Vec::new(), line)?;

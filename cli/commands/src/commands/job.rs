@@ -8,7 +8,6 @@ use orch_api::control::{DownRequest, ServiceView};
 use orch_api::job::{JobRunView, ScheduleView};
 use orch_api::query::ServiceQuery;
 use orch_api::routes;
-use orch_lean::Order;
 use serde::Serialize;
 use tokio::time::Instant;
 
@@ -92,7 +91,7 @@ impl Job {
             }
             runs.extend(run);
         }
-        runs.order_by_key(|run| run.run.number);
+        runs.sort_by_key(|run| run.run.number);
         for job in &mut jobs {
             let is_own = |run: &&Run| run.stack == job.stack && run.run.job == job.name;
             job.runs = runs.iter().filter(is_own).cloned().collect();

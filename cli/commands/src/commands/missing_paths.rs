@@ -6,7 +6,6 @@ use orch_api::client::Client;
 use orch_api::control::PlanView;
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::routes;
-use orch_lean::Collect;
 use orch_spec::model::{MountSource, ServiceSpec, StackSpec};
 
 /// The file name of Docker's socket. A bind never creates a folder of that name.
@@ -27,7 +26,7 @@ impl MissingPaths {
         let missing = client.call(&routes::MISSING_PATHS, [], &Vec::from_iter(paths)).await.unwrap_or_default();
         let missing = BTreeSet::from_iter(missing);
         let first = |service| required(service).find(|path| missing.contains(path));
-        Self(spec.services.iter().filter_map(|(name, service)| Some((name.clone(), first(service)?))).collect_map())
+        Self(spec.services.iter().filter_map(|(name, service)| Some((name.clone(), first(service)?))).collect())
     }
 
     /// Whether the host has all paths.

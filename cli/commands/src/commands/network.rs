@@ -1,5 +1,6 @@
 //! `network …`.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use anyhow::Result;
@@ -9,7 +10,6 @@ use orch_api::error::ErrorCode;
 use orch_api::node::ContainerView;
 use orch_api::query::HolderQuery;
 use orch_api::routes;
-use orch_lean::Collect;
 
 use super::container::CONTAINER_POLL_INTERVAL;
 use super::lookup::container_view;
@@ -52,7 +52,7 @@ pub(super) async fn run(settings: &Settings, command: NetworkCommand) -> Result<
                 gateway4: only("--gateway", gateways4)?,
                 subnet6: only("--subnet", subnet6)?,
                 gateway6: only("--gateway", gateways6)?,
-                aux_addresses: aux_address.iter().map(|text| auxiliary(text)).try_collect_map()?,
+                aux_addresses: aux_address.iter().map(|text| auxiliary(text)).collect::<Result<BTreeMap<_, _>, _>>()?,
                 driver_opts: labels(&opt),
                 internal,
                 enable_ipv6: ipv6,
@@ -86,7 +86,7 @@ pub(super) async fn run(settings: &Settings, command: NetworkCommand) -> Result<
                 let (target, alias) = text.split_once(':').unwrap_or((text, text));
                 (alias.to_owned(), target.to_owned())
             };
-            let links = links.iter().map(link).collect_map();
+            let links: BTreeMap<_, _> = links.iter().map(link).collect();
             let request = NetworkConnect {
                 network,
                 aliases: alias,

@@ -10,7 +10,6 @@ use orch_api::job::JobView;
 use orch_api::query::{ServiceQuery, TaskQuery};
 use orch_api::routes;
 use orch_api::service::{ServiceDetail, ServiceUpdate, TaskExplanation};
-use orch_lean::Collect;
 use serde::Serialize;
 
 use super::stack::follow::{Follow, follow};
@@ -204,7 +203,7 @@ struct TaskRow {
 /// Prints tasks with the host names of their nodes.
 pub(super) async fn print_tasks(settings: &Settings, client: &Client, format: &str, tasks: &[TaskView]) -> Result<()> {
     let nodes = client.call(&routes::NODES, [], &()).await?;
-    let hosts: BTreeMap<&str, &str> = nodes.iter().map(|node| (node.id.as_str(), node.hostname.as_str())).collect_map();
+    let hosts: BTreeMap<&str, &str> = nodes.iter().map(|node| (node.id.as_str(), node.hostname.as_str())).collect();
     let row = |task: &TaskView| {
         let status = &task.status;
         let desired = serde_json::to_value(task.desired).ok().and_then(|word| word.as_str().map(str::to_owned));

@@ -103,7 +103,7 @@ async fn show_output(
             Kind::Exit => return Ok(Ended::Exited(frame.number().unwrap_or(1))),
             Kind::Error => return Err(refused(&frame)),
             Kind::Started => {
-                if let (Some(started), Ok(made)) = (started.take(), orch_lean::json::from_slice(&frame.payload))
+                if let (Some(started), Ok(made)) = (started.take(), serde_json::from_slice(&frame.payload))
                     && let Err(error) = started(&made)
                 {
                     printer::message(&format!("warning: {error:#}"));
@@ -161,7 +161,7 @@ async fn resize(writer: &mut WriteHalf<Upgraded>, tty: bool) {
 }
 
 fn refused(frame: &Frame) -> anyhow::Error {
-    let detail = orch_lean::json::from_slice::<ErrorDetail>(&frame.payload)
+    let detail = serde_json::from_slice::<ErrorDetail>(&frame.payload)
         .unwrap_or_else(|_| ErrorDetail::new(ErrorCode::Failed, String::from_utf8_lossy(&frame.payload)));
     orch_api::client::ClientError::Refused(detail).into()
 }

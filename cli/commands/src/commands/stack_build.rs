@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use anyhow::Result;
 use orch_api::build::ShellAt;
-use orch_lean::Collect;
 
 use super::build::{Builds, ssh_sockets};
 use super::build_shell::{self, Shell};
@@ -54,7 +53,7 @@ pub(super) async fn run(settings: &Settings, args: Build) -> Result<Exit> {
     }
     let built = builds.run(settings, &client).await.map(|built| {
         // A shell is wanted in the build of a service, not in those that it needs.
-        built.into_iter().filter(|(name, _)| services.contains(name)).collect_map()
+        built.into_iter().filter(|(name, _)| services.contains(name)).collect()
     });
     if let Shell::Ended(exit) = build_shell::of(settings, &client, args.shell_at.as_deref(), built).await? {
         return Ok(exit);

@@ -14,7 +14,6 @@ use orch_api::query::ImageListQuery;
 use orch_api::registry::{TransferEvent, TransferStage};
 use orch_api::route::{Call, Lines};
 use orch_api::routes;
-use orch_lean::Order;
 use orch_oci::Reference;
 
 use super::each::Failures;
@@ -140,7 +139,7 @@ fn near_names(image: &str, here: &[String]) -> Vec<String> {
         (distance > 0 && distance <= (length(found).max(length(wanted)) / 4).max(1)).then_some((distance, name.clone()))
     };
     let mut near: Vec<(usize, String)> = here.iter().filter(|name| *name != image).filter_map(distance).collect();
-    near.order();
+    near.sort();
     near.into_iter().map(|(_, name)| name).take(NEAR_NAMES_MAX).collect()
 }
 

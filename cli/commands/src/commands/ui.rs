@@ -15,6 +15,7 @@ use std::process::Stdio;
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
+use axum::Json;
 use axum::Router;
 use axum::body::to_bytes;
 use axum::extract::{Query, Request, State};
@@ -24,7 +25,6 @@ use axum::serve::ListenerExt;
 use base64::Engine;
 use orch_api::client::Client;
 use orch_api::error::{ErrorBody, ErrorCode, ErrorDetail};
-use orch_api::json::Json;
 use serde::Deserialize;
 use tempfile::NamedTempFile;
 use tokio::net::TcpListener;

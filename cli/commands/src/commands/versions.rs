@@ -6,7 +6,6 @@ use orch_api::client::{Client, ClientError};
 use orch_api::cluster::{ClusterView, VersionView};
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::routes;
-use orch_lean::Order;
 use orch_spec::model::{LIVE_KEYS, StackSpec};
 
 /// Names the version of each node, and the managers for whose upgrade new behaviour waits. Empty on a worker, which does not know them.
@@ -14,7 +13,7 @@ pub(super) fn lines(view: &ClusterView) -> Vec<String> {
     // The newest first. Two builds of one version may know different rules.
     let mut builds: BTreeMap<(u32, &str), Vec<&str>> = BTreeMap::new();
     let mut nodes: Vec<&VersionView> = view.versions.iter().collect();
-    nodes.order_by_key(|node| &node.hostname);
+    nodes.sort_by_key(|node| &node.hostname);
     for node in &nodes {
         builds.entry((node.rules, node.version.as_str())).or_default().push(&node.hostname);
     }
@@ -46,7 +45,7 @@ fn waiting(nodes: &[&VersionView]) -> Option<String> {
 pub(super) fn outdated<'n>(nodes: impl Iterator<Item = (&'n str, u32)> + Clone) -> Vec<&'n str> {
     let newest = nodes.clone().map(|(_, rules)| rules).max().unwrap_or(0);
     let mut outdated: Vec<&str> = nodes.filter(|(_, rules)| *rules < newest).map(|(hostname, _)| hostname).collect();
-    outdated.order();
+    outdated.sort();
     outdated
 }
 

@@ -11,7 +11,6 @@ use orch_api::node::VolumeView;
 use orch_api::query::VolumeRemovalQuery;
 use orch_api::route::{Call, Route};
 use orch_api::routes;
-use orch_lean::Order;
 
 use crate::cells::timestamp;
 use crate::printer;
@@ -95,7 +94,7 @@ impl Copies {
                 Err(why) => copies.silent.push((node.hostname, why)),
             }
         }
-        copies.found.order_by(|a, b| (&a.volume.name, &a.volume.node).cmp(&(&b.volume.name, &b.volume.node)));
+        copies.found.sort_by(|a, b| (&a.volume.name, &a.volume.node).cmp(&(&b.volume.name, &b.volume.node)));
         Ok(copies)
     }
 

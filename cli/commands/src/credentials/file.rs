@@ -118,7 +118,7 @@ impl LoginFile {
             return Err(fault("is empty; remove it, or write `{}` to it".to_owned()));
         }
         // serde_json quotes values of a wrong type, so only the position is shown.
-        let keys: Keys = orch_lean::json::from_slice(bytes)
+        let keys: Keys = serde_json::from_slice(bytes)
             .map_err(|e| fault(format!("is not a JSON object: error at line {}, column {}", e.line(), e.column())))?;
         Ok(Self {
             place: place.to_owned(),
@@ -231,7 +231,7 @@ impl LoginFile {
 /// Value of a known key; the default if it is missing or `null`.
 fn part<T: DeserializeOwned + Default>(keys: &Keys, key: &str, place: &str) -> Result<T, LoginFileError> {
     let Some(value) = keys.get(key) else { return Ok(T::default()) };
-    let read = orch_lean::json::from_str::<Option<T>>(value.get());
+    let read = serde_json::from_str::<Option<T>>(value.get());
     let reason = format!("has an invalid `{key}`");
     read.map(Option::unwrap_or_default).map_err(|_| LoginFileError { place: place.to_owned(), reason })
 }

@@ -125,7 +125,7 @@ impl Helper {
             Err(HelperError::NotFound(_)) => return Ok(None),
             answer => answer?,
         };
-        let login: Login = orch_lean::json::from_slice(&answer).map_err(|_| HelperError::Answer(self.name.clone()))?;
+        let login: Login = serde_json::from_slice(&answer).map_err(|_| HelperError::Answer(self.name.clone()))?;
         let identity_token = login.username == TOKEN_USER;
         let username = if identity_token { String::new() } else { login.username };
         let found = RegistryLogin {
@@ -158,7 +158,7 @@ impl Helper {
     pub(super) async fn list(&self) -> Result<Vec<Server>, HelperError> {
         let answer = self.ask("list", b"").await?;
         let users: Option<BTreeMap<String, String>> =
-            orch_lean::json::from_slice(&answer).map_err(|_| HelperError::Answer(self.name.clone()))?;
+            serde_json::from_slice(&answer).map_err(|_| HelperError::Answer(self.name.clone()))?;
         Ok(users.unwrap_or_default().keys().map(|key| Server::of_key(key)).collect())
     }
 

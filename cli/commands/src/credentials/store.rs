@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use orch_api::registry::RegistryLogin;
-use orch_lean::Collect;
 
 use super::Found;
 use super::file::{LoginFile, LoginFileError, edit};
@@ -131,7 +130,7 @@ impl LoginStore {
     /// When the file is invalid, or the helper fails.
     pub(crate) async fn servers(&self) -> Result<BTreeSet<Server>, StoreError> {
         let file = self.file()?;
-        let mut servers: BTreeSet<Server> = file.servers().collect_set();
+        let mut servers: BTreeSet<Server> = file.servers().collect();
         if let Some(name) = file.store() {
             servers.extend(self.helper(name)?.list().await.map_err(|fault| self.broken(fault))?);
         }

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
-use orch_lean::Collect;
 
 use orch_api::control::PlanView;
 
@@ -97,7 +96,7 @@ impl ProgressWriter {
             _ => None,
         });
         let changed = Some(plan.operations.iter().map(|op| op.resource.clone()).collect());
-        Self { changed, passed: passed.collect_map(), ..self }
+        Self { changed, passed: passed.collect(), ..self }
     }
 
     /// Prints the steps of a plan that may be over before the stack is watched: new networks and volumes, and restarts.

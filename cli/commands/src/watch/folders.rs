@@ -14,7 +14,6 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify, InotifyEvent, WatchDescriptor};
-use orch_lean::Collect;
 use tokio::sync::mpsc;
 
 use super::rules::{Changed, Rule};
@@ -219,7 +218,7 @@ impl Folders {
     /// For each rule the closest existing folder above its path: the path itself may be replaced, or not exist yet.
     fn starts(&self) -> BTreeSet<PathBuf> {
         let above = |rule: &Rule| rule.root().ancestors().skip(1).find(|folder| folder.is_dir()).map(Path::to_owned);
-        self.rules.iter().filter_map(above).collect_set()
+        self.rules.iter().filter_map(above).collect()
     }
 
     /// Compares a path, and all below it, with what is known.

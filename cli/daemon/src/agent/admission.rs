@@ -4,13 +4,13 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use anyhow::{Context, Result, bail};
+use axum::Json;
 use axum::Router;
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use orch_api::error::{ErrorBody, ErrorCode, ErrorDetail};
-use orch_api::json::Json;
 use orch_api::routes;
 use orch_engine::engine::Engine;
 use orch_engine::privilege::Privilege;

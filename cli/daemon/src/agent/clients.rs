@@ -8,7 +8,6 @@ use std::time::Duration;
 use axum::Router;
 use hyper_util::rt::TokioIo;
 use orch_agent::LocalProcess;
-use orch_api::background;
 use orch_scheduler::peer::guard::LocalUser;
 use orch_scheduler::server::arrival;
 use tokio::io::{AsyncRead, AsyncWrite, BufReader};
@@ -97,7 +96,7 @@ pub(super) async fn accept(listener: &UnixListener, router: &Router, activity: &
         let (sender, closed) = oneshot::channel();
         silent.push_back(sender);
         let (router, activity) = (router.clone(), activity.clone());
-        background::spawn(async move {
+        tokio::spawn(async move {
             activity.connections.fetch_add(1, Ordering::Relaxed);
             let caller = Caller { user: local_user::of(&stream), process: local_user::process(&stream) };
             let stream = tokio::select! {

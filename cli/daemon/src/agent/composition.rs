@@ -9,7 +9,6 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use axum::Router;
 use orch_agent::{Agent, AgentConfig};
-use orch_api::background;
 use orch_api::control::NodeLink;
 use orch_api::plane::ControlPlane;
 use orch_api::session::AuthorityPhase;
@@ -22,13 +21,14 @@ use orch_scheduler::peer::entry::{self, Host};
 use orch_scheduler::peer::forward::{Leader, to_leader};
 use orch_scheduler::peer::guard::{Admission, ManagersOnly, Members, guarded};
 use orch_scheduler::peer::heartbeat::{self, LastHeartbeats};
-use orch_scheduler::peer::leader::{backups, data, steward, volume_moves};
+use orch_scheduler::peer::leader::{backups, steward, volume_moves};
 use orch_scheduler::peer::link::{self, ClusterInfo};
 use orch_scheduler::peer::listener::{self, Routers};
 use orch_scheduler::peer::relay::{only_here, to_node};
 use orch_scheduler::peer::transport::TlsTransport;
 use orch_scheduler::peer::{Peers, authority, images, recovery, renewal, volumes};
 use orch_scheduler::server::cluster::{Manager, Worker, leader_routes, own_routes, urgent_routes, worker_routes};
+use orch_scheduler::stack_snapshots;
 use orch_scheduler::{Bootstrap, Control, ControlConfig, urgency};
 use orch_spec::assignment::{Assignment, NodeId};
 use orch_spec::role::Role;
@@ -139,21 +139,21 @@ async fn manager(args: &AgentOptions, host: Host, sockets: mpsc::Receiver<TcpLis
     let plane = ControlPlaneClient { peers: peers.clone(), leader: Some(leader.clone()) };
     let agent = start_agent(args, &peers, link, Arc::new(plane)).await?;
     if agent.host_has_booted() {
-        background::spawn(boot::start_stopped(leader.clone()));
+        tokio::spawn(boot::start_stopped(leader.clone()));
     }
     let finder = Arc::new(NodeImages::new(agent.clone(), leader.clone()));
     let pulse = LastHeartbeats::default();
-    background::spawn(steward::run(leader.clone(), pulse.clone()));
-    background::spawn(orch_scheduler::schedule::run(control.clone()));
-    background::spawn(orch_scheduler::certificates::run(control.clone()));
-    background::spawn(volume_moves::run(leader.clone()));
-    background::spawn(discovery::run_on_manager(leader.clone()));
-    background::spawn(backups::run(leader.clone(), args.data_dir.clone()));
+    tokio::spawn(steward::run(leader.clone(), pulse.clone()));
+    tokio::spawn(orch_scheduler::schedule::run(control.clone()));
+    tokio::spawn(orch_scheduler::certificates::run(control.clone()));
+    tokio::spawn(volume_moves::run(leader.clone()));
+    tokio::spawn(discovery::run_on_manager(leader.clone()));
+    tokio::spawn(backups::run(leader.clone(), args.data_dir.clone()));
     let source = Source { agent: agent.clone(), plane: Plane::Manager(leader.clone()) };
     let own = Manager { leader: leader.clone(), host: host.clone(), pulse };
     let node_routes = agent.routes();
-    let data = data::Data::start(leader.clone(), node_routes.clone());
-    background::spawn(orch_scheduler::auto_update::run(data.clone(), agent.clone()));
+    let data = stack_snapshots::Data::start(leader.clone(), node_routes.clone());
+    tokio::spawn(orch_scheduler::auto_update::run(data.clone(), agent.clone()));
     let of_leader = orch_scheduler::server::routes(control.clone(), finder.clone())
         .merge(orch_scheduler::server::snapshot::routes(data, finder));
     let router = to_leader(of_leader, leader.clone())
@@ -173,9 +173,9 @@ async fn manager(args: &AgentOptions, host: Host, sockets: mpsc::Receiver<TcpLis
     urgent.spawn(serve_others(sockets, peers.clone(), ways, membership));
     urgent.spawn(heartbeat::beat(peers.clone()));
     let (wanted, authority) = watch::channel(None);
-    background::spawn(authority::follow(leader.clone(), wanted));
+    tokio::spawn(authority::follow(leader.clone(), wanted));
     keep_certificate(&host, Some(leader), Arc::default(), authority);
-    background::spawn(address_change::keep(host.clone()));
+    tokio::spawn(address_change::keep(host.clone()));
     let restart = host.restart.clone();
     Ok(Composition { router, agent, control: Some(control), restart, peers, evict })
 }
@@ -206,8 +206,8 @@ async fn worker(
     urgent.spawn(serve_others(sockets, peers.clone(), ways, Some(membership)));
     urgent.spawn(heartbeat::beat(peers.clone()));
     keep_certificate(&host, None, knowledge.role_changed.clone(), knowledge.authority.subscribe());
-    background::spawn(discovery::run_on_worker(peers.clone(), knowledge));
-    background::spawn(address_change::keep(host.clone()));
+    tokio::spawn(discovery::run_on_worker(peers.clone(), knowledge));
+    tokio::spawn(address_change::keep(host.clone()));
     Ok(Composition { router, agent, control: None, restart: host.restart.clone(), peers, evict })
 }
 
@@ -249,7 +249,7 @@ async fn start_agent(
             .then(|| RelayConfig { folder: args.run_dir.clone(), arguments: vec![relay_process::COMMAND.into()] }),
     };
     let handle = tokio::runtime::Handle::current();
-    let started = background::spawn_blocking(move || {
+    let started = tokio::task::spawn_blocking(move || {
         let _entered = handle.enter();
         Agent::start(config, link, plane)
     });
@@ -262,7 +262,7 @@ fn follow_translation(peers: &Peers) -> Arc<AtomicBool> {
     let mut membership = peers.membership();
     let flag = Arc::new(AtomicBool::new(is_translated(&membership.borrow_and_update())));
     let shown = flag.clone();
-    background::spawn(async move {
+    tokio::spawn(async move {
         while membership.changed().await.is_ok() {
             shown.store(is_translated(&membership.borrow_and_update()), Ordering::Relaxed);
         }
@@ -275,7 +275,7 @@ fn evictable(link: NodeLink) -> (NodeLink, watch::Sender<bool>) {
     let (evict, mut evicted) = watch::channel(false);
     let NodeLink { assignments: mut from, reports, leases } = link;
     let (to, assignments) = watch::channel(from.borrow().clone());
-    background::spawn(async move {
+    tokio::spawn(async move {
         loop {
             let assignment = from.borrow_and_update().clone();
             let gone = *evicted.borrow_and_update();
@@ -322,7 +322,7 @@ fn keep_certificate(
 ) {
     let host = host.clone();
     let number = entry::number(&host.data_dir);
-    background::spawn(async move {
+    tokio::spawn(async move {
         let become_other = renewal::keep(host.peers.clone(), leader, number, role_changed, authority).await;
         let Some(mut membership) = host.peers.membership().borrow().clone() else { return };
         let Ok(role) = become_other.role.parse() else { return };

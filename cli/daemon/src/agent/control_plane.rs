@@ -1,12 +1,10 @@
 //! Requests between the control plane and this node, wherever the leader is.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use orch_agent::Agent;
-use orch_api::background;
 use orch_api::client::{Client, ClientError};
 use orch_api::control::{AddressRequest, AddressResponse, ImageResolver};
 use orch_api::error::{ErrorCode, ErrorDetail};
@@ -17,10 +15,10 @@ use orch_api::query::{BlobQuery, HolderQuery, ImageQuery, SourceQuery};
 use orch_api::routes;
 use orch_api::tls::{MANAGER_NAME, node_name};
 use orch_core::{Command, ReportOrder};
-use orch_lean::Collect;
 use orch_scheduler::peer::forward::{Leader, Place};
 use orch_scheduler::peer::{Peers, images};
 use orch_spec::assignment::NodeReport;
+use parking_lot::Mutex;
 
 /// How long a manager may take to read its own state.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -51,9 +49,9 @@ impl NodeImages {
 
     async fn report_new_routes(&self) {
         let agent = self.agent.clone();
-        let Ok(facts) = background::spawn_blocking(move || agent.facts()).await else { return };
+        let Ok(facts) = tokio::task::spawn_blocking(move || agent.facts()).await else { return };
         let changed = {
-            let mut reported = self.reported_routes.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut reported = self.reported_routes.lock();
             let changed = *reported != facts.routes;
             reported.clone_from(&facts.routes);
             changed
@@ -74,14 +72,14 @@ impl ImageResolver for NodeImages {
         Box::pin(async move {
             self.report_new_routes().await;
             let elsewhere = images::resolve(&self.leader, &references).await;
-            let here = background::spawn_blocking(move || agent.named_images(&references)).await.unwrap_or_default();
+            let here = tokio::task::spawn_blocking(move || agent.named_images(&references)).await.unwrap_or_default();
             let newest = |(reference, local): (String, Option<NamedImage>)| {
                 let remote = elsewhere.get(&reference).cloned();
                 (reference, local.into_iter().chain(remote).max_by_key(|named| named.since))
             };
-            let found: BTreeMap<String, Option<NamedImage>> = here.into_iter().map(newest).collect_map();
+            let found: BTreeMap<String, Option<NamedImage>> = here.into_iter().map(newest).collect();
             self.record_platforms(found.values().flatten()).await;
-            found.into_iter().map(|(reference, named)| (reference, named.map(|named| named.id))).collect_map()
+            found.into_iter().map(|(reference, named)| (reference, named.map(|named| named.id))).collect()
         })
     }
 }

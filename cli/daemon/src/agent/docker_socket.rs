@@ -9,16 +9,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use axum::Json;
 use axum::Router;
 use axum::body::Body;
 use axum::extract::{Query, State as Extract};
 use axum::http::{Response, StatusCode};
 use axum::response::IntoResponse;
 use futures_util::stream;
-use orch_api::background;
 use orch_api::docker::{DockerSocket, DockerTcp};
 use orch_api::error::{ErrorBody, ErrorCode, ErrorDetail};
-use orch_api::json::Json;
 use orch_api::query::SupervisionQuery;
 use orch_api::router::Serve;
 use orch_api::routes;
@@ -60,7 +59,7 @@ impl Switch {
             std::fs::write(&marker, "").with_context(|| format!("write {}", marker.display()))?;
         }
         let text = std::fs::read(&marker).ok();
-        let tcp = text.as_ref().and_then(|text| orch_lean::json::from_slice(text).ok());
+        let tcp = text.as_ref().and_then(|text| serde_json::from_slice(text).ok());
         let state = watch::Sender::new(State { on: text.is_some(), tcp });
         Ok(Arc::new(Self {
             marker,
@@ -104,7 +103,7 @@ impl Switch {
             }
             match docker_process::start(&self.run_dir) {
                 // It exits at once if another one serves the socket already, which then follows soon.
-                Ok(mut process) => drop(background::spawn(async move { process.wait().await })),
+                Ok(mut process) => drop(tokio::spawn(async move { process.wait().await })),
                 Err(error) => {
                     tracing::warn!(error = format!("{error:#}"), "cannot start the process of the Docker socket")
                 }

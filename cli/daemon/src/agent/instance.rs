@@ -13,7 +13,6 @@ use anyhow::{Context, Result};
 use nix::sys::socket::sockopt::PeerCredentials;
 use nix::sys::socket::{UnixCredentials, getsockopt};
 use orch_api::tls::digest;
-use orch_identity::hex;
 use orch_launch::DEFAULT_DATA_DIR;
 
 pub(super) const INSTANCE_FILE: &str = "instance";
@@ -35,7 +34,7 @@ pub(super) fn name(data_dir: &Path, given: &str) -> Result<String> {
         return Ok(String::new());
     }
     let whole = data_dir.canonicalize().with_context(|| format!("find {}", data_dir.display()))?;
-    let name = hex(&digest(whole.as_os_str().as_encoded_bytes())[..4]);
+    let name = hex::encode(&digest(whole.as_os_str().as_encoded_bytes())[..4]);
     std::fs::write(&path, &name).with_context(|| format!("write {}", path.display()))?;
     Ok(name)
 }

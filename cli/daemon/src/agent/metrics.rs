@@ -10,7 +10,6 @@ use axum::http::header::{ACCEPT, CONTENT_TYPE};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use orch_agent::Agent;
-use orch_api::background;
 use orch_api::exposition::{Exposition, Format, Kind, Labels};
 use orch_api::router::Serve;
 use orch_api::routes;
@@ -48,7 +47,7 @@ pub(super) fn routes(source: Source, address: Option<SocketAddr>) -> Router {
     // One collection at a time, so that many clients cost no more than one.
     let router = Router::new().serve(&routes::METRICS, answer).with_state(Arc::new((source, Mutex::new(()))));
     if let Some(address) = address {
-        background::spawn(listen(address, router.clone()));
+        tokio::spawn(listen(address, router.clone()));
     }
     router
 }
@@ -58,7 +57,7 @@ async fn answer(State(shared): State<Arc<(Source, Mutex<()>)>>, headers: HeaderM
     let format = Format::accepted(accept);
     let turn = shared.1.lock().await;
     let source = shared.clone();
-    let collecting = background::spawn_blocking(move || collect(&source.0, format)).await;
+    let collecting = tokio::task::spawn_blocking(move || collect(&source.0, format)).await;
     drop(turn);
     match collecting {
         Ok(text) => ([(CONTENT_TYPE, format.content_type())], text).into_response(),
@@ -103,7 +102,7 @@ async fn listen(address: SocketAddr, router: Router) {
             continue;
         };
         let (router, activity) = (router.clone(), activity.clone());
-        background::spawn(async move {
+        tokio::spawn(async move {
             if let Some(stream) = arrival::begun(stream, CLIENT_TIMEOUT).await {
                 serve(stream, Caller::default(), router, &activity, CLIENT_TIMEOUT).await;
             }

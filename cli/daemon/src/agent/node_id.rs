@@ -5,8 +5,8 @@ use std::io::{Read, Write};
 use std::path::Path;
 
 use anyhow::{Context, Result};
+use orch_identity::Identity;
 use orch_identity::certificate::Certificate;
-use orch_identity::{Identity, hex};
 use orch_scheduler::Control;
 use orch_scheduler::peer::entry;
 use orch_spec::assignment::NodeId;
@@ -70,7 +70,7 @@ pub(super) fn find(data_dir: &Path) -> Result<NodeId> {
     }
     let mut bytes = [0u8; NODE_ID_BYTES];
     std::fs::File::open("/dev/urandom")?.read_exact(&mut bytes)?;
-    let id = NodeId(hex(&bytes));
+    let id = NodeId(hex::encode(bytes));
     if !is_used(data_dir) {
         // Written first, because a directory with other files but without this one is rejected.
         write(data_dir, &id)?;

@@ -65,7 +65,7 @@ impl IdMaps {
     pub(super) fn read(path: &Path) -> Result<Option<Self>> {
         let read = match std::fs::read(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            text => text.and_then(|text| Ok(orch_lean::json::from_slice(&text)?)),
+            text => text.and_then(|text| Ok(serde_json::from_slice(&text)?)),
         };
         read.map(Some).with_context(|| format!("read {}", path.display()))
     }

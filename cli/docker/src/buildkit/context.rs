@@ -4,11 +4,10 @@
 //! identify a version.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Mutex, PoisonError};
 
 use orch_api::build::{BuildContext, ContextOffer};
 use orch_api::routes;
-use orch_lean::Collect;
+use parking_lot::Mutex;
 
 use super::filesync::{Selection, Transfer, patterns};
 use super::grpc::{Code, Status};
@@ -35,18 +34,18 @@ pub(crate) struct KnownFiles(Mutex<VecDeque<(String, Files)>>);
 impl KnownFiles {
     /// The digests of unchanged files by number.
     fn digests(&self, project: &str, files: &BTreeMap<u32, (String, Version)>) -> BTreeMap<u32, String> {
-        let projects = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let projects = self.0.lock();
         let Some((_, known)) = projects.iter().find(|(name, _)| name == project) else { return BTreeMap::new() };
         let digest = |(number, (path, version)): (&u32, &(String, Version))| {
             let (known, digest) = known.get(path)?;
             (known == version).then(|| (*number, digest.clone()))
         };
-        files.iter().filter_map(digest).collect_map()
+        files.iter().filter_map(digest).collect()
     }
 
     /// Remembers files beside those that other builds of the project use.
     fn remember(&self, project: &str, files: Files) {
-        let mut projects = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut projects = self.0.lock();
         let place = projects.iter().position(|(name, _)| name == project);
         let mut known = place.and_then(|place| projects.remove(place)).map(|(_, known)| known).unwrap_or_default();
         known.extend(files);
@@ -107,7 +106,7 @@ pub(super) async fn send(
         .listing
         .files()
         .map(|(number, entry)| (number, (entry.path.clone(), (entry.size, entry.modified))))
-        .collect_map();
+        .collect();
     let mut digests = docker.buildkit.files.digests(&project, &files);
     let mut wanted: Vec<u32> = files.keys().copied().filter(|number| !digests.contains_key(number)).collect();
     let mut spool = Spool::new()?;
@@ -133,7 +132,7 @@ pub(super) async fn send(
             let digest = digests.remove(&number)?;
             Some((path, (version, digest)))
         });
-        docker.buildkit.files.remember(&project, known.collect_map());
+        docker.buildkit.files.remember(&project, known.collect::<BTreeMap<_, _>>());
     }
     Ok(BuildContext::Received(answer.id))
 }

@@ -1,5 +1,6 @@
 //! The calls of `POST /grpc`: `moby.buildkit.v1.Control`, and `LLBBridge`, by which clients control a build from within.
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 
@@ -9,7 +10,6 @@ use futures_util::Stream;
 use hyper::body::Incoming;
 use orch_api::node::PruneRequest;
 use orch_api::routes;
-use orch_lean::Collect;
 
 use super::export::export;
 use super::grpc::{self, Code, Messages, Status, framed};
@@ -206,7 +206,7 @@ async fn bridge(docker: &Docker, id: &str, request: BridgeRequest) -> Result<Bri
     let Built { image, answer } =
         build(docker, &job, &solve, &request.frontend, &request.attributes, &request.inputs).await?;
     let reference = (!image.is_empty()).then(|| Reference { definition: Some(definition(&image)), id: image });
-    let metadata = answer.into_iter().map(|(name, text)| (name, text.into_bytes())).collect_map();
+    let metadata: BTreeMap<_, _> = answer.into_iter().map(|(name, text)| (name, text.into_bytes())).collect();
     Ok(BridgeResponse { result: Some(BuildResult { reference, references: None, metadata }) })
 }
 

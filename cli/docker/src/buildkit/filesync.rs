@@ -9,7 +9,6 @@ use axum::http::HeaderMap;
 use bytes::Bytes;
 use hyper::body::Incoming;
 use orch_api::build::{ContextEntry, ContextEntryKind};
-use orch_lean::Collect;
 use prost::Message;
 use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
@@ -194,7 +193,7 @@ impl Listing {
             let modified = entry.modified.div_euclid(1_000_000_000);
             Some((entry.path.clone(), ContextEntry { mode: entry.permissions(), modified, kind }))
         };
-        self.entries.iter().filter_map(entry).collect_map()
+        self.entries.iter().filter_map(entry).collect()
     }
 }
 
@@ -235,7 +234,7 @@ impl Transfer {
             let unknown = || Status::new(Code::InvalidArgument, "the client sent a file that was not asked for");
             if packet.data.is_empty() {
                 let (hash, pieces) = coming.remove(&packet.number).ok_or_else(unknown)?;
-                let digest: String = hash.finalize().iter().map(|byte| format!("{byte:02x}")).collect();
+                let digest = hex::encode(hash.finalize());
                 spool.keep(digest.clone(), pieces);
                 digests.insert(packet.number, digest);
             } else {

@@ -5,7 +5,6 @@ use std::io::{Read, SeekFrom};
 
 use axum::http::HeaderMap;
 use bytes::Bytes;
-use orch_api::background;
 use orch_api::client::ByteStream;
 use tar::EntryType;
 use tokio::fs::File;
@@ -36,7 +35,7 @@ pub(super) async fn send(mut archive: ByteStream, session: &Session, metadata: H
     file.flush().await.map_err(failed)?;
     file.rewind().await.map_err(failed)?;
     let archive = file.try_clone().await.map_err(failed)?.into_std().await;
-    let files = background::spawn_blocking(move || list(archive)).await.map_err(failed)?.map_err(failed)?;
+    let files = tokio::task::spawn_blocking(move || list(archive)).await.map_err(failed)?.map_err(failed)?;
     let files: Vec<(Entry, u64)> = files.into_values().collect();
     let (sender, body) = input();
     let listing = async {

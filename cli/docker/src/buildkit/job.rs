@@ -2,9 +2,10 @@
 //! it, and the calls of `LLBBridge` say what to build and which result counts.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 
 use super::grpc::{Code, Status};
@@ -36,14 +37,10 @@ pub(super) struct Job {
     receiver: Mutex<Option<mpsc::Receiver<StatusResponse>>>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Jobs {
     /// The build with this id, whichever call comes first.
     pub(super) fn open(&self, id: &str) -> Result<Arc<Job>, Status> {
-        let mut jobs = lock(&self.0);
+        let mut jobs = self.0.lock();
         jobs.retain(|_, job| Arc::strong_count(job) > 1 || job.created.elapsed() < UNUSED_JOB_KEPT);
         if let Some(job) = jobs.get(id) {
             return Ok(job.clone());
@@ -73,7 +70,7 @@ impl Jobs {
 
     /// Forgets a build whose client has everything.
     pub(super) fn close(&self, id: &str) {
-        lock(&self.0).remove(id);
+        self.0.lock().remove(id);
     }
 }
 
@@ -122,15 +119,15 @@ impl Job {
 
     /// Reports progress. Waits for a slow client, but not for one that has not asked.
     pub(super) async fn report(&self, status: StatusResponse) {
-        let Some(sender) = lock(&self.sender).clone() else { return };
-        let is_followed = lock(&self.receiver).is_none();
+        let Some(sender) = self.sender.lock().clone() else { return };
+        let is_followed = self.receiver.lock().is_none();
         // The client may have gone.
         let _ = if is_followed { sender.send(status).await.is_ok() } else { sender.try_send(status).is_ok() };
     }
 
     /// Reports progress that may be lost, since newer will follow.
     pub(super) fn report_soon(&self, status: StatusResponse) {
-        if let Some(sender) = &*lock(&self.sender) {
+        if let Some(sender) = &*self.sender.lock() {
             let _ = sender.try_send(status);
         }
     }
@@ -138,7 +135,7 @@ impl Job {
     /// The progress, for the one call that follows it.
     pub(super) fn follow(&self) -> Result<mpsc::Receiver<StatusResponse>, Status> {
         let taken = || Status::new(Code::InvalidArgument, format!("another client follows the build {}", self.id));
-        lock(&self.receiver).take().ok_or_else(taken)
+        self.receiver.lock().take().ok_or_else(taken)
     }
 }
 
@@ -149,7 +146,7 @@ pub(super) struct Running(Arc<Job>);
 impl Drop for Running {
     fn drop(&mut self) {
         // The client's `Status` ends after the last message.
-        lock(&self.0.sender).take();
+        self.0.sender.lock().take();
     }
 }
 

@@ -19,7 +19,7 @@ const REPORT_INTERVAL_BYTES: i64 = 4 << 20;
 /// The identity of a vertex: builds of a project are shown together.
 fn digest(job: &Job, name: &str) -> String {
     let hash = Sha256::digest(format!("{}\n{name}", job.id));
-    format!("sha256:{}", hash.iter().map(|byte| format!("{byte:02x}")).collect::<String>())
+    format!("sha256:{}", hex::encode(hash))
 }
 
 /// Reports a warning that concerns no line of the Dockerfile.

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use orch_api::build::BuildRequest;
-use orch_lean::Collect;
 use orch_spec::model::Ulimit;
 use prost::Message;
 use sha2::{Digest, Sha256};
@@ -94,7 +93,7 @@ pub(super) fn wanted(attributes: &Texts, inputs: &BTreeMap<String, Definition>) 
     let text = |name: &str| attributes.get(name).map(String::as_str).unwrap_or_default();
     let with = |prefix: &str| -> Texts {
         let named = |(name, value): (&String, &String)| Some((name.strip_prefix(prefix)?.to_owned(), value.clone()));
-        attributes.iter().filter_map(named).collect_map()
+        attributes.iter().filter_map(named).collect()
     };
     let check = match text("requestid") {
         "" => false,
@@ -198,14 +197,14 @@ fn origin(value: &str, inputs: &BTreeMap<String, Definition>) -> Result<Origin, 
 fn hosts(text: &str) -> Result<Texts, Status> {
     let host = |part: &str| part.split_once('=').map(|(name, address)| (name.to_owned(), address.to_owned()));
     let parts = text.split(',').map(|part| part.trim_matches('"')).filter(|part| !part.is_empty());
-    parts.map(|part| host(part).ok_or_else(|| invalid("add-hosts", part))).try_collect_map()
+    parts.map(|part| host(part).ok_or_else(|| invalid("add-hosts", part))).collect()
 }
 
 /// `name=soft[:hard]`, separated by commas.
 fn ulimits(text: &str) -> Result<BTreeMap<String, (i64, i64)>, Status> {
     let parts = text.split(',').filter(|part| !part.is_empty());
     let limits = parts.map(|part| Ulimit::parse_named(part).map_err(|_| invalid("ulimit", part)));
-    limits.map(|limit| limit.map(|(name, Ulimit { soft, hard })| (name, (soft, hard)))).try_collect_map()
+    limits.map(|limit| limit.map(|(name, Ulimit { soft, hard })| (name, (soft, hard)))).collect()
 }
 
 /// A result as an input of other builds: the operation that reads the image, and the end of the graph.
@@ -213,12 +212,12 @@ pub(super) fn definition(image: &str) -> Definition {
     let source = Some(SourceOperation { identifier: format!("{IMAGE}{image}") });
     let read = Operation { source, inputs: Vec::new() }.encode_to_vec();
     let digest = |operation: &[u8]| {
-        let hash: String = Sha256::digest(operation).iter().map(|byte| format!("{byte:02x}")).collect();
+        let hash = hex::encode(Sha256::digest(operation));
         format!("sha256:{hash}")
     };
     let end = Operation { source: None, inputs: vec![Input { digest: digest(&read), index: 0 }] };
     let operations = vec![read, end.encode_to_vec()];
-    Definition { metadata: operations.iter().map(|operation| (digest(operation), Empty {})).collect_map(), operations }
+    Definition { metadata: operations.iter().map(|operation| (digest(operation), Empty {})).collect(), operations }
 }
 
 /// The image of a graph that only reads one.

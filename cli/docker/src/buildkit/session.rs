@@ -2,7 +2,7 @@
 //! secrets and logins.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
@@ -15,8 +15,8 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::client::conn::http2::{SendRequest, handshake};
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use orch_api::background;
 use orch_api::client::escape;
+use parking_lot::Mutex;
 use prost::Message;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::sync::Notify;
@@ -71,7 +71,7 @@ impl Offer {
 pub(crate) async fn open(State(docker): State<Arc<Docker>>, mut request: Request) -> Answer {
     let offer = Offer::parse(request.headers())?;
     let (upgrade, response) = hijack(&mut request)?;
-    background::spawn(async move {
+    tokio::spawn(async move {
         let Ok(client) = upgrade.await else { return };
         docker.buildkit.sessions.keep(offer, client).await;
     });
@@ -86,7 +86,7 @@ pub(super) fn open_in_call(
 ) -> Result<impl Stream<Item = Result<Bytes, Status>> + use<>, Status> {
     let offer = Offer::parse(metadata)?;
     let (client, answers) = tunnel(messages);
-    background::spawn(async move { docker.buildkit.sessions.keep(offer, TokioIo::new(client)).await });
+    tokio::spawn(async move { docker.buildkit.sessions.keep(offer, TokioIo::new(client)).await });
     Ok(answers)
 }
 
@@ -98,7 +98,7 @@ where
 {
     let (connection, call) = tokio::io::duplex(PIECE_BYTES);
     let (reader, mut writer) = tokio::io::split(call);
-    background::spawn(async move {
+    tokio::spawn(async move {
         while let Ok(Some(piece)) = messages.next::<Piece>().await {
             if writer.write_all(&piece.data).await.is_err() {
                 break;
@@ -128,8 +128,8 @@ impl Sessions {
         self.lock().remove(&id);
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<String, Arc<Session>>> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> parking_lot::MutexGuard<'_, BTreeMap<String, Arc<Session>>> {
+        self.open.lock()
     }
 
     /// The session with this id, which may still be opening.

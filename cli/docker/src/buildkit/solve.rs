@@ -11,7 +11,6 @@ use orch_api::error::ErrorDetail;
 use orch_api::routes;
 use orch_dockerfile::cache_location::CacheLocation;
 use orch_dockerfile::evaluate::NamedContext;
-use orch_lean::Collect;
 use serde_json::json;
 
 use super::cache::add_caches;
@@ -100,7 +99,7 @@ pub(super) async fn run(docker: &Docker, job: &Arc<Job>, session: &str, wanted: 
         Origin::Image(image) => NamedContext::Image(image.clone()),
         _ => NamedContext::Files,
     };
-    let named = wanted.contexts.iter().map(|(name, origin)| (name.clone(), named(origin))).collect_map();
+    let named: BTreeMap<_, _> = wanted.contexts.iter().map(|(name, origin)| (name.clone(), named(origin))).collect();
     let mut needs = needs(&request, named);
     for origin in wanted.contexts.values().chain([&wanted.context]) {
         if let Origin::Url(address) = origin {

@@ -5,7 +5,6 @@ use std::io::SeekFrom;
 
 use axum::body::Body;
 use bytes::Bytes;
-use orch_api::background;
 use tokio::fs::File;
 use tokio::io::{AsyncReadExt, AsyncSeekExt, AsyncWriteExt};
 use tokio::sync::mpsc;
@@ -84,7 +83,7 @@ impl Spool {
     pub(super) async fn archive(mut self, digests: Vec<String>) -> Result<Body, Status> {
         self.file.flush().await.map_err(failed)?;
         let (sender, body) = crate::stream::body();
-        background::spawn(async move {
+        tokio::spawn(async move {
             if let Err(error) = self.send(&digests, &sender).await {
                 // The agent notices that the archive is incomplete.
                 tracing::warn!(%error, "cannot send a build context to the agent");

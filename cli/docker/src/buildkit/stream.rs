@@ -8,7 +8,6 @@ use axum::extract::State;
 use axum::http::Response;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use orch_api::background;
 use orch_api::build::{ArchiveAnswer, BuildRequest};
 use orch_api::routes;
 use prost::Message;
@@ -103,7 +102,7 @@ pub(crate) async fn build(
     let running = job.begin(Arc::new(SolveRequest::default())).map_err(refused)?;
     let mut messages = job.follow().map_err(refused)?;
     let (sender, out) = stream::body();
-    background::spawn(async move {
+    tokio::spawn(async move {
         let work = async {
             let built = async {
                 let image = run(&docker, &job, &solve.session, &wanted).await?.image;
@@ -149,6 +148,6 @@ pub(crate) async fn build(
 
 /// A parameter that is a list in JSON.
 fn list<T: DeserializeOwned>(query: &Query, name: &str) -> Answer<Vec<T>> {
-    let list: Result<Option<Vec<T>>, _> = orch_lean::json::from_str(query.get(name).unwrap_or("null"));
+    let list: Result<Option<Vec<T>>, _> = serde_json::from_str(query.get(name).unwrap_or("null"));
     list.map(Option::unwrap_or_default).map_err(|error| Refusal::invalid(format!("invalid {name}: {error}")))
 }

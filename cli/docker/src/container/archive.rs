@@ -11,7 +11,6 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
 use jiff::Timestamp;
-use orch_api::background;
 use orch_api::client::{ByteStream, ClientError};
 use orch_api::node::ContainerView;
 use orch_api::query::{PathQuery, UnpackQuery};
@@ -164,7 +163,7 @@ impl Docker {
     ) -> Result<T, ClientError> {
         // The client's stream must be `Sync`, which a body is not.
         let (sender, receiver) = tokio::sync::mpsc::channel(4);
-        background::spawn(async move {
+        tokio::spawn(async move {
             let mut pieces = body.into_data_stream();
             // Once the agent has refused, the rest of the body, which may never come, is not waited for.
             while let Some(piece) = tokio::select! {

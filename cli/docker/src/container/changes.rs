@@ -1,14 +1,14 @@
 //! What a container has changed: `changes`, `export` and `commit`.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::IntoResponse;
-use orch_api::json::Json;
 use orch_api::node::CommitRequest;
 use orch_api::routes;
-use orch_lean::Collect;
 use serde_json::{Value, json};
 
 use super::archive::tar;
@@ -101,7 +101,7 @@ pub(crate) async fn commit(State(docker): State<Arc<Docker>>, query: Query, conf
     }
     let more = [("comment", request.comment), ("imageID", image.id.clone()), ("imageRef", request.name)];
     let attributes = attributes(&view).into_iter().chain(more.map(|(name, value)| (name.to_owned(), value)));
-    docker.events.record("container", "commit", &view.id, attributes.collect_map());
+    docker.events.record("container", "commit", &view.id, attributes.collect::<BTreeMap<_, _>>());
     Ok((StatusCode::CREATED, Json(json!({ "Id": image.id }))).into_response())
 }
 

@@ -4,14 +4,13 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::IntoResponse;
-use orch_api::json::Json;
 use orch_api::node::ContainerRequest;
 use orch_api::{routes, unenforced};
 use orch_dockerfile::Reference;
-use orch_lean::Collect;
 use orch_spec::model::{LinkSpec, MountSource, NetworkAttachment, NetworkMode, ServiceSpec};
 use serde_json::{Value, json};
 
@@ -71,7 +70,7 @@ pub(crate) async fn create(
         let settings = raw["NetworkingConfig"]["EndpointsConfig"][&name].clone();
         (name, settings)
     };
-    let awaited = awaited.into_iter().map(with_settings).collect_map();
+    let awaited: BTreeMap<_, _> = awaited.into_iter().map(with_settings).collect();
     let record = Record { config: completed(&raw, &image["Config"]), host_config, endpoints, awaited };
     check_volume_driver(&request.host_config.volume_driver, &spec, &record.config)?;
     spec.annotations.insert(ANNOTATION.to_owned(), serde_json::to_string(&record).unwrap_or_default());

@@ -5,7 +5,6 @@
 use std::collections::BTreeMap;
 
 use orch_api::inspect::{MountKind, RuntimeConfig};
-use orch_lean::Collect;
 use orch_spec::model::{
     DeviceRequest, HealthTest, MountSource, MountSpec, NamespaceMode, SeccompProfile, SecurityOptions, ServiceSpec,
     TmpfsSpec,
@@ -128,7 +127,7 @@ pub(super) fn host_config(spec: &ServiceSpec) -> Value {
     let mut config = json!({
         "Binds": list(spec.volumes.iter().filter_map(bind)),
         "Mounts": list(spec.volumes.iter().filter(|it| bind(it).is_none()).filter_map(mount)),
-        "Tmpfs": filled(&spec.tmpfs.iter().map(|tmpfs| (tmpfs.target.clone(), tmpfs.options.join(","))).collect_map()),
+        "Tmpfs": filled(&spec.tmpfs.iter().map(|tmpfs| (tmpfs.target.clone(), tmpfs.options.join(","))).collect::<BTreeMap<_, _>>()),
         "PortBindings": ports,
         "LogConfig": log.map(|log| json!({ "Type": log.driver.as_deref().unwrap_or_default(), "Config": log.options })),
         "Annotations": filled(&spec.annotations),

@@ -5,7 +5,6 @@ use std::net::IpAddr;
 
 use orch_api::control::NetworkView;
 use orch_api::node::{Addresses, ContainerView};
-use orch_lean::Collect;
 use orch_spec::model::ServiceSpec;
 use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
@@ -28,7 +27,7 @@ pub(crate) fn hash(parts: &[&str]) -> String {
         hasher.update(part.as_bytes());
         hasher.update([0]);
     }
-    hasher.finalize().iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(hasher.finalize())
 }
 
 /// Whether a client means this network: by name, id, or the beginning of the id.
@@ -93,7 +92,7 @@ fn of_service(view: &ContainerView, spec: &ServiceSpec, name: &str, network: Opt
             .mac_address
             .or_else(|| spec.mac_address.clone().filter(|_| is_first))
             .unwrap_or_default(),
-        driver_opts: attachment.interface_name.map(|name| (INTERFACE_NAME.to_owned(), name)).into_iter().collect_map(),
+        driver_opts: attachment.interface_name.map(|name| (INTERFACE_NAME.to_owned(), name)).into_iter().collect(),
         gw_priority: attachment.gw_priority,
     }
 }

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::HeaderMap;
 use axum::http::header::USER_AGENT;
 use axum::response::IntoResponse;
 use orch_api::control::NetworkView;
 use orch_api::inspect::{ContainerDetails, HealthDetails};
-use orch_api::json::Json;
 use orch_api::node::ContainerView;
 use orch_spec::assignment::Health;
 use orch_spec::model::{EffectiveRestart, RestartCondition};
@@ -213,7 +213,7 @@ fn config(view: &ContainerView, details: &Details, live: &ContainerDetails) -> V
 /// The settings of the request, and the limits that hold now: an update may have changed them.
 fn host_config(view: &ContainerView, details: &Details, live: &ContainerDetails) -> Value {
     let engine = &details.engine;
-    let mut config: Value = orch_lean::json::from_str(HOST_CONFIG).unwrap_or_default();
+    let mut config: Value = serde_json::from_str(HOST_CONFIG).unwrap_or_default();
     let requested = details.record.host_config.as_object();
     for (name, value) in requested.into_iter().flatten() {
         // What the docker command sends for "not set".

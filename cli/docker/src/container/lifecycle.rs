@@ -3,13 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::IntoResponse;
 use jiff::Timestamp;
-use orch_api::background;
 use orch_api::client::ClientError;
-use orch_api::json::Json;
 use orch_api::node::{AttachRequest, ContainerUpdate, ContainerView, StopRequest, WaitQuery, WaitUntil};
 use orch_api::operation::Operation;
 use orch_api::query::ContainerRemovalQuery;
@@ -104,7 +103,7 @@ pub(crate) async fn start(State(docker): State<Arc<Docker>>, Path(reference): Pa
         return Err(Refusal::invalid(format!("failed to join IPC namespace: non-shareable IPC ({hint})")));
     }
     if view.tty
-        && let Ok((rows, columns)) = orch_lean::json::from_value(&details.record.host_config["ConsoleSize"])
+        && let Ok((rows, columns)) = serde_json::from_value(details.record.host_config["ConsoleSize"].clone())
         && rows > 0
     {
         // The process may ask for the size before the client has sent it again.
@@ -174,7 +173,7 @@ pub(crate) async fn restart(State(docker): State<Arc<Docker>>, Path(reference): 
     docker.kill_event(&view, request.signal.as_deref()).await;
     let before = now();
     // The restart goes on when its client has left, and so does its event.
-    let restarted = background::spawn(async move {
+    let restarted = tokio::spawn(async move {
         docker.control(&view, Operation::Restart, &request).await.map_err(|refusal| not_started(refusal, &view))?;
         docker.events.record_after("start", before, "restart", &view).await;
         Ok(DONE.into_response())
@@ -235,7 +234,7 @@ pub(crate) async fn wait(State(docker): State<Arc<Docker>>, Path(reference): Pat
     let wait = routes::WAIT_FOR_CONTAINER.read_as::<Lines<i32>>();
     let mut codes =
         docker.orch.call(&wait, [&view.id], &WaitQuery { until }).await.map_err(|e| missing(e, &reference))?;
-    background::spawn(async move {
+    tokio::spawn(async move {
         tokio::select! {
             code = codes.next() => {
                 let answer = match code {

@@ -1,6 +1,5 @@
 //! Links on the default network: lines of /etc/hosts, and variables. The address of a container changes only with the container.
 
-use orch_lean::Order;
 use orch_spec::model::{NetworkMode, ServiceSpec};
 
 use crate::Docker;
@@ -43,7 +42,7 @@ fn variables(address: &str, ports: &[String], environment: &[String]) -> Vec<(St
     let ports = ports.iter().filter_map(|port| port.split_once('/'));
     let mut ports: Vec<(u16, &str)> =
         ports.filter_map(|(number, protocol)| Some((number.parse().ok()?, protocol))).collect();
-    ports.order();
+    ports.sort();
     let url = |(number, protocol): &(u16, &str)| format!("{protocol}://{address}:{number}");
     let mut all = Vec::from_iter(ports.first().map(|port| ("PORT".to_owned(), url(port))));
     for port @ (number, protocol) in &ports {

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
+use axum::Json;
 use axum::extract::State;
 use axum::response::IntoResponse;
 use futures_util::{StreamExt, stream};
 use jiff::Timestamp;
 use orch_api::control::NetworkView;
-use orch_api::json::Json;
 use orch_api::node::ContainerView;
 use orch_api::query::ContainerListQuery;
 use orch_api::routes;

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use axum::body::Body;
 use axum::extract::{Path, State};
 use bytes::{BufMut, BytesMut};
-use orch_api::background;
 use orch_api::client::{Lines, escape};
 use orch_api::node::{ContainerView, FollowEnd, LogLine, LogQuery};
 use orch_api::routes;
@@ -94,7 +93,7 @@ fn response(view: &ContainerView, log: Pieces) -> axum::http::Response<Body> {
 /// The text of a log.
 pub(crate) fn text(mut lines: Lines<LogLine>, format: Format) -> Pieces {
     let (sender, receiver) = stream::pieces();
-    background::spawn(async move {
+    tokio::spawn(async move {
         let mut chunk = BytesMut::new();
         loop {
             // What is there is sent before waiting for more.

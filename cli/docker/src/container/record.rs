@@ -1,14 +1,14 @@
 //! What is known about a container beside its state: the request that created it, and the engine's configuration.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use orch_api::client::ClientError;
 use orch_api::inspect::{ContainerDetails, Mount, MountKind, RuntimeConfig};
 use orch_api::node::ContainerView;
 use orch_api::routes;
-use orch_lean::Collect;
 use orch_spec::model::ServiceSpec;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -161,21 +161,21 @@ pub(crate) struct Records(Mutex<HashMap<String, Arc<Details>>>);
 
 impl Records {
     fn get(&self, id: &str) -> Option<Arc<Details>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).get(id).cloned()
+        self.0.lock().get(id).cloned()
     }
 
     fn set(&self, id: &str, details: Arc<Details>) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(id.to_owned(), details);
+        self.0.lock().insert(id.to_owned(), details);
     }
 
     /// Forgets a container that was changed or removed.
     pub(crate) fn forget(&self, id: &str) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(id);
+        self.0.lock().remove(id);
     }
 
     /// Forgets containers that no longer exist.
     pub(crate) fn keep(&self, views: &[ContainerView]) {
-        let mut details = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut details = self.0.lock();
         if details.len() > views.len() {
             details.retain(|id, _| views.iter().any(|view| view.id == *id));
         }
@@ -192,7 +192,7 @@ impl Docker {
         let data_dir =
             self.data_dir.get_or_try_init(|| async { Ok(self.orch.call(&routes::INFO, [], &()).await?.data_dir) });
         let data_dir = data_dir.await.map_err(|e: ClientError| missing(e, id))?;
-        let stored = inspected.config.annotations.get(ANNOTATION).and_then(|text| orch_lean::json::from_str(text).ok());
+        let stored = inspected.config.annotations.get(ANNOTATION).and_then(|text| serde_json::from_str(text).ok());
         let (record, spec) = match stored {
             Some(record) => (record, None),
             None => {
@@ -237,7 +237,7 @@ pub(crate) fn own_labels(labels: &BTreeMap<String, String>) -> BTreeMap<String, 
         .iter()
         .filter(|(key, _)| !key.starts_with(OWN_PREFIX))
         .map(|(key, value)| (key.clone(), value.clone()))
-        .collect_map();
+        .collect();
     if labels.contains_key("orch.stack") {
         let mut add = |key: &str, value: &str| {
             own.entry(format!("{COMPOSE}{key}")).or_insert_with(|| value.to_owned());

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use axum::Json;
 use axum::extract::{Path, State};
 use axum::response::IntoResponse;
-use orch_api::json::Json;
 use orch_api::query::DetailQuery;
 use orch_api::routes;
 use serde_json::json;

@@ -3,14 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use axum::Json;
 use axum::extract::State;
 use axum::response::IntoResponse;
 use futures_util::{StreamExt, stream};
-use orch_api::json::Json;
 use orch_api::node::ImageView;
 use orch_api::query::ImageListQuery;
 use orch_api::routes;
-use orch_lean::Order;
 use serde_json::{Value, json};
 
 use super::{digests, familiar, tagged, tagged_names};
@@ -33,7 +32,7 @@ impl Docker {
         });
         let images: Vec<_> = details.buffered(MAX_CONCURRENT_REQUESTS).collect().await;
         let labels = |details: &Value| -> BTreeMap<String, String> {
-            orch_lean::json::from_value(&details["Config"]["Labels"]).unwrap_or_default()
+            serde_json::from_value(details["Config"]["Labels"].clone()).unwrap_or_default()
         };
         // One that was removed meanwhile is left out.
         let images = images.into_iter().filter_map(|(image, details)| Some((image, details.ok()?)));
@@ -90,7 +89,7 @@ pub(crate) async fn list(State(docker): State<Arc<Docker>>, query: Query) -> Ans
             "Labels": details["Config"]["Labels"],
         }));
     }
-    listed.order_by_key(|image| std::cmp::Reverse(image["Created"].as_i64()));
+    listed.sort_by_key(|image| std::cmp::Reverse(image["Created"].as_i64()));
     Ok(Json(listed).into_response())
 }
 

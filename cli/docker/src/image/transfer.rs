@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use axum::Json;
 use axum::body::Body;
 use axum::extract::{Path, State};
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
@@ -10,16 +11,13 @@ use axum::response::IntoResponse;
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE, URL_SAFE_NO_PAD};
 use bytes::Bytes;
-use orch_api::background;
 use orch_api::client::Lines;
-use orch_api::json::Json;
 use orch_api::query::{ImageImportQuery, ImagesQuery};
 use orch_api::registry::{
     FoundRepository, LoginRequest, LookupRequest, PullImage, PullRequest, PullWhen, PushRequest, RegistryLogin,
     SearchRequest, TransferEvent, TransferStage,
 };
 use orch_api::routes;
-use orch_lean::Collect;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
@@ -84,7 +82,7 @@ fn logins(headers: &HeaderMap, image: &str) -> Answer<Vec<RegistryLogin>> {
     if decoded.is_empty() {
         return Ok(Vec::new());
     }
-    let auth: Option<Auth> = orch_lean::json::from_slice(&decoded)
+    let auth: Option<Auth> = serde_json::from_slice(&decoded)
         .map_err(|e| Refusal::invalid(format!("invalid X-Registry-Auth header: {e}")))?;
     Ok(auth.and_then(|auth| auth.login(registry_of(image))).into_iter().collect())
 }
@@ -101,7 +99,7 @@ pub(crate) fn logins_for_build(headers: &HeaderMap) -> Answer<Vec<RegistryLogin>
     if decoded.is_empty() {
         return Ok(Vec::new());
     }
-    let logins: Option<BTreeMap<String, Auth>> = orch_lean::json::from_slice(&decoded)
+    let logins: Option<BTreeMap<String, Auth>> = serde_json::from_slice(&decoded)
         .map_err(|e| Refusal::invalid(format!("invalid X-Registry-Config header: {e}")))?;
     // A login by browser stores its tokens beside the login for Docker Hub.
     let logins = logins
@@ -139,7 +137,7 @@ pub(crate) async fn create(State(docker): State<Arc<Docker>>, query: Query, head
     // Errors before any progress have a status of their own.
     let mut pull = Pull::begin(&docker, first, &logins).await?;
     let (sender, out) = stream::body();
-    background::spawn(async move {
+    tokio::spawn(async move {
         while pull.finish(&docker, &sender).await
             && let Some(image) = images.next()
         {
@@ -200,7 +198,7 @@ impl Docker {
     /// The layers of an image by the digests of their content.
     pub(crate) async fn layers_of(&self, image: &str) -> Vec<String> {
         let details = self.image(image).await.unwrap_or_default();
-        orch_lean::json::from_value(&details["RootFS"]["Layers"]).unwrap_or_default()
+        serde_json::from_value(details["RootFS"]["Layers"].clone()).unwrap_or_default()
     }
 
     /// The layers of all images.
@@ -351,7 +349,7 @@ pub(super) async fn push(docker: &Arc<Docker>, name: &str, query: &Query, header
     let logins = logins(headers, name)?;
     let (sender, out) = stream::body();
     let docker = docker.clone();
-    background::spawn(async move {
+    tokio::spawn(async move {
         for name in names {
             let request =
                 PushRequest { images: vec![name.clone()], logins: logins.clone(), compression: String::new() };
@@ -514,10 +512,8 @@ pub(crate) async fn distribution(
     let request = LookupRequest { name: tagged(name), logins: logins(&headers, name)? };
     let found = docker.orch.call(&routes::REGISTRY_MANIFEST, [], &request).await;
     let found = found.map_err(|error| not_transferred(error.into(), name))?;
-    let platforms = found
-        .platforms
-        .iter()
-        .map(|text| ["os", "architecture", "variant"].into_iter().zip(text.split('/')).collect_map());
+    let platforms =
+        found.platforms.iter().map(|text| ["os", "architecture", "variant"].into_iter().zip(text.split('/')).collect());
     let platforms: Vec<BTreeMap<&str, &str>> = platforms.collect();
     let descriptor = json!({ "mediaType": found.media_type, "digest": found.digest, "size": found.size });
     Ok(Json(json!({ "Descriptor": descriptor, "Platforms": platforms })).into_response())

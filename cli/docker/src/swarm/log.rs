@@ -7,7 +7,6 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::extract::{Path, State};
 use bytes::{Bytes, BytesMut};
-use orch_api::background;
 use orch_api::client::escape;
 use orch_api::control::TaskView;
 use orch_api::node::{FollowEnd, LogQuery};
@@ -52,7 +51,7 @@ fn logs(docker: Arc<Docker>, mut tasks: Vec<TaskView>, service: Option<String>, 
     let (client, receiver) = stream::pieces();
     let format = Format::of(query, false)?;
     let mut reader = Reader { docker, wanted, format, has_details: query.flag("details"), client };
-    background::spawn(async move {
+    tokio::spawn(async move {
         let (mut known, mut readers) = (BTreeSet::new(), JoinSet::new());
         loop {
             for task in tasks.drain(..).filter(|task| !task.status.container.is_empty()) {

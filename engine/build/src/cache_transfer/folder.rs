@@ -73,7 +73,7 @@ pub(super) fn import(
     };
     let mut text = Vec::new();
     open(&folder.join("steps").join(key.hex())).ok()?.take(MAX_ENTRY_BYTES).read_to_end(&mut text).ok()?;
-    let step: ExportedEntry = orch_lean::json::from_slice(&text).ok()?;
+    let step: ExportedEntry = serde_json::from_slice(&text).ok()?;
     if let Some(layer) = step.layer.as_ref().filter(|layer| !images.has_blob(layer)) {
         let file = open(&folder.join("blobs").join(layer.blob.digest.hex())).ok()?;
         let content = decompress(BufReader::new(file)).ok()?;

@@ -7,7 +7,6 @@ use std::io::{BufReader, Seek};
 use std::path::Path;
 
 use orch_engine::image::{BuiltLayer, Digest, Hold, ImageStore, Platform, PushCompression, decompress};
-use orch_lean::Collect;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -53,7 +52,7 @@ pub(super) fn export(
     steps: &[&ExportedEntry],
 ) -> Result<(), StepFailure> {
     let layers: BTreeMap<Digest, &BuiltLayer> =
-        steps.iter().filter_map(|step| step.layer.as_ref()).map(|layer| (layer.diff_id, layer)).collect_map();
+        steps.iter().filter_map(|step| step.layer.as_ref()).map(|layer| (layer.diff_id, layer)).collect();
     let configuration = Configuration {
         architecture: String::new(),
         os: String::new(),
@@ -77,12 +76,12 @@ pub(super) struct CacheImage {
 impl CacheImage {
     pub(super) fn open(host: &dyn Host, name: &str, platform: &Platform) -> Result<Self, StepFailure> {
         let image = host.remote_image(name, platform)?;
-        let configuration: Configuration = orch_lean::json::from_str(image.config())?;
+        let configuration: Configuration = serde_json::from_str(image.config())?;
         let Some(entries) = configuration.cache else {
             return Err(StepFailure::new("it has no build cache that orch can read"));
         };
         let by_key = |step: ExportedEntry| step.keys.clone().into_iter().map(move |key| (key, step.clone()));
-        let steps = entries.steps.into_iter().flat_map(by_key).collect_map();
+        let steps: BTreeMap<_, _> = entries.steps.into_iter().flat_map(by_key).collect();
         Ok(Self { image, diff_ids: configuration.rootfs.diff_ids, steps })
     }
 

@@ -6,7 +6,6 @@ use std::fs::File;
 use std::io::{self, Read, Write};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use nix::errno::Errno;
@@ -19,10 +18,11 @@ use nix::sys::time::TimeSpec;
 use nix::unistd::{Gid, Uid, linkat, symlinkat};
 use orch_dockerfile::ignore::Ignore;
 use orch_engine::owner;
+use parking_lot::Mutex;
 
 use super::{FOLDER, Target, create_with, failed, set_attributes, shown, split};
+use crate::mode;
 use crate::tree::{Child, Tree, check_depth, is_folder, join, kind};
-use crate::{lock, mode};
 
 /// More would only wait for the file system's locks.
 const MAX_THREADS: usize = 8;
@@ -133,7 +133,7 @@ impl<'c> Copier<'c> {
             return self.file(from, &to.folder, name);
         }
         // Locked until the first copy exists.
-        let mut links = lock(&self.links);
+        let mut links = self.links.lock();
         let inode = (from.stat.st_dev, from.stat.st_ino);
         if let Some((folder, first)) = links.get(&inode).map(|path| split(path)) {
             // Both through the root: a link cannot cross from the upper directory to the overlay.

@@ -4,8 +4,6 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use orch_lean::Order;
-
 use crate::tls::Trust;
 
 /// The certificates in the folders of `root`, by host, and the problems found.
@@ -33,6 +31,6 @@ pub(crate) fn read(root: &Path, hosts: &mut BTreeMap<String, Trust>, warnings: &
 pub(crate) fn entries(folder: &Path) -> Vec<PathBuf> {
     let mut entries: Vec<PathBuf> =
         std::fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path()).collect();
-    entries.order();
+    entries.sort();
     entries
 }

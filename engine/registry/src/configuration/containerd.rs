@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use orch_lean::Order;
 use serde::Deserialize;
 
 use super::file::{Damaged, Source};
@@ -87,7 +86,7 @@ pub(crate) fn read(source: &Source, registry: &str) -> Result<Rule, Damaged> {
     let mut rule = Rule::new(registry, source.file.clone());
     let mut hosts: Vec<_> = file.host.iter().collect();
     // They are asked in the order of the file, which the map does not keep.
-    hosts.order_by_key(|(_, host)| host.span().start);
+    hosts.sort_by_key(|(_, host)| host.span().start);
     for (url, host) in hosts {
         let mut site = site(url, host.get_ref(), folder).map_err(|reason| source.damaged(None, &reason))?;
         site.namespace = true;

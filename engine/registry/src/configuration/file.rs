@@ -56,7 +56,7 @@ impl Source {
     /// The text as JSON. An empty file is an empty object, as for Docker.
     pub(crate) fn json<T: DeserializeOwned>(&self) -> Result<T, Damaged> {
         let text = if self.text.trim().is_empty() { "{}" } else { &self.text };
-        orch_lean::json::from_str(text).map_err(|error| self.damaged(Some(error.line()), &error.to_string()))
+        serde_json::from_str(text).map_err(|error| self.damaged(Some(error.line()), &error.to_string()))
     }
 
     /// An error for this file.

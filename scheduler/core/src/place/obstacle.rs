@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use orch_lean::{Collect, Order};
 use orch_spec::assignment::{NodeFacts, NodeId, TaskId};
 use orch_spec::model::{Constraint, ConstraintOperator, ServiceSpec};
 
@@ -150,7 +149,7 @@ impl fmt::Display for Explanation {
             return f.write_str("there are no nodes");
         }
         let mut counts: Vec<(Obstacle, usize)> = self.counts().into_iter().collect();
-        counts.order_by_key(|(_, count)| std::cmp::Reverse(*count));
+        counts.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
         let parts: Vec<String> = counts
             .iter()
             .map(|(obstacle, count)| {
@@ -258,7 +257,7 @@ impl State {
         let is_new = |(image, platform): &(String, String)| {
             self.is_cluster() && !platform.is_empty() && self.platforms.get(image) != Some(platform)
         };
-        images.filter(is_new).collect_map()
+        images.filter(is_new).collect()
     }
 }
 

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use orch_lean::{Collect, Order};
 use orch_spec::assignment::{DesiredTask, NodeFacts, TaskId, TaskState};
 
 use super::draft::Draft;
@@ -236,9 +235,9 @@ fn in_order(draft: &Draft<'_>, tasks: Vec<TaskId>) -> Result<Vec<TaskId>, Refusa
         graph.entry(&task.service).or_default().extend(needs(spec));
     }
     let order = dependency::sort(&graph).map_err(|services| Refusal::from(SpecFault::Cycle { services }))?;
-    let rank: BTreeMap<&str, usize> = order.iter().enumerate().map(|(rank, name)| (name.as_str(), rank)).collect_map();
+    let rank: BTreeMap<&str, usize> = order.iter().enumerate().map(|(rank, name)| (name.as_str(), rank)).collect();
     let mut sorted: Vec<&Task> = tasks.iter().filter_map(|id| draft.task(id)).collect();
-    sorted.order_by_key(|task| (rank.get(task.service.as_str()).copied(), task.one_off, task.slot, task.sequence));
+    sorted.sort_by_key(|task| (rank.get(task.service.as_str()).copied(), task.one_off, task.slot, task.sequence));
     Ok(sorted.into_iter().map(|task| task.id.clone()).collect())
 }
 

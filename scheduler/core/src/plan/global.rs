@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use orch_lean::Collect;
 use orch_spec::assignment::{NodeId, TaskId};
 use orch_spec::model::ServiceSpec;
 
@@ -61,7 +60,7 @@ pub(super) fn add_missing(draft: &mut Draft<'_>, desired: &DesiredService<'_>) -
         .collect();
     let cause = desired.create_cause(draft);
     let taken: BTreeSet<u32> =
-        draft.replicas_of(desired.service).iter().filter_map(|id| Some(draft.task(id)?.slot)).collect_set();
+        draft.replicas_of(desired.service).iter().filter_map(|id| Some(draft.task(id)?.slot)).collect();
     for (node, number) in lacking {
         // A global task has its node's number as its slot; one of the former replicas has that slot on another node.
         if taken.contains(&u32::from(number)) {

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use orch_lean::Collect;
 use orch_spec::assignment::NetworkName;
 use orch_spec::lan::{self, Lan};
 use orch_spec::model::{StackSpec, VolumeSpec};
@@ -202,7 +201,7 @@ fn reserve_fixed_addresses(draft: &mut Draft<'_>, stack: &StackSpec, key: &str, 
     }
     let reserved_now = |network: &Network| -> BTreeMap<IpAddr, String> {
         let reserved = network.planned().pools().flat_map(|pool| pool.reserved.clone());
-        reserved.filter(|(_, owner)| owner.starts_with(&prefix)).collect_map()
+        reserved.filter(|(_, owner)| owner.starts_with(&prefix)).collect()
     };
     if draft.network(name).is_some_and(|network| reserved_now(network) == declared) {
         return;

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use orch_lean::{Collect, Order};
 use orch_spec::assignment::{DesiredTask, NodeId, TaskId};
 use orch_spec::model::{ServiceSpec, UpdateOrder};
 
@@ -185,13 +184,13 @@ fn in_order<'m>(draft: &Draft<'_>, moves: &'m [Relocation]) -> Result<Vec<&'m Re
         graph.entry(&task.service).or_default().extend(namespace_services(spec));
     }
     let order = dependency::sort(&graph).map_err(|services| Refusal::from(SpecFault::Cycle { services }))?;
-    let rank: BTreeMap<&str, usize> = order.iter().enumerate().map(|(rank, name)| (name.as_str(), rank)).collect_map();
+    let rank: BTreeMap<&str, usize> = order.iter().enumerate().map(|(rank, name)| (name.as_str(), rank)).collect();
     let mut sorted: Vec<(Option<usize>, u64, &Relocation)> = moves
         .iter()
         .filter_map(|one| {
             draft.task(&one.task).map(|task| (rank.get(task.service.as_str()).copied(), task.sequence, one))
         })
         .collect();
-    sorted.order_by_key(|(rank, sequence, _)| (*rank, *sequence));
+    sorted.sort_by_key(|(rank, sequence, _)| (*rank, *sequence));
     Ok(sorted.into_iter().map(|(_, _, one)| one).collect())
 }

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use orch_lean::{Collect, Order};
 use orch_spec::assignment::{DesiredTask, TaskId, TaskState};
 use orch_spec::model::{RestartCondition, ServiceSpec};
 
@@ -222,7 +221,7 @@ fn begin_rollout(
     record.renewing_generation = if renews { generation } else { 0 };
     let total = u32::try_from(rolled.len()).unwrap_or(u32::MAX);
     record.rollout = Some(Rollout { started_at, begun, rules, total, former, ..Rollout::default() });
-    let in_turn: BTreeSet<&TaskId> = rolled.iter().map(|(id, _)| id).collect_set();
+    let in_turn: BTreeSet<&TaskId> = rolled.iter().map(|(id, _)| id).collect();
     for (id, _) in present.iter().filter(|(id, _)| !in_turn.contains(id)) {
         if draft.task(id).is_some_and(Task::is_replica) {
             draft.task_mut(id).generation = generation;
@@ -360,7 +359,7 @@ fn scale_down(
     };
     let mut surplus_tasks: Vec<(bool, u32, TaskId)> =
         present.iter().map(|(id, reason)| (reason.is_some() || is_outdated(id), slot(id), id.clone())).collect();
-    surplus_tasks.order();
+    surplus_tasks.sort();
     let surplus_tasks: Vec<TaskId> = surplus_tasks.into_iter().rev().take(surplus).map(|(_, _, id)| id).collect();
     for id in &surplus_tasks {
         draft.retire(id);
@@ -523,7 +522,7 @@ fn scale_up(draft: &mut Draft<'_>, desired: &DesiredService<'_>, present: usize)
         return Ok(());
     }
     let used: BTreeSet<u32> =
-        draft.replicas_of(desired.service).iter().filter_map(|id| draft.task(id)).map(|task| task.slot).collect_set();
+        draft.replicas_of(desired.service).iter().filter_map(|id| draft.task(id)).map(|task| task.slot).collect();
     let free: Vec<u32> = (1..).filter(|slot| !used.contains(slot)).take(missing).collect();
     let cause = desired.create_cause(draft);
     for slot in free {

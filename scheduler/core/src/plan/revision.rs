@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use orch_lean::Collect;
 use orch_spec::assignment::{FileAssignment, NetworkName};
 use orch_spec::model::{
     ContentBytes, FileObjectSpec, GrantSpec, MountSource, NetworkMode, NetworkSpec, ServiceSpec, StackSpec,
@@ -61,7 +60,7 @@ pub(crate) fn with_live_keys(
     let routes = revision.spec.routes().map_err(|why| invalid(&why))?;
     let secrets = revision.spec.unmounted_secrets().into_iter().map(|key| Ok((key.clone(), secret(&key)?)));
     let updates_itself = revision.spec.auto_update().map_err(|why| invalid(&why))?.is_some();
-    let unmounted_secrets = secrets.try_collect_map::<_, _, Refusal>()?;
+    let unmounted_secrets = secrets.collect::<Result<_, Refusal>>()?;
     Ok(Revision {
         routes,
         updates_itself,
@@ -140,7 +139,7 @@ fn networks(stack: &StackSpec, service: &str, spec: &ServiceSpec) -> Result<BTre
                         Err(SpecFault::Undefined { service, kind: "network", key }.into())
                     }
                 })
-                .try_collect_map()
+                .collect()
         }
     }
 }

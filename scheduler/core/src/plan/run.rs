@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use orch_lean::Collect;
 use orch_spec::assignment::DesiredTask;
 use orch_spec::model::StackSpec;
 
@@ -57,7 +56,7 @@ fn applied(state: &State, request: &RunOneOff) -> Result<StackSpec, Refusal> {
         stack.services.iter().map(|(name, service)| (name.clone(), (*state.revision(service.revision).spec).clone()));
     Ok(StackSpec {
         name: request.stack.clone(),
-        services: services.collect_map(),
+        services: services.collect(),
         copy: stack.data.copy.clone(),
         ..StackSpec::default()
     })

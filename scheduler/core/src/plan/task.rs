@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
-use orch_lean::{Collect, Order};
 use orch_spec::assignment::{
     DesiredTask, EndpointAssignment, NetworkName, NodeId, PortAssignment, TaskId, TaskNetwork, TaskState,
 };
@@ -231,7 +230,7 @@ impl Draft<'_> {
             return;
         }
         let active = self.state.nodes.iter().filter(|(_, node)| node.availability == Availability::Active);
-        self.node_counts = active.map(|(id, _)| (id.clone(), 0)).collect_map();
+        self.node_counts = active.map(|(id, _)| (id.clone(), 0)).collect();
         for node in self.state.tasks.values().filter_map(|task| task.node.as_ref()) {
             if let Some(count) = self.node_counts.get_mut(node) {
                 *count += 1;
@@ -311,9 +310,9 @@ fn network(
     }
     let mut attachments: Vec<(&String, &NetworkName, NetworkAttachment)> =
         networks.iter().map(|(key, name)| (key, name, spec.networks.get(key).cloned().unwrap_or_default())).collect();
-    attachments.order_by_key(|(key, _, attachment)| (std::cmp::Reverse(attachment.priority), *key));
+    attachments.sort_by_key(|(key, _, attachment)| (std::cmp::Reverse(attachment.priority), *key));
     let links: BTreeMap<String, String> =
-        spec.links.iter().map(|link| (link.alias.clone(), link.target.clone())).collect_map();
+        spec.links.iter().map(|link| (link.alias.clone(), link.target.clone())).collect();
     let mut endpoints = Vec::with_capacity(attachments.len());
     for (order, (_, network, attachment)) in attachments.into_iter().enumerate() {
         let former = former.as_ref().and_then(|former| draft.task(former)).and_then(|task| {
@@ -411,7 +410,7 @@ pub(crate) fn check_ports(draft: &mut Draft<'_>) -> Result<(), Refusal> {
 
 /// Assigns each claim a port of its range. The range that ends first chooses first: if that fails, no other order works.
 fn settle_claims(claims: &mut Claims<'_>) -> Result<(), Refusal> {
-    claims.order_by_key(|(port, task)| (port.host_ports.1, port.host_ports.0, task.sequence));
+    claims.sort_by_key(|(port, task)| (port.host_ports.1, port.host_ports.0, task.sequence));
     let mut taken: BTreeMap<u16, Vec<(Option<IpAddr>, &Task)>> = BTreeMap::new();
     for (port, task) in claims.iter() {
         let (first, last) = port.host_ports;

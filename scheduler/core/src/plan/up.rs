@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use orch_lean::Collect;
 use orch_spec::assignment::{NetworkName, TaskId, TaskState};
 use orch_spec::model::{NetworkMode, ServiceSpec, StackSpec};
 use orch_spec::schedule;
@@ -228,9 +227,9 @@ pub(crate) fn bring_up(
     if options.all_resources && draft.state.follows(rules::AS_COMPOSE) {
         let networks =
             spec.networks.iter().map(|(key, it)| (key.clone(), orch_spec::assignment::NetworkName(it.name.clone())));
-        objects::ensure_networks(draft, spec, &networks.collect_map(), &endpoints)?;
+        objects::ensure_networks(draft, spec, &networks.collect::<BTreeMap<_, _>>(), &endpoints)?;
         let volumes = spec.volumes.iter().map(|(key, it)| (key.clone(), it.name.clone()));
-        objects::ensure_volumes(draft, spec, &volumes.collect_map())?;
+        objects::ensure_volumes(draft, spec, &volumes.collect::<BTreeMap<_, _>>())?;
     }
     let mut cascade = Cascade::default();
     for name in &order {

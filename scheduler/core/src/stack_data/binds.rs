@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use orch_lean::Collect;
 use orch_spec::model::{MountSource, ServiceSpec, StackSpec};
 
 use crate::state::State;
@@ -27,6 +26,6 @@ impl State {
             let paths = other.services.values().flat_map(|it| writable_binds(&self.revision(it.revision).spec));
             paths.map(|path| (path.clone(), other.name.clone()))
         });
-        binds.collect_set()
+        binds.collect()
     }
 }

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use orch_lean::{Collect, Order};
 use orch_spec::assignment::{DesiredTask, NodeId, TaskState, anonymous_volume};
 use orch_spec::model::{Data, FileObjectSpec, IpamSpec, NetworkSpec, StackSpec, VolumeSpec};
 use orch_spec::{replicate, snapshot};
@@ -65,7 +64,7 @@ fn volume_spec(stack: &Stack, volume: &Volume) -> VolumeSpec {
         driver_opts: volume.driver_opts.clone(),
         external: volume.stack != stack.name,
         labels: volume.labels.clone(),
-        extensions: excluded.into_iter().chain(replicated).collect_map(),
+        extensions: excluded.into_iter().chain(replicated).collect(),
     }
 }
 
@@ -77,7 +76,7 @@ impl State {
     ) -> impl Iterator<Item = (&'s String, &'s crate::Service, &'s Revision)> {
         let mut services: Vec<_> =
             stack.services.iter().filter(|(name, service)| service.job(name).is_none()).collect();
-        services.order_by_key(|(_, service)| !service.orphan);
+        services.sort_by_key(|(_, service)| !service.orphan);
         services.into_iter().map(|(name, service)| (name, service, &**self.revision(service.revision)))
     }
 
@@ -85,7 +84,7 @@ impl State {
     fn volumes_of<'s>(&'s self, stack: &'s Stack) -> BTreeMap<&'s String, &'s Volume> {
         let mounted = self.file_services(stack).flat_map(|(_, _, revision)| &revision.volumes);
         let mut volumes: BTreeMap<_, _> =
-            mounted.filter_map(|(key, name)| Some((key, self.volumes.get(name)?))).collect_map();
+            mounted.filter_map(|(key, name)| Some((key, self.volumes.get(name)?))).collect();
         let names: BTreeSet<&String> = volumes.values().map(|volume| &volume.name).collect();
         for volume in
             self.volumes.values().filter(|it| it.stack == stack.name && !it.removing && !names.contains(&it.name))

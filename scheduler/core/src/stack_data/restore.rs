@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use orch_lean::{Collect, Order};
 use orch_spec::assignment::{NodeId, TaskId};
 use orch_spec::snapshot::Cause;
 use orch_stamp::{Claim, Expected, LocalCopy, Phase};
@@ -159,7 +158,7 @@ impl State {
         let is_fill = images.is_none();
         let mut parts: Vec<&SnapshotPart> = source.parts.iter().collect();
         // A node may have pulled the volumes of a global service for several hosts. Its own comes first.
-        parts.order_by_key(|part| part.key.split_once('@').is_some_and(|(_, host)| host != part.hostname));
+        parts.sort_by_key(|part| part.key.split_once('@').is_some_and(|(_, host)| host != part.hostname));
         for part in parts {
             let is_copied = copied.is_none_or(|copied| copied.contains(&part.key));
             let found = match part.anonymous() {
@@ -223,7 +222,7 @@ impl State {
             .iter()
             .flatten()
             .filter(|(service, id)| !id.is_empty() && request.options.scale.get(*service) != Some(&0));
-        let images = used.map(|(service, id)| (id.clone(), name(service))).collect_map();
+        let images: BTreeMap<_, _> = used.map(|(service, id)| (id.clone(), name(service))).collect();
         Ok(Prepared { plan: RestorePlan { answer, exchanges, images }, request, records, former })
     }
 

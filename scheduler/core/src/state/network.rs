@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, Ipv6Addr};
 
-use orch_lean::Collect;
 use orch_spec::assignment::{NetworkName, NodeId, TaskId};
 use orch_spec::lan::Lan;
 use orch_spec::model::{IpamPool, NetworkSpec, VolumeSpec};
@@ -145,7 +144,7 @@ impl Network {
 
     /// Its tasks, and those of its replacement.
     pub fn all_users(&self) -> BTreeSet<&TaskId> {
-        self.users.iter().chain(&self.planned().users).collect_set()
+        self.users.iter().chain(&self.planned().users).collect()
     }
 
     /// Whether a task of this network has no endpoint on its replacement.

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use orch_lean::Collect;
 use orch_spec::assignment::{EncryptionReport, IngressReport, NodeFacts, NodeId, TaskId};
 use orch_stamp::LocalCopy;
 use serde::{Deserialize, Serialize};
@@ -219,7 +218,7 @@ impl Usage {
             cpus: self.cpus.min(other.cpus),
             memory: self.memory.min(other.memory),
             pids: self.pids.min(other.pids),
-            generic: generic.collect_map(),
+            generic: generic.collect(),
         }
     }
 }
@@ -232,10 +231,7 @@ impl Node {
             cpus: u64::from(self.facts.cpus) * 1_000_000_000,
             memory: self.facts.memory,
             pids: self.facts.pids,
-            generic: generic
-                .iter()
-                .map(|(kind, count)| (kind.clone(), u64::try_from(*count).unwrap_or(0)))
-                .collect_map(),
+            generic: generic.iter().map(|(kind, count)| (kind.clone(), u64::try_from(*count).unwrap_or(0))).collect(),
         }
     }
 
@@ -314,7 +310,7 @@ impl State {
 
     /// The smallest unused node number.
     pub(crate) fn free_number(&self) -> u16 {
-        let taken: BTreeSet<u16> = self.nodes.values().map(|node| node.number).collect_set();
+        let taken: BTreeSet<u16> = self.nodes.values().map(|node| node.number).collect();
         (1..u16::MAX).find(|number| !taken.contains(number)).unwrap_or(u16::MAX)
     }
 }

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use orch_lean::Collect;
 use orch_spec::assignment::{DesiredTask, Health, NetworkName, NodeId, TaskId, TaskNetwork, TaskState, TaskStatus};
 use serde::{Deserialize, Serialize};
 
@@ -255,7 +254,7 @@ impl Task {
             Some(TaskNetwork::Task(id)) => Some(id),
             _ => None,
         };
-        let all: BTreeSet<&TaskId> = network.into_iter().chain(&self.pid_of).chain(&self.ipc_of).collect_set();
+        let all: BTreeSet<&TaskId> = network.into_iter().chain(&self.pid_of).chain(&self.ipc_of).collect();
         all.into_iter()
     }
 

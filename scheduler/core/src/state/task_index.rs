@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use orch_lean::Collect;
 use orch_spec::assignment::TaskId;
 use serde::{Deserialize, Serialize};
 
@@ -33,7 +32,7 @@ impl From<Vec<StoredEntry>> for TaskIndex {
             StoredEntry::Entry(entry) => entry,
             StoredEntry::Id(id) => (0, 0, id),
         };
-        Self(Arc::new(written.into_iter().map(entry).collect_set()))
+        Self(Arc::new(written.into_iter().map(entry).collect()))
     }
 }
 

@@ -12,5 +12,5 @@ pub fn anonymous_volume(owner: Option<&TaskId>, stack: &str, service: &str, slot
         hasher.update(part.as_bytes());
         hasher.update([0]);
     }
-    hasher.finalize().iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(hasher.finalize())
 }

@@ -1,7 +1,5 @@
 //! Networks, volumes, secrets and configs.
 
-use orch_lean::Collect;
-
 use super::{Binder, CONTENT_KEY, extensions, flag, items, parsed, section, text, text_map};
 use crate::code;
 use crate::model::{ContentBytes, FileObjectOrigin, FileObjectSpec, IpamPool, IpamSpec, NetworkSpec, VolumeSpec};
@@ -31,7 +29,7 @@ fn ipam(node: &Node) -> IpamSpec {
         gateway: parsed(node, "gateway"),
         aux_addresses: section(node, "aux_addresses")
             .filter_map(|(host, entry)| Some((host.to_owned(), entry.node.as_text()?.parse().ok()?)))
-            .collect_map(),
+            .collect(),
     };
     IpamSpec {
         driver: text(node, "driver"),

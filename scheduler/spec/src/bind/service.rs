@@ -1,7 +1,5 @@
 //! One service.
 
-use orch_lean::Collect;
-
 use super::{
     Binder, data, data_map, extensions, flag, int, items, optional_map, parsed, section, text, text_map, texts,
 };
@@ -118,7 +116,7 @@ fn networking(spec: &mut ServiceSpec, node: &Node) {
     };
     if spec.network_mode == NetworkMode::Stack {
         spec.networks =
-            section(node, "networks").map(|(key, entry)| (key.to_owned(), attachment(&entry.node))).collect_map();
+            section(node, "networks").map(|(key, entry)| (key.to_owned(), attachment(&entry.node))).collect();
     }
     spec.mac_address = text(node, "mac_address");
     let link = |text: &String| {
@@ -129,7 +127,7 @@ fn networking(spec: &mut ServiceSpec, node: &Node) {
     spec.external_links = texts(node, "external_links").iter().map(link).collect();
     spec.extra_hosts = section(node, "extra_hosts")
         .map(|(host, entry)| (host.to_owned(), entry.node.items().iter().filter_map(Node::scalar_text).collect()))
-        .collect_map();
+        .collect();
     spec.dns = texts(node, "dns");
     spec.dns_search = texts(node, "dns_search");
     spec.dns_opt = texts(node, "dns_opt");
@@ -260,7 +258,7 @@ fn life(spec: &mut ServiceSpec, node: &Node) {
             };
             (name.to_owned(), dependency)
         })
-        .collect_map();
+        .collect();
     spec.healthcheck = node.some("healthcheck").map(healthcheck);
     // An invalid one is reported by the checks.
     let restart = text(node, "restart").filter(|text| !text.is_empty());
@@ -379,7 +377,7 @@ fn deploy_resources(node: &Node) -> DeployResources {
             .iter()
             .filter_map(|item| item.get("discrete_resource_spec"))
             .filter_map(|item| Some((text(item, "kind")?, int(item, "value")?)))
-            .collect_map(),
+            .collect(),
         devices: items(reservations, "devices").iter().map(|node| device_request(node, None)).collect(),
     });
     DeployResources { limits: limits.unwrap_or_default(), reservations: reservations.unwrap_or_default() }
@@ -440,21 +438,21 @@ fn resources(spec: &mut ServiceSpec, node: &Node) {
         .filter_map(|(name, entry)| {
             Some((name.to_owned(), Ulimit { soft: int(&entry.node, "soft")?, hard: int(&entry.node, "hard")? }))
         })
-        .collect_map();
+        .collect();
     spec.sysctls = text_map(node, "sysctls");
     spec.gpus = items(node, "gpus").iter().map(|node| device_request(node, Some("gpu"))).collect();
 }
 
 fn blkio(node: &Node) -> BlkioConfig {
     let rates = |key: &str| {
-        items(node, key).iter().filter_map(|limit| Some((text(limit, "path")?, parsed(limit, "rate")?))).collect_map()
+        items(node, key).iter().filter_map(|limit| Some((text(limit, "path")?, parsed(limit, "rate")?))).collect()
     };
     BlkioConfig {
         weight: int(node, "weight"),
         weight_device: items(node, "weight_device")
             .iter()
             .filter_map(|limit| Some((text(limit, "path")?, int(limit, "weight")?)))
-            .collect_map(),
+            .collect(),
         device_read_bps: rates("device_read_bps"),
         device_write_bps: rates("device_write_bps"),
         device_read_iops: rates("device_read_iops"),

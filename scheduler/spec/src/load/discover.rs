@@ -1,7 +1,5 @@
 //! Which files a stack is made of, the folder its paths count from, its variables and its name.
 
-use orch_lean::Collect;
-
 use super::{Loader, MAX_ENV_FILE};
 use crate::code;
 use crate::copy::{self, CopyOf};
@@ -116,7 +114,8 @@ impl Loader<'_> {
     pub(super) fn env_files_below(&mut self, environment: &mut Environment, paths: &[String], asked: Option<Span>) {
         let mut layer = Environment::default();
         for path in paths {
-            let earlier = layer.iter().map(|(name, value, _)| (name.to_owned(), value.to_owned())).collect_map();
+            let earlier: BTreeMap<_, _> =
+                layer.iter().map(|(name, value, _)| (name.to_owned(), value.to_owned())).collect();
             let lookup = |name: &str| environment.get(name).map(str::to_owned);
             for (assignment, span) in self.env_file(path, Format::Dotenv, asked, &lookup, earlier) {
                 layer.set(&assignment.key, &assignment.value, VariableOrigin::File(span));

@@ -1,7 +1,5 @@
 //! `env_file` and `label_file` of services, and variables that are the content of secrets and configs.
 
-use orch_lean::Collect;
-
 use super::Loader;
 use super::Scope;
 use crate::bind::CONTENT_KEY;
@@ -95,7 +93,7 @@ impl Loader<'_> {
 
 /// The variables of the files read so far.
 fn values(merged: &Map) -> BTreeMap<String, String> {
-    merged.iter().filter_map(|(key, entry)| Some((key.to_string(), entry.node.scalar_text()?))).collect_map()
+    merged.iter().filter_map(|(key, entry)| Some((key.to_string(), entry.node.scalar_text()?))).collect()
 }
 
 /// Merges the service's own entries onto those of its files.

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use orch_lean::Collect;
 use percent_encoding::percent_decode_str;
 use regex_lite::Regex;
 
@@ -34,7 +33,7 @@ impl<'a> Options<'a> {
                 .iter()
                 .filter(|(_, value)| !value.is_empty())
                 .map(|(name, value)| (&**name, &**value))
-                .collect_map(),
+                .collect::<BTreeMap<_, _>>(),
         )
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::json;
 
-use crate::template::{Error, Form, Template};
+use orch_template::{Error, Form, Template};
 
 /// A container on its host. `stack` and `service` are empty for a standalone one.
 #[derive(Debug, Clone, Default)]

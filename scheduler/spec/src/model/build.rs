@@ -2,8 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use orch_lean::Collect;
-
 use super::service::{ServiceSpec, Ulimit};
 use super::value::{ByteSize, Data};
 use super::view::{View, scalar};
@@ -70,7 +68,7 @@ impl ServiceSpec {
     pub fn build_spec(&self) -> Option<BuildSpec> {
         let build = View(Some(self.build.as_ref().filter(|build| **build != Data::Null)?));
         let set = |key: &str| -> BTreeMap<String, String> {
-            build.map(key).into_iter().map(|(name, value)| (name, value.unwrap_or_default())).collect_map()
+            build.map(key).into_iter().map(|(name, value)| (name, value.unwrap_or_default())).collect()
         };
         let hosts = build.key("extra_hosts").entries();
         let hosts = hosts.map(|(name, addresses)| {
@@ -92,7 +90,7 @@ impl ServiceSpec {
             dockerfile: build.text("dockerfile").unwrap_or_default(),
             dockerfile_inline: build.text("dockerfile_inline"),
             // An argument without a value, also in the project's environment, is not passed.
-            args: build.map("args").into_iter().filter_map(|(name, value)| Some((name, value?))).collect_map(),
+            args: build.map("args").into_iter().filter_map(|(name, value)| Some((name, value?))).collect(),
             target: build.text("target"),
             additional_contexts: set("additional_contexts"),
             cache_from: build.texts("cache_from"),
@@ -101,15 +99,15 @@ impl ServiceSpec {
             no_cache_filter: build.texts("no_cache_filter"),
             pull: build.flag("pull"),
             network: build.text("network"),
-            extra_hosts: hosts.collect_map(),
+            extra_hosts: hosts.collect(),
             labels: set("labels"),
             shm_size: build.text("shm_size").and_then(|size| size.parse::<ByteSize>().ok()?.limit()),
             ulimits: ulimits
                 .map(|(name, data)| (name.clone(), Ulimit { soft: limit(data, "soft"), hard: limit(data, "hard") }))
-                .collect_map(),
+                .collect(),
             privileged: build.flag("privileged"),
             platforms: build.texts("platforms"),
-            secrets: build.key("secrets").items().filter_map(secret).collect_map(),
+            secrets: build.key("secrets").items().filter_map(secret).collect(),
             ssh: build.map("ssh"),
             tags: build.texts("tags"),
             entitlements: build.texts("entitlements"),

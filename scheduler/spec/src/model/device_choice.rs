@@ -2,8 +2,6 @@
 
 use std::fmt;
 
-use orch_lean::Order;
-
 use super::deploy::DeviceRequest;
 use super::service::ServiceSpec;
 
@@ -127,7 +125,7 @@ fn single_devices<'a>(wanted: &str, available: &'a [String]) -> Vec<&'a String> 
     let all = available.iter().filter(|name| class(name) == wanted && id(name) != "all");
     let mut numbered: Vec<(u32, &String)> =
         all.clone().filter_map(|name| Some((id(name).parse().ok()?, name))).collect();
-    numbered.order();
+    numbered.sort();
     if numbered.is_empty() { all.collect() } else { numbered.into_iter().map(|(_, name)| name).collect() }
 }
 

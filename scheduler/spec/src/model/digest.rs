@@ -63,7 +63,7 @@ impl ServiceSpec {
                 }
             }
         }
-        ServiceDigest(hasher.finalize().iter().map(|byte| format!("{byte:02x}")).collect())
+        ServiceDigest(hex::encode(hasher.finalize()))
     }
 }
 

@@ -19,18 +19,6 @@ pub struct ValueError(pub String);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Duration(i64);
 
-const UNITS: [(&str, i64); 8] = [
-    ("ns", 1),
-    ("us", 1_000),
-    ("µs", 1_000),
-    ("ms", 1_000_000),
-    ("s", 1_000_000_000),
-    ("m", 60_000_000_000),
-    ("h", 3_600_000_000_000),
-    ("d", 86_400_000_000_000),
-];
-const WEEK: i64 = 7 * 86_400_000_000_000;
-
 impl Duration {
     /// No time at all.
     pub const ZERO: Self = Self(0);
@@ -77,41 +65,16 @@ impl FromStr for Duration {
 
     /// Go's duration text (`us ms s m h`, concatenated, fractions allowed) plus Compose's `d` and `w`.
     fn from_str(text: &str) -> Result<Self, ValueError> {
-        let bad = || ValueError(format!("`{text}` is not a duration; write for example `500ms`, `10s` or `1m30s`"));
-        let (negative, mut rest) = match text.trim().strip_prefix('-') {
-            Some(rest) => (true, rest),
-            None => (false, text.trim().trim_start_matches('+')),
-        };
-        if rest == "0" {
-            return Ok(Self::ZERO);
-        }
-        if rest.is_empty() {
-            return Err(bad());
-        }
-        let mut total: f64 = 0.0;
-        let mut exact: i64 = 0;
-        while !rest.is_empty() {
-            let digits = rest.find(|c: char| !c.is_ascii_digit() && c != '.').ok_or_else(|| {
-                ValueError(format!("`{text}` is not a duration: the unit is missing; write `{text}s` for seconds"))
-            })?;
-            let (number, tail) = rest.split_at(digits);
-            let unit_len = tail.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(tail.len());
-            let (unit, tail) = tail.split_at(unit_len);
-            let scale =
-                if unit == "w" { WEEK } else { UNITS.iter().find(|(name, _)| *name == unit).ok_or_else(bad)?.1 };
-            match number.parse::<i64>() {
-                Ok(whole) => {
-                    exact = whole.checked_mul(scale).and_then(|n| exact.checked_add(n)).ok_or_else(bad)?;
+        orch_duration::nanoseconds(text.trim(), orch_duration::COMPOSE_UNITS).map(Self).map_err(|error| {
+            ValueError(match error {
+                orch_duration::Error::MissingUnit => {
+                    format!("`{text}` is not a duration: the unit is missing; write `{text}s` for seconds")
                 }
-                Err(_) => {
-                    let fraction: f64 = number.parse().map_err(|_| bad())?;
-                    total += fraction * to_f64(scale);
+                orch_duration::Error::Invalid => {
+                    format!("`{text}` is not a duration; write for example `500ms`, `10s` or `1m30s`")
                 }
-            }
-            rest = tail;
-        }
-        let nanos = exact.checked_add(to_i64(total).ok_or_else(bad)?).ok_or_else(bad)?;
-        Ok(Self(if negative { -nanos } else { nanos }))
+            })
+        })
     }
 }
 

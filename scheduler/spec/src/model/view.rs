@@ -2,8 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use orch_lean::Collect;
-
 use super::service::HookSpec;
 use super::value::Data;
 
@@ -49,7 +47,7 @@ impl<'d> View<'d> {
 
     /// A mapping of texts; entries without a value have none.
     pub(super) fn map(self, key: &str) -> BTreeMap<String, Option<String>> {
-        self.key(key).entries().map(|(key, value)| (key.clone(), scalar(value))).collect_map()
+        self.key(key).entries().map(|(key, value)| (key.clone(), scalar(value))).collect()
     }
 
     /// A boolean; false when it is missing.

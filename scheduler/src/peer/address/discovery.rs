@@ -15,12 +15,10 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use nix::net::if_::if_nametoindex;
-use orch_api::background;
 use orch_api::cluster::PeerView;
 use orch_api::tls::node_name;
 use orch_core::NodeState;
 use orch_identity::Membership;
-use orch_lean::Collect;
 use orch_spec::assignment::NodeId;
 use tokio::net::UdpSocket;
 use tokio::sync::Semaphore;
@@ -91,7 +89,7 @@ async fn announce(peers: &Peers, known: &Membership) -> io::Result<()> {
     // The source address determines the link.
     let socket = UdpSocket::bind(SocketAddr::new(own.ip(), 0)).await?;
     let managers = known.managers.iter().filter_map(|manager| manager.address.parse::<SocketAddr>().ok());
-    let ports: BTreeSet<u16> = managers.map(|address| address.port()).chain([own.port()]).collect_set();
+    let ports: BTreeSet<u16> = managers.map(|address| address.port()).chain([own.port()]).collect();
     for port in ports {
         let to = match own.ip() {
             IpAddr::V4(_) => SocketAddr::new(ALL_HOSTS.into(), port),
@@ -195,7 +193,7 @@ async fn answer_announcements(leader: Leader) {
         }
         let Ok(turn) = answers.clone().try_acquire_owned() else { continue };
         let leader = leader.clone();
-        background::spawn(async move {
+        tokio::spawn(async move {
             let address = SocketAddr::new(from.ip(), announcement.port).to_string();
             contact(&leader, &NodeId(announcement.node), &address).await;
             drop(turn);
@@ -241,7 +239,7 @@ async fn contact_lost_nodes(leader: Leader) {
             members.map(|(node, member)| peer_view(node, member)).collect()
         });
         let down = leader.peers.correct(down).into_iter().map(|view| (NodeId(view.node), view.address));
-        let down: BTreeMap<NodeId, String> = down.collect_map();
+        let down: BTreeMap<NodeId, String> = down.collect();
         attempts.retain(|node, _| down.contains_key(node));
         for (node, address) in down {
             let now = Instant::now();
@@ -251,7 +249,7 @@ async fn contact_lost_nodes(leader: Leader) {
             }
             (*next, *interval) = (now + *interval, MAX_CONTACT_INTERVAL.min(2 * *interval));
             let leader = leader.clone();
-            background::spawn(async move { contact(&leader, &node, &address).await });
+            tokio::spawn(async move { contact(&leader, &node, &address).await });
         }
     }
 }

@@ -10,12 +10,11 @@ use std::time::Duration;
 use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
-use orch_api::background;
 use orch_api::backup::{BackupSchedule, BackupsView, MadeBackupView};
 use orch_api::clock;
 use orch_api::error::{ErrorCode, ErrorDetail, chain};
-use orch_backup::Backup;
-use orch_backup::age::{FORMAT, Lock, PublicKey, encrypt};
+use orch_cluster_backup::Backup;
+use orch_cluster_backup::age::{FORMAT, Lock, PublicKey, encrypt};
 use orch_core::{BackupCommand, Command, MadeBackup, State};
 use orch_identity::write_private;
 use orch_spec::assignment::NodeId;
@@ -176,7 +175,7 @@ async fn turn(leader: &Leader) {
 fn read_former(data_dir: &Path) -> Option<BackupSchedule> {
     let file = data_dir.join(SCHEDULE_FILE);
     let bytes = std::fs::read(&file).ok()?;
-    let read = orch_lean::json::from_slice(&bytes);
+    let read = serde_json::from_slice(&bytes);
     read.inspect_err(|error| tracing::error!(%error, file = %file.display(), "cannot read the schedule of backups"))
         .ok()
 }
@@ -239,7 +238,7 @@ async fn make(control: &Control, node: &NodeId, schedule: &BackupSchedule) -> Re
     control.read_index().await?;
     let (term, state) = control.snapshot();
     let (folder, node, schedule) = (PathBuf::from(&schedule.folder), node.clone(), recorded(schedule.clone()));
-    let writing = background::spawn_blocking(move || {
+    let writing = tokio::task::spawn_blocking(move || {
         // The first backup of a schedule is written before that is recorded; its restore must not end the backups.
         let mut state = State::clone(&state);
         if state.works_by_itself() {
@@ -294,7 +293,7 @@ async fn remove_surplus(control: &Control, cleaned: &mut Vec<MadeBackup>) {
     }
     cleaned.clone_from(&backups.made);
     let removing =
-        background::spawn_blocking(move || remove_others(Path::new(&backups.schedule.folder), &prefix, &backups.made));
+        tokio::task::spawn_blocking(move || remove_others(Path::new(&backups.schedule.folder), &prefix, &backups.made));
     if let Ok(Err(error)) = removing.await
         && error.source.kind() != io::ErrorKind::NotFound
     {

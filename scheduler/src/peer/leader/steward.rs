@@ -6,11 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use orch_api::background;
 use orch_api::error::{ErrorDetail, chain};
 use orch_core::{Command, MemberChange, NodeState, SecurityCommand, State};
 use orch_identity::Membership;
-use orch_lean::Collect;
 use orch_spec::assignment::NodeId;
 use orch_spec::role::Role;
 use tokio::sync::watch;
@@ -40,7 +38,7 @@ const CONFIRMATION_INTERVAL: Duration = Duration::from_millis(300);
 pub async fn run(leader: Leader, pulse: LastHeartbeats) {
     let own = leader.peers.node().clone();
     let (reach, awake) = (Reach::default(), watch_stalls(leader.control.clone()));
-    background::spawn(confirm_leadership(leader.clone(), pulse.confirmation.clone()));
+    tokio::spawn(confirm_leadership(leader.clone(), pulse.confirmation.clone()));
     let seen = {
         let reach = reach.clone();
         move |node: &NodeId, from: Instant| {
@@ -64,7 +62,7 @@ pub async fn run(leader: Leader, pulse: LastHeartbeats) {
             Observation { state, has_heartbeat: pulse.received_since(node, from), silent_ms }
         }
     };
-    background::spawn(observe_nodes(leader.control.clone(), seen));
+    tokio::spawn(observe_nodes(leader.control.clone(), seen));
     let mut unseated_managers = Unseated::default();
     let (mut applied, mut leadership) = (leader.control.watch(), leader.control.leadership());
     let mut membership = leader.peers.membership();
@@ -115,7 +113,7 @@ async fn changed_and_gathered(
 /// The time since which this process has run without a stall. Without other nodes that is always now.
 fn watch_stalls(control: Control) -> watch::Receiver<Instant> {
     let (since, awake) = watch::channel(Instant::now());
-    background::spawn(async move {
+    tokio::spawn(async move {
         let mut applied = control.watch();
         let mut stalls = StallDetector::default();
         stalls.poll(Instant::now());
@@ -143,7 +141,7 @@ fn watch_stalls(control: Control) -> watch::Receiver<Instant> {
 /// The addresses at which the nodes accept connections.
 fn addresses(state: &State) -> BTreeMap<NodeId, SocketAddr> {
     let members = state.security.members.iter();
-    members.filter_map(|(node, member)| Some((node.clone(), member.address.parse().ok()?))).collect_map()
+    members.filter_map(|(node, member)| Some((node.clone(), member.address.parse().ok()?))).collect()
 }
 
 /// Records the leader's own address in the log: a manager without others does not do it by raft's messages. Returns whether it is recorded.
@@ -179,7 +177,7 @@ fn save_managers(leader: &Leader) -> bool {
 fn recorded_addresses(state: &State) -> BTreeSet<(NodeId, String)> {
     let managers = state.members.managers.values().map(|manager| (manager.node.clone(), manager.address.clone()));
     let members = state.security.members.iter().map(|(node, member)| (node.clone(), member.address.clone()));
-    managers.chain(members).collect_set()
+    managers.chain(members).collect()
 }
 
 /// Managers without a place in the log, with the time since which this leader has seen them so.

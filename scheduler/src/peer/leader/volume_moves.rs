@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use orch_api::background;
 use orch_api::error::{ErrorCode, ErrorDetail, chain};
 use orch_core::volume_move::Due;
 use orch_core::{Command, CopiedFiles, PlaceVolume, State, VolumeStep};
@@ -46,11 +45,11 @@ pub async fn run(leader: Leader) {
         for step in over {
             running.remove(&step);
             if leads {
-                background::spawn(discard(leader.clone(), step));
+                tokio::spawn(discard(leader.clone(), step));
             }
         }
         for step in due {
-            let carrying_out = |step: &Due| AbortOnDrop(background::spawn(carry_out(leader.clone(), step.clone())));
+            let carrying_out = |step: &Due| AbortOnDrop(tokio::spawn(carry_out(leader.clone(), step.clone())));
             running.entry(step).or_insert_with_key(carrying_out);
         }
         let changed = tokio::select! {

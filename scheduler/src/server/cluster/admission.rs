@@ -1,6 +1,7 @@
 //! The admission of nodes, and their certificates.
 
 use axum::Extension;
+use axum::Json;
 use axum::extract::State as Inject;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -9,7 +10,6 @@ use orch_api::cluster::{
     Admission, AdmissionRequest, CertificateAnswer, CertificateRequest, Readmission, ReadmissionRequest,
 };
 use orch_api::error::{ErrorCode, ErrorDetail};
-use orch_api::json::Json;
 use orch_core::security::Candidate;
 use orch_core::{SecurityCommand, State};
 use orch_identity::authority::Request as CertificateSigning;

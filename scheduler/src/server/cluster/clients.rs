@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
+use axum::Json;
 use axum::extract::{Path, State as Inject};
 use orch_api::clock;
 use orch_api::cluster::{ClientCertificate, ClientRequest, ClientView};
 use orch_api::error::{ErrorCode, ErrorDetail};
-use orch_api::json::Json;
 use orch_core::security::ClientGrant;
 use orch_core::{SecurityCommand, State};
 use orch_identity::authority::CLIENT_LIFE;
 use orch_identity::certificate::Subject;
-use orch_identity::{hex, pem};
+use orch_identity::pem;
 use orch_spec::role::Role;
 use ring::rand::{SecureRandom, SystemRandom};
 
@@ -67,7 +67,7 @@ pub(super) async fn create(Inject(manager): Injected, body: Body<ClientRequest>)
     let mut random = [0; 4];
     // Two certificates for one person are two clients, so that each can be revoked separately.
     SystemRandom::new().fill(&mut random).map_err(|_| ErrorDetail::new(ErrorCode::Failed, "no random numbers"))?;
-    let name = format!("{}.{}", request.name, hex(&random));
+    let name = format!("{}.{}", request.name, hex::encode(random));
     let life = request.life.map_or(CLIENT_LIFE, Duration::from_secs).min(MAX_TOKEN_LIFE);
     let now = clock::now();
     let expires_at = millis(now + life);

@@ -1,13 +1,12 @@
 //! A manager's answers to its members: sessions, heartbeats, raft, proposals, addresses and departures.
 
 use axum::Extension;
+use axum::Json;
 use axum::extract::{Path, Query, Request, State as Inject};
 use axum::response::{IntoResponse, Response};
-use orch_api::background;
 use orch_api::cluster::KnownManagers;
 use orch_api::control::{AddressRequest, AddressResponse, IndexResponse};
 use orch_api::error::{ErrorCode, ErrorDetail};
-use orch_api::json::Json;
 use orch_api::query::{ForceQuery, HolderQuery, SessionQuery};
 use orch_api::session::{HEARTBEAT, RAFT, SESSION};
 use orch_core::{Command, Refusal, SecurityCommand};
@@ -30,7 +29,7 @@ pub(super) async fn exchange_addresses(Inject(manager): Injected, body: Body<Kno
     let known = exchange::known(&manager.leader);
     // The caller needs the answer soon, and addresses of hosts that are down take seconds to check.
     let leader = manager.leader.clone();
-    background::spawn(async move { exchange::learn(&leader, given.managers).await });
+    tokio::spawn(async move { exchange::learn(&leader, given.managers).await });
     Ok(Json(known))
 }
 
@@ -75,7 +74,7 @@ pub(super) async fn open_session(
         return Err(detail.into());
     }
     let upgraded = upgrade(&mut request, SESSION)?;
-    background::spawn(async move {
+    tokio::spawn(async move {
         if let Ok(upgraded) = upgraded.await {
             let connection = hyper_util::rt::TokioIo::new(upgraded);
             session::serve(manager.leader.clone(), admitted, number, since, connection).await;
@@ -90,7 +89,7 @@ pub(super) async fn open_heartbeat(
     mut request: Request,
 ) -> Result<Response, Refused> {
     let upgraded = upgrade(&mut request, HEARTBEAT)?;
-    background::spawn(async move {
+    tokio::spawn(async move {
         if let Ok(upgraded) = upgraded.await {
             let connection = hyper_util::rt::TokioIo::new(upgraded);
             let (leader, pulse) = (manager.leader.clone(), manager.pulse.clone());
@@ -106,7 +105,7 @@ pub(super) async fn open_raft(
     mut request: Request,
 ) -> Result<Response, Refused> {
     let upgraded = upgrade(&mut request, RAFT)?;
-    background::spawn(async move {
+    tokio::spawn(async move {
         if let Ok(upgraded) = upgraded.await {
             let connection = hyper_util::rt::TokioIo::new(upgraded);
             let Leader { peers, control, .. } = manager.leader.clone();
@@ -119,7 +118,7 @@ pub(super) async fn open_raft(
 pub(super) async fn proposal(Inject(manager): Injected, body: Body<Box<RawValue>>) -> Reply<IndexResponse> {
     // As the log reads it: `Json<Command>` would add a second reader of all commands to the program.
     let command: Command =
-        orch_lean::json::from_slice(body?.0.get().as_bytes()).map_err(|error| Refused::unreadable(&error))?;
+        serde_json::from_slice(body?.0.get().as_bytes()).map_err(|error| Refused::unreadable(&error))?;
     let (index, _) = manager.leader.control.propose(command).await?;
     Ok(Json(IndexResponse { index }))
 }

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use axum::Json;
 use axum::Router;
 use axum::extract::State as Inject;
-use orch_api::json::Json;
 use orch_api::quorum::{LogPosition, RecoveryRequest, RecoveryView};
 use orch_api::router::Serve;
 use orch_api::routes;

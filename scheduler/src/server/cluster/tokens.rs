@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use axum::Json;
 use axum::extract::{Query, State as Inject};
 use orch_api::clock;
 use orch_api::cluster::{TokenRequest, TokenText, TokenView};
-use orch_api::json::Json;
 use orch_api::query::RoleQuery;
 use orch_api::tls::digest;
 use orch_core::SecurityCommand;

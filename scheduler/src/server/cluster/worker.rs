@@ -2,20 +2,18 @@
 
 use std::sync::Arc;
 
+use axum::Json;
 use axum::Router;
 use axum::extract::State as Inject;
 use axum::routing::on;
 use orch_api::cluster::{ClusterView, JoinRequest, Joined, KnownManagers, LeaveRequest, PeerView};
 use orch_api::error::{ErrorCode, ErrorDetail};
-use orch_api::json::Json;
 use orch_api::router::{Serve, method_filter};
 use orch_api::routes;
 use orch_api::tls::digest;
-use orch_identity::hex;
 use orch_spec::role::Role;
 
 use super::depart;
-use crate::lock::read;
 use crate::peer::address::{exchange, reconnect};
 use crate::peer::entry::{self, Host};
 use crate::peer::link::ClusterInfo;
@@ -60,9 +58,13 @@ async fn view(Inject(worker): Inject<Arc<Worker>>) -> Json<ClusterView> {
         role: Role::Manager.to_string(),
         address: manager.address.clone(),
     };
-    let authority =
-        peers.identity().credentials().ok().flatten().and_then(|own| Some(hex(&digest(own.authorities.first()?))));
-    let leader = read(&worker.knowledge.leader).clone();
+    let authority = peers
+        .identity()
+        .credentials()
+        .ok()
+        .flatten()
+        .and_then(|own| Some(hex::encode(digest(own.authorities.first()?))));
+    let leader = worker.knowledge.leader.read().clone();
     Json(ClusterView {
         id: membership.cluster,
         open: true,

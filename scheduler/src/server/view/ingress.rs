@@ -4,7 +4,6 @@ use orch_api::clock::now_ms;
 use orch_api::ingress::{CertificateState, CertificateView, IngressView, RouteView};
 use orch_certificate::Certificate;
 use orch_core::{HostCertificate, NodeState, ServedRoute, State};
-use orch_lean::Order;
 use orch_spec::ingress::{KEY, Tls, host, image_port, users};
 
 fn time(milliseconds: u64) -> String {
@@ -40,7 +39,7 @@ pub(crate) fn node_problems(state: &State) -> Vec<String> {
 pub(crate) fn routes<'s>(state: &State, routes: impl Iterator<Item = ServedRoute<'s>>) -> Vec<RouteView> {
     let of_nodes = node_problems(state);
     let mut views: Vec<RouteView> = routes.map(|served| route(state, &served, of_nodes.clone())).collect();
-    views.order_by(|one, other| (&one.host, &one.path).cmp(&(&other.host, &other.path)));
+    views.sort_by(|one, other| (&one.host, &one.path).cmp(&(&other.host, &other.path)));
     views
 }
 

@@ -11,7 +11,6 @@ use orch_api::build::{BuildContext, BuildRequest, SecretBytes};
 use orch_dockerfile::cache_location::CacheLocation;
 use orch_dockerfile::evaluate::{Evaluation, NamedContext, Request, evaluate};
 use orch_dockerfile::parse::parse;
-use orch_lean::Collect;
 use orch_spec::model::BuildSpec;
 
 use crate::build::request::{BuildOptions, Sources};
@@ -96,7 +95,7 @@ pub(super) fn sources(loaded: &Loaded, service: &str, spec: &BuildSpec) -> Resul
         context,
         contexts,
         secrets,
-        ssh: ssh.try_collect_map::<_, _, Failure>()?,
+        ssh: ssh.collect::<Result<_, Failure>>()?,
         source_date_epoch: epoch,
     };
     Ok((sources, folders))
@@ -152,7 +151,7 @@ pub(in super::super) fn ssh_sockets(options: &[String]) -> Result<BTreeMap<Strin
         let (id, path) = text.split_once('=').map_or((text.as_str(), None), |(id, path)| (id, Some(path)));
         Ok((id.to_owned(), ssh_socket(id, path)?))
     };
-    options.iter().map(socket).try_collect_map()
+    options.iter().map(socket).collect()
 }
 
 /// The socket of an SSH agent: the user's, the one at a path, or a new one with the keys in these files.
@@ -180,7 +179,8 @@ pub(super) fn images(text: &str, spec: &BuildSpec, options: &BuildOptions) -> BT
         Some(image) => NamedContext::Image(image.trim_start_matches('/').to_owned()),
         None => NamedContext::Files,
     };
-    let contexts = spec.additional_contexts.iter().map(|(name, text)| (name.clone(), context(text))).collect_map();
+    let contexts: BTreeMap<_, _> =
+        spec.additional_contexts.iter().map(|(name, text)| (name.clone(), context(text))).collect();
     let request = Request { target: spec.target.clone().unwrap_or_default(), args, contexts, ..Request::default() };
     needed_images(text, &request)
 }
@@ -191,7 +191,7 @@ pub(in super::super) fn named_images(build: &BuildRequest) -> BTreeSet<String> {
         BuildContext::Image(image) => NamedContext::Image(image.clone()),
         _ => NamedContext::Files,
     };
-    let contexts = build.contexts.iter().map(|(name, from)| (name.clone(), context(from))).collect_map();
+    let contexts: BTreeMap<_, _> = build.contexts.iter().map(|(name, from)| (name.clone(), context(from))).collect();
     let images = needed_images(
         &build.dockerfile,
         &Request { target: build.target.clone(), args: build.args.clone(), contexts, ..Request::default() },

@@ -4,10 +4,10 @@ use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::process::{Child, Command, Stdio};
-use std::sync::{Mutex, PoisonError};
 
 use anyhow::{Context, Result, ensure};
 use base64::Engine;
+use parking_lot::Mutex;
 
 /// Runs the agent until standard input closes, which it does however this process ends. Prints the socket.
 const SUPERVISOR: &str = r#"trap '' INT HUP TERM; folder=$(mktemp -d) || exit; eval "$(ssh-agent -s -a "$folder/agent")" >/dev/null
@@ -27,7 +27,7 @@ pub(super) fn agent(files: &str) -> Result<String> {
     command.args(["-c", SUPERVISOR]).env_remove("SSH_AGENT_PID");
     let mut supervisor = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
     let socket = supervisor.stdout.take().and_then(|out| BufReader::new(out).lines().next()?.ok());
-    SUPERVISORS.lock().unwrap_or_else(PoisonError::into_inner).push(supervisor);
+    SUPERVISORS.lock().push(supervisor);
     let socket = socket.context("a key file needs the program ssh-agent, which did not start")?;
     for (path, key) in keys {
         let mut text = Vec::new();

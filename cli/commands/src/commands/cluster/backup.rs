@@ -10,8 +10,8 @@ use orch_api::client::Client;
 use orch_api::cluster::ClusterView;
 use orch_api::query::{ContainerListQuery, HolderQuery};
 use orch_api::routes;
-use orch_backup::Backup;
-use orch_backup::age::{self, Lock, PrivateKey, PublicKey, Unlock};
+use orch_cluster_backup::Backup;
+use orch_cluster_backup::age::{self, Lock, PrivateKey, PublicKey, Unlock};
 
 use super::{parse_duration, wait_for_membership};
 use crate::args::{ClusterBackup, ClusterRestore};

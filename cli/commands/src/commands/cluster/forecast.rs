@@ -1,7 +1,7 @@
 //! What a restore will do, said before it begins.
 
 use orch_api::cluster::ClusterView;
-use orch_backup::Backup;
+use orch_cluster_backup::Backup;
 
 use crate::cells::timestamp;
 
@@ -24,7 +24,7 @@ pub(super) fn effects(backup: &Backup, present: &ClusterView, stacks: &[String],
         if !unknown.is_empty() {
             effects.push(format!("nodes that have joined since must leave and join again: {}", names(&unknown)));
         }
-        if present.authority != orch_identity::hex(&orch_api::tls::digest(&state.security.authority)) {
+        if present.authority != hex::encode(orch_api::tls::digest(&state.security.authority)) {
             let nodes = if known.is_empty() {
                 String::new()
             } else {

@@ -9,7 +9,6 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use orch_api::node::{ContainerRequest, Created};
 use orch_api::{routes, unenforced};
-use orch_lean::Collect;
 use orch_spec::model::{HealthTest, Healthcheck, LinkSpec, NamespaceMode, NetworkAttachment, NetworkMode, ServiceSpec};
 use serde_json::{Value, json};
 
@@ -411,7 +410,7 @@ fn options(args: &ContainerRun) -> Result<orch_spec::assignment::StandaloneOptio
     let with_options = mounts.into_iter().filter(|mount| !mount.volume_options.is_empty());
     Ok(orch_spec::assignment::StandaloneOptions {
         cpuset_mems: args.cpuset_mems.clone(),
-        volume_options: with_options.map(|mount| (mount.target(), mount.volume_options)).collect_map(),
+        volume_options: with_options.map(|mount| (mount.target(), mount.volume_options)).collect(),
         ..Default::default()
     })
 }

@@ -2,7 +2,6 @@
 
 use anyhow::Result;
 use orch_api::client::escape;
-use orch_lean::Order;
 use serde_json::{Value, json};
 
 use super::listing::{Listing, Row, ago, id, joined, labels, shortened, size, time};
@@ -94,7 +93,7 @@ fn container_row(container: &Value, args: &DockerPs) -> Row {
 /// `0.0.0.0:80->80/tcp, [::]:80->80/tcp, 443/tcp`
 fn ports(ports: &[Value]) -> String {
     let mut ports: Vec<&Value> = ports.iter().collect();
-    ports.order_by_key(|port| (port["PrivatePort"].as_u64(), text(port, "Type").to_owned(), text(port, "IP").len()));
+    ports.sort_by_key(|port| (port["PrivatePort"].as_u64(), text(port, "Type").to_owned(), text(port, "IP").len()));
     port_text(ports.into_iter().map(|port| {
         let number = |name: &str| port[name].as_u64().and_then(|number| u16::try_from(number).ok());
         Port {
@@ -171,7 +170,7 @@ fn image_rows(image: &Value, args: &DockerImages) -> Vec<Row> {
 pub(super) async fn networks(engine: &Engine, args: DockerList) -> Result<Exit> {
     let found = engine.get(&format!("/networks?filters={}", filters(&args.filter)?)).await?;
     let mut found = entries(&found).to_vec();
-    found.order_by(|one, other| text(one, "Name").cmp(text(other, "Name")));
+    found.sort_by(|one, other| text(one, "Name").cmp(text(other, "Name")));
     let rows = found.iter().map(|network| {
         let labels = labels(&network["Labels"]);
         let fields = json!({
@@ -206,7 +205,7 @@ pub(super) async fn networks(engine: &Engine, args: DockerList) -> Result<Exit> 
 pub(super) async fn volumes(engine: &Engine, args: DockerList) -> Result<Exit> {
     let found = engine.get(&format!("/volumes?filters={}", filters(&args.filter)?)).await?;
     let mut found = entries(&found["Volumes"]).to_vec();
-    found.order_by(|one, other| text(one, "Name").cmp(text(other, "Name")));
+    found.sort_by(|one, other| text(one, "Name").cmp(text(other, "Name")));
     let rows = found.iter().map(|volume| {
         let labels = labels(&volume["Labels"]);
         let fields = json!({

@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::Result;
 use jiff::Timestamp;
-use orch_lean::Collect;
-use orch_spec::template::{Form, Template};
+use orch_template::{Form, Template};
 use serde_json::{Map, Value};
 
 use super::USAGE;
@@ -147,7 +146,7 @@ pub(super) fn ago(seconds: i64) -> String {
 /// Labels of a JSON object.
 pub(super) fn labels(value: &Value) -> BTreeMap<String, String> {
     let labels = value.as_object().into_iter().flatten();
-    labels.map(|(key, value)| (key.clone(), value.as_str().unwrap_or_default().to_owned())).collect_map()
+    labels.map(|(key, value)| (key.clone(), value.as_str().unwrap_or_default().to_owned())).collect()
 }
 
 /// Labels in one field.

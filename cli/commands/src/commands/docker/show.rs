@@ -7,7 +7,7 @@ use axum::http::Method;
 use futures_util::StreamExt;
 use jiff::Timestamp;
 use orch_api::client::escape;
-use orch_spec::template::{Form, Template};
+use orch_template::{Form, Template};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -222,7 +222,7 @@ pub(super) async fn events(
         buffer.extend_from_slice(&piece?);
         while let Some(end) = buffer.iter().position(|byte| *byte == b'\n') {
             let line: Vec<u8> = buffer.drain(..=end).collect();
-            let event: Value = orch_lean::json::from_slice(&line)?;
+            let event: Value = serde_json::from_slice(&line)?;
             printer::data_line(&match (&parsed, format) {
                 (Some(template), _) => fill(template, &event)?,
                 (None, Some(_)) => event.to_string(),

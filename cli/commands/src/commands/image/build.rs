@@ -12,7 +12,6 @@ use orch_api::client::Client;
 use orch_api::routes;
 use orch_dockerfile::evaluate::remote_source;
 use orch_dockerfile::plan::CopySource;
-use orch_lean::Collect;
 use orch_spec::model::ByteSize;
 
 use super::super::build;
@@ -137,7 +136,7 @@ fn request(args: &ImageBuild, opened: &mut Opened) -> Result<BuildRequest> {
         request.extra_hosts.insert(name.to_owned(), address.trim_matches(['[', ']']).to_owned());
     }
     let ulimits = notation::ulimits(&args.ulimit)?.into_iter();
-    request.ulimits = ulimits.map(|(name, limit)| (name, (limit.soft, limit.hard))).collect_map();
+    request.ulimits = ulimits.map(|(name, limit)| (name, (limit.soft, limit.hard))).collect();
     if let Some(text) = &args.shm_size {
         let wrong = || Failure::usage(format!("--shm-size {text}: use a number of bytes, or one with k, m or g"));
         request.shm_size = bytes(text).ok_or_else(wrong)?;

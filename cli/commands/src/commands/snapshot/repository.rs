@@ -5,7 +5,6 @@ use std::io::IsTerminal;
 
 use anyhow::{Context, Result};
 use orch_api::snapshot::RepositoryAccess;
-use orch_lean::Collect;
 use orch_spec::snapshot::is_folder;
 
 use crate::args::RepositoryOptions;
@@ -37,7 +36,7 @@ pub(super) fn access(settings: &Settings, options: &RepositoryOptions, may_be_ne
         None => variable(PASSPHRASE_VARIABLE),
     };
     let mut credentials: BTreeMap<String, String> =
-        CREDENTIAL_VARIABLES.iter().filter_map(|name| Some(((*name).to_owned(), variable(name)?))).collect_map();
+        CREDENTIAL_VARIABLES.iter().filter_map(|name| Some(((*name).to_owned(), variable(name)?))).collect();
     let has_keys = |credentials: &BTreeMap<String, String>| {
         CREDENTIAL_VARIABLES[..2].iter().all(|name| credentials.contains_key(*name))
     };

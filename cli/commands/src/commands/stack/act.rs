@@ -8,7 +8,6 @@ use orch_api::client::Client;
 use orch_api::control::{ActRequest, Action, StackView};
 use orch_api::node::WaitQuery;
 use orch_api::routes;
-use orch_lean::Order;
 use orch_spec::assignment::TaskState;
 
 use super::follow::{Follow, follow};
@@ -185,7 +184,7 @@ pub(crate) async fn with_container(
     check_services(&view, &[service.to_owned()])?;
     let has = |t: &orch_api::control::TaskView| t.service == service && !t.one_off && !t.status.container.is_empty();
     let mut tasks: Vec<_> = view.tasks.into_iter().filter(has).collect();
-    tasks.order_by_key(|t| (!matches!(t.status.state, TaskState::Running | TaskState::Paused), t.slot));
+    tasks.sort_by_key(|t| (!matches!(t.status.state, TaskState::Running | TaskState::Paused), t.slot));
     Ok(tasks)
 }
 

@@ -6,7 +6,6 @@ use anyhow::Result;
 use orch_api::client::{Client, ClientError};
 use orch_api::control::{ApplyOptions, ApplyRequest, ApplyResponse, VolumeCreate};
 use orch_api::routes;
-use orch_lean::Collect;
 use orch_spec::model::{MountSource, StackSpec};
 
 use super::follow::{Follow, follow};
@@ -57,7 +56,7 @@ pub(crate) fn scales(texts: &[String]) -> Result<BTreeMap<String, u32>, Failure>
                 .and_then(|(service, number)| Some((service.to_owned(), number.parse().ok()?)))
                 .ok_or_else(|| Failure::usage(format!("--scale {text}: use SERVICE=NUMBER, for example web=3")))
         })
-        .try_collect_map()
+        .collect()
 }
 
 /// The request of `up`.

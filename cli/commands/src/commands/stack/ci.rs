@@ -8,7 +8,6 @@ use std::time::Duration;
 use anyhow::Result;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use orch_api::background;
 use orch_api::client::{Client, ClientError};
 use orch_api::control::{ApplyOptions, DownRequest};
 use orch_api::error::ErrorCode;
@@ -89,7 +88,7 @@ pub(crate) async fn run(settings: &Settings, args: Ci) -> Result<Exit> {
     }
     let mut signals = Signals::new()?;
     let renewal = RenewRequest { ttl_ms: TTL_MS, since: Some(response.index).filter(|index| *index > 0) };
-    let renewing = background::spawn(renew(client.clone(), stack.clone(), renewal.clone()));
+    let renewing = tokio::spawn(renew(client.clone(), stack.clone(), renewal.clone()));
     let (timeout, plan, since) =
         (args.wait_timeout.map(Duration::from_secs), Some(&response.plan), Some(response.index));
     let what = Follow { stack, services, desired: DesiredState::Ready, timeout, show_logs: true, plan, since };

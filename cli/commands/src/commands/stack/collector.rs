@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::task::Poll;
 use std::time::Duration;
 
-use orch_api::background;
 use orch_api::client::{Client, ClientError};
 use orch_api::error::{ErrorCode, chain};
 use orch_api::node::{FollowEnd, HOOK_STREAM, LogLine, LogQuery};
@@ -110,7 +109,7 @@ impl Collector {
         };
         self.sources.push(Source { name: name.clone(), lines, head: None, silent: false, ended: false });
         let finish = self.finish.subscribe();
-        background::spawn(async move {
+        tokio::spawn(async move {
             if let Err(e) = log.read(&sender, finish).await {
                 printer::message(&format!("warning: cannot read the log of {name}: {}", chain(&e)));
             }

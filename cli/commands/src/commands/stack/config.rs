@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result};
-use orch_lean::Collect;
 use orch_oci::Reference;
 use orch_spec::Variable;
 use orch_spec::load::Skip;
@@ -29,7 +28,7 @@ pub(crate) async fn with_digests(settings: &Settings, args: &Config) -> Result<E
         let reference = Reference::parse(&service.image).ok()?;
         reference.digest().is_none().then(|| (service.image.clone(), reference.canonical()))
     });
-    let tags: BTreeMap<String, String> = tags.collect_map();
+    let tags: BTreeMap<String, String> = tags.collect();
     let mut digests = BTreeMap::new();
     for state in outdated::states(&connect(settings)?, tags.keys().cloned().collect()).await? {
         if state.registry.is_empty() {

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use anyhow::Result;
-use orch_lean::Collect;
 use orch_spec::model::{DependencyCondition, StackSpec};
 use petgraph::graphmap::DiGraphMap;
 
@@ -64,7 +63,7 @@ fn dot(spec: &StackSpec) -> String {
 }
 
 fn mermaid(spec: &StackSpec) -> String {
-    let ids: BTreeMap<&str, usize> = spec.services.keys().enumerate().map(|(i, n)| (n.as_str(), i)).collect_map();
+    let ids: BTreeMap<&str, usize> = spec.services.keys().enumerate().map(|(i, n)| (n.as_str(), i)).collect();
     let mut text = String::from("graph LR\n");
     for (name, id) in &ids {
         let _ = writeln!(text, "  s{id}[\"{}\"]", name.replace('"', ""));

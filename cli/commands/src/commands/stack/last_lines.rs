@@ -4,7 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use orch_api::background;
 use orch_api::client::Client;
 use orch_api::control::TaskView;
 use orch_api::node::{FollowEnd, LogQuery};
@@ -186,7 +185,7 @@ fn read(client: Client, task: &TaskView) -> Reader {
     };
     let id = if task.status.container.is_empty() { &task.id } else { &task.status.container };
     let call = routes::CONTAINER_LOGS.with([id], &query).on_node(&task.node);
-    let reading = background::spawn(async move {
+    let reading = tokio::spawn(async move {
         let Ok(mut log) = client.send(call).await else { return };
         while let Ok(Some(line)) = log.next().await {
             kept.send_modify(|kept| {

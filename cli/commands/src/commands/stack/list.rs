@@ -8,7 +8,6 @@ use orch_api::error::ErrorCode;
 use orch_api::node::ContainerView;
 use orch_api::query::{ContainerListQuery, ImageListQuery};
 use orch_api::routes;
-use orch_lean::Collect;
 use orch_spec::assignment::{Health, TaskState};
 use serde::Serialize;
 
@@ -132,7 +131,7 @@ fn row(view: &StackView, task: &TaskView, containers: &[ContainerView]) -> PsRow
                 let ipv4 = text(e.ipv4.map(|a| a.to_string()));
                 (key.clone(), PsAddress { ipv4, ipv6: text(e.ipv6.map(|a| a.to_string())) })
             })
-            .collect_map(),
+            .collect(),
         restarts: status.restarts,
         error: if task.blocked.is_empty() { status.error.clone() } else { task.blocked.clone() },
         waiting_on: if status.note.is_empty() { waiting } else { status.note.clone() },
@@ -208,7 +207,7 @@ pub(crate) async fn ps(settings: &Settings, args: Ps) -> Result<Exit> {
         // Only the node of a container knows what its image exposes.
         let listed = crate::commands::docker::get(&client, "/containers/json").await.unwrap_or_default();
         let listed = listed.as_array().into_iter().flatten();
-        let listed: BTreeMap<_, _> = listed.filter_map(|it| Some((it["Id"].as_str()?, it))).collect_map();
+        let listed: BTreeMap<_, _> = listed.filter_map(|it| Some((it["Id"].as_str()?, it))).collect();
         for row in &mut rows {
             listed.get(row.id.as_str()).iter().for_each(|listed| row.docker.add_exposed_ports(&listed["Ports"]));
         }
@@ -224,7 +223,7 @@ pub(crate) async fn ps(settings: &Settings, args: Ps) -> Result<Exit> {
     if std::io::IsTerminal::is_terminal(&std::io::stdout()) {
         // People get what fits 80 columns, and see a container that keeps crashing.
         let restarts: std::collections::BTreeMap<&str, u32> =
-            view.tasks.iter().map(|it| (it.container_name.as_str(), it.status.restarts)).collect_map();
+            view.tasks.iter().map(|it| (it.container_name.as_str(), it.status.restarts)).collect();
         let cells = |r: &PsRow| {
             let count = restarts.get(r.name.as_str()).unwrap_or(&0);
             vec![r.name.clone(), r.image.clone(), r.docker.status.clone(), count.to_string(), r.docker.ports.clone()]

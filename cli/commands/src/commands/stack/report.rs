@@ -77,7 +77,7 @@ fn without_hook_arguments(line: &str) -> String {
             _ => {}
         }
     }
-    let mut value = orch_lean::json::from_str(line).unwrap_or_default();
+    let mut value = serde_json::from_str(line).unwrap_or_default();
     strip(&mut value);
     format!("{value}\n")
 }

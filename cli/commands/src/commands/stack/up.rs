@@ -11,7 +11,6 @@ use orch_api::control::{
 use orch_api::error::ErrorCode;
 use orch_api::node::{FollowEnd, LogQuery};
 use orch_api::routes;
-use orch_lean::{Collect, Order};
 use orch_spec::assignment::{DesiredTask, Health, TaskState};
 use orch_spec::model::DependencyCondition;
 use tokio::signal::unix::{SignalKind, signal};
@@ -302,7 +301,7 @@ pub(super) async fn follow_and_report(
             };
             failed.push((task.service.clone(), format!("container {} {why}", task.container_name)));
         }
-        failed.order_by(|one, other| one.0.cmp(&other.0));
+        failed.sort_by(|one, other| one.0.cmp(&other.0));
         failed.dedup_by(|one, other| one.0 == other.0);
         for (service, why) in &failed {
             crate::github::annotate(
@@ -347,7 +346,7 @@ async fn started_before(client: &Client, stack: &str) -> Result<BTreeMap<String,
         let running = matches!(task.status.state, TaskState::Running | TaskState::Paused);
         (task.status.container, (task.status.started_at, running))
     };
-    Ok(view.tasks.into_iter().map(run).collect_map())
+    Ok(view.tasks.into_iter().map(run).collect())
 }
 
 fn check(args: &Up) -> Result<(), Failure> {

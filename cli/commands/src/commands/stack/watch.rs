@@ -20,7 +20,6 @@ use orch_api::error::ErrorCode;
 use orch_api::node::ExecRequest;
 use orch_api::routes;
 use orch_api::stream::{Kind, read_frame};
-use orch_lean::Collect;
 use orch_spec::assignment::{DesiredTask, TaskState};
 use orch_spec::model::{HookSpec, WatchAction};
 use tokio::sync::mpsc;
@@ -161,7 +160,7 @@ impl<'a> Watcher<'a> {
                         loaded: self.loaded,
                         prune: self.prune,
                         rules: self.rules.clone(),
-                        containers: later.keys().map(|service| (service.clone(), self.containers_of(service))).collect_map(),
+                        containers: later.keys().map(|service| (service.clone(), self.containers_of(service))).collect(),
                     };
                     let work = std::mem::take(&mut later);
                     if self.settings.verbose {

@@ -53,7 +53,7 @@ pub(super) fn check_route(method: &Method, path: &str, body: &[u8], read_only: b
     if rule.is_some_and(|rule| rule.access == Access::Read) && !is(routes::RENEW_CLIENT.rule) {
         return Ok(());
     }
-    let starts_or_stops = orch_lean::json::from_slice::<ActRequest>(body)
+    let starts_or_stops = serde_json::from_slice::<ActRequest>(body)
         .is_ok_and(|request| matches!(request.action, Action::Start | Action::Stop | Action::Restart));
     let is_listed = CHANGES.into_iter().any(is) && (starts_or_stops || !is(routes::ACT_ON_STACK.rule));
     match (is_listed, read_only) {

@@ -50,7 +50,7 @@ impl Relay {
             let (head, body) = self.send(&Request::get(call.into_raw().uri).body(Bytes::new())?).await?.into_parts();
             let bytes = to_bytes(body, usize::MAX).await?;
             anyhow::ensure!(head.status != StatusCode::SERVICE_UNAVAILABLE, "unavailable");
-            Ok(head.status.is_success().then(|| orch_lean::json::from_slice(&bytes)).transpose()?)
+            Ok(head.status.is_success().then(|| serde_json::from_slice(&bytes)).transpose()?)
         };
         tokio::time::timeout(READ_TIMEOUT, reading).await?
     }

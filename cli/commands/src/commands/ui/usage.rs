@@ -8,7 +8,6 @@ use orch_api::control::TaskView;
 use orch_api::node::Stats;
 use orch_api::query::{DetailQuery, TaskQuery};
 use orch_api::routes;
-use orch_lean::Collect;
 use orch_spec::assignment::TaskState;
 use serde::Serialize;
 use tokio::sync::watch;
@@ -65,9 +64,9 @@ impl History {
             let time = jiff::Timestamp::now().as_millisecond().unsigned_abs();
             self.0.send_modify(|rounds| {
                 rounds.retain(|round| round.time + HISTORY_MS > time);
-                rounds.push_back(Round { time, tasks: read.iter().map(sample).collect_map() });
+                rounds.push_back(Round { time, tasks: read.iter().map(sample).collect() });
             });
-            before = read.into_iter().map(|(task, stats)| (task.id, stats)).collect_map();
+            before = read.into_iter().map(|(task, stats)| (task.id, stats)).collect();
             tokio::time::sleep(ROUND_PAUSE).await;
         }
     }

@@ -8,7 +8,6 @@ use orch_api::client::{Client, ClientError};
 use orch_api::error::ErrorCode;
 use orch_api::node::{PruneRequest, Pruned};
 use orch_api::routes;
-use orch_lean::Collect;
 
 use super::removal::{remove, remove_here};
 use crate::commands::prune::report;
@@ -60,8 +59,7 @@ pub(crate) async fn everywhere(client: &Client, request: &PruneRequest) -> Resul
         let pruned = client.send(routes::PRUNE.with([], request).on_node(&node.id)).await;
         pruned.map(|pruned| (pruned.removed.len(), pruned.reclaimed)).map_err(|error| error.to_string())
     }));
-    let mut removed: BTreeMap<&str, Removed> =
-        nodes.iter().map(|node| node.id.as_str()).zip(pruned.await).collect_map();
+    let mut removed: BTreeMap<&str, Removed> = nodes.iter().map(|node| node.id.as_str()).zip(pruned.await).collect();
     if request.all_volumes {
         prune_volumes_everywhere(client, &mut removed).await?;
     }
@@ -123,5 +121,5 @@ async fn volume_bytes(client: &Client, nodes: &BTreeMap<&str, Removed>) -> BTree
         let usage = client.send(routes::DISK_USE.with([], &()).on_node(node)).await.ok()?;
         Some((node.to_owned(), usage.volumes.0))
     }));
-    usage.await.into_iter().flatten().collect_map()
+    usage.await.into_iter().flatten().collect()
 }

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use orch_lean::Collect;
 use orch_spec::assignment::StandaloneOptions;
 use orch_spec::model::{
     BlkioConfig, ByteSize, DeviceRequest, DeviceSpec, Duration, ExposeSpec, HealthTest, Healthcheck, LoggingSpec,
@@ -92,7 +91,7 @@ pub(in crate::container) fn options(host: &HostConfig) -> Answer<StandaloneOptio
         cpuset_mems: Some(host.cpuset_mems.clone()).filter(|nodes| !nodes.is_empty()),
         volume_options: with_options
             .map(|mount| (mount.target.clone(), mount.volume_options.driver_config.options.clone()))
-            .collect_map(),
+            .collect(),
     })
 }
 
@@ -114,7 +113,7 @@ fn environment(env: &[String]) -> Answer<BTreeMap<String, Option<String>>> {
         Some((name, value)) => Ok((name.to_owned(), Some(value.to_owned()))),
         None => Ok((text.clone(), None)),
     };
-    env.iter().map(pair).try_collect_map()
+    env.iter().map(pair).collect()
 }
 
 /// Clients send names, and numbers as numbers.
@@ -266,11 +265,10 @@ fn logging(config: &request::LogConfig) -> Option<LoggingSpec> {
 }
 
 fn block_limits(host: &HostConfig) -> BlkioConfig {
-    let rates =
-        |limits: &[request::DeviceRate]| limits.iter().map(|limit| (limit.path.clone(), limit.rate)).collect_map();
+    let rates = |limits: &[request::DeviceRate]| limits.iter().map(|limit| (limit.path.clone(), limit.rate)).collect();
     BlkioConfig {
         weight: Some(host.blkio_weight).filter(|weight| *weight > 0),
-        weight_device: host.blkio_weight_device.iter().map(|limit| (limit.path.clone(), limit.weight)).collect_map(),
+        weight_device: host.blkio_weight_device.iter().map(|limit| (limit.path.clone(), limit.weight)).collect(),
         device_read_bps: rates(&host.blkio_device_read_bps),
         device_write_bps: rates(&host.blkio_device_write_bps),
         device_read_iops: rates(&host.blkio_device_read_iops),
@@ -294,11 +292,8 @@ fn limits(spec: &mut ServiceSpec, host: &HostConfig) {
     spec.oom_score_adj = Some(host.oom_score_adj).filter(|score| *score != 0);
     spec.cgroup_parent = Some(host.cgroup_parent.clone()).filter(|parent| !parent.is_empty());
     spec.blkio_config = Some(block_limits(host)).filter(|limits| *limits != BlkioConfig::default());
-    spec.ulimits = host
-        .ulimits
-        .iter()
-        .map(|limit| (limit.name.clone(), Ulimit { soft: limit.soft, hard: limit.hard }))
-        .collect_map();
+    spec.ulimits =
+        host.ulimits.iter().map(|limit| (limit.name.clone(), Ulimit { soft: limit.soft, hard: limit.hard })).collect();
     spec.sysctls = host.sysctls.clone();
     spec.devices = host
         .devices

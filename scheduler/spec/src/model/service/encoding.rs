@@ -1,7 +1,5 @@
-//! Reads a service through one function that is not generic. The derived reader is large, and the program would have a copy of it for each
-//! crate and each source of JSON.
+//! Reads a service from JSON through a `Value`: the large derived reader is compiled once, and the last of two equal keys counts.
 
-use orch_lean::json::Objects;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::Value;
@@ -24,17 +22,10 @@ impl<'de> Deserialize<'de> for ServiceSpec {
     }
 }
 
-#[inline(never)]
-fn from_json(value: &Value) -> Result<ServiceSpec, String> {
-    ServiceSpec::deserialize(Objects(value)).map_err(|error| {
-        let is_wrong = |(name, field): &(&String, &Value)| {
-            ServiceSpec::deserialize(Objects(&Value::from_iter([(name.as_str(), (*field).clone())]))).is_err()
-        };
-        match value.as_object().into_iter().flatten().find(is_wrong) {
-            Some((name, _)) => format!("{name}: {error}"),
-            None => error.to_string(),
-        }
-    })
+fn from_json(value: &Value) -> Result<ServiceSpec, serde_path_to_error::Error<serde_json::Error>> {
+    let mut track = serde_path_to_error::Track::new();
+    let service = ServiceSpec::deserialize(serde_path_to_error::Deserializer::new(value, &mut track));
+    service.map_err(|error| serde_path_to_error::Error::new(track.path(), error))
 }
 
 #[cfg(test)]

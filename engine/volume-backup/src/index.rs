@@ -1,0 +1,180 @@
+//! The index: in which pack each blob is.
+
+use std::collections::HashMap;
+
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+use crate::cipher::OVERHEAD_BYTES;
+use crate::error::Error;
+use crate::id::Id;
+use crate::json;
+use crate::storage::{Kind, Name};
+use crate::threads::for_each;
+use crate::vault::Vault;
+
+/// About 1.5 GB of memory, for 25 TB in large files or for as many small files.
+const MAX_BLOBS: usize = 25_000_000;
+
+/// The blobs at which an index file is closed. Its JSON then has about 2.5 MB.
+pub(crate) const FILE_BLOBS: usize = 20_000;
+
+/// The largest tree: a folder with about 1.5 million entries, or with 7 TB in its own files.
+pub(crate) const MAX_TREE_BYTES: usize = 512 << 20;
+
+/// restic's largest blob of data has 8 MiB. The rest is room for other writers, and for data that compression inflates.
+const MAX_DATA_BYTES: usize = 32 << 20;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum BlobKind {
+    Data,
+    Tree,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct IndexFile {
+    #[serde(deserialize_with = "json::nullable")]
+    pub(crate) packs: Vec<IndexedPack>,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct IndexedPack {
+    pub(crate) id: Id,
+    #[serde(deserialize_with = "json::nullable")]
+    pub(crate) blobs: Vec<IndexedBlob>,
+}
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct IndexedBlob {
+    pub(crate) id: Id,
+    #[serde(rename = "type")]
+    pub(crate) kind: BlobKind,
+    pub(crate) offset: u32,
+    /// With encryption.
+    pub(crate) length: u32,
+    /// Only for a compressed blob.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) uncompressed_length: Option<u32>,
+}
+
+impl IndexFile {
+    pub(crate) fn blobs(&self) -> usize {
+        self.packs.iter().map(|pack| pack.blobs.len()).sum()
+    }
+
+    /// Reads a file whose lengths are all within the limits.
+    pub(crate) fn read(vault: &Vault, id: Id) -> Result<Self, Error> {
+        let damaged = |reason| vault.storage.damaged(Name::File(Kind::Index, id), reason);
+        let file: Self = vault.read(Kind::Index, id)?.ok_or_else(|| damaged("it is missing"))?;
+        let is_valid = |blob: &IndexedBlob| {
+            let limit = if blob.kind == BlobKind::Tree { MAX_TREE_BYTES } else { MAX_DATA_BYTES };
+            (OVERHEAD_BYTES..=limit + OVERHEAD_BYTES).contains(&(blob.length as usize))
+                && blob.uncompressed_length.is_none_or(|length| length as usize <= limit)
+        };
+        if !file.packs.iter().flat_map(|pack| &pack.blobs).all(is_valid) {
+            return Err(damaged("it lists a blob that is too large or too small"));
+        }
+        Ok(file)
+    }
+}
+
+/// Where a blob is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Place {
+    /// A position in [`Index::packs`].
+    pub(crate) pack: u32,
+    pub(crate) offset: u32,
+    pub(crate) length: u32,
+    /// 0 without compression.
+    pub(crate) uncompressed_length: u32,
+}
+
+impl Place {
+    pub(crate) fn end(self) -> u64 {
+        u64::from(self.offset) + u64::from(self.length)
+    }
+
+    pub(crate) fn plain_length(self) -> u64 {
+        match self.uncompressed_length {
+            0 => u64::from(self.length) - OVERHEAD_BYTES as u64,
+            length => length.into(),
+        }
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Index {
+    /// The index files that it was read from.
+    pub(crate) files: Vec<Id>,
+    /// The packs that those name, and their sizes in the storage: 0 for a missing one.
+    pub(crate) packs: Vec<(Id, u64)>,
+    numbers: HashMap<Id, u32>,
+    /// For data, and for trees.
+    places: [HashMap<Id, Place>; 2],
+}
+
+impl Index {
+    pub(crate) fn load(vault: &Vault) -> Result<Self, Error> {
+        // A pack is written before its index file, so this order finds the packs of all listed files.
+        let files = vault.storage.list(Kind::Index)?;
+        let sizes = vault.storage.sizes(Kind::Pack)?;
+        let index = Mutex::new(Self::default());
+        for_each(&files, |&id| {
+            let file = IndexFile::read(vault, id)?;
+            let mut index = index.lock();
+            for pack in &file.packs {
+                index.add(pack, sizes.binary_search_by_key(&pack.id, |(id, _)| *id).map_or(0, |at| sizes[at].1));
+            }
+            if index.packs.len() + index.places.iter().map(HashMap::len).sum::<usize>() > MAX_BLOBS {
+                return Err(vault.storage.damaged(Kind::Index.folder(), format!("it has more than {MAX_BLOBS} blobs")));
+            }
+            Ok(())
+        })?;
+        Ok(Self { files, ..std::mem::take(&mut *index.lock()) })
+    }
+
+    pub(crate) fn add(&mut self, pack: &IndexedPack, size: u64) {
+        let number = *self.numbers.entry(pack.id).or_insert_with(|| {
+            self.packs.push((pack.id, size));
+            (self.packs.len() - 1) as u32
+        });
+        for &IndexedBlob { id, kind, offset, length, uncompressed_length } in &pack.blobs {
+            let place = Place { pack: number, offset, length, uncompressed_length: uncompressed_length.unwrap_or(0) };
+            // Of two copies, one that exists wins. Then the larger pack does, so that the choice is always the same.
+            let rank = |place: &Place| {
+                let (pack, size) = self.packs[place.pack as usize];
+                (place.end() <= size, size, pack)
+            };
+            let known = self.places[kind as usize].entry(id).or_insert(place);
+            if *known != place && rank(&place) > rank(known) {
+                *known = place;
+            }
+        }
+    }
+
+    pub(crate) fn number_of(&self, pack: Id) -> Option<u32> {
+        self.numbers.get(&pack).copied()
+    }
+
+    pub(crate) fn pack_of(&self, place: Place) -> Id {
+        self.packs[place.pack as usize].0
+    }
+
+    /// Whether the blob is listed, and its pack exists.
+    pub(crate) fn has(&self, kind: BlobKind, id: Id) -> bool {
+        self.places[kind as usize].get(&id).is_some_and(|place| place.end() <= self.packs[place.pack as usize].1)
+    }
+
+    /// The place of a blob that must exist.
+    pub(crate) fn find(&self, vault: &Vault, kind: BlobKind, id: Id) -> Result<Place, Error> {
+        let Some(&place) = self.places[kind as usize].get(&id) else {
+            return Err(vault.storage.damaged(Kind::Index.folder(), format!("no file in it lists the blob {id}")));
+        };
+        match self.packs[place.pack as usize] {
+            (_, size) if place.end() <= size => Ok(place),
+            (pack, 0) => Err(vault.storage.damaged(Name::File(Kind::Pack, pack), "it is missing or empty")),
+            (pack, _) => Err(vault.storage.damaged(Name::File(Kind::Pack, pack), "it is too short")),
+        }
+    }
+}

@@ -1,0 +1,180 @@
+//! Starts an agent, and is the handle that the rest of the process holds.
+
+mod image_source;
+
+use std::sync::Arc;
+
+use orch_api::control::NodeLink;
+use orch_api::exposition::Exposition;
+use orch_api::histogram::Histogram;
+use orch_api::image::NamedImage;
+use orch_api::plane::ControlPlane;
+use orch_engine::engine::{Engine, EngineConfig, EngineError};
+use orch_netd::dns::{Dns, DnsConfig};
+use orch_netd::{Netd, NetdConfig};
+use orch_registry::Registries;
+use orch_spec::assignment::NodeFacts;
+use parking_lot::Mutex;
+use tokio::sync::{Notify, watch};
+
+use crate::config::{AgentConfig, HOST_SHUTDOWN_TIMEOUT, LOCAL_GROUP};
+use crate::image::{disk_space, fetch};
+use crate::network::names;
+use crate::record::{RecordError, Records};
+use crate::shared::{Builds, Images, Networking, Shared};
+use crate::{boot, build, chain, facts, journal, metrics, observe, reconcile, removed_logs, routes};
+
+/// The agent could not be started.
+#[derive(Debug, thiserror::Error)]
+pub enum AgentError {
+    /// The engine could not be opened.
+    #[error("open the engine")]
+    Engine(#[source] Box<EngineError>),
+    /// Existing networks could not be adopted.
+    #[error("adopt the existing networks")]
+    Netd(#[source] Box<orch_netd::NetdError>),
+    /// The name server could not start.
+    #[error("start the embedded name server")]
+    Dns(#[source] orch_netd::dns::StartError),
+    /// The records of the previous agent could not be read.
+    #[error("read the agent's records")]
+    Records(#[from] RecordError),
+}
+
+/// A running agent. Dropping it stops nothing: containers, networks and shims keep running.
+#[derive(Clone)]
+pub struct Agent {
+    shared: Arc<Shared>,
+    host_has_booted: bool,
+}
+
+impl Agent {
+    /// Opens engine and networks, adopts running containers, and starts the reconcile loop. Blocks until everything is adopted.
+    ///
+    /// # Errors
+    /// When another agent uses the data directory, or the host lacks a required feature.
+    pub fn start(config: AgentConfig, link: NodeLink, control: Arc<dyn ControlPlane>) -> Result<Self, AgentError> {
+        let engine = Engine::open(EngineConfig {
+            data_dir: config.data_dir.join("engine"),
+            run_dir: config.run_dir.join("engine"),
+            instance: config.instance.clone(),
+            shim_command: config.shim_command.clone(),
+            resident_groups: vec![LOCAL_GROUP.to_owned()],
+            cdi_folders: config.cdi_folders.clone(),
+            storage: config.storage,
+        })
+        .map_err(|e| AgentError::Engine(Box::new(e)))?;
+        let instance = if config.instance.is_empty() { "orch".to_owned() } else { config.instance.clone() };
+        let networks = NetdConfig { instance, run_dir: config.run_dir.join("netd") };
+        let netd = match config.relay.clone() {
+            Some(relay) => Netd::open_rootless(networks, relay),
+            None => Netd::open(networks),
+        };
+        let netd = Arc::new(netd.map_err(|e| AgentError::Netd(Box::new(e)))?);
+        let dns = Arc::new(Dns::start(DnsConfig::default()).map_err(AgentError::Dns)?);
+        let records = Records::open(&config.data_dir.join("agent"))?;
+        let network = Networking::new(netd.cluster().underlay);
+        let mut state = observe::adopt(&engine, &netd, &records);
+        let host_has_booted = boot::is_first_start(&config.data_dir.join("agent"));
+        if host_has_booted {
+            boot::start_locals(&mut state, &records);
+        }
+        let registries = orch_registry::Options { file: Some(config.registries.clone()), ..Default::default() };
+        let containers = engine.list();
+        let shared = Arc::new(Shared {
+            journal: journal::Journal::new(containers.iter().map(|info| &*info.config)),
+            config,
+            engine,
+            netd,
+            dns,
+            control,
+            records,
+            removed_logs: removed_logs::RemovedLogs::default(),
+            log_drivers: orch_logging::LogDrivers::default(),
+            state: Mutex::new(state),
+            observing: Mutex::default(),
+            observing_volumes: Mutex::default(),
+            network,
+            images: Images::new(Registries::open(registries)),
+            builds: Builds::default(),
+            plan_times: Histogram::default(),
+            layer_sizes: Arc::default(),
+            dirty: Notify::new(),
+            version: watch::Sender::new(0),
+        });
+        names::attach_all(&shared);
+        crate::copies::refresh_all(&shared);
+        crate::log_driver::adopt(&shared, &containers);
+        reconcile::spawn(&shared, link);
+        tokio::spawn(disk_space::watch(shared.clone()));
+        build::clean(&shared);
+        Ok(Self { shared, host_has_booted })
+    }
+
+    /// Whether this is the first agent since the host booted; see [`boot`].
+    pub fn host_has_booted(&self) -> bool {
+        self.host_has_booted
+    }
+
+    /// The node's part of the API.
+    pub fn routes(&self) -> axum::Router {
+        routes::routes(self.shared.clone())
+    }
+
+    /// The images that references name on this node, and since when.
+    pub fn named_images(&self, references: &[String]) -> std::collections::BTreeMap<String, Option<NamedImage>> {
+        fetch::named(&self.shared, references)
+    }
+
+    /// The facts that this node reports about itself.
+    pub fn facts(&self) -> NodeFacts {
+        facts(&self.shared)
+    }
+
+    /// Its engine.
+    pub fn engine(&self) -> &Engine {
+        &self.shared.engine
+    }
+
+    /// Writes the metrics of this node and its containers. Blocks.
+    pub fn write_metrics(&self, out: &mut Exposition) {
+        metrics::write(&self.shared, out);
+    }
+
+    /// Whether nothing runs, nothing is assigned and no operation is in progress.
+    pub fn is_idle(&self) -> bool {
+        self.shared.lock().is_idle()
+    }
+
+    /// Its log drivers, which outlive removed containers.
+    pub fn log_drivers(&self) -> &orch_logging::LogDrivers {
+        &self.shared.log_drivers
+    }
+
+    /// Stops all containers because the host shuts down; desired states stay, so they start again with the host. Blocks until the
+    /// containers have stopped, which is bounded by their grace periods and by [`HOST_SHUTDOWN_TIMEOUT`].
+    pub fn stop_for_host_shutdown(&self) {
+        self.shared.lock().host_is_shutting_down = true;
+        self.shared.engine.stop_for_host_shutdown(HOST_SHUTDOWN_TIMEOUT);
+    }
+
+    /// Completes the removals of `run --rm` whose clients have returned.
+    pub async fn finish_removals(&self) {
+        routes::auto_removal::finish(&self.shared).await;
+    }
+
+    /// Releases what is only kept for the next container: idle shims, the default network, firewall rules.
+    pub fn release(&self) {
+        // Before its first assignment, it cannot tell whether the node answers for containers of others.
+        let is_assigned = self.shared.lock().assigned;
+        if !is_assigned || !self.is_idle() {
+            return;
+        }
+        self.shared.engine.retire();
+        orch_ingress::Proxy::dismiss(&self.shared.config.ingress_dir());
+        if let Err(e) = self.shared.netd.teardown() {
+            tracing::warn!(error = chain(&e), "failed to remove the networks");
+        }
+        self.shared.engine.wait_for_trash();
+    }
+}

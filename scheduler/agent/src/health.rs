@@ -1,0 +1,213 @@
+//! Health checks: one async task per container that has a health probe.
+//!
+//! The rules are Docker's: a probe every `interval` (or `start_interval` within the start period), `timeout` for each, `retries` failures
+//! in a row make the container unhealthy, failures within the start period do not count, one success makes it healthy. A probe that exceeds
+//! its timeout is killed with all its children.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use orch_engine::config::{ContainerId, ProcessConfig};
+use orch_engine::image::Healthcheck;
+use orch_spec::assignment::{Health, TaskId};
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
+
+use crate::Shared;
+use crate::journal::now_ns;
+use crate::task::{KnownHealth, ProbeResult};
+
+/// Docker's defaults.
+const DEFAULT_PROBE_INTERVAL: Duration = Duration::from_secs(30);
+const DEFAULT_PROBE_TIMEOUT: Duration = Duration::from_secs(30);
+const DEFAULT_START_INTERVAL: Duration = Duration::from_secs(5);
+const DEFAULT_PROBE_RETRIES: u64 = 3;
+/// Docker's number of probes that `inspect` shows.
+const MAX_LOGGED_PROBES: usize = 5;
+/// Concurrent probes on this node: hundreds that are due together must not starve the containers that they probe.
+pub const MAX_CONCURRENT_PROBES: usize = 8;
+
+/// A health probe with defaults applied.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Probe {
+    command: Vec<String>,
+    interval: Duration,
+    timeout: Duration,
+    start_period: Duration,
+    start_interval: Duration,
+    retries: u64,
+}
+
+impl Probe {
+    /// The probe of a health check; `None` if it has no command.
+    pub fn new(check: &Healthcheck) -> Option<Self> {
+        let (kind, rest) = check.test.split_first()?;
+        let command = match kind.as_str() {
+            "CMD" => rest.to_vec(),
+            "CMD-SHELL" => ["/bin/sh", "-c"].into_iter().map(str::to_owned).chain(rest.iter().cloned()).collect(),
+            _ => return None,
+        };
+        let or = |nanos: u64, default: Duration| if nanos == 0 { default } else { Duration::from_nanos(nanos) };
+        let start_period = Duration::from_nanos(check.start_period);
+        let interval = or(check.interval, DEFAULT_PROBE_INTERVAL);
+        Some(Self {
+            command,
+            interval,
+            timeout: or(check.timeout, DEFAULT_PROBE_TIMEOUT),
+            start_period,
+            start_interval: or(check.start_interval, DEFAULT_START_INTERVAL),
+            retries: if check.retries == 0 { DEFAULT_PROBE_RETRIES } else { check.retries },
+        })
+    }
+}
+
+/// The health of a container so far.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Course {
+    /// The health to report.
+    pub health: Health,
+    /// Failures in a row that count.
+    pub failures: u64,
+}
+
+impl Course {
+    /// The state before the first probe.
+    pub const START: Self = Self { health: Health::Starting, failures: 0 };
+
+    /// The state after another probe. Pure.
+    pub fn step(self, success: bool, within_start_period: bool, retries: u64) -> Self {
+        if success {
+            return Self { health: Health::Healthy, failures: 0 };
+        }
+        // Docker's rule: the start period ends with the first success.
+        if within_start_period && self.health == Health::Starting {
+            return self;
+        }
+        let failures = self.failures + 1;
+        let health = if failures >= retries { Health::Unhealthy } else { self.health };
+        Self { health, failures }
+    }
+}
+
+/// One run of a container that has a health check.
+#[derive(Debug, Clone)]
+pub struct Run {
+    /// Its task.
+    pub task: TaskId,
+    /// The container.
+    pub container: ContainerId,
+    /// Start time, in milliseconds since the epoch.
+    pub started_at: Option<u64>,
+    /// Time since the start.
+    pub age: Duration,
+    /// The health that was known when the checks started, for example from the previous agent.
+    pub known: Health,
+}
+
+/// Probes a container until it exits or the task is aborted.
+pub async fn watch(shared: Arc<Shared>, probes: Arc<Semaphore>, run: Run, probe: Probe) {
+    let container = &run.container;
+    let started = Instant::now().checked_sub(run.age).unwrap_or_else(Instant::now);
+    let mut course = Course { health: run.known, failures: 0 };
+    // An adopted container is probed at once, since its known health is old.
+    let mut first = run.age > probe.interval || run.known != Health::Starting;
+    loop {
+        let starting = course.health == Health::Starting && started.elapsed() < probe.start_period;
+        if !first {
+            tokio::time::sleep(if starting { probe.start_interval.min(probe.interval) } else { probe.interval }).await;
+        }
+        first = false;
+        let Ok(_turn) = probes.acquire().await else { return };
+        if !shared.lock().runs(container) {
+            return;
+        }
+        let within = started.elapsed() < probe.start_period;
+        // A paused container cannot answer, and in a cluster it would be restarted for that.
+        let is_paused =
+            || shared.engine.inspect(container).is_ok_and(|it| it.state.phase == orch_engine::container::Phase::Paused);
+        if is_paused() {
+            continue;
+        }
+        let pauses = shared.engine.pauses(container);
+        let result = run_probe(&shared, container, &probe).await;
+        if !result.success() && (is_paused() || shared.engine.pauses(container) != pauses) {
+            continue;
+        }
+        course = course.step(result.success(), within, probe.retries);
+        if !report(&shared, &run, course, result).await {
+            return;
+        }
+    }
+}
+
+/// Stores the result of a probe and wakes the reconcile loop; `false` if the container is gone.
+pub(crate) async fn report(shared: &Arc<Shared>, run: &Run, course: Course, result: ProbeResult) -> bool {
+    let Some(has_changed) = store(shared, run, course, result) else { return false };
+    shared.touch();
+    if has_changed {
+        shared.journal.record_health(&run.container, course.health);
+        let (shared, task) = (shared.clone(), run.task.clone());
+        // A failed write is logged; probing continues.
+        let _ = tokio::task::spawn_blocking(move || shared.save_task(&task)).await;
+    }
+    true
+}
+
+/// Stores the result of a probe in the state. Returns whether the record has changed; `None` if the container is gone.
+fn store(shared: &Shared, run: &Run, course: Course, result: ProbeResult) -> Option<bool> {
+    let mut state = shared.lock();
+    let seen = state.observed.tasks.get_mut(&run.task)?;
+    if seen.container.as_ref().is_none_or(|c| c.id != run.container) {
+        return None;
+    }
+    seen.health = course.health;
+    seen.health_failures = if result.success() { 0 } else { seen.health_failures + 1 };
+    if seen.health_log.len() == MAX_LOGGED_PROBES {
+        seen.health_log.pop_front();
+    }
+    seen.health_log.push_back(result);
+    let known = (course.health != Health::Starting)
+        .then_some(KnownHealth { health: course.health, started_at: run.started_at });
+    let has_changed = seen.record.health != known;
+    seen.record.health = known;
+    seen.record.was_healthy |= course.health == Health::Healthy;
+    Some(has_changed)
+}
+
+/// Runs one probe.
+async fn run_probe(shared: &Arc<Shared>, container: &ContainerId, probe: &Probe) -> ProbeResult {
+    let start = now_ns();
+    let process = ProcessConfig { args: probe.command.clone(), ..ProcessConfig::default() };
+    let (engine, container, timeout) = (shared.engine.clone(), container.clone(), probe.timeout);
+    let result = tokio::task::spawn_blocking(move || crate::probe::run(&engine, &container, process, timeout)).await;
+    let (exit_code, output) = match result {
+        Ok(Ok(outcome)) => outcome,
+        Ok(Err(e)) => (None, crate::chain(&e)),
+        Err(_) => (None, "failed to run the health probe".to_owned()),
+    };
+    ProbeResult { start, end: now_ns(), exit_code, output }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn consecutive_failures_mean_unhealthy_and_one_success_healthy() {
+        let mut course = Course::START;
+        course = course.step(false, false, 2);
+        assert_eq!(course.health, Health::Starting);
+        course = course.step(false, false, 2);
+        assert_eq!(course.health, Health::Unhealthy);
+        course = course.step(true, false, 2);
+        assert_eq!(course, Course { health: Health::Healthy, failures: 0 });
+    }
+
+    #[test]
+    fn failures_in_the_start_period_count_only_after_a_success() {
+        let course = Course::START.step(false, true, 1);
+        assert_eq!(course, Course::START);
+        let course = course.step(true, true, 1).step(false, true, 1);
+        assert_eq!(course.health, Health::Unhealthy);
+    }
+}

@@ -1,0 +1,389 @@
+//! Configures netd for a cluster: tunnels to the containers of other nodes, load-balanced services, ports published on every node.
+//!
+//! [`lower`] is pure. [`apply`] blocks briefly; afterwards the node reports the version that is in effect. The control plane stops a task
+//! only after every node has removed it from load balancing.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+use orch_netd::{
+    Backend, DesiredCluster, Mesh, MeshBackend, MeshPort, NetworkId, Overlay, Protocol, RemoteEndpoint, Service,
+    Underlay,
+};
+use orch_spec::assignment::{Assignment, MeshPortAssignment, NodeId, OverlayAssignment, ServiceAssignment};
+
+use super::{encryption, underlay};
+use crate::{Shared, chain};
+
+/// Longest pause after applying, during which changes are collected.
+const MAX_APPLY_PAUSE: Duration = Duration::from_millis(100);
+/// Pause after applying, as a multiple of its duration. While many tasks start, each changes the configuration of every sandbox, and
+/// applying every change separately would take longer than starting the tasks.
+const APPLY_PAUSE_FACTOR: u32 = 3;
+/// First pause after a failure, doubled with each further one.
+const FIRST_APPLY_RETRY_DELAY: Duration = Duration::from_millis(250);
+/// Longest pause after a failure.
+const MAX_APPLY_RETRY_DELAY: Duration = Duration::from_secs(8);
+/// How long networks wait for this host's address, before containers fail for lack of them: a host that boots may get its address late, and
+/// the node needs some seconds to notice a new one.
+const ADDRESS_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Whether networks between nodes cannot be created yet, because this host lacks the address at which other nodes reach it.
+pub(crate) fn waits_for_address(shared: &Shared) -> bool {
+    let address = shared.netd.cluster().underlay.map(|underlay| underlay.local());
+    let mut since = shared.network.applying.address_missing_since.lock();
+    if address.is_none_or(|address| shared.netd.underlay_mtu(address).is_ok()) {
+        *since = None;
+        return false;
+    }
+    since.get_or_insert_with(Instant::now).elapsed() < ADDRESS_TIMEOUT
+}
+
+/// Translates the cluster part of an assignment for netd; empty on a single host. `address` is this node's present one: after a change, the
+/// assignment still has the former one. `software_checksums` is the address of a network card that computes wrong checksums inside tunnels.
+pub(crate) fn lower(
+    assignment: &Assignment,
+    own: &NodeId,
+    address: Option<IpAddr>,
+    software_checksums: Option<IpAddr>,
+) -> DesiredCluster {
+    let overlays: Vec<(NetworkId, &OverlayAssignment)> = assignment
+        .networks
+        .iter()
+        .filter_map(|network| Some((NetworkId(network.name.0.clone()), network.overlay.as_ref()?)))
+        .collect();
+    let underlay = underlay(assignment, &overlays, address, software_checksums);
+    if underlay.is_none() && assignment.services.is_empty() {
+        return DesiredCluster::default();
+    }
+    let nodes = addresses(assignment, &overlays);
+    let peers: BTreeSet<IpAddr> = nodes.iter().filter(|(node, _)| **node != own).map(|(_, address)| *address).collect();
+    let remote = |container: &orch_spec::assignment::Backend| match container.address {
+        IpAddr::V4(address) if container.node != *own => Some((address, *nodes.get(&container.node)?)),
+        _ => None,
+    };
+    DesiredCluster {
+        version: assignment.endpoints_version,
+        underlay,
+        peers: peers.into_iter().collect(),
+        encryption: None,
+        overlays: overlays.iter().map(|(network, overlay)| lower_overlay(network, overlay)).collect(),
+        services: assignment.services.iter().flat_map(lower_service).collect(),
+        // Without an address of its own, this node has no tunnels and publishes no ports for other nodes.
+        mesh: underlay.and(assignment.mesh.as_ref()).map(|mesh| Mesh {
+            vni: mesh.vni,
+            containers: assignment.ingress.iter().flat_map(|it| &it.containers).filter_map(remote).collect(),
+            ports: assignment.mesh_ports.iter().filter_map(|port| lower_port(port, own, &nodes)).collect(),
+        }),
+    }
+}
+
+/// The address of this host from which packets to another address leave. Nothing is sent.
+pub(crate) fn source_towards(address: IpAddr) -> Option<IpAddr> {
+    let any: IpAddr = if address.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((any, 0)).ok()?;
+    // The port of the discard service: connect(2) needs one.
+    socket.connect((address, 9)).ok()?;
+    Some(socket.local_addr().ok()?.ip())
+}
+
+/// The address and port at which other nodes reach this one.
+fn underlay(
+    assignment: &Assignment,
+    overlays: &[(NetworkId, &OverlayAssignment)],
+    present: Option<IpAddr>,
+    software_checksums: Option<IpAddr>,
+) -> Option<Underlay> {
+    let meshed = assignment.mesh.as_ref().and_then(|mesh| Some((mesh.own.as_ref()?.underlay, mesh.udp_port)));
+    let (assigned, port) =
+        meshed.or_else(|| overlays.iter().find_map(|(_, overlay)| Some((overlay.underlay?, overlay.udp_port))))?;
+    let address = present.unwrap_or(assigned);
+    Some(Underlay { address, port, own_checksums: software_checksums == Some(address), translated: None })
+}
+
+/// Addresses of all nodes in the assignment.
+fn addresses<'a>(
+    assignment: &'a Assignment,
+    overlays: &[(NetworkId, &'a OverlayAssignment)],
+) -> BTreeMap<&'a NodeId, IpAddr> {
+    let meshed = assignment.mesh.iter().flat_map(|mesh| mesh.own.iter().chain(&mesh.peers));
+    let meshed = meshed.map(|peer| (&peer.node, peer.underlay));
+    let members = overlays.iter().flat_map(|(_, overlay)| &overlay.peers).map(|peer| (&peer.node, peer.underlay));
+    members.chain(meshed).collect()
+}
+
+fn lower_overlay(network: &NetworkId, overlay: &OverlayAssignment) -> Overlay {
+    let nodes: BTreeMap<&NodeId, IpAddr> = overlay.peers.iter().map(|peer| (&peer.node, peer.underlay)).collect();
+    let remote = overlay.endpoints.iter().filter_map(|endpoint| {
+        let (ipv4, ipv6) = match endpoint.ip {
+            IpAddr::V4(v4) => (Some(v4), None),
+            IpAddr::V6(v6) => (None, Some(v6)),
+        };
+        // The control plane sends valid MAC addresses. Without one, netd derives it from the IP address.
+        let mac = endpoint.mac.parse().ok();
+        Some(RemoteEndpoint { ipv4, ipv6, mac, node: *nodes.get(&endpoint.node)? })
+    });
+    Overlay { network: network.clone(), vni: overlay.vni, underlay_mtu: overlay.underlay_mtu, remote: remote.collect() }
+}
+
+/// One entry per virtual address of a service. Services with `endpoint_mode: dnsrr` have none.
+fn lower_service(service: &ServiceAssignment) -> impl Iterator<Item = Service> {
+    service.vips.iter().map(|vip| Service {
+        vip: *vip,
+        networks: vec![NetworkId(service.network.0.clone())],
+        backends: service
+            .backends
+            .iter()
+            .filter(|backend| backend.address.is_ipv4() == vip.is_ipv4())
+            .map(|backend| Backend { address: backend.address, weight: u16::from(backend.ready) })
+            .collect(),
+    })
+}
+
+fn lower_port(port: &MeshPortAssignment, own: &NodeId, nodes: &BTreeMap<&NodeId, IpAddr>) -> Option<MeshPort> {
+    let protocol = match port.protocol.as_str() {
+        "tcp" => Protocol::Tcp,
+        "udp" => Protocol::Udp,
+        "sctp" => Protocol::Sctp,
+        _ => return None,
+    };
+    let backends = port.backends.iter().filter_map(|backend| {
+        let IpAddr::V4(address) = backend.address else { return None };
+        let node = match backend.node == *own {
+            true => None,
+            false => Some(*nodes.get(&backend.node)?),
+        };
+        Some(MeshBackend { address, target: port.target, weight: u16::from(backend.ready), node })
+    });
+    Some(MeshPort {
+        protocol,
+        host_ip: port.host_ip.filter(|address| !address.is_unspecified()),
+        port: port.published,
+        backends: backends.collect(),
+    })
+}
+
+/// Whether there is a cluster configuration to apply or to remove.
+pub(crate) fn is_affected(shared: &Shared, assignment: &Assignment) -> bool {
+    assignment.endpoints_version > 0
+        || assignment.mesh.is_some()
+        || assignment.networks.iter().any(|network| network.overlay.is_some())
+        || shared.netd.is_clustered()
+}
+
+/// Handles a new assignment. netd must know an overlay network before the network is created, because its MTU depends on the underlay: if
+/// there is a new one, this returns after applying. Other changes are applied soon, several at a time.
+pub(crate) async fn update(shared: &Arc<Shared>, assignment: &Assignment) {
+    let is_known = |(network, mtu): &(NetworkId, u32)| {
+        let known = shared.network.applying.overlays.lock();
+        known.iter().any(|(other, known)| other == network && known == mtu)
+    };
+    if overlay_networks(assignment).iter().all(is_known) {
+        shared.network.applying.changed.notify_one();
+    } else {
+        apply_on_thread(shared).await;
+    }
+}
+
+/// The overlay networks of an assignment, with the MTU of their underlay.
+fn overlay_networks(assignment: &Assignment) -> Vec<(NetworkId, u32)> {
+    let networks = assignment.networks.iter();
+    networks.filter_map(|n| Some((NetworkId(n.name.0.clone()), n.overlay.as_ref()?.underlay_mtu))).collect()
+}
+
+/// Background task: applies changes of the cluster configuration.
+pub(crate) async fn apply_changes(shared: Arc<Shared>) {
+    let mut retry_delay = None;
+    loop {
+        tokio::select! {
+            () = shared.network.applying.changed.notified() => {}
+            () = tokio::time::sleep(retry_delay.unwrap_or_default()), if retry_delay.is_some() => {}
+        }
+        let began = Instant::now();
+        retry_delay = match apply_on_thread(&shared).await {
+            true => None,
+            false => Some(retry_delay.map_or(FIRST_APPLY_RETRY_DELAY, |delay| MAX_APPLY_RETRY_DELAY.min(2 * delay))),
+        };
+        shared.touch();
+        tokio::time::sleep((began.elapsed() * APPLY_PAUSE_FACTOR).min(MAX_APPLY_PAUSE)).await;
+    }
+}
+
+async fn apply_on_thread(shared: &Arc<Shared>) -> bool {
+    let inner = shared.clone();
+    tokio::task::spawn_blocking(move || apply(&inner)).await.unwrap_or_else(|e| {
+        tracing::error!(error = %e, "applying the cluster network configuration panicked");
+        false
+    })
+}
+
+/// Makes netd's cluster configuration match the assignment. Does nothing if it matches already, unless the last attempt was incomplete.
+/// Returns whether the configuration is in effect.
+pub(crate) fn apply(shared: &Arc<Shared>) -> bool {
+    let mut complete = shared.network.applying.complete.lock();
+    let (assignment, assigned) = {
+        let state = shared.lock();
+        (state.assignment.clone(), state.assigned)
+    };
+    if !assigned || !is_affected(shared, &assignment) {
+        return true;
+    }
+    let (own, address) = (&shared.config.node, shared.config.address);
+    let mut desired = lower(&assignment, own, address, underlay::software_checksums(shared));
+    if let Some(underlay) = desired.underlay.as_mut().filter(|_| shared.config.translated.load(Relaxed)) {
+        underlay.translated = source_towards(underlay.address);
+    }
+    let encrypting = encryption::add(shared, &assignment, &mut desired);
+    let done = *complete == Some(desired.version) && shared.netd.is_wanted(&desired);
+    let applied = (!done).then(|| shared.netd.apply_cluster(&desired));
+    if !matches!(applied, Some(Err(_))) {
+        encryption::note_applied(shared, encrypting);
+    }
+    if let Some(applied) = applied {
+        *complete = None;
+        match applied {
+            Ok(report) => {
+                note_refused(shared, report.refused.iter().map(|error| chain(error)).collect());
+                shared.network.applying.log(report.failed.iter().map(|error| chain(error)).collect());
+                if !report.done.is_empty() {
+                    tracing::debug!(
+                        version = report.version,
+                        changes = report.done.len(),
+                        "applied the cluster network configuration"
+                    );
+                }
+                if !report.is_applied() {
+                    return false;
+                }
+                if report.refused.is_empty() {
+                    *complete = Some(desired.version);
+                }
+            }
+            Err(e) => {
+                shared.network.applying.log(vec![chain(&e)]);
+                return false;
+            }
+        }
+    }
+    *shared.network.applying.overlays.lock() = overlay_networks(&assignment);
+    shared.lock().endpoints_applied = assignment.endpoints_version;
+    true
+}
+
+/// Records the ports that are in use, and logs each once while it lasts.
+fn note_refused(shared: &Shared, refused: Vec<String>) {
+    let former = std::mem::replace(&mut *shared.network.applying.refused.lock(), refused.clone());
+    if former == refused {
+        return;
+    }
+    for error in refused.iter().filter(|error| !former.contains(error)) {
+        tracing::warn!(error, "failed to publish a port on this node");
+    }
+    shared.touch();
+}
+
+#[cfg(test)]
+mod tests {
+    use orch_spec::assignment::{MeshAssignment, MeshPeer, NetworkAssignment, NetworkName, OverlayPeer};
+    use orch_spec::model::EndpointMode;
+
+    use super::*;
+
+    fn ip(text: &str) -> IpAddr {
+        text.parse().unwrap()
+    }
+
+    fn peer(node: &str, number: u16) -> MeshPeer {
+        let underlay = ip(&format!("192.0.2.{number}"));
+        MeshPeer { node: node.into(), underlay, number, address: [198, 19, 0, number as u8].into() }
+    }
+
+    fn network(overlay: Option<OverlayAssignment>) -> NetworkAssignment {
+        NetworkAssignment {
+            name: "shop_default".into(),
+            stack: "shop".into(),
+            key: "default".into(),
+            subnet4: Some("10.1.0.0/24".into()),
+            gateway4: Some([10, 1, 0, 1].into()),
+            icc: true,
+            overlay,
+            ..NetworkAssignment::default()
+        }
+    }
+
+    fn backend(address: &str, node: &str, ready: bool) -> orch_spec::assignment::Backend {
+        orch_spec::assignment::Backend { address: ip(address), node: node.into(), ready }
+    }
+
+    #[test]
+    fn single_host_has_no_cluster_configuration() {
+        let alone = Assignment { version: 7, networks: vec![network(None)], ..Assignment::default() };
+        assert_eq!(lower(&alone, &"a".into(), Some(ip("192.0.2.1")), None), DesiredCluster::default());
+    }
+
+    #[test]
+    fn unready_backends_get_no_traffic_on_a_cluster_node() {
+        let overlay = OverlayAssignment {
+            vni: 70_001,
+            udp_port: 14_789,
+            underlay: Some(ip("192.0.2.1")),
+            underlay_mtu: 1400,
+            peers: vec![OverlayPeer { node: "b".into(), underlay: ip("192.0.2.2") }],
+            endpoints: vec![orch_spec::assignment::RemoteEndpoint {
+                ip: ip("10.1.0.3"),
+                mac: "02:42:0a:01:00:03".into(),
+                node: "b".into(),
+            }],
+        };
+        let backends = vec![backend("10.1.0.2", "a", true), backend("10.1.0.3", "b", false)];
+        let assignment = Assignment {
+            version: 9,
+            endpoints_version: 8,
+            networks: vec![network(Some(overlay))],
+            services: vec![ServiceAssignment {
+                network: NetworkName("shop_default".into()),
+                stack: "shop".into(),
+                service: "web".into(),
+                endpoint_mode: EndpointMode::Vip,
+                vips: vec![ip("10.1.0.9"), ip("fd00::9")],
+                backends: backends.clone(),
+            }],
+            mesh_ports: vec![MeshPortAssignment {
+                stack: "shop".into(),
+                service: "web".into(),
+                host_ip: None,
+                published: 8080,
+                target: 80,
+                protocol: "tcp".into(),
+                backends,
+            }],
+            mesh: Some(MeshAssignment {
+                vni: 70_000,
+                udp_port: 14_789,
+                own: Some(peer("a", 1)),
+                peers: vec![peer("b", 2), peer("c", 3)],
+            }),
+            ..Assignment::default()
+        };
+        let moved = lower(&assignment, &"a".into(), Some(ip("192.0.2.22")), None);
+        assert_eq!(moved.underlay.map(|underlay| underlay.address), Some(ip("192.0.2.22")), "the host has moved");
+        let lowered = lower(&assignment, &"a".into(), None, None);
+        assert_eq!(lowered.version, 8);
+        assert_eq!(
+            lowered.underlay,
+            Some(Underlay { address: ip("192.0.2.1"), port: 14_789, own_checksums: false, translated: None })
+        );
+        assert_eq!(lowered.peers, [ip("192.0.2.2"), ip("192.0.2.3")]);
+        assert_eq!(lowered.overlays[0].remote[0].node, ip("192.0.2.2"));
+        assert_eq!(lowered.overlays[0].underlay_mtu, 1400);
+        let weights: Vec<(String, u16)> =
+            lowered.services[0].backends.iter().map(|b| (b.address.to_string(), b.weight)).collect();
+        assert_eq!(weights, [("10.1.0.2".to_owned(), 1), ("10.1.0.3".to_owned(), 0)]);
+        assert_eq!(lowered.services[1].backends, [], "backends without an IPv6 address are left out");
+        let nodes: Vec<Option<IpAddr>> = lowered.mesh.unwrap().ports[0].backends.iter().map(|b| b.node).collect();
+        assert_eq!(nodes, [None, Some(ip("192.0.2.2"))]);
+    }
+}

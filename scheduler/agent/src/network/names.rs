@@ -1,0 +1,494 @@
+//! Updates the records of the embedded name server.
+//!
+//! The control plane assigns the addresses of names. This node adds what only it knows: the host names and short ids of its containers, and
+//! the names of containers that it is starting, which the control plane has not seen running yet. Without those, a program that resolves
+//! its own name as its first act would fail.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use orch_netd::config::DnsRules;
+use orch_netd::dns::{NetworkRecords, RecordKind, SandboxDns, resolv_conf};
+use orch_netd::{NetworkId, SandboxId};
+use orch_spec::assignment::{
+    Assignment, DesiredTask, NameAssignment, NetworkAssignment, NetworkName, TaskAssignment, TaskId, TaskNetwork,
+};
+
+use crate::shared::ServedNames;
+use crate::state::State;
+use crate::task::{Activity, ContainerState, ObservedTask};
+use crate::{Shared, chain};
+
+/// A task of this node, with what its names depend on.
+struct LocalNames<'a> {
+    task: &'a TaskAssignment,
+    /// First digits of its container's id; empty without a container.
+    short_id: String,
+    /// It was started here, and the control plane has not assigned its names yet.
+    starting: bool,
+}
+
+/// Applies the names of a new assignment. Must run before planning, so that containers started by this assignment can resolve their
+/// dependencies.
+pub(crate) fn apply(shared: &Shared, assignment: &Assignment) {
+    let mut served = shared.network.names.lock();
+    let is_outdated = {
+        let state = shared.lock();
+        state.assigned && assignment.version < state.assignment.version
+    };
+    if !is_outdated {
+        update(shared, &mut served, assignment);
+    }
+}
+
+/// Adds the names of a container that is about to start. Its network namespace exists already.
+pub(crate) fn add_starting(shared: &Shared, task: &TaskAssignment) {
+    let mut served = shared.network.names.lock();
+    served.starting.insert(task.id.clone());
+    let (assignment, here) = {
+        let state = shared.lock();
+        let here = LocalNames { task, short_id: short_id(state.observed.tasks.get(&task.id)), starting: true };
+        (state.assignment.clone(), here)
+    };
+    for network in &assignment.networks {
+        let addresses = addresses(task, &network.name);
+        if addresses.is_empty() {
+            continue;
+        }
+        // Without a digest, the next assignment writes all records of this network again.
+        served.digests.remove(&network.name);
+        let names: Vec<String> = here.task_names(network).into_iter().chain(here.host_names(network)).collect();
+        shared.dns.update(|table| {
+            table.edit_network(&NetworkId(network.name.0.clone()), |records| {
+                for name in &names {
+                    let has_address =
+                        records.get(name).is_some_and(|known| !(known.v4.is_empty() && known.v6.is_empty()));
+                    if !has_address {
+                        add(records, name, &addresses);
+                    }
+                }
+            });
+        });
+    }
+}
+
+/// Removes the names of containers that exited before the control plane assigned their names.
+pub(crate) fn remove_exited(shared: &Shared) {
+    let mut served = shared.network.names.lock();
+    if served.starting.is_empty() {
+        return;
+    }
+    let before = served.starting.len();
+    let assignment = {
+        let state = shared.lock();
+        served.starting.retain(|id| is_up(&state, id));
+        state.assignment.clone()
+    };
+    if served.starting.len() < before {
+        update(shared, &mut served, &assignment);
+    }
+}
+
+/// Whether a task runs or is starting, and is to run.
+fn is_up(state: &State, id: &TaskId) -> bool {
+    let wanted = state.task(id).is_some_and(|t| matches!(t.desired, DesiredTask::Running | DesiredTask::Paused));
+    let seen = state.observed.tasks.get(id);
+    let runs = |seen: &ObservedTask| {
+        let state = seen.container.as_ref().map(|container| container.state);
+        matches!(state, Some(ContainerState::Running | ContainerState::Paused))
+    };
+    wanted
+        && seen.is_some_and(|seen| match seen.activity {
+            Some(Activity::Starting) => true,
+            Some(Activity::Stopping | Activity::Removing) => false,
+            _ => runs(seen),
+        })
+}
+
+fn short_id(seen: Option<&ObservedTask>) -> String {
+    seen.and_then(|seen| seen.container.as_ref()).map(|container| container.id.short().to_owned()).unwrap_or_default()
+}
+
+/// Updates the name server from the assignment and this node's containers. Networks whose names did not change keep their table.
+fn update(shared: &Shared, served: &mut ServedNames, assignment: &Assignment) {
+    let (locals, ids, sandboxes) = {
+        let state = shared.lock();
+        let locals: Vec<TaskAssignment> = state.locals.values().map(|local| local.task.clone()).collect();
+        let ids: HashMap<TaskId, String> =
+            state.observed.tasks.iter().map(|(id, seen)| (id.clone(), short_id(Some(seen)))).collect();
+        let sandboxes: BTreeSet<TaskId> =
+            state.observed.tasks.iter().filter(|(_, seen)| seen.sandbox).map(|(id, _)| id.clone()).collect();
+        (locals, ids, sandboxes)
+    };
+    let here: Vec<LocalNames<'_>> = assignment
+        .tasks
+        .iter()
+        .chain(&locals)
+        .map(|task| LocalNames {
+            task,
+            short_id: ids.get(&task.id).cloned().unwrap_or_default(),
+            starting: served.starting.contains(&task.id),
+        })
+        .collect();
+    let mut names: HashMap<&NetworkName, Vec<&NameAssignment>> = HashMap::new();
+    for name in &assignment.names {
+        names.entry(&name.network).or_default().push(name);
+    }
+    for network in &assignment.networks {
+        let names = NetworkNames::new(network, names.remove(&network.name).unwrap_or_default(), &here);
+        for task in &names.assigned_tasks {
+            served.starting.remove(*task);
+        }
+        let digest = names.digest();
+        if served.digests.insert(network.name.clone(), digest) != Some(digest) {
+            shared.dns.set_network(NetworkId(network.name.0.clone()), names.records(network));
+        }
+    }
+    let gone: Vec<NetworkName> =
+        served.digests.keys().filter(|n| !assignment.networks.iter().any(|a| a.name == **n)).cloned().collect();
+    for name in gone {
+        served.digests.remove(&name);
+        shared.dns.remove_network(&NetworkId(name.0));
+    }
+    let sandboxes: Vec<(SandboxId, SandboxDns)> = here
+        .iter()
+        .filter(|here| sandboxes.contains(&here.task.id))
+        .map(|here| (SandboxId(here.task.id.to_string()), sandbox(here.task)))
+        .collect();
+    if !sandboxes.is_empty() {
+        shared.dns.update(|table| sandboxes.into_iter().for_each(|(id, dns)| table.set_sandbox(id, dns)));
+    }
+}
+
+/// What a task's namespace may see.
+pub(crate) fn sandbox(task: &TaskAssignment) -> SandboxDns {
+    let TaskNetwork::Endpoints { endpoints, .. } = &task.network else { return SandboxDns::default() };
+    SandboxDns {
+        networks: endpoints.iter().map(|e| NetworkId(e.network.0.clone())).collect(),
+        links: endpoints
+            .iter()
+            .flat_map(|e| &e.links)
+            .map(|(a, s)| (a.to_lowercase(), s.clone()))
+            .collect::<HashMap<_, _>>(),
+        upstreams: task.spec.dns.iter().filter_map(|text| text.parse().ok()).collect(),
+        ndots: resolv_conf::ndots(&task.spec.dns_opt),
+    }
+}
+
+/// Starts the name server in all network namespaces of the previous agent.
+pub(crate) fn attach_all(shared: &Arc<Shared>) {
+    for sandbox in shared.netd.sandboxes() {
+        let dns = SandboxDns {
+            networks: sandbox.endpoints.iter().map(|e| e.network.clone()).collect(),
+            ..SandboxDns::default()
+        };
+        shared.dns.set_sandbox(sandbox.config.id.clone(), dns);
+        if let Err(e) = shared.dns.attach_guarded(
+            sandbox.config.id.clone(),
+            &sandbox.netns,
+            shared.netd.guard(&sandbox.config.id),
+            DnsRules::Unknown,
+        ) {
+            tracing::warn!(sandbox = %sandbox.config.id, error = chain(&e), "failed to start the name server in a network namespace");
+        }
+    }
+}
+
+/// A task's addresses on a network.
+fn addresses(task: &TaskAssignment, network: &NetworkName) -> Vec<IpAddr> {
+    let TaskNetwork::Endpoints { endpoints, .. } = &task.network else { return Vec::new() };
+    let on_it = endpoints.iter().filter(|endpoint| endpoint.network == *network);
+    on_it.flat_map(|endpoint| [endpoint.ipv4.map(IpAddr::V4), endpoint.ipv6.map(IpAddr::V6)]).flatten().collect()
+}
+
+impl LocalNames<'_> {
+    /// The names that the control plane will assign to the task on a network.
+    fn task_names(&self, network: &NetworkAssignment) -> Vec<String> {
+        let TaskAssignment { stack, service, slot, spec, container_name, .. } = self.task;
+        let mut names = vec![container_name.to_ascii_lowercase()];
+        let attachment = spec.networks.get(&network.key);
+        // On a network that it was connected to manually, it does not get the name of its service.
+        let is_default = spec.networks.is_empty() && network.key == "default";
+        let of_service = network.stack == *stack && (attachment.is_some() || is_default);
+        if !stack.is_empty() && of_service && !self.task.one_off {
+            let aliases = attachment.into_iter().flat_map(|attachment| attachment.aliases.iter().cloned());
+            let own = [service.clone(), format!("{service}.{stack}"), format!("{slot}.{service}")];
+            names.extend(own.into_iter().chain(aliases).map(|name| name.to_ascii_lowercase()));
+        }
+        names
+    }
+
+    /// The short id and the host name of the container: Docker's names of an endpoint in addition to the task's.
+    fn host_names(&self, network: &NetworkAssignment) -> impl Iterator<Item = String> {
+        let id = Some(self.short_id.clone()).filter(|id| !id.is_empty());
+        // On a network that a copy shares, the host name is its original's. The copy itself has a link.
+        let is_linked = |name: &str| {
+            sandbox(self.task)
+                .links
+                .get(&name.to_lowercase())
+                .is_some_and(|to| to.ends_with(&format!(".{}", self.task.stack)))
+        };
+        let own = self.task.spec.hostname.as_ref().filter(|name| network.stack == self.task.stack || !is_linked(name));
+        id.into_iter().chain(own.map(|name| name.to_ascii_lowercase()))
+    }
+}
+
+/// The names of one network.
+struct NetworkNames<'a> {
+    /// Names from the control plane.
+    assigned: Vec<&'a NameAssignment>,
+    /// Names that only this node knows.
+    local: BTreeMap<String, BTreeSet<IpAddr>>,
+    /// Address → name.
+    reverse: BTreeMap<IpAddr, &'a str>,
+    /// Tasks whose names the control plane has assigned.
+    assigned_tasks: Vec<&'a TaskId>,
+}
+
+impl<'a> NetworkNames<'a> {
+    fn new(network: &NetworkAssignment, assigned: Vec<&'a NameAssignment>, tasks: &[LocalNames<'a>]) -> Self {
+        let known: HashMap<&str, &[IpAddr]> =
+            assigned.iter().map(|name| (name.name.as_str(), name.addresses.as_slice())).collect();
+        let mut local: BTreeMap<String, BTreeSet<IpAddr>> = BTreeMap::new();
+        let mut reverse = remote_names(&assigned);
+        let mut assigned_tasks = Vec::new();
+        for task in tasks {
+            let addresses = addresses(task.task, &network.name);
+            if addresses.is_empty() {
+                continue;
+            }
+            reverse.extend(addresses.iter().map(|address| (*address, task.task.container_name.as_str())));
+            let container = task.task.container_name.to_ascii_lowercase();
+            let is_named = known.get(&*container).is_some_and(|all| all.iter().any(|one| addresses.contains(one)));
+            if is_named {
+                assigned_tasks.push(&task.task.id);
+            } else if task.starting {
+                let unanswered = |name: &String| known.get(name.as_str()).is_none_or(|all| all.is_empty());
+                for name in task.task_names(network).into_iter().filter(unanswered) {
+                    local.entry(name).or_default().extend(&addresses);
+                }
+            } else {
+                continue;
+            }
+            // A name that the control plane has assigned to another container is not replaced.
+            for name in task.host_names(network).filter(|name| !known.contains_key(name.as_str())) {
+                local.entry(name).or_default().extend(&addresses);
+            }
+        }
+        Self { assigned, local, reverse, assigned_tasks }
+    }
+
+    fn digest(&self) -> u64 {
+        let mut hasher = DefaultHasher::new();
+        for name in &self.assigned {
+            (&name.name, &name.addresses).hash(&mut hasher);
+        }
+        (&self.local, &self.reverse).hash(&mut hasher);
+        hasher.finish()
+    }
+
+    fn records(&self, network: &NetworkAssignment) -> NetworkRecords {
+        let mut records = NetworkRecords::new(network.name.as_str()).unwrap_or_default();
+        if !network.key.is_empty()
+            && network.key != network.name.0
+            && let Err(e) = records.suffix(&network.key)
+        {
+            warn_refused(&network.key, &e);
+        }
+        // Other hosts on a LAN are resolved by the LAN's own name server.
+        let subnets = [&network.subnet4, &network.subnet6].into_iter().filter(|_| network.lan.is_none());
+        for subnet in subnets.flatten() {
+            if let Ok(prefix) = subnet.parse() {
+                records.subnet(prefix);
+            }
+        }
+        records.set_internal(network.internal);
+        for name in &self.assigned {
+            add(&mut records, &name.name, &name.addresses);
+        }
+        for (name, addresses) in &self.local {
+            add(&mut records, name, addresses);
+        }
+        for (address, container) in &self.reverse {
+            if let Err(e) = records.set_reverse(*address, container) {
+                warn_refused(container, &e);
+            }
+        }
+        records
+    }
+}
+
+/// Reverse names for containers of other nodes: the longest name that resolves to this address alone, which is the container's own name if
+/// it has one. The name resolves back to the address, which clients verify.
+fn remote_names<'a>(assigned: &[&'a NameAssignment]) -> BTreeMap<IpAddr, &'a str> {
+    let mut found: BTreeMap<IpAddr, &str> = BTreeMap::new();
+    for name in assigned.iter().filter(|name| !name.name.contains('.')) {
+        for is_ipv4 in [true, false] {
+            let mut addresses = name.addresses.iter().filter(|address| address.is_ipv4() == is_ipv4);
+            if let (Some(address), None) = (addresses.next(), addresses.next()) {
+                let best = found.entry(*address).or_insert(&name.name);
+                if best.len() < name.name.len() {
+                    *best = &name.name;
+                }
+            }
+        }
+    }
+    found
+}
+
+/// Adds the addresses of a name. A name without addresses is declared too, so that queries for it are not forwarded.
+fn add<'a>(records: &mut NetworkRecords, name: &str, addresses: impl IntoIterator<Item = &'a IpAddr>) {
+    // Clients of this name need the addresses of all tasks.
+    let kind = if name.starts_with("tasks.") { RecordKind::Tasks } else { RecordKind::Service };
+    let mut result = records.declare(name, kind);
+    for address in addresses {
+        result = result.and_then(|()| records.add(name, kind, *address));
+    }
+    if let Err(e) = result {
+        warn_refused(name, &e);
+    }
+}
+
+fn warn_refused(name: &str, error: &dyn std::error::Error) {
+    tracing::warn!(%name, %error, "failed to add a name to the name server");
+}
+
+#[cfg(test)]
+mod tests {
+    use orch_netd::dns::{DnsTable, Lookup, Wanted};
+    use orch_spec::assignment::EndpointAssignment;
+    use orch_spec::model::{NetworkAttachment, ServiceSpec};
+
+    use super::*;
+
+    fn network() -> NetworkAssignment {
+        NetworkAssignment {
+            name: "shop_default".into(),
+            stack: "shop".into(),
+            key: "default".into(),
+            subnet4: Some("10.1.0.0/24".into()),
+            gateway4: Some([10, 1, 0, 1].into()),
+            icc: true,
+            ..NetworkAssignment::default()
+        }
+    }
+
+    fn task(service: &str, hostname: Option<&str>, last: u8) -> TaskAssignment {
+        let attachment = NetworkAttachment { aliases: vec![format!("{service}-alias")], ..Default::default() };
+        let spec = ServiceSpec {
+            hostname: hostname.map(str::to_owned),
+            networks: [("default".to_owned(), attachment)].into(),
+            ..ServiceSpec::default()
+        };
+        let endpoint = EndpointAssignment {
+            network: "shop_default".into(),
+            ipv4: Some([10, 1, 0, last].into()),
+            ..EndpointAssignment::default()
+        };
+        TaskAssignment {
+            id: service.into(),
+            stack: "shop".into(),
+            service: service.into(),
+            slot: 1,
+            container_name: format!("shop-{service}-1"),
+            spec: Arc::new(spec),
+            network: TaskNetwork::Endpoints { endpoints: vec![endpoint], ports: Vec::new() },
+            ..TaskAssignment::default()
+        }
+    }
+
+    fn assigned(names: &[(&str, &[u8])]) -> Vec<NameAssignment> {
+        let name = |(name, last): &(&str, &[u8])| NameAssignment {
+            network: "shop_default".into(),
+            name: (*name).to_owned(),
+            addresses: last.iter().map(|last| IpAddr::from([10, 1, 0, *last])).collect(),
+        };
+        names.iter().map(name).collect()
+    }
+
+    /// Resolves a name from another container on the network: the last number of each address, or `None` if the name does not exist.
+    fn resolve(names: &[NameAssignment], here: &[LocalNames<'_>], name: &str) -> Option<Vec<u8>> {
+        let (table, neighbour) = table(names, here);
+        match table.lookup(&neighbour, name, Wanted::V4) {
+            Lookup::Known(record) => Some(record.v4.iter().map(|address| address.octets()[3]).collect()),
+            Lookup::Absent | Lookup::Unknown => None,
+        }
+    }
+
+    fn table(names: &[NameAssignment], here: &[LocalNames<'_>]) -> (DnsTable, SandboxDns) {
+        let network = network();
+        let mut table = DnsTable::default();
+        table.set_network(
+            "shop_default".into(),
+            NetworkNames::new(&network, names.iter().collect(), here).records(&network),
+        );
+        (table, SandboxDns { networks: vec!["shop_default".into()], ..SandboxDns::default() })
+    }
+
+    fn here(task: &TaskAssignment, starting: bool) -> LocalNames<'_> {
+        LocalNames { task, short_id: "0123456789ab".to_owned(), starting }
+    }
+
+    #[test]
+    fn running_container_resolves_by_host_name_and_short_id() {
+        let queue = task("queue", Some("Rabbit1"), 2);
+        let names = assigned(&[("queue", &[2]), ("shop-queue-1", &[2])]);
+        for name in ["rabbit1", "0123456789ab", "rabbit1.shop_default", "queue"] {
+            assert_eq!(resolve(&names, &[here(&queue, false)], name), Some(vec![2]), "{name}");
+        }
+        let stopped = assigned(&[("queue", &[]), ("shop-queue-1", &[])]);
+        assert_eq!(resolve(&stopped, &[here(&queue, false)], "rabbit1"), None);
+    }
+
+    #[test]
+    fn answers_with_all_tasks_of_a_service_are_never_shortened() {
+        let names = assigned(&[("web", &[2, 3]), ("tasks.web", &[2, 3]), ("tasks.web.shop", &[2, 3])]);
+        let (table, neighbour) = table(&names, &[]);
+        let kind = |name: &str| match table.lookup(&neighbour, name, Wanted::V4) {
+            Lookup::Known(record) => Some(record.kind),
+            Lookup::Absent | Lookup::Unknown => None,
+        };
+        assert_eq!(kind("web"), Some(RecordKind::Service));
+        assert_eq!(kind("tasks.web"), Some(RecordKind::Tasks));
+        assert_eq!(kind("tasks.web.shop"), Some(RecordKind::Tasks));
+    }
+
+    #[test]
+    fn host_name_does_not_replace_a_service_name() {
+        let (db, copy) = (task("db", None, 2), task("copy", Some("db"), 3));
+        let here = [here(&db, false), here(&copy, false)];
+        let names =
+            |db: &'static [u8]| assigned(&[("db", db), ("shop-db-1", db), ("copy", &[3]), ("shop-copy-1", &[3])]);
+        assert_eq!(resolve(&names(&[2]), &here, "db"), Some(vec![2]));
+        assert_eq!(resolve(&names(&[]), &here, "db"), Some(vec![]), "also while no replica of the service runs");
+    }
+
+    #[test]
+    fn starting_container_resolves_before_its_names_are_assigned() {
+        let db = task("db", Some("store"), 2);
+        let names = assigned(&[("db", &[]), ("shop-db-1", &[])]);
+        for name in ["db", "db.shop", "1.db", "shop-db-1", "db-alias", "store", "0123456789ab"] {
+            assert_eq!(resolve(&names, &[here(&db, true)], name), Some(vec![2]), "{name}");
+            assert_ne!(resolve(&names, &[here(&db, false)], name), Some(vec![2]), "{name}");
+        }
+        // Other replicas already serve this name: the new one is added when the control plane finds it healthy.
+        let names = assigned(&[("db", &[7]), ("shop-db-1", &[])]);
+        assert_eq!(resolve(&names, &[here(&db, true)], "db"), Some(vec![7]));
+    }
+
+    #[test]
+    fn reverse_lookup_gives_a_name_that_resolves_to_the_address() {
+        let db = task("db", None, 2);
+        // This node knows only the names of the other node's containers.
+        let names =
+            assigned(&[("db", &[2]), ("shop-db-1", &[2]), ("web", &[3, 4]), ("shop-web-1", &[3]), ("1.web", &[3])]);
+        let (table, neighbour) = table(&names, &[here(&db, false)]);
+        for (last, name) in [(2, "shop-db-1.shop_default"), (3, "shop-web-1.shop_default")] {
+            assert_eq!(table.reverse(&neighbour, [10, 1, 0, last].into()).as_deref(), Some(name));
+            assert_eq!(resolve(&names, &[here(&db, false)], name), Some(vec![last]));
+        }
+        assert_eq!(table.reverse(&neighbour, [10, 1, 0, 4].into()), None);
+    }
+}

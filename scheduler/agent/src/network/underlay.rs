@@ -1,0 +1,82 @@
+//! Checks that the network between the nodes carries container traffic: probes the path to each node when it joins and periodically, to
+//! find blocked ports, a small MTU or wrong checksums.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+use orch_spec::assignment::{Assignment, NodeId, UNPUBLISHED_SEPARATOR};
+
+use crate::shared::Path;
+use crate::{Shared, chain};
+
+/// Shortest time between two checks for due probes.
+const MIN_SCHEDULE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The paths from this node to the others.
+fn paths(assignment: &Assignment) -> BTreeMap<NodeId, Path> {
+    let Some(mesh) = &assignment.mesh else { return BTreeMap::new() };
+    let Some(own) = &mesh.own else { return BTreeMap::new() };
+    mesh.peers.iter().map(|peer| (peer.node.clone(), (own.underlay, peer.underlay))).collect()
+}
+
+/// This host's address if the kernel must compute the checksums inside tunnels.
+pub(crate) fn software_checksums(shared: &Shared) -> Option<IpAddr> {
+    shared.network.underlays.lock().software_checksums
+}
+
+/// The network failures to report to the control plane, and the ports that this node does not publish, if they have changed.
+pub(crate) fn changed_report(shared: &Shared) -> Option<BTreeMap<NodeId, String>> {
+    let unpublished = shared.network.applying.refused.lock().join(UNPUBLISHED_SEPARATOR);
+    let unpublished = (!unpublished.is_empty()).then_some(unpublished);
+    shared.network.underlays.lock().changed_report(&shared.config.node, unpublished)
+}
+
+/// Background task: probes the paths to other nodes when they are due.
+pub(crate) async fn watch(shared: Arc<Shared>) {
+    let mut version = shared.version.subscribe();
+    loop {
+        // A probe has this node's announced address, which packets of a translated host do not have before they leave.
+        let is_translated = shared.config.translated.load(Relaxed);
+        let paths = if is_translated { BTreeMap::new() } else { paths(&shared.lock().assignment.clone()) };
+        let next = shared.network.underlays.lock().next(&paths, Instant::now());
+        match next {
+            Ok((node, path)) => probe(&shared, &node, path).await,
+            Err(due) => {
+                let due = due.map(tokio::time::Instant::from_std);
+                let sleep = async {
+                    match due {
+                        Some(due) => tokio::time::sleep_until(due).await,
+                        None => std::future::pending().await,
+                    }
+                };
+                tokio::select! {
+                    () = sleep => {}
+                    changed = version.changed() => if changed.is_err() { return },
+                }
+                tokio::time::sleep(MIN_SCHEDULE_INTERVAL).await;
+            }
+        }
+    }
+}
+
+async fn probe(shared: &Arc<Shared>, node: &NodeId, path: Path) {
+    let (netd, (_, peer)) = (shared.netd.clone(), path);
+    let verdict = match tokio::task::spawn_blocking(move || netd.probe_underlay(peer)).await {
+        Ok(Ok(verdict)) => Some(verdict),
+        Ok(Err(e)) => {
+            tracing::debug!(node = %node.0, error = chain(&e), "failed to probe the network path to a node");
+            None
+        }
+        Err(e) => {
+            tracing::error!(error = %e, "probing the network path to a node panicked");
+            None
+        }
+    };
+    if shared.network.underlays.lock().store(node, path, verdict, Instant::now()) {
+        shared.network.applying.notify();
+    }
+    shared.touch();
+}

@@ -1,0 +1,317 @@
+//! The reconcile loop: receives assignments and engine events, plans, and starts operations and health probes.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use orch_api::control::NodeLink;
+use orch_engine::config::ContainerId;
+use orch_engine::engine::EventKind;
+use orch_engine::lease::boot_time_ms;
+use orch_spec::assignment::{Health, TaskId};
+use orch_spec::ready::Ready;
+use tokio::sync::Semaphore;
+
+use crate::health::{self, Course, Probe};
+use crate::image::fetch;
+use crate::journal::now_ns;
+use crate::network::{cluster, names, underlay};
+use crate::observe::{checks, refresh, refresh_all};
+use crate::plan::Operation;
+use crate::task::{ContainerState, ProbeResult};
+use crate::{Shared, burst, execute, ingress, lease, now_ms, ready, report, sleep};
+
+/// A burst of changes is over after this time without a change; free memory is then returned to the kernel.
+const MEMORY_RELEASE_DELAY: Duration = Duration::from_secs(2);
+/// Between two releases of free memory: each takes the allocator's locks.
+const MEMORY_RELEASE_INTERVAL: Duration = Duration::from_secs(5);
+/// By then the command that has caused a start has its answer.
+const PREPARATION_DELAY: Duration = Duration::from_millis(10);
+/// After a burst, its containers and those that depend on them need the processors first.
+const BURST_PREPARATION_DELAY: Duration = Duration::from_millis(300);
+/// Concurrent operations. Most of them wait: for the kernel's network lock, for a file system, for a grace period to end.
+const MAX_CONCURRENT_OPERATIONS: usize = 16;
+/// Concurrent stops and removals. Each only waits: for a process to exit, or for network namespaces that are removed in one batch.
+const MAX_CONCURRENT_STOPS: usize = 64;
+/// Pause after a planning round, as a multiple of its duration. Each round checks every task, and two hundred tasks that start together
+/// cause a thousand changes.
+const PLAN_PAUSE_FACTOR: u32 = 4;
+/// The resolution of timers.
+const MIN_PLAN_PAUSE: Duration = Duration::from_millis(1);
+/// Between two sweeps, which check everything to find what an event missed.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Waits until one run of a container is ready, then runs its health probes.
+async fn watch_run(
+    shared: Arc<Shared>,
+    probes: Arc<Semaphore>,
+    mut run: health::Run,
+    (ready, probe): (Option<Ready>, Option<Probe>),
+) {
+    if let Some(ready) = ready.filter(|_| run.known == Health::Starting) {
+        let course = Course { health: Health::Healthy, failures: 0 };
+        let start = now_ns();
+        if !ready::wait(&shared, &run, ready).await {
+            return;
+        }
+        let result = ProbeResult { start, end: now_ns(), exit_code: Some(0), output: String::new() };
+        if !health::report(&shared, &run, course, result).await {
+            return;
+        }
+        run.known = Health::Healthy;
+    }
+    if let Some(probe) = probe {
+        health::watch(shared, probes, run, probe).await;
+    }
+}
+
+/// Starts the agent's background tasks.
+pub(crate) fn spawn(shared: &Arc<Shared>, link: NodeLink) {
+    let NodeLink { mut assignments, reports, leases } = link;
+    // Receives assignments.
+    let to = shared.clone();
+    tokio::spawn(async move {
+        loop {
+            let assignment = assignments.borrow_and_update().clone();
+            // Version 0 means that nothing has been assigned yet.
+            if assignment.version > 0 {
+                // Before planning: a container may resolve its dependencies as its first act.
+                names::apply(&to, &assignment);
+                crate::image::trust::remember(&to, &assignment);
+                let current = {
+                    let mut state = to.lock();
+                    if !state.assigned || assignment.version >= state.assignment.version {
+                        state.assign(assignment);
+                    }
+                    state.report_networks_never_created();
+                    state.assignment.clone()
+                };
+                // Also before planning: a network takes its MTU from the overlay below it.
+                if cluster::is_affected(&to, &current) {
+                    cluster::update(&to, &current).await;
+                }
+                to.touch();
+                to.cut_stops_short();
+            }
+            if assignments.changed().await.is_err() {
+                return;
+            }
+        }
+    });
+    // Receiving engine events blocks, so it has a thread of its own.
+    let to = shared.clone();
+    let events = shared.engine.events();
+    std::thread::Builder::new()
+        .name("engine-events".to_owned())
+        .stack_size(256 * 1024)
+        .spawn(move || {
+            while let Some(event) = events.receive() {
+                match event.kind {
+                    EventKind::Lagged => refresh_all(&to),
+                    _ => {
+                        let config = to.engine.inspect(&event.container).ok().map(|info| info.config);
+                        to.journal.record_engine_event(&event, config.as_deref());
+                        refresh(&to, &event.container);
+                        to.journal.publish();
+                    }
+                }
+            }
+        })
+        .map(drop)
+        .unwrap_or_else(
+            |e| tracing::error!(error = %e, "failed to start the engine event thread; changes are only found by sweeps"),
+        );
+    tokio::spawn(ingress::supervise(shared.clone(), reports.clone()));
+    tokio::spawn(crate::network::encryption::watch(shared.clone(), reports.clone()));
+    tokio::spawn(crate::log_driver::report_losses(shared.clone(), reports.clone()));
+    tokio::spawn(report::report_devices(shared.clone(), reports.clone()));
+    tokio::spawn(report::report_changes(shared.clone(), reports));
+    tokio::spawn(lease::renew(shared.clone(), leases));
+    tokio::spawn(cluster::apply_changes(shared.clone()));
+    tokio::spawn(underlay::watch(shared.clone()));
+    let removing = shared.clone();
+    tokio::spawn(async move { removing.network.removals.delete_lingering_links(&removing.netd).await });
+    tokio::spawn(run(shared.clone()));
+    tokio::spawn(prepare_sandboxes(shared.clone()));
+    tokio::spawn(release_free_memory(shared.clone()));
+    shared.touch();
+}
+
+/// Prepares further sandboxes after starts, while no operation competes with that.
+async fn prepare_sandboxes(shared: Arc<Shared>) {
+    let is_busy = |shared: &Shared| shared.lock().backoff.in_progress() > 0;
+    let mut version = shared.version.subscribe();
+    loop {
+        let created = tokio::time::timeout(SWEEP_INTERVAL, shared.network.sandbox_created.notified()).await;
+        shared.netd.expire_prepared_sandboxes();
+        if created.is_err() {
+            continue;
+        }
+        let delay = if burst::is_on(&shared) { BURST_PREPARATION_DELAY } else { PREPARATION_DELAY };
+        let idle = async { while is_busy(&shared) && version.changed().await.is_ok() {} };
+        // A stop can take long, and expiry must not wait for it.
+        let _ = tokio::time::timeout(SWEEP_INTERVAL, idle).await;
+        tokio::time::sleep(delay).await;
+        let inner = shared.clone();
+        let prepare = move || {
+            while !is_busy(&inner) {
+                if !inner.netd.prepare_sandbox() {
+                    return;
+                }
+            }
+            inner.network.sandbox_created.notify_one();
+        };
+        let _ = tokio::task::spawn_blocking(prepare).await;
+    }
+}
+
+/// Returns free memory to the kernel after each burst of changes.
+async fn release_free_memory(shared: Arc<Shared>) {
+    let mut version = shared.version.subscribe();
+    while version.changed().await.is_ok() {
+        let quiet =
+            async { while let Ok(Ok(())) = tokio::time::timeout(MEMORY_RELEASE_DELAY, version.changed()).await {} };
+        // A busy host is never quiet.
+        let _ = tokio::time::timeout(MEMORY_RELEASE_INTERVAL, quiet).await;
+        let _ = tokio::task::spawn_blocking(orch_engine::memory::release_free_memory).await;
+        tokio::time::sleep(MEMORY_RELEASE_INTERVAL).await;
+    }
+}
+
+async fn run(shared: Arc<Shared>) {
+    let operations = Arc::new(Semaphore::new(MAX_CONCURRENT_OPERATIONS));
+    let stops = Arc::new(Semaphore::new(MAX_CONCURRENT_STOPS));
+    let probes = Arc::new(Semaphore::new(health::MAX_CONCURRENT_PROBES));
+    let mut watched: BTreeMap<TaskId, (ContainerId, Option<u64>, tokio::task::JoinHandle<()>)> = BTreeMap::new();
+    let mut sleepers = sleep::Watchers::new();
+    let mut wake_at: Option<u64> = None;
+    let (mut began, mut pauses) = (Instant::now(), burst::Pauses::of_at_least(MIN_PLAN_PAUSE));
+    loop {
+        let wait =
+            wake_at.map_or(SWEEP_INTERVAL, |at| Duration::from_millis(at.saturating_sub(now_ms()))).min(SWEEP_INTERVAL);
+        tokio::select! {
+            () = shared.dirty.notified() => pauses.wait().await,
+            () = tokio::time::sleep(wait) => {
+                if wake_at.is_none_or(|at| at > now_ms()) {
+                    sweep(&shared).await;
+                }
+            }
+        }
+        burst::pause(&shared, burst::Round::Plan, began).await;
+        began = Instant::now();
+        let (plan, gone) = {
+            let mut state = shared.lock();
+            state.observed.boot_time = boot_time_ms();
+            let plan = state.plan(now_ms());
+            (plan, state.drop_gone_tasks())
+        };
+        for id in gone {
+            shared.records.remove_task(&id);
+            crate::local::remove_record(&shared, &id);
+        }
+        names::remove_exited(&shared);
+        wake_at = plan.wake_at;
+        for operation in plan.operations {
+            tracing::debug!(%operation, "plan");
+            if let Operation::FetchImage(image) = operation {
+                tokio::spawn(fetch::fetch(shared.clone(), image));
+                continue;
+            }
+            let waits = matches!(
+                operation,
+                Operation::StopContainer { .. } | Operation::RemoveContainer(_) | Operation::RemoveSandbox(_)
+            );
+            let turn = if waits { stops.clone() } else { operations.clone() };
+            let shared = shared.clone();
+            tokio::spawn(async move {
+                let Ok(_turn) = turn.acquire_owned().await else { return };
+                let (inner, executed) = (shared.clone(), operation.clone());
+                let done = tokio::task::spawn_blocking(move || execute::execute(&inner, &executed)).await;
+                if let Err(e) = &done {
+                    tracing::error!(error = %e, "an operation panicked");
+                }
+                shared.lock().backoff.end(&operation, done.unwrap_or(false), now_ms());
+                shared.touch();
+            });
+        }
+        sleep::follow(&shared, &mut sleepers);
+        watch_health(&shared, &probes, &mut watched);
+        shared.plan_times.observe(began.elapsed());
+        pauses.add(began, began.elapsed() * PLAN_PAUSE_FACTOR);
+    }
+}
+
+/// Checks all containers, and repairs networks that other programs have changed.
+async fn sweep(shared: &Arc<Shared>) {
+    let inner = shared.clone();
+    let swept = tokio::task::spawn_blocking(move || {
+        refresh_all(&inner);
+        crate::copies::refresh_all(&inner);
+        cluster::apply(&inner);
+        execute::repair_networks(&inner);
+        // The shim of standalone containers is kept for the next one, but not indefinitely.
+        if inner.lock().locals.is_empty() {
+            inner.engine.retire();
+        }
+    })
+    .await;
+    if let Err(e) = swept {
+        tracing::error!(error = %e, "the periodic sweep panicked");
+    }
+}
+
+/// Starts health checks for newly running containers, and aborts those of containers that no longer run.
+fn watch_health(
+    shared: &Arc<Shared>,
+    probes: &Arc<Semaphore>,
+    watched: &mut BTreeMap<TaskId, (ContainerId, Option<u64>, tokio::task::JoinHandle<()>)>,
+) {
+    let mut fresh = Vec::new();
+    {
+        let state = shared.lock();
+        let is_running = |id: &TaskId, container: &ContainerId, started: Option<u64>| {
+            state
+                .observed
+                .tasks
+                .get(id)
+                .filter(|t| t.record.sleep.is_none())
+                .and_then(|t| t.container.as_ref())
+                .is_some_and(|c| c.id == *container && c.started_at == started && c.state != ContainerState::Exited)
+        };
+        watched.retain(|id, (container, started, handle)| {
+            let keep = is_running(id, container, *started);
+            if !keep {
+                handle.abort();
+            }
+            keep
+        });
+        for (id, seen) in &state.observed.tasks {
+            if let Some(c) = seen.container.as_ref().filter(|c| c.state == ContainerState::Running)
+                && !watched.contains_key(id)
+                && seen.record.sleep.is_none()
+            {
+                fresh.push((id.clone(), c.id.clone(), c.started_at));
+            }
+        }
+    }
+    for (id, container, started) in fresh {
+        let checks = shared.engine.inspect(&container).ok().as_ref().and_then(checks);
+        let handle = match checks {
+            Some(checks) => {
+                let mut known = Health::Starting;
+                if let Some(seen) = shared.lock().observed.tasks.get_mut(&id) {
+                    if seen.health == Health::None {
+                        seen.health = Health::Starting;
+                    }
+                    known = seen.health;
+                }
+                let age = Duration::from_millis(now_ms().saturating_sub(started.unwrap_or_else(now_ms)));
+                let run =
+                    health::Run { task: id.clone(), container: container.clone(), started_at: started, age, known };
+                tokio::spawn(watch_run(shared.clone(), probes.clone(), run, checks))
+            }
+            None => tokio::spawn(std::future::ready(())),
+        };
+        watched.insert(id, (container, started, handle));
+    }
+}

@@ -1,0 +1,261 @@
+//! Images.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use axum::Json;
+use axum::body::Body;
+use axum::extract::{Query, RawQuery, State};
+use axum::http::Response;
+use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_api::node::ImageView;
+use orch_api::query::{ImageListQuery, ImageQuery, ImageRemovalQuery, TagQuery};
+use orch_engine::image::{Image, ImageError, ImportOptions, Platform};
+
+use super::{Answer, Refusal, blocking, image_detail};
+use crate::Shared;
+use crate::body::{body_reader, written_body};
+use crate::image::disk_space;
+
+impl From<ImageError> for Refusal {
+    fn from(error: ImageError) -> Self {
+        Self(image_detail(&error))
+    }
+}
+
+pub(super) fn view(shared: &Shared, image: &Image) -> ImageView {
+    let id = image.id.to_string();
+    let containers = shared.engine.list().iter().filter(|c| c.config.image_id == id).count();
+    ImageView {
+        id,
+        references: image.references.clone(),
+        size: image.size,
+        created: image.created.clone().unwrap_or_default(),
+        containers: u32::try_from(containers).unwrap_or(u32::MAX),
+        needed: false,
+        digests: image.digests.clone(),
+        nodes: Vec::new(),
+    }
+}
+
+pub(super) async fn list(
+    State(shared): State<Arc<Shared>>,
+    Query(query): Query<ImageListQuery>,
+) -> Answer<Vec<ImageView>> {
+    let needed = match disk_space::needed(&shared).await {
+        Err(_) if !query.for_removal => Default::default(),
+        needed => needed?,
+    };
+    let inner = shared.clone();
+    let own: Vec<ImageView> = blocking(move || {
+        let images = inner.engine.images().list()?;
+        let used = disk_space::used(&inner, needed);
+        let listed = |image: &Image| {
+            let view = view(&inner, image);
+            ImageView { needed: view.containers == 0 && used.contains(&image.id), ..view }
+        };
+        Ok(images.iter().map(listed).collect())
+    })
+    .await?;
+    let elsewhere = if query.all_nodes { shared.control.images_elsewhere().await } else { Vec::new() };
+    if elsewhere.is_empty() {
+        return Ok(Json(own));
+    }
+    let hostname = crate::facts::hostname();
+    Ok(Json(merged(std::iter::once((hostname, own)).chain(elsewhere))))
+}
+
+/// Merges the lists of all nodes: one entry per image, with its nodes and all its names.
+fn merged(nodes: impl Iterator<Item = (String, Vec<ImageView>)>) -> Vec<ImageView> {
+    let mut merged: Vec<ImageView> = Vec::new();
+    let mut places: BTreeMap<String, usize> = BTreeMap::new();
+    for (hostname, images) in nodes {
+        for image in images {
+            let place = *places.entry(image.id.clone()).or_insert(merged.len());
+            let Some(known) = merged.get_mut(place) else {
+                merged.push(ImageView { nodes: vec![hostname.clone()], ..image });
+                continue;
+            };
+            known.nodes.push(hostname.clone());
+            known.containers += image.containers;
+            known.needed |= image.needed;
+            for (all, more) in [(&mut known.references, image.references), (&mut known.digests, image.digests)] {
+                all.extend(more);
+                all.sort();
+                all.dedup();
+            }
+        }
+    }
+    merged
+}
+
+pub(super) async fn inspect(
+    State(shared): State<Arc<Shared>>,
+    Query(query): Query<ImageQuery>,
+) -> Answer<serde_json::Value> {
+    blocking(move || Ok(Json(shared.engine.images().inspect(&query.name)?))).await
+}
+
+pub(super) async fn remove(
+    State(shared): State<Arc<Shared>>,
+    Query(query): Query<ImageRemovalQuery>,
+) -> Answer<Vec<String>> {
+    let needed = match disk_space::needed(&shared).await {
+        Err(_) if query.force => Default::default(),
+        needed => needed?,
+    };
+    blocking(move || {
+        // As in Docker, `force` takes single names from the image of a running container, but not all of them by its id.
+        let id = shared.engine.images().id_of(&query.name).map(|id| id.to_string()).unwrap_or_default();
+        let is_by_id = id.trim_start_matches("sha256:").starts_with(query.name.trim_start_matches("sha256:"));
+        let runs = || shared.engine.list().iter().any(|it| it.config.image_id == id && it.state.phase.is_alive());
+        let removed = shared
+            .engine
+            .remove_image(&query.name, &disk_space::used(&shared, needed), query.force && !(is_by_id && runs()))
+            .map_err(|e| {
+                let mut detail = super::detail(&e);
+                if detail.code == ErrorCode::InUse {
+                    detail.message = format!("{} ({})", detail.message, users(&shared, &query.name).join(", "));
+                }
+                detail
+            })?;
+        let mut lines: Vec<String> = removed.untagged.iter().map(|name| format!("untagged: {name}")).collect();
+        lines.extend(removed.deleted.map(|id| format!("deleted: {id}")));
+        Ok(Json(lines))
+    })
+    .await
+}
+
+/// Containers of an image.
+fn users(shared: &Shared, name: &str) -> Vec<String> {
+    let Ok(image) = shared.engine.images().find(name) else { return Vec::new() };
+    let id = image.id.to_string();
+    let containers = shared.engine.list().into_iter().filter(|c| c.config.image_id == id);
+    let users: Vec<String> = containers.map(|c| format!("container {}", c.config.name)).collect();
+    if users.is_empty() { vec!["a deployed service, its rollback, or a snapshot".to_owned()] } else { users }
+}
+
+pub(super) async fn tag(State(shared): State<Arc<Shared>>, Query(query): Query<TagQuery>) -> Answer<()> {
+    blocking(move || Ok(Json(shared.engine.images().tag(&query.name, &query.target)?))).await
+}
+
+pub(super) async fn history(
+    State(shared): State<Arc<Shared>>,
+    Query(query): Query<ImageQuery>,
+) -> Answer<Vec<serde_json::Value>> {
+    blocking(move || {
+        let history = shared.engine.images().history(&query.name)?;
+        // Newest first, as people read it.
+        Ok(Json(history.into_iter().rev().map(|entry| serde_json::to_value(entry).unwrap_or_default()).collect()))
+    })
+    .await
+}
+
+/// All values of a repeated query key, which serde does not support.
+pub(super) fn repeated(query: Option<&str>, key: &str) -> Vec<String> {
+    let pairs = form_urlencoded::parse(query.unwrap_or_default().as_bytes());
+    pairs.filter(|(name, _)| name == key).map(|(_, value)| value.into_owned()).collect()
+}
+
+pub(super) async fn import(
+    State(shared): State<Arc<Shared>>,
+    RawQuery(query): RawQuery,
+    body: Body,
+) -> Answer<ImageView> {
+    let query = query.as_deref();
+    let first = |key: &str| repeated(query, key).into_iter().next().filter(|text| !text.is_empty());
+    let platform = first("platform").map(|text| {
+        let wrong =
+            || ErrorDetail::new(ErrorCode::Invalid, format!("invalid platform {text:?}: use the form linux/arm64"));
+        Platform::parse(&text).ok_or_else(wrong)
+    });
+    let options = ImportOptions {
+        platform: platform.transpose()?,
+        reference: first("reference"),
+        config: orch_build::apply_changes(Default::default(), &repeated(query, "change"))?,
+        message: first("message"),
+        ..ImportOptions::default()
+    };
+    let reader = body_reader(first("url").map_or(body, |url| downloaded(&shared, url)));
+    blocking(move || {
+        let image = shared.engine.images().import(reader, &options)?;
+        Ok(Json(view(&shared, &image)))
+    })
+    .await
+}
+
+/// The file at an address, as it arrives.
+fn downloaded(shared: &Shared, url: String) -> Body {
+    let (registries, runtime) = (shared.images.registries.clone(), tokio::runtime::Handle::current());
+    // Writing waits for the import, so it must leave the runtime's context.
+    written_body(move |to| {
+        runtime
+            .block_on(registries.download(&url, |piece| tokio::task::block_in_place(|| to.write_all(piece))))
+            .map(drop)
+    })
+}
+
+pub(super) async fn load(State(shared): State<Arc<Shared>>, body: Body) -> Answer<Vec<ImageView>> {
+    let reader = body_reader(body);
+    blocking(move || {
+        let images = shared.engine.images();
+        let loaded = images.load(reader)?;
+        let views = loaded.iter().filter_map(|l| {
+            let image = images.find(&l.id.to_string()).ok()?;
+            Some(ImageView { references: l.references.clone(), ..view(&shared, &image) })
+        });
+        Ok(Json(views.collect()))
+    })
+    .await
+}
+
+pub(super) async fn save(
+    State(shared): State<Arc<Shared>>,
+    RawQuery(query): RawQuery,
+) -> Result<Response<Body>, Refusal> {
+    let names = repeated(query.as_deref(), "name");
+    if names.is_empty() {
+        return Err(ErrorDetail::new(ErrorCode::Invalid, "no image specified").into());
+    }
+    for name in &names {
+        shared.engine.images().find(name)?;
+    }
+    let body = written_body(move |writer| {
+        let names: Vec<&str> = names.iter().map(String::as_str).collect();
+        shared.engine.images().save(&names, writer)
+    });
+    Ok(Response::new(body))
+}
+
+pub(super) async fn files(
+    State(shared): State<Arc<Shared>>,
+    RawQuery(query): RawQuery,
+) -> Result<Response<Body>, Refusal> {
+    let name = repeated(query.as_deref(), "name").pop().unwrap_or_default();
+    shared.engine.images().find(&name)?;
+    Ok(Response::new(written_body(move |writer| shared.engine.write_files(&name, writer))))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn image_on_several_nodes_is_listed_once_with_all_names() {
+        let image = |id: &str, name: &str| ImageView {
+            id: id.to_owned(),
+            references: vec![name.to_owned()],
+            containers: 1,
+            ..ImageView::default()
+        };
+        let nodes = [
+            ("one".to_owned(), vec![image("a", "web:1"), image("b", "db:1")]),
+            ("two".to_owned(), vec![image("a", "web:latest")]),
+        ];
+        let listed = merged(nodes.into_iter());
+        assert_eq!((listed.len(), listed[0].containers), (2, 2));
+        assert_eq!(listed[0].nodes, ["one", "two"]);
+        assert_eq!(listed[0].references, ["web:1", "web:latest"]);
+        assert_eq!(listed[1].nodes, ["one"]);
+    }
+}

@@ -1,0 +1,31 @@
+//! The latest requests of this node's proxy.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::{Query, State};
+use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_api::ingress::{RequestQuery, Requests};
+use orch_ingress::Proxy;
+use orch_spec::ingress::host;
+
+use super::{Answer, blocking};
+use crate::Shared;
+
+pub(super) async fn requests(State(shared): State<Arc<Shared>>, Query(query): Query<RequestQuery>) -> Answer<Requests> {
+    blocking(move || {
+        let Ok(proxy) = Proxy::connect(&shared.config.ingress_dir()) else {
+            return Ok(Json(Requests { last: query.after, requests: Vec::new() }));
+        };
+        let (last, mut requests) = proxy
+            .requests(query.after)
+            .map_err(|error| ErrorDetail::new(ErrorCode::Failed, format!("ask the proxy: {error}")))?;
+        requests.retain(|it| {
+            query.host.as_ref().is_none_or(|name| it.host == *name || host::wildcard(&it.host) == query.host)
+        });
+        let node = crate::facts::hostname();
+        requests.iter_mut().for_each(|it| it.node.clone_from(&node));
+        Ok(Json(Requests { last, requests }))
+    })
+    .await
+}

@@ -1,0 +1,210 @@
+//! The steps of the work on snapshots that the leader asks of this node.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, mpsc};
+use std::time::{Duration, Instant};
+
+use axum::Json;
+use axum::Router;
+use axum::body::{Body, Bytes};
+use axum::extract::{Path, Query, State};
+use axum::http::Response;
+use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_api::router::Serve;
+use orch_api::routes;
+use orch_api::snapshot::step::{ChangesQuery, Step, StepReport, Taken, TakenVolume};
+use orch_engine::snapshot::{Part, Progress, SnapshotError};
+use orch_engine::volume::{Restore, VolumeError};
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use tokio::sync::mpsc::{Sender, channel};
+
+use super::{Answer, blocking};
+use crate::body::{body_reader, written_body};
+use crate::lower::label;
+use crate::refusal::snapshot_detail;
+use crate::{Shared, copies, repository};
+
+/// How often a step reports its progress. The leader takes a longer silence for a lost node.
+const REPORT_INTERVAL: Duration = Duration::from_millis(250);
+/// How soon a step that waits notices that its caller is gone. Its containers may be frozen.
+const CANCEL_CHECK_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The state of the handlers.
+struct Steps {
+    shared: Arc<Shared>,
+    /// The snapshots that are being taken, each with what lets it go on.
+    waiting: Mutex<BTreeMap<String, mpsc::Sender<()>>>,
+}
+
+pub(super) fn routes<S>(shared: Arc<Shared>) -> Router<S> {
+    Router::new()
+        .serve(&routes::PEER_SNAPSHOT_STEP, step)
+        .serve(&routes::PEER_REPLICA_CHANGES, changes)
+        .serve(&routes::PEER_UPDATE_REPLICA, update)
+        .with_state(Arc::new(Steps { shared, waiting: Mutex::default() }))
+}
+
+/// Ends a step when its response is dropped.
+struct CancelOnDrop(Arc<Progress>);
+
+impl Drop for CancelOnDrop {
+    fn drop(&mut self) {
+        self.0.is_cancelled.store(true, Ordering::Relaxed);
+    }
+}
+
+async fn step(State(steps): State<Arc<Steps>>, Json(step): Json<Step>) -> Response<Body> {
+    // A step sends two reports of waiting and its result.
+    let ((reports, received), progress) = (channel(3), Arc::new(Progress::default()));
+    let cancel = CancelOnDrop(progress.clone());
+    tokio::task::spawn_blocking(move || {
+        let result = steps.run(step, &progress, &reports);
+        let _ = reports.try_send(result.map_or_else(StepReport::Failed, StepReport::Done));
+    });
+    let lines = futures_util::stream::unfold((received, cancel), |(mut received, cancel)| async move {
+        let (done, total) = (&cancel.0.done, &cancel.0.total);
+        let report = match tokio::time::timeout(REPORT_INTERVAL, received.recv()).await {
+            Ok(report) => report?,
+            Err(_) => StepReport::Progress(done.load(Ordering::Relaxed), total.load(Ordering::Relaxed)),
+        };
+        Some((serde_json::to_string(&report).map(|line| Bytes::from(line + "\n")), (received, cancel)))
+    });
+    Response::new(Body::from_stream(lines))
+}
+
+impl Steps {
+    fn run(&self, step: Step, progress: &Progress, reports: &Sender<StepReport>) -> Result<Value, ErrorDetail> {
+        let (engine, store) = (&self.shared.engine, self.shared.engine.snapshots());
+        let sized = |size: Option<orch_engine::snapshot::Size>| json!(size.map(|size| (size.files, size.bytes)));
+        // A step that the leader has given up may begin after the removal of its folder.
+        let tidy = |id: &str, error| {
+            let _ = store.remove(id);
+            error
+        };
+        let result = match step {
+            Step::Take { id, volumes, former, is_standing, max_pause_ms } => {
+                let (sender, go_on) = mpsc::channel();
+                self.waiting.lock().insert(id.clone(), sender);
+                let wait = |until| wait(&go_on, until, progress, reports);
+                let taken = self.take(&id, volumes, (former.as_deref(), is_standing), max_pause_ms, progress, wait);
+                self.waiting.lock().remove(&id);
+                taken.map(|taken| json!(taken)).map_err(|error| if is_standing { error } else { tidy(&id, error) })
+            }
+            Step::Continue { id } => {
+                // One that has failed reports that itself.
+                let _ = self.waiting.lock().get(&id).map(|sender| sender.send(()));
+                Ok(Value::Null)
+            }
+            Step::Check { id, stack, volumes } => {
+                self.check(id.as_deref(), stack.as_deref(), volumes).map(|filled| json!(filled))
+            }
+            Step::Copy { from, to, keys } => {
+                store.copy(&from, &to, &keys, progress).map(|()| Value::Null).map_err(|error| tidy(&to, error))
+            }
+            Step::Exchange { id, key, volume, labels, is_anonymous, keeps_files } => {
+                let restore = Restore { volume, labels, is_anonymous, keeps_files };
+                engine.restore_volume(&id, &key, &restore).map(sized).inspect(|_| self.observe(&restore.volume))
+            }
+            Step::Collect { id, key, volume, data } => {
+                engine.collect_volume(&id, &key, &volume, data.as_deref()).map(sized).inspect(|_| self.observe(&volume))
+            }
+            Step::Survey { labels } => store.survey(&labels).map(|found| json!(found)),
+            Step::Remove { id } => store.remove(&id).map(|()| Value::Null),
+            Step::ReplicaState { id } => store.replica_state(&id).map(|state| json!(state)),
+            Step::Repository { job, id, sizes } => {
+                return repository::run(&self.shared, *job, &id, &sizes, progress).map(|answer| json!(answer));
+            }
+        };
+        result.map_err(|error| snapshot_detail(&error))
+    }
+
+    fn take(
+        &self,
+        id: &str,
+        volumes: Vec<TakenVolume>,
+        base: (Option<&str>, bool),
+        max_pause_ms: u64,
+        progress: &Progress,
+        wait: impl Fn(Option<Instant>) -> Result<(), SnapshotError>,
+    ) -> Result<Taken, SnapshotError> {
+        let part = |TakenVolume { key, volume, is_optional }| Part { key, volume, is_optional };
+        let parts: Vec<Part> = volumes.into_iter().map(part).collect();
+        let engine = &self.shared.engine;
+        let mut take = engine.snapshots().begin(engine.volumes(), id, &parts, base, progress)?;
+        wait(None)?;
+        let paused = engine.pause_for(&mut take, Duration::from_millis(max_pause_ms), |until| wait(Some(until)))?;
+        let sizes: BTreeMap<_, _> =
+            take.finish()?.into_iter().map(|(key, size)| (key, (size.files, size.bytes))).collect();
+        Ok(Taken { sizes, paused_ms: u64::try_from(paused.as_millis()).unwrap_or(u64::MAX) })
+    }
+
+    fn check(&self, id: Option<&str>, stack: Option<&str>, volumes: Vec<String>) -> Result<Vec<String>, SnapshotError> {
+        let (engine, mut filled) = (&self.shared.engine, Vec::new());
+        for name in volumes {
+            let volume = match engine.volumes().inspect(&name) {
+                Err(VolumeError::NotFound { .. }) => continue,
+                volume => volume?,
+            };
+            let users = engine.volume_users(&name);
+            let is_other = |user: &&orch_engine::engine::ContainerInfo| {
+                user.config.labels.get(label::STACK).map(String::as_str) != stack
+            };
+            if let Some(other) = users.iter().find(is_other).filter(|_| stack.is_some()) {
+                return Err(VolumeError::Busy { name, by: format!("container {}", other.config.name) }.into());
+            }
+            if stack.is_some() || volume.is_empty() {
+                engine.check_restorable(&volume)?;
+            }
+            filled.extend((!volume.is_empty()).then_some(name));
+        }
+        id.map_or(Ok(()), |id| engine.snapshots().check_exchange(id)).map(|()| filled)
+    }
+
+    /// Reads a volume whose folder has come or gone.
+    fn observe(&self, name: &str) {
+        let exists = self.shared.engine.volumes().inspect(name).is_ok();
+        let mut state = self.shared.lock();
+        let _ =
+            if exists { state.observed.volumes.insert(name.to_owned()) } else { state.observed.volumes.remove(name) };
+        drop(state);
+        copies::refresh(&self.shared, name);
+    }
+}
+
+/// Tells the leader that this node is ready for the next part of a snapshot, and waits until all nodes are.
+fn wait(
+    go_on: &mpsc::Receiver<()>,
+    until: Option<Instant>,
+    progress: &Progress,
+    reports: &Sender<StepReport>,
+) -> Result<(), SnapshotError> {
+    let _ = reports.try_send(StepReport::Waiting);
+    while go_on.recv_timeout(CANCEL_CHECK_INTERVAL).is_err() {
+        if progress.is_cancelled.load(Ordering::Relaxed) {
+            return Err(SnapshotError::Cancelled);
+        }
+        if until.is_some_and(|until| Instant::now() > until) {
+            return Err(SnapshotError::Overdue { changing: Vec::new() });
+        }
+    }
+    Ok(())
+}
+
+async fn changes(
+    State(steps): State<Arc<Steps>>,
+    Path(id): Path<String>,
+    Query(query): Query<ChangesQuery>,
+) -> Response<Body> {
+    Response::new(written_body(move |to| steps.shared.engine.snapshots().send_changes(&id, query.base.as_deref(), to)))
+}
+
+async fn update(State(steps): State<Arc<Steps>>, Path(id): Path<String>, body: Body) -> Answer<()> {
+    let reader = body_reader(body);
+    blocking(move || {
+        let received = steps.shared.engine.snapshots().receive_changes(&id, reader);
+        received.map(Json).map_err(|error| ErrorDetail { code: ErrorCode::Failed, ..snapshot_detail(&error) }.into())
+    })
+    .await
+}

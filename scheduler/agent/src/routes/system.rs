@@ -1,0 +1,231 @@
+//! The host: information, disk usage, prune.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::header::CONTENT_TYPE;
+use axum::response::{IntoResponse, Response};
+use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_api::node::{DiskUse, Info, PruneRequest, Pruned};
+use orch_api::{routes, unenforced};
+use orch_engine::engine::EngineError;
+use orch_engine::image::PruneFilter;
+use orch_engine::privilege::Privilege;
+use orch_spec::assignment::{DesiredTask, TaskId, TaskState};
+
+use super::{Answer, blocking};
+use crate::image::disk_space;
+use crate::task::ContainerState;
+use crate::{Shared, facts, local, view};
+
+pub(super) async fn description() -> Response {
+    ([(CONTENT_TYPE, "application/json")], routes::openapi_document()).into_response()
+}
+
+pub(super) async fn info(State(shared): State<Arc<Shared>>) -> Answer<Info> {
+    blocking(move || {
+        let facts = facts(&shared);
+        let mut containers = BTreeMap::new();
+        for view in view::all(&shared) {
+            let word = serde_json::to_value(view.state).ok().and_then(|v| v.as_str().map(str::to_owned));
+            *containers.entry(word.unwrap_or_default()).or_insert(0) += 1;
+        }
+        let devices = shared.engine.cdi_devices();
+        let kernel = nix::sys::utsname::uname().map(|u| u.release().to_string_lossy().into_owned());
+        Ok(Json(Info {
+            version: facts.version,
+            node: facts.id.0,
+            hostname: facts.hostname,
+            kernel: kernel.unwrap_or_default(),
+            platform: facts.platform,
+            cgroup: shared.engine.layout().kind().to_owned(),
+            storage: shared.engine.storage().kind.name().to_owned(),
+            rootless: shared.config.relay.is_some(),
+            user_ids: Some(Privilege::current()).filter(|ids| ids.is_in_user_namespace).map(Privilege::user_count),
+            cpus: facts.cpus,
+            memory: facts.memory,
+            agent_pid: std::process::id(),
+            data_dir: shared.config.data_dir.display().to_string(),
+            containers,
+            images: u32::try_from(shared.engine.images().list()?.len()).unwrap_or(u32::MAX),
+            warnings: obstacles(&shared).into_iter().chain(devices.warnings()).collect(),
+            cdi_devices: Some(devices.names()),
+            parents: shared.netd.parents().ok().filter(|_| shared.config.relay.is_none()),
+            unenforced: unenforced(&shared),
+            log_driver: shared.config.logging.driver.clone(),
+        }))
+    })
+    .await
+}
+
+pub(super) async fn missing_paths(
+    State(shared): State<Arc<Shared>>,
+    Json(mut paths): Json<Vec<String>>,
+) -> Answer<Vec<String>> {
+    blocking(move || {
+        paths.retain(|path| !crate::execute::has_source(path, &shared.config.run_dir));
+        Ok(Json(paths))
+    })
+    .await
+}
+
+/// Warnings about other firewalls that block container traffic.
+fn obstacles(shared: &Shared) -> Vec<String> {
+    // The host's firewall sees only the relay's sockets.
+    if shared.config.relay.is_some() {
+        return Vec::new();
+    }
+    let found = orch_netd::foreign::obstacles().unwrap_or_else(|e| {
+        tracing::warn!(error = crate::chain(&e), "failed to check for other firewalls");
+        Vec::new()
+    });
+    found.into_iter().map(|obstacle| format!("{obstacle}; to allow it: {}", obstacle.remedy)).collect()
+}
+
+pub(super) async fn unenforced_limits(State(shared): State<Arc<Shared>>) -> Answer<BTreeMap<String, String>> {
+    blocking(move || Ok(Json(unenforced(&shared)))).await
+}
+
+/// The limits that this host cannot enforce. Read for each request: the scheduler of a disk may change at any time.
+fn unenforced(shared: &Shared) -> BTreeMap<String, String> {
+    let has = |path: &std::path::Path, text: &str| std::fs::read_to_string(path).is_ok_and(|all| all.contains(text));
+    let mut disks = std::fs::read_dir("/sys/block").into_iter().flatten().flatten();
+    let has_weights = disks.any(|disk| has(&disk.path().join("queue/scheduler"), "[bfq]"))
+        || has("/sys/fs/cgroup/io.cost.qos".as_ref(), "enable=1");
+    let layout = shared.engine.layout();
+    let missing = unenforced::CONTROLLERS.into_iter().filter(|(controller, _)| !layout.has(controller));
+    let mut limits: BTreeMap<_, _> =
+        missing.map(|(controller, limit)| (limit.to_owned(), layout.why_missing(controller))).collect();
+    if layout.is_empty() {
+        limits.insert(unenforced::PARENT_GROUP.to_owned(), layout.why_missing(""));
+    }
+    if !has_weights && layout.has("io") {
+        limits
+            .insert(unenforced::IO_WEIGHT.to_owned(), "no disk has the I/O scheduler BFQ, or a cost model".to_owned());
+    }
+    if Privilege::current().is_in_user_namespace {
+        limits.insert(unenforced::OOM_PROTECTION.to_owned(), "it needs the host's root".to_owned());
+    }
+    limits
+}
+
+pub(super) async fn disk_use(State(shared): State<Arc<Shared>>) -> Answer<DiskUse> {
+    blocking(move || {
+        let usage = shared.engine.disk_usage()?;
+        let stopped = usage.containers.iter().filter(|c| !c.running);
+        Ok(Json(DiskUse {
+            images: (usage.images.blobs + usage.images.layers, usage.images.reclaimable),
+            containers: (
+                usage.containers.iter().map(|c| c.layer + c.log).sum(),
+                stopped.map(|c| c.layer + c.log).sum(),
+            ),
+            build_cache: {
+                let folders = shared.builder().ok().and_then(|builder| builder.cache_mount_bytes().ok());
+                let bytes = usage.images.build_cache + folders.unwrap_or(0);
+                (bytes, bytes)
+            },
+            volumes: (
+                usage.volumes.iter().map(|(_, bytes, _)| bytes).sum(),
+                usage.volumes.iter().filter(|(_, _, users)| users.is_empty()).map(|(_, bytes, _)| bytes).sum(),
+            ),
+            container_sizes: usage.containers.iter().map(|c| (c.id.0.clone(), c.layer)).collect(),
+            volume_sizes: usage.volumes.iter().map(|(volume, bytes, _)| (volume.name.clone(), *bytes)).collect(),
+        }))
+    })
+    .await
+}
+
+pub(super) async fn prune(State(shared): State<Arc<Shared>>, Json(request): Json<PruneRequest>) -> Answer<Pruned> {
+    let now = jiff::Timestamp::now().as_millisecond();
+    let filter = PruneFilter::parse(request.all_images, &request.image_filters, now)
+        .map_err(|error| ErrorDetail::new(ErrorCode::Invalid, error.to_string()))?;
+    let needed = if request.images { Some(disk_space::needed(&shared).await?) } else { None };
+    let mut pruned = Pruned::default();
+    if request.containers {
+        for id in stopped(&shared) {
+            local::change_task(&shared, &id, |task| task.desired = DesiredTask::Removed).await?;
+            let mut version = shared.version.subscribe();
+            while shared.lock().observed.tasks.get(&id).is_some_and(|t| t.container.is_some()) {
+                if version.changed().await.is_err() {
+                    break;
+                }
+            }
+            pruned.removed.push(id.to_string());
+        }
+    }
+    blocking(move || {
+        if let Some(needed) = needed {
+            let images = shared.engine.prune_images(&filter, &disk_space::used(&shared, needed))?;
+            pruned.reclaimed += images.bytes;
+            pruned.removed.extend(images.untagged);
+            pruned.removed.extend(images.deleted.iter().map(ToString::to_string));
+        }
+        if request.build_cache
+            && let Ok(builder) = shared.builder()
+        {
+            pruned.reclaimed +=
+                builder.prune(std::time::Duration::from_secs(request.build_cache_unused)).map_err(EngineError::from)?;
+        }
+        if request.volumes {
+            let volumes = prune_volumes(&shared, request.all_volumes)?;
+            pruned.reclaimed += volumes.bytes;
+            let mut state = shared.lock();
+            for name in &volumes.volumes {
+                state.observed.volumes.remove(name);
+            }
+            drop(state);
+            crate::copies::refresh_all(&shared);
+            pruned.removed.extend(volumes.volumes);
+        }
+        Ok(Json(pruned))
+    })
+    .await
+}
+
+/// Removes volumes that no container mounts and no running stack declares.
+fn prune_volumes(shared: &Shared, all: bool) -> Result<orch_engine::engine::Pruned, super::Refusal> {
+    if !all {
+        return Ok(shared.engine.prune_volumes(false)?);
+    }
+    let (assignment, is_assigned) = {
+        let state = shared.lock();
+        (state.assignment.clone(), state.assigned)
+    };
+    if !is_assigned || assignment.volume_reports == orch_spec::assignment::VolumeReports::All {
+        let text = "this node does not know yet which volumes its stacks need";
+        return Err(ErrorDetail::new(ErrorCode::Unavailable, text).with_hint("it needs contact to a manager").into());
+    }
+    let kept: std::collections::BTreeSet<&String> =
+        assignment.volumes.iter().map(|volume| &volume.name).chain(&assignment.kept_volumes).collect();
+    let mut pruned = orch_engine::engine::Pruned::default();
+    let usage = shared.engine.disk_usage()?;
+    for (volume, bytes, users) in usage.volumes {
+        if users.is_empty() && !kept.contains(&volume.name) {
+            shared.engine.remove_volume(&volume.name, &orch_engine::volume::Removal::Requested)?;
+            pruned.bytes += bytes;
+            pruned.volumes.push(volume.name);
+        }
+    }
+    Ok(pruned)
+}
+
+/// Standalone containers that are not running and have no operation in progress.
+fn stopped(shared: &Arc<Shared>) -> Vec<TaskId> {
+    let state = shared.lock();
+    let is_stopped = |id: &TaskId| {
+        state.observed.tasks.get(id).is_some_and(|t| {
+            t.activity.is_none()
+                && t.container
+                    .as_ref()
+                    .is_some_and(|c| matches!(c.state, ContainerState::Exited | ContainerState::Created))
+        })
+    };
+    let now = crate::now_ms();
+    let restarts = |id: &TaskId| {
+        let task = state.task(id).zip(state.observed.tasks.get(id));
+        task.is_some_and(|(desired, seen)| crate::task::state(desired, seen, now) == TaskState::Restarting)
+    };
+    state.locals.keys().filter(|id| is_stopped(id) && !restarts(id)).cloned().collect()
+}

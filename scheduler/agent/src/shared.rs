@@ -1,0 +1,97 @@
+//! The state and the services that all parts of the agent share. The modules that act on them are siblings of this one.
+
+mod builds;
+mod images;
+mod layer_sizes;
+mod networking;
+mod removals;
+mod sent_archives;
+mod underlays;
+
+use std::sync::Arc;
+
+use orch_api::histogram::Histogram;
+use orch_api::plane::ControlPlane;
+use orch_engine::engine::Engine;
+use orch_netd::Netd;
+use orch_netd::dns::Dns;
+use orch_spec::assignment::TaskId;
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::{Notify, watch};
+
+use crate::record::Records;
+use crate::state::State;
+use crate::task::ObservedTask;
+use crate::{AgentConfig, chain, journal, removed_logs};
+pub(crate) use builds::Builds;
+pub(crate) use images::Images;
+pub(crate) use networking::{Encrypting, Networking, ServedNames};
+pub(crate) use underlays::Path;
+
+/// State and services that all parts of the agent share.
+pub struct Shared {
+    pub(crate) config: AgentConfig,
+    pub(crate) engine: Engine,
+    pub(crate) netd: Arc<Netd>,
+    pub(crate) dns: Arc<Dns>,
+    pub(crate) control: Arc<dyn ControlPlane>,
+    pub(crate) records: Records,
+    pub(crate) removed_logs: removed_logs::RemovedLogs,
+    pub(crate) log_drivers: orch_logging::LogDrivers,
+    pub(crate) state: Mutex<State>,
+    /// Held from reading a container's state in the engine until it is stored in `state`, so that an older reading never replaces a newer
+    /// one.
+    pub(crate) observing: Mutex<()>,
+    /// The same for volumes.
+    pub(crate) observing_volumes: Mutex<()>,
+    pub(crate) network: Networking,
+    pub(crate) images: Images,
+    pub(crate) builds: Builds,
+    /// The latest events of containers.
+    pub(crate) journal: journal::Journal,
+    /// Durations of planning rounds.
+    pub(crate) plan_times: Histogram,
+    pub(crate) layer_sizes: Arc<layer_sizes::LayerSizes>,
+    /// Wakes the reconcile loop after a change.
+    pub(crate) dirty: Notify,
+    /// Incremented with every change, for requests that wait for one.
+    pub(crate) version: watch::Sender<u64>,
+}
+
+impl Shared {
+    /// Locks the state.
+    pub(crate) fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock()
+    }
+
+    /// Marks the state as changed.
+    pub(crate) fn touch(&self) {
+        self.version.send_modify(|v| *v += 1);
+        self.dirty.notify_one();
+    }
+
+    /// Kills containers whose stop a later request has overtaken. The loop plans nothing for them until they exit.
+    pub(crate) fn cut_stops_short(&self) {
+        for container in self.lock().stops_to_kill() {
+            let engine = self.engine.clone();
+            // Fails if the container has exited in the meantime, which is fine.
+            tokio::task::spawn_blocking(move || engine.kill(&container, nix::libc::SIGKILL));
+        }
+    }
+
+    /// Writes a task's record if it differs from its file; most tasks never need one.
+    pub(crate) fn save_task(&self, id: &TaskId) {
+        let changed = |t: &ObservedTask| (t.record != t.saved).then(|| t.record.clone());
+        let Some(record) = self.lock().observed.tasks.get(id).and_then(changed) else { return };
+        match self.records.write_task(id, &record) {
+            Ok(()) => {
+                let is_known = self.lock().observed.tasks.get_mut(id).map(|seen| seen.saved = record).is_some();
+                // The task was removed in the meantime, and its record before this write.
+                if !is_known {
+                    self.records.remove_task(id);
+                }
+            }
+            Err(e) => tracing::warn!(task = %id, error = chain(&e), "failed to write the task record"),
+        }
+    }
+}

@@ -1,0 +1,212 @@
+//! The containers that get requests: their open requests, and the unused connections to them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::os::fd::AsFd;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::time::{Duration, Instant};
+
+use hyper::body::Incoming;
+use hyper::client::conn::{TrySendError, http1, http2};
+use hyper::{Request, Response};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use nix::sys::socket::{setsockopt, sockopt};
+use orch_spec::assignment::{NodeId, RouteBackend, TaskId};
+use parking_lot::Mutex;
+use tokio::net::TcpStream;
+
+use crate::body::Upload;
+use crate::workers::{self, MAX_THREADS};
+
+/// What a connection buffers in each direction. It also limits the head of an answer.
+pub(crate) const BUFFER_BYTES: usize = 64 << 10;
+/// After this the next container is tried.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// A sleeping container has a minute to listen.
+const WAKE_TIMEOUT: Duration = Duration::from_secs(62);
+/// gunicorn closes an unused connection after 2 s. A request that is sent at that moment fails.
+const REUSE_LIMIT: Duration = Duration::from_secs(1);
+/// How long other containers are preferred after a failure: until the control plane has noticed a lost node.
+const FAILURE_MEMORY: Duration = Duration::from_secs(3);
+/// Between probes of a silent connection, seconds. Three lost ones end it.
+const KEEPALIVE_SECONDS: u32 = 15;
+
+/// Sets the options of all of the proxy's TCP sockets.
+pub(crate) fn tune(socket: &impl AsFd) -> nix::Result<()> {
+    setsockopt(socket, sockopt::TcpNoDelay, &true)?;
+    setsockopt(socket, sockopt::TcpKeepIdle, &KEEPALIVE_SECONDS)?;
+    setsockopt(socket, sockopt::TcpKeepInterval, &KEEPALIVE_SECONDS)?;
+    setsockopt(socket, sockopt::TcpKeepCount, &3)?;
+    setsockopt(socket, sockopt::KeepAlive, &true)
+}
+
+/// A connection. Also with HTTP/2 it has one request at a time, so no client's stream delays another's.
+#[derive(Debug)]
+enum Sender {
+    Http1(http1::SendRequest<Upload>),
+    Http2(http2::SendRequest<Upload>),
+}
+
+impl Sender {
+    fn is_ready(&self) -> bool {
+        match self {
+            Self::Http1(sender) => sender.is_ready(),
+            Self::Http2(sender) => sender.is_ready(),
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Backend {
+    pub(crate) assigned: RouteBackend,
+    pub(crate) name: Arc<str>,
+    pub(crate) is_remote: bool,
+    is_listed: AtomicBool,
+    requests: AtomicUsize,
+    failed_at: Mutex<Option<Instant>>,
+    /// Of each thread; the latest last.
+    unused: [Mutex<Vec<(Instant, Sender)>>; MAX_THREADS],
+}
+
+/// All containers that get requests or have some.
+#[derive(Default)]
+pub(crate) struct Backends(Mutex<BTreeMap<RouteBackend, Arc<Backend>>>);
+
+impl Backends {
+    /// Lists a container.
+    pub(crate) fn get(&self, assigned: &RouteBackend, own: &NodeId) -> Arc<Backend> {
+        let mut all = self.0.lock();
+        let backend = all.entry(assigned.clone()).or_insert_with(|| {
+            Arc::new(Backend {
+                assigned: assigned.clone(),
+                name: assigned.container.as_str().into(),
+                is_remote: assigned.node != *own,
+                is_listed: AtomicBool::default(),
+                requests: AtomicUsize::default(),
+                failed_at: Mutex::default(),
+                unused: Default::default(),
+            })
+        });
+        backend.is_listed.store(true, SeqCst);
+        Arc::clone(backend)
+    }
+
+    /// No other container gets a request after this.
+    pub(crate) fn keep_only(&self, listed: &BTreeSet<&RouteBackend>) {
+        self.0.lock().iter().for_each(|(assigned, backend)| backend.is_listed.store(listed.contains(assigned), SeqCst));
+        self.sweep();
+    }
+
+    /// The tasks that get no new requests, and still have some.
+    pub(crate) fn busy(&self) -> BTreeSet<TaskId> {
+        self.sweep();
+        self.0.lock().values().filter(|it| !it.is_listed.load(SeqCst)).map(|it| it.assigned.task.clone()).collect()
+    }
+
+    pub(crate) fn sweep(&self) {
+        self.0.lock().retain(|_, backend| {
+            let is_listed = backend.is_listed.load(SeqCst);
+            for unused in &backend.unused {
+                unused.lock().retain(|(since, _)| is_listed && since.elapsed() < REUSE_LIMIT);
+            }
+            backend.failed_at.lock().take_if(|at| at.elapsed() > FAILURE_MEMORY);
+            is_listed || backend.requests.load(SeqCst) > 0
+        });
+    }
+}
+
+impl Backend {
+    /// The least is chosen: no recent failure, the fewest open requests, this node.
+    pub(crate) fn rank(&self) -> impl Ord + use<> {
+        (*self.failed_at.lock(), self.requests.load(SeqCst), self.is_remote)
+    }
+
+    pub(crate) fn note_failure(&self) {
+        *self.failed_at.lock() = Some(Instant::now());
+        self.unused.iter().for_each(|unused| unused.lock().clear());
+    }
+
+    /// Counts a request; `None` if the container has just been removed.
+    pub(crate) fn claim(self: &Arc<Self>) -> Option<Claim> {
+        // In this order, either the request sees the removal or `busy` sees the request.
+        self.requests.fetch_add(1, SeqCst);
+        Some(Claim { backend: Arc::clone(self), sender: None }).filter(|_| self.is_listed.load(SeqCst))
+    }
+
+    fn keep(&self, sender: Sender) {
+        if self.is_listed.load(SeqCst) {
+            self.unused[workers::index()].lock().push((Instant::now(), sender));
+        }
+    }
+
+    async fn connect(&self) -> io::Result<Sender> {
+        let limit = if self.assigned.sleeps { WAKE_TIMEOUT } else { CONNECT_TIMEOUT };
+        let stream = tokio::time::timeout(limit, TcpStream::connect(self.assigned.address)).await??;
+        tune(&stream)?;
+        let stream = TokioIo::new(stream);
+        if self.assigned.h2c {
+            let mut http = http2::Builder::new(TokioExecutor::new());
+            http.initial_stream_window_size(2 * BUFFER_BYTES as u32).max_send_buf_size(BUFFER_BYTES);
+            let (sender, connection) = http.handshake(stream).await.map_err(io::Error::other)?;
+            tokio::spawn(connection);
+            return Ok(Sender::Http2(sender));
+        }
+        let handshake = http1::Builder::new().max_buf_size(BUFFER_BYTES).title_case_headers(true).handshake(stream);
+        let (sender, connection) = handshake.await.map_err(io::Error::other)?;
+        tokio::spawn(connection.with_upgrades());
+        Ok(Sender::Http1(sender))
+    }
+}
+
+/// An open request of a container.
+pub(crate) struct Claim {
+    pub(crate) backend: Arc<Backend>,
+    sender: Option<Sender>,
+}
+
+impl Claim {
+    /// Takes an unused connection, if there is one.
+    pub(crate) fn reuse(&mut self) -> bool {
+        let mut unused = self.backend.unused[workers::index()].lock();
+        let found =
+            std::iter::from_fn(|| unused.pop()).find(|(since, it)| it.is_ready() && since.elapsed() < REUSE_LIMIT);
+        self.sender = found.map(|(_, sender)| sender);
+        self.sender.is_some()
+    }
+
+    pub(crate) async fn connect(&mut self) -> io::Result<()> {
+        self.sender = Some(self.backend.connect().await?);
+        Ok(())
+    }
+
+    pub(crate) async fn send(
+        &mut self,
+        request: Box<Request<Upload>>,
+    ) -> Result<Response<Incoming>, TrySendError<Request<Upload>>> {
+        // A connection is used again only after an answer.
+        let mut sender = self.sender.take().expect("a request is sent after `reuse` or `connect`");
+        let response = match &mut sender {
+            Sender::Http1(sender) => sender.try_send_request(*request).await?,
+            Sender::Http2(sender) => sender.try_send_request(*request).await?,
+        };
+        self.sender = Some(sender);
+        Ok(response)
+    }
+}
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        self.backend.requests.fetch_sub(1, SeqCst);
+        match self.sender.take() {
+            Some(sender) if sender.is_ready() => self.backend.keep(sender),
+            // Its task may not have seen the end of the answer yet.
+            Some(Sender::Http1(mut sender)) if !sender.is_closed() => {
+                let backend = Arc::clone(&self.backend);
+                tokio::spawn(async move { sender.ready().await.map(|()| backend.keep(Sender::Http1(sender))) });
+            }
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,81 @@
+//! The latest requests, and the counts of all.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use hyper::Method;
+use orch_api::histogram::Histogram;
+use orch_api::ingress::RequestLine;
+use parking_lot::Mutex;
+
+/// About 2 MB.
+const MAX_RECORDS: usize = 10_000;
+
+/// The requests for one host and service.
+#[derive(Debug, Default)]
+pub(crate) struct Counter {
+    by_status: Mutex<BTreeMap<u16, u64>>,
+    /// Each request that waits for a container holds a reference.
+    pub(crate) waiting: Arc<()>,
+}
+
+impl Counter {
+    pub(crate) fn read(&self) -> impl Iterator<Item = (u16, u64)> + use<> {
+        self.by_status.lock().clone().into_iter()
+    }
+}
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Record {
+    pub(crate) client: Option<IpAddr>,
+    pub(crate) host: String,
+    pub(crate) method: Method,
+    pub(crate) path: String,
+    pub(crate) status: u16,
+    pub(crate) bytes: u64,
+    pub(crate) duration: Duration,
+    pub(crate) container: Option<Arc<str>>,
+}
+
+#[derive(Default)]
+pub(crate) struct History {
+    /// Each with the microsecond of its end, raised where needed so that it can serve as its number, also in the next process.
+    records: Mutex<VecDeque<(u64, Record)>>,
+    pub(crate) durations: Arc<Histogram>,
+}
+
+impl History {
+    pub(crate) fn add(&self, record: Record, counter: &Counter) {
+        *counter.by_status.lock().entry(record.status).or_default() += 1;
+        self.durations.observe(record.duration);
+        let now = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |time| time.as_micros() as u64);
+        let mut records = self.records.lock();
+        let number = records.back().map_or(now, |(last, _)| now.max(last + 1));
+        if records.len() == MAX_RECORDS {
+            records.pop_front();
+        }
+        records.push_back((number, record));
+    }
+
+    /// The number of the last request, and those after this one.
+    pub(crate) fn after(&self, known: u64) -> (u64, Vec<RequestLine>) {
+        let records = self.records.lock();
+        let new: Vec<_> = records.range(records.partition_point(|(number, _)| *number <= known)..).cloned().collect();
+        drop(records);
+        let line = |(number, it): (u64, Record)| RequestLine {
+            time: format!("{:.6}", jiff::Timestamp::from_microsecond(number.cast_signed()).unwrap_or_default()),
+            node: String::new(),
+            client: it.client.map(|address| address.to_string()).unwrap_or_default(),
+            host: it.host,
+            method: it.method.to_string(),
+            path: it.path,
+            status: it.status,
+            bytes: it.bytes,
+            duration_ms: it.duration.as_micros() as f64 / 1000.0,
+            container: it.container.as_deref().unwrap_or_default().to_owned(),
+        };
+        (new.last().map_or(known, |(number, _)| *number), new.into_iter().map(line).collect())
+    }
+}

@@ -1,0 +1,94 @@
+//! The state that all connections share.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use orch_spec::assignment::{IngressAssignment, NodeId};
+use rustls::ServerConfig;
+use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::sign::CertifiedKey;
+use tokio::sync::watch;
+use tokio_rustls::TlsAcceptor;
+
+use crate::backend::Backends;
+use crate::clients::Clients;
+use crate::history::History;
+use crate::protocol::Statistics;
+use crate::table::Table;
+use crate::workers::Workers;
+
+pub(crate) struct Server {
+    pub(crate) table: watch::Sender<Arc<Table>>,
+    pub(crate) tls: TlsAcceptor,
+    pub(crate) backends: Backends,
+    pub(crate) clients: Clients,
+    pub(crate) history: History,
+    pub(crate) workers: Workers,
+}
+
+#[derive(Debug)]
+struct Certificates(watch::Receiver<Arc<Table>>);
+
+impl ResolvesServerCert for Certificates {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        Some(Arc::clone(&self.0.borrow().host(hello.server_name()?)?.certificate.as_ref()?.1.key))
+    }
+}
+
+impl Server {
+    /// `limit`: of connections, and of open requests.
+    pub(crate) fn new(limit: usize, workers: Workers) -> Self {
+        let (table, tables) = watch::channel(Arc::default());
+        let mut tls = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+            .with_safe_default_protocol_versions()
+            .expect("ring has the cipher suites of TLS 1.2 and 1.3")
+            .with_no_client_auth()
+            .with_cert_resolver(Arc::new(Certificates(tables)));
+        tls.alpn_protocols = ["h2", "http/1.1", "http/1.0"].map(Vec::from).into();
+        if let Ok(tickets) = rustls::crypto::ring::Ticketer::new() {
+            tls.ticketer = tickets;
+        }
+        Self {
+            table,
+            tls: Arc::new(tls).into(),
+            backends: Backends::default(),
+            clients: Clients::new(limit),
+            history: History::default(),
+            workers,
+        }
+    }
+
+    pub(crate) fn table(&self) -> Arc<Table> {
+        Arc::clone(&self.table.borrow())
+    }
+
+    pub(crate) fn configure(&self, node: &NodeId, assigned: &IngressAssignment) {
+        let table = Table::new(assigned, &self.table(), |backend| self.backends.get(backend, node));
+        self.table.send_replace(Arc::new(table));
+        self.backends.keep_only(&assigned.routes.iter().flat_map(|route| &route.backends).collect::<BTreeSet<_>>());
+    }
+
+    /// Ends what has been unused for too long.
+    pub(crate) fn sweep(&self) {
+        self.clients.sweep(std::time::Instant::now());
+        self.backends.sweep();
+    }
+
+    pub(crate) fn statistics(&self) -> Statistics {
+        let table = self.table();
+        let expiries =
+            table.hosts.iter().filter_map(|(name, host)| Some((name.clone(), host.certificate.as_ref()?.1.not_after)));
+        Statistics {
+            requests: table
+                .counters
+                .iter()
+                .flat_map(|((host, service), counter)| {
+                    counter.read().map(|(status, count)| (host.clone(), service.clone(), status, count))
+                })
+                .collect(),
+            durations: Arc::clone(&self.history.durations),
+            expiries: expiries.collect(),
+            connections: self.clients.count(),
+        }
+    }
+}

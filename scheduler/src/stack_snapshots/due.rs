@@ -1,0 +1,218 @@
+//! Carries out the steps that the state or the clock makes due. A new leader finds the same ones.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use orch_api::clock::now_ms;
+use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_api::snapshot::step::Step;
+use orch_core::stack_data::{Due, Sizes};
+use orch_core::{CopiedFiles, DataCommand, RestoreKind, State};
+use orch_spec::assignment::NodeId;
+use orch_stamp::LocalCopy;
+use tokio::time::{Instant, sleep};
+
+use super::job::Job;
+use super::{Data, schedule, survey};
+use crate::peer::link::AbortOnDrop;
+
+/// Shortest time between two reads of what is due, however often the state changes.
+const DUE_READ_INTERVAL: Duration = Duration::from_millis(10);
+/// Longest sleep while something is due at a time: the clock may be set meanwhile.
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// How long nothing expires under a new leader: clients could not renew a time to live before.
+const EXPIRY_DELAY: Duration = Duration::from_secs(5);
+/// How long a restore waits for the report of a new volume. Until that, its data counts as missing.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+const FIRST_RETRY_DELAY: Duration = Duration::from_millis(100);
+/// Containers may wait for the step.
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(2);
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Work {
+    Step(Due),
+    /// Remove this stack, whose time to live has ended at this time.
+    Expire(String, u64),
+    /// Run the schedule of this stack for this time.
+    Schedule(String, u64),
+    /// Survey this node once, while it has these snapshots.
+    Survey(NodeId, BTreeSet<String>),
+}
+
+/// The work that is due, and the time of the next.
+fn due(state: &State, now: u64, expiry_from: u64) -> (BTreeSet<Work>, Option<u64>) {
+    let (mut work, mut next): (BTreeSet<Work>, _) =
+        (state.due_data_steps().into_iter().map(Work::Step).collect(), None);
+    work.extend(survey::due(state).into_iter().map(|(node, ids)| Work::Survey(node, ids)));
+    for stack in state.stacks.values() {
+        let expires_at = stack.data.expires_at.filter(|_| stack.removing.is_none());
+        let expiry = expires_at.map(|at| (at.max(expiry_from), Work::Expire(stack.name.clone(), at)));
+        for (at, timed) in expiry
+            .into_iter()
+            .chain(schedule::next(state, stack).map(|at| (at, Work::Schedule(stack.name.clone(), at))))
+        {
+            if at <= now {
+                work.insert(timed);
+            } else {
+                next = next.into_iter().chain([at]).min();
+            }
+        }
+    }
+    (work, next)
+}
+
+/// Runs until the control plane stops.
+pub(super) async fn run(data: Data) {
+    let (mut applied, mut leadership) = (data.control().watch(), data.control().leadership());
+    let (mut running, mut led_since): (BTreeMap<Work, AbortOnDrop>, Option<(u64, Instant)>) = (BTreeMap::new(), None);
+    loop {
+        applied.mark_unchanged();
+        let present = leadership.borrow_and_update().clone();
+        led_since = present
+            .is_leader
+            .then(|| led_since.filter(|(term, _)| *term == present.term).unwrap_or((present.term, Instant::now())));
+        let now = now_ms();
+        let (mut work, next) = led_since.map_or_else(Default::default, |(_, since)| {
+            let delay = u64::try_from(EXPIRY_DELAY.saturating_sub(since.elapsed()).as_millis()).unwrap_or(0);
+            data.read(|state| due(state, now, if delay > 0 { now + delay } else { 0 }))
+        });
+        work.retain(|work| !matches!(work, Work::Step(Due::Abandon { id }) if data.is_filling(id)));
+        // What is no longer due is aborted: its connections close, and the nodes end their steps.
+        running.retain(|running, _| work.contains(running));
+        for work in work {
+            running
+                .entry(work)
+                .or_insert_with_key(|work| AbortOnDrop(tokio::spawn(carry_out(data.clone(), work.clone()))));
+        }
+        let rest = next.map(|next| Duration::from_millis(next - now).min(CLOCK_CHECK_INTERVAL));
+        tokio::select! {
+            changed = applied.changed() => if changed.is_err() { return },
+            changed = leadership.changed() => if changed.is_err() { return },
+            () = data.0.job_ended.notified() => {}
+            () = sleep(rest.unwrap_or_default()), if rest.is_some() => {}
+        }
+        sleep(DUE_READ_INTERVAL).await;
+    }
+}
+
+/// Repeats until the work is no longer due.
+async fn carry_out(data: Data, work: Work) {
+    let mut delay = FIRST_RETRY_DELAY;
+    loop {
+        let result = data.attempt(&work).await;
+        if result.is_ok() && matches!(work, Work::Survey(..)) {
+            return;
+        }
+        if let Work::Step(Due::Exchange { id }) = &work {
+            let mut obstacles = data.0.obstacles.lock();
+            let former = obstacles.remove(id);
+            if let Err(error) = &result {
+                if former.as_ref() != Some(&error.message) {
+                    tracing::warn!(error = error.message, "cannot exchange the volumes of a restore, will retry");
+                }
+                obstacles.insert(id.clone(), error.message.clone());
+            }
+        } else if let Err(error) = &result {
+            tracing::debug!(?work, error = error.message, "a step failed, will retry");
+        }
+        sleep(if result.is_ok() { MAX_RETRY_DELAY } else { delay }).await;
+        delay = (delay * 2).min(MAX_RETRY_DELAY);
+    }
+}
+
+fn size((files, bytes): (u64, u64)) -> CopiedFiles {
+    CopiedFiles { files, bytes }
+}
+
+impl Data {
+    async fn attempt(&self, work: &Work) -> Result<(), ErrorDetail> {
+        let job = &Job::default();
+        let command = match work.clone() {
+            Work::Schedule(stack, at) => {
+                let is_due = self
+                    .read(|state| state.stacks.get(&stack).and_then(|stack| schedule::next(state, stack)) == Some(at));
+                return if is_due { self.run_schedule(&stack).await } else { Ok(()) };
+            }
+            Work::Step(Due::Replicate(group)) => {
+                self.replicate(&group).await;
+                return Ok(());
+            }
+            Work::Survey(node, _) => return self.survey(job, &node).await,
+            Work::Expire(stack, at) => DataCommand::Expire { stack, at },
+            Work::Step(Due::Abandon { id }) => DataCommand::Abandon { id },
+            Work::Step(Due::FailOver { volume }) => DataCommand::FailOver { volume },
+            Work::Step(Due::Exchange { id }) => DataCommand::Exchanged { kept: self.exchange(job, &id).await?, id },
+            Work::Step(Due::Collect { id, key }) => {
+                DataCommand::Collected { size: self.collect(job, &id, &key).await?, id, key }
+            }
+            Work::Step(Due::Remove { id, node }) => {
+                if self.read(|state| state.nodes.contains_key(&node)) {
+                    match self.step(job, &node, &Step::Remove { id: id.clone() }).await {
+                        // A version without snapshots has made no folder.
+                        Err(error) if error.code == ErrorCode::Conflict => {}
+                        removed => removed?,
+                    }
+                }
+                DataCommand::Forget { id, node }
+            }
+        };
+        self.propose(command).await.map(drop)
+    }
+
+    /// Exchanges the volumes of a restore. Returns the sizes of the former data.
+    async fn exchange(&self, job: &Job, id: &str) -> Result<Sizes, ErrorDetail> {
+        let steps = self.read(|state| {
+            let restoring = state.restores.get(id)?;
+            let steps = restoring.exchanges.iter().filter(|it| state.nodes.contains_key(&it.node)).map(|it| {
+                let labels = state.volumes.get(&it.volume).map(|volume| volume.labels.clone()).unwrap_or_default();
+                let (key, volume, keeps_files) =
+                    (it.key.clone(), it.volume.clone(), restoring.kind == RestoreKind::Fill);
+                (
+                    it.clone(),
+                    Step::Exchange {
+                        id: id.to_owned(),
+                        key,
+                        volume,
+                        labels,
+                        is_anonymous: it.is_anonymous(),
+                        keeps_files,
+                    },
+                )
+            });
+            Some(steps.collect::<Vec<_>>())
+        });
+        let mut kept = Sizes::new();
+        for (exchange, step) in steps.unwrap_or_default() {
+            match self.step::<Option<_>>(job, &exchange.node, &step).await {
+                Ok(former) => kept.extend(former.map(|former| (exchange.key, size(former)))),
+                // The node has lost its disk. The record of the volume then says that its data is missing.
+                Err(error) if error.code == ErrorCode::NotFound => {
+                    tracing::error!(volume = exchange.volume, error = error.message, "cannot restore a volume")
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        let is_reported = |state: &State| {
+            let mut exchanges =
+                state.restores.get(id).into_iter().flat_map(|it| &it.exchanges).filter(|it| !it.is_anonymous());
+            exchanges.all(|it| state.local_copy(&it.node, &it.volume) != Some(&LocalCopy::Missing))
+        };
+        self.control().wait_until(REPORT_TIMEOUT, is_reported).await;
+        Ok(kept)
+    }
+
+    async fn collect(&self, job: &Job, id: &str, key: &str) -> Result<Option<CopiedFiles>, ErrorDetail> {
+        let snapshot = self.record(id)?;
+        let Some(part) = snapshot.parts.iter().find(|part| part.key == key) else { return Ok(None) };
+        if self.read(|state| !state.nodes.contains_key(&part.node) || state.is_in_use_again(&snapshot, part)) {
+            return Ok(None);
+        }
+        let step = Step::Collect {
+            id: id.to_owned(),
+            key: key.to_owned(),
+            volume: part.name.clone(),
+            data: part.data.clone(),
+        };
+        Ok(self.step::<Option<_>>(job, &part.node, &step).await?.map(size))
+    }
+}

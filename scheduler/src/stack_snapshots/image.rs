@@ -1,0 +1,81 @@
+//! Finds the images of a snapshot. A backup has none, only the means to recognise them.
+
+use std::collections::BTreeMap;
+
+use axum::body::to_bytes;
+use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_api::node::ImageView;
+use orch_api::query::ImageQuery;
+use orch_api::routes;
+use orch_core::{NodeState, SnapshotContent};
+use serde_json::Value;
+
+use super::Data;
+use crate::refused::MAX_JSON_BYTES;
+
+/// The fields of `image inspect` that decide what a container does. An id also covers times and history.
+const ESSENTIAL_FIELDS: [&str; 4] = ["RootFS", "Config", "Os", "Architecture"];
+
+impl Data {
+    /// The images of all nodes.
+    async fn images(&self) -> Result<Vec<ImageView>, ErrorDetail> {
+        let body = self.ask(self.own_node(), routes::IMAGES.with([], &Default::default()).into_raw(), None).await?;
+        let listed = serde_json::from_slice(&to_bytes(body, MAX_JSON_BYTES).await.unwrap_or_default());
+        listed.map_err(|error| ErrorDetail::new(ErrorCode::Failed, format!("cannot list the images: {error}")))
+    }
+
+    /// The id and the essential fields of an image, from the first node that has it.
+    async fn essentials(&self, image: &str) -> Option<(String, String)> {
+        let nodes: Vec<_> = self.read(|state| {
+            state.nodes.iter().filter(|(_, node)| node.state == NodeState::Ready).map(|(id, _)| id.clone()).collect()
+        });
+        for node in nodes {
+            let call = routes::INSPECT_IMAGE.with([], &ImageQuery::new(image)).into_raw();
+            let Ok(body) = self.ask(&node, call, None).await else { continue };
+            let found: Value = serde_json::from_slice(&to_bytes(body, MAX_JSON_BYTES).await.ok()?).ok()?;
+            let fields = Value::from_iter(ESSENTIAL_FIELDS.map(|field| found[field].clone()));
+            return Some((found["Id"].as_str()?.to_owned(), fields.to_string()));
+        }
+        None
+    }
+
+    /// Adds what another host needs to find the images.
+    pub(super) async fn describe_images(&self, content: &mut SnapshotContent) -> Result<(), ErrorDetail> {
+        for image in self.images().await?.into_iter().filter(|image| content.images.values().any(|id| *id == image.id))
+        {
+            content.essentials.extend(self.essentials(&image.id).await);
+            content.digests.extend(image.digests.into_iter().next().map(|digest| (image.id, digest)));
+        }
+        Ok(())
+    }
+
+    /// Takes ids with names. For each that no node has, returns the id of the same image, imported or built at another time.
+    /// Without one it fails, and the command pulls the references that the error names.
+    pub(super) async fn equal_images(
+        &self,
+        content: &SnapshotContent,
+        needed: &BTreeMap<String, String>,
+    ) -> Result<BTreeMap<String, String>, ErrorDetail> {
+        let (present, mut equal, mut names, mut digests) =
+            (self.images().await?, BTreeMap::new(), Vec::new(), Vec::new());
+        for (id, name) in needed.iter().filter(|(id, _)| !present.iter().any(|image| image.id == **id)) {
+            if let Some((other, _)) =
+                self.essentials(name).await.filter(|(_, its)| content.essentials.get(id) == Some(its))
+            {
+                equal.insert(id.clone(), other);
+            } else {
+                names.push(format!("{name} ({id})"));
+                digests.extend(content.digests.get(id).cloned());
+            }
+        }
+        if names.is_empty() {
+            return Ok(equal);
+        }
+        let text = format!("no node has the images of the snapshot: {}", names.join(", "));
+        let hint = "pull or load exactly these; `orch up --from NAME` takes the data with the images of the stack file";
+        Err(ErrorDetail {
+            subjects: digests.into_iter().collect(),
+            ..ErrorDetail::new(ErrorCode::ImageMissing, text).with_hint(hint)
+        })
+    }
+}

@@ -1,0 +1,132 @@
+//! Work that outlives its request: its progress, and its result for the client that asks again.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_api::snapshot::{WorkResult, WorkView};
+use orch_spec::assignment::NodeId;
+use parking_lot::Mutex;
+use tokio::sync::{OwnedMutexGuard, watch};
+
+use super::Data;
+use crate::random::random;
+use crate::request::{self, Number};
+
+/// How long a request waits for the end of a job, and so how often a command shows progress.
+const ANSWER_DELAY: Duration = Duration::from_millis(500);
+/// How long the result of a job is kept: its client asks again at once, unless it is suspended.
+const RESULT_LIFETIME: Duration = Duration::from_secs(120);
+
+/// By node, the bytes that are done and all bytes.
+type Amounts = BTreeMap<NodeId, (u64, u64)>;
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(crate) struct Job {
+    /// Also the id of the folder that it fills.
+    pub(crate) id: String,
+    stack: String,
+    step: Mutex<(String, Amounts)>,
+    result: watch::Sender<Option<Result<WorkResult, ErrorDetail>>>,
+}
+
+impl Job {
+    /// Names what it does from now on.
+    pub(super) fn begin(&self, step: impl Into<String>) {
+        *self.step.lock() = (step.into(), BTreeMap::new());
+    }
+
+    pub(super) fn advance(&self, node: &NodeId, done: u64, total: u64) {
+        self.step.lock().1.insert(node.clone(), (done.min(total), total));
+    }
+
+    /// Waits a moment for its end.
+    pub(crate) async fn view(&self) -> Result<WorkView, ErrorDetail> {
+        let _ = tokio::time::timeout(ANSWER_DELAY, self.result.subscribe().wait_for(Option::is_some)).await;
+        let result = self.result.borrow().clone().transpose()?;
+        let (step, nodes) = &*self.step.lock();
+        let (done, total) =
+            nodes.values().fold((0_u64, 0_u64), |sum, one| (sum.0.saturating_add(one.0), sum.1.saturating_add(one.1)));
+        Ok(WorkView { id: self.id.clone(), step: step.clone(), done, total, result })
+    }
+}
+
+/// Keeps the folder of a job from being removed as abandoned.
+pub(super) struct Filling {
+    data: Data,
+    pub(super) job: Arc<Job>,
+}
+
+impl Drop for Filling {
+    fn drop(&mut self) {
+        self.data.0.jobs.lock().remove(&self.job.id);
+        self.data.0.job_ended.notify_one();
+    }
+}
+
+pub(crate) fn interrupted() -> ErrorDetail {
+    ErrorDetail::new(ErrorCode::Failed, "the work was interrupted: the agent has restarted, or another manager leads")
+        .with_hint("no volume was changed; try again")
+}
+
+impl Data {
+    /// Starts a job, unless one has this id. It ends early when this manager no longer leads.
+    pub(crate) fn spawn<F>(&self, id: String, stack: &str, work: impl FnOnce(Self, Arc<Job>) -> F) -> Arc<Job>
+    where
+        F: Future<Output = Result<WorkResult, ErrorDetail>> + Send + 'static,
+    {
+        let mut jobs = self.0.jobs.lock();
+        if let Some(job) = jobs.get(&id) {
+            return job.clone();
+        }
+        let job = Arc::new(Job { id: id.clone(), stack: stack.to_owned(), ..Job::default() });
+        jobs.insert(id, job.clone());
+        let work = request::within(Number::new(), request::initiator(), Box::pin(work(self.clone(), job.clone())));
+        let (mut leadership, own) = (self.control().leadership(), Filling { data: self.clone(), job: job.clone() });
+        tokio::spawn(async move {
+            let term = leadership.wait_for(|now| now.is_leader).await.map(|now| now.term).unwrap_or_default();
+            let result = tokio::select! {
+                result = work => result,
+                // The client asks the next leader.
+                _ = leadership.wait_for(|now| !now.is_leader || now.term != term) => Err(ErrorDetail { code: ErrorCode::LeaderChanged, ..interrupted() }),
+            };
+            let is_final = !result.as_ref().is_err_and(|error| error.code == ErrorCode::LeaderChanged);
+            own.job.result.send_replace(Some(result));
+            own.data.0.job_ended.notify_one();
+            if is_final {
+                tokio::time::sleep(RESULT_LIFETIME).await;
+            }
+        });
+        job
+    }
+
+    /// A job without a client, which ends when it is dropped.
+    pub(super) fn fill(&self) -> Filling {
+        let job = Arc::new(Job { id: format!("{:016x}", random()), ..Job::default() });
+        self.0.jobs.lock().insert(job.id.clone(), job.clone());
+        Filling { data: self.clone(), job }
+    }
+
+    pub(crate) fn stack_of_job(&self, id: &str) -> Option<String> {
+        self.0.jobs.lock().get(id).map(|job| job.stack.clone())
+    }
+
+    pub(super) fn is_filling(&self, id: &str) -> bool {
+        self.0.jobs.lock().get(id).is_some_and(|job| job.result.borrow().is_none())
+    }
+
+    /// Waits until no other snapshot or restore of a stack runs.
+    pub(super) async fn turn(&self, job: &Job, stack: &str) -> OwnedMutexGuard<()> {
+        job.begin("waiting for other work on the stack");
+        let turn = {
+            let mut turns = self.0.turns.lock();
+            turns.retain(|_, turn| turn.strong_count() > 0);
+            let turn = turns.get(stack).and_then(std::sync::Weak::upgrade).unwrap_or_default();
+            turns.insert(stack.to_owned(), Arc::downgrade(&turn));
+            turn
+        };
+        turn.lock_owned().await
+    }
+}

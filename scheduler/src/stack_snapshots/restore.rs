@@ -1,0 +1,174 @@
+//! Restores a snapshot: copies its volumes beside the running stack, commits, and waits until they are exchanged.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use orch_api::clock::now_ms;
+use orch_api::control::ApplyResponse;
+use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_api::snapshot::WorkResult;
+use orch_api::snapshot::step::Step;
+use orch_core::{DataCommand, Exchange, RestoreStack, RestoreTarget, SnapshotPhase, StackSnapshot, State};
+use orch_spec::assignment::NodeId;
+
+use super::job::{Job, interrupted};
+use super::{Data, refused};
+use crate::request;
+use crate::snapshot_view;
+
+/// How often a restore that waits says why.
+const OBSTACLE_INTERVAL: Duration = Duration::from_millis(500);
+/// How long a restore waits for the former data on other nodes. That snapshot is listed later otherwise.
+const COLLECTION_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Where the data comes from.
+#[derive(Debug)]
+pub(crate) enum Source {
+    /// The snapshot of this original stack with this name.
+    Named(String, String),
+    /// The newest snapshot that `up` or a restore of the target has taken.
+    Undo,
+    /// This running stack.
+    Running(String),
+}
+
+impl Source {
+    fn find(&self, state: &State, target: &str) -> Result<StackSnapshot, ErrorDetail> {
+        match self {
+            Self::Named(stack, name) => state.snapshot_named(stack, name).cloned().map_err(refused),
+            Self::Running(stack) => state.plan_snapshot(stack, None, now_ms()).map_err(refused),
+            Self::Undo => state.undo_snapshots(target).pop().cloned().ok_or_else(|| {
+                ErrorDetail::new(
+                    ErrorCode::NotFound,
+                    format!("nothing to undo: neither `up` nor a restore has taken a snapshot of stack {target}"),
+                )
+                .with_hint("`orch up --snapshot` takes one; `orch snapshot restore NAME` returns to any other")
+            }),
+        }
+    }
+}
+
+fn by_node(exchanges: &[Exchange]) -> BTreeMap<&NodeId, Vec<&Exchange>> {
+    let mut nodes: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    exchanges.iter().for_each(|exchange| nodes.entry(&exchange.node).or_default().push(exchange));
+    nodes
+}
+
+impl Data {
+    /// `snapshot restore`, `undo` and `up --from`.
+    pub(crate) async fn restore(
+        &self,
+        job: &Job,
+        from: Source,
+        mut target: RestoreTarget,
+        dry_run: bool,
+    ) -> Result<WorkResult, ErrorDetail> {
+        let (stack, id) = (target.stack().to_owned(), job.id.clone());
+        let _turn = self.turn(job, &stack).await;
+        let (mut source, mut plan) = self.read(|state| {
+            let source = from.find(state, &stack)?;
+            let plan = state.plan_restore(request::initiator().as_ref(), &source, &target).map_err(refused)?;
+            Ok::<_, ErrorDetail>((source, plan))
+        })?;
+        if target.takes_specification(&source) {
+            crate::shared_binds::check_binds(self.control(), &source.content.spec)?;
+        }
+        if let RestoreTarget::Stack { equal_images, .. } = &mut target {
+            *equal_images = self.equal_images(&source.content, &plan.images).await?;
+        }
+        let replaced = matches!(target, RestoreTarget::Stack { .. }).then_some(&stack);
+        self.check_volumes(job, None, replaced, &mut plan.exchanges).await?;
+        let filled: BTreeMap<_, _> = plan.exchanges.iter().map(|it| (it.key.clone(), it.volume.clone())).collect();
+        let mut result = WorkResult { filled, ..WorkResult::default() };
+        let (index, answer) = if dry_run {
+            (self.read(|state| state.index), plan.answer)
+        } else {
+            let mut copied: BTreeSet<String> = plan.exchanges.iter().map(|it| it.key.clone()).collect();
+            if let (Source::Running(original), false) = (&from, copied.is_empty()) {
+                let (taken, sizes, _) = self.take(job, original, None, None).await?;
+                source = taken;
+                source.parts.iter_mut().for_each(|part| part.size = sizes.get(&part.key).copied());
+                copied.retain(|key| sizes.contains_key(key));
+            } else {
+                self.copy(job, &source, &plan.exchanges).await?;
+            }
+            self.check_volumes(job, Some(&id), replaced, &mut plan.exchanges).await?;
+            let source = if matches!(from, Source::Running(_)) { id.clone() } else { source.id.clone() };
+            self.propose(DataCommand::Restore(Box::new(RestoreStack { source, id, copied, target }))).await?
+        };
+        if !dry_run {
+            result.replaced = self.await_exchange(job).await;
+        }
+        result.applied =
+            Some(ApplyResponse { index, plan: crate::plan_view::plan(&answer.plan), warnings: answer.warnings });
+        std::sync::Arc::make_mut(&mut source.content)
+            .skipped
+            .retain(|name, _| !source.parts.iter().any(|it| it.name == *name));
+        source.parts.retain(|part| replaced.is_none() || result.filled.contains_key(&part.key));
+        Ok(WorkResult { snapshots: vec![snapshot_view::snapshot(&source)], ..result })
+    }
+
+    /// Asks the nodes whether the volumes can be exchanged. Unless the data of a stack is `replaced`, those that have files are left out.
+    async fn check_volumes(
+        &self,
+        job: &Job,
+        id: Option<&String>,
+        replaced: Option<&String>,
+        exchanges: &mut Vec<Exchange>,
+    ) -> Result<(), ErrorDetail> {
+        let checks = by_node(exchanges).into_iter().map(|(node, exchanges)| async move {
+            let volumes = exchanges.iter().map(|it| it.volume.clone()).collect();
+            self.step::<Vec<String>>(job, node, &Step::Check { id: id.cloned(), stack: replaced.cloned(), volumes })
+                .await
+        });
+        let filled = try_join_all(checks.collect::<Vec<_>>()).await?.concat();
+        exchanges.retain(|exchange| replaced.is_some() || !filled.contains(&exchange.volume));
+        Ok(())
+    }
+
+    async fn copy(&self, job: &Job, source: &StackSnapshot, exchanges: &[Exchange]) -> Result<(), ErrorDetail> {
+        let nodes = exchanges.iter().map(|it| it.node.clone()).collect();
+        self.propose(DataCommand::Reserve { id: job.id.clone(), stack: source.stack.clone(), nodes }).await?;
+        job.begin("copying volumes");
+        let copies = by_node(exchanges).into_iter().map(|(node, exchanges)| async move {
+            let keys = exchanges.iter().map(|it| it.key.clone()).collect();
+            self.step::<()>(job, node, &Step::Copy { from: source.id.clone(), to: job.id.clone(), keys }).await
+        });
+        try_join_all(copies.collect::<Vec<_>>()).await.map(drop)
+    }
+
+    /// Waits for the due steps of a committed restore. Returns the snapshot of the former data.
+    async fn await_exchange(&self, job: &Job) -> Option<orch_api::snapshot::SnapshotView> {
+        job.begin("stopping containers");
+        while !self.control().wait_until(OBSTACLE_INTERVAL, |state| !state.restores.contains_key(&job.id)).await {
+            if let Some(why) = self.0.obstacles.lock().get(&job.id) {
+                job.begin(format!("waiting: {why}"));
+            }
+        }
+        let is_due = |state: &State| {
+            state
+                .due_data_steps()
+                .iter()
+                .any(|due| matches!(due, orch_core::stack_data::Due::Collect { id, .. } if *id == job.id))
+        };
+        self.control().wait_until(COLLECTION_TIMEOUT, |state| !is_due(state)).await;
+        self.read(|state| state.snapshots.get(&job.id).filter(|it| it.is_listed()).map(snapshot_view::snapshot))
+    }
+
+    /// The result of a job that another leader, or an earlier agent, has begun.
+    pub(crate) async fn resume(&self, job: &Job) -> Result<WorkResult, ErrorDetail> {
+        let snapshot = self.record(&job.id)?;
+        match (snapshot.phase, snapshot.cause) {
+            (SnapshotPhase::Exchanging | SnapshotPhase::Collecting, _)
+            | (SnapshotPhase::Ready, orch_spec::snapshot::Cause::Restore) => {
+                let replaced = self.await_exchange(job).await;
+                Ok(WorkResult { replaced, applied: Some(ApplyResponse::default()), ..WorkResult::default() })
+            }
+            (SnapshotPhase::Ready, _) => {
+                Ok(WorkResult { snapshots: vec![snapshot_view::snapshot(&snapshot)], ..WorkResult::default() })
+            }
+            _ => Err(interrupted()),
+        }
+    }
+}
