@@ -157,7 +157,6 @@ async fn serve(args: &AgentOptions, lock: nix::fcntl::Flock<std::fs::File>, mut 
     if entry::has_left(&args.data_dir) || restore::replaces_cluster(&args.data_dir) {
         composition.evict().await;
     }
-    composition.agent.finish_removals().await;
     composition.agent.log_drivers().finish().await;
     let releasing = composition.agent.clone();
     let _ = tokio::task::spawn_blocking(move || releasing.release()).await;

@@ -158,11 +158,6 @@ impl Agent {
         self.shared.engine.stop_for_host_shutdown(HOST_SHUTDOWN_TIMEOUT);
     }
 
-    /// Completes the removals of `run --rm` whose clients have returned.
-    pub async fn finish_removals(&self) {
-        routes::auto_removal::finish(&self.shared).await;
-    }
-
     /// Releases what is only kept for the next container: idle shims, the default network, firewall rules.
     pub fn release(&self) {
         // Before its first assignment, it cannot tell whether the node answers for containers of others.

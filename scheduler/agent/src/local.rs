@@ -169,14 +169,6 @@ fn generated_name(id: &str) -> String {
     format!("{}-{}-{}", FIRST[digit(0)], SECOND[digit(1)], &id[2..8])
 }
 
-/// Whether a container has no name, port, network or address that its user has chosen.
-pub(crate) fn is_anonymous(task: &TaskAssignment) -> bool {
-    task.container_name == generated_name(task.id.as_str())
-        && task.spec.ports.is_empty()
-        && task.spec.networks.is_empty()
-        && crate::plan::networks_of(task).all(|network| network.0 == DEFAULT_NETWORK)
-}
-
 /// The named volumes of a request. They are global, so the key equals the name.
 fn volumes(spec: &ServiceSpec) -> BTreeMap<String, String> {
     spec.volumes

@@ -1,6 +1,5 @@
 //! The node's part of the API; see [`orch_api::routes`] for the table. Handlers are thin; blocking work runs on threads.
 
-pub(crate) mod auto_removal;
 mod build;
 mod changes;
 mod container;
@@ -118,6 +117,5 @@ pub fn routes(shared: Arc<Shared>) -> Router {
         // Archives are streamed, and the store limits their size; everything else is small.
         .layer(DefaultBodyLimit::disable())
         .layer(axum::middleware::map_response(crate::refusal::rejection_as_json))
-        .layer(axum::middleware::map_request_with_state(shared.clone(), auto_removal::before_request))
         .with_state(shared)
 }

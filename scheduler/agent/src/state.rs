@@ -31,8 +31,6 @@ pub struct State {
     pub host_is_shutting_down: bool,
     /// Standalone containers.
     pub locals: BTreeMap<TaskId, LocalTask>,
-    /// Those of `run --rm` whose client has the exit code while they are being removed.
-    pub answered_removals: BTreeSet<TaskId>,
     /// What exists on this node.
     pub observed: Observed,
     /// Operations in progress, and those that are to be tried again.

@@ -306,9 +306,7 @@ fn next_command_after_run_with_rm_finds_no_container_even_if_the_removal_is_slow
         let pid = &details.get(0).unwrap_or(&details)["pid"];
         host.sh(Place::Host, &format!("cd {RUN}/engine/containers/*; seq 50000 | xargs mkdir; kill -9 {pid}"));
         run.exits_within(WAIT_TIMEOUT).fails();
-        if options.is_empty() {
-            assert_eq!(list(), "");
-        }
         assert_eq!(host.sh(Place::Host, &format!("ls {RUN}/engine/containers")).trim(), "", "{options:?}");
+        assert_eq!(list(), "");
     }
 }

@@ -14,6 +14,7 @@ use hyper_util::rt::TokioIo;
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::node::ExecRequest;
 use orch_api::stream::{Frame, Kind, PROTOCOL, read_frame, write_frame};
+use orch_spec::assignment::TaskId;
 use orch_engine::config::{ContainerId, ProcessConfig};
 use orch_engine::engine::{AttachEvent, AttachOptions, AttachSession, ExecOptions, ExecSession};
 use orch_engine::logs::Stream;
@@ -301,7 +302,7 @@ pub(super) async fn pump_attach(
             if matches!(received, Ok(true)) {
                 let ended = async {
                     let code = exit_code(&to, &container).await;
-                    super::auto_removal::before_answer(&to, &container).await;
+                    wait_until_removed(&to, &container).await;
                     let _ = sender.send(Frame::exit(code)).await;
                 };
                 // The output also ends for a client that detaches or reads too slowly, long before the container exits.
@@ -346,6 +347,17 @@ pub(super) async fn exit_code(shared: &Arc<Shared>, container: &ContainerId) -> 
             return 1;
         }
     }
+}
+
+/// Waits until a container of `run --rm` is removed, so that the client's next command finds its name, ports and volumes free.
+async fn wait_until_removed(shared: &Shared, container: &ContainerId) {
+    /// Longer than any successful removal.
+    const REMOVAL_TIMEOUT: Duration = Duration::from_secs(10);
+    let task = TaskId::from(container.0.as_str());
+    let mut version = shared.version.subscribe();
+    let exists = || shared.lock().locals.get(&task).is_some_and(|local| local.auto_remove);
+    let removed = async { while exists() && version.changed().await.is_ok() {} };
+    let _ = tokio::time::timeout(REMOVAL_TIMEOUT, removed).await;
 }
 
 /// Waits until the start of a container fails; never returns if it succeeds.
