@@ -1,35 +1,49 @@
-//! Orders the functions of the profile `dist`. The kernel maps 64 KiB or more around each page that a process uses, so scattered functions
-//! would make most of the program resident.
+//! Links orch statically when cargo has not read `.cargo/config.toml`, as in `cargo install --git`. orch must be static, because it runs
+//! inside containers as their init process.
+//!
+//! A build script cannot set rustc's `crt-static`, so rustc still asks the linker for the shared C libraries. The linker first searches
+//! a folder made here, in which each of those names is a linker script that leads to the static library.
 
 use std::env::var;
+use std::error::Error;
+use std::path::Path;
+use std::process::Command;
 
-/// Each line names an object file of the C library, or how the names of Rust functions begin. `[name]` begins a group.
-const HOT_CODE: &str = include_str!("hot_code.txt");
+/// The libraries that Rust's standard library names, and the archives that replace them.
+const LIBRARIES: &[(&str, &[&str])] = &[
+    ("gcc_s", &["libgcc_eh.a", "libgcc.a"]),
+    ("c", &["libc.a", "libgcc_eh.a", "libgcc.a"]),
+    ("m", &["libm.a"]),
+    ("dl", &["libdl.a"]),
+    ("pthread", &["libpthread.a"]),
+    ("rt", &["librt.a"]),
+    ("util", &["libutil.a"]),
+];
 
-fn main() -> Result<(), Box<dyn std::error::Error>> {
-    println!("cargo:rerun-if-changed=hot_code.txt");
-    // Cargo does not name custom profiles. Others may be linked by gold or mold, which refuse this script.
-    if var("OPT_LEVEL")? == "z" {
-        let sections: String = HOT_CODE.lines().filter(|line| !line.starts_with('#')).map(sections).collect();
-        let script = format!("{}/hot_code.ld", var("OUT_DIR")?);
-        std::fs::write(&script, format!("SECTIONS {{ .text.hot : {{\n{sections}}} }} INSERT BEFORE .text;\n"))?;
-        println!("cargo:rustc-link-arg-bins=-T{script}");
-        // Merges identical functions. Only for this target does Rust link with lld.
-        if var("TARGET")? == "x86_64-unknown-linux-gnu" {
-            println!("cargo:rustc-link-arg-bins=-Wl,--icf=all");
-        }
+fn main() -> Result<(), Box<dyn Error>> {
+    println!("cargo:rerun-if-changed=build.rs");
+    let is_static = var("CARGO_CFG_TARGET_FEATURE")?.split(',').any(|feature| feature == "crt-static");
+    if is_static || var("CARGO_CFG_TARGET_ENV")? != "gnu" {
+        return Ok(());
     }
+    let folder = var("OUT_DIR")?;
+    for (name, archives) in LIBRARIES {
+        let paths: Vec<String> = archives.iter().map(|archive| find(archive)).collect::<Result<_, _>>()?;
+        std::fs::write(format!("{folder}/lib{name}.a"), format!("GROUP(\"{}\")\n", paths.join("\" \"")))?;
+    }
+    println!("cargo:rustc-link-search=native={folder}");
+    println!("cargo:rustc-link-arg-bins=-static");
+    println!("cargo:rustc-link-arg-bins=-no-pie");
     Ok(())
 }
 
-fn sections(name: &str) -> String {
-    // The linker merges functions only within a section, so it cannot move one into another group.
-    if let Some(group) = name.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
-        return format!("}} .text.hot.{group} : {{\n");
+/// The path of a static library, as the C compiler knows it.
+fn find(archive: &str) -> Result<String, Box<dyn Error>> {
+    let compiler = var("RUSTC_LINKER").unwrap_or_else(|_| "cc".to_owned());
+    let found = Command::new(compiler).arg(format!("-print-file-name={archive}")).output()?;
+    let path = String::from_utf8(found.stdout)?.trim().to_owned();
+    if !Path::new(&path).is_absolute() {
+        return Err(format!("{archive} is missing: install the static C library (libc6-dev or glibc-static)").into());
     }
-    match name.starts_with("_ZN") || name.starts_with("_R") {
-        // The read-only data of a function are its jump tables.
-        true => format!("*(.text.{name}* .text.unlikely.{name}* .rodata.{name}*)\n"),
-        false => format!("*libc.a:{name}(.text .text.*)\n"),
-    }
+    Ok(path)
 }
