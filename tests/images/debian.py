@@ -8,6 +8,7 @@ import io
 import os
 import subprocess
 import tarfile
+import tempfile
 import urllib.parse
 from pathlib import Path
 
@@ -16,8 +17,11 @@ class PackageError(Exception):
     """A package could not be resolved, fetched or read; the message says which and why."""
 
 
-def _run(args: list[str], cwd: Path | None = None) -> bytes:
-    done = subprocess.run(args, cwd=cwd, stdout=subprocess.PIPE, stderr=subprocess.PIPE, env={**os.environ, "LC_ALL": "C"})
+def _run(args: list[str], cwd: Path | None = None, is_native: bool = False) -> bytes:
+    environment = {**os.environ, "LC_ALL": "C"}
+    if is_native:
+        environment.pop("APT_CONFIG", None)
+    done = subprocess.run(args, cwd=cwd, capture_output=True, env=environment, check=False)
     if done.returncode != 0:
         why = done.stderr.decode(errors="replace").strip().splitlines()
         raise PackageError(f"`{' '.join(args[:2])} …` failed with code {done.returncode}:\n  " + "\n  ".join(why[-5:]))
@@ -29,63 +33,80 @@ def architecture() -> str:
     return _run(["apt-config", "dump", "--format", "%v", "APT::Architecture"]).decode().strip()
 
 
-def update() -> None:
-    """Brings apt's lists up to date, as root; an unreachable source that is not Debian's does not matter here."""
-    sudo = [] if os.geteuid() == 0 else ["sudo", "-n"]
-    try:
-        _run([*sudo, "apt-get", "update", "-q"])
-    except OSError as error:
-        raise PackageError(f"cannot update apt's lists: {error}") from error
+def native_architecture() -> str:
+    """Debian's name of this machine's architecture."""
+    return _run(["dpkg", "--print-architecture"]).decode().strip()
 
 
-def resolve(wanted: list[str], scratch: Path) -> dict[str, str]:
-    """The packages that `wanted` and their dependencies come to on an empty system, as `{name: archive file name}`.
+class Apt:
+    """apt with this machine's sources and no installed package. It needs no root, and changes nothing outside its own folders."""
 
-    Recommended packages are left out. `scratch` is a folder for an empty package status file.
-    """
-    status = scratch / "status"
-    status.touch()
-    plan = _run(
-        ["apt-get", "--yes", "--print-uris", "--no-install-recommends", "-o", f"Dir::State::status={status}"]
-        # Locks and archives of the host must not matter: this only asks. The empty archive folder makes apt print every address.
-        + ["-o", "Debug::NoLocking=1", "-o", f"Dir::Cache::archives={scratch}", "install", *wanted]
-    )
-    found = {}
-    for line in plan.decode().splitlines():
-        if line.startswith("'"):
-            archive = urllib.parse.unquote(line.split()[1])
-            found[archive.split("_")[0]] = line.split()[1]
-    if not found:
-        raise PackageError(f"apt resolved {' '.join(wanted)} to nothing")
-    return found
+    def __init__(self, scratch: Path, is_native: bool = False) -> None:
+        """`is_native` selects this machine's own architecture, also under tests/apt."""
+        self.is_native = is_native
+        self.folder = Path(tempfile.mkdtemp(dir=scratch))
+        (self.folder / "status").touch()
+        self.settings = self.folder / "apt.conf"
+        self.settings.write_text(f"""
+            Dir::State::status "{self.folder}/status";
+            // Without archives, --print-uris prints every address.
+            Dir::Cache::archives "{self.folder}";
+            // Parsing the lists takes seconds, and Debian's container images turn this cache off.
+            Dir::Cache::pkgcache "{self.folder}/pkgcache.bin";
+            Dir::Cache::srcpkgcache "";
+            Debug::NoLocking "true";
+            // As root, apt would download as the user `_apt`, who may not write here.
+            APT::Sandbox::User "root";
+            Acquire::Languages "none";
+            // The hooks are about this machine's own packages, and need root.
+            #clear APT::Update::Pre-Invoke;
+            #clear APT::Update::Post-Invoke;
+            #clear APT::Update::Post-Invoke-Success;
+        """)
 
+    def _get(self, *args: str, cwd: Path | None = None) -> bytes:
+        return _run(["apt-get", *args, "-q", "-c", str(self.settings)], cwd, self.is_native)
 
-def fetch(archives: dict[str, str], store: Path) -> dict[str, Path]:
-    """Fetches each of `{name: archive file name}` that `store` does not hold yet; returns `{name: path}`.
+    def renew_lists(self) -> None:
+        """Downloads current package lists, and uses them instead of this machine's."""
+        (self.folder / "lists" / "partial").mkdir(parents=True)
+        with self.settings.open("a") as settings:
+            settings.write(f'Dir::State::lists "{self.folder}/lists";\n')
+        try:
+            self._get("update", "--error-on=any")
+        except PackageError:
+            # A broken third-party source does not matter while Debian's has answered.
+            if not any((self.folder / "lists").glob("*_Packages*")):
+                raise
 
-    apt verifies each archive against the signed index and renames it into place when it is whole.
-    """
-    missing = sorted(name for name, archive in archives.items() if not (store / archive).exists())
-    if missing:
-        # As root apt would fetch as its own user `_apt`, who may not write to the store, and warn about it each time.
-        _run(["apt-get", "download", "-q", "-o", "APT::Sandbox::User=root", *missing], cwd=store)
-    paths = {name: store / archive for name, archive in archives.items()}
-    absent = [name for name, path in paths.items() if not path.exists()]
-    if absent:
-        raise PackageError(f"apt fetched another version than it planned of: {' '.join(absent)}; run `apt-get update` and try again")
-    return paths
+    def resolve(self, wanted: list[str]) -> dict[str, str]:
+        """`wanted` and their dependencies, without recommended packages, as `{name: archive file name}`."""
+        plan = self._get("install", "--yes", "--print-uris", "--no-install-recommends", *wanted).decode()
+        archives = [line.split()[1] for line in plan.splitlines() if line.startswith("'")]
+        if not archives:
+            raise PackageError(f"apt resolved {' '.join(wanted)} to nothing")
+        return {urllib.parse.unquote(archive).split("_")[0]: archive for archive in archives}
 
-
-def fetch_native(name: str, folder: Path) -> Path:
-    """Fetches a package of this machine's own architecture into the new `folder`, also under tests/apt."""
-    folder.mkdir()
-    _run(["env", "-u", "APT_CONFIG", "apt-get", "download", "-q", "-o", "APT::Sandbox::User=root", name], cwd=folder)
-    return next(folder.glob(f"{name}_*.deb"))
+    def fetch(self, archives: dict[str, str], store: Path) -> dict[str, Path]:
+        """Downloads each of `{name: archive file name}` that `store` lacks; returns `{name: path}`."""
+        missing = {name: archive for name, archive in archives.items() if not (store / archive).exists()}
+        if missing:
+            # apt writes to the final name while it downloads, so an interrupted download must not happen in the store.
+            downloads = Path(tempfile.mkdtemp(dir=self.folder))
+            self._get("download", *sorted(missing), cwd=downloads)
+            for archive in missing.values():
+                (downloads / archive).rename(store / archive)
+        return {name: store / archive for name, archive in archives.items()}
 
 
 def members(archive: Path) -> list[tuple[tarfile.TarInfo, bytes | None]]:
     """Every file of a package with its bytes (`None` for what has none), in the package's order."""
-    stream = io.BytesIO(_run(["dpkg-deb", "--fsys-tarfile", str(archive)]))
+    try:
+        stream = io.BytesIO(_run(["dpkg-deb", "--fsys-tarfile", str(archive)]))
+    except PackageError:
+        # The next attempt downloads a damaged archive again.
+        archive.unlink()
+        raise
     with tarfile.open(fileobj=stream, mode="r:") as tar:
         return [(info, tar.extractfile(info).read() if info.isreg() else None) for info in tar]
 
