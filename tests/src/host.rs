@@ -220,7 +220,14 @@ impl Host {
     pub fn invoke(&self, arguments: &[&str]) -> Invocation<'_> {
         let arguments = arguments.iter().map(|a| (*a).to_owned()).collect();
         let name = "orch".to_owned();
-        Invocation { host: self, name, arguments, environment: Vec::new(), folder: self.folder(), stdin: Vec::new() }
+        let (environment, folder, stdin) = (Vec::new(), self.folder(), Vec::new());
+        Invocation { host: self, executable: binary(), name, arguments, environment, folder, stdin }
+    }
+
+    /// `bash -c script` with the user and environment of this host's orch, to be configured before it starts.
+    #[must_use]
+    pub fn bash(&self, script: &str) -> Invocation<'_> {
+        Invocation { executable: "/bin/bash".into(), ..self.invoke(&["-c", script]).called("bash") }
     }
 
     /// Runs `orch arguments…` and waits until it exits.
@@ -456,10 +463,11 @@ impl Drop for Host {
     }
 }
 
-/// One run of `orch`, to be configured before it starts.
+/// One run of `orch` or of a shell, to be configured before it starts.
 #[derive(Debug, Clone)]
 pub struct Invocation<'a> {
     host: &'a Host,
+    executable: PathBuf,
     /// By what name the program is called.
     name: String,
     arguments: Vec<String>,
@@ -511,7 +519,7 @@ impl<'a> Invocation<'a> {
     #[must_use]
     pub fn start(self) -> Running<'a> {
         let mut child = self.host.inside(Place::Host, || {
-            let mut command = Command::new(binary());
+            let mut command = Command::new(&self.executable);
             self.host.prepare(&mut command);
             command
                 .arg0(&self.name)
@@ -526,7 +534,8 @@ impl<'a> Invocation<'a> {
         std::thread::spawn(move || stdin.write_all(&bytes));
         let stdout = Collected::from(child.stdout.take());
         let stderr = Collected::from(child.stderr.take());
-        Running { command: format!("orch {}", self.arguments.join(" ")), child, stdout, stderr, host: self.host }
+        let command = format!("{} {}", self.name, self.arguments.join(" "));
+        Running { command, child, stdout, stderr, host: self.host }
     }
 }
 

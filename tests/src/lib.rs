@@ -15,6 +15,7 @@ pub mod browser;
 pub mod capture;
 pub mod client;
 pub mod cluster;
+pub mod guide;
 pub mod history;
 pub mod host;
 pub mod host_kind;

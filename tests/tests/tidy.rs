@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::{Command, Output};
 
 use orch_tests::tidy::{
-    File, circles, files, manifest, page, program, promise, reference, repository, source, wording,
+    File, circles, files, guide, manifest, page, program, promise, reference, repository, source, wording,
 };
 
 /// Fails with all findings, one a line.
@@ -99,6 +99,11 @@ fn pages_name_no_machine_but_the_readers() {
 #[test]
 fn links_of_pages_lead_somewhere() {
     check("links and paths in pages exist", page::broken_links(&tree()));
+}
+
+#[test]
+fn guides_are_tests() {
+    check("each block of a guide runs, or says why it cannot", guide::untested(&tree()));
 }
 
 #[test]

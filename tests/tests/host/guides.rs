@@ -1,0 +1,46 @@
+//! Guides do what their pages show.
+
+use orch_tests::guide;
+use orch_tests::host::Host;
+use orch_tests::tidy::File;
+
+/// A host with the images that the first pages would pull.
+fn host_for_the_shop() -> Host {
+    let host = Host::new();
+    host.load("nginx");
+    host.load("postgres");
+    host
+}
+
+#[test]
+fn stack_of_readme_runs_as_shown() {
+    let host = host_for_the_shop();
+    guide::run(&host, "README.md");
+    host.orch(&["down", "-v"]).ok();
+    host.leaves_no_trace();
+}
+
+#[test]
+fn getting_started_runs_as_shown() {
+    let host = host_for_the_shop();
+    guide::run(&host, "docs/getting-started.md");
+    host.leaves_no_trace();
+}
+
+#[test]
+fn guide_keeps_folder_and_variables_between_commands() {
+    let page = "```console\n$ mkdir a && cd a\n$ word=b\n```\n```yaml\n# b.yaml\nc\n```\n\
+                ```console\n$ cat ../a/$word.yaml >&2\n# b.yaml\nc\n```";
+    assert_eq!(guide::check(&Host::new(), &File::new("a.md", page)), Ok(()));
+}
+
+#[test]
+fn guide_fails_on_other_output_and_on_an_exit_code_that_it_does_not_show() {
+    let host = Host::new();
+    let check = |block: &str| guide::check(&host, &File::new("a.md", &format!("```console\n{block}\n```")));
+    let difference = "a.md:3: `echo b` printed something else\n-- expected:\na\n-- actual:\nb\n";
+    assert_eq!(check("$ true\n$ echo b\na").unwrap_err(), difference);
+    assert!(check("$ false").unwrap_err().starts_with("a.md:2: `false` ended with code 1"));
+    assert_eq!(check("$ false\n$ echo $?\n1"), Ok(()));
+    assert!(check("$ true\n$ echo $?\n1").is_err());
+}
