@@ -1,7 +1,6 @@
 //! Starting, stopping and killing the agent of a [`Host`].
 
 use std::process::{Command, Stdio};
-use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -129,7 +128,7 @@ impl Host {
     #[track_caller]
     pub fn kill(&self, process: Identity, signal: Signal) {
         self.signal(process, signal);
-        until(Duration::from_secs(20), &format!("process {} exits after {signal}", process.pid), || {
+        until(WAIT_TIMEOUT, &format!("process {} exits after {signal}", process.pid), || {
             self.processes().has_ended(process)
         });
     }

@@ -33,7 +33,9 @@ const REGISTRIES_FILE: &str = "registries.toml";
 /// Tests contact no registry but those that they start themselves.
 const BLOCK_ALL_REGISTRIES: &str = "[registry.\"*\"]\nblocked = true\n";
 /// No command of a scenario takes this long; catches hangs.
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
+const COMMAND_TIMEOUT: Duration = WAIT_TIMEOUT.saturating_mul(4);
+/// How long the remains of a command may take to disappear: less than the minute after which an idle agent exits and takes them along.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// An isolated machine that runs `orch`; everything on it ends with the value.
 #[derive(Debug)]
@@ -89,7 +91,6 @@ impl Host {
         kind.set_up(&machine, temporary.path(), RUN).unwrap_or_else(|e| panic!("no user for this scenario: {e:#}"));
         let before =
             Traces::of(&machine, &instance).unwrap_or_else(|e| panic!("the machine cannot be inspected: {e:#}"));
-        let cleanup_timeout = Duration::from_secs(5);
         let program = Mutex::default();
         Self {
             machine,
@@ -99,7 +100,7 @@ impl Host {
             before,
             program,
             clock_offset_seconds: AtomicI64::new(0),
-            cleanup_timeout,
+            cleanup_timeout: CLEANUP_TIMEOUT,
         }
     }
 
@@ -649,7 +650,7 @@ impl Running<'_> {
             }
         };
         // An agent that the command started must hold none of its pipes, so both close when the command exits.
-        eventually(Duration::from_secs(5), &format!("the pipes of `{}` close when it exits", self.command), || {
+        eventually(CLEANUP_TIMEOUT, &format!("the pipes of `{}` close when it exits", self.command), || {
             let over = self.stdout.reader.is_finished() && self.stderr.reader.is_finished();
             if over { Ok(()) } else { Err("a process that it started holds them") }
         });

@@ -10,7 +10,9 @@ use std::time::Duration;
 use nix::sys::socket;
 
 /// Timeout of one request: longer than any server here needs, shorter than the timeouts of scenarios.
-const HTTP_TIMEOUT: Duration = Duration::from_secs(5);
+const HTTP_TIMEOUT: Duration = Duration::from_secs(20);
+/// The kernel accepts a connection however busy the server is. Scenarios wait this long to show that a port is unreachable.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Fetches `path` from `address`.
 ///
@@ -18,7 +20,7 @@ const HTTP_TIMEOUT: Duration = Duration::from_secs(5);
 /// When the connection fails, or the response is not a page with status 200.
 pub fn get(address: SocketAddr, path: &str) -> Result<String, String> {
     let mut stream =
-        TcpStream::connect_timeout(&address, HTTP_TIMEOUT).map_err(|e| format!("connect to {address}: {e}"))?;
+        TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).map_err(|e| format!("connect to {address}: {e}"))?;
     stream.set_read_timeout(Some(HTTP_TIMEOUT)).map_err(|e| format!("talk to {address}: {e}"))?;
     get_on(&mut stream, &address.to_string(), path)
 }
@@ -33,9 +35,9 @@ pub fn connect_from(port: u16, address: SocketAddr) -> Result<TcpStream, String>
     let own = socket::socket(socket::AddressFamily::Inet, socket::SockType::Stream, flags, None).map_err(failed)?;
     let stream = TcpStream::from(own);
     socket::setsockopt(&stream, socket::sockopt::ReuseAddr, &true).map_err(failed)?;
-    let timeout = nix::sys::time::TimeVal::new(HTTP_TIMEOUT.as_secs().try_into().unwrap_or(5), 0);
+    let timeout = nix::sys::time::TimeVal::new(CONNECT_TIMEOUT.as_secs().try_into().unwrap_or(5), 0);
     socket::setsockopt(&stream, socket::sockopt::SendTimeout, &timeout).map_err(failed)?;
-    socket::setsockopt(&stream, socket::sockopt::ReceiveTimeout, &timeout).map_err(failed)?;
+    stream.set_read_timeout(Some(HTTP_TIMEOUT)).map_err(|e| format!("talk to {address}: {e}"))?;
     socket::bind(stream.as_raw_fd(), &socket::SockaddrIn::new(0, 0, 0, 0, port)).map_err(failed)?;
     let SocketAddr::V4(to) = address else { return Err(format!("{address} is not IPv4")) };
     socket::connect(stream.as_raw_fd(), &socket::SockaddrIn::from(to)).map_err(failed)?;

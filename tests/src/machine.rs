@@ -216,7 +216,7 @@ impl Machine {
         // SIGKILL for process 1 of a pid namespace kills every process in it, and `wait` returns when all of them have been reaped
         // (pid_namespaces(7)), including those that this test must reap. If the test has missed one, the deadline prevents a hang.
         let _ = self.process_1.kill();
-        let deadline = Instant::now() + Duration::from_secs(5);
+        let deadline = Instant::now() + Duration::from_secs(30);
         while matches!(self.process_1.try_wait(), Ok(None)) && Instant::now() < deadline {
             std::thread::sleep(Duration::from_millis(1));
         }

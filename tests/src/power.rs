@@ -1,14 +1,12 @@
 //! A power failure and reboot of a machine: only its disk survives.
 
-use std::time::Duration;
-
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::host::{Host, RUN};
 use crate::machine::Place;
 use crate::traces;
-use crate::wait::until;
+use crate::wait::{WAIT_TIMEOUT, until};
 
 /// Removes what a reboot removes: mounts, files in memory, links and packet filters; and changes the boot id.
 const BOOT: &str = r#"
@@ -41,7 +39,7 @@ impl Host {
             let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
         }
         // Only groups without processes can be removed.
-        until(Duration::from_secs(20), "all control groups of orch are gone", || {
+        until(WAIT_TIMEOUT, "all control groups of orch are gone", || {
             let mut groups = traces::groups(self.instance());
             groups.sort_by_key(|group| std::cmp::Reverse(group.len()));
             groups.iter().for_each(|group| drop(std::fs::remove_dir(group)));

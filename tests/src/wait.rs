@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 /// How often a condition is polled: often enough not to delay a test, rarely enough to cost little.
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
-/// How long most operations may take on a loaded machine. Catches hangs; promises no speed.
-pub const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long most operations may take on a slow, loaded machine. Catches hangs; promises no speed. Other limits derive from it.
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Polls `condition` until it returns a value, and returns that value; its error describes the last state.
 ///

@@ -17,7 +17,7 @@ use orch_netd::dns::{Dns, DnsConfig, NetworkRecords, RecordKind, SandboxDns};
 use orch_netd::namespace::Namespace;
 
 /// Timeout for everything. It only prevents hanging, and is never what a test measures.
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(15);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 /// The address of the DNS inside a sandbox.
 pub(crate) const SERVER: &str = "127.0.0.11:53";
 

@@ -58,10 +58,7 @@ fn nineteen_connection_paths_work_with_br_netfilter_on_and_off() {
         assert_seen(&other.namespace, at(&host, 8080), address("10.2.0.2"));
         // 12. Containers of one network reach each other with their own addresses.
         assert_seen(&friend.namespace, at("10.1.0.2", 80), address("10.1.0.3"));
-        assert_eq!(
-            seen_by_udp(&friend.namespace, at("10.1.0.2", 80), std::time::Duration::from_secs(5)).unwrap(),
-            address("10.1.0.3")
-        );
+        assert_eq!(seen_by_udp(&friend.namespace, at("10.1.0.2", 80), ANSWER_TIMEOUT).unwrap(), address("10.1.0.3"));
         // 13. Containers of different networks do not.
         assert_unreachable(&other.namespace, at("10.1.0.2", 80));
         // 14. Outgoing connections have the host's address.

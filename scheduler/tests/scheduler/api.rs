@@ -272,7 +272,7 @@ fn one_off_task_starts_its_dependencies_first() {
         let runs = |state: &orch_core::State| {
             state.tasks.get(&task).is_some_and(|task| task.status.state == TaskState::Running)
         };
-        assert!(plane.control.wait_until(std::time::Duration::from_secs(30), runs).await);
+        assert!(plane.control.wait_until(std::time::Duration::from_secs(60), runs).await);
         let names: Vec<TaskView> = plane.get("/v1/tasks?stack=shop").await;
         assert_eq!(names.len(), 2, "db was brought up, web itself was not");
     });

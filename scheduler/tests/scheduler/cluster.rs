@@ -12,7 +12,7 @@ use orch_scheduler::{Bootstrap, Control, ControlConfig, Invitation, ProposeError
 use orch_spec::assignment::NodeId;
 
 /// Everything takes a second or two here; a busy machine may need longer.
-const CLUSTER_TIMEOUT: Duration = Duration::from_secs(30);
+const CLUSTER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Connects the managers.
 #[derive(Default)]

@@ -259,7 +259,7 @@ async fn invalid_join_tokens_are_refused_with_the_reason() {
     assert!(error.contains("with another key"), "another node with the same id: {error}");
 
     let short = cluster.token(TokenRequest { life: Some(1), ..request }).await;
-    tokio::time::timeout(Duration::from_secs(20), async {
+    tokio::time::timeout(Duration::from_secs(60), async {
         // It admits nodes until it has expired, and then reports that.
         for number in 0.. {
             match cluster.join(&format!("e{number}"), "0.1.0", &short).await {

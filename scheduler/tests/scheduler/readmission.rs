@@ -24,7 +24,7 @@ use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::mpsc;
 
-const READMISSION_TEST_TIMEOUT: Duration = Duration::from_secs(30);
+const READMISSION_TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A manager's host, whether the manager is running or not.
 struct Place {

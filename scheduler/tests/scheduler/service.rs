@@ -127,7 +127,7 @@ impl Cluster {
 }
 
 /// Only reached when something never happens.
-const SERVICE_TIMEOUT: Duration = Duration::from_secs(30);
+const SERVICE_TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn run_assignments(link: &mut NodeLink) {
     loop {

@@ -1,7 +1,5 @@
 //! Builds and watched files in a cluster: the node that builds is not the one that runs.
 
-use std::time::Duration;
-
 use nix::sys::signal::Signal;
 use orch_tests::cluster::Hosts;
 use orch_tests::wait::{WAIT_TIMEOUT, eventually};
@@ -68,7 +66,7 @@ fn watched_files_reach_containers_on_other_nodes() {
         asked.write("version", &format!("{}\n", command[0]));
         becomes("/app/version", &format!("{}\n", command[0]));
         watch.signal(Signal::SIGINT);
-        watch.exits_within(Duration::from_secs(30));
+        watch.exits_within(WAIT_TIMEOUT);
     }
     asked.down();
 }

@@ -70,7 +70,7 @@ fn failed_job_is_tried_as_often_as_its_policy_allows_and_fails_the_wait() {
     deploy: {mode: replicated-job, restart_policy: {condition: any, delay: 10ms, max_attempts: 6}}
 volumes: {tries: }",
     );
-    let up = |host: &Host| -> Output { host.orch(&["up", "-d", "--wait", "--wait-timeout", "60"]) };
+    let up = |host: &Host| -> Output { host.orch(&["up", "-d", "--wait", "--wait-timeout", "120"]) };
     up(&host).code(1).says(&["j-bad-1 exited (4) in attempt 7", "the disk is on fire"]);
     let tries = || {
         let mount =

@@ -106,7 +106,8 @@ fn docker_run_attaches_waits_and_gets_the_exit_code() {
 #[test]
 fn exec_keeps_its_exit_code_and_events_are_replayed() {
     let host = host();
-    let id = create(&host, "box", &json!({ "Image": "busybox", "Cmd": ["sleep", "60"], "Labels": { "kind": "test" } }));
+    let id =
+        create(&host, "box", &json!({ "Image": "busybox", "Cmd": ["sleep", "999"], "Labels": { "kind": "test" } }));
     assert_eq!(call(&host, "POST", &format!("/containers/{id}/start"), &Value::Null).status, 204);
     let wanted = json!({ "Cmd": ["sh", "-c", "echo out; exit 4"], "AttachStdout": true, "AttachStderr": true });
     let exec = call(&host, "POST", "/containers/box/exec", &wanted);
@@ -132,7 +133,7 @@ fn exec_keeps_its_exit_code_and_events_are_replayed() {
 fn containers_of_stacks_have_the_labels_of_compose() {
     let host = host();
     host.stack(
-        "name: shop\nservices: {web: {image: busybox, command: sleep 60, labels: {traefik.enable: \"true\"}}}\n",
+        "name: shop\nservices: {web: {image: busybox, command: sleep 999, labels: {traefik.enable: \"true\"}}}\n",
     );
     host.up();
     let listed = get(&host, "/v1.44/containers/json");
@@ -231,7 +232,7 @@ fn footprint(host: &Host, command: &str) -> (usize, u64) {
 #[test]
 fn wrong_bodies_are_refused_at_every_route_of_dockers_api() {
     let host = host();
-    let id = create(&host, "box", &json!({ "Image": "busybox", "Cmd": ["sleep", "60"] }));
+    let id = create(&host, "box", &json!({ "Image": "busybox", "Cmd": ["sleep", "999"] }));
     assert_eq!(call(&host, "POST", &format!("/containers/{id}/start"), &Value::Null).status, 204);
     let routes = [
         "/containers/create",
@@ -417,7 +418,7 @@ fn inspect_shows_the_latest_health_probes() {
     let host = host();
     let check =
         json!({ "Test": ["CMD-SHELL", "echo probed; test -e /well || exit 3"], "Interval": 50_000_000, "Retries": 2 });
-    let body = json!({ "Image": "busybox", "Cmd": ["sleep", "60"], "Healthcheck": check });
+    let body = json!({ "Image": "busybox", "Cmd": ["sleep", "999"], "Healthcheck": check });
     let id = create(&host, "ill", &body);
     assert_eq!(call(&host, "POST", &format!("/containers/{id}/start"), &Value::Null).status, 204);
     let health = |status: &str| {
@@ -513,7 +514,7 @@ fn links_of_docker_clients_follow_a_replaced_container() {
     let on_network = |links: Value| json!({ "EndpointsConfig": { "Own.net": { "Links": links } } });
     let start = |name: &str, links: Value| {
         let body = json!({
-            "Image": "busybox", "Cmd": ["sleep", "60"], "HostConfig": { "NetworkMode": "Own.net" }, "NetworkingConfig": on_network(links),
+            "Image": "busybox", "Cmd": ["sleep", "999"], "HostConfig": { "NetworkMode": "Own.net" }, "NetworkingConfig": on_network(links),
         });
         let id = create(&host, name, &body);
         assert_eq!(call(&host, "POST", &format!("/containers/{id}/start"), &Value::Null).status, 204);

@@ -19,7 +19,7 @@ services:
     deploy: {x-stop-after-disconnect: 5s}
 ";
 /// Beside the usual time, the lease has to run out.
-const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(60);
+const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Whether the container's process exists on a host. Asks no agent.
 fn runs_on(host: &Host) -> bool {

@@ -1,13 +1,11 @@
 //! Pulls from and pushes to registries: logins, certificates, interrupted pulls, images of other programs.
 
-use std::time::Duration;
-
 use orch_tests::cluster::Hosts;
 use orch_tests::host::Host;
 use orch_tests::image;
 use orch_tests::machine::{NEIGHBOUR, Place};
 use orch_tests::registry::{Access, PASSWORD, Registry, Settings, USER};
-use orch_tests::wait::{eventually, print_note};
+use orch_tests::wait::{WAIT_TIMEOUT, eventually, print_note};
 
 /// A stack of one service that only sleeps.
 fn idle(image: &str) -> String {
@@ -123,12 +121,12 @@ fn pull_resumes_after_an_agent_crash() {
     let before = received();
     for part in [8, 20, 35] {
         let pull = host.start(&["image", "pull", "postgres"]);
-        eventually(Duration::from_secs(60), "the next part of the image has arrived", || {
+        eventually(2 * WAIT_TIMEOUT, "the next part of the image has arrived", || {
             let came = (received() - before) >> 20;
             if came >= part { Ok(()) } else { Err(format!("{came} MiB; {}", pull.stderr())) }
         });
         host.kill_agent();
-        pull.exits_within(Duration::from_secs(30)).fails();
+        pull.exits_within(WAIT_TIMEOUT).fails();
         host.start_agent();
     }
     rate("change", "10gbit");

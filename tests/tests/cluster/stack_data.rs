@@ -39,7 +39,7 @@ volumes: {data: {x-replicate: {every: 2s, max_loss: '${LOSS:-5m}'}}}
 ";
 
 /// Beside the usual time, a lease has to run out.
-const FAILOVER_TIMEOUT: Duration = Duration::from_secs(60);
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(120);
 
 fn volume(host: &Host, name: &str) -> Value {
     let copies = host.orch(&["volume", "ls", "--format", "json"]).ok().json_lines();

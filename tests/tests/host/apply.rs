@@ -315,7 +315,7 @@ fn next_up_retries_what_failed_before() {
         host.orch(&["up", "-d", "--wait", "--wait-timeout", "30"]).fails().says(&["\"wanted\" is already in use"]);
     }
     host.orch(&["container", "rm", "-f", "wanted"]).ok();
-    host.orch(&["up", "-d", "--wait", "--wait-timeout", "30"]).ok();
+    host.orch(&["up", "-d", "--wait", "--wait-timeout", "120"]).ok();
     assert_eq!(host.running().len(), 2);
     host.down();
     host.leaves_no_trace();

@@ -1,7 +1,5 @@
 //! The attached `up`: logs of all services, one Ctrl-C to stop, a second to kill, and meaningful exit codes.
 
-use std::time::Duration;
-
 use nix::sys::signal::Signal;
 use orch_tests::host::Host;
 use orch_tests::wait::WAIT_TIMEOUT;
@@ -177,7 +175,7 @@ fn progress_is_animated_only_on_a_terminal() {
     let plain = host.orch(&["up", "-d", "--wait"]).ok().says(&["container p-a-1", "network p_default"]);
     assert!(plain.stdout.is_empty() && !plain.stderr.contains('\u{1b}'), "{}", plain.transcript());
     host.down();
-    let drawn = host.terminal(&["up", "-d", "--wait"]).exits_within(Duration::from_secs(60)).ok();
+    let drawn = host.terminal(&["up", "-d", "--wait"]).exits_within(2 * WAIT_TIMEOUT).ok();
     assert!(drawn.stdout.contains('\u{1b}') && drawn.stdout.contains("p-a-1"), "{:?}", drawn.stdout);
     let objects = host.orch(&["--progress", "json", "down", "-t", "2"]).ok();
     assert!(!objects.stderr.is_empty());
@@ -191,7 +189,7 @@ fn progress_is_animated_only_on_a_terminal() {
 fn attached_up_on_a_terminal_marks_the_states_that_last() {
     let host = Host::with_busybox();
     host.stack("name: p\nservices: {a: {image: busybox, command: echo hello}}");
-    let shown = host.terminal(&["--color", "never", "up"]).exits_within(Duration::from_secs(60)).ok();
+    let shown = host.terminal(&["--color", "never", "up"]).exits_within(2 * WAIT_TIMEOUT).ok();
     let shown = shown.prints(&["✔ network p_default  Created", "✔ container p-a-1  Exited (0)", "hello"]);
     assert!(!shown.stdout.contains("Creating"), "{:?}", shown.stdout);
 }

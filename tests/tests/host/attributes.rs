@@ -336,7 +336,7 @@ services:
     image: busybox
     command: sh -c 'trap \"echo asked; exit 3\" USR1; while :; do sleep 0.05; done'
     stop_signal: SIGUSR1
-    stop_grace_period: 2m
+    stop_grace_period: 1h
   silent: {<<: *a, command: sh -c 'echo said; exec sleep infinity', logging: {driver: none}}",
     );
     // The next regular probe is an hour away: only the probes of the start period make it healthy.

@@ -1,7 +1,6 @@
 //! Builds in trouble: killed commands and agents, a full disk, steps without end, contexts with anything in them.
 
 use std::fs;
-use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use orch_tests::host::{Host, Running};
@@ -33,11 +32,11 @@ RUN --mount=type=bind,target=/in --mount=type=cache,target=/cache cp /in/Dockerf
         });
         if kills_agent {
             host.kill_agent();
-            running.exits_within(Duration::from_secs(10)).fails().says(&["run the command again"]);
+            running.exits_within(WAIT_TIMEOUT).fails().says(&["run the command again"]);
             host.orch(&["image", "ls"]).ok();
         } else {
             running.signal(Signal::SIGKILL);
-            running.exits_within(Duration::from_secs(5));
+            running.exits_within(WAIT_TIMEOUT);
         }
         until(WAIT_TIMEOUT, "nothing is left of the step", || unfinished(&host) == 0);
     }

@@ -50,7 +50,7 @@ fn scripts_for_docker_run_by_a_link_of_that_name() {
     docker(&["info", "--format", "{{.OSType}} {{json .Swarm.LocalNodeState}}"]).ok().prints(&["linux \"inactive\""]);
     docker(&["version"]).ok().prints(&["Client: ", "Server: ", "API version:"]);
     docker(&["volume", "rm", "store"]).ok();
-    host.stack("name: shop\nservices: {web: {image: busybox, command: sleep 60}}\n");
+    host.stack("name: shop\nservices: {web: {image: busybox, command: sleep 999}}\n");
     docker(&["compose", "up", "-d"]).ok();
     let words = ["compose", "run", "--rm", "--entrypoint", "sh", "web", "-c", "echo got $0", "-e"];
     assert_eq!(docker(&words).ok().stdout, "got -e\n");

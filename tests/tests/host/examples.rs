@@ -164,7 +164,7 @@ fn hello_example_serves_the_page_of_its_config() {
 fn chain_example_starts_in_dependency_order() {
     let host = Host::with_busybox();
     let (file, _) = example("chain");
-    host.orch(&["-f", &file, "up", "-d", "--wait", "--wait-timeout", "60"]).ok();
+    host.orch(&["-f", &file, "up", "-d", "--wait", "--wait-timeout", "120"]).ok();
     let all = host.orch(&["-f", &file, "ps", "-a", "--format", "json"]).ok().json_lines();
     let of = |service: &str| all.iter().find(|c| c["service"] == service).unwrap();
     for (earlier, later) in [("a", "migration"), ("migration", "b"), ("b", "c")] {

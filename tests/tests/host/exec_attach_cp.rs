@@ -1,7 +1,5 @@
 //! Access to running containers: exec, attach, cp, top, stats.
 
-use std::time::Duration;
-
 use nix::sys::signal::Signal;
 use orch_tests::host::Host;
 use orch_tests::image;
@@ -83,8 +81,8 @@ fn exec_terminal_follows_the_window_size() {
         terminal.types("stty size\r");
         if terminal.screen().contains("40 100") { Ok(()) } else { Err(terminal.screen()) }
     });
-    terminal.types("sleep 100\r");
-    terminal.shows("sleep 100", WAIT_TIMEOUT);
+    terminal.types("sleep 1000\r");
+    terminal.shows("sleep 1000", WAIT_TIMEOUT);
     terminal.types("\u{3}");
     terminal.types("echo back at the prompt; exit 7\r");
     terminal.exits_within(WAIT_TIMEOUT).code(7);
@@ -426,7 +424,7 @@ fn init_reaps_orphaned_processes() {
     host.stack(ONE);
     host.up();
     host.exec("a", "for n in 1 2 3 4 5 6 7 8; do (sh -c 'sleep 0.05 &' &); done");
-    eventually(Duration::from_secs(10), "all zombies are reaped", || {
+    eventually(WAIT_TIMEOUT, "all zombies are reaped", || {
         let list = host.exec("a", "ps -o pid,stat,args");
         if list.lines().any(|l| l.contains(" Z")) { Err(list) } else { Ok(()) }
     });

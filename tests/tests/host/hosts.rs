@@ -309,7 +309,7 @@ fn ordinary_users_containers_reach_the_host_by_the_gateway_but_not_its_loopback_
 
     // busybox's nslookup is its only UDP client.
     let server = host.inside(Place::Neighbour, || UdpSocket::bind((NEIGHBOUR, 53)).unwrap());
-    server.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+    server.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
     let asking = host.start(&["exec", "-T", "job", "nslookup", "-type=a", "example.test.", &NEIGHBOUR.to_string()]);
     let mut query = [0; 512];
     let (length, client) = server.recv_from(&mut query).unwrap();

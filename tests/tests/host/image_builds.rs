@@ -1,7 +1,6 @@
 //! `orch image build`: commands, mounts, secrets, networks, and what interrupted builds leave.
 
 use std::fs;
-use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use orch_tests::host::Host;
@@ -97,7 +96,7 @@ fn interrupted_build_leaves_nothing_behind() {
     let running = host.start(&["image", "build", "-t", "try", "context"]);
     until(WAIT_TIMEOUT, "the command runs", || count() == 1);
     running.signal(Signal::SIGINT);
-    running.exits_within(Duration::from_secs(5));
+    running.exits_within(WAIT_TIMEOUT);
     until(WAIT_TIMEOUT, "the container is gone", || count() == 0);
     // The next agent removes what a killed one has left.
     let running = host.start(&["image", "build", "-t", "try", "context"]);
@@ -105,7 +104,7 @@ fn interrupted_build_leaves_nothing_behind() {
     let info: serde_json::Value =
         serde_json::from_str(&host.orch(&["system", "info", "--format", "json"]).ok().stdout).expect("valid JSON");
     host.sh(Place::Host, &format!("kill -9 {}", info["agent_pid"]));
-    running.exits_within(Duration::from_secs(10)).fails();
+    running.exits_within(WAIT_TIMEOUT).fails();
     host.orch(&["image", "ls"]).ok();
     until(WAIT_TIMEOUT, "the container is gone", || count() == 0);
     host.leaves_no_trace();

@@ -169,7 +169,7 @@ fn ambiguous_and_slow_requests_reach_no_container() {
 #[test]
 fn update_of_the_only_container_fails_no_request() {
     let host = host();
-    deploy(&host, &format!("environment: [WHO=one], stop_grace_period: 1m, {PLAIN}"));
+    deploy(&host, &format!("environment: [WHO=one], stop_grace_period: 1h, {PLAIN}"));
     let mut events = connect(&host);
     let subscription = "GET /events HTTP/1.1\r\nHost: shop.test\r\nAccept: text/event-stream\r\n\r\n";
     has(&events.ask(subscription).expect("it answers"), &["text/event-stream"]);

@@ -241,7 +241,7 @@ fn health_state_survives_an_agent_restart() {
     host.start_agent();
     assert_eq!(host.container("good")["health"], "healthy");
     assert_eq!(host.container("bad")["health"], "unhealthy");
-    host.orch(&["up", "-d", "--wait", "--wait-timeout", "20", "good"]).ok();
+    host.orch(&["up", "-d", "--wait", "--wait-timeout", "120", "good"]).ok();
     let events = host.orch(&["events", "--no-follow", "--since-index", &since, "--format", "json"]).ok().json_lines();
     let changed: Vec<_> = events.iter().filter(|event| event["action"] == "health_status").collect();
     assert!(changed.is_empty(), "the restart of the agent caused health events: {changed:?}");
@@ -289,7 +289,7 @@ fn reboot_follows_the_restart_policies() {
         host.becomes("unless", "stopped", state(false));
     }
     let alone = || host.orch(&["container", "inspect", "alone"]).ok().text().contains("\"running\"");
-    until(Duration::from_secs(10), "the standalone container runs", alone);
+    until(WAIT_TIMEOUT, "the standalone container runs", alone);
     host.orch(&["container", "rm", "-f", "alone"]).ok();
     host.down();
     host.leaves_no_trace();

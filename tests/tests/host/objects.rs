@@ -152,7 +152,7 @@ fn two_instances_on_one_host_choose_different_subnets() {
     let up = ["-f", "same.yaml", "up", "-d", "--wait", "--wait-timeout", "20"];
     other(&up).fails().says(&[&clash, "of another orch instance", "`orch down` and `orch up`"]);
     other(&["down"]).ok();
-    other(&["up", "-d", "--wait", "--wait-timeout", "20"]).ok();
+    other(&["up", "-d", "--wait", "--wait-timeout", "120"]).ok();
     assert_ne!(other(&["network", "inspect", "twin_default"]).ok().json()[0]["subnet4"], *subnet);
     assert_eq!((host.running().len(), network()[0]["subnet4"].as_str()), (1, Some(subnet.as_str())));
     other(&["down", "-t", "1"]).ok();

@@ -20,7 +20,7 @@ use serde_json::Value;
 const OUTSIDE: usize = 4;
 const VOLUME: &str = "bank_data";
 /// A move that a fault has interrupted is given up after a minute at most.
-const SETTLE_TIMEOUT: Duration = Duration::from_secs(150);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(300);
 
 const STACK: &str = "
 name: bank

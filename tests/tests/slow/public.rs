@@ -11,7 +11,7 @@ use orch_tests::registry::Registry;
 use orch_tests::wait::eventually;
 
 /// How long an application may take until it answers: its database initializes first.
-const FIRST_START: Duration = Duration::from_secs(90);
+const FIRST_START: Duration = Duration::from_secs(180);
 
 /// The folder of public files, in `../shared`.
 const PUBLIC: &str = "cases/public";

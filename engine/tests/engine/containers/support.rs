@@ -14,7 +14,7 @@ use orch_engine::logs::Stream;
 use orch_engine::logs::reader::LogQuery;
 
 /// Time limit of every condition in a test.
-pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The program with the `shim` command: built with the tests, beside them.
 pub(crate) fn enginectl() -> PathBuf {

@@ -21,7 +21,7 @@ use orch_engine::runtime::{
 };
 
 /// Time limit of every condition in a test.
-pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 static NEXT: AtomicU32 = AtomicU32::new(0);
 

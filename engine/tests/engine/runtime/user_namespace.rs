@@ -61,7 +61,7 @@ fn up(fixture: &mut Fixture) -> Running {
 
 #[test]
 fn container_root_is_an_unprivileged_host_id() {
-    let mut fixture = own_ids("echo up; exec sleep 60");
+    let mut fixture = own_ids("echo up; exec sleep 1000");
     fixture.config.process.user = "0".to_owned();
     let running = up(&mut fixture);
     let seen = status(running.launched().pid);
@@ -271,7 +271,7 @@ fn container_root_has_no_power_over_the_host() {
 #[test]
 fn processes_of_other_ids_are_inaccessible() {
     // A process of the host, and one of another container, accessed through the host's procfs.
-    let mut other = with_ids(OTHERS, "echo up; exec sleep 60");
+    let mut other = with_ids(OTHERS, "echo up; exec sleep 1000");
     let other_running = up(&mut other);
     let script = format!(
         "for p in {} {}; do cat /host/$p/environ; ls /host/$p/fd; ls /host/$p/root; done; echo end",
@@ -288,7 +288,7 @@ fn processes_of_other_ids_are_inaccessible() {
 
 #[test]
 fn exec_has_exactly_the_containers_privileges() {
-    let mut fixture = own_ids("echo up; exec sleep 60");
+    let mut fixture = own_ids("echo up; exec sleep 1000");
     let running = up(&mut fixture);
     let seen = fixture
         .exec(&running, &["sh", "-c", "id -u; readlink /proc/self/ns/user; touch /made; cat /proc/1/environ | wc -c"])
