@@ -2,15 +2,14 @@
 //!
 //! CONTRIBUTING.md describes how to write one.
 
-pub mod page;
 pub mod pattern;
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::PathBuf;
 
-use self::page::{Command, Step};
 use crate::binary::binary;
+use crate::guide_page::{self, Command, Step};
 use crate::host::Host;
 use crate::output::Output;
 use crate::tidy::{File, repository};
@@ -35,7 +34,7 @@ pub fn run(host: &Host, path: &str) {
 /// # Errors
 /// The first difference from the page, with its line, the expected and the actual output.
 pub fn check(host: &Host, guide: &File) -> Result<(), String> {
-    let steps = page::steps(guide).map_err(|findings| findings.join("\n"))?;
+    let steps = guide_page::steps(&guide.path, &guide.text).map_err(|findings| findings.join("\n"))?;
     let mut shell = Shell::new(host);
     for (index, step) in steps.iter().enumerate() {
         match step {

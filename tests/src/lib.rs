@@ -16,6 +16,7 @@ pub mod capture;
 pub mod client;
 pub mod cluster;
 pub mod guide;
+pub mod guide_page;
 pub mod history;
 pub mod host;
 pub mod host_kind;

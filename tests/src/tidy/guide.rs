@@ -1,13 +1,14 @@
 //! Guides are tests: each of their code blocks runs, or says why it cannot.
 
 use super::File;
-use crate::guide::page;
+use crate::guide_page;
 
 /// Paths of guides begin with one of these. Any other page with a `console` block is a guide too.
 const GUIDES: &[&str] = &["README.md", "docs/getting-started.md", "docs/guides/"];
 
 fn is_guide(file: &File) -> bool {
-    file.path.ends_with(".md") && (GUIDES.iter().any(|start| file.path.starts_with(start)) || page::has_commands(file))
+    file.path.ends_with(".md")
+        && (GUIDES.iter().any(|start| file.path.starts_with(start)) || guide_page::has_commands(&file.text))
 }
 
 /// Whether a scenario calls `guide::run` with this path.
@@ -22,7 +23,7 @@ fn is_run(files: &[File], path: &str) -> bool {
 pub fn untested(files: &[File]) -> Vec<String> {
     let mut findings = Vec::new();
     for guide in files.iter().filter(|file| is_guide(file)) {
-        findings.extend(page::steps(guide).err().unwrap_or_default());
+        findings.extend(guide_page::steps(&guide.path, &guide.text).err().unwrap_or_default());
         if !is_run(files, &guide.path) {
             findings.push(format!("{}: no scenario runs this guide with `guide::run`", guide.path));
         }

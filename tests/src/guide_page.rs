@@ -1,7 +1,5 @@
 //! The steps of a guide, from the code blocks of its page.
 
-use crate::tidy::File;
-
 /// How the comment before a block that no test runs begins; the reason follows.
 const NOT_RUN: &str = "<!-- not run:";
 
@@ -92,18 +90,18 @@ impl Block<'_> {
 
 /// Whether a page has a `console` block.
 #[must_use]
-pub fn has_commands(page: &File) -> bool {
-    blocks(&page.text).iter().any(|block| block.language == "console")
+pub fn has_commands(page: &str) -> bool {
+    blocks(page).iter().any(|block| block.language == "console")
 }
 
 /// The steps of a guide, in order.
 ///
 /// # Errors
 /// One finding for each block that is no step and does not say why.
-pub fn steps(guide: &File) -> Result<Vec<Step>, Vec<String>> {
+pub fn steps(path: &str, page: &str) -> Result<Vec<Step>, Vec<String>> {
     let (mut steps, mut findings) = (Vec::new(), Vec::new());
-    for block in blocks(&guide.text).iter().filter(|block| !block.is_excused) {
-        let mut refuse = |why: &str| findings.push(format!("{}:{}: {why}", guide.path, block.line));
+    for block in blocks(page).iter().filter(|block| !block.is_excused) {
+        let mut refuse = |why: &str| findings.push(format!("{path}:{}: {why}", block.line));
         if block.language == "console" {
             match block.commands() {
                 Some(commands) => steps.extend(commands.into_iter().map(Step::Command)),
@@ -131,6 +129,6 @@ mod tests {
         };
         let file = Step::File { name: "a.yaml".to_owned(), text: "# a.yaml\nb: 1\n".to_owned() };
         let expected = vec![file, command(12, "one \\\n  two", "out\n"), command(15, "three", "")];
-        assert_eq!(steps(&File::new("a.md", text)), Ok(expected));
+        assert_eq!(steps("a.md", text), Ok(expected));
     }
 }
