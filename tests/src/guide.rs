@@ -16,6 +16,8 @@ use crate::tidy::{File, repository};
 
 /// The command by which a page shows that the one before it fails.
 const SHOW_EXIT_CODE: &str = "echo $?";
+/// Wide enough that no table is cut.
+const TERMINAL_COLUMNS: u16 = 200;
 
 /// Runs the guide at `path` of the repository.
 ///
@@ -81,14 +83,19 @@ impl<'a> Shell<'a> {
     fn run(&mut self, command: &str) -> Output {
         let (state, code) = (self.state.path().display(), self.code);
         let script = format!(
-            r#"exec 2>&1
+            r#"stty columns {TERMINAL_COLUMNS} -onlcr
+            exec </dev/null
             set -a
             if [ -e {state}/variables ]; then . {state}/variables; else PATH={state}:$PATH; fi
             trap 'export -p >{state}/variables; printf %s "$PWD" >{state}/folder' EXIT
             (exit {code})
             {command}"#
         );
-        let output = self.host.bash(&script).folder(&self.folder()).run();
+        fs::write(self.state.path().join("command"), script).expect("a file can be written");
+        // Tables have other columns on a terminal, which is where a reader sees them. A page can show neither colours nor redrawn lines.
+        let on_terminal =
+            self.host.bash(&format!("exec script --quiet --return --command 'bash {state}/command' /dev/null"));
+        let output = on_terminal.env("NO_COLOR", "1").env("ORCH_PROGRESS", "plain").folder(&self.folder()).run();
         self.code = output.code;
         output
     }
