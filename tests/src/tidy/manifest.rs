@@ -389,6 +389,8 @@ mod tests {
             node("orch-dockerfile", &[]),
             node("orch-oci", &[]),
             node("orch-stamp", &[]),
+            node("orch-duration", &[]),
+            node("orch-template", &[]),
             node("parser", &["io"]),
             node("io", &["mio"]),
         ]);
