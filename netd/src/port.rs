@@ -30,6 +30,8 @@ pub enum PortOwner {
     },
     /// A sandbox of this netd.
     Sandbox(String),
+    /// The container of such a sandbox, by the name that only the caller knows.
+    Container(String),
     /// No visible process has the socket: it is in another PID namespace, or closing.
     Unknown,
 }
@@ -39,6 +41,7 @@ impl fmt::Display for PortOwner {
         match self {
             PortOwner::Process { pid, name } => write!(f, "{name} (pid {pid})"),
             PortOwner::Sandbox(id) => write!(f, "sandbox {id}"),
+            PortOwner::Container(name) => write!(f, "container {name}"),
             PortOwner::Unknown => f.write_str("a process that cannot be seen from here"),
         }
     }

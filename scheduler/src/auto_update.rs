@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use orch_api::clock::now_ms;
-use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_api::error::{ErrorCode, ErrorDetail, Reason};
 use orch_api::registry::{ImageSource, PullImage, PullWhen, RegistryLogin};
 use orch_core::{AutoUpdateCommand, AutoUpdateStep, Command, Revision, Service, State, TaggedImage};
 use tokio::task::JoinSet;
@@ -110,8 +110,8 @@ async fn check(data: Data, source: impl ImageSource, releases: Releases, (name, 
             source.move_tag(name.clone(), digest.clone()).await?;
             due.propose(&data, AutoUpdateStep::Named).await
         };
-        let Err(ErrorDetail { mut message, .. }) = work.await else { continue };
-        if message.contains("`orch login") {
+        let Err(ErrorDetail { mut message, reason, .. }) = work.await else { continue };
+        if matches!(reason, Some(Reason::LoginRequired | Reason::LoginRefused | Reason::AnonymousRateLimit)) {
             message.push_str(
                 "; automatic updates log in only with the secret in `x-auto-update.login`, which `orch up` stores",
             );

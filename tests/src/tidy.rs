@@ -4,6 +4,7 @@
 //! no longer fail is noticed. Every finding is one line for people: where, what, and what the rule is.
 
 pub mod circles;
+pub mod decision;
 pub mod guide;
 pub mod manifest;
 pub mod page;

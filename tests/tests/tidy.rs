@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::{Command, Output};
 
 use orch_tests::tidy::{
-    File, circles, files, guide, manifest, page, program, promise, reference, repository, source, wording,
+    File, circles, decision, files, guide, manifest, page, program, promise, reference, repository, source, wording,
 };
 
 /// Fails with all findings, one a line.
@@ -79,6 +79,11 @@ fn work_left_for_later_has_an_issue() {
 #[test]
 fn api_paths_stand_only_in_the_table_of_routes() {
     check("a route is declared once", source::literal_routes(&tree()));
+}
+
+#[test]
+fn no_decision_depends_on_the_text_of_a_message() {
+    check("code decides by typed reasons", decision::by_message(&tree(), decision::READERS));
 }
 
 #[test]

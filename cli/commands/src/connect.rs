@@ -161,12 +161,13 @@ fn start(settings: &Settings) -> Result<()> {
     }
     // An agent that was asked to exit is being replaced by the service, which is ready soon.
     let is_replaced = child.wait().is_ok_and(|status| status.success() || status.signal() == Some(nix::libc::SIGTERM));
+    let has_successor = is_replaced || data_lock::is_held(&settings.data_dir);
     let deadline = Instant::now() + STARTUP_RACE_TIMEOUT;
     while Instant::now() < deadline {
         if probe(&settings.socket).is_ok() {
             return Ok(());
         }
-        if is_replaced || log_tail(&log_path, log_start).contains("has the data directory") {
+        if has_successor {
             std::thread::sleep(Duration::from_millis(5));
         } else {
             break;

@@ -54,12 +54,21 @@ pub(crate) struct Failure {
     pub details: Vec<String>,
     /// The services that have failed, each with the reason.
     pub services: Box<[(String, String)]>,
+    /// The service that the message is about, if no container of it has failed.
+    pub service: Option<String>,
 }
 
 impl Failure {
     /// A failure with this code and message.
     pub(crate) fn new(exit: Exit, message: impl Into<String>) -> Self {
-        Self { exit, message: message.into(), hint: String::new(), details: Vec::new(), services: Box::default() }
+        Self {
+            exit,
+            message: message.into(),
+            hint: String::new(),
+            details: Vec::new(),
+            services: Box::default(),
+            service: None,
+        }
     }
 
     /// A usage error.

@@ -393,7 +393,7 @@ pub(crate) fn failure(error: &anyhow::Error, color: bool) -> Exit {
         } else if refused.code == ErrorCode::Timeout {
             exit = Exit::Deadline;
         }
-        details.clone_from(&refused.details);
+        details = refused.details.to_vec();
         hint.clone_from(&refused.hint);
         refused.message.clone()
     } else {

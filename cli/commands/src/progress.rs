@@ -11,6 +11,7 @@ use orch_api::control::{
     NetworkView, ServiceView, StackChange, StackView, TaskView, UpdateState, VolumeView, WaitView,
 };
 use orch_api::service::UpdateView;
+use orch_api::stored_text;
 use orch_spec::assignment::{DesiredTask, Health, TaskState};
 
 pub(crate) use writer::{ProgressWriter, Step};
@@ -66,8 +67,7 @@ impl ObservedStack {
 
     /// Whether the message of an update names a task's container as the reason for its failure.
     pub(crate) fn is_blamed(&self, task: &TaskView) -> bool {
-        self.update(&task.service)
-            .is_some_and(|update| update.message.split(' ').any(|word| word == task.container_name))
+        self.update(&task.service).is_some_and(|update| stored_text::blames(update, &task.container_name))
     }
 
     /// Whether a task was created by an update that is waited for.
@@ -303,12 +303,14 @@ pub(crate) enum DesiredState {
 }
 
 /// A failed resource.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct FailedResource {
     /// Name of the container; empty for other resources.
     pub container: String,
     /// Task ID.
     pub task: String,
+    /// The service, for a failure of its update or its removal by another command.
+    pub service: Option<String>,
     /// One sentence.
     pub text: String,
     /// Docker's exit code for the failure, if there is one (125, 126, 127).
@@ -359,8 +361,8 @@ pub(crate) fn verdict(
             Verdict::Waiting(observed.tasks.values().map(waiting).collect())
         };
     }
-    if let Some(text) = interruption::find(observed, services, desired) {
-        return Verdict::Failed(vec![failure_of_stack(&text)]);
+    if let Some((service, text)) = interruption::find(observed, services, desired) {
+        return Verdict::Failed(vec![FailedResource { service: Some(service), ..failure_of_stack(&text) }]);
     }
     let mut missing = Vec::new();
     let mut failures = Vec::new();
@@ -374,7 +376,9 @@ pub(crate) fn verdict(
                 updating.insert(name.as_str());
                 missing.push(format!("service {name}: {} of {} updated", update.done.min(update.total), update.total));
             }
-            Judgement::Bad(text) => failures.push(failure_of_stack(&text)),
+            Judgement::Bad(text) => {
+                failures.push(FailedResource { service: Some(name.clone()), ..failure_of_stack(&text) })
+            }
         }
     }
     // Other runs of jobs than that of the stack do not count.
@@ -392,6 +396,7 @@ pub(crate) fn verdict(
     let failure = |task: &TaskView, text| FailedResource {
         container: task.container_name.clone(),
         task: task.id.clone(),
+        service: None,
         text,
         exit_code: task.status.error_code,
     };
@@ -443,7 +448,7 @@ pub(crate) fn verdict(
 }
 
 fn failure_of_stack(text: &str) -> FailedResource {
-    FailedResource { container: String::new(), task: String::new(), text: text.to_owned(), exit_code: None }
+    FailedResource { text: text.to_owned(), ..FailedResource::default() }
 }
 
 fn waiting(task: &TaskView) -> String {

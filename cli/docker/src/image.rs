@@ -12,6 +12,7 @@ use axum::http::StatusCode;
 use axum::response::IntoResponse;
 use jiff::Timestamp;
 use orch_api::client::ClientError;
+use orch_api::error::Reason;
 use orch_api::query::{ImageListQuery, ImageQuery, ImageRemovalQuery, TagQuery};
 use orch_api::routes;
 use parking_lot::Mutex;
@@ -76,8 +77,7 @@ impl Docker {
 /// An error of a request about an image, with Docker's words if there is no such image.
 fn missing(error: ClientError, name: &str) -> Refusal {
     let refusal = Refusal::from(error);
-    let is_missing = refusal.is_not_found() && !refusal.message.contains("No such image");
-    if is_missing { Refusal::not_found(format!("No such image: {}", tagged(name))) } else { refusal }
+    if refusal.is_not_found() { Refusal::not_found(format!("No such image: {}", tagged(name))) } else { refusal }
 }
 
 /// `GET /images/{name}/json|history|get`.
@@ -240,7 +240,9 @@ impl Docker {
         let id = id.trim_start_matches("sha256:");
         let is_by_id = id.starts_with(name.trim_start_matches("sha256:"));
         let why = match user {
-            _ if refusal.message.contains("several names") => "image is referenced in multiple repositories".to_owned(),
+            _ if refusal.reason == Some(Reason::SeveralNames) => {
+                "image is referenced in multiple repositories".to_owned()
+            }
             Some(user) if !is_by_id => format!("container {:.12} is using its referenced image {id:.12}", user.id),
             Some(user) => {
                 let state = if is_alive(user) { "running" } else { "stopped" };

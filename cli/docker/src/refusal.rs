@@ -4,7 +4,7 @@ use axum::Json;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use orch_api::client::ClientError;
-use orch_api::error::{ErrorDetail, chain};
+use orch_api::error::{ErrorDetail, Reason, chain};
 use serde_json::json;
 
 use crate::wording::in_dockers_words;
@@ -14,6 +14,7 @@ use crate::wording::in_dockers_words;
 pub(crate) struct Refusal {
     pub(crate) status: StatusCode,
     pub(crate) message: String,
+    pub(crate) reason: Option<Reason>,
     /// Docker's exit code of a process that could not start.
     pub(crate) exit_code: Option<i32>,
 }
@@ -22,7 +23,7 @@ pub(crate) type Answer<T = Response> = Result<T, Refusal>;
 
 impl Refusal {
     pub(crate) fn new(status: StatusCode, message: impl Into<String>) -> Self {
-        Self { status, message: message.into(), exit_code: None }
+        Self { status, message: message.into(), reason: None, exit_code: None }
     }
 
     /// 400.
@@ -81,7 +82,7 @@ impl From<ErrorDetail> for Refusal {
         if !detail.hint.is_empty() {
             message = format!("{message} ({})", detail.hint);
         }
-        Self { status, message: in_dockers_words(&message), exit_code: detail.exit_code }
+        Self { status, message: in_dockers_words(&message), reason: detail.reason, exit_code: detail.exit_code }
     }
 }
 

@@ -70,6 +70,11 @@ fn wait_for_exit(data_dir: &Path, former: &str) {
     }
 }
 
+/// Whether an agent has locked the data directory.
+pub fn is_held(data_dir: &Path) -> bool {
+    File::open(data_dir.join("agent.lock")).is_ok_and(|file| file.try_lock_shared().is_err())
+}
+
 /// Whether a command has started the running agent, and the program has been upgraded since.
 pub fn is_outdated(data_dir: &Path) -> bool {
     let text = std::fs::read_to_string(data_dir.join("agent.lock")).unwrap_or_default();

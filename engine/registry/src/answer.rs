@@ -141,7 +141,7 @@ fn rate_limit(host: String, user: Option<&str>, headers: &HeaderMap, said: Strin
     // A quota takes hours to recover. Other limits are per second, and often have no retry time.
     let quota = limit.is_some() || said.contains("pull rate limit");
     let retry_after = retry_after(headers).or_else(|| (!quota).then_some(THROTTLE_DELAY));
-    Failure::RateLimit { host, limit, said, retry_after, advice }
+    Failure::RateLimit { host, limit, said, retry_after, is_anonymous: user.is_none(), advice }
 }
 
 /// `100;w=21600` → `100 in 6 h`.

@@ -74,6 +74,9 @@ pub enum Failure {
         user: Option<String>,
         said: String,
     },
+    /// The registry wants a login, and the one that exists cannot be used.
+    #[error("{host} wants a login, which was not used: {obstacle}")]
+    UnusableLogin { host: String, obstacle: String },
     /// The registry does not have it.
     #[error("{host} does not have {what}{}", advice.as_deref().map(|text| format!("; {text}")).unwrap_or_default())]
     Missing {
@@ -91,6 +94,8 @@ pub enum Failure {
         said: String,
         /// The delay before a retry; `None` when the registry's window is hours.
         retry_after: Option<Duration>,
+        /// The request had no login.
+        is_anonymous: bool,
         /// A remedy.
         advice: String,
     },

@@ -211,7 +211,7 @@ impl Session {
     fn with_obstacle(&self, failure: Failure) -> Failure {
         match (failure, &self.notes.lock().obstacle) {
             (Failure::Login { host, .. }, Some(obstacle)) => {
-                Failure::Configuration(format!("{host} wants a login, which was not used: {obstacle}"))
+                Failure::UnusableLogin { host, obstacle: obstacle.to_string() }
             }
             (failure, _) => failure,
         }

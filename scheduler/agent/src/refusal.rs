@@ -1,10 +1,13 @@
 //! Refused requests, and the engine's errors as the API reports them.
 
+use std::error::Error;
+use std::io::{self, ErrorKind};
+
 use axum::Json;
 use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
-use orch_api::error::{ErrorBody, ErrorCode, ErrorDetail};
+use orch_api::error::{ErrorBody, ErrorCode, ErrorDetail, Reason};
 use orch_build::ChangeError;
 use orch_engine::engine::{EngineError, PartError};
 use orch_engine::image::ImageError;
@@ -63,6 +66,14 @@ pub(crate) fn detail(error: &EngineError) -> ErrorDetail {
         EngineError::NotStarted { code, .. } => ErrorDetail::new(ErrorCode::Failed, text).with_exit_code(*code),
         EngineError::Part(PartError::Image(image)) => image_detail(image),
         EngineError::Part(PartError::Volume(volume)) => volume_detail(volume),
+        EngineError::Part(PartError::Copy(copy)) => {
+            let reason = match copy.source().and_then(|source| source.downcast_ref()).map(io::Error::kind) {
+                Some(ErrorKind::NotFound | ErrorKind::NotADirectory) => Some(Reason::PathMissing),
+                Some(ErrorKind::ReadOnlyFilesystem) => Some(Reason::ReadOnly),
+                _ => None,
+            };
+            ErrorDetail::new(ErrorCode::Failed, text).with_reason(reason)
+        }
         _ => ErrorDetail::new(ErrorCode::Failed, text),
     }
 }
@@ -111,7 +122,9 @@ pub(crate) fn image_detail(error: &ImageError) -> ErrorDetail {
         ImageError::InUse { .. } => {
             ErrorDetail::new(ErrorCode::InUse, text).with_hint("remove its containers first, or use -f")
         }
-        ImageError::SeveralNames { .. } => ErrorDetail::new(ErrorCode::Conflict, text),
+        ImageError::SeveralNames { .. } => {
+            ErrorDetail::new(ErrorCode::Conflict, text).with_reason(Reason::SeveralNames)
+        }
         // The client's data is invalid, so sending it again does not help.
         ImageError::Reference(_) | ImageError::Ambiguous { .. } | ImageError::Digest { .. } | ImageError::Load(_) => {
             ErrorDetail::new(ErrorCode::Invalid, text)
@@ -126,6 +139,17 @@ mod tests {
     use orch_engine::image::LoadError;
 
     use super::*;
+
+    #[test]
+    fn failed_copy_has_the_reason_of_the_kernels_error() {
+        let reason = |kind: ErrorKind| {
+            let error = orch_engine::copy::CopyError::Inside { doing: "open", path: "/a".into(), source: kind.into() };
+            detail(&error.into()).reason
+        };
+        assert_eq!(reason(ErrorKind::NotADirectory), Some(Reason::PathMissing));
+        assert_eq!(reason(ErrorKind::ReadOnlyFilesystem), Some(Reason::ReadOnly));
+        assert_eq!(reason(ErrorKind::PermissionDenied), None);
+    }
 
     #[test]
     fn image_errors_distinguish_bad_requests_from_host_failures() {

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use orch_api::error::{ErrorCode, ErrorDetail, Reason};
 use orch_engine::config::ContainerId;
 use orch_spec::assignment::{
     DesiredTask, Health, NetworkName, PublishedPort, TaskAssignment, TaskId, TaskState, TaskStatus,
@@ -60,8 +61,17 @@ pub struct TaskError {
     pub message: String,
     /// Docker's code: 125, 126, 127.
     pub code: i32,
+    /// For the request that waits for the start. Not stored: no request outlives the agent.
+    #[serde(skip)]
+    pub reason: Option<Reason>,
     /// When, in milliseconds since the epoch.
     pub at: u64,
+}
+
+impl From<TaskError> for ErrorDetail {
+    fn from(error: TaskError) -> Self {
+        Self::new(ErrorCode::Failed, error.message).with_reason(error.reason).with_exit_code(error.code)
+    }
 }
 
 /// What is stored about a task in addition to the engine's data: one small file per task. Losing it in a power failure does no harm, since

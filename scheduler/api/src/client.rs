@@ -7,6 +7,7 @@
 mod answer_first;
 mod limit;
 mod recovery;
+mod released;
 
 use std::path::PathBuf;
 use std::pin::Pin;
@@ -31,7 +32,7 @@ use tokio::net::{TcpStream, UnixStream};
 use self::answer_first::AnswerFirst;
 use self::limit::{Counted, Limit};
 use self::recovery::{Attempts, Recovery};
-use crate::error::{ErrorBody, ErrorCode, ErrorDetail};
+use crate::error::{ErrorBody, ErrorCode, ErrorDetail, Reason};
 pub use crate::route::escape;
 use crate::route::{self, Call, RawCall, Route, Rule};
 use crate::stream::PROTOCOL;
@@ -400,8 +401,9 @@ impl Client {
         let detail = serde_json::from_slice::<ErrorBody>(&bytes).map(|b| b.error).unwrap_or_else(|_| {
             let text = String::from_utf8_lossy(&bytes);
             ErrorDetail::new(ErrorCode::Failed, format!("{path}: {status} {}", text.trim()))
+                .with_reason((status == StatusCode::NOT_FOUND).then_some(Reason::UnknownRoute))
         });
-        Err(ClientError::Refused(detail))
+        Err(ClientError::Refused(released::with_reason(detail)))
     }
 }
 
@@ -590,8 +592,6 @@ impl<T: DeserializeOwned> Lines<T> {
     }
 }
 
-/// Whether an agent has cancelled a request because it exits. It answers that like any failure.
 fn was_cancelled(error: &ClientError) -> bool {
-    let is_it = |text: &str| text.starts_with("the request ended unexpectedly") && text.ends_with("was cancelled");
-    matches!(error, ClientError::Refused(detail) if is_it(&detail.message))
+    matches!(error, ClientError::Refused(detail) if released::was_cancelled(detail))
 }

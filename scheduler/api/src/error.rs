@@ -48,6 +48,32 @@ words! {
     }
 }
 
+/// The cause of an error, where a client must distinguish errors of one code.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum Reason {
+    /// The agent does not have the route.
+    UnknownRoute,
+    /// A path in a container does not exist, or leads through a file.
+    PathMissing,
+    /// A path in a container is on a read-only file system.
+    ReadOnly,
+    /// A port of the host is in use.
+    PortInUse,
+    /// An image that is removed by its ID has several names.
+    SeveralNames,
+    /// A registry refuses a pull without a login.
+    LoginRequired,
+    /// A registry refuses the login of a pull.
+    LoginRefused,
+    /// A registry limits pulls without a login.
+    AnonymousRateLimit,
+    /// Any reason of a later version.
+    #[serde(other)]
+    Other,
+}
+
 /// What was wrong, why, and what to do.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
@@ -55,6 +81,9 @@ words! {
 pub struct ErrorDetail {
     /// A stable word for programs: `not_found`, `conflict`, `invalid`, `unavailable`, `failed`, `image_missing`, …
     pub code: ErrorCode,
+    /// The cause, if the code does not say enough.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<Reason>,
     /// One sentence for people: what was wrong and where.
     pub message: String,
     /// What to do about it, when known.
@@ -64,8 +93,8 @@ pub struct ErrorDetail {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub exit_code: Option<i32>,
     /// Further lines, one a problem.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub details: Vec<String>,
+    #[serde(default, skip_serializing_if = "<[String]>::is_empty")]
+    pub details: Box<[String]>,
     /// What it is about, for programs: of `image_missing`, the references.
     #[serde(default, skip_serializing_if = "<[String]>::is_empty")]
     pub subjects: Box<[String]>,
@@ -81,6 +110,11 @@ impl ErrorDetail {
     pub fn with_hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = hint.into();
         self
+    }
+
+    /// The same with a reason.
+    pub fn with_reason(self, reason: impl Into<Option<Reason>>) -> Self {
+        Self { reason: reason.into(), ..self }
     }
 
     /// The same with Docker's exit code.
@@ -124,6 +158,12 @@ pub fn chain(error: &dyn std::error::Error) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn reason_of_a_later_version_is_readable() {
+        let detail: ErrorDetail = serde_json::from_str(r#"{"code":"failed","reason":"later","message":"m"}"#).unwrap();
+        assert_eq!(detail.reason, Some(Reason::Other));
+    }
 
     #[test]
     fn known_and_unknown_codes_survive_a_round_trip() {

@@ -39,6 +39,7 @@ mod schema;
 pub mod service;
 pub mod session;
 pub mod snapshot;
+pub mod stored_text;
 pub mod stream;
 pub mod tls;
 pub mod trust;

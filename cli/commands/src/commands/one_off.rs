@@ -8,7 +8,7 @@ use orch_api::client::{Client, ClientError};
 use orch_api::control::{ApplyOptions, ApplyRequest, DesiredRequest, RunRequest, RunResponse, TaskView};
 use orch_api::error::ErrorCode;
 use orch_api::node::{AttachRequest, ExecRequest};
-use orch_api::routes;
+use orch_api::{routes, stored_text};
 use orch_spec::assignment::{DesiredTask, TaskState};
 use orch_spec::model::ServiceSpec;
 use serde_json::json;
@@ -267,7 +267,7 @@ async fn wait_created(client: &Client, task: &str, started: bool) -> Result<Task
         let view = client.call(&routes::TASK, [task], &()).await?;
         // Such as a volume whose data is missing, or whose node is down.
         let unplaced = view.waiting_on.iter().filter(|_| view.node.is_empty()).map(|wait| &wait.text);
-        let note = Some(&view.status.note).filter(|note| note.starts_with("volume"));
+        let note = Some(&view.status.note).filter(|_| stored_text::waits_for_volume(&view.status));
         if let Some(why) = unplaced.chain(note).next().filter(|why| **why != said) {
             said.clone_from(why);
             printer::message(&format!("container {} waits: {said}", view.container_name));

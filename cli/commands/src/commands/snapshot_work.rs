@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use orch_api::client::{Client, ClientError};
-use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_api::error::{ErrorCode, ErrorDetail, Reason};
 use orch_api::routes;
 use orch_api::snapshot::{SnapshotAction, SnapshotRequest, SnapshotView, WorkResult};
 
@@ -65,9 +65,7 @@ pub(crate) async fn run(
 /// Says why an agent does not know a route of snapshots.
 pub(crate) fn explain_old_agent(error: ClientError) -> ClientError {
     match error {
-        ClientError::Refused(refusal)
-            if refusal.message.starts_with('/') && refusal.message.contains(": 404 Not Found") =>
-        {
+        ClientError::Refused(refusal) if refusal.reason == Some(Reason::UnknownRoute) => {
             let text = "the agent is of an older version, which has no snapshots, copies or time to live";
             ErrorDetail::new(ErrorCode::Conflict, text)
                 .with_hint("upgrade it; `orch system info` shows its version")

@@ -153,7 +153,7 @@ fn failure(image: &str, error: ErrorDetail, near: &[String]) -> Failure {
     };
     let hints: Vec<String> = near.into_iter().chain(Some(error.hint).filter(|hint| !hint.is_empty())).collect();
     Failure::new(error.exit_code.map_or(Exit::Failed, Exit::Code), message)
-        .details(error.details)
+        .details(error.details.into())
         .hint(hints.join("\n      "))
 }
 
@@ -187,7 +187,7 @@ mod tests {
     #[test]
     fn error_names_the_image_once_and_keeps_the_registry_details() {
         let error = ErrorDetail {
-            details: vec!["registry.example: denied".into()],
+            details: ["registry.example: denied".into()].into(),
             ..ErrorDetail::new(ErrorCode::Forbidden, "the registry refuses it")
                 .with_hint("`orch login registry.example`")
         };

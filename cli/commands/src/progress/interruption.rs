@@ -37,12 +37,12 @@ impl FirstDesired {
     }
 }
 
-/// What has happened, if the wait for these services (`None` = all) would never end, or end as a false success.
+/// The service and what has happened to it, if the wait for these services (`None` = all) would never end, or end as a false success.
 pub(super) fn find(
     observed: &ObservedStack,
     services: Option<&BTreeSet<String>>,
     desired: DesiredState,
-) -> Option<String> {
+) -> Option<(String, String)> {
     let mut awaited =
         observed.first_desired.0.iter().filter(|(name, _)| services.is_none_or(|all| all.contains(*name)));
     awaited.find_map(|(name, tasks)| {
@@ -65,7 +65,7 @@ pub(super) fn find(
             });
         let is_expected = desired == DesiredState::Ready && observed.expected.contains(name);
         let event = event.or_else(|| is_expected.then(|| end_of_all(observed, tasks.keys()))?)?;
-        Some(format!("service {name} was {event} by another command"))
+        Some((name.clone(), format!("service {name} was {event} by another command")))
     })
 }
 

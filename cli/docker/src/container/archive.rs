@@ -12,6 +12,7 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
 use jiff::Timestamp;
 use orch_api::client::{ByteStream, ClientError};
+use orch_api::error::Reason;
 use orch_api::node::ContainerView;
 use orch_api::query::{PathQuery, UnpackQuery};
 use orch_api::route::Call;
@@ -74,7 +75,7 @@ impl Docker {
 /// The refusal of a path in Docker's words.
 fn no_file(error: ClientError, view: &ContainerView, file: &str) -> Refusal {
     let refusal = missing(error, &view.name);
-    if refusal.message.contains("no such file") || refusal.message.contains("not a directory") {
+    if refusal.reason == Some(Reason::PathMissing) {
         return Refusal::not_found(format!("Could not find the file {file} in container {}", view.name));
     }
     refusal
@@ -146,9 +147,9 @@ pub(crate) async fn write(
         .upload(routes::WRITE_ARCHIVE.with([&view.id], &query), body)
         .await
         .map_err(|e| no_file(e, &view, directory));
-    written.map_err(|refusal| match refusal.message.contains("read-only file system") {
-        true => Refusal::new(StatusCode::FORBIDDEN, read_only(&details, directory)),
-        false => refusal,
+    written.map_err(|refusal| match refusal.reason {
+        Some(Reason::ReadOnly) => Refusal::new(StatusCode::FORBIDDEN, read_only(&details, directory)),
+        _ => refusal,
     })?;
     docker.events.record("container", "extract-to-dir", &view.id, attributes(&view));
     Ok(StatusCode::OK.into_response())

@@ -147,7 +147,7 @@ fn check_volume_driver(driver: &str, spec: &ServiceSpec, config: &Value) -> Answ
 
 /// Something other than the image is missing. Clients pull the image when the status is 404, so this has another one.
 fn not_the_image(refusal: Refusal) -> Refusal {
-    match refusal.is_not_found() && !refusal.message.contains("No such image") {
+    match refusal.is_not_found() {
         true => Refusal { status: StatusCode::BAD_REQUEST, ..refusal },
         false => refusal,
     }

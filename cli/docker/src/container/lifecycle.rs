@@ -9,6 +9,7 @@ use axum::http::StatusCode;
 use axum::response::IntoResponse;
 use jiff::Timestamp;
 use orch_api::client::ClientError;
+use orch_api::error::Reason;
 use orch_api::node::{AttachRequest, ContainerUpdate, ContainerView, StopRequest, WaitQuery, WaitUntil};
 use orch_api::operation::Operation;
 use orch_api::query::ContainerRemovalQuery;
@@ -120,7 +121,7 @@ fn not_started(mut refusal: Refusal, view: &ContainerView) -> Refusal {
     let (status, words) = match refusal.exit_code {
         Some(127) => (StatusCode::BAD_REQUEST, "executable file not found in $PATH"),
         Some(126) => (StatusCode::BAD_REQUEST, "permission denied"),
-        _ if refusal.message.contains("already in use") || refusal.message.contains("is in use") => {
+        _ if refusal.reason == Some(Reason::PortInUse) => {
             (StatusCode::INTERNAL_SERVER_ERROR, "port is already allocated")
         }
         _ => return refusal,

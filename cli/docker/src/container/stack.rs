@@ -5,7 +5,7 @@ use std::time::Duration;
 use orch_api::control::{ActRequest, Action, DesiredRequest, TaskView};
 use orch_api::node::{ContainerView, StopRequest};
 use orch_api::operation::Operation;
-use orch_api::routes;
+use orch_api::{routes, stored_text};
 use orch_spec::assignment::{DesiredTask, TaskState};
 
 use super::missing;
@@ -57,7 +57,8 @@ impl Docker {
                     && task.status.state == TaskState::Failed
                     && matches!(action, Action::Start | Action::Restart)
                 {
-                    return Err(Refusal::invalid(task.status.error));
+                    let reason = stored_text::failure_reason(&task.status);
+                    return Err(Refusal { reason, ..Refusal::invalid(task.status.error) });
                 }
                 if !task.again && reached(&task) {
                     return Ok(true);

@@ -12,6 +12,7 @@ use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE, URL_SAFE_NO_PAD};
 use bytes::Bytes;
 use orch_api::client::Lines;
+use orch_api::error::Reason;
 use orch_api::query::{ImageImportQuery, ImagesQuery};
 use orch_api::registry::{
     FoundRepository, LoginRequest, LookupRequest, PullImage, PullRequest, PullWhen, PushRequest, RegistryLogin,
@@ -216,10 +217,7 @@ fn not_transferred(refusal: Refusal, name: &str) -> Refusal {
         return Refusal::not_found(format!("manifest for {tag} not found: manifest unknown: {}", refusal.message));
     }
     // Docker Hub also answers so for a repository that does not exist.
-    if registry_of(name) == "docker.io"
-        && refusal.message.starts_with("cannot pull")
-        && refusal.message.contains("wants a login")
-    {
+    if registry_of(name) == "docker.io" && refusal.reason == Some(Reason::LoginRequired) {
         let why = "repository does not exist or may require 'docker login'";
         return Refusal::not_found(format!("pull access denied for {}, {why}: {}", familiar(name), refusal.message));
     }

@@ -93,7 +93,7 @@ fn on_this_node<'t>(shared: &Shared, task: &'t TaskAssignment) -> Result<Cow<'t,
     }
     if api_socket::is_mounted(&task.spec) {
         let spec = Arc::make_mut(&mut task.to_mut().spec);
-        api_socket::redirect(spec, &shared.config.run_dir).map_err(|message| TaskFailure { message, code: 125 })?;
+        api_socket::redirect(spec, &shared.config.run_dir).map_err(TaskFailure::from)?;
     }
     Ok(task)
 }
@@ -109,10 +109,7 @@ pub(super) fn standalone_network(shared: &Shared, task: &TaskAssignment) -> Resu
 }
 
 fn standalone_task(shared: &Shared, name: &str) -> Result<TaskId, TaskFailure> {
-    let missing = |_| TaskFailure {
-        message: format!("it joins a namespace of container {name}, which does not exist"),
-        code: 125,
-    };
+    let missing = |_| TaskFailure::from(format!("it joins a namespace of container {name}, which does not exist"));
     let container = shared.engine.find(name).map_err(missing)?;
     Ok(shared.lock().task_of(&container).cloned().unwrap_or_else(|| TaskId::from(container.0.as_str())))
 }

@@ -28,7 +28,7 @@ fn require_resources(shared: &Arc<Shared>, task: &TaskAssignment) -> Result<(), 
     };
     // The next attempt fetches the image again.
     state.observed.failures.remove(&Resource::Image(task.image_id.clone()));
-    Err(TaskFailure { message: why, code: 125 })
+    Err(TaskFailure::from(why))
 }
 
 /// Fails when a container whose namespace the task joins has exited.
@@ -36,10 +36,7 @@ fn require_owners(shared: &Shared, task: &TaskAssignment) -> Result<(), TaskFail
     let state = shared.lock();
     let mut containers = owners(task).filter_map(|owner| state.observed.tasks.get(owner)?.container.as_ref());
     containers.find(|owner| owner.state == ContainerState::Exited).map_or(Ok(()), |owner| {
-        Err(TaskFailure {
-            message: format!("container {}, whose namespace it joins, is not running", owner.name),
-            code: 125,
-        })
+        Err(TaskFailure::from(format!("container {}, whose namespace it joins, is not running", owner.name)))
     })
 }
 
@@ -63,7 +60,7 @@ pub(super) fn create_container(shared: &Arc<Shared>, task: &TaskAssignment) -> R
     let id = if task.stack.is_empty() { task.id.to_string() } else { random_id().map_err(|e| TaskFailure::new(&e))? };
     let id = ContainerId(id);
     let config = configuration(shared, task, &id, &image, Vec::new())?;
-    super::volume::create_anonymous(shared, task).map_err(|message| TaskFailure { message, code: 125 })?;
+    super::volume::create_anonymous(shared, task).map_err(TaskFailure::from)?;
     shared.engine.create(config)?;
     refresh(shared, &id);
     Ok(())
@@ -103,9 +100,10 @@ pub(super) fn start_container(
         TaskNetwork::None => start(NetworkNs::None, None),
         TaskNetwork::Host => start(NetworkNs::Host, None),
         TaskNetwork::Task(owner) => {
-            let path = owner_namespace(shared, owner).ok_or_else(|| TaskFailure {
-                message: format!("the network namespace of task {owner}, which this one joins, does not exist"),
-                code: 125,
+            let path = owner_namespace(shared, owner).ok_or_else(|| {
+                TaskFailure::from(format!(
+                    "the network namespace of task {owner}, which this one joins, does not exist"
+                ))
             })?;
             start(NetworkNs::Path(path), None)
         }
@@ -121,7 +119,7 @@ pub(super) fn start_container(
         let stopped = shared.engine.stop(&container, None, None);
         refresh(shared, &container);
         stopped?;
-        return Err(TaskFailure { message, code: 125 });
+        return Err(message.into());
     }
     Ok(())
 }

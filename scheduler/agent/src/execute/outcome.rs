@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use orch_api::error::Reason;
 use orch_engine::config::ContainerId;
 use orch_engine::engine::EngineError;
 use orch_netd::NetdError;
@@ -16,18 +17,25 @@ use crate::{Shared, chain, now_ms};
 pub(super) struct TaskFailure {
     pub(super) message: String,
     pub(super) code: i32,
+    pub(super) reason: Option<Reason>,
 }
 
 impl TaskFailure {
     pub(super) fn new(error: &dyn std::error::Error) -> Self {
-        Self { message: chain(error), code: 125 }
+        chain(error).into()
+    }
+}
+
+impl From<String> for TaskFailure {
+    fn from(message: String) -> Self {
+        Self { message, code: 125, reason: None }
     }
 }
 
 impl From<EngineError> for TaskFailure {
     fn from(error: EngineError) -> Self {
         match error {
-            EngineError::NotStarted { code, message } => Self { message, code },
+            EngineError::NotStarted { code, message } => Self { message, code, reason: None },
             other => Self::new(&other),
         }
     }
@@ -62,7 +70,8 @@ pub(super) fn on_task(
         if let Err(failure) = &outcome {
             tracing::info!(task = %id, container = task.container_name, error = failure.message, "operation on a task failed");
         }
-        let error = outcome.err().map(|t| TaskError { message: t.message, code: t.code, at: now_ms() });
+        let error =
+            outcome.err().map(|t| TaskError { message: t.message, code: t.code, reason: t.reason, at: now_ms() });
         let mut state = shared.lock();
         if let Some(error) = error.clone().filter(|_| state.locals.contains_key(id)) {
             state.keep_error(id, error);

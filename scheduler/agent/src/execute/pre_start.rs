@@ -66,7 +66,7 @@ fn run_step(
     (network, epoch): (&NetworkNs, u64),
     (index, step): (usize, &HookSpec),
 ) -> Result<(), TaskFailure> {
-    let named = |what: String| TaskFailure { message: format!("pre_start[{index}] {what}"), code: 125 };
+    let named = |what: String| TaskFailure::from(format!("pre_start[{index}] {what}"));
     let id = ContainerId(random_id().map_err(|e| TaskFailure::new(&e))?);
     let assignment = assignment(task, &id, (index, step));
     remove_former(shared, &assignment);
@@ -88,11 +88,11 @@ fn run_step(
         shared.engine.start_in_epoch(&id, Some(network.clone()), epoch, None)?;
         let code = wait(shared, &task.id, &id)?;
         shared.engine.append_log(&id, container)?;
-        match code {
-            Some(0) => Ok(()),
-            Some(code) => Err(named(format!("exited with code {code}: {}", last_lines(shared, &id)))),
-            None => Err(named("was interrupted".to_owned())),
-        }
+        Ok(match code {
+            Some(0) => None,
+            Some(code) => Some(format!("exited with code {code}: {}", last_lines(shared, &id))),
+            None => Some("was interrupted".to_owned()),
+        })
     });
     if let Err(e) = shared.engine.remove(&id, true, true)
         && !matches!(e, EngineError::NotFound { .. })
@@ -103,10 +103,8 @@ fn run_step(
     if let Some(seen) = shared.lock().observed.tasks.get_mut(&assignment.id) {
         seen.activity = None;
     }
-    outcome.map_err(|failure| match failure.message.starts_with("pre_start[") {
-        true => failure,
-        false => named(format!("failed: {}", failure.message)),
-    })
+    let problem = outcome.unwrap_or_else(|failure| Some(format!("failed: {}", failure.message)));
+    problem.map_or(Ok(()), |what| Err(named(what)))
 }
 
 /// The exit code of a step; `None` when its task is not to run any more.

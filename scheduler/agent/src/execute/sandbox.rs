@@ -6,8 +6,10 @@ use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use orch_api::error::Reason;
 use orch_netd::config::{Destination, DnsRules, Hosts, OnBound};
-use orch_netd::{EndpointConfig, NetworkId, PortRequest, Protocol, SandboxConfig, SandboxId};
+use orch_netd::port::{PortError, PortOwner};
+use orch_netd::{EndpointConfig, NetdError, NetworkId, PortRequest, Protocol, SandboxConfig, SandboxId};
 use orch_spec::assignment::{EndpointAssignment, NetworkName, PortAssignment, PublishedPort, TaskAssignment, TaskId};
 use orch_spec::egress;
 
@@ -54,12 +56,12 @@ pub(super) fn sandbox(
 ) -> Result<PathBuf, TaskFailure> {
     let id = SandboxId(task.id.to_string());
     let default_address = if ports.is_empty() { None } else { host_binding(shared, endpoints) };
-    let egress = task.spec.egress().map_err(|message| TaskFailure { message, code: 125 })?;
+    let egress = task.spec.egress().map_err(TaskFailure::from)?;
     let (sandbox, dns_rules) = match shared.netd.sandbox(&id) {
         Some(sandbox) if egress.is_some() && sandbox.config.egress.is_none() => {
             let message =
                 "an older orch has created this container without its `x-egress`; `orch up` recreates it".to_owned();
-            return Err(TaskFailure { message, code: 125 });
+            return Err(message.into());
         }
         Some(sandbox) => (sandbox, DnsRules::Unknown),
         None => shared
@@ -75,7 +77,7 @@ pub(super) fn sandbox(
                 },
                 bound,
             )
-            .map_err(|error| name_port_owner(shared, error.into()))?,
+            .map_err(|error| name_port_owner(shared, error))?,
     };
     shared.network.sandbox_created.notify_one();
     let published = sandbox
@@ -102,19 +104,23 @@ pub(super) fn sandbox(
 }
 
 /// netd knows the owner of a port only by its sandbox.
-fn name_port_owner(shared: &Shared, mut failure: TaskFailure) -> TaskFailure {
-    if let Some((text, id)) = failure.message.rsplit_once(" by sandbox ")
-        && let Some(owner) = shared.lock().task(&TaskId::from(id))
+fn name_port_owner(shared: &Shared, mut error: NetdError) -> TaskFailure {
+    let NetdError::Port(PortError::Taken { owner, .. } | PortError::AllTaken { owner, .. }) = &mut error else {
+        return error.into();
+    };
+    if let PortOwner::Sandbox(id) = owner
+        && let Some(task) = shared.lock().task(&TaskId::from(id.as_str()))
     {
-        failure.message = format!("{text} by container {}", owner.container_name);
+        *owner = PortOwner::Container(task.container_name.clone());
     }
-    failure
+    TaskFailure { reason: Some(Reason::PortInUse), ..error.into() }
 }
 
 pub(super) fn lower_endpoint(endpoint: &EndpointAssignment) -> Result<EndpointConfig, TaskFailure> {
-    let mac = endpoint.mac.as_deref().map(|text| {
-        text.parse().map_err(|_| TaskFailure { message: format!("invalid MAC address `{text}`"), code: 125 })
-    });
+    let mac = endpoint
+        .mac
+        .as_deref()
+        .map(|text| text.parse().map_err(|_| TaskFailure::from(format!("invalid MAC address `{text}`"))));
     Ok(EndpointConfig {
         network: NetworkId(endpoint.network.0.clone()),
         ipv4: endpoint.ipv4,
@@ -150,7 +156,7 @@ fn lower_port(port: &PortAssignment, default_address: Option<IpAddr>) -> Result<
         "udp" => Protocol::Udp,
         "sctp" => Protocol::Sctp,
         other => {
-            return Err(TaskFailure { message: format!("cannot publish ports of protocol `{other}`"), code: 125 });
+            return Err(TaskFailure::from(format!("cannot publish ports of protocol `{other}`")));
         }
     };
     Ok(PortRequest {

@@ -386,7 +386,7 @@ fn failing(spec: ServiceSpec) -> Host {
     let mut host = Host::new(vec![db]);
     host.execute(&Operation::CreateNetwork(NetworkName::from("s_default")));
     host.execute(&Operation::CreateVolume("s_data".into()));
-    let error = TaskError { message: "no space left".into(), code: 125, at: NOW };
+    let error = TaskError { message: "no space left".into(), code: 125, reason: None, at: NOW };
     host.observed.tasks.entry(TaskId::from("db")).or_default().record.error = Some(error);
     host
 }
@@ -404,7 +404,8 @@ fn failed_create_or_start_is_retried_by_the_restart_policy() {
         // As if the start had failed for the third time.
         let seen = host.observed.tasks.get_mut(&TaskId::from("db")).expect("the task exists");
         seen.container.as_mut().expect("it has a container").state = ContainerState::Created;
-        seen.record.error = Some(TaskError { message: "port 80 is taken".into(), code: 125, at: host.now });
+        seen.record.error =
+            Some(TaskError { message: "port 80 is taken".into(), code: 125, reason: None, at: host.now });
         (seen.record.restarts, seen.record.short_runs) = (2, 3);
         assert_eq!(host.settle(), "");
         host.now += BACKOFF_FIRST_MS << 2;

@@ -81,7 +81,7 @@ async fn wait_for_state(shared: &Arc<Shared>, id: &TaskId, reached: impl Fn(Task
                 }
                 drop(state);
                 shared.touch();
-                return Err(ErrorDetail::new(ErrorCode::Failed, error.message).with_exit_code(error.code).into());
+                return Err(ErrorDetail::from(error).into());
             }
             let Some(local) = state.locals.get(id) else { return Ok(()) };
             let now = status(&local.task, state.observed.tasks.get(id), now_ms());
@@ -272,7 +272,7 @@ async fn restart_container(shared: &Arc<Shared>, container: ContainerId, request
                 let error = seen.and_then(|t| t.record.error.clone()).or_else(|| state.errors.remove(&task));
                 return match error {
                     None => Ok(Json(())),
-                    Some(e) => Err(ErrorDetail::new(ErrorCode::Failed, e.message).with_exit_code(e.code).into()),
+                    Some(e) => Err(ErrorDetail::from(e).into()),
                 };
             }
         }

@@ -314,7 +314,7 @@ pub(super) async fn pump_attach(
         }
         // Attached before the start, and the start failed: there will be no exit event.
         error = failed_start(&to, &container) => {
-            let detail = ErrorDetail::new(ErrorCode::Failed, error.message).with_exit_code(error.code);
+            let detail = ErrorDetail::from(error);
             let _ = sender.send(Frame::new(Kind::Error, serde_json::to_vec(&detail).unwrap_or_default())).await;
             ending.detach();
             let _ = receiving.await;
@@ -373,7 +373,7 @@ async fn failed_start(shared: &Arc<Shared>, container: &ContainerId) -> TaskErro
             }
             if seen.is_none() && state.exit_code(container).is_none() && shared.engine.inspect(container).is_err() {
                 let message = "the container was removed without having run".to_owned();
-                return TaskError { message, code: 125, at: crate::now_ms() };
+                return TaskError { message, code: 125, reason: None, at: crate::now_ms() };
             }
         }
         if version.changed().await.is_err() {

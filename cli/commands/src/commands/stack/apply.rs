@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use anyhow::Result;
 use orch_api::client::{Client, ClientError};
 use orch_api::control::{ApplyOptions, ApplyRequest, ApplyResponse, VolumeCreate};
-use orch_api::routes;
+use orch_api::{routes, stored_text};
 use orch_spec::model::{MountSource, StackSpec};
 
 use super::follow::{Follow, follow};
@@ -168,7 +168,8 @@ pub(crate) async fn record_external_volumes(client: &Client, spec: &StackSpec) {
 
 /// Prints the warnings of an answer.
 pub(crate) fn warn(loaded: &Loaded, warnings: &[String]) {
-    let known = |warning: &&String| !(loaded.is_set("COMPOSE_IGNORE_ORPHANS") && warning.contains("--remove-orphans"));
+    let known =
+        |warning: &&String| !(loaded.is_set("COMPOSE_IGNORE_ORPHANS") && stored_text::is_about_orphans(warning));
     warnings.iter().filter(known).for_each(|warning| printer::message(&format!("warning: {warning}")));
 }
 

@@ -8,6 +8,7 @@ use orch_api::client::{Client, Lines};
 use orch_api::control::{PlanView, Reachability, StackChange};
 use orch_api::node::LogQuery;
 use orch_api::routes;
+use orch_spec::assignment::{Health, TaskState};
 use tokio::time::Instant;
 
 use super::last_lines::{self, LAST_LINES_MAX, LastLines};
@@ -227,7 +228,7 @@ async fn report_failures(
     for failure in &failures {
         let Some(task) = observed.tasks.get(&failure.task) else { continue };
         let probe = task.status.health_output.trim();
-        if !probe.is_empty() && failure.text.contains("unhealthy") {
+        if !probe.is_empty() && (task.status.state, task.status.health) == (TaskState::Running, Health::Unhealthy) {
             printer::message(&format!("--- last health check of {}", failure.container));
             probe.lines().for_each(|line| printer::message(&printer::inert_line(line)));
         }
@@ -245,7 +246,8 @@ async fn report_failures(
     let service =
         |failure: &FailedResource| Some((observed.tasks.get(&failure.task)?.service.clone(), failure.text.clone()));
     let services = failures.iter().filter_map(service).collect();
+    let service = failures.first().and_then(|failure| failure.service.clone());
     let mut texts = failures.into_iter().map(|t| t.text);
     let first = texts.next().unwrap_or_default();
-    Failure { services, ..Failure::new(exit, first).details(texts.collect()) }
+    Failure { services, service, ..Failure::new(exit, first).details(texts.collect()) }
 }

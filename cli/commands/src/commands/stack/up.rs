@@ -286,7 +286,7 @@ pub(super) async fn follow_and_report(
         let mut failed = failure.map(|failure| failure.services.to_vec()).unwrap_or_default();
         if let Some(failure) = failure.filter(|_| failed.is_empty()) {
             let is_late = |it: &&orch_api::control::ServiceView| {
-                it.ready < it.desired && !it.one_shot || failure.message.contains(&format!("service {} ", it.name))
+                it.ready < it.desired && !it.one_shot || failure.service.as_ref() == Some(&it.name)
             };
             failed.extend(view.services.iter().filter(is_late).map(|it| (it.name.clone(), failure.message.clone())));
         }
