@@ -51,8 +51,9 @@ use anyhow::Result;
 use orch_api::tls;
 use orch_launch::Daemon;
 
-use crate::args::{Cli, ClusterCommand, Command, Config, ContainerCommand, ImageCommand, NodeCommand, Up};
+use crate::args::{Cli, ClusterCommand, Command, Config, ImageCommand, NodeCommand, Up};
 use crate::connect::connect;
+use crate::dialect::Dialect;
 use crate::docker_target::Target;
 use crate::exit::{Exit, Failure};
 use crate::settings::Settings;
@@ -63,32 +64,32 @@ use transfer::{outdated, pull, push};
 
 /// Parses the command line and runs the command.
 pub fn main(daemon: Daemon) -> ExitCode {
-    if docker::is_called() {
-        return docker::main(|arguments, usage| run_arguments(arguments, usage, daemon));
+    match Dialect::of_executable() {
+        Dialect::Docker => docker::main(|arguments, dialect| run_arguments(arguments, dialect, daemon)),
+        dialect => run_arguments(std::env::args_os().collect(), dialect, daemon),
     }
-    let usage = if printer::is_called_compose() { Exit::Failed } else { Exit::Usage };
-    run_arguments(std::env::args_os().collect(), usage, daemon)
 }
 
 /// Answers `--help`; as Compose, also no argument at all and `--version`, by which scripts look for it.
-fn answer_without_command(arguments: &[OsString]) -> Option<Exit> {
+fn answer_without_command(arguments: &[OsString], dialect: Dialect) -> Option<Exit> {
     // The link puts the agent's address first.
     let is_own = |word: &&OsString| {
         !word.to_str().is_some_and(|word| word.starts_with("--host=") || word.starts_with("--context="))
     };
     let words: Vec<&str> =
         arguments.iter().skip(1).filter(is_own).take(2).map(|word| word.to_str().unwrap_or_default()).collect();
-    match (&words[..], printer::is_called_compose()) {
+    match (&words[..], dialect.is_compose()) {
         (["-h" | "--help"], _) | ([], true) => printer::out(&grammar::overview::text()),
-        (["-v" | "--version"], true) => system::compose_version(false),
+        (["-v" | "--version"], true) => printer::line(&dialect.version(false, false)),
         _ => return None,
     }
     Some(Exit::Done)
 }
 
-/// Runs a command line, whose first argument is the program. `usage` is the exit code if it is invalid.
-fn run_arguments(arguments: Vec<OsString>, usage: Exit, daemon: Daemon) -> ExitCode {
-    if let Some(exit) = answer_without_command(&arguments) {
+/// Runs a command line, whose first argument is the program.
+fn run_arguments(arguments: Vec<OsString>, dialect: Dialect, daemon: Daemon) -> ExitCode {
+    let report = |error: anyhow::Error| printer::failure(&error, false, dialect);
+    if let Some(exit) = answer_without_command(&arguments, dialect) {
         return exit.into();
     }
     let mut cli = match grammar::parse(&arguments) {
@@ -96,47 +97,37 @@ fn run_arguments(arguments: Vec<OsString>, usage: Exit, daemon: Daemon) -> ExitC
         Err(e) => {
             let arguments: Vec<String> = arguments.iter().map(|a| a.to_string_lossy().into_owned()).collect();
             if let Some(failure) = unsupported::explain(&e, &arguments) {
-                return printer::failure(&failure.into(), false).into();
+                return report(failure.into()).into();
             }
             let is_usage = e.use_stderr();
             // clap knows that help goes to stdout and errors to stderr.
             if e.print().is_err() && !is_usage {
                 return Exit::Failed.into();
             }
-            return if is_usage { usage.into() } else { Exit::Done.into() };
+            return if is_usage { dialect.usage_exit().into() } else { Exit::Done.into() };
         }
     };
     if cli.global.dry_run
         && let Err(failure) = check_dry_run(&cli.command)
     {
-        return printer::failure(&failure.into(), false).into();
+        return report(failure.into()).into();
     }
-    if printer::is_called("docker-compose")
+    if dialect == Dialect::Compose
         && let Err(failure) = follow_dockers_target(&mut cli)
     {
-        return printer::failure(&failure.into(), false).into();
+        return report(failure.into()).into();
     }
     // Run before the settings are resolved, because a broken context would make that fail.
     if let Command::Context(command) = cli.command {
-        return context::run(&cli.global, command).unwrap_or_else(|e| printer::failure(&e, false)).into();
+        return context::run(&cli.global, dialect, command).unwrap_or_else(report).into();
     }
-    let settings = match Settings::new(&cli.global) {
+    let settings = match Settings::new(&cli.global, dialect) {
         Ok(settings) => settings,
-        Err(failure) => return printer::failure(&failure.into(), false).into(),
+        Err(failure) => return report(failure.into()).into(),
     };
-    let color = settings.color_stderr;
-    // Compose has one code for all of its own failures; `exec` passes on that of the runtime.
-    let has_one_code = printer::is_called_compose() && !matches!(cli.command, Command::Exec(_) | Command::Plan(_));
-    let is_docker = docker::is_called() && !printer::is_called_compose();
-    let is_build = matches!(cli.command, Command::Image(ImageCommand::Build(_)));
-    let is_exec = matches!(&cli.command, Command::Container(command) if matches!(**command, ContainerCommand::Exec(_)));
-    let is_compose_exec = printer::is_called_compose() && matches!(cli.command, Command::Exec(_));
-    match run(cli, settings, daemon).map_err(|e| printer::failure(&e, color)) {
-        Err(Exit::Code(125)) if is_compose_exec => Exit::Failed.into(),
-        Err(exit) if is_docker && (is_build || exit == Exit::Usage || is_exec && exit == Exit::Code(125)) => {
-            Exit::Failed.into()
-        }
-        Err(Exit::Usage | Exit::Deadline | Exit::Code(125..=127)) if has_one_code => Exit::Failed.into(),
+    let is_merged = dialect.merged_exits(&cli.command);
+    match run(cli, &settings, daemon).map_err(|error| settings.report(&error)) {
+        Err(exit) if is_merged(exit) => Exit::Failed.into(),
         Ok(exit) | Err(exit) => exit.into(),
     }
 }
@@ -199,7 +190,7 @@ fn check_dry_run(command: &Command) -> Result<(), Failure> {
     }
 }
 
-fn run(cli: Cli, settings: Settings, daemon: Daemon) -> Result<Exit> {
+fn run(cli: Cli, settings: &Settings, daemon: Daemon) -> Result<Exit> {
     if cli.global.verbose && !matches!(&cli.command, Command::Watch(_) | Command::Up(Up { watch: true, .. })) {
         printer::message("warning: --verbose has no effect: only `watch` has more to say");
     }
@@ -215,29 +206,32 @@ fn run(cli: Cli, settings: Settings, daemon: Daemon) -> Result<Exit> {
         Command::System(crate::args::SystemCommand::Doctor { format }) => {
             return system::doctor(&(daemon.check_host)(&settings.data_dir), &format);
         }
-        Command::Version { short, format } => return system::version(short, format.as_deref()),
+        Command::Version { short, format } => {
+            printer::line(&settings.dialect.version(short, format.as_deref() == Some("json")));
+            return Ok(Exit::Done);
+        }
         Command::Explain { code } => return system::explain(&code),
         Command::Completion { shell } => return system::completion(shell),
         Command::Man { dir } => return system::man(dir.as_deref()),
         Command::Config(args) if args.command.is_none() && !args.resolve_image_digests && !args.lock_image_digests => {
-            return config::run(&settings, &args);
+            return config::run(settings, &args);
         }
-        Command::Graph(args) => return graph::run(&settings, &args),
+        Command::Graph(args) => return graph::run(settings, &args),
         other => other,
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let services = missing_stack::services(&command);
+    let services = missing_stack::services(&command, settings);
     match &command {
         Command::Up(_) => crate::trace::begin("up"),
         Command::Build(_) | Command::Image(ImageCommand::Build(_)) => crate::trace::begin("build"),
         _ => {}
     }
-    let mut result = runtime.block_on(dispatch(command, &settings));
+    let mut result = runtime.block_on(dispatch(command, settings));
     runtime.block_on(crate::trace::send(!matches!(result, Ok(Exit::Done | Exit::Code(0)))));
     if let (Err(error), Some(services)) = (&result, services)
-        && let Some(stack) = missing_stack::not_started(error, &settings, &services)
+        && let Some(stack) = missing_stack::not_started(error, settings, &services)
     {
-        let checked = runtime.block_on(async { compose_project::refuse(&connect(&settings)?, &stack).await });
+        let checked = runtime.block_on(async { compose_project::refuse(&connect(settings)?, &stack).await });
         result = checked.map(|()| {
             printer::message(&format!("stack {stack} has no containers: nothing to do"));
             Exit::Done
@@ -337,7 +331,7 @@ async fn dispatch(command: Command, settings: &Settings) -> Result<Exit> {
         // Compose exits with a code where orch dies of the signal.
         Command::Build(args) => tokio::select! {
             exit = stack_build::run(settings, args) => exit,
-            _ = tokio::signal::ctrl_c(), if printer::is_called_compose() => Ok(Exit::Code(130)),
+            _ = tokio::signal::ctrl_c(), if settings.dialect.is_compose() => Ok(Exit::Code(130)),
         },
         Command::Commit(args) => container_files::commit(settings, args).await,
         Command::Export(args) => container_files::export(settings, args).await,

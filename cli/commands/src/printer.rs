@@ -8,8 +8,8 @@ use anyhow::Result;
 use orch_template::{self as template, Form, Template};
 use serde::Serialize;
 
+use crate::dialect::Dialect;
 use crate::exit::{Exit, Failure};
-pub(crate) use crate::program_name::is_called;
 use orch_api::client::ClientError;
 use orch_api::error::{ErrorCode, chain};
 
@@ -250,14 +250,6 @@ pub(crate) fn discard_output(stdout: bool, stderr: bool) {
     let _ = DISCARDED.set((stdout, stderr));
 }
 
-/// The command line began with `docker compose`.
-static IS_DOCKER_COMPOSE: std::sync::atomic::AtomicBool = std::sync::atomic::AtomicBool::new(false);
-
-/// Makes this process speak as Compose does.
-pub(crate) fn speak_as_compose() {
-    IS_DOCKER_COMPOSE.store(true, std::sync::atomic::Ordering::Relaxed);
-}
-
 /// Prints each text as a warning.
 pub(crate) fn warnings(texts: &[String]) {
     texts.iter().for_each(|text| message(&format!("warning: {text}")));
@@ -268,30 +260,12 @@ pub(crate) fn is_on_github() -> bool {
     std::env::var_os("GITHUB_ACTIONS").is_some_and(|value| value == "true")
 }
 
-/// Whether the program was called as `docker-compose` or `docker compose`.
-pub(crate) fn is_called_compose() -> bool {
-    IS_DOCKER_COMPOSE.load(std::sync::atomic::Ordering::Relaxed) || is_called("docker-compose")
-}
-
-/// The line of progress for a resource such as `container web-1`, in Compose's form if the program was called as that.
-pub(crate) fn progress_line(resource: &str, word: &str) -> String {
-    if !is_called_compose() {
-        return format!("{resource}  {word}");
-    }
-    let capital =
-        |text: &str| text.chars().take(1).flat_map(char::to_uppercase).chain(text.chars().skip(1)).collect::<String>();
-    match resource.split_once(' ') {
-        Some(("container" | "network" | "volume", _)) => format!(" {}  {}", capital(resource), capital(word)),
-        _ => format!(" {}  {}", resource.strip_prefix("image ").unwrap_or(resource), capital(word)),
-    }
-}
-
 /// The end of a removal that was not confirmed: a failure, except under the names of Docker and Compose.
 ///
 /// # Errors
 /// Under orch's own name.
-pub(crate) fn declined(hint: &str) -> Result<Exit> {
-    if is_called("docker") || is_called_compose() {
+pub(crate) fn declined(dialect: Dialect, hint: &str) -> Result<Exit> {
+    if dialect != Dialect::Orch {
         message(&format!("nothing removed: {hint}"));
         return Ok(Exit::Done);
     }
@@ -303,6 +277,7 @@ pub(crate) fn declined(hint: &str) -> Result<Exit> {
 /// # Errors
 /// As [`listing`].
 pub(crate) fn array_for_compose<T: Serialize>(
+    dialect: Dialect,
     format: &Format,
     quiet: bool,
     rows: &[T],
@@ -310,7 +285,7 @@ pub(crate) fn array_for_compose<T: Serialize>(
     cells: impl Fn(&T) -> Vec<String>,
     name: impl Fn(&T) -> String,
 ) -> Result<()> {
-    if is_called_compose() && *format == Format::Json && !quiet {
+    if dialect.is_compose() && *format == Format::Json && !quiet {
         return json(&rows);
     }
     listing(format, quiet, rows, titles, cells, name)
@@ -377,7 +352,7 @@ fn inert_lines(text: &str) -> String {
 }
 
 /// Prints an error to stderr and returns the exit code.
-pub(crate) fn failure(error: &anyhow::Error, color: bool) -> Exit {
+pub(crate) fn failure(error: &anyhow::Error, color: bool, dialect: Dialect) -> Exit {
     let paint = |code: &str, text: &str| if color { format!("\x1b[{code}m{text}\x1b[0m") } else { text.to_owned() };
     let head = paint("1;31", "error");
     let mut exit = Exit::Failed;
@@ -399,7 +374,7 @@ pub(crate) fn failure(error: &anyhow::Error, color: bool) -> Exit {
     } else {
         chain(error.as_ref())
     };
-    let text = is_called_compose().then(|| crate::compose_words::translate(&text)).flatten().unwrap_or(text);
+    let text = dialect.error(text);
     if !text.is_empty() {
         formatted_message(&format!("{head}: {}", inert_lines(text.trim_end())));
     }

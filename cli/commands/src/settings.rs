@@ -11,7 +11,8 @@ use orch_launch::folders;
 
 use crate::args::{ColorMode, Global, ProgressMode};
 use crate::contexts::{Context, Contexts, DEFAULT_CONTEXT};
-use crate::exit::Failure;
+use crate::dialect::Dialect;
+use crate::exit::{Exit, Failure};
 use crate::printer;
 
 /// Progress output.
@@ -30,6 +31,8 @@ pub(crate) enum Progress {
 /// Settings of one command.
 #[derive(Debug, Clone)]
 pub(crate) struct Settings {
+    /// The words, streams and exit codes of the command.
+    pub dialect: Dialect,
     /// Stack files as given; empty = search for one.
     pub files: Vec<String>,
     /// Stack name as given.
@@ -91,9 +94,9 @@ impl Settings {
     ///
     /// # Errors
     /// When `--host` or the context is invalid.
-    pub(crate) fn new(global: &Global) -> Result<Self, Failure> {
+    pub(crate) fn new(global: &Global, dialect: Dialect) -> Result<Self, Failure> {
         let variable = |name: &str| std::env::var_os(name).filter(|v| !v.is_empty());
-        let run_dir = folders::run_dir().map_err(|error| Failure::new(crate::exit::Exit::Failed, error.to_string()))?;
+        let run_dir = folders::run_dir().map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
         let data_dir = folders::data_dir();
         let target = target(global)?;
         let (socket, remote) = match &target {
@@ -137,6 +140,7 @@ impl Settings {
         }
         let or = |typed: &[String], fallback: Vec<String>| if typed.is_empty() { fallback } else { typed.to_vec() };
         Ok(Self {
+            dialect,
             files: global.files.clone(),
             project_name: global.project_name.clone(),
             copy: global.copy.clone(),
@@ -172,6 +176,11 @@ impl Settings {
             locked: global.locked,
             remove_orphans: yes("COMPOSE_REMOVE_ORPHANS"),
         })
+    }
+
+    /// Prints an error and returns its exit code.
+    pub(crate) fn report(&self, error: &anyhow::Error) -> Exit {
+        printer::failure(error, self.color_stderr, self.dialect)
     }
 
     /// Checks the syntax of a host without connecting to it.

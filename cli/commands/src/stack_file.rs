@@ -361,7 +361,7 @@ fn print_problems(loaded: &orch_spec::load::Loaded, settings: &Settings, news: N
     if !problems.is_empty() {
         diagnostics::print(&problems, &loaded.files, settings.color_stderr);
     }
-    if printer::is_called_compose() && loaded.problems.iter().any(|it| it.is_error() && it.code == code::FIXED_NAME) {
+    if settings.dialect.is_compose() && loaded.problems.iter().any(|it| it.is_error() && it.code == code::FIXED_NAME) {
         let services = loaded.tree.iter().filter_map(|tree| tree.get("services")?.as_map()).flatten();
         let names = services.filter_map(|(_, service)| service.node.get("container_name")?.as_text());
         let mut seen = BTreeSet::new();
@@ -577,7 +577,7 @@ pub(crate) fn profiles(settings: &Settings) -> Result<Option<Profiles>> {
         let has_no_file = loaded.problems.iter().any(|problem| problem.code == code::NO_STACK_FILE);
         let mut services = loaded.tree.iter().filter_map(|tree| tree.get("services")?.as_map()).flatten();
         let has_profiles = !loaded.profiles.is_empty() || services.any(|(_, it)| it.node.get("profiles").is_some());
-        if !has_profiles && (settings.profiles.is_empty() || has_no_file && printer::is_called_compose()) {
+        if !has_profiles && (settings.profiles.is_empty() || has_no_file && settings.dialect.is_compose()) {
             return Ok(None);
         }
         print_problems(&loaded, settings, News::All);

@@ -1,5 +1,6 @@
 //! The user's terminal: raw mode, window size, and the keys that detach.
 
+use crate::dialect::Dialect;
 use std::os::fd::BorrowedFd;
 
 use anyhow::{Result, bail};
@@ -141,10 +142,9 @@ impl DetachKeys {
 }
 
 /// Asks for confirmation on the terminal; without one, the answer is no. Docker and Compose also take it from a pipe.
-pub(crate) fn confirmed(question: &str) -> bool {
+pub(crate) fn confirmed(dialect: Dialect, question: &str) -> bool {
     use std::io::{BufRead, IsTerminal, Write};
-    if !std::io::stdin().is_terminal() && !["docker", "docker-compose"].into_iter().any(crate::program_name::is_called)
-    {
+    if !std::io::stdin().is_terminal() && dialect == Dialect::Orch {
         return false;
     }
     let mut stderr = std::io::stderr().lock();

@@ -6,7 +6,7 @@ use super::File;
 pub const READERS: &[(&str, &str)] = &[
     ("scheduler/api/src/client/released.rs", "released agents send no reason"),
     ("scheduler/api/src/stored_text.rs", "the replicated state has no field for a reason"),
-    ("cli/commands/src/compose_words.rs", "translates messages to those of Compose"),
+    ("cli/commands/src/dialect.rs", "translates messages to those of Compose"),
     ("cli/docker/src/wording.rs", "translates messages to those of Docker"),
     ("cli/docker/src/container/lifecycle.rs", "adds Docker's words to a message that lacks them"),
     ("cli/commands/src/commands/transfer.rs", "adds the image's name to a message that lacks it"),

@@ -110,7 +110,7 @@ pub(super) async fn run(settings: &Settings, command: ContainerCommand) -> Resul
             .await
         }
         ContainerCommand::Prune { force } => {
-            if !force && !confirmed("Remove all stopped containers that belong to no stack?") {
+            if !force && !confirmed(settings.dialect, "Remove all stopped containers that belong to no stack?") {
                 return Err(Failure::new(Exit::Failed, "nothing removed").hint("answer y, or use -f").into());
             }
             let request = PruneRequest { containers: true, ..PruneRequest::default() };

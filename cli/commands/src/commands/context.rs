@@ -6,6 +6,7 @@ use serde::Serialize;
 use super::each::Failures;
 use crate::args::{ContextCommand, Global};
 use crate::contexts::{Context, Contexts, DEFAULT_CONTEXT};
+use crate::dialect::Dialect;
 use crate::exit::{Exit, Failure};
 use crate::printer::{self, Format};
 use crate::settings::Settings;
@@ -20,7 +21,7 @@ struct Row {
 }
 
 /// Runs a `context` command. None of them connects to an agent or host.
-pub(super) fn run(global: &Global, command: ContextCommand) -> Result<Exit> {
+pub(super) fn run(global: &Global, dialect: Dialect, command: ContextCommand) -> Result<Exit> {
     let mut known = Contexts::read()?;
     match command {
         ContextCommand::Ls(list) => {
@@ -78,7 +79,7 @@ pub(super) fn run(global: &Global, command: ContextCommand) -> Result<Exit> {
             }
         }
         ContextCommand::Rm { force, names } => {
-            let mut failures = Failures::new(&names, false);
+            let mut failures = Failures::new(&names, false, dialect);
             for name in &names {
                 failures.add(remove(&mut known, name, force))?;
             }

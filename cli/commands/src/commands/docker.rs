@@ -26,28 +26,29 @@ use serde_json::{Value, json};
 
 use crate::args::{Docker, DockerCommand, InspectFormat};
 use crate::connect::connect;
+use crate::dialect::Dialect;
 use crate::exit::{Exit, Failure};
 use crate::settings::Settings;
 use crate::{grammar, printer};
 
 /// Docker's exit code of an invalid command line.
-const USAGE: Exit = Exit::Code(125);
+const USAGE: Exit = Dialect::Docker.usage_exit();
 /// A listing of thousands of containers takes a few MiB.
 const MAX_ANSWER_BYTES: usize = 256 << 20;
 
 /// Whether the program was called by this name.
 pub fn is_called() -> bool {
-    crate::printer::is_called("docker")
+    Dialect::of_executable() == Dialect::Docker
 }
 
-/// Runs a command line of Docker. `run_orch` runs one of orch, and exits with the given code if it is invalid.
-pub(super) fn main(run_orch: impl FnOnce(Vec<OsString>, Exit) -> ExitCode) -> ExitCode {
+/// Runs a command line of Docker. `run_orch` runs one of orch.
+pub(super) fn main(run_orch: impl FnOnce(Vec<OsString>, Dialect) -> ExitCode) -> ExitCode {
     let typed: Vec<String> = std::env::args_os().map(|argument| argument.to_string_lossy().into_owned()).collect();
     let parsed = match parse(&typed) {
         Ok(parsed) => parsed,
         Err(error) => {
             if let Some(failure) = crate::unsupported::explain(&error, &typed) {
-                printer::failure(&failure.into(), false);
+                report(&failure.into());
                 return USAGE.into();
             }
             let is_usage = error.use_stderr();
@@ -67,7 +68,7 @@ pub(super) fn main(run_orch: impl FnOnce(Vec<OsString>, Exit) -> ExitCode) -> Ex
     parsed.config.into_iter().for_each(crate::docker_target::set_config_folder);
     let target = match crate::docker_target::Target::find(parsed.host.as_deref(), parsed.context.as_deref()) {
         Ok(target) => target.words(),
-        Err(error) => return printer::failure(&error.into(), false).into(),
+        Err(error) => return report(&error.into()).into(),
     };
     match parsed.command {
         None => {
@@ -77,16 +78,15 @@ pub(super) fn main(run_orch: impl FnOnce(Vec<OsString>, Exit) -> ExitCode) -> Ex
         Some(DockerCommand::Other(words)) if fixed::answer(&words) => Exit::Done.into(),
         Some(DockerCommand::Other(words)) => match words::of_orch(&words) {
             Ok(own) => {
-                let is_compose = words.first().is_some_and(|word| word == "compose");
-                if is_compose {
-                    printer::speak_as_compose();
-                }
                 // clap names the program by this in its help.
-                let name = if is_compose { "docker compose" } else { "docker" };
+                let (name, dialect) = match words.first().is_some_and(|word| word == "compose") {
+                    true => ("docker compose", Dialect::ComposePlugin),
+                    false => ("docker", Dialect::Docker),
+                };
                 let arguments = [name.to_owned()].into_iter().chain(target).chain(own);
-                run_orch(arguments.map(OsString::from).collect(), if is_compose { Exit::Failed } else { USAGE })
+                run_orch(arguments.map(OsString::from).collect(), dialect)
             }
-            Err(error) => printer::failure(&error.into(), false).into(),
+            Err(error) => report(&error.into()).into(),
         },
         Some(command) => match run(target, command) {
             Ok(exit) => exit.into(),
@@ -113,13 +113,13 @@ fn report(error: &anyhow::Error) -> Exit {
             printer::message(&format!("Error response from daemon: {}", refused.message));
             Exit::Failed
         }
-        None => printer::failure(error, false),
+        None => printer::failure(error, false, Dialect::Docker),
     }
 }
 
 fn run(target: Vec<String>, command: DockerCommand) -> Result<Exit> {
     let arguments = ["orch".to_owned()].into_iter().chain(target).chain(["version".to_owned()]);
-    let settings = Settings::new(&grammar::parse(arguments)?.global)?;
+    let settings = Settings::new(&grammar::parse(arguments)?.global, Dialect::Docker)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let result = runtime.block_on(async {
         let engine = Engine::new(connect(&settings)?);

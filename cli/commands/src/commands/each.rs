@@ -6,6 +6,7 @@ use orch_api::client::ClientError;
 use serde::Serialize;
 
 use crate::args::InspectFormat;
+use crate::dialect::Dialect;
 use crate::exit::{Exit, Failure};
 use crate::printer;
 use crate::settings::Settings;
@@ -22,7 +23,7 @@ pub(super) async fn each(
     names: &[String],
     mut act: impl AsyncFnMut(&str) -> Result<()>,
 ) -> Result<Exit> {
-    let mut failures = Failures::new(names, settings.color_stderr);
+    let mut failures = Failures::new(names, settings.color_stderr, settings.dialect);
     for name in names {
         failures.add(act(name).await)?;
     }
@@ -38,7 +39,7 @@ pub(super) async fn concurrently(
     names: &[String],
     act: impl AsyncFn(&str) -> Result<()>,
 ) -> Result<Exit> {
-    let mut failures = Failures::new(names, settings.color_stderr);
+    let mut failures = Failures::new(names, settings.color_stderr, settings.dialect);
     let mut done = futures_util::stream::iter(names).map(|name| act(name)).buffered(CONCURRENT_ACTIONS_MAX);
     let mut given = names.iter();
     while let (Some(result), Some(name)) = (done.next().await, given.next()) {
@@ -74,14 +75,15 @@ pub(super) async fn inspect<T: Serialize>(
 pub(super) struct Failures {
     several: bool,
     color: bool,
+    dialect: Dialect,
     /// Exit code of the command.
     exit: Option<Exit>,
 }
 
 impl Failures {
     /// No failures yet.
-    pub(super) fn new(names: &[String], color: bool) -> Self {
-        Self { several: names.len() > 1, color, exit: None }
+    pub(super) fn new(names: &[String], color: bool, dialect: Dialect) -> Self {
+        Self { several: names.len() > 1, color, dialect, exit: None }
     }
 
     /// Records the result for the next name.
@@ -95,7 +97,7 @@ impl Failures {
         if !self.several || invalid || lost {
             return Err(error);
         }
-        let exit = printer::failure(&error, self.color);
+        let exit = printer::failure(&error, self.color, self.dialect);
         self.exit = Some(if self.exit.is_none_or(|before| before == exit) { exit } else { Exit::Failed });
         Ok(())
     }

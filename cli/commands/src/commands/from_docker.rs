@@ -13,6 +13,7 @@ use orch_api::routes;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
+use crate::dialect::Dialect;
 use crate::exit::{Exit, Failure};
 use crate::printer;
 use crate::units::size;
@@ -103,6 +104,7 @@ fn shareable<E: Into<Box<dyn std::error::Error + Send + Sync>>>(
 
 /// Copies what orch does not have yet. One failure does not stop the others. `of_file`: the volumes of a project's stack file.
 pub(super) async fn import(
+    dialect: Dialect,
     client: &Client,
     socket: &Path,
     with_images: bool,
@@ -130,7 +132,7 @@ pub(super) async fn import(
     let mut exit = Exit::Done;
     let mut report = |what: String, outcome: Result<String>| match outcome {
         Ok(word) => printer::line(&format!("{what}  {word}")),
-        Err(error) => exit = printer::failure(&error.context(what), false),
+        Err(error) => exit = printer::failure(&error.context(what), false, dialect),
     };
     if with_images {
         let own = client.call(&routes::IMAGES, [], &ImageListQuery::default()).await?;

@@ -84,8 +84,7 @@ pub(super) async fn run(settings: &Settings, command: ImageCommand) -> Result<Ex
             let images = send(&client, routes::LOAD_IMAGES.with([], &()), input.as_ref()).await?;
             for image in images {
                 let name = image.references.first().cloned().unwrap_or_else(|| image.id.clone());
-                let word = if printer::is_called("docker") { "Loaded" } else { "loaded" };
-                printer::line(&format!("{word} image: {name}"));
+                printer::line(&settings.dialect.loaded(&name));
             }
         }
         ImageCommand::Save { output, images } => save(&client, output, &images).await?,
@@ -126,7 +125,7 @@ pub(super) async fn run(settings: &Settings, command: ImageCommand) -> Result<Ex
         }
         ImageCommand::Prune { all, filter, force } => {
             let images = if all { "all unused images" } else { "unused images without a name" };
-            if !force && !confirmed(&format!("Remove {images}?")) {
+            if !force && !confirmed(settings.dialect, &format!("Remove {images}?")) {
                 return Err(Failure::new(Exit::Failed, "nothing removed").hint("answer y, or use -f").into());
             }
             let request =

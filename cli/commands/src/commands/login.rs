@@ -138,7 +138,7 @@ pub(super) async fn logout(settings: &Settings, args: Logout) -> Result<Exit> {
         printer::message(&format!("no logins in {}", store.path().display()));
     }
     let names: Vec<String> = servers.iter().map(Server::to_string).collect();
-    let mut failures = Failures::new(&names, settings.color_stderr);
+    let mut failures = Failures::new(&names, settings.color_stderr, settings.dialect);
     for server in &servers {
         failures.add(remove(settings, &store, server).await)?;
     }

@@ -59,7 +59,7 @@ pub(super) async fn run(settings: &Settings, command: NetworkCommand) -> Result<
                 labels: labels(&label),
             };
             let made = client.call(&routes::CREATE_NETWORK, [], &request).await?;
-            if printer::is_called("docker") {
+            if settings.dialect.is_docker() {
                 let shown = super::docker::get(&client, &format!("/networks/{}", made.name)).await?;
                 printer::line(shown["Id"].as_str().unwrap_or_default());
             } else {
@@ -103,7 +103,7 @@ pub(super) async fn run(settings: &Settings, command: NetworkCommand) -> Result<
             disconnect(&client, &container, &network, force).await?;
         }
         NetworkCommand::Prune { force } => {
-            if !force && !confirmed("Remove all unused networks that belong to no stack?") {
+            if !force && !confirmed(settings.dialect, "Remove all unused networks that belong to no stack?") {
                 return Err(Failure::new(Exit::Failed, "nothing removed").hint("answer y, or use -f").into());
             }
             let networks = client.call(&routes::NETWORKS, [], &()).await?;

@@ -31,25 +31,23 @@ use crate::{notation, printer, stack_file};
 
 const REMOVAL_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
 
-async fn replica(client: &Client, stack: &str, service: &str, index: Option<u32>) -> Result<TaskView> {
+async fn replica(
+    settings: &Settings,
+    client: &Client,
+    stack: &str,
+    service: &str,
+    index: Option<u32>,
+) -> Result<TaskView> {
     let running = act::running(client, stack, &[service.to_owned()]).await?;
     // Without a number, the first replica that runs, else a container of `run`.
     let found = running
         .into_iter()
         .filter(|t| index.is_none_or(|index| t.slot == index && !t.one_off))
         .min_by_key(|t| (t.one_off, t.slot));
-    let index = index.map(|index| format!(" {index}")).unwrap_or_default();
     found.ok_or_else(|| {
-        Failure::new(
-            Exit::Failed,
-            match printer::is_called_compose() {
-                true if index.is_empty() => format!("service \"{service}\" is not running"),
-                true => format!("service \"{service}\" is not running container #{}", index.trim()),
-                false => format!("service {service} has no running container{index}"),
-            },
-        )
-        .hint(format!("`orch ps -a` lists all containers; `orch start {service}` starts them"))
-        .into()
+        Failure::new(Exit::Failed, settings.dialect.not_running(service, index))
+            .hint(format!("`orch ps -a` lists all containers; `orch start {service}` starts them"))
+            .into()
     })
 }
 
@@ -98,7 +96,7 @@ pub(super) async fn exec_in(client: &Client, container: &str, request: &ExecRequ
 pub(super) async fn exec(settings: &Settings, args: Exec) -> Result<Exit> {
     let stack = stack_file::name(settings)?;
     let client = connect(settings)?;
-    let task = replica(&client, &stack, &args.service, args.index).await?;
+    let task = replica(settings, &client, &stack, &args.service, args.index).await?;
     let tty = !args.no_tty && !args.options.detach && std::io::stdin().is_terminal() && std::io::stdout().is_terminal();
     let request = exec_request(&args.options, &args.command, tty, args.interactive && !args.options.detach);
     exec_in(&client, &task.status.container, &request).await
@@ -108,7 +106,7 @@ pub(super) async fn exec(settings: &Settings, args: Exec) -> Result<Exit> {
 pub(super) async fn attach(settings: &Settings, args: Attach) -> Result<Exit> {
     let stack = stack_file::name(settings)?;
     let client = connect(settings)?;
-    let task = replica(&client, &stack, &args.service, args.index).await?;
+    let task = replica(settings, &client, &stack, &args.service, args.index).await?;
     attach_to(&client, &task.status.container, &args.options, false).await
 }
 
@@ -167,8 +165,10 @@ pub(super) async fn run(settings: &Settings, args: Run) -> Result<Exit> {
     let terminal = std::io::stdin().is_terminal() && std::io::stdout().is_terminal();
     let tty = !args.no_tty && !args.detach && terminal;
     let stdin = !args.detach && args.interactive;
+    // Compose keeps the input of a detached container open.
+    let stdin_open = stdin || args.interactive && settings.dialect.is_compose();
     let spec =
-        super::stack::copy::confine(overridden(service, &args, loaded.environment(), tty, stdin)?, &loaded.spec)?;
+        super::stack::copy::confine(overridden(service, &args, loaded.environment(), tty, stdin_open)?, &loaded.spec)?;
     let request = RunRequest {
         service: name.to_owned(),
         spec: Arc::new(spec),
@@ -329,8 +329,7 @@ fn overridden(
     spec.ports.extend(ports);
     spec.volumes.extend(stack_file::mounts(&args.volume)?);
     spec.tty = tty;
-    // Compose keeps the input of a detached container open.
-    spec.stdin_open = stdin || args.interactive && printer::is_called_compose();
+    spec.stdin_open = stdin;
     spec.container_name = None;
     // One-off containers have no health check and are not restarted.
     spec.healthcheck = None;

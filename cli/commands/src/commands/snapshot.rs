@@ -193,7 +193,7 @@ pub(crate) async fn restore(settings: &Settings, name: Option<String>, data_only
                 .await
                 .and_then(|it| it.check(settings))
             {
-                printer::failure(&error, settings.color_stderr);
+                settings.report(&error);
             }
             selected.run(action).await?
         }

@@ -26,7 +26,7 @@ pub(crate) async fn run(
 ) -> Result<WorkResult, ClientError> {
     let (request, began) = (SnapshotRequest { action, dry_run: settings.dry_run }, Instant::now());
     let mut work = client.call(&routes::SNAPSHOT_WORK, [stack], &request).await.map_err(explain_old_agent)?;
-    let mut progress = ProgressWriter::new(settings.progress, settings.color_stderr);
+    let mut progress = ProgressWriter::of(settings);
     let mut shown: Option<(String, Instant)> = None;
     let resource = format!("data of {stack}");
     let result = loop {
@@ -77,7 +77,7 @@ pub(crate) fn explain_old_agent(error: ClientError) -> ClientError {
 
 /// Prints one finished step.
 pub(crate) fn show(settings: &Settings, resource: &str, word: &str) {
-    let mut progress = ProgressWriter::new(settings.progress, settings.color_stderr);
+    let mut progress = ProgressWriter::of(settings);
     progress.show(&Step { resource: resource.to_owned(), word: word.to_owned(), settled: true, failed: false });
     progress.finish();
 }

@@ -29,7 +29,7 @@ pub(super) async fn top(settings: &Settings, args: Services) -> Result<Exit> {
     let client = connect(settings)?;
     let mut tasks = act::running(&client, &stack, &args.services).await?;
     tasks.retain(|task| !task.status.sleeping);
-    if !printer::is_called_compose() {
+    if !settings.dialect.is_compose() {
         for task in tasks {
             show_top(&client, &task.status.container).await?;
         }

@@ -1,4 +1,4 @@
-//! `system …`, `version`, `completion`, `man`.
+//! `system …`, `completion`, `man`.
 
 use std::path::{Path, PathBuf};
 
@@ -11,35 +11,12 @@ use orch_launch::Finding;
 
 use super::volume::prune;
 use crate::args::SystemCommand;
-use crate::compose_words::COMPOSE_VERSION;
 use crate::connect::connect;
 use crate::exit::{Exit, Failure};
 use crate::settings::Settings;
 use crate::terminal::confirmed;
 use crate::units::size;
 use crate::{grammar, printer};
-
-/// `docker compose version`.
-pub(super) fn compose_version(short: bool) {
-    let orch = env!("CARGO_PKG_VERSION");
-    let long = format!("Docker Compose version v{COMPOSE_VERSION} (orch {orch})");
-    printer::line(if short { COMPOSE_VERSION } else { &long });
-}
-
-/// `version`.
-pub(super) fn version(short: bool, format: Option<&str>) -> Result<Exit> {
-    let number = env!("CARGO_PKG_VERSION");
-    match format {
-        Some("json") if printer::is_called_compose() => {
-            printer::json(&serde_json::json!({ "version": format!("v{COMPOSE_VERSION}") }))?
-        }
-        Some("json") => printer::json(&serde_json::json!({ "version": number, "Version": number }))?,
-        _ if printer::is_called_compose() => compose_version(short),
-        _ if short => printer::line(number),
-        _ => printer::line(&format!("orch {number}")),
-    }
-    Ok(Exit::Done)
-}
 
 /// `explain`.
 pub(super) fn explain(code: &str) -> Result<Exit> {
@@ -150,7 +127,7 @@ pub(super) async fn run(settings: &Settings, command: SystemCommand) -> Result<E
         }
         SystemCommand::Prune { all, volumes, all_nodes, force } => {
             // Docker's command never takes named volumes.
-            let all_volumes = all && volumes && !printer::is_called("docker");
+            let all_volumes = all && volumes && !settings.dialect.is_docker();
             let what = match (all, volumes) {
                 (true, true) if !all_volumes => {
                     "unused images, the build cache, anonymous volumes and stopped containers that belong to no stack"
@@ -166,8 +143,13 @@ pub(super) async fn run(settings: &Settings, command: SystemCommand) -> Result<E
                     "images without a name, the build cache and stopped containers that belong to no stack"
                 }
             };
-            if !force && !confirmed(&format!("Remove {what}{}?", if all_nodes { " on all nodes" } else { "" })) {
-                return printer::declined("answer y, or use -f");
+            if !force
+                && !confirmed(
+                    settings.dialect,
+                    &format!("Remove {what}{}?", if all_nodes { " on all nodes" } else { "" }),
+                )
+            {
+                return printer::declined(settings.dialect, "answer y, or use -f");
             }
             let request = PruneRequest {
                 containers: true,
@@ -188,7 +170,16 @@ pub(super) async fn run(settings: &Settings, command: SystemCommand) -> Result<E
         SystemCommand::Doctor { .. } => unreachable!("it runs before the async runtime starts"),
         SystemCommand::ImportDocker { socket, no_images, volume, projects } => {
             let of_file = crate::stack_file::volumes_of(settings, &projects);
-            super::from_docker::import(&connect(settings)?, &socket, !no_images, &projects, &volume, &of_file).await
+            super::from_docker::import(
+                settings.dialect,
+                &connect(settings)?,
+                &socket,
+                !no_images,
+                &projects,
+                &volume,
+                &of_file,
+            )
+            .await
         }
         SystemCommand::DialStdio => dial_stdio(settings).await,
         SystemCommand::DockerSocket { state, tcp, tls_ca, tls_cert, tls_key } => {

@@ -50,7 +50,7 @@ impl Outcome {
     /// When transfers failed. Several failures are all printed to stderr.
     pub(crate) fn check(self, settings: &Settings) -> Result<Vec<TransferEvent>> {
         let names: Vec<String> = self.failed.iter().map(|failed| failed.image.clone()).collect();
-        let mut failures = Failures::new(&names, settings.color_stderr);
+        let mut failures = Failures::new(&names, settings.color_stderr, settings.dialect);
         for failed in self.failed {
             failures.add(Err(failed.failure.into()))?;
         }
@@ -72,7 +72,7 @@ pub(super) async fn transfer(
     quiet: bool,
 ) -> Result<Outcome> {
     let mode = if quiet { Progress::Quiet } else { settings.progress };
-    let mut progress = TransferProgress::new(direction, mode, settings.color_stderr);
+    let mut progress = TransferProgress::new(direction, mode, settings);
     let mut ended: Vec<TransferEvent> = Vec::new();
     let followed = async {
         let mut events = client.send(call).await?;

@@ -149,7 +149,7 @@ pub(super) async fn run(settings: &Settings, command: VolumeCommand) -> Result<E
         }
         VolumeCommand::Prune { all, force } => {
             let volumes = if all { "all unused volumes" } else { "unused anonymous volumes" };
-            if !force && !confirmed(&format!("Remove {volumes}?")) {
+            if !force && !confirmed(settings.dialect, &format!("Remove {volumes}?")) {
                 return Err(Failure::new(Exit::Failed, "nothing removed").hint("answer y, or use -f").into());
             }
             let request = PruneRequest { volumes: true, all_volumes: all, ..PruneRequest::default() };

@@ -190,15 +190,8 @@ impl BuildProgress {
     pub(crate) fn new(settings: &Settings) -> Self {
         let (mode, color) = (settings.progress, settings.color_stderr);
         let shows_output = settings.shows_output;
-        let numbered = (printer::is_called_compose() && mode == Progress::Plain).then_some(0);
-        Self {
-            mode,
-            color,
-            shows_output,
-            numbered,
-            progress: ProgressWriter::new(mode, color),
-            builds: BTreeMap::new(),
-        }
+        let numbered = (settings.dialect.is_compose() && mode == Progress::Plain).then_some(0);
+        Self { mode, color, shows_output, numbered, progress: ProgressWriter::of(settings), builds: BTreeMap::new() }
     }
 
     /// Announces a build. `name` is that of its service or image.

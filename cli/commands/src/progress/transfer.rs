@@ -9,7 +9,7 @@ use orch_api::registry::{TransferEvent, TransferStage};
 
 use super::{ProgressWriter, Step};
 use crate::printer;
-use crate::settings::Progress;
+use crate::settings::{Progress, Settings};
 use crate::units::size;
 
 /// Window for the transfer rate: a shorter one makes it jump, a longer one hides that a transfer has become slow.
@@ -162,9 +162,10 @@ pub(crate) struct TransferProgress {
 
 impl TransferProgress {
     /// A writer for this output mode.
-    pub(crate) fn new(direction: Direction, mode: Progress, color: bool) -> Self {
+    pub(crate) fn new(direction: Direction, mode: Progress, settings: &Settings) -> Self {
         // Lines contain the remaining time instead of the elapsed one, and are cut to the width of the terminal.
-        let progress = ProgressWriter::with_template(mode, color, "{spinner} {wide_msg}");
+        let progress =
+            ProgressWriter::new(mode, settings.color_stderr, settings.dialect).with_template("{spinner} {wide_msg}");
         Self { mode, progress, transfers: Transfers::new(direction), begun: Instant::now() }
     }
 

@@ -6,8 +6,9 @@ use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 
 use orch_api::control::PlanView;
 
+use crate::dialect::Dialect;
 use crate::printer;
-use crate::settings::Progress;
+use crate::settings::{Progress, Settings};
 
 /// The state of a running container without a health check.
 pub(super) const STARTED: &str = "Started";
@@ -29,8 +30,8 @@ pub(crate) struct Step {
 
 impl Step {
     /// Its line. The word may have the output of a health check or a hook.
-    fn text(&self) -> String {
-        printer::inert(&printer::progress_line(&self.resource, &self.word))
+    fn text(&self, dialect: Dialect) -> String {
+        printer::inert(&dialect.progress_line(&self.resource, &self.word))
     }
 
     /// Output of `--progress json`.
@@ -51,6 +52,7 @@ pub(crate) struct ProgressWriter {
     bars: BTreeMap<String, ProgressBar>,
     screen: MultiProgress,
     color: bool,
+    dialect: Dialect,
     /// indicatif template of a resource whose state is not final.
     template: &'static str,
     /// Resources that the command changes, if that is known. Other containers are not started by it.
@@ -62,24 +64,30 @@ pub(crate) struct ProgressWriter {
 }
 
 impl ProgressWriter {
-    /// A writer for this output mode.
-    pub(crate) fn new(mode: Progress, color: bool) -> Self {
-        Self::with_template(mode, color, "{spinner} {msg} {elapsed}")
+    /// A writer for these settings.
+    pub(crate) fn of(settings: &Settings) -> Self {
+        Self::new(settings.progress, settings.color_stderr, settings.dialect)
     }
 
-    /// With another indicatif template for resources whose state is not final.
-    pub(crate) fn with_template(mode: Progress, color: bool, template: &'static str) -> Self {
+    /// A writer for this output mode.
+    pub(crate) fn new(mode: Progress, color: bool, dialect: Dialect) -> Self {
         Self {
             mode,
             last: BTreeMap::new(),
             bars: BTreeMap::new(),
             screen: MultiProgress::new(),
             color,
-            template,
+            dialect,
+            template: "{spinner} {msg} {elapsed}",
             changed: None,
             passed: BTreeMap::new(),
             is_beside_logs: false,
         }
+    }
+
+    /// With another indicatif template for resources whose state is not final.
+    pub(crate) fn with_template(self, template: &'static str) -> Self {
+        Self { template, ..self }
     }
 
     /// For a terminal that also shows logs: the same signs, in one line for each state that lasts.
@@ -89,7 +97,7 @@ impl ProgressWriter {
 
     /// For the progress of this plan.
     pub(crate) fn of_plan(self, plan: &PlanView) -> Self {
-        let recreates = printer::is_called_compose() && plan.operations.iter().any(|op| op.action == "recreate");
+        let recreates = self.dialect.is_compose() && plan.operations.iter().any(|op| op.action == "recreate");
         let passed = plan.operations.iter().filter(|_| recreates).filter_map(|op| match op.action.as_str() {
             "recreate" => Some((op.resource.clone(), "Recreated")),
             "restart" => Some((op.resource.clone(), "Stopped")),
@@ -138,14 +146,14 @@ impl ProgressWriter {
         self.last.insert(step.resource.clone(), step.word.clone());
         match self.mode {
             Progress::Quiet => {}
-            Progress::Plain => printer::message(&shown.text()),
+            Progress::Plain => printer::message(&shown.text(self.dialect)),
             Progress::Json => printer::formatted_message(&shown.json().to_string()),
             Progress::Tty if !self.is_beside_logs => self.draw(&shown),
             Progress::Tty if shown.settled => {
-                printer::formatted_message(&format!("{} {}", self.sign(&shown), shown.text()))
+                printer::formatted_message(&format!("{} {}", self.sign(&shown), shown.text(self.dialect)))
             }
             Progress::Tty if shown.word.starts_with("Waiting for") || shown.word.starts_with("Restarting (") => {
-                printer::formatted_message(&format!("  {}", shown.text()));
+                printer::formatted_message(&format!("  {}", shown.text(self.dialect)));
             }
             Progress::Tty => {}
         }
@@ -158,7 +166,7 @@ impl ProgressWriter {
     }
 
     fn draw(&mut self, step: &Step) {
-        let (text, sign) = (step.text(), self.sign(step));
+        let (text, sign) = (step.text(self.dialect), self.sign(step));
         let bar = self.bars.entry(step.resource.clone()).or_insert_with(|| {
             let bar = self.screen.add(ProgressBar::new_spinner());
             bar.set_style(style(self.template));
@@ -203,7 +211,7 @@ mod tests {
     fn only_containers_that_the_command_starts_are_called_started() {
         let planned = OperationView { resource: "container planned".to_owned(), ..OperationView::default() };
         let plan = PlanView { operations: vec![planned], changes: 1, settings: Vec::new() };
-        let mut writer = ProgressWriter::new(Progress::Quiet, false).of_plan(&plan);
+        let mut writer = ProgressWriter::new(Progress::Quiet, false, Dialect::Orch).of_plan(&plan);
         let step = |resource: &str, word: &str| Step {
             resource: format!("container {resource}"),
             word: word.to_owned(),

@@ -90,7 +90,7 @@ pub(super) async fn recover(settings: &Settings, args: ClusterRecover) -> Result
         return Err(Failure::new(Exit::Failed, &objection.message).hint(&objection.hint).into());
     }
     let question = format!("Make {} the only voting manager? Other managers must not run elsewhere.", view.hostname);
-    if !args.yes && !confirmed(&question) {
+    if !args.yes && !confirmed(settings.dialect, &question) {
         return Err(Failure::new(Exit::Failed, "nothing changed").hint("answer y, or use --yes").into());
     }
     let request = RecoveryRequest { advertise: args.advertise_addr.unwrap_or_default(), force: args.force };

@@ -35,8 +35,8 @@ pub(super) async fn run(settings: &Settings, args: ContainerRun) -> Result<Exit>
 async fn make(settings: &Settings, args: ContainerRun, start: bool) -> Result<Exit> {
     // Docker's `run` keeps all other exit codes for the container.
     let refused = |error: anyhow::Error| match error.downcast::<Failure>() {
-        Ok(failure) if start && printer::is_called("docker") => Failure { exit: Exit::Code(125), ..failure }.into(),
-        Err(other) if start && printer::is_called("docker") => {
+        Ok(failure) if start && settings.dialect.is_docker() => Failure { exit: Exit::Code(125), ..failure }.into(),
+        Err(other) if start && settings.dialect.is_docker() => {
             Failure::new(Exit::Code(125), format!("{other:#}")).into()
         }
         Ok(failure) => failure.into(),
@@ -60,7 +60,7 @@ async fn make(settings: &Settings, args: ContainerRun, start: bool) -> Result<Ex
         printer::discard_output(!is_attached("stdout"), !is_attached("stderr"));
     }
     let client = connect(settings)?;
-    if !args.link.is_empty() && spec.network_mode == NetworkMode::Bridge && printer::is_called("docker") {
+    if !args.link.is_empty() && spec.network_mode == NetworkMode::Bridge && settings.dialect.is_docker() {
         let (api, name) = (orch_docker::DockerApi::new(client.clone()), args.name.as_deref().unwrap_or_default());
         api.add_links(name, &args.link, &mut spec).await.map_err(|why| Failure::new(Exit::Code(125), why))?;
     }

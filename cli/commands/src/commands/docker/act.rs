@@ -7,6 +7,7 @@ use orch_api::client::escape;
 use super::listing::size;
 use super::{Engine, filters, is_missing, report};
 use crate::args::{DockerCommand, DockerPrune, DockerStop};
+use crate::dialect::Dialect;
 use crate::exit::Exit;
 use crate::printer;
 use crate::terminal::confirmed;
@@ -80,7 +81,10 @@ pub(super) async fn prune_all(engine: &Engine, args: DockerPrune) -> Result<Exit
         );
     }
     if !args.force
-        && !confirmed("Remove all stopped containers, and the networks, images and build cache that nothing uses?")
+        && !confirmed(
+            Dialect::Docker,
+            "Remove all stopped containers, and the networks, images and build cache that nothing uses?",
+        )
     {
         return Ok(Exit::Done);
     }
@@ -104,7 +108,7 @@ fn print_total(bytes: u64) {
 pub(super) async fn prune(engine: &Engine, args: DockerPrune) -> Result<Exit> {
     let kind = &args.kind;
     let what = if kind == "build" { "build cache" } else { kind };
-    if !args.force && !confirmed(&format!("Remove all {what} that nothing uses?")) {
+    if !args.force && !confirmed(Dialect::Docker, &format!("Remove all {what} that nothing uses?")) {
         return Ok(Exit::Done);
     }
     prune_kind(engine, args).await?.into_iter().for_each(print_total);

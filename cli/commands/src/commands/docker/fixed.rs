@@ -23,7 +23,7 @@ pub(super) fn answer(words: &[String]) -> bool {
             let printed =
                 if format == "json" { printer::json(&object) } else { printer::details(Some(format), &[object]) };
             if let Err(error) = printed {
-                printer::failure(&error, false);
+                super::report(&error);
             }
         }
     };

@@ -210,7 +210,7 @@ pub(crate) async fn pause(settings: &Settings, mut args: Services, pause: bool) 
     args.services = services;
     let stack = stack_file::name_to_change(settings)?;
     let client = connect(settings)?;
-    if printer::is_called_compose()
+    if settings.dialect.is_compose()
         && !as_compose::has_work_to_pause(&client, &stack, &mut args.services, pause).await?
     {
         return Ok(Exit::Done);
@@ -232,7 +232,9 @@ pub(crate) async fn pause(settings: &Settings, mut args: Services, pause: bool) 
             if !tasks.iter().any(|t| t.status.state == other) {
                 for task in tasks.iter().filter(|t| t.status.state == target) {
                     let word = if pause { "Paused" } else { "Unpaused" };
-                    printer::message(&printer::progress_line(&format!("container {}", task.container_name), word));
+                    printer::message(
+                        &settings.dialect.progress_line(&format!("container {}", task.container_name), word),
+                    );
                 }
                 break;
             }
@@ -271,8 +273,8 @@ pub(crate) async fn remove(settings: &Settings, mut args: Rm) -> Result<Exit> {
         return Ok(Exit::Done);
     }
     let names: Vec<&str> = chosen.iter().map(|t| t.container_name.as_str()).collect();
-    if !args.force && !settings.dry_run && !confirmed(&format!("Remove {}?", names.join(", "))) {
-        return printer::declined("answer y, or use `rm -f`");
+    if !args.force && !settings.dry_run && !confirmed(settings.dialect, &format!("Remove {}?", names.join(", "))) {
+        return printer::declined(settings.dialect, "answer y, or use `rm -f`");
     }
     let request =
         ActRequest { stop: args.stop, remove_volumes: args.volumes, ..request(Action::Remove, &args.services) };

@@ -99,8 +99,8 @@ pub(crate) async fn run(settings: &Settings, args: Ci) -> Result<Exit> {
     let exit = match started {
         Ok(()) => run_command(settings, &client, &loaded, &args, &mut signals)
             .await
-            .unwrap_or_else(|error| printer::failure(&error, settings.color_stderr)),
-        Err(error) => match printer::failure(&error, settings.color_stderr) {
+            .unwrap_or_else(|error| settings.report(&error)),
+        Err(error) => match settings.report(&error) {
             exit @ (Exit::Deadline | Exit::Code(129..)) => exit,
             _ => SERVICE_FAILED,
         },

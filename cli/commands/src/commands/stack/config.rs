@@ -82,7 +82,7 @@ fn print(settings: &Settings, args: &Config, loaded: &Loaded) -> Result<Exit> {
     } else if args.environment {
         loaded.environment().iter().map(|(name, value)| format!("{name}={value}\n")).collect()
     } else if args.variables {
-        variables(&loaded.variables(), args.format.as_deref())?
+        variables(&loaded.variables(), args.format.as_deref(), settings)?
     } else if let Some(wanted) = &args.hash {
         let mut text = String::new();
         for (name, service) in &spec.services {
@@ -109,7 +109,7 @@ fn print(settings: &Settings, args: &Config, loaded: &Loaded) -> Result<Exit> {
 }
 
 /// Prints variables with the columns of Compose.
-fn variables(list: &[Variable], format: Option<&str>) -> Result<String> {
+fn variables(list: &[Variable], format: Option<&str>, settings: &Settings) -> Result<String> {
     #[derive(serde::Serialize)]
     #[serde(rename_all = "PascalCase")]
     struct Fields<'v> {
@@ -123,7 +123,7 @@ fn variables(list: &[Variable], format: Option<&str>) -> Result<String> {
         for Variable { name, default, replacement, required, .. } in list {
             all.insert(name, Fields { name, default_value: default, presence_value: replacement, required: *required });
         }
-        if !printer::is_called_compose() {
+        if !settings.dialect.is_compose() {
             return Ok(serde_json::to_string(&all)? + "\n");
         }
         let (mut text, form) = (Vec::new(), serde_json::ser::PrettyFormatter::with_indent(b"    "));

@@ -57,7 +57,7 @@ pub(crate) struct Follow<'a> {
 /// # Errors
 /// A [`Failure`] with all failed resources; [`Exit::Deadline`] after the timeout.
 pub(crate) async fn follow(client: &Client, settings: &Settings, what: &Follow<'_>) -> Result<ObservedStack> {
-    let mut progress = ProgressWriter::new(settings.progress, settings.color_stderr);
+    let mut progress = ProgressWriter::of(settings);
     let deadline = what.timeout.map(|t| Instant::now() + t);
     let mut observed = ObservedStack::since(what.since);
     let mut last_lines = LastLines::new(client);

@@ -148,7 +148,7 @@ const COMPOSE_PS_TITLES: [&str; 7] = ["NAME", "IMAGE", "COMMAND", "SERVICE", "CR
 pub(crate) async fn ps(settings: &Settings, args: Ps) -> Result<Exit> {
     let format = Format::parse(&args.list.format)?;
     let stack = stack_file::name(settings)?;
-    let is_compose = printer::is_called_compose();
+    let is_compose = settings.dialect.is_compose();
     let titles = if is_compose { COMPOSE_PS_TITLES } else { PS_TITLES };
     let Some(client) = connect::connect_existing(settings)? else {
         return print_empty(&format, settings.quiet, &titles);
@@ -286,7 +286,9 @@ pub(crate) async fn ls(settings: &Settings, args: Ls) -> Result<Exit> {
         let stack = &r.stack;
         vec![stack.name.clone(), stack.status.clone(), stack.services.to_string(), stack.files.join(",")]
     };
-    printer::array_for_compose(&format, settings.quiet, &rows, &titles, cells, |r| r.stack.name.clone())?;
+    printer::array_for_compose(settings.dialect, &format, settings.quiet, &rows, &titles, cells, |r| {
+        r.stack.name.clone()
+    })?;
     for stack in rows.iter().map(|row| &row.stack).filter(|_| matches!(format, Format::Table) && !settings.quiet) {
         if let Some(error) = &stack.snapshot_error {
             printer::message(&format!("warning: the last scheduled snapshot of {} has failed: {error}", stack.name));
@@ -330,7 +332,7 @@ pub(crate) async fn images(settings: &Settings, args: Images) -> Result<Exit> {
         let mut seen = BTreeSet::new();
         rows.retain(|row| seen.insert(row.id.clone()));
     }
-    let is_compose = printer::is_called_compose();
+    let is_compose = settings.dialect.is_compose();
     let cells = |r: &ImageRow| {
         let name =
             if is_compose { vec![r.docker.repository.clone(), r.docker.tag.clone()] } else { vec![r.image.clone()] };
@@ -339,7 +341,7 @@ pub(crate) async fn images(settings: &Settings, args: Images) -> Result<Exit> {
     let name: &[&str] = if is_compose { &["REPOSITORY", "TAG"] } else { &["IMAGE"] };
     let titles = [&["CONTAINER"], name, &["IMAGE ID", "SIZE"]].concat();
     let id = |r: &ImageRow| r.id.strip_prefix("sha256:").filter(|_| is_compose).unwrap_or(&r.id).to_owned();
-    printer::array_for_compose(&format, settings.quiet, &rows, &titles, cells, id)?;
+    printer::array_for_compose(settings.dialect, &format, settings.quiet, &rows, &titles, cells, id)?;
     Ok(Exit::Done)
 }
 

@@ -6,17 +6,17 @@ use orch_api::error::ErrorCode;
 
 use crate::args::Command;
 use crate::settings::Settings;
-use crate::{printer, stack_file};
+use crate::stack_file;
 
 /// Service names of a command that succeeds without a stack; `None` for other commands.
-pub(crate) fn services(command: &Command) -> Option<Vec<String>> {
+pub(crate) fn services(command: &Command, settings: &Settings) -> Option<Vec<String>> {
     Some(match command {
         Command::Stop(args) => args.services.clone(),
         Command::Restart(args) => args.services.clone(),
         Command::Kill(args) => args.services.clone(),
         Command::Rm(args) => args.services.clone(),
         Command::Logs(args) => args.services.clone(),
-        Command::Pause(_) | Command::Unpause(_) if printer::is_called_compose() => Vec::new(),
+        Command::Pause(_) | Command::Unpause(_) if settings.dialect.is_compose() => Vec::new(),
         Command::Pause(args) | Command::Unpause(args) | Command::Top(args) => args.services.clone(),
         Command::Images(args) | Command::Volumes(args) => args.services.clone(),
         Command::Stats(args) => args.services.clone(),
@@ -32,11 +32,11 @@ pub(crate) fn is_missing(error: &anyhow::Error) -> bool {
 /// The name of the stack, if a command failed only because that has not been started, while the stack file defines it with all of these
 /// services. A stack that is named by `-p` must exist.
 pub(crate) fn not_started(error: &anyhow::Error, settings: &Settings, services: &[String]) -> Option<String> {
-    let missing = (settings.project_name.is_none() || !settings.files.is_empty() || printer::is_called_compose())
+    let missing = (settings.project_name.is_none() || !settings.files.is_empty() || settings.dialect.is_compose())
         && is_missing(error);
     let known = || stack_file::known_services(settings);
     // Compose goes by the containers that it finds, and needs no file.
-    let named = || Some((settings.project_name.clone().filter(|_| printer::is_called_compose())?, services.to_vec()));
+    let named = || Some((settings.project_name.clone().filter(|_| settings.dialect.is_compose())?, services.to_vec()));
     let (stack, known) = missing.then(|| known().or_else(named))??;
     services.iter().all(|service| known.contains(service)).then_some(stack)
 }

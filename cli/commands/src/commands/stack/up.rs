@@ -128,7 +128,7 @@ pub(crate) async fn scale(settings: &Settings, args: Scale) -> Result<Exit> {
         let names: Vec<String> = services.into_iter().collect();
         let common = UpCommon {
             no_deps: args.no_deps,
-            no_recreate: !printer::is_called_compose(),
+            no_recreate: !settings.dialect.is_compose(),
             scale: args.scale,
             ..UpCommon::default()
         };
@@ -162,7 +162,7 @@ pub(crate) async fn scale(settings: &Settings, args: Scale) -> Result<Exit> {
 async fn needs_file(settings: &Settings, client: &Client, stack: &str, services: &BTreeSet<String>) -> bool {
     let view = client.call(&routes::STACK, [stack], &()).await.unwrap_or_default();
     let is_deployed = services.iter().all(|name| view.services.iter().any(|service| service.name == *name));
-    (!is_deployed || printer::is_called_compose())
+    (!is_deployed || settings.dialect.is_compose())
         && stack_file::declared(settings).is_some_and(|declared| declared.services.is_superset(services))
 }
 
@@ -201,7 +201,7 @@ pub(crate) async fn up(settings: &Settings, mut args: Up) -> Result<Exit> {
         let why = if loaded.spec.services.contains_key(from) { ": it is not among the services to start" } else { "" };
         return Err(Failure::new(Exit::Failed, format!("--exit-code-from: no such service: {from}{why}")).into());
     }
-    if printer::is_called_compose() {
+    if settings.dialect.is_compose() {
         as_compose::check_up(&client, &loaded.spec, services.as_ref()).await?;
     }
     // Before anything changes: the stack file may have no rules.
@@ -384,7 +384,7 @@ async fn attached(
         timestamps: args.style.timestamps,
     };
     let mut collector = Collector::new(client.clone(), style, true);
-    collector.keeps_streams = printer::is_called_compose();
+    collector.keeps_streams = settings.dialect.keeps_streams();
     let shown = |service: &str| {
         let chosen = if !args.attach.is_empty() {
             args.attach.iter().any(|s| s == service)
@@ -403,7 +403,7 @@ async fn attached(
     let named = if args.services.is_empty() { services.clone() } else { Some(args.services.iter().cloned().collect()) };
     let is_named = |task: &&&TaskView| named.as_ref().is_none_or(|named| named.contains(&task.service));
     // After an abort, scripts of orch 0.1.0 find all of it stopped.
-    let mut stopped = if printer::is_called_compose() { &named } else { &services };
+    let mut stopped = if settings.dialect.is_compose() { &named } else { &services };
     let mut interrupts = 0u32;
     let mut stopping: Option<Exit> = None;
     let mut is_stop_due = false;
@@ -415,10 +415,9 @@ async fn attached(
     let mut ended: BTreeSet<String> = BTreeSet::new();
     // Compose's lines for the ends of containers. They follow the last output.
     let mut exits: Vec<String> = Vec::new();
-    let mut progress =
-        crate::progress::ProgressWriter::new(settings.progress, settings.color_stderr).beside_logs().of_plan(plan);
+    let mut progress = crate::progress::ProgressWriter::of(settings).beside_logs().of_plan(plan);
     progress.show_begun(plan);
-    let mut is_announced = !printer::is_called_compose();
+    let mut is_announced = !settings.dialect.is_compose();
     let mut watch = Watch::open(settings, client, stack).await?;
     loop {
         tokio::select! {
@@ -463,11 +462,11 @@ async fn attached(
                 }
                 let counts = |task: &TaskView| is_own_run(task, &observed, plan, before.contains_key(&task.status.container));
                 for task in tasks.iter().filter(|t| has_finished(t) && ended.insert(t.id.clone())) {
-                    if printer::is_called_compose() && shown(&task.service) && let Some(code) = task.status.exit_code {
+                    if settings.dialect.is_compose() && shown(&task.service) && let Some(code) = task.status.exit_code {
                         exits.push(format!("{} exited with code {code}", short_name(task)));
                     }
                     let is_awaited = observed.services.get(&task.service).is_some_and(|service| service.one_shot);
-                    if stopping.is_none() && counts(task) && let Some(exit) = exit_of_all(args, task, is_awaited) {
+                    if stopping.is_none() && counts(task) && let Some(exit) = exit_of_all(settings, args, task, is_awaited) {
                         (stopping, is_stop_due) = (Some(exit), true);
                     }
                 }
@@ -478,7 +477,7 @@ async fn attached(
                     }
                     is_stop_due = false;
                     // Compose also names those that have exited by themselves.
-                    for task in tasks.iter().filter(|t| printer::is_called_compose() && t.status.state == TaskState::Exited) {
+                    for task in tasks.iter().filter(|t| settings.dialect.is_compose() && t.status.state == TaskState::Exited) {
                         let resource = format!("container {}", task.container_name);
                         progress.show(&Step { resource, word: "Stopped".to_owned(), settled: true, failed: false });
                     }
@@ -564,13 +563,13 @@ fn short_name(task: &TaskView) -> &str {
 }
 
 /// The exit code of `up` if the exit of this task stops all others. `is_awaited`: another service waits for it to complete.
-fn exit_of_all(args: &Up, task: &TaskView, is_awaited: bool) -> Option<Exit> {
+fn exit_of_all(settings: &Settings, args: &Up, task: &TaskView, is_awaited: bool) -> Option<Exit> {
     let code = task.status.exit_code.or(task.status.error_code).unwrap_or(1);
     let stops_all = match &args.exit_code_from {
         Some(from) if task.service == *from => true,
         // It has not crashed: an update replaces it.
         Some(_) if task.desired == DesiredTask::Removed => false,
-        Some(_) => code != 0 || printer::is_called_compose() && !is_awaited,
+        Some(_) => code != 0 || settings.dialect.is_compose() && !is_awaited,
         None => args.abort_on_container_exit || (args.abort_on_container_failure && code != 0),
     };
     stops_all.then_some(Exit::Code(code))

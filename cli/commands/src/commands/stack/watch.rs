@@ -122,7 +122,7 @@ impl<'a> Watcher<'a> {
     /// When the agent is lost.
     pub(crate) async fn run(mut self, shows_stack: bool) -> Result<Infallible> {
         let mode = if shows_stack { self.settings.progress } else { Progress::Quiet };
-        let mut progress = ProgressWriter::new(mode, self.settings.color_stderr).beside_logs();
+        let mut progress = ProgressWriter::new(mode, self.settings.color_stderr, self.settings.dialect).beside_logs();
         let mut stack = StackWatch::open(self.settings, self.client, &self.loaded.spec.name).await?;
         let mut later: BTreeMap<String, Work> = BTreeMap::new();
         let mut acting: OptionFuture<LocalBoxFuture<'a, ()>> = None.into();
@@ -179,8 +179,7 @@ impl<'a> Watcher<'a> {
     /// What is watched, in a line.
     fn summary(&self) -> String {
         let services: BTreeSet<&str> = self.rules.iter().map(|rule| rule.service.as_str()).collect();
-        let start = if printer::is_called_compose() { "Watch enabled: " } else { "" };
-        format!("{start}watching the files of {}", services.into_iter().collect::<Vec<_>>().join(", "))
+        self.settings.dialect.watching(&Vec::from_iter(services).join(", "))
     }
 
     /// Containers of a service that exist and stay.
@@ -299,7 +298,7 @@ impl Acts<'_> {
         if !rebuilt.is_empty()
             && let Err(error) = self.rebuild(&rebuilt).await
         {
-            printer::failure(&error, self.settings.color_stderr);
+            self.settings.report(&error);
             printer::message("still watching");
         }
         // Before the restarts: they need a running container.
@@ -314,7 +313,7 @@ impl Acts<'_> {
             work.iter().filter(|(_, work)| work.restart && !work.rebuild).map(|(service, _)| service.clone()).collect();
         if !restarted.is_empty() {
             restart_tasks(self.client, &self.loaded.spec.name, &restarted, Vec::new()).await;
-            if printer::is_called_compose() {
+            if self.settings.dialect.is_compose() {
                 let names: Vec<String> = restarted.iter().map(|name| format!("{name:?}")).collect();
                 printer::line(&format!("service(s) [{}] restarted", names.join(" ")));
             }
@@ -362,7 +361,7 @@ impl Acts<'_> {
         let command = command.join(" ");
         match result.await {
             Ok((code, output)) => {
-                let print = if printer::is_called_compose() { printer::line } else { printer::message };
+                let print = if self.settings.dialect.keeps_streams() { printer::line } else { printer::message };
                 String::from_utf8_lossy(&output).lines().for_each(|line| print(&format!("{name}  {line}")));
                 let ended = if code == 0 { "done".to_owned() } else { format!("exited with {code}") };
                 printer::message(&format!("{name}  `{command}` {ended}"));

@@ -97,7 +97,7 @@ impl Needed {
 
 /// Compose's line of progress for the image of a service.
 fn say(settings: &Settings, service: &str, word: &str) {
-    if printer::is_called_compose() && settings.progress == Progress::Plain {
+    if settings.dialect.is_compose() && settings.progress == Progress::Plain {
         printer::message(&format!(" {service} {word}"));
     }
 }
@@ -194,7 +194,7 @@ pub(crate) async fn stack(settings: &Settings, args: StackPull) -> Result<Exit> 
         needed.images.retain(|image| !buildable.contains(&image.name));
     }
     let client = connect(settings)?;
-    if printer::is_called_compose() {
+    if settings.dialect.is_compose() {
         // Compose's `pull` asks for `latest` whatever the policy is.
         let is_latest = |name: &str| canonical(name).is_some_and(|name| name.ends_with(":latest"));
         for image in needed.images.iter_mut().filter(|image| typed.is_none() && is_latest(&image.name)) {
@@ -207,7 +207,7 @@ pub(crate) async fn stack(settings: &Settings, args: StackPull) -> Result<Exit> 
         }
     }
     for Skipped { service, why, .. } in needed.skipped.iter().filter(|_| !settings.quiet) {
-        match (printer::is_called_compose(), loaded.names_image(service)) {
+        match (settings.dialect.is_compose(), loaded.names_image(service)) {
             (true, true) => say(settings, service, &format!("Skipped - {why}")),
             (true, false) => say(settings, service, "Skipped - No image to be pulled"),
             (false, _) => printer::message(&format!("service {service} is skipped: {why}")),
@@ -218,7 +218,7 @@ pub(crate) async fn stack(settings: &Settings, args: StackPull) -> Result<Exit> 
     let failed = outcome.failed.iter().filter(|failed| needed.buildable.contains(&failed.image));
     let failed = failed.filter_map(|failed| needed.services.get(&failed.image)).flatten();
     let to_build: Vec<&str> = unpublished.map(|it| &it.service).chain(failed).map(String::as_str).collect();
-    if printer::is_called_compose() && !to_build.is_empty() && !args.ignore_buildable && !settings.quiet {
+    if settings.dialect.is_compose() && !to_build.is_empty() && !args.ignore_buildable && !settings.quiet {
         let command = format!("docker compose build {}", to_build.join(" "));
         printer::message(&format!(
             "WARNING: Some service image(s) must be built from source by running:\n    {command}"
