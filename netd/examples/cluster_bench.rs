@@ -60,7 +60,7 @@ impl Host {
             ip(&format!("addr add {address}/24 dev up0"));
         };
         namespace.run(set_up).unwrap();
-        let config = NetdConfig { instance: format!("bench{n}"), run_dir };
+        let config = NetdConfig { instance: format!("bench{n}"), run_dir, has_port_helpers: false };
         let mut host = Host { namespace, address, config, netd: None };
         host.start_agent();
         host

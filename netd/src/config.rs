@@ -17,6 +17,8 @@ pub struct NetdConfig {
     pub instance: String,
     /// Directory for namespace files and records, on a file system that a reboot empties (`/run/orch/netd`).
     pub run_dir: PathBuf,
+    /// The executable has the command [`crate::rootless::PORTS_COMMAND`]. Otherwise this process holds all ports itself.
+    pub has_port_helpers: bool,
 }
 
 /// Gets the file of a sandbox's namespace, while the rest of the sandbox is still being created.

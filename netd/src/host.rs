@@ -84,7 +84,7 @@ impl Host {
             foreign: Mutex::new(Foreign::new(&config.instance)),
             forwarding: Mutex::default(),
             notifications: Arc::new(group),
-            ports: PortHolders::new(Arc::clone(&namespace), &config.run_dir),
+            ports: PortHolders::new(Arc::clone(&namespace), config),
             layout: Mutex::default(),
             names,
             outside,

@@ -89,7 +89,6 @@ pub use netd::Netd;
 pub use netlink::NetlinkError;
 pub use nft::features::{may_administer, missing_options};
 pub use nft::table::TableError;
-pub use port_holders::enable_port_helpers;
 pub use probe::UnderlayVerdict;
 pub use sync::{NetOp, SyncReport};
 pub use sysctl::SysctlError;

@@ -3,15 +3,14 @@
 //! A port takes two sockets, and the limit of open files counts for each process. A helper exits with its last port, or with the agent.
 
 use std::fs::File;
-use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use nix::sys::resource::{Resource, getrlimit};
 use parking_lot::Mutex;
 
-use crate::config::PortRequest;
+use crate::config::{NetdConfig, PortRequest};
 use crate::error::NetdError;
 use crate::held_port::{HeldPort, TargetAddresses};
 use crate::namespace::Namespace;
@@ -25,13 +24,6 @@ const MAX_OWN_PORTS: usize = 256;
 const HELPER_EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 const HELPER_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-static HAS_HELPERS: AtomicBool = AtomicBool::new(false);
-
-/// Declares that this program has the command [`crate::rootless::PORTS_COMMAND`]. Otherwise it holds all ports itself.
-pub fn enable_port_helpers() {
-    HAS_HELPERS.store(true, Ordering::Relaxed);
-}
-
 #[derive(Debug)]
 pub(crate) struct PortHolders {
     relay: Relay,
@@ -39,12 +31,14 @@ pub(crate) struct PortHolders {
     folder: PathBuf,
     /// Each port of this process has a clone.
     own: Arc<()>,
+    has_helpers: bool,
     helpers: Mutex<Vec<Weak<RelayClient>>>,
 }
 
 impl PortHolders {
     /// Waits for the helpers of an earlier agent.
-    pub(crate) fn new(host: Arc<Namespace>, folder: &Path) -> Self {
+    pub(crate) fn new(host: Arc<Namespace>, config: &NetdConfig) -> Self {
+        let folder = &config.run_dir;
         let deadline = Instant::now() + HELPER_EXIT_TIMEOUT;
         while File::open(folder).is_ok_and(|folder| folder.try_lock().is_err()) && Instant::now() < deadline {
             std::thread::sleep(HELPER_POLL_INTERVAL);
@@ -53,6 +47,7 @@ impl PortHolders {
             relay: Relay::new(host, Dialer::Direct),
             folder: folder.to_owned(),
             own: Arc::default(),
+            has_helpers: config.has_port_helpers,
             helpers: Mutex::default(),
         }
     }
@@ -65,7 +60,7 @@ impl PortHolders {
             .unwrap_or(usize::MAX);
         let mut helpers = self.helpers.lock();
         // Ports get an eighth of the agent's descriptors, and half of a helper's.
-        if !HAS_HELPERS.load(Ordering::Relaxed) || Arc::strong_count(&self.own) <= MAX_OWN_PORTS.min(open_files / 16) {
+        if !self.has_helpers || Arc::strong_count(&self.own) <= MAX_OWN_PORTS.min(open_files / 16) {
             let reservation = port::reserve(request, targets.ipv4.is_some())?;
             return Ok(HeldPort::serve(&self.relay, reservation, targets)?.with_claim(Arc::clone(&self.own)));
         }

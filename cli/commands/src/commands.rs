@@ -46,9 +46,9 @@ mod volume_copies;
 
 use std::ffi::OsString;
 use std::process::ExitCode;
+use std::sync::atomic::Ordering;
 
 use anyhow::Result;
-use orch_api::tls;
 use orch_launch::Daemon;
 
 use crate::args::{Cli, ClusterCommand, Command, Config, ImageCommand, NodeCommand, Up};
@@ -237,12 +237,12 @@ fn run(cli: Cli, settings: &Settings, daemon: Daemon) -> Result<Exit> {
             Exit::Done
         });
     }
-    if let Some(index) = orch_api::client::stale_index() {
+    if let Some(index) = settings.stale_index.get() {
         let text = "note: the leader of the cluster is unreachable; this is the last state known to the manager";
         printer::message(&format!("{text} (index {index}) and may be outdated"));
     }
     if let (Some(folder), Some(endpoint), true) =
-        (&settings.certificates, &settings.remote, tls::authority_has_changed())
+        (&settings.certificates, &settings.remote, settings.has_new_ca.load(Ordering::Relaxed))
         && let Err(error) = runtime.block_on(authority::renew_certificate(folder, endpoint))
     {
         printer::message(&format!(

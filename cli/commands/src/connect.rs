@@ -61,10 +61,10 @@ const USER_VARIABLES: [&str; 4] = ["HOME", "XDG_CONFIG_HOME", "USER", "XDG_RUNTI
 /// When no agent is running and none could be started.
 pub(crate) fn connect(settings: &Settings) -> Result<Client> {
     if let Some(endpoint) = &settings.remote {
-        return Ok(Client::new(endpoint.clone()));
+        return Ok(Client::new(endpoint.clone()).noting(&settings.stale_index));
     }
     let again = settings.clone();
-    let client = Client::unix(&settings.socket).recovering(move || drop(connect(&again)));
+    let client = Client::unix(&settings.socket).noting(&settings.stale_index).recovering(move || drop(connect(&again)));
     match probe(&settings.socket) {
         Ok(()) if settings.start_agent && data_lock::is_outdated(&settings.data_dir) => start(settings)?,
         Ok(()) => return Ok(client),

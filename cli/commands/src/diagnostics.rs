@@ -9,19 +9,22 @@ use orch_spec::problem::{Problem, Severity};
 use orch_spec::span::{FileId, Files};
 
 use crate::printer;
+use crate::settings::Settings;
 
 /// Problems shown at once; more are only counted.
 const PROBLEMS_SHOWN_MAX: usize = 20;
 
 /// Prints problems to stderr, errors first.
-pub(crate) fn print(problems: &[&Problem], files: &Files, color: bool) {
-    let renderer = if color { Renderer::styled() } else { Renderer::plain() };
+pub(crate) fn print(problems: &[&Problem], files: &Files, settings: &Settings) {
+    let renderer = if settings.color_stderr { Renderer::styled() } else { Renderer::plain() };
     let (errors, warnings): (Vec<&Problem>, Vec<&Problem>) = problems.iter().copied().partition(|p| p.is_error());
     for problem in errors.iter().chain(&warnings).take(PROBLEMS_SHOWN_MAX) {
         printer::formatted_message(&render(problem, files, &renderer));
         printer::message("");
     }
-    crate::github::annotate_problems(&errors, files);
+    if settings.reports_to_github {
+        crate::github::annotate_problems(&errors, files);
+    }
     let left = (errors.len() + warnings.len()).saturating_sub(PROBLEMS_SHOWN_MAX);
     if left > 0 {
         printer::message(&format!("and {left} more"));

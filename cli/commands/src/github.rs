@@ -2,7 +2,6 @@
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use orch_api::control::StackView;
 use orch_spec::problem::Problem;
@@ -10,21 +9,9 @@ use orch_spec::span::{Files, Position};
 
 use crate::printer;
 
-static IS_ENABLED: AtomicBool = AtomicBool::new(false);
-
-/// Makes this command report, if it runs there.
-pub(crate) fn enable() {
-    IS_ENABLED.store(printer::is_on_github(), Ordering::Relaxed);
-}
-
-/// Whether this command reports.
-pub(crate) fn is_enabled() -> bool {
-    IS_ENABLED.load(Ordering::Relaxed)
-}
-
 /// Annotates the mistakes of a stack file.
 pub(crate) fn annotate_problems(errors: &[&Problem], files: &Files) {
-    for problem in errors.iter().filter(|_| is_enabled()) {
+    for problem in errors {
         let place =
             problem.labels.first().map(|label| (files.get(label.span.file).path.as_str(), files.position(label.span)));
         annotate(place, &problem.code.to_string(), &problem.message);

@@ -32,23 +32,18 @@ pub(crate) fn data_line(text: &str) {
 
 /// Bytes to stdout.
 pub(crate) fn bytes(content: &[u8]) {
-    if DISCARDED.get().is_some_and(|(stdout, _)| *stdout) {
-        return;
-    }
     write_or_exit(&mut std::io::stdout().lock(), content);
 }
 
 /// Bytes to stderr.
 pub(crate) fn error_bytes(content: &[u8]) {
-    if DISCARDED.get().is_some_and(|(_, stderr)| *stderr) {
-        return;
-    }
     let mut stderr = std::io::stderr().lock();
     let _ = stderr.write_all(content);
     let _ = stderr.flush();
 }
 
-/// Whether messages go to stdout, as `COMPOSE_STATUS_STDOUT` requests.
+/// Whether messages go to stdout, as `COMPOSE_STATUS_STDOUT` requests. A static, like the streams that it chooses between: any
+/// function may print a message.
 static MESSAGES_TO_STDOUT: AtomicBool = AtomicBool::new(false);
 
 /// Sends all further messages to stdout.
@@ -239,15 +234,6 @@ pub(crate) fn listing<T: Serialize>(
             Ok(())
         }
     }
-}
-
-/// Whether a container's standard output and its standard error are not shown.
-static DISCARDED: std::sync::OnceLock<(bool, bool)> = std::sync::OnceLock::new();
-
-/// Keeps [`bytes`] or [`error_bytes`] from printing.
-pub(crate) fn discard_output(stdout: bool, stderr: bool) {
-    // A command runs one container.
-    let _ = DISCARDED.set((stdout, stderr));
 }
 
 /// Prints each text as a warning.

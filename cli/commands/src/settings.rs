@@ -2,9 +2,11 @@
 
 use std::io::IsTerminal;
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use clap::ValueEnum;
-use orch_api::client::Endpoint;
+use orch_api::client::{Endpoint, StaleIndex};
 use orch_api::cluster::PORT;
 use orch_api::tls::{Credentials, MANAGER_NAME, Trust, client_config};
 use orch_launch::folders;
@@ -87,6 +89,12 @@ pub(crate) struct Settings {
     pub locked: bool,
     /// `down` with service names also removes containers of services that are no longer in the file.
     pub remove_orphans: bool,
+    /// Write annotations and a summary for GitHub Actions.
+    pub reports_to_github: bool,
+    /// Set by the command's clients when an answer may be outdated.
+    pub stale_index: StaleIndex,
+    /// Set by the command's clients when the cluster replaces its CA.
+    pub has_new_ca: Arc<AtomicBool>,
 }
 
 impl Settings {
@@ -99,11 +107,12 @@ impl Settings {
         let run_dir = folders::run_dir().map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
         let data_dir = folders::data_dir();
         let target = target(global)?;
+        let has_new_ca = Arc::default();
         let (socket, remote) = match &target {
             None => (run_dir.join("orch.sock"), None),
             Some(target) => match target.host.strip_prefix("unix://") {
                 Some(path) if path.starts_with('/') => (PathBuf::from(path), None),
-                _ => (PathBuf::new(), Some(remote(target)?)),
+                _ => (PathBuf::new(), Some(remote(target, &has_new_ca)?)),
             },
         };
         let certificates = target.as_ref().filter(|target| target.host.starts_with("tcp://")).map(certificates);
@@ -175,7 +184,15 @@ impl Settings {
             all_resources: global.all_resources,
             locked: global.locked,
             remove_orphans: yes("COMPOSE_REMOVE_ORPHANS"),
+            reports_to_github: false,
+            stale_index: StaleIndex::default(),
+            has_new_ca,
         })
+    }
+
+    /// The settings of a command that reports to GitHub Actions, if it runs there.
+    pub(crate) fn reporting_to_github(&self) -> Self {
+        Self { reports_to_github: printer::is_on_github(), ..self.clone() }
     }
 
     /// Prints an error and returns its exit code.
@@ -217,7 +234,7 @@ fn target(global: &Global) -> Result<Option<Context>, Failure> {
 }
 
 /// Endpoint of another host: `tcp://` with a client certificate, or `ssh://` with the user's ssh configuration.
-fn remote(target: &Context) -> Result<Endpoint, Failure> {
+fn remote(target: &Context, has_new_ca: &Arc<AtomicBool>) -> Result<Endpoint, Failure> {
     let host = target.host.as_str();
     if let Some(address) = host.strip_prefix("tcp://") {
         let address = address.trim_end_matches('/');
@@ -227,7 +244,7 @@ fn remote(target: &Context) -> Result<Endpoint, Failure> {
         let address = if has_port { address.to_owned() } else { format!("{address}:{PORT}") };
         let folder = certificates(target);
         let prepared = Credentials::read(&folder).and_then(|own| {
-            let trust = Trust::Authorities(own.authorities.clone());
+            let trust = Trust::Watched(own.authorities.clone(), has_new_ca.clone());
             client_config(trust, Some(&own))
         });
         let config = prepared.map_err(|e| {

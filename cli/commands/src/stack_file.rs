@@ -66,7 +66,7 @@ impl Loaded {
 
     /// Prints problems that depend on the host.
     pub(crate) fn print_problems(&self, settings: &Settings, problems: &[Problem]) {
-        diagnostics::print(&problems.iter().collect::<Vec<_>>(), &self.inner.files, settings.color_stderr);
+        diagnostics::print(&problems.iter().collect::<Vec<_>>(), &self.inner.files, settings);
     }
 
     /// Problem: the host does not have a device of a service.
@@ -359,7 +359,7 @@ fn print_problems(loaded: &orch_spec::load::Loaded, settings: &Settings, news: N
         problems.retain(|problem| !is_without_effect(&problem));
     }
     if !problems.is_empty() {
-        diagnostics::print(&problems, &loaded.files, settings.color_stderr);
+        diagnostics::print(&problems, &loaded.files, settings);
     }
     if settings.dialect.is_compose() && loaded.problems.iter().any(|it| it.is_error() && it.code == code::FIXED_NAME) {
         let services = loaded.tree.iter().filter_map(|tree| tree.get("services")?.as_map()).flatten();

@@ -51,7 +51,6 @@ const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 pub fn run(args: &AgentOptions) -> Result<()> {
     orch_engine::memory::limit_arenas(MALLOC_ARENAS);
     orch_engine::open_files::raise_limit();
-    orch_netd::enable_port_helpers();
     start_log();
     // Commands start the agent by /proc/self/exe, so tools such as `ps` and `ss` would show it as "exe".
     let _ = nix::sys::prctl::set_name(c"orch");

@@ -44,7 +44,8 @@ impl Host {
     }
 
     pub(crate) fn start_agent(&mut self) {
-        let config = NetdConfig { instance: self.instance.clone(), run_dir: self.run_dir.clone() };
+        let config =
+            NetdConfig { instance: self.instance.clone(), run_dir: self.run_dir.clone(), has_port_helpers: false };
         self.netd = Some(self.namespace.run(|| Netd::open(config)).unwrap().unwrap());
     }
 

@@ -123,7 +123,7 @@ impl World {
     }
 
     pub(crate) fn config(&self) -> NetdConfig {
-        NetdConfig { instance: self.instance.clone(), run_dir: self.run_dir.clone() }
+        NetdConfig { instance: self.instance.clone(), run_dir: self.run_dir.clone(), has_port_helpers: false }
     }
 
     pub(crate) fn open(&self) -> Netd {

@@ -65,7 +65,7 @@ impl Agent {
         })
         .map_err(|e| AgentError::Engine(Box::new(e)))?;
         let instance = if config.instance.is_empty() { "orch".to_owned() } else { config.instance.clone() };
-        let networks = NetdConfig { instance, run_dir: config.run_dir.join("netd") };
+        let networks = NetdConfig { instance, run_dir: config.run_dir.join("netd"), has_port_helpers: true };
         let netd = match config.relay.clone() {
             Some(relay) => Netd::open_rootless(networks, relay),
             None => Netd::open(networks),

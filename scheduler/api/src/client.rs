@@ -47,13 +47,15 @@ pub const STALE: &str = "orch-stale-index";
 /// remembered for a minute, or until thousands of other requests have followed.
 pub const REQUEST_HEADER: &str = "orch-request";
 
-/// The last index that came with [`STALE`], and one more; 0 = none did.
-static STALE_INDEX: AtomicU64 = AtomicU64::new(0);
+/// The last index that came with [`STALE`], and one more; 0 = none did. Clones share it.
+#[derive(Debug, Clone, Default)]
+pub struct StaleIndex(Arc<AtomicU64>);
 
-/// The index of the state that an answer to this process came from, if a manager marked it as possibly outdated: for a note beside the
-/// output.
-pub fn stale_index() -> Option<u64> {
-    STALE_INDEX.load(Ordering::Relaxed).checked_sub(1)
+impl StaleIndex {
+    /// The index of the state that an answer came from, if a manager marked it as possibly outdated.
+    pub fn get(&self) -> Option<u64> {
+        self.0.load(Ordering::Relaxed).checked_sub(1)
+    }
 }
 
 /// Why a request failed.
@@ -219,6 +221,7 @@ pub struct Client {
     endpoint: Endpoint,
     recovery: Option<Recovery>,
     limit: Option<Limit>,
+    stale_index: Option<StaleIndex>,
 }
 
 impl Client {
@@ -229,7 +232,7 @@ impl Client {
 
     /// A client of the agent there.
     pub fn new(endpoint: Endpoint) -> Self {
-        Self { endpoint, recovery: None, limit: None }
+        Self { endpoint, recovery: None, limit: None, stale_index: None }
     }
 
     /// Repeats requests while the agent restarts. `reconnect` starts one if none returns, and blocks until it answers.
@@ -242,6 +245,12 @@ impl Client {
     #[must_use]
     pub fn limited_to(self, connections: usize) -> Self {
         Self { limit: Some(Limit::new(connections)), ..self }
+    }
+
+    /// Notes answers that may be outdated.
+    #[must_use]
+    pub fn noting(self, stale_index: &StaleIndex) -> Self {
+        Self { stale_index: Some(stale_index.clone()), ..self }
     }
 
     /// Where the agent is.
@@ -390,8 +399,8 @@ impl Client {
         let request = request.body(body).map_err(|e| broken(path, e))?;
         let response = sender.send_request(request).await.map_err(|e| broken(path, e))?;
         let stale = response.headers().get(STALE).and_then(|index| index.to_str().ok()?.parse::<u64>().ok());
-        if let Some(index) = stale {
-            STALE_INDEX.store(index.saturating_add(1), Ordering::Relaxed);
+        if let (Some(index), Some(StaleIndex(noted))) = (stale, &self.stale_index) {
+            noted.store(index.saturating_add(1), Ordering::Relaxed);
         }
         let status = response.status();
         if status.is_success() || status == StatusCode::SWITCHING_PROTOCOLS {

@@ -21,15 +21,6 @@ pub const CLOCK_SKEW: u64 = 90 * 60;
 const UNKNOWN_AUTHORITY: &str = "its certificate is of an authority that is not trusted here; if the cluster's authority was replaced by \
                                  force, a node must leave the cluster and join again, and a client needs a new certificate";
 
-/// See [`authority_has_changed`].
-static AUTHORITY_CHANGED: AtomicBool = AtomicBool::new(false);
-
-/// Whether a server has shown this process a certificate of another authority than the first trusted one: a newer one, which the trusted one
-/// has signed.
-pub fn authority_has_changed() -> bool {
-    AUTHORITY_CHANGED.load(Ordering::Relaxed)
-}
-
 /// The name that every manager's certificate has.
 pub const MANAGER_NAME: &str = "manager.orch.internal";
 
@@ -120,6 +111,8 @@ impl Credentials {
 pub enum Trust {
     /// Any of these.
     Authorities(Vec<CertificateDer<'static>>),
+    /// The same. The flag is set when a server's certificate is of a newer CA, which the first of these has signed.
+    Watched(Vec<CertificateDer<'static>>, Arc<AtomicBool>),
     /// The authority whose certificate has this SHA-256, which the server must present: all that a join token contains. Times are
     /// not checked, because the clock of a joining host may be far off.
     Digest([u8; 32]),
@@ -132,7 +125,10 @@ pub enum Trust {
 pub fn client_config(trust: Trust, credentials: Option<&Credentials>) -> Result<Arc<ClientConfig>, TlsError> {
     let verifier: Arc<dyn ServerCertVerifier> = match trust {
         Trust::Authorities(authorities) => {
-            Arc::new(Known { present: authorities.first().cloned(), verifier: verifier(authorities)? })
+            return client_config(Trust::Watched(authorities, Arc::default()), credentials);
+        }
+        Trust::Watched(authorities, has_new_ca) => {
+            Arc::new(Known { present: authorities.first().cloned(), has_new_ca, verifier: verifier(authorities)? })
         }
         Trust::Digest(digest) => Arc::new(Pinned { digest, provider: provider() }),
     };
@@ -264,6 +260,7 @@ macro_rules! signatures_by {
 #[derive(Debug)]
 struct Known {
     present: Option<CertificateDer<'static>>,
+    has_new_ca: Arc<AtomicBool>,
     verifier: Arc<WebPkiServerVerifier>,
 }
 
@@ -286,7 +283,7 @@ impl ServerCertVerifier for Known {
             other => other,
         })?;
         if intermediates.first().is_some_and(|issuer| Some(issuer) != self.present.as_ref()) {
-            AUTHORITY_CHANGED.store(true, Ordering::Relaxed);
+            self.has_new_ca.store(true, Ordering::Relaxed);
         }
         Ok(verified)
     }

@@ -238,6 +238,7 @@ async fn start_attached(settings: &Settings, container: &str, interactive: bool)
         tty: view.tty,
         signals: true,
         detach_keys: "ctrl-p,ctrl-q",
+        hidden: &[],
     };
     Ok(super::session::run(connection, &options).await?.exit())
 }

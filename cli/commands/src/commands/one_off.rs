@@ -88,7 +88,8 @@ pub(super) fn variables(files: &[String]) -> Result<Vec<String>> {
 /// Runs a command in a container and returns its exit code.
 pub(super) async fn exec_in(client: &Client, container: &str, request: &ExecRequest) -> Result<Exit> {
     let connection = client.call(&routes::EXEC, [container], request).await?;
-    let options = SessionOptions { stdin: request.stdin, tty: request.tty, signals: true, detach_keys: "" };
+    let options =
+        SessionOptions { stdin: request.stdin, tty: request.tty, signals: true, detach_keys: "", hidden: &[] };
     Ok(session::run(connection, &options).await?.exit())
 }
 
@@ -121,7 +122,8 @@ pub(super) async fn attach_to(
     let stdin = !options.no_stdin;
     let request = AttachRequest { stdin, size: session::window(), start };
     let connection = client.call(&routes::ATTACH, [container], &request).await?;
-    let options = SessionOptions { stdin, tty, signals: options.sig_proxy, detach_keys: &options.detach_keys };
+    let options =
+        SessionOptions { stdin, tty, signals: options.sig_proxy, detach_keys: &options.detach_keys, hidden: &[] };
     Ok(session::run(connection, &options).await?.exit())
 }
 
@@ -210,7 +212,7 @@ pub(super) async fn run(settings: &Settings, args: Run) -> Result<Exit> {
     {
         return Err(not_started(&client, &view).await?.into());
     }
-    let options = SessionOptions { stdin, tty, signals: true, detach_keys: "ctrl-p,ctrl-q" };
+    let options = SessionOptions { stdin, tty, signals: true, detach_keys: "ctrl-p,ctrl-q", hidden: &[] };
     let ended = session::run(connection, &options).await;
     if args.rm
         && !matches!(ended, Ok(Ended::Detached))

@@ -26,6 +26,8 @@ pub(super) struct SessionOptions<'a> {
     pub signals: bool,
     /// Keys that detach; empty = none.
     pub detach_keys: &'a str,
+    /// Streams of the process that are not shown.
+    pub hidden: &'a [Kind],
 }
 
 /// Result of a session.
@@ -84,19 +86,21 @@ async fn session(
     let has_started = Notify::new();
     // Each direction has its own loop: input must not interrupt the read of a frame, and a full connection must not stop the output.
     tokio::select! {
-        ended = show_output(reader, started, &has_started) => ended,
+        ended = show_output(reader, options.hidden, started, &has_started) => ended,
         () = send_input(writer, options, keys, signals, &has_started) => Ok(Ended::Detached),
     }
 }
 
 async fn show_output(
     mut reader: ReadHalf<Upgraded>,
+    hidden: &[Kind],
     started: impl FnOnce(&Created) -> Result<()>,
     has_started: &Notify,
 ) -> Result<Ended> {
     let mut started = Some(started);
     while let Some(frame) = read_frame(&mut reader).await? {
         match frame.kind {
+            kind if hidden.contains(&kind) => {}
             Kind::Stdout => printer::bytes(&frame.payload),
             Kind::Stderr => printer::error_bytes(&frame.payload),
             Kind::Notice => printer::message(&String::from_utf8_lossy(&frame.payload)),

@@ -82,7 +82,7 @@ pub(super) async fn run(settings: &Settings, args: Ui) -> Result<Exit> {
         token: base64::engine::general_purpose::URL_SAFE_NO_PAD.encode(random),
         read_only: args.read_only,
         target: named.cloned().unwrap_or_else(|| "this host".to_owned()),
-        client: Client::new(endpoint.clone()),
+        client: Client::new(endpoint.clone()).noting(&settings.stale_index),
         relay: relay::Relay::new(endpoint),
         usage: usage::History::default(),
     });

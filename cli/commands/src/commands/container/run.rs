@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use orch_api::node::{ContainerRequest, Created};
+use orch_api::stream::Kind;
 use orch_api::{routes, unenforced};
 use orch_spec::model::{HealthTest, Healthcheck, LinkSpec, NamespaceMode, NetworkAttachment, NetworkMode, ServiceSpec};
 use serde_json::{Value, json};
@@ -53,12 +54,6 @@ async fn make(settings: &Settings, args: ContainerRun, start: bool) -> Result<Ex
     }
     spec.stdin_open = args.interactive;
     crate::proxies::add_to(&mut spec.environment);
-    // With `-a`, only the named streams are attached.
-    let is_attached =
-        |stream: &str| args.attach.is_empty() || args.attach.iter().any(|it| it.eq_ignore_ascii_case(stream));
-    if !args.detach && !args.tty {
-        printer::discard_output(!is_attached("stdout"), !is_attached("stderr"));
-    }
     let client = connect(settings)?;
     if !args.link.is_empty() && spec.network_mode == NetworkMode::Bridge && settings.dialect.is_docker() {
         let (api, name) = (orch_docker::DockerApi::new(client.clone()), args.name.as_deref().unwrap_or_default());
@@ -89,11 +84,16 @@ async fn make(settings: &Settings, args: ContainerRun, start: bool) -> Result<Ex
     }
     let begin = async || client.call(&routes::RUN_CONTAINER, [], &request).await;
     let connection = images.provide(settings, &client, begin).await.map_err(run_failure)?;
+    // With `-a`, only the named streams are attached.
+    let is_attached = |name: &str| args.attach.is_empty() || args.attach.iter().any(|it| it.eq_ignore_ascii_case(name));
+    let streams = [("stdout", Kind::Stdout), ("stderr", Kind::Stderr)].into_iter();
+    let hidden: Vec<Kind> = streams.filter(|(name, _)| !args.tty && !is_attached(name)).map(|(_, kind)| kind).collect();
     let options = SessionOptions {
         stdin: args.interactive,
         tty: args.tty,
         signals: args.sig_proxy,
         detach_keys: if args.rm { "" } else { &args.detach_keys },
+        hidden: &hidden,
     };
     let started = |made: &Created| id_file.map_or(Ok(()), |file| file.write(&made.id));
     Ok(session::run_started(connection, &options, started).await.map_err(run_failure)?.exit())

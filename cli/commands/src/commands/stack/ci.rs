@@ -22,10 +22,10 @@ use super::{environment, host_check, report, up};
 use crate::args::{Ci, UpData};
 use crate::connect::connect;
 use crate::exit::{Exit, Failure};
+use crate::printer;
 use crate::progress::DesiredState;
 use crate::settings::Settings;
 use crate::stack_file::{self, Loaded};
-use crate::{github, printer};
 
 /// The time to live, milliseconds: several renewals may fail while managers elect a leader.
 const TTL_MS: u64 = 15_000;
@@ -60,7 +60,7 @@ impl Signals {
 
 /// `ci`.
 pub(crate) async fn run(settings: &Settings, args: Ci) -> Result<Exit> {
-    github::enable();
+    let settings = &settings.reporting_to_github();
     let loaded = stack_file::load(settings, &args.services)?;
     let (client, stack) = (connect(settings)?, &loaded.spec.name);
     let request = apply_request(

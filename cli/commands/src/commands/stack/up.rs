@@ -169,7 +169,7 @@ async fn needs_file(settings: &Settings, client: &Client, stack: &str, services:
 /// `up`.
 pub(crate) async fn up(settings: &Settings, mut args: Up) -> Result<Exit> {
     check(&args)?;
-    crate::github::enable();
+    let settings = &settings.reporting_to_github();
     let loaded = stack_file::load(settings, &args.services)?;
     let client = connect(settings)?;
     args.data.snapshot |= loaded.spec.snapshot_policy().before_up;
@@ -271,10 +271,10 @@ pub(super) async fn follow_and_report(
             .filter(|it| it.stack == what.stack)
             .for_each(|it| printer::warnings(it.replica_problem.as_slice()));
     }
-    if loaded.spec.copy.is_none() && !crate::github::is_enabled() {
+    if loaded.spec.copy.is_none() && !settings.reports_to_github {
         return result;
     }
-    if result.is_err() && crate::github::is_enabled() {
+    if result.is_err() && settings.reports_to_github {
         tokio::time::sleep(FURTHER_FAILURES_DELAY).await;
     }
     let view = data::find(client, what.stack).await.ok().flatten().unwrap_or_default();
@@ -282,7 +282,7 @@ pub(super) async fn follow_and_report(
     if result.is_ok() {
         super::copy::print_addresses(settings, &loaded.spec, &view);
     }
-    if crate::github::is_enabled() {
+    if settings.reports_to_github {
         let mut failed = failure.map(|failure| failure.services.to_vec()).unwrap_or_default();
         if let Some(failure) = failure.filter(|_| failed.is_empty()) {
             let is_late = |it: &&orch_api::control::ServiceView| {
