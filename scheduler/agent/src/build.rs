@@ -111,14 +111,13 @@ fn wrong(message: impl Into<String>) -> BuildError {
 
 fn build(
     shared: &Arc<Shared>,
-    request: BuildRequest,
+    mut request: BuildRequest,
     caller: Option<LocalProcess>,
     events: &mpsc::Sender<Bytes>,
     cancel: &Cancel,
 ) -> Result<Built, BuildError> {
     let builder = shared.builder()?;
     let (platform, variants) = platforms(&request.platform)?;
-    let mut request = request;
     if caller.is_none() && !request.ssh.is_empty() {
         // With the agent's own rights any socket of this host could be reached.
         return Err(wrong("SSH agents can only be used by builds on the same host"));
@@ -142,20 +141,7 @@ fn build(
         // BuildKit's name for it.
         keep_git_dir: request.args.get("BUILDKIT_CONTEXT_KEEP_GIT_DIR").is_some_and(|value| value == "1"),
     };
-    let mut fetched = BTreeMap::new();
-    for context in std::iter::once(&request.context).chain(request.contexts.values()) {
-        match context {
-            BuildContext::Url(url) => {
-                drop(fetched.insert(url.clone(), builder.fetch_context(&host, url, &access, cancel)?))
-            }
-            BuildContext::Archive(id) => {
-                let archive = shared.builds.sent_archives.take(id);
-                let missing = || wrong("the archive of the build context is gone: each serves one build");
-                fetched.insert(id.clone(), archive.ok_or_else(missing)?);
-            }
-            _ => {}
-        }
-    }
+    let fetched = fetch_contexts(shared, &request, |url| builder.fetch_context(&host, url, &access, cancel))?;
     if let BuildContext::Url(name) | BuildContext::Archive(name) = &request.context
         && request.dockerfile.is_empty()
         && let Some(context) = fetched.get(name)
@@ -168,50 +154,12 @@ fn build(
     })?;
     // An agent without root serves only its own user, so a path gives access to nothing more than a descriptor.
     let paths = if shared.config.relay.is_some() { std::mem::take(&mut request.folder_paths) } else { Vec::new() };
-    let open = |context: &BuildContext, ignore: &Ignore| -> Result<Option<Tree>, BuildError> {
-        match context {
-            BuildContext::None | BuildContext::Image(_) => Ok(None),
-            BuildContext::Descriptor(number) => {
-                let root = descriptor(caller, *number, &paths)
-                    .map_err(|why| wrong(format!("cannot open the build context: {why}")))?;
-                Ok(Some(Tree {
-                    root,
-                    rights: rights.clone(),
-                    ignore: ignore.clone(),
-                    owned_by_root: true,
-                    identity: None,
-                }))
-            }
-            BuildContext::Url(name) | BuildContext::Archive(name) => {
-                let context = fetched.get(name).filter(|context| context.has_files());
-                let tree = context.map(|context| context.tree(ignore.clone())).transpose();
-                tree.map_err(|error| wrong(format!("cannot open the build context {name}: {error}")))
-            }
-            BuildContext::Received(id) => {
-                let root = shared.received_contexts().open(id);
-                let root = root.map_err(|error| wrong(format!("cannot open the build context: {}", chain(&error))))?;
-                let (rights, ignore) = (Rights::default(), ignore.clone());
-                Ok(Some(Tree { root: root.into(), rights, ignore, owned_by_root: true, identity: None }))
-            }
-        }
-    };
-    let mut contexts = BTreeMap::new();
-    let mut named = BTreeMap::new();
-    for (name, context) in &request.contexts {
-        let kind = match context {
-            BuildContext::Image(image) => NamedContext::Image(image.clone()),
-            _ => NamedContext::Files,
-        };
-        named.insert(name.clone(), kind);
-        if let Some(mut tree) = open(context, &Ignore::default())? {
-            // As in BuildKit, that of a repository does not count.
-            if !matches!(context, BuildContext::Url(_)) {
-                let read = tree.with_own_ignore_file();
-                tree = read.map_err(|error| wrong(format!("the build context {name}: {error}")))?;
-            }
-            contexts.insert(name.clone(), tree);
-        }
-    }
+    let sources = Sources { shared, caller, paths, rights: &rights, fetched: &fetched };
+    let contexts = sources.open_named(&request.contexts)?;
+    let named = request.contexts.into_iter().map(|(name, context)| match context {
+        BuildContext::Image(image) => (name, NamedContext::Image(image)),
+        _ => (name, NamedContext::Files),
+    });
     let mut args = request.args;
     // BuildKit's older way to ask for it.
     if args.get("BUILDKIT_INLINE_CACHE").is_some_and(|value| value == "1") {
@@ -221,7 +169,7 @@ fn build(
         args.entry("SOURCE_DATE_EPOCH".into()).or_insert_with(|| epoch.to_string());
     }
     let build = orch_build::BuildRequest {
-        context: open(&request.context, &ignore)?,
+        context: sources.open(&request.context, &ignore)?,
         contexts,
         dockerfile: request.dockerfile.into_bytes(),
         evaluation: Request {
@@ -230,7 +178,7 @@ fn build(
             platform,
             build_platform: Platform::host(),
             labels: request.labels,
-            contexts: named,
+            contexts: named.collect(),
             entitlements: request.entitlements.into_iter().collect(),
         },
         settings: Settings {
@@ -268,6 +216,73 @@ fn build(
     host.close();
     shared.touch();
     built
+}
+
+/// The contexts that are URLs or archives of the client, by URL or ID.
+fn fetch_contexts(
+    shared: &Shared,
+    request: &BuildRequest,
+    fetch: impl Fn(&str) -> Result<FetchedContext, BuildError>,
+) -> Result<BTreeMap<String, FetchedContext>, BuildError> {
+    let missing = || wrong("the archive of the build context is gone: each serves one build");
+    let fetch = |context: &BuildContext| match context {
+        BuildContext::Url(url) => Some(fetch(url).map(|context| (url.clone(), context))),
+        BuildContext::Archive(id) => {
+            Some(shared.builds.sent_archives.take(id).map(|it| (id.clone(), it)).ok_or_else(missing))
+        }
+        _ => None,
+    };
+    std::iter::once(&request.context).chain(request.contexts.values()).filter_map(fetch).collect()
+}
+
+/// Where the files of a build's contexts are.
+struct Sources<'a> {
+    shared: &'a Shared,
+    caller: Option<LocalProcess>,
+    paths: Vec<(i32, String)>,
+    rights: &'a Rights,
+    fetched: &'a BTreeMap<String, FetchedContext>,
+}
+
+impl Sources<'_> {
+    /// The files of a context; `None` if it has none.
+    fn open(&self, context: &BuildContext, ignore: &Ignore) -> Result<Option<Tree>, BuildError> {
+        match context {
+            BuildContext::None | BuildContext::Image(_) => Ok(None),
+            BuildContext::Descriptor(number) => {
+                let root = descriptor(self.caller, *number, &self.paths)
+                    .map_err(|why| wrong(format!("cannot open the build context: {why}")))?;
+                let (rights, ignore) = (self.rights.clone(), ignore.clone());
+                Ok(Some(Tree { root, rights, ignore, owned_by_root: true, identity: None }))
+            }
+            BuildContext::Url(name) | BuildContext::Archive(name) => {
+                let context = self.fetched.get(name).filter(|context| context.has_files());
+                let tree = context.map(|context| context.tree(ignore.clone())).transpose();
+                tree.map_err(|error| wrong(format!("cannot open the build context {name}: {error}")))
+            }
+            BuildContext::Received(id) => {
+                let root = self.shared.received_contexts().open(id);
+                let root = root.map_err(|error| wrong(format!("cannot open the build context: {}", chain(&error))))?;
+                let (rights, ignore) = (Rights::default(), ignore.clone());
+                Ok(Some(Tree { root: root.into(), rights, ignore, owned_by_root: true, identity: None }))
+            }
+        }
+    }
+
+    /// The files of the additional contexts.
+    fn open_named(&self, contexts: &BTreeMap<String, BuildContext>) -> Result<BTreeMap<String, Tree>, BuildError> {
+        let mut trees = BTreeMap::new();
+        for (name, context) in contexts {
+            let Some(mut tree) = self.open(context, &Ignore::default())? else { continue };
+            // As in BuildKit, that of a repository does not count.
+            if !matches!(context, BuildContext::Url(_)) {
+                let read = tree.with_own_ignore_file();
+                tree = read.map_err(|error| wrong(format!("the build context {name}: {error}")))?;
+            }
+            trees.insert(name.clone(), tree);
+        }
+        Ok(trees)
+    }
 }
 
 /// Replaces `host-gateway` in `--add-host` by this host's address on the default network.

@@ -81,91 +81,20 @@ fn abilities(info: &Info) -> String {
 /// Runs a `system` command.
 pub(super) async fn run(settings: &Settings, command: SystemCommand) -> Result<Exit> {
     match command {
-        SystemCommand::Info { format } => {
-            let client = connect(settings)?;
-            let info = client.call(&routes::INFO, [], &()).await?;
-            if format == "json" {
-                printer::json(&info)?;
-            } else {
-                let states: Vec<String> = info.containers.iter().map(|(state, n)| format!("{n} {state}")).collect();
-                printer::line(&format!(
-                    "orch {}\nnode {} ({})\nkernel {} {}\ncgroup {}\n{} processors, {} of memory\nagent pid {}, data in {}\n{}containers: {}\nimages: {}{}{}",
-                    info.version,
-                    info.hostname,
-                    info.node,
-                    info.kernel,
-                    info.platform,
-                    info.cgroup,
-                    info.cpus,
-                    size(info.memory),
-                    info.agent_pid,
-                    info.data_dir,
-                    membership(&client.call(&routes::CLUSTER, [], &()).await?),
-                    if states.is_empty() { "none".to_owned() } else { states.join(", ") },
-                    info.images,
-                    devices(&info),
-                    abilities(&info)
-                ));
-            }
-            Ok(Exit::Done)
-        }
-        SystemCommand::Df { format } => {
-            let usage = connect(settings)?.call(&routes::DISK_USE, [], &()).await?;
-            if format == "json" {
-                printer::json(&usage)?;
-            } else {
-                let row = |name: &str, (total, free): (u64, u64)| vec![name.to_owned(), size(total), size(free)];
-                let rows = [
-                    row("images", usage.images),
-                    row("containers", usage.containers),
-                    row("volumes", usage.volumes),
-                    row("build cache", usage.build_cache),
-                ];
-                printer::out(&printer::table(&["TYPE", "SIZE", "RECLAIMABLE"], &rows));
-            }
-            Ok(Exit::Done)
-        }
+        SystemCommand::Info { format } => info(settings, format == "json").await,
+        SystemCommand::Df { format } => disk_use(settings, format == "json").await,
         SystemCommand::Prune { all, volumes, all_nodes, force } => {
-            // Docker's command never takes named volumes.
-            let all_volumes = all && volumes && !settings.dialect.is_docker();
-            let what = match (all, volumes) {
-                (true, true) if !all_volumes => {
-                    "unused images, the build cache, anonymous volumes and stopped containers that belong to no stack"
-                }
-                (true, true) => {
-                    "unused images, the build cache, unused volumes and stopped containers that belong to no stack"
-                }
-                (true, false) => "unused images, the build cache and stopped containers that belong to no stack",
-                (false, true) => {
-                    "images without a name, the build cache, anonymous volumes and stopped containers that belong to no stack"
-                }
-                (false, false) => {
-                    "images without a name, the build cache and stopped containers that belong to no stack"
-                }
-            };
-            if !force
-                && !confirmed(
-                    settings.dialect,
-                    &format!("Remove {what}{}?", if all_nodes { " on all nodes" } else { "" }),
-                )
-            {
-                return printer::declined(settings.dialect, "answer y, or use -f");
-            }
             let request = PruneRequest {
                 containers: true,
                 images: true,
                 all_images: all,
                 volumes,
-                all_volumes,
+                // Docker's command never takes named volumes.
+                all_volumes: all && volumes && !settings.dialect.is_docker(),
                 build_cache: true,
                 ..PruneRequest::default()
             };
-            let client = connect(settings)?;
-            if all_nodes {
-                return prune::everywhere(&client, &request).await;
-            }
-            prune::here(&client, &request).await?;
-            Ok(Exit::Done)
+            remove_unused(settings, &request, all_nodes, force).await
         }
         SystemCommand::Doctor { .. } => unreachable!("it runs before the async runtime starts"),
         SystemCommand::ImportDocker { socket, no_images, volume, projects } => {
@@ -196,6 +125,73 @@ pub(super) async fn run(settings: &Settings, command: SystemCommand) -> Result<E
             docker_socket(settings, state.as_deref(), tcp).await
         }
     }
+}
+
+async fn info(settings: &Settings, as_json: bool) -> Result<Exit> {
+    let client = connect(settings)?;
+    let info = client.call(&routes::INFO, [], &()).await?;
+    if as_json {
+        printer::json(&info)?;
+    } else {
+        let states: Vec<String> = info.containers.iter().map(|(state, n)| format!("{n} {state}")).collect();
+        printer::line(&format!(
+            "orch {}\nnode {} ({})\nkernel {} {}\ncgroup {}\n{} processors, {} of memory\nagent pid {}, data in {}\n{}containers: {}\nimages: {}{}{}",
+            info.version,
+            info.hostname,
+            info.node,
+            info.kernel,
+            info.platform,
+            info.cgroup,
+            info.cpus,
+            size(info.memory),
+            info.agent_pid,
+            info.data_dir,
+            membership(&client.call(&routes::CLUSTER, [], &()).await?),
+            if states.is_empty() { "none".to_owned() } else { states.join(", ") },
+            info.images,
+            devices(&info),
+            abilities(&info)
+        ));
+    }
+    Ok(Exit::Done)
+}
+
+async fn disk_use(settings: &Settings, as_json: bool) -> Result<Exit> {
+    let usage = connect(settings)?.call(&routes::DISK_USE, [], &()).await?;
+    if as_json {
+        printer::json(&usage)?;
+    } else {
+        let row = |name: &str, (total, free): (u64, u64)| vec![name.to_owned(), size(total), size(free)];
+        let rows = [
+            row("images", usage.images),
+            row("containers", usage.containers),
+            row("volumes", usage.volumes),
+            row("build cache", usage.build_cache),
+        ];
+        printer::out(&printer::table(&["TYPE", "SIZE", "RECLAIMABLE"], &rows));
+    }
+    Ok(Exit::Done)
+}
+
+async fn remove_unused(settings: &Settings, request: &PruneRequest, all_nodes: bool, force: bool) -> Result<Exit> {
+    let images = if request.all_images { "unused images" } else { "images without a name" };
+    let volumes = match (request.volumes, request.all_volumes) {
+        (true, true) => ", unused volumes",
+        (true, false) => ", anonymous volumes",
+        (false, _) => "",
+    };
+    let nodes = if all_nodes { " on all nodes" } else { "" };
+    let question =
+        format!("Remove {images}, the build cache{volumes} and stopped containers that belong to no stack{nodes}?");
+    if !force && !confirmed(settings.dialect, &question) {
+        return printer::declined(settings.dialect, "answer y, or use -f");
+    }
+    let client = connect(settings)?;
+    if all_nodes {
+        return prune::everywhere(&client, request).await;
+    }
+    prune::here(&client, request).await?;
+    Ok(Exit::Done)
 }
 
 /// Changes or shows the socket for Docker's clients.

@@ -10,7 +10,7 @@ mod replicas;
 use std::time::Duration;
 
 use anyhow::Result;
-use orch_api::client::ClientError;
+use orch_api::client::{Client, ClientError};
 use orch_api::control::{NodeView, VolumeCreate};
 use orch_api::error::ErrorCode;
 use orch_api::node::{PruneRequest, VolumeView};
@@ -32,120 +32,32 @@ use removal::remove;
 pub(super) async fn run(settings: &Settings, command: VolumeCommand) -> Result<Exit> {
     let client = connect(settings)?;
     match command {
-        VolumeCommand::Ls { list, node } => {
-            let copies = Copies::find(&client, node.as_deref()).await?;
-            copies.warn();
-            // Workers have no records.
-            let records = client.call(&routes::VOLUMES, [], &()).await.unwrap_or_default();
-            for record in records.iter().filter(|record| !record.problem.is_empty()) {
-                printer::message(&format!("warning: {}", record.problem));
-            }
-            let mut volumes: Vec<VolumeView> = copies.found.into_iter().map(|copy| copy.volume).collect();
-            if settings.quiet {
-                // Names are passed on to commands that find every copy.
-                volumes.dedup_by(|a, b| a.name == b.name);
-            }
-            let rows: Vec<Row> = volumes.into_iter().map(|volume| Row::new(volume, &records)).collect();
-            let has_replicas = rows.iter().any(|row| row.replica.is_some());
-            let cells = |row: &Row| {
-                let v = &row.volume;
-                let mut cells = vec![v.driver.clone(), v.name.clone()];
-                cells.extend(copies.clustered.then(|| v.node.clone()));
-                cells.extend(has_replicas.then(|| row.replica_cell()));
-                cells.push(match v.stamp.as_ref().filter(|_| v.live().is_none() && v.used_by.is_empty()) {
-                    Some(stamp) => format!("({})", stamp.phase.replace('_', " ")),
-                    None => v.used_by.join(", "),
-                });
-                cells
-            };
-            let columns = [
-                ("DRIVER", true),
-                ("NAME", true),
-                ("NODE", copies.clustered),
-                ("REPLICA", has_replicas),
-                ("USED BY", true),
-            ];
-            let titles: Vec<&str> =
-                columns.into_iter().filter(|(_, is_shown)| *is_shown).map(|(title, _)| title).collect();
-            let format = Format::parse(&list.format)?;
-            printer::listing(&format, settings.quiet, &rows, &titles, cells, |row| row.volume.name.clone())?;
-            records.iter().filter(|_| !settings.quiet).for_each(replicas::warn_of_failover);
-        }
+        VolumeCommand::Ls { list, node } => ls(settings, &client, &list.format, node.as_deref()).await,
         VolumeCommand::Create { label, driver: _, opt, name_option, name } => {
             let name = name.or(name_option).unwrap_or_default();
-            // Registered in the control plane, so that stacks can use it as an external volume.
-            let request = VolumeCreate {
-                name: name.clone(),
-                labels: labels(&label),
-                driver_opts: labels(&opt),
-                ..VolumeCreate::default()
-            };
-            let is_new = match client.call(&routes::CREATE_VOLUME, [], &request).await {
-                Ok(_) => true,
-                // As with Docker, an existing volume is not an error.
-                Err(ClientError::Refused(e)) if e.code == ErrorCode::Conflict => false,
-                Err(e) => return Err(e.into()),
-            };
-            // The node would create it on first use; creating it now reports errors.
-            let volume = VolumeView {
-                name: name.clone(),
-                labels: request.labels,
-                options: request.driver_opts,
-                ..VolumeView::default()
-            };
-            if let Err(error) = client.call(&routes::CREATE_NODE_VOLUME, [], &volume).await {
-                if is_new {
-                    let _ = client.call(&routes::REMOVE_VOLUME, [&name], &()).await;
-                }
-                return Err(error.into());
-            }
-            printer::line(&name);
+            create(
+                &client,
+                VolumeCreate { name, labels: labels(&label), driver_opts: labels(&opt), ..VolumeCreate::default() },
+            )
+            .await
         }
         VolumeCommand::Inspect { format, node, volumes } => {
-            let copies = Copies::find(&client, node.as_deref()).await?;
-            copies.warn();
-            let (mut found, records) = (Vec::new(), client.call(&routes::VOLUMES, [], &()).await.unwrap_or_default());
-            let exit = each::each(settings, &volumes, async |name| {
-                let known = found.len();
-                found.extend(copies.of(name).map(|copy| Row::new(copy.volume.clone(), &records)));
-                if found.len() > known { Ok(()) } else { Err(copies.missing(name).into()) }
-            })
-            .await;
-            if !found.is_empty() {
-                printer::details(format.format.as_deref(), &found)?;
-            }
-            return exit;
+            inspect(settings, &client, format.format.as_deref(), node.as_deref(), &volumes).await
         }
-        VolumeCommand::Rm { force, node, volumes } => {
-            // With `--node` too: whether there are other copies decides what is removed.
-            let copies = Copies::find(&client, None).await?;
-            let node: Option<NodeView> = match &node {
-                Some(name) => Some(client.call(&routes::NODE, [name], &()).await?),
-                None => None,
-            };
-            return each::each(settings, &volumes, async |name| {
-                match remove(&client, &copies, name, node.as_ref()).await {
-                    Ok(()) => printer::line(name),
-                    Err(ClientError::Refused(e)) if force && e.code == ErrorCode::NotFound => {}
-                    Err(e) => return Err(e.into()),
-                }
-                Ok(())
-            })
-            .await;
-        }
+        VolumeCommand::Rm { force, node, volumes } => rm(settings, &client, node.as_deref(), &volumes, force).await,
         VolumeCommand::Export { node, output, volume } => {
-            return archive::export(&client, &volume, node.as_deref(), output.as_deref()).await;
+            archive::export(&client, &volume, node.as_deref(), output.as_deref()).await
         }
         VolumeCommand::Import { force, node, volume, file } => {
-            return archive::import(&client, &volume, node.as_deref(), force, &file).await;
+            archive::import(&client, &volume, node.as_deref(), force, &file).await
         }
         VolumeCommand::Mv { wait_timeout, volume, node } => {
             let timeout = wait_timeout.map(Duration::from_secs);
-            return relocation::mv(settings, &client, &volume, &node, timeout).await;
+            relocation::mv(settings, &client, &volume, &node, timeout).await
         }
         VolumeCommand::Pin { empty, wait_timeout, volume, node } => {
             let timeout = wait_timeout.map(Duration::from_secs);
-            return relocation::pin(settings, &client, &volume, &node, empty, timeout).await;
+            relocation::pin(settings, &client, &volume, &node, empty, timeout).await
         }
         VolumeCommand::Prune { all, force } => {
             let volumes = if all { "all unused volumes" } else { "unused anonymous volumes" };
@@ -153,8 +65,108 @@ pub(super) async fn run(settings: &Settings, command: VolumeCommand) -> Result<E
                 return Err(Failure::new(Exit::Failed, "nothing removed").hint("answer y, or use -f").into());
             }
             let request = PruneRequest { volumes: true, all_volumes: all, ..PruneRequest::default() };
-            prune::here(&client, &request).await?;
+            prune::here(&client, &request).await.map(|()| Exit::Done)
         }
     }
+}
+
+async fn ls(settings: &Settings, client: &Client, format: &str, node: Option<&str>) -> Result<Exit> {
+    let copies = Copies::find(client, node).await?;
+    copies.warn();
+    // Workers have no records.
+    let records = client.call(&routes::VOLUMES, [], &()).await.unwrap_or_default();
+    for record in records.iter().filter(|record| !record.problem.is_empty()) {
+        printer::message(&format!("warning: {}", record.problem));
+    }
+    let mut volumes: Vec<VolumeView> = copies.found.into_iter().map(|copy| copy.volume).collect();
+    if settings.quiet {
+        // Names are passed on to commands that find every copy.
+        volumes.dedup_by(|a, b| a.name == b.name);
+    }
+    let rows: Vec<Row> = volumes.into_iter().map(|volume| Row::new(volume, &records)).collect();
+    let has_replicas = rows.iter().any(|row| row.replica.is_some());
+    let cells = |row: &Row| {
+        let v = &row.volume;
+        let mut cells = vec![v.driver.clone(), v.name.clone()];
+        cells.extend(copies.clustered.then(|| v.node.clone()));
+        cells.extend(has_replicas.then(|| row.replica_cell()));
+        cells.push(match v.stamp.as_ref().filter(|_| v.live().is_none() && v.used_by.is_empty()) {
+            Some(stamp) => format!("({})", stamp.phase.replace('_', " ")),
+            None => v.used_by.join(", "),
+        });
+        cells
+    };
+    let columns =
+        [("DRIVER", true), ("NAME", true), ("NODE", copies.clustered), ("REPLICA", has_replicas), ("USED BY", true)];
+    let titles: Vec<&str> = columns.into_iter().filter(|(_, is_shown)| *is_shown).map(|(title, _)| title).collect();
+    let format = Format::parse(format)?;
+    printer::listing(&format, settings.quiet, &rows, &titles, cells, |row| row.volume.name.clone())?;
+    records.iter().filter(|_| !settings.quiet).for_each(replicas::warn_of_failover);
     Ok(Exit::Done)
+}
+
+async fn create(client: &Client, request: VolumeCreate) -> Result<Exit> {
+    let name = &request.name;
+    // Registered in the control plane, so that stacks can use it as an external volume.
+    let is_new = match client.call(&routes::CREATE_VOLUME, [], &request).await {
+        Ok(_) => true,
+        // As with Docker, an existing volume is not an error.
+        Err(ClientError::Refused(e)) if e.code == ErrorCode::Conflict => false,
+        Err(e) => return Err(e.into()),
+    };
+    // The node would create it on first use; creating it now reports errors.
+    let volume = VolumeView {
+        name: name.clone(),
+        labels: request.labels,
+        options: request.driver_opts,
+        ..VolumeView::default()
+    };
+    if let Err(error) = client.call(&routes::CREATE_NODE_VOLUME, [], &volume).await {
+        if is_new {
+            let _ = client.call(&routes::REMOVE_VOLUME, [name], &()).await;
+        }
+        return Err(error.into());
+    }
+    printer::line(name);
+    Ok(Exit::Done)
+}
+
+async fn inspect(
+    settings: &Settings,
+    client: &Client,
+    format: Option<&str>,
+    node: Option<&str>,
+    volumes: &[String],
+) -> Result<Exit> {
+    let copies = Copies::find(client, node).await?;
+    copies.warn();
+    let (mut found, records) = (Vec::new(), client.call(&routes::VOLUMES, [], &()).await.unwrap_or_default());
+    let exit = each::each(settings, volumes, async |name| {
+        let known = found.len();
+        found.extend(copies.of(name).map(|copy| Row::new(copy.volume.clone(), &records)));
+        if found.len() > known { Ok(()) } else { Err(copies.missing(name).into()) }
+    })
+    .await;
+    if !found.is_empty() {
+        printer::details(format, &found)?;
+    }
+    exit
+}
+
+async fn rm(settings: &Settings, client: &Client, node: Option<&str>, volumes: &[String], force: bool) -> Result<Exit> {
+    // With `--node` too: whether there are other copies decides what is removed.
+    let copies = Copies::find(client, None).await?;
+    let node: Option<NodeView> = match node {
+        Some(name) => Some(client.call(&routes::NODE, [name], &()).await?),
+        None => None,
+    };
+    each::each(settings, volumes, async |name| {
+        match remove(client, &copies, name, node.as_ref()).await {
+            Ok(()) => printer::line(name),
+            Err(ClientError::Refused(e)) if force && e.code == ErrorCode::NotFound => {}
+            Err(e) => return Err(e.into()),
+        }
+        Ok(())
+    })
+    .await
 }

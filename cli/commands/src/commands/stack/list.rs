@@ -162,41 +162,13 @@ pub(crate) async fn ps(settings: &Settings, args: Ps) -> Result<Exit> {
         Err(e) => return Err(e.into()),
     };
     super::act::check_services(&view, &args.services)?;
-    let mut states = args.status.clone();
-    for filter in &args.filter {
-        match filter.split_once('=') {
-            Some(("status", state)) if CONTAINER_STATES.contains(&state) => states.push(state.to_owned()),
-            _ => {
-                return Err(Failure::usage(format!("--filter {filter}: use status=STATE"))
-                    .hint(format!("states: {}", CONTAINER_STATES.join(", ")))
-                    .into());
-            }
-        }
-    }
+    let tasks = chosen_tasks(&view, &args)?;
     // Commands and labels must be requested from the nodes; only Compose's table shows a command.
     let containers: Vec<ContainerView> = match format {
         Format::Table if !is_compose || settings.quiet => Vec::new(),
         _ => client.call(&routes::CONTAINERS, [], &ContainerListQuery::default()).await.unwrap_or_default(),
     };
-    let orphans: Vec<&str> =
-        view.services.iter().filter(|s| s.orphan && !args.orphans).map(|s| s.name.as_str()).collect();
-    let alive = |state: TaskState| {
-        !matches!(state, TaskState::Exited | TaskState::Created | TaskState::Removed | TaskState::Failed)
-    };
-    let mut rows: Vec<PsRow> = view
-        .tasks
-        .iter()
-        .filter(|t| args.services.is_empty() || args.services.contains(&t.service))
-        .filter(|t| !orphans.contains(&t.service.as_str()))
-        .filter(|t| {
-            args.all
-                || !states.is_empty()
-                || (alive(t.status.state) && !t.one_off)
-                || t.status.state == TaskState::Running
-        })
-        .filter(|t| states.is_empty() || states.contains(&shown_state(t.status.state, t.status.sleeping)))
-        .map(|task| row(&view, task, &containers))
-        .collect();
+    let mut rows: Vec<PsRow> = tasks.into_iter().map(|task| row(&view, task, &containers)).collect();
     if args.only_services {
         let mut names: Vec<&str> = rows.iter().map(|r| r.service.as_str()).collect();
         names.dedup();
@@ -212,43 +184,66 @@ pub(crate) async fn ps(settings: &Settings, args: Ps) -> Result<Exit> {
             listed.get(row.id.as_str()).iter().for_each(|listed| row.docker.add_exposed_ports(&listed["Ports"]));
         }
     }
-    let cells = |r: &PsRow| {
-        let (status, ports) = (r.docker.status.clone(), r.docker.ports.clone());
-        let middle = match is_compose {
-            true => [printer::inert(&r.docker.command), r.service.clone(), ago(r.created)],
-            false => [r.service.clone(), ago(r.created), r.state.clone()],
-        };
-        [r.name.clone(), r.image.clone()].into_iter().chain(middle).chain([status, ports]).collect()
-    };
-    if std::io::IsTerminal::is_terminal(&std::io::stdout()) {
-        // People get what fits 80 columns, and see a container that keeps crashing.
-        let restarts: std::collections::BTreeMap<&str, u32> =
-            view.tasks.iter().map(|it| (it.container_name.as_str(), it.status.restarts)).collect();
-        let cells = |r: &PsRow| {
-            let count = restarts.get(r.name.as_str()).unwrap_or(&0);
-            vec![r.name.clone(), r.image.clone(), r.docker.status.clone(), count.to_string(), r.docker.ports.clone()]
-        };
-        printer::listing(
-            &format,
-            settings.quiet,
-            &rows,
-            &["NAME", "IMAGE", "STATUS", "RESTARTS", "PORTS"],
-            cells,
-            |r| r.id.clone(),
-        )?;
-    } else {
-        printer::listing(&format, settings.quiet, &rows, &titles, cells, |r| r.id.clone())?;
-    }
+    print_rows(settings, &format, &titles, &rows)?;
     let waits = |row: &PsRow| matches!(&*row.state, "pending" | "preparing") || !row.waiting_on.is_empty();
     if matches!(format, Format::Table) && rows.iter().any(waits) {
         let volumes = client.call(&routes::VOLUMES, [], &()).await.unwrap_or_default();
-        for volume in volumes.iter().filter(|volume| !volume.problem.is_empty()) {
-            if rows.iter().any(|row| volume.users.contains(&row.name)) {
+        for volume in volumes.iter().filter(|volume| rows.iter().any(|row| volume.users.contains(&row.name))) {
+            if !volume.problem.is_empty() {
                 printer::message(&format!("warning: {}", volume.problem));
             }
         }
     }
     Ok(Exit::Done)
+}
+
+/// The tasks that the options of `ps` select.
+fn chosen_tasks<'v>(view: &'v StackView, args: &Ps) -> Result<Vec<&'v TaskView>> {
+    let mut states = args.status.clone();
+    for filter in &args.filter {
+        match filter.split_once('=') {
+            Some(("status", state)) if CONTAINER_STATES.contains(&state) => states.push(state.to_owned()),
+            _ => {
+                return Err(Failure::usage(format!("--filter {filter}: use status=STATE"))
+                    .hint(format!("states: {}", CONTAINER_STATES.join(", ")))
+                    .into());
+            }
+        }
+    }
+    let orphans: Vec<&str> =
+        view.services.iter().filter(|s| s.orphan && !args.orphans).map(|s| s.name.as_str()).collect();
+    let alive = |state: TaskState| {
+        !matches!(state, TaskState::Exited | TaskState::Created | TaskState::Removed | TaskState::Failed)
+    };
+    Ok(view
+        .tasks
+        .iter()
+        .filter(|t| args.services.is_empty() || args.services.contains(&t.service))
+        .filter(|t| !orphans.contains(&t.service.as_str()))
+        .filter(|t| {
+            args.all
+                || !states.is_empty()
+                || (alive(t.status.state) && !t.one_off)
+                || t.status.state == TaskState::Running
+        })
+        .filter(|t| states.is_empty() || states.contains(&shown_state(t.status.state, t.status.sleeping)))
+        .collect())
+}
+
+fn print_rows(settings: &Settings, format: &Format, titles: &[&str], rows: &[PsRow]) -> Result<()> {
+    // People get what fits 80 columns, and see a container that keeps crashing.
+    let is_terminal = std::io::IsTerminal::is_terminal(&std::io::stdout());
+    let titles = if is_terminal { &["NAME", "IMAGE", "STATUS", "RESTARTS", "PORTS"] } else { titles };
+    let cells = |r: &PsRow| {
+        let status = r.docker.status.clone();
+        let middle = match settings.dialect.is_compose() {
+            _ if is_terminal => vec![status, r.restarts.to_string()],
+            true => vec![printer::inert(&r.docker.command), r.service.clone(), ago(r.created), status],
+            false => vec![r.service.clone(), ago(r.created), r.state.clone(), status],
+        };
+        [r.name.clone(), r.image.clone()].into_iter().chain(middle).chain([r.docker.ports.clone()]).collect()
+    };
+    printer::listing(format, settings.quiet, rows, titles, cells, |r| r.id.clone())
 }
 
 fn print_empty(format: &Format, quiet: bool, titles: &[&str]) -> Result<Exit> {
