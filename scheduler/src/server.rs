@@ -29,9 +29,9 @@ use axum::extract::rejection::JsonRejection;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{DefaultBodyLimit, Path, Query, State as Inject};
 use orch_api::control::{
-    ActRequest, Action as ApiAction, AddressRequest, AddressResponse, ApplyRequest, ApplyResponse, DesiredRequest,
-    DownRequest, ImageResolver, IndexResponse, NetworkConnect, NetworkCreate, NetworkView, NodeView, Reachability,
-    RunRequest, RunResponse, ScaleRequest, StackSummary, StackView, TaskView, VolumeCreate, VolumeView,
+    ActRequest, AddressRequest, AddressResponse, ApplyRequest, ApplyResponse, DesiredRequest, DownRequest,
+    ImageResolver, IndexResponse, NetworkConnect, NetworkCreate, NetworkView, NodeView, Reachability, RunRequest,
+    RunResponse, ScaleRequest, StackSummary, StackView, TaskView, VolumeCreate, VolumeView,
 };
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::query::{HolderQuery, TaskQuery};
@@ -40,7 +40,7 @@ use orch_api::routes;
 use orch_core::plan;
 use orch_core::{
     Act, Action, Answer, ApplyStack, AttachTask, Command, DetachTask, Down, NetworkDefinition, NewNetwork, NewVolume,
-    ReserveAddress, RunOneOff, Scale, SetTaskDesired, State, Task, UpOptions,
+    ReserveAddress, RunOneOff, Scale, SetTaskDesired, State, Task,
 };
 use orch_spec::assignment::{NetworkName, NodeId, TaskId};
 use orch_spec::model::{IpamPool, ServiceSpec, StackSpec};
@@ -185,26 +185,7 @@ async fn up_command(
     let mut services = affected_services(server, &request.spec, &options.services, options.no_deps)?;
     services.retain(|(service, _)| options.scale.get(*service) != Some(&0));
     let Resolved { images, missing } = image::resolve(server, services.into_iter()).await;
-    let command = ApplyStack {
-        spec: request.spec,
-        files: request.files,
-        options: UpOptions {
-            services: options.services,
-            no_deps: options.no_deps,
-            force_recreate: options.force_recreate,
-            no_recreate: options.no_recreate,
-            always_recreate_deps: options.always_recreate_deps,
-            renew_anonymous_volumes: options.renew_anonymous_volumes,
-            all_resources: options.all_resources,
-            remove_orphans: options.remove_orphans,
-            no_start: options.no_start,
-            scale: options.scale,
-            timeout: options.timeout,
-            ttl_ms: options.ttl_ms,
-            share_binds: options.share_binds,
-        },
-        images,
-    };
+    let command = ApplyStack { spec: request.spec, files: request.files, options, images };
     Ok((command, missing))
 }
 
@@ -245,25 +226,13 @@ async fn down(Inject(server): Injected, Path(name): Path<String>, body: Body<Dow
     Ok(Json(response(index, answer)))
 }
 
-fn action(action: ApiAction) -> Action {
-    match action {
-        ApiAction::Start => Action::Start,
-        ApiAction::Stop => Action::Stop,
-        ApiAction::Restart => Action::Restart,
-        ApiAction::Pause => Action::Pause,
-        ApiAction::Unpause => Action::Unpause,
-        ApiAction::Kill => Action::Kill,
-        ApiAction::Remove => Action::Remove,
-    }
-}
-
 async fn act(Inject(server): Injected, Path(name): Path<String>, body: Body<ActRequest>) -> Reply<ApplyResponse> {
     let Json(request) = body?;
     let command = Act {
         stack: name.clone(),
         services: request.services,
         tasks: request.tasks.into_iter().map(TaskId::from).collect(),
-        action: action(request.action),
+        action: request.action,
         timeout: request.timeout,
         signal: request.signal,
         no_deps: request.no_deps,
@@ -274,7 +243,7 @@ async fn act(Inject(server): Injected, Path(name): Path<String>, body: Body<ActR
     let (index, answer) = propose(&server, Command::Act(command)).await?;
     // A sleeping task counts as running, so the client of `start` cannot tell when it is done.
     let is_waking =
-        |task: &Task| task.status.sleeping && task.changed == index && matches!(request.action, ApiAction::Start);
+        |task: &Task| task.status.sleeping && task.changed == index && matches!(request.action, Action::Start);
     server.control.wait_until(WAKE_TIMEOUT, |state| !state.stack_tasks(&name).any(is_waking)).await;
     Ok(Json(response(index, answer)))
 }

@@ -22,6 +22,7 @@ use tokio::sync::{mpsc, watch};
 use crate::job::JobView;
 use crate::lease::LeaseRenewal;
 pub use network::{AddressRequest, AddressResponse, NetworkConnect, NetworkCreate, NetworkView};
+pub use orch_spec::request::{Action, UpOptions};
 pub use state::{NodeState, UpdateState};
 pub use volume::{FailoverView, ReplicaView, VolumeCreate, VolumeMoveView, VolumeView};
 
@@ -56,41 +57,8 @@ pub struct ApplyRequest {
     pub files: Vec<String>,
     /// Options.
     #[serde(default)]
-    pub options: ApplyOptions,
-}
-
-/// The flags of `up` that the plan depends on.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
-#[serde(default)]
-pub struct ApplyOptions {
-    /// Only these services and what they depend on; empty = all.
-    pub services: Vec<String>,
-    /// With `services`: leave out what they depend on.
-    pub no_deps: bool,
-    /// New containers for the chosen services even where nothing changed.
-    pub force_recreate: bool,
-    /// Old containers stay even where something changed.
-    pub no_recreate: bool,
-    /// `force_recreate` for what the chosen services depend on, too.
-    pub always_recreate_deps: bool,
-    /// Anonymous volumes start empty instead of being taken over from the slot's former container.
-    pub renew_anonymous_volumes: bool,
-    /// Remove tasks of services that the file does not have any more.
-    pub remove_orphans: bool,
-    /// Create the networks and volumes that no selected service uses, too.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub all_resources: bool,
-    /// Create, do not start (`create`, `up --no-start`).
-    pub no_start: bool,
-    /// Numbers of replicas that override the file's.
-    pub scale: BTreeMap<String, u32>,
-    /// Stop timeout in seconds; negative = no limit; `None` = the service's.
-    pub timeout: Option<i64>,
-    /// The stack is removed with its volumes after this many milliseconds.
-    pub ttl_ms: Option<u64>,
-    /// A copy may write to the bind mounts of its original.
-    pub share_binds: bool,
+    #[cfg_attr(test, schemars(with = "crate::schema::ApplyOptions"))]
+    pub options: UpOptions,
 }
 
 /// The plan of a change, applied or not.
@@ -162,28 +130,6 @@ pub struct DownRequest {
     pub remove_orphans: bool,
 }
 
-/// What `act` does to tasks that exist.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
-#[serde(rename_all = "snake_case")]
-pub enum Action {
-    /// Start what is created, stopped or has exited, in the order of dependencies.
-    Start,
-    /// Stop, in reverse order.
-    Stop,
-    /// Stop and start once each, without applying another configuration; dependents with `restart: true` follow.
-    Restart,
-    /// Pause.
-    Pause,
-    /// Unpause.
-    Unpause,
-    /// Kill at once with `signal` (default KILL), in no order. For a signal that must not end the container
-    /// (`kill -s HUP`), call the node itself.
-    Kill,
-    /// Remove stopped tasks; with `stop`, stop them first.
-    Remove,
-}
-
 /// `start`, `stop`, `restart`, `pause`, `unpause`, `kill`, `rm`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
@@ -195,6 +141,7 @@ pub struct ActRequest {
     #[serde(default)]
     pub tasks: Vec<String>,
     /// The action.
+    #[cfg_attr(test, schemars(with = "crate::schema::Action"))]
     pub action: Action,
     /// Stop timeout in seconds; negative = no limit.
     #[serde(default)]

@@ -39,4 +39,4 @@ macro_rules! stand_ins {
     )*};
 }
 
-stand_ins!(DesiredTask, Health, PortAssignment, PublishedPort, Role, TaskState, TaskStatus);
+stand_ins!(Action, ApplyOptions, DesiredTask, Health, PortAssignment, PublishedPort, Role, TaskState, TaskStatus);

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use orch_spec::assignment::{DesiredTask, NetworkName, NodeId, NodeReport, TaskId};
 use orch_spec::model::{ContentBytes, ServiceSpec, StackSpec};
+pub use orch_spec::request::{Action, UpOptions};
 use serde::{Deserialize, Serialize};
 
 pub use self::data::{DataCommand, Naming, RestoreStack, RestoreTarget};
@@ -312,41 +313,6 @@ pub struct ApplyStack {
     pub images: BTreeMap<String, String>,
 }
 
-/// The flags of `up`.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct UpOptions {
-    /// Only these services and their dependencies; empty = all.
-    pub services: Vec<String>,
-    /// With `services`: leave their dependencies out, and do not wait for them.
-    pub no_deps: bool,
-    /// Recreate the containers of the selected services.
-    pub force_recreate: bool,
-    /// Keep containers even if their specification changed.
-    pub no_recreate: bool,
-    /// Recreate the containers of dependencies.
-    pub always_recreate_deps: bool,
-    /// Anonymous volumes start empty.
-    pub renew_anonymous_volumes: bool,
-    /// Remove tasks of services that are no longer in the file.
-    pub remove_orphans: bool,
-    /// Create the networks and volumes that no selected service uses, too.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub all_resources: bool,
-    /// Create containers without starting them.
-    pub no_start: bool,
-    /// Replicas that override the file's.
-    pub scale: BTreeMap<String, u32>,
-    /// Grace period for containers that are stopped, seconds.
-    pub timeout: Option<i64>,
-    /// The stack is removed with its volumes after this time, milliseconds.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub ttl_ms: Option<u64>,
-    /// A copy may write to the bind mounts of its original.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub share_binds: bool,
-}
-
 /// See [`Command::RemoveStack`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -361,26 +327,6 @@ pub struct Down {
     pub timeout: Option<i64>,
     /// Remove orphaned services too.
     pub remove_orphans: bool,
-}
-
-/// The action of [`Act`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Action {
-    /// Start containers that are created, stopped or exited.
-    Start,
-    /// Stop.
-    Stop,
-    /// Stop and start once.
-    Restart,
-    /// Pause.
-    Pause,
-    /// Unpause.
-    Unpause,
-    /// Kill at once, in no order.
-    Kill,
-    /// Remove containers that are not running.
-    Remove,
 }
 
 /// See [`Command::Act`].

@@ -50,6 +50,7 @@ pub mod problem;
 pub mod ready;
 pub mod render;
 pub mod replicate;
+pub mod request;
 pub mod role;
 mod scalar;
 pub mod schedule;

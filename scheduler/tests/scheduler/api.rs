@@ -9,8 +9,8 @@ use axum::http::{Request, StatusCode};
 use futures_util::future::BoxFuture;
 use http_body_util::BodyExt;
 use orch_api::control::{
-    ApplyOptions, ApplyRequest, ApplyResponse, ImageResolver, NodeLink, RunRequest, RunResponse, StackChange,
-    StackView, TaskView,
+    ApplyRequest, ApplyResponse, ImageResolver, NodeLink, RunRequest, RunResponse, StackChange, StackView, TaskView,
+    UpOptions,
 };
 use orch_api::error::ErrorBody;
 use orch_scheduler::{Control, server};
@@ -158,7 +158,7 @@ fn spec(images: [&str; 2]) -> Arc<StackSpec> {
 }
 
 fn request(images: [&str; 2]) -> ApplyRequest {
-    ApplyRequest { spec: spec(images), files: vec!["/shop.yaml".to_owned()], options: ApplyOptions::default() }
+    ApplyRequest { spec: spec(images), files: vec!["/shop.yaml".to_owned()], options: UpOptions::default() }
 }
 
 fn test(work: impl Future<Output = ()>) {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use orch_api::client::{Client, ClientError};
-use orch_api::control::{ApplyOptions, ApplyRequest, DesiredRequest, RunRequest, RunResponse, TaskView};
+use orch_api::control::{ApplyRequest, DesiredRequest, RunRequest, RunResponse, TaskView, UpOptions};
 use orch_api::error::ErrorCode;
 use orch_api::node::{AttachRequest, ExecRequest};
 use orch_api::{routes, stored_text};
@@ -145,7 +145,7 @@ pub(super) async fn run(settings: &Settings, args: Run) -> Result<Exit> {
     super::stack::apply::record_external_volumes(&client, &loaded.spec).await;
     let dependencies: Vec<String> = service.depends_on.keys().cloned().collect();
     if !args.no_deps && !dependencies.is_empty() {
-        let options = ApplyOptions { services: dependencies.clone(), ..ApplyOptions::default() };
+        let options = UpOptions { services: dependencies.clone(), ..UpOptions::default() };
         let request = ApplyRequest { spec: loaded.spec.clone(), files: loaded.files.clone(), options };
         images
             .provide(settings, &client, async || {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::Result;
 use orch_api::client::{Client, ClientError};
-use orch_api::control::{ApplyOptions, ApplyRequest, ApplyResponse, VolumeCreate};
+use orch_api::control::{ApplyRequest, ApplyResponse, UpOptions, VolumeCreate};
 use orch_api::{routes, stored_text};
 use orch_spec::model::{MountSource, StackSpec};
 
@@ -25,8 +25,8 @@ use crate::stack_file::Loaded;
 ///
 /// # Errors
 /// For an invalid `--scale`.
-pub(crate) fn options(loaded: &Loaded, common: &UpCommon, services: &[String]) -> Result<ApplyOptions, Failure> {
-    Ok(ApplyOptions {
+pub(crate) fn options(loaded: &Loaded, common: &UpCommon, services: &[String]) -> Result<UpOptions, Failure> {
+    Ok(UpOptions {
         services: services.to_vec(),
         no_deps: common.no_deps,
         // As in Compose: a container that stays would keep its volumes.
@@ -63,7 +63,7 @@ pub(crate) fn scales(texts: &[String]) -> Result<BTreeMap<String, u32>, Failure>
 ///
 /// # Errors
 /// For a service that is not in the file.
-pub(crate) fn apply_request(loaded: &Loaded, options: ApplyOptions) -> Result<ApplyRequest, Failure> {
+pub(crate) fn apply_request(loaded: &Loaded, options: UpOptions) -> Result<ApplyRequest, Failure> {
     loaded.chosen(&options.services, false)?;
     loaded.chosen(&options.scale.keys().cloned().collect::<Vec<_>>(), false)?;
     Ok(ApplyRequest { spec: loaded.spec.clone(), files: loaded.files.clone(), options })

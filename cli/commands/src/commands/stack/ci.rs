@@ -9,7 +9,7 @@ use anyhow::Result;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use orch_api::client::{Client, ClientError};
-use orch_api::control::{ApplyOptions, DownRequest};
+use orch_api::control::{DownRequest, UpOptions};
 use orch_api::error::ErrorCode;
 use orch_api::routes;
 use orch_api::snapshot::RenewRequest;
@@ -63,10 +63,8 @@ pub(crate) async fn run(settings: &Settings, args: Ci) -> Result<Exit> {
     let settings = &settings.reporting_to_github();
     let loaded = stack_file::load(settings, &args.services)?;
     let (client, stack) = (connect(settings)?, &loaded.spec.name);
-    let request = apply_request(
-        &loaded,
-        ApplyOptions { ttl_ms: Some(TTL_MS), ..options(&loaded, &args.common, &args.services)? },
-    )?;
+    let request =
+        apply_request(&loaded, UpOptions { ttl_ms: Some(TTL_MS), ..options(&loaded, &args.common, &args.services)? })?;
     let (images, services) =
         (images(&loaded, &args.common, &args.services)?, loaded.chosen(&args.services, !args.common.no_deps)?);
     host_check::check(settings, &client, &loaded, services.as_ref()).await?;

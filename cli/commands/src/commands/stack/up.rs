@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::Result;
 use orch_api::client::{Client, ClientError};
 use orch_api::control::{
-    ActRequest, Action, ApplyOptions, ApplyRequest, ApplyResponse, PlanView, ScaleRequest, StackChange, TaskView,
+    ActRequest, Action, ApplyRequest, ApplyResponse, PlanView, ScaleRequest, StackChange, TaskView, UpOptions,
 };
 use orch_api::error::ErrorCode;
 use orch_api::node::{FollowEnd, LogQuery};
@@ -93,7 +93,7 @@ pub(super) fn print_plan(response: &ApplyResponse, as_json: bool) -> Result<()> 
 pub(crate) async fn create(settings: &Settings, args: Create) -> Result<Exit> {
     let loaded = stack_file::load(settings, &args.services)?;
     let client = connect(settings)?;
-    let options = ApplyOptions { no_start: true, ..options(&loaded, &args.common, &args.services)? };
+    let options = UpOptions { no_start: true, ..options(&loaded, &args.common, &args.services)? };
     let request = apply_request(&loaded, options)?;
     let images = images(&loaded, &args.common, &args.services)?;
     host_check::check(settings, &client, &loaded, loaded.chosen(&args.services, !args.common.no_deps)?.as_ref())
@@ -173,11 +173,8 @@ pub(crate) async fn up(settings: &Settings, mut args: Up) -> Result<Exit> {
     let loaded = stack_file::load(settings, &args.services)?;
     let client = connect(settings)?;
     args.data.snapshot |= loaded.spec.snapshot_policy().before_up;
-    let options = ApplyOptions {
-        no_start: args.no_start,
-        ttl_ms: args.data.ttl,
-        ..options(&loaded, &args.common, &args.services)?
-    };
+    let options =
+        UpOptions { no_start: args.no_start, ttl_ms: args.data.ttl, ..options(&loaded, &args.common, &args.services)? };
     let request = apply_request(&loaded, options)?;
     let images = images(&loaded, &args.common, &args.services)?;
     host_check::check(settings, &client, &loaded, loaded.chosen(&args.services, !args.common.no_deps)?.as_ref())

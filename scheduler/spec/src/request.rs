@@ -1,0 +1,63 @@
+//! Parts of requests that the API sends and the log stores alike. Their encoding is that of log entries.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+/// The flags of `up` that the plan depends on.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "ApplyOptions"))]
+#[serde(default)]
+pub struct UpOptions {
+    /// Only these services and what they depend on; empty = all.
+    pub services: Vec<String>,
+    /// With `services`: leave out what they depend on.
+    pub no_deps: bool,
+    /// New containers for the chosen services even where nothing changed.
+    pub force_recreate: bool,
+    /// Old containers stay even where something changed.
+    pub no_recreate: bool,
+    /// `force_recreate` for what the chosen services depend on, too.
+    pub always_recreate_deps: bool,
+    /// Anonymous volumes start empty instead of being taken over from the slot's former container.
+    pub renew_anonymous_volumes: bool,
+    /// Remove tasks of services that the file does not have any more.
+    pub remove_orphans: bool,
+    /// Create the networks and volumes that no selected service uses, too.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub all_resources: bool,
+    /// Create, do not start (`create`, `up --no-start`).
+    pub no_start: bool,
+    /// Numbers of replicas that override the file's.
+    pub scale: BTreeMap<String, u32>,
+    /// Stop timeout in seconds; negative = no limit; `None` = the service's.
+    pub timeout: Option<i64>,
+    /// The stack is removed with its volumes after this many milliseconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ttl_ms: Option<u64>,
+    /// A copy may write to the bind mounts of its original.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub share_binds: bool,
+}
+
+/// What `act` does to tasks that exist.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum Action {
+    /// Start what is created, stopped or has exited, in the order of dependencies.
+    Start,
+    /// Stop, in reverse order.
+    Stop,
+    /// Stop and start once each, without applying another configuration; dependents with `restart: true` follow.
+    Restart,
+    /// Pause.
+    Pause,
+    /// Unpause.
+    Unpause,
+    /// Kill at once with `signal` (default KILL), in no order. For a signal that must not end the container
+    /// (`kill -s HUP`), call the node itself.
+    Kill,
+    /// Remove stopped tasks; with `stop`, stop them first.
+    Remove,
+}
