@@ -37,7 +37,7 @@ services:
 
 #[test]
 fn older_agent_is_refused_and_its_containers_get_their_guard_by_the_next_up() {
-    let Some(former) = released::binary(released::LATEST) else { return };
+    let Some(former) = released::binary(released::SECOND) else { return };
     let hosts = Hosts::with_program(1, Some(&former));
     let host = hosts.host(1);
     host.load("busybox");

@@ -245,7 +245,7 @@ fn encryption_follows_joins_absences_restores_and_removals() {
 
 #[test]
 fn encryption_waits_for_the_upgrade_of_all_nodes() {
-    let Some(former) = released::binary(released::LATEST) else { return };
+    let Some(former) = released::binary(released::SECOND) else { return };
     let hosts = Hosts::with_program(3, Some(&former));
     hosts.init();
     for (number, role) in [(2, "manager"), (3, "worker")] {

@@ -87,7 +87,7 @@ fn archive_fills_a_lost_volume_and_that_of_created_containers() {
 
 #[test]
 fn volumes_of_both_releases_are_stamped_while_their_containers_run() {
-    for program in [released::FIRST, released::LATEST].into_iter().filter_map(released::binary) {
+    for program in [released::FIRST, released::SECOND].into_iter().filter_map(released::binary) {
         let host = Host::new();
         host.set_program(Some(&program));
         host.start_agent_with(&[]);
