@@ -247,7 +247,7 @@ pub(crate) enum Command {
     },
     /// Return to the state before the last `up --snapshot` or restore, with its data
     Undo(Undo),
-    /// Start the stack, run a command on this machine, and remove the stack with its volumes
+    /// Build and start the stack, run a command on this machine, and remove the stack with its volumes
     Ci(Ci),
     /// Print the addresses and ports of the services as NAME=value lines
     Env,

@@ -375,3 +375,16 @@ fn watch_explains_what_it_cannot_do() {
     host.orch(&["up", "-d", "--watch"]).code(2);
     host.leaves_no_trace();
 }
+
+#[test]
+fn ci_tests_the_present_sources_unless_told_not_to_build() {
+    let host = Host::with_busybox();
+    host.stack("services: {app: {build: ./app, init: true, command: sleep infinity}}");
+    host.write("app/Dockerfile", "FROM busybox\nCOPY version /\n");
+    let tested = |version: &str, options: &[&str]| {
+        host.write("app/version", version);
+        let command = ["--", "sh", "-c", "/proc/$PPID/exe exec -T app cat /version"];
+        host.orch(&[&["ci"], options, &command].concat()).ok().text().to_owned()
+    };
+    assert_eq!([tested("1", &[]), tested("2", &[]), tested("3", &["--no-build"])], ["1", "2", "2"]);
+}

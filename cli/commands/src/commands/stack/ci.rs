@@ -59,8 +59,10 @@ impl Signals {
 }
 
 /// `ci`.
-pub(crate) async fn run(settings: &Settings, args: Ci) -> Result<Exit> {
+pub(crate) async fn run(settings: &Settings, mut args: Ci) -> Result<Exit> {
     let settings = &settings.reporting_to_github();
+    // A runner may still have the images of another commit.
+    args.common.building.build = !args.common.building.no_build;
     let loaded = stack_file::load(settings, &args.services)?;
     let (client, stack) = (connect(settings)?, &loaded.spec.name);
     let request =
