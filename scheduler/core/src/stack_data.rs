@@ -6,6 +6,7 @@
 
 mod binds;
 mod capture;
+mod lineage;
 mod pull;
 mod replica;
 mod restore;

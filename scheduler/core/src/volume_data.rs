@@ -46,7 +46,7 @@ pub(crate) fn new_id(nonce: u64) -> String {
 }
 
 /// The first id of some data, and when a restore or a failover has last replaced that data.
-fn lineage(id: &str) -> (&str, u64) {
+pub(crate) fn lineage(id: &str) -> (&str, u64) {
     id.split_once('-').map_or((id, 0), |(first, time)| (first, time.parse().unwrap_or(0)))
 }
 

@@ -1,6 +1,6 @@
 //! `/snapshot.json` of a backup: all of a snapshot but its files. A stored format: later versions must read it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use orch_api::error::{ErrorCode, ErrorDetail};
@@ -22,6 +22,9 @@ struct Document {
     cause: Cause,
     paused_ms: u64,
     volumes: Vec<SnapshotVolume>,
+    /// The IDs of the volumes' data, by key. Backups of 0.2.0 have none.
+    #[serde(default)]
+    data_ids: BTreeMap<String, String>,
     #[serde(flatten)]
     content: SnapshotContent,
 }
@@ -35,7 +38,9 @@ struct Format {
 pub(super) fn encode(snapshot: &StackSnapshot, cluster: String) -> StoredBackup {
     let StackSnapshot { name, stack, copy, cause, created_at, paused_ms, content, .. } = snapshot.clone();
     let volumes = snapshot_view::snapshot(snapshot).volumes;
-    let document = Document { format: FORMAT, copy, cause, paused_ms, volumes, content: Arc::unwrap_or_clone(content) };
+    let data_ids = snapshot.parts.iter().filter_map(|part| Some((part.key.clone(), part.data.clone()?))).collect();
+    let document =
+        Document { format: FORMAT, copy, cause, paused_ms, volumes, data_ids, content: Arc::unwrap_or_clone(content) };
     let document = serde_json::to_string_pretty(&document).expect("types with text keys and finite numbers serialise");
     StoredBackup {
         id: String::new(),
@@ -61,13 +66,14 @@ pub(super) fn decode(backup: &StoredBackup) -> Result<StackSnapshot, ErrorDetail
     }
     // Its message could show a part of a secret.
     let unreadable = |error: serde_json::Error| wrong(&format!("line {} is not valid", error.line()));
-    let Document { copy, cause, paused_ms, volumes, content, .. } =
+    let Document { copy, cause, paused_ms, volumes, data_ids, content, .. } =
         serde_json::from_slice(backup.document.as_bytes()).map_err(unreadable)?;
     check_name(&backup.name).map_err(|why| wrong(&why))?;
     if volumes.iter().map(|volume| &volume.key).collect::<BTreeSet<_>>().len() != volumes.len() {
         return Err(wrong(&"it names a volume twice"));
     }
     let part = |SnapshotVolume { key, name, node, files, bytes }| SnapshotPart {
+        data: data_ids.get(&key).cloned(),
         key,
         name,
         hostname: node,

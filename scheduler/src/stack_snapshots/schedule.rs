@@ -1,12 +1,18 @@
 //! The schedule of `x-snapshots`: takes a snapshot, sends it to the repository, and removes those that `keep` does not name.
 
+use std::collections::BTreeMap;
+
+use axum::body::to_bytes;
 use orch_api::error::ErrorDetail;
+use orch_api::node::VolumeView;
+use orch_api::routes;
 use orch_api::snapshot::RepositoryAccess;
-use orch_core::{DataCommand, Naming, Stack, StackData, StackSnapshot, State};
+use orch_core::{DataCommand, Naming, SnapshotPart, Stack, StackData, StackSnapshot, State};
 use orch_spec::snapshot::{Cause, Policy, When};
 
-use super::Data;
 use super::job::Job;
+use super::{Data, document};
+use crate::refused::MAX_JSON_BYTES;
 
 /// When the next snapshot of a stack is due, milliseconds since the epoch. One that was missed is made up for, once.
 pub(super) fn next(state: &State, stack: &Stack) -> Option<u64> {
@@ -70,7 +76,14 @@ impl Data {
             let own = state.listed_snapshots(Some(stack)).into_iter();
             own.filter(|it| it.cause == Cause::Schedule && !it.is_imported && it.id != job.id).cloned().collect()
         });
-        let expired = keep.expired(older.iter().chain([&snapshot]).map(|it| it.created_at));
+        let mut created = BTreeMap::new();
+        for part in &snapshot.parts {
+            created.extend(self.creation_time(part).await.map(|at| (part.key.clone(), at)));
+        }
+        // After `down -v` by mistake, snapshots of the empty volumes must not push out those of the lost data.
+        let is_ancestor = |earlier: &StackSnapshot| snapshot.descends_from(earlier, &created);
+        let expired =
+            keep.expired(older.iter().filter(|it| is_ancestor(it)).chain([&snapshot]).map(|it| it.created_at));
         let ids = older.extract_if(.., |it| expired.contains(&it.created_at)).map(|it| it.id).collect();
         self.propose(DataCommand::Remove { ids }).await?;
         let Some(repo) = repo else { return Ok(()) };
@@ -81,10 +94,9 @@ impl Data {
             RepositoryAccess::credentials_in(&secret(credentials)),
         );
         let mut repository = self.repository(job, RepositoryAccess { repo, passphrase, credentials });
-        let name = snapshot.name.clone();
-        repository.push(snapshot, false, false).await?;
+        repository.push(snapshot.clone(), false, false).await?;
         known.clone_from(&repository.id);
-        let mut backups = repository.backups(Some(stack), None, false, false).await?;
+        let mut backups = repository.backups(Some(stack), None, true, false).await?;
         // A snapshot leaves the host early only once the repository has it.
         for snapshot in older {
             let (ids, is_there) =
@@ -96,8 +108,16 @@ impl Data {
         // A laptop or a new host with the same stack file must not push out the backups of the real data.
         let cluster = self.read(|state| state.cluster.clone());
         backups.retain(|backup| backup.cause == Cause::Schedule.as_str() && backup.cluster == cluster);
+        backups.retain(|backup| document::decode(backup).is_ok_and(|it| it.name == snapshot.name || is_ancestor(&it)));
         let expired = keep.expired(backups.iter().map(|backup| backup.time));
-        backups.retain(|backup| expired.contains(&backup.time) && backup.name != name);
+        backups.retain(|backup| expired.contains(&backup.time) && backup.name != snapshot.name);
         if backups.is_empty() { Ok(()) } else { repository.remove_backups(backups).await }
+    }
+
+    /// When the volume of a part was created on its node, milliseconds since the epoch; `None` = the node does not tell.
+    async fn creation_time(&self, part: &SnapshotPart) -> Option<u64> {
+        let body = self.ask(&part.node, routes::NODE_VOLUME.with([&part.name], &()).into_raw(), None).await.ok()?;
+        let volume: VolumeView = serde_json::from_slice(&to_bytes(body, MAX_JSON_BYTES).await.ok()?).ok()?;
+        volume.created_at.parse::<jiff::Timestamp>().ok()?.as_millisecond().try_into().ok()
     }
 }

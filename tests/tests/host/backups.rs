@@ -180,3 +180,50 @@ fn restore_takes_an_image_that_was_imported_again_but_no_other() {
     assert_eq!(host.exec("db", "echo $MODE"), "one");
     host.orch(&["down", "-v", "-t", "0"]).ok();
 }
+
+/// The names of the scheduled snapshots on the host, or in a repository.
+fn scheduled(host: &Host, place: &[&str]) -> Vec<String> {
+    let listed = snapshot(host, &[&["ls", "-q"], place].concat()).ok();
+    listed.text().lines().filter(|name| name.starts_with("schedule-")).map(str::to_owned).collect()
+}
+
+/// Waits until `keep: 1` has replaced a snapshot that is not among `spared`, and checks that those still exist.
+#[track_caller]
+fn is_thinned_out_beside(host: &Host, place: &[&str], spared: &[String]) {
+    let others = || Vec::from_iter(scheduled(host, place).into_iter().filter(|name| !spared.contains(name)));
+    let first = eventually(WAIT_TIMEOUT, "a further snapshot", || others().pop().ok_or("none"));
+    until(WAIT_TIMEOUT, "a later one replaces it", || matches!(&others()[..], [only] if *only != first));
+    let all = scheduled(host, place);
+    assert!(spared.iter().all(|name| all.contains(name)), "{all:?} lacks one of {spared:?}");
+}
+
+#[test]
+fn keep_spares_the_backups_of_a_volume_that_was_created_anew() {
+    let (host, place) = (Host::with_busybox(), ["--repo", "repo"]);
+    host.write("password", "correct");
+    host.stack(&format!("x-snapshots: {{schedule: 5s, keep: 1, repo: repo, passphrase: password}}{SHOP}"));
+    host.up();
+    until(WAIT_TIMEOUT, "the repository exists", || snapshot(&host, &["ls", "--repo", "repo"]).code == 0);
+    is_thinned_out_beside(&host, &place, &[]);
+    host.down();
+    let last = Vec::from_iter(scheduled(&host, &[]).pop());
+    host.orch(&["volume", "rm", "shop_data"]).ok();
+    let spared = [scheduled(&host, &place), last].concat();
+    host.up();
+    is_thinned_out_beside(&host, &place, &spared);
+    host.orch(&["down", "-v", "-t", "0"]).ok();
+}
+
+#[test]
+fn keep_spares_the_snapshots_of_an_anonymous_volume_that_was_created_anew() {
+    let host = Host::with_busybox();
+    host.write("password", "");
+    host.stack(&format!("x-snapshots: {{schedule: 5s, keep: 1}}{}", SHOP.replace("'data:/data', ", "")));
+    host.up();
+    is_thinned_out_beside(&host, &[], &[]);
+    host.orch(&["down", "-v", "-t", "0"]).ok();
+    let spared = scheduled(&host, &[]);
+    host.up();
+    is_thinned_out_beside(&host, &[], &spared);
+    host.orch(&["down", "-v", "-t", "0"]).ok();
+}

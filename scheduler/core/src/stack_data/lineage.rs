@@ -1,0 +1,80 @@
+//! Tells whether a stack's data descends from that of an earlier snapshot. `keep` removes no other snapshot.
+
+use std::collections::BTreeMap;
+
+use crate::state::{SnapshotPart, StackSnapshot};
+use crate::volume_data::lineage;
+
+impl StackSnapshot {
+    /// Whether this snapshot shares a volume with an earlier one, and none of that one's volumes was created anew in between. A volume
+    /// that was added to the stack or has left it does not count.
+    ///
+    /// Anonymous volumes, those of global services, and backups of 0.2.0 have no data IDs. For them `created` decides: by key, when the
+    /// volumes of this snapshot were created on their nodes, in milliseconds since the epoch.
+    pub fn descends_from(&self, earlier: &Self, created: &BTreeMap<String, u64>) -> bool {
+        let continues = |former: &SnapshotPart| {
+            let by_name = self.parts.iter().find(|it| it.name == former.name && !it.key.contains('@'));
+            let Some(part) = by_name.or_else(|| self.parts.iter().find(|it| it.key == former.key)) else {
+                return self.misses(former).then_some(false);
+            };
+            Some(match (&former.data, &part.data) {
+                (Some(former), present) => present.as_ref().is_some_and(|id| lineage(id).0 == lineage(former).0),
+                (None, _) => created.get(&part.key).is_some_and(|at| *at <= earlier.created_at),
+            })
+        };
+        let verdicts: Vec<bool> = earlier.parts.iter().filter_map(continues).collect();
+        earlier.parts.is_empty() || !verdicts.is_empty() && !verdicts.contains(&false)
+    }
+
+    /// Whether the stack still has a volume that this snapshot lacks: it has no files yet, or its node is down.
+    fn misses(&self, part: &SnapshotPart) -> bool {
+        let content = &self.content;
+        match part.anonymous() {
+            Some((service, slot, _)) => content.replicas.get(service).is_some_and(|count| slot <= *count),
+            None => content.spec.volumes.values().any(|it| it.name == part.name && !it.is_excluded()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::state::SnapshotContent;
+
+    /// A snapshot at time 10, of a stack with one replica of `db`. A volume is `KEY` or `KEY=DATA`.
+    fn snapshot(volumes: &str) -> StackSnapshot {
+        let part = |text: &str| {
+            let (key, data) = text.split_once('=').map_or((text, None), |(key, data)| (key, Some(data.to_owned())));
+            SnapshotPart { key: key.to_owned(), name: key.to_owned(), data, ..SnapshotPart::default() }
+        };
+        let content = Arc::new(SnapshotContent { replicas: [("db".to_owned(), 1)].into(), ..Default::default() });
+        let parts = volumes.split_whitespace().map(part).collect();
+        StackSnapshot { created_at: 10, parts, content, ..StackSnapshot::default() }
+    }
+
+    #[test]
+    fn data_descends_from_a_snapshot_until_a_volume_is_created_anew() {
+        let created = [("old", 9), ("new", 11), ("db.1:/old", 9), ("db.1:/new", 11)];
+        let created = created.map(|(key, at)| (key.to_owned(), at)).into();
+        for (case, earlier, present, descends) in [
+            ("unchanged", "a=x b=y", "a=x b=y", true),
+            ("restored or failed over", "a=x-5", "a=x-7", true),
+            ("volume added", "a=x", "a=x b=y", true),
+            ("volume dropped", "a=x b=y", "a=x", true),
+            ("scaled down", "a=x db.2:/old", "a=x", true),
+            ("no volumes", "", "a=x", true),
+            ("no ID, older volume", "old db.1:/old", "old=x db.1:/old", true),
+            ("one of two created anew", "a=x b=y", "a=x b=z", false),
+            ("nothing in common", "a=x", "b=y", false),
+            ("not confirmed yet", "old=x", "old", false),
+            ("no ID, newer volume", "new", "new=x", false),
+            ("no ID, unknown age", "a", "a=x", false),
+            ("anonymous volume created anew", "a=x db.1:/new", "a=x db.1:/new", false),
+            ("anonymous volume not there yet", "a=x db.1:/old", "a=x", false),
+        ] {
+            assert_eq!(snapshot(present).descends_from(&snapshot(earlier), &created), descends, "{case}");
+        }
+    }
+}
