@@ -103,6 +103,7 @@ impl State {
             backups,
             snapshots,
             restores,
+            paused_schedules,
             ingress,
             trust,
             requests,
@@ -126,6 +127,7 @@ impl State {
         sum.add_items(volumes);
         sum.add_items(snapshots);
         sum.add_items(restores);
+        sum.add_items(paused_schedules);
         sum.add_items(secrets);
         sum.add_items(configs);
         sum.add_items(nodes);

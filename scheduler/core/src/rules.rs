@@ -100,8 +100,11 @@ pub(crate) const IMPLICIT_START: u32 = 26;
 /// An exit has one `die` event, also if two reports show it.
 pub(crate) const ONE_DIE_EVENT: u32 = 26;
 
+/// The schedule of `x-snapshots` keeps its clock through `down` and `up`.
+pub(crate) const SCHEDULE_CLOCKS: u32 = 27;
+
 /// The newest rule of this version. The first release has none.
-pub const NEWEST: u32 = VOLUME_STAMPS;
+pub const NEWEST: u32 = SCHEDULE_CLOCKS;
 
 impl State {
     /// Whether a rule is in force.

@@ -576,6 +576,7 @@ impl<'s> Settling<'s> {
         self.state.release_vips(name, &service_keys);
         let Some(stack) = self.state.stacks.get_mut(name) else { return };
         if stack.tasks.is_empty() {
+            self.state.pause_schedule(name);
             self.state.stacks.remove(name);
             self.state.event(self.moment, "stack", "remove", name, name, name, &[]);
         } else {

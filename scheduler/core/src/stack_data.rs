@@ -27,7 +27,7 @@ use crate::operation::{Answer, Changes, Moment};
 use crate::plan::{self, Planned};
 use crate::rights::Bound;
 use crate::rules;
-use crate::state::{CopiedFiles, NodeState, RestoreKind, SnapshotPhase, StackSnapshot, State};
+use crate::state::{CopiedFiles, NodeState, PausedSchedule, RestoreKind, SnapshotPhase, StackSnapshot, State};
 
 /// Snapshots that `up` and restores have taken of one stack: enough to go back over a few attempts.
 const KEPT_FOR_UNDO: usize = 5;
@@ -221,6 +221,7 @@ impl State {
                 if let Some(data) =
                     self.stacks.get_mut(stack).map(|it| &mut it.data).filter(|it| it.scheduled().is_some())
                 {
+                    self.paused_schedules.remove(stack);
                     data.scheduled_until = data.scheduled_until.max(*at);
                     data.repository = data.repository.take().or(repository.clone());
                     data.snapshot_error.clone_from(error);
@@ -245,6 +246,17 @@ impl State {
             DataCommand::Expire { stack, at } => self.expire(moment, stack, *at, changes)?,
         }
         Ok(Answer::default())
+    }
+
+    /// Keeps the clock of a stack that is being removed. Otherwise each `down` and `up` would take a snapshot, and push out an older one.
+    pub(crate) fn pause_schedule(&mut self, stack: &str) {
+        let data = self.stacks.get(stack).map(|it| &it.data).filter(|it| it.scheduled().is_some());
+        if self.follows(rules::SCHEDULE_CLOCKS)
+            && let Some(crate::StackData { policy: Some(policy), scheduled_until, .. }) = data
+        {
+            let paused = PausedSchedule { policy: policy.clone(), until: *scheduled_until };
+            self.paused_schedules.insert(stack.to_owned(), paused);
+        }
     }
 
     fn expire(&mut self, moment: Moment, stack: &str, at: u64, changes: &mut Changes) -> Result<(), Refusal> {

@@ -55,8 +55,8 @@ pub use rollout::{Former, Rollout, RolloutRules, RolloutState, SlotReplacement};
 pub use security::{Security, SecurityCommand, SecurityFault};
 pub use stack::{MeshPort, Removing, Service, Stack};
 pub use stack_data::{
-    Exchange, RestoreKind, Restoring, SkipReason, SnapshotContent, SnapshotPart, SnapshotPhase, StackData,
-    StackSnapshot,
+    Exchange, PausedSchedule, RestoreKind, Restoring, SkipReason, SnapshotContent, SnapshotPart, SnapshotPhase,
+    StackData, StackSnapshot,
 };
 pub use task::{Draining, HandOver, Serving, Task, state_word};
 pub(crate) use task::{holder_of, reservation_holder, vip_holder};
@@ -144,6 +144,9 @@ pub struct State {
     /// The restores in progress, by the id of the snapshot whose folders they use.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub restores: BTreeMap<String, Restoring>,
+    /// The schedules of stacks that were removed, by stack, until they run again.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub paused_schedules: BTreeMap<String, PausedSchedule>,
     /// Settings and certificates of the ingress.
     #[serde(default, skip_serializing_if = "Ingress::is_default")]
     pub ingress: Ingress,

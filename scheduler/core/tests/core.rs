@@ -26,6 +26,8 @@ mod properties;
 mod protection;
 #[path = "core/restart.rs"]
 mod restart;
+#[path = "core/schedules.rs"]
+mod schedules;
 #[path = "core/scripts.rs"]
 mod scripts;
 #[path = "core/stop_order.rs"]

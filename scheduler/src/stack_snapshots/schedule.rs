@@ -21,15 +21,17 @@ pub(super) fn next(state: &State, stack: &Stack) -> Option<u64> {
         let mut tasks = state.stack_tasks(&stack.name).filter(|task| task.is_replica());
         tasks.all(|task| task.is_ready() || task.desired != orch_spec::assignment::DesiredTask::Running)
     };
-    match stack
-        .data
-        .scheduled()
-        .filter(|_| stack.removing.is_none() && state.check_not_restoring(&stack.name).is_ok())?
-        .schedule?
-    {
-        When::Every(_) if until == 0 => is_ready().then_some(0),
-        When::Every(interval) => Some(until.saturating_add(interval)),
-        When::At(schedule) => schedule.next(until),
+    let is_at_rest = stack.removing.is_none() && state.check_not_restoring(&stack.name).is_ok();
+    let when = stack.data.scheduled().filter(|_| is_at_rest)?.schedule?;
+    let after = |time: u64| match &when {
+        When::Every(interval) => Some(time.saturating_add(*interval)),
+        When::At(schedule) => schedule.next(time),
+    };
+    match after(until)? {
+        _ if until == 0 => is_ready().then_some(0),
+        // This time passed while the stack was down. Its volumes are complete only once it is ready.
+        missed if missed < stack.created_at && !is_ready() => after(stack.created_at),
+        at => Some(at),
     }
 }
 

@@ -148,7 +148,10 @@ fn record_policy(draft: &mut Draft<'_>, spec: &StackSpec, exists: bool) -> Resul
     let former = data.policy.as_ref().map(Policy::new).unwrap_or_default();
     if former.schedule != policy.schedule {
         // An interval begins with a snapshot. Times of a cron expression before the change are not made up for.
-        data.scheduled_until = if matches!(policy.schedule, Some(When::At(_))) { draft.moment.now_ms } else { 0 };
+        let start = if matches!(policy.schedule, Some(When::At(_))) { draft.moment.now_ms } else { 0 };
+        let paused = draft.state.paused_schedules.get(&spec.name);
+        let paused = paused.filter(|it| Policy::new(&it.policy).schedule == policy.schedule);
+        data.scheduled_until = paused.map_or(start, |it| it.until);
     }
     if former.repo != policy.repo || policy.schedule.is_none() {
         (data.repository, data.snapshot_error) = (None, None);

@@ -43,6 +43,15 @@ impl StackData {
     }
 }
 
+/// Where the schedule of a stack stood at its `down`.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct PausedSchedule {
+    /// [`StackData::policy`].
+    pub policy: Data,
+    /// [`StackData::scheduled_until`].
+    pub until: u64,
+}
+
 /// A folder on some nodes with the files of volumes. It is recorded before it is made, and until it is gone.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
