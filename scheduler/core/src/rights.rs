@@ -250,6 +250,18 @@ impl Bound {
         Err(self.object("network", name.as_str()))
     }
 
+    /// A volume of the client's stacks, or one that the stack mounts already.
+    pub(crate) fn check_volume(&self, state: &State, stack: &str, name: &str) -> Result<(), Forbidden> {
+        // A name without a record may be that of a volume that only a node knows, for example of a standalone container.
+        let is_on_node = || state.nodes.values().flat_map(|node| &node.volumes).any(|own| own.contains_key(name));
+        let is_own = match state.volumes.get(name) {
+            Some(volume) => self.stacks.contains(&volume.stack),
+            None => name.strip_prefix(stack).is_some_and(|rest| rest.starts_with('_')) && !is_on_node(),
+        };
+        let uses = |present: &Revision| present.volumes.values().any(|used| used == name);
+        if is_own || present_revisions(state, stack).any(uses) { Ok(()) } else { Err(self.object("volume", name)) }
+    }
+
     fn check_container_name(&self, state: &State, stack: &str, name: &str) -> Result<(), Forbidden> {
         if may_take(state, stack, name) {
             return Ok(());
@@ -280,19 +292,7 @@ impl Bound {
             {
                 self.check_container_name(state, stack, name)?;
             }
-            for name in revision.volumes.values() {
-                // A name without a record may be that of a volume that only a node knows, for example of a standalone container.
-                let is_on_node =
-                    || state.nodes.values().flat_map(|node| &node.volumes).any(|own| own.contains_key(name));
-                let is_own = match state.volumes.get(name) {
-                    Some(volume) => self.stacks.contains(&volume.stack),
-                    None => name.strip_prefix(stack).is_some_and(|rest| rest.starts_with('_')) && !is_on_node(),
-                };
-                let uses = |present: &Revision| present.volumes.values().any(|used| used == name);
-                if !is_own && !present_revisions(state, stack).any(uses) {
-                    return Err(self.object("volume", name));
-                }
-            }
+            revision.volumes.values().try_for_each(|name| self.check_volume(state, stack, name))?;
             for file in revision.all_files().filter(|file| file.external) {
                 let is_same = |used: &FileAssignment| used.name == file.name && used.secret == file.secret;
                 // A key that others gave to a route does not get into a container.
@@ -305,7 +305,9 @@ impl Bound {
                 }
             }
         }
-        Ok(())
+        // Restores and `--all-resources` also record volumes that no service mounts. The record makes them the stack's.
+        let is_new = |name: &&String| state.follows(rules::OWN_VOLUMES) && !state.volumes.contains_key(*name);
+        records.volumes.keys().filter(is_new).try_for_each(|name| self.check_volume(state, stack, name))
     }
 }
 

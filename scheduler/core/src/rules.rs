@@ -102,6 +102,8 @@ pub(crate) const ONE_DIE_EVENT: u32 = 26;
 
 /// The schedule of `x-snapshots` keeps its clock through `down` and `up`.
 pub(crate) const SCHEDULE_CLOCKS: u32 = 27;
+/// A client that is bound to stacks restores and creates only volumes that it may mount, also if no service mounts them.
+pub(crate) const OWN_VOLUMES: u32 = 27;
 
 /// The newest rule of this version. The first release has none.
 pub const NEWEST: u32 = SCHEDULE_CLOCKS;

@@ -335,6 +335,37 @@ fn bound_client_restores_only_its_own_snapshots_and_settings() {
 }
 
 #[test]
+fn bound_client_replaces_no_volume_of_others_that_its_snapshot_names() {
+    let hosts = cluster();
+    let admin = hosts.host(ADMIN);
+    let with_name = |stack: &str| stack.replace("{data: {}}", "{data: {name: orders}}");
+    for stack in [with_name(&shop(VOLUME)), shop("")] {
+        admin.stack(&stack);
+        admin.up();
+    }
+    admin.orch(&["snapshot", "create", "unmounted"]).ok();
+    admin.orch(&["volume", "rm", "orders"]).ok();
+    let (alice, _) = client(&hosts, "alice", &["--role", "deploy", "--stack", "shop"]);
+    let is_refused = || {
+        let restore = call(&hosts, &alice, &["-p", "shop", "snapshot", "restore", "unmounted"]);
+        restore.fails().says(&["volume orders does not belong to the stacks"]);
+    };
+    eventually(WAIT_TIMEOUT, "the name is free", || {
+        let left = admin.orch(&["volume", "ls", "-q"]).ok().text().to_owned();
+        if left.is_empty() { Ok(()) } else { Err(left) }
+    });
+    is_refused();
+
+    admin.stack(&with_name(BLOG));
+    admin.up();
+    admin.exec("db", "echo posts >/data/file");
+    admin.down();
+    is_refused();
+    admin.up();
+    assert_eq!(admin.exec("db", "cat /data/file"), "posts");
+}
+
+#[test]
 fn bound_client_takes_no_request_from_another_stack() {
     let hosts = cluster();
     let admin = hosts.host(ADMIN);

@@ -13,6 +13,7 @@ use crate::operation::{Answer, Changes, Moment};
 use crate::place::{NodeCheck, Obstacle};
 use crate::plan::{self, Planned, Records, Restored};
 use crate::rights::Bound;
+use crate::rules;
 use crate::settle::Settling;
 use crate::state::{
     Exchange, Initiator, RestoreKind, Restoring, SnapshotPart, SnapshotPhase, StackSnapshot, State, Task, Volume,
@@ -199,6 +200,9 @@ impl State {
                 }
                 continue;
             };
+            if let Some(bound) = bound.filter(|_| self.follows(rules::OWN_VOLUMES) && part.anonymous().is_none()) {
+                bound.check_volume(self, &request.spec.name, &volume)?;
+            }
             self.check_reachable(part)?;
             self.check_users_fit(&records, &volume, part)?;
             if !is_copied {
