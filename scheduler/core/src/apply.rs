@@ -176,8 +176,9 @@ impl State {
                 return Ok(Answer::default());
             }
         };
-        let Planned { answer, records } = planned;
+        let Planned { answer, mut records } = planned;
         bound.iter().try_for_each(|bound| bound.check_planned(self, &records))?;
+        self.record_who_chose_repo(&mut records, bound.is_some());
         if matches!(
             command,
             Command::ApplyStack(_) | Command::RunOneOff(_) | Command::UpdateService(_) | Command::CreateNetwork(_)

@@ -4,6 +4,7 @@
 //! of the API is a way around. Its own settings are limited, and so are those that others have given its stacks: it could otherwise enter a
 //! privileged container, or share its namespaces and mounts.
 
+mod backup;
 mod limits;
 
 use std::collections::{BTreeMap, BTreeSet};

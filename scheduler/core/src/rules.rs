@@ -104,6 +104,8 @@ pub(crate) const ONE_DIE_EVENT: u32 = 26;
 pub(crate) const SCHEDULE_CLOCKS: u32 = 27;
 /// A client that is bound to stacks restores and creates only volumes that it may mount, also if no service mounts them.
 pub(crate) const OWN_VOLUMES: u32 = 27;
+/// Stacks and snapshots record whether a client that is bound to stacks has chosen the repository of their `x-snapshots`.
+pub(crate) const BOUND_REPOSITORIES: u32 = 27;
 
 /// The newest rule of this version. The first release has none.
 pub const NEWEST: u32 = SCHEDULE_CLOCKS;

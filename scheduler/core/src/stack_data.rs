@@ -183,9 +183,16 @@ impl State {
             }
             DataCommand::Import(snapshot) => {
                 let nodes = self.filling(&snapshot.id)?.nodes.clone();
+                let has_bound_repo = bound.is_some() && self.follows(rules::BOUND_REPOSITORIES);
                 self.list_snapshot(
                     moment,
-                    StackSnapshot { nodes, named: self.index, is_imported: true, ..(**snapshot).clone() },
+                    StackSnapshot {
+                        nodes,
+                        named: self.index,
+                        is_imported: true,
+                        has_bound_repo,
+                        ..(**snapshot).clone()
+                    },
                     false,
                 )?;
             }
@@ -317,6 +324,7 @@ impl State {
             cause: cause.unwrap_or_default(),
             created_at: now_ms,
             repository: record.and_then(|record| record.data.repository.clone()),
+            has_bound_repo: record.is_some_and(|record| record.data.has_bound_repo),
             named: self.index,
             content: Arc::new(record.map(|record| self.content_of(record)).unwrap_or_default()),
             ..StackSnapshot::default()

@@ -6,6 +6,8 @@ mod abilities;
 mod authority;
 #[path = "core/availability.rs"]
 mod availability;
+#[path = "core/backup_secrets.rs"]
+mod backup_secrets;
 #[path = "core/balance.rs"]
 mod balance;
 #[path = "core/cluster.rs"]

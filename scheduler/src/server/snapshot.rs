@@ -177,7 +177,10 @@ impl Snapshots {
             }
             SnapshotAction::Push { name, repository, force } => {
                 let snapshot = self.find(&self.resolve(stack, &name, Some(&repository))?)?;
-                data.repository(job, repository).push(snapshot, force, dry_run).await
+                let mut repository = data.repository(job, repository);
+                repository.is_bound =
+                    data.control().read(|state| state.is_bound(request::initiator().as_ref())).map_err(refused)?;
+                repository.push(snapshot, force, dry_run).await
             }
             SnapshotAction::Pull { name, repository } => {
                 let (stack, name) = self.resolve(stack, &name, Some(&repository))?;

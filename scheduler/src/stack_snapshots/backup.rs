@@ -21,6 +21,8 @@ pub(crate) struct Repository<'r> {
     access: RepositoryAccess,
     /// Its id, once known: all nodes must reach the same one.
     pub(super) id: Option<String>,
+    /// A client that is bound to stacks can read it.
+    pub(crate) is_bound: bool,
     /// Why the last listing lacks backups.
     damage: Vec<String>,
 }
@@ -31,7 +33,7 @@ fn result(snapshot: &StackSnapshot, is_unchanged: bool) -> WorkResult {
 
 impl Data {
     pub(crate) fn repository<'r>(&'r self, job: &'r Job, access: RepositoryAccess) -> Repository<'r> {
-        Repository { data: self, job, access, id: None, damage: Vec::new() }
+        Repository { data: self, job, access, id: None, is_bound: false, damage: Vec::new() }
     }
 }
 
@@ -151,7 +153,11 @@ impl Repository<'_> {
         if dry_run {
             return Ok(result(&snapshot, false));
         }
-        let warnings = self.damage.clone();
+        let mut warnings = self.damage.clone();
+        if self.is_bound {
+            let withheld = self.data.read(|state| state.withhold_secrets(&mut snapshot));
+            warnings.extend(withheld.iter().map(|it| format!("the backup lacks {it}, which this client may not read")));
+        }
         self.job.begin("sending volumes");
         let stored = self.on_nodes(&snapshot, RepositoryAction::Store { stack }).await?;
         self.data.describe_images(Arc::make_mut(&mut snapshot.content)).await?;

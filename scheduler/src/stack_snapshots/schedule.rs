@@ -96,6 +96,7 @@ impl Data {
             RepositoryAccess::credentials_in(&secret(credentials)),
         );
         let mut repository = self.repository(job, RepositoryAccess { repo, passphrase, credentials });
+        repository.is_bound = settings.has_bound_repo;
         repository.push(snapshot.clone(), false, false).await?;
         known.clone_from(&repository.id);
         let mut backups = repository.backups(Some(stack), None, true, false).await?;

@@ -139,12 +139,12 @@ impl State {
     ) -> Result<Prepared, Refusal> {
         let is_whole = target.takes_specification(source);
         let (request, images) = self.restore_request(source, target)?;
+        // A stack that is down gets the `x-snapshots` of its newest snapshot.
+        let is_revived = images.is_some() && !self.stacks.contains_key(&request.spec.name);
+        let newest = self.newest_snapshot(&request.spec.name).filter(|_| is_revived);
         if let Some(bound) = bound {
             bound.require_stack(&source.stack)?;
             bound.check_apply(self, &request)?;
-            // A stack that is down gets the `x-snapshots` of its newest snapshot.
-            let is_revived = images.is_some() && !self.stacks.contains_key(&request.spec.name);
-            let newest = self.newest_snapshot(&request.spec.name).filter(|_| is_revived);
             newest.into_iter().try_for_each(|it| bound.check_policy(self, &it.content.spec))?;
         }
         let keys = source.parts.iter().map(|part| part.key.as_str()).collect();
@@ -152,6 +152,8 @@ impl State {
         let Planned { mut answer, mut records } = plan::plan_up_or_restore(self, &request, restored.as_ref(), moment)?;
         bound.iter().try_for_each(|bound| bound.check_planned(self, &records))?;
         crate::plan::check_protection(self, &records)?;
+        let is_bound = if is_revived { newest.unwrap_or(source).has_bound_repo } else { bound.is_some() };
+        self.record_who_chose_repo(&mut records, is_bound);
         if source.content.spec.services.is_empty() && matches!(target, RestoreTarget::Stack { data_only: false, .. }) {
             answer.warnings.push("only the data is restored: the snapshot has no specification".to_owned());
         }
@@ -369,6 +371,7 @@ impl State {
                 stack: source.stack.clone(),
                 copy: source.copy.clone(),
                 content: source.content.clone(),
+                has_bound_repo: source.has_bound_repo,
                 named: 0,
                 ..kept
             };

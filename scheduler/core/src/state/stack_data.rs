@@ -33,6 +33,9 @@ pub struct StackData {
     pub scheduled_until: u64,
     /// The id of the repository that the schedule has used. It begins no other one.
     pub repository: Option<String>,
+    /// A client that is bound to stacks has chosen the `repo` of `policy`, and so can read the scheduled backups.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_bound_repo: bool,
     /// Why the last run of the schedule has failed.
     pub snapshot_error: Option<String>,
 }
@@ -86,6 +89,9 @@ pub struct StackSnapshot {
     pub may_be_gone: bool,
     /// [`StackData::repository`], for the next `up` after a `down`.
     pub repository: Option<String>,
+    /// [`StackData::has_bound_repo`], for the `x-snapshots` in `content`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_bound_repo: bool,
 }
 
 /// The phase of a [`StackSnapshot`].

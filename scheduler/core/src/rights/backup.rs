@@ -1,0 +1,62 @@
+//! Keeps the secrets of others out of the backups that a bound client can read: those of its pushes, and of a schedule with its repository.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use orch_spec::model::ServiceSpec;
+use orch_spec::snapshot::{self, Policy};
+
+use super::present_revisions;
+use crate::error::Refusal;
+use crate::plan::Records;
+use crate::rules;
+use crate::state::{Initiator, StackData, StackSnapshot, State};
+
+impl State {
+    /// Records whether a bound client has chosen the repository, if a plan changes that of its stack.
+    pub(crate) fn record_who_chose_repo(&self, records: &mut Records, is_bound: bool) {
+        let repo = |data: &StackData| Policy::new(data.policy.as_ref()?).repo;
+        if let Some(stack) = records.stack.as_mut().filter(|_| self.follows(rules::BOUND_REPOSITORIES))
+            && repo(&stack.data) != self.stacks.get(&stack.name).and_then(|present| repo(&present.data))
+        {
+            stack.data.has_bound_repo = is_bound;
+        }
+    }
+
+    /// Whether the one who asks is bound to stacks.
+    ///
+    /// # Errors
+    /// When the client was revoked.
+    pub fn is_bound(&self, initiator: Option<&Initiator>) -> Result<bool, Refusal> {
+        Ok(self.bound(initiator)?.is_some())
+    }
+
+    /// Takes from a snapshot what a bound client may not read: the contents of the external secrets and configs that its stack does not
+    /// mount, and an `x-snapshots` with the keys to a repository of others. Returns their names.
+    pub fn withhold_secrets(&self, snapshot: &mut StackSnapshot) -> BTreeSet<String> {
+        let spec = Arc::make_mut(&mut Arc::make_mut(&mut snapshot.content).spec);
+        let (mut withheld, policy) = (BTreeSet::new(), spec.snapshot_policy());
+        for key in policy.secrets().filter(|_| !snapshot.has_bound_repo) {
+            spec.extensions.remove(snapshot::KEY);
+            withheld.insert(snapshot::KEY.to_owned());
+            let uses = |service: &ServiceSpec| {
+                service.secrets.iter().any(|it| it.source == key)
+                    || service.unmounted_secrets().iter().any(|it| it == key)
+            };
+            if !spec.services.values().any(uses) {
+                spec.secrets.remove(key);
+            }
+        }
+        let mounted: Vec<_> = present_revisions(self, &snapshot.stack).flat_map(|revision| &revision.files).collect();
+        for (kind, objects) in [("secret", &mut spec.secrets), ("config", &mut spec.configs)] {
+            for object in objects.values_mut().filter(|object| object.external) {
+                if !mounted.iter().any(|it| it.external && it.name == object.name && it.secret == (kind == "secret")) {
+                    // A restore takes the content from the cluster.
+                    object.content = None;
+                    withheld.insert(format!("{kind} {}", object.name));
+                }
+            }
+        }
+        withheld
+    }
+}
