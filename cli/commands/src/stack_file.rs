@@ -11,7 +11,9 @@ use std::sync::{Arc, OnceLock};
 use anyhow::Result;
 use orch_spec::copy::CopyOf;
 use orch_spec::load::{LoadRequest, ReadError, Skip, Source, is_true, load as load_spec};
-use orch_spec::model::{DevicePlace, MountSource, MountSpec, NoDevice, PortSpec, ServiceSpec, StackSpec};
+use orch_spec::model::{
+    DevicePlace, MountSource, MountSpec, NoDevice, PortSpec, ServiceSpec, StackSpec, UnknownRuntime,
+};
 use orch_spec::node::{Node, Value};
 use orch_spec::problem::Problem;
 use orch_spec::{Variable, code};
@@ -76,6 +78,13 @@ impl Loaded {
         span.into_iter().fold(problem, |problem, span| problem.at(span, "")).hint(&device.hint)
     }
 
+    /// Problem: orch does not provide the runtime of a service.
+    pub(crate) fn unknown_runtime(&self, service: &str, runtime: &UnknownRuntime) -> Problem {
+        let problem = Problem::error(code::NOT_A_CHOICE, format!("service `{service}`: {runtime}"));
+        let node = self.inner.tree.as_ref().and_then(|tree| tree.get("services")?.get(service)?.get("runtime"));
+        node.into_iter().fold(problem, |problem, node| problem.at(node.span, "")).hint(UnknownRuntime::HINT)
+    }
+
     /// Problem: the host does not have the parent interface of a network.
     pub(crate) fn missing_parent(&self, network: &str, parent: &str, interfaces: &[String]) -> Problem {
         let text = format!("network `{network}`: this host has no interface `{parent}`");
@@ -96,7 +105,9 @@ impl Loaded {
         let service = self.inner.tree.as_ref()?.get("services")?.get(service)?;
         match place {
             DevicePlace::Devices(index) => service.get("devices")?.as_list()?.get(index),
-            DevicePlace::Gpus(index) => service.get("gpus")?.as_list()?.get(index),
+            DevicePlace::Gpus(index) => {
+                service.get("gpus").and_then(|it| it.as_list()?.get(index)).or(service.get("runtime"))
+            }
             DevicePlace::Reservations(index) => {
                 service.get("deploy")?.get("resources")?.get("reservations")?.get("devices")?.as_list()?.get(index)
             }

@@ -32,7 +32,9 @@ pub(crate) async fn create(
 ) -> Result<Created, ErrorDetail> {
     let id = random_id().map_err(|e| failed(&e))?;
     request.spec.take_egress_label();
-    request.spec.egress().map_err(|why| ErrorDetail::new(ErrorCode::Invalid, why).with_exit_code(125))?;
+    let invalid = |why: String| ErrorDetail::new(ErrorCode::Invalid, why).with_exit_code(125);
+    request.spec.egress().map_err(invalid)?;
+    request.spec.check_runtime().map_err(|runtime| invalid(runtime.to_string()))?;
     let image = image(shared, &request.spec.image).await?;
     if request.publish_all {
         publish_all(&mut request.spec, image.config.exposed_ports.keys());

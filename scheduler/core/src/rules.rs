@@ -106,6 +106,8 @@ pub(crate) const SCHEDULE_CLOCKS: u32 = 27;
 pub(crate) const OWN_VOLUMES: u32 = 27;
 /// Stacks and snapshots record whether a client that is bound to stacks has chosen the repository of their `x-snapshots`.
 pub(crate) const BOUND_REPOSITORIES: u32 = 27;
+/// Plans refuse a `runtime` that orch does not provide. Without this rule the key has no effect.
+pub(crate) const RUNTIMES: u32 = 27;
 
 /// The newest rule of this version. The first release has none.
 pub const NEWEST: u32 = SCHEDULE_CLOCKS;

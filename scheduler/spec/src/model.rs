@@ -13,6 +13,7 @@ mod device_choice;
 mod digest;
 mod mount;
 mod network;
+mod runtime;
 mod service;
 pub mod sparse;
 mod value;
@@ -33,6 +34,7 @@ pub use mount::{FileObjectOrigin, FileObjectSpec, MountSource, MountSpec, TmpfsS
 pub use network::{
     IpamPool, IpamSpec, NetworkAttachment, NetworkMode, NetworkSpec, PortRange, PortSpec, Protocol, PublishMode,
 };
+pub use runtime::UnknownRuntime;
 pub use service::{
     Dependency, DependencyCondition, DeviceSpec, ExposeSpec, GrantSpec, HealthTest, Healthcheck, HookSpec, LinkSpec,
     LoggingSpec, NamespaceMode, PullPolicy, SeccompProfile, SecurityOptions, ServiceSpec, Ulimit,

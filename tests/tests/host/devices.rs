@@ -3,6 +3,8 @@
 use std::os::unix::fs::PermissionsExt;
 
 use orch_tests::host::Host;
+use orch_tests::machine::Place;
+use orch_tests::released;
 
 /// Two devices with real nodes (`null` and `fuse`), and a hook that writes its arguments into the container's root file system.
 const FILE: &str = r#"
@@ -104,5 +106,62 @@ fn missing_gpu_is_reported_at_its_line_of_the_file() {
         .code(125)
         .says(&["could not select device driver"]);
     host.orch(&["container", "ls", "-a", "-q"]).ok();
+    host.leaves_no_trace();
+}
+
+#[test]
+fn nvidia_runtime_gives_the_visible_gpus_and_runc_gives_none() {
+    let host = host_with_gpus();
+    host.write("gpu.env", "NVIDIA_VISIBLE_DEVICES=1");
+    host.stack(
+        "x-a: &a {image: busybox, command: sleep infinity, init: true}
+services:
+  all: {<<: *a, runtime: nvidia}
+  one: {<<: *a, runtime: nvidia, env_file: gpu.env}
+  void: {<<: *a, runtime: nvidia, environment: [NVIDIA_VISIBLE_DEVICES=void]}
+  plain: {<<: *a, runtime: runc, env_file: gpu.env}",
+    );
+    assert_eq!(host.orch(&["config", "-q"]).ok().stderr, "");
+    host.up();
+    let list = "ls /dev | grep nvidia | tr '\\n' ' '";
+    let nodes = ["all", "one", "void", "plain"].map(|service| host.exec(service, list));
+    assert_eq!(nodes, ["nvidia0 nvidia1", "nvidia1", "", ""]);
+    let run = ["container", "run", "--rm", "--runtime", "nvidia", "-e", "NVIDIA_VISIBLE_DEVICES=0", "busybox"];
+    assert_eq!(host.orch(&[&run[..], &["sh", "-c", list]].concat()).ok().text(), "nvidia0");
+    host.down();
+}
+
+const SANDBOXED: &str = "services: {app: {image: busybox, command: sleep infinity, init: true, runtime: runsc}}";
+
+#[test]
+fn runtime_that_orch_does_not_provide_is_refused() {
+    let host = Host::with_busybox();
+    host.stack(SANDBOXED);
+    let refusal = "invalid runtime name: runsc";
+    host.orch(&["up", "-d"]).code(1).says(&[refusal, "stack.yaml:1"]);
+    host.orch(&["run", "--rm", "-T", "app", "true"]).fails().says(&[refusal]);
+    host.orch(&["container", "run", "--runtime", "runsc", "busybox", "true"]).code(125).says(&[refusal]);
+    host.leaves_no_trace();
+}
+
+#[test]
+fn stack_that_a_release_ran_without_its_runtime_can_be_removed() {
+    let Some(former) = released::binary(released::LATEST) else { return };
+    let host = Host::new();
+    host.set_program(Some(&former));
+    host.start_agent_with(&[]);
+    host.load("busybox");
+    host.stack(SANDBOXED);
+    let mut old_up = std::process::Command::new(&former);
+    host.prepare(old_up.args(["up", "-d", "--wait"]));
+    assert!(host.inside(Place::Host, || old_up.current_dir(host.folder()).output().unwrap()).status.success());
+    host.stop_agent();
+    host.set_program(None);
+    host.start_agent_with(&[]);
+    assert_eq!(host.running().len(), 1);
+    host.orch(&["up", "-d"]).code(1).says(&["runsc"]);
+    for command in ["logs", "stop", "down"] {
+        host.orch(&[command]).ok();
+    }
     host.leaves_no_trace();
 }

@@ -180,6 +180,9 @@ pub(crate) struct ContainerRun {
     /// GPUs: `all`, a number, or device=0
     #[arg(long, value_name = "GPUS")]
     pub gpus: Option<String>,
+    /// `runc` or `crun`, which mean orch's own runtime; `nvidia` adds the GPUs of `NVIDIA_VISIBLE_DEVICES`
+    #[arg(long, value_name = "NAME")]
+    pub runtime: Option<String>,
     /// Device cgroup rule, such as `c 1:3 mr`; repeatable
     #[arg(long, value_name = "RULE")]
     pub device_cgroup_rule: Vec<String>,

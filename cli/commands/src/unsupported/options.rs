@@ -44,7 +44,6 @@ const OPTIONS: &[(&str, &str, Verdict)] = &[
         "--cpu-count= --cpu-percent= --io-maxbandwidth= --io-maxiops= --isolation=",
         Refused("this option is for Windows", OMIT),
     ),
-    ("", "--runtime=", Refused("orch has its own runtime and supports no other", OMIT)),
     ("", "--volume-driver=", Refused("only the volume driver `local` is supported", OMIT)),
     (
         "",

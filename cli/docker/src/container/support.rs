@@ -170,6 +170,7 @@ fn of_host(host: &HostConfig) -> Answer<Vec<Warning>> {
         volume_driver: _,
         volumes_from: _,
     } = host;
+    orch_spec::model::UnknownRuntime::check(runtime).map_err(|unknown| Refusal::invalid(unknown.to_string()))?;
     let refused = [
         (
             annotations.contains_key(""),
@@ -177,10 +178,6 @@ fn of_host(host: &HostConfig) -> Answer<Vec<Warning>> {
         ),
         (*memory != 0 && *memory < MIN_MEMORY_BYTES, "Minimum memory limit allowed is 6MB".to_owned()),
         (*cpu_shares < 0, format!("invalid CPU shares ({cpu_shares}): value must be a positive integer")),
-        (
-            !matches!(runtime.as_str(), "" | "runc" | "io.containerd.runc.v2"),
-            format!("unknown or invalid runtime name: {runtime}; orch has its own runtime and supports no other"),
-        ),
         (!storage_opt.is_empty(), "--storage-opt is not supported: orch does not limit a container's layer".to_owned()),
         (
             !matches!(isolation.as_str(), "" | "default"),

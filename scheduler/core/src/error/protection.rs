@@ -1,6 +1,7 @@
 //! Why a command is refused that concerns encryption or `x-egress`.
 
 use orch_spec::assignment::NetworkName;
+use orch_spec::model::UnknownRuntime;
 
 use super::Hint;
 
@@ -24,11 +25,13 @@ pub enum ProtectionFault {
     InnerRange { network: NetworkName, range: ipnet::IpNet },
     #[error("service {service}: {why}")]
     Egress { service: String, why: String },
+    #[error("service {service}: {runtime}")]
+    Runtime { service: String, runtime: UnknownRuntime },
 }
 
 impl Hint for ProtectionFault {
     fn code(&self) -> &'static str {
-        if matches!(self, Self::Egress { .. }) { "invalid" } else { "conflict" }
+        if matches!(self, Self::Egress { .. } | Self::Runtime { .. }) { "invalid" } else { "conflict" }
     }
 
     fn hint(&self) -> Option<String> {
@@ -38,6 +41,7 @@ impl Hint for ProtectionFault {
             Self::NoKeys | Self::Unencrypted { .. } => "run `orch cluster encryption on` first",
             Self::Needed { .. } => "remove the option or the network first",
             Self::InnerRange { .. } => "give the network another subnet",
+            Self::Runtime { .. } => UnknownRuntime::HINT,
             Self::Egress { .. } => return None,
         };
         Some(hint.to_owned())

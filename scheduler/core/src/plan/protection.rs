@@ -1,4 +1,4 @@
-//! Refuses plans whose containers would lack a protection that their file asks for: `encrypted` networks and `x-egress`.
+//! Refuses plans whose containers would lack a protection that their file asks for: `encrypted` networks, `x-egress` and a `runtime`.
 
 use ipnet::IpNet;
 use orch_spec::assignment::{EncryptionStep, NetworkName};
@@ -35,7 +35,21 @@ pub(crate) fn check_protection(state: &State, records: &Records) -> Result<(), P
     if state.encryption.is_wanted || state.encryption.step != EncryptionStep::Off {
         records.networks.values().try_for_each(check_inner_ranges)?;
     }
+    if state.follows(rules::RUNTIMES) {
+        check_runtimes(state, records)?;
+    }
     check_egress(state, records)
+}
+
+/// Checks the changed services and the new tasks of a plan. What an older version has deployed does not block other services.
+fn check_runtimes(state: &State, records: &Records) -> Result<(), ProtectionFault> {
+    let services = records.stack.iter().flat_map(|stack| &stack.services).map(|(name, it)| (name, it.revision));
+    let changed = services.filter(|(_, id)| records.revisions.contains_key(id));
+    let new = records.tasks.values().filter(|task| !state.tasks.contains_key(&task.id));
+    changed.chain(new.map(|task| (&task.service, task.revision))).try_for_each(|(service, id)| {
+        let checked = revision(state, records, id).spec.check_runtime();
+        checked.map_err(|runtime| ProtectionFault::Runtime { service: service.clone(), runtime })
+    })
 }
 
 /// Refuses a network whose route would take the traffic of all tunnels.

@@ -23,6 +23,7 @@ impl Binder<'_> {
         resources(&mut spec, node);
         isolation(&mut spec, node);
         spec.security_opt = self.security(node);
+        spec.request_runtime_gpus();
         spec
     }
 

@@ -190,7 +190,7 @@ pub struct ServiceSpec {
 
     /// Where output goes.
     pub logging: Option<LoggingSpec>,
-    /// OCI runtime by name (kept, not used).
+    /// OCI runtime by name; see [`ServiceSpec::check_runtime`].
     pub runtime: Option<String>,
     /// Windows isolation (kept, not used).
     pub isolation: Option<String>,

@@ -90,7 +90,7 @@ const SERVICE_KEYS: &[Field] = &[
     key("pull_refresh_after", Kind::Text(Some(scalar::duration))),
     key("read_only", Kind::Bool),
     key("restart", Kind::Text(Some(scalar::restart))),
-    key("runtime", TEXT).unsupported("orch is its own runtime"),
+    key("runtime", TEXT),
     key("scale", Kind::Int(0, u32::MAX as i64)),
     key("secrets", Kind::List(&GRANT_KIND, Unique::By(secret_target))),
     key("security_opt", Kind::List(&SECURITY_OPTION, Unique::Whole)),

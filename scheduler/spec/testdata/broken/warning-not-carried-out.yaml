@@ -2,7 +2,7 @@ services:
   web:
     image: nginx
     isolation: hyperv
-    runtime: runsc
+    runtime: runc
     networks:
       front: {driver_opts: {com.docker.network.endpoint.ifname: eth7}}
     volumes:

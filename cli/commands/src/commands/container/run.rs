@@ -233,6 +233,7 @@ fn scalar_options(args: &ContainerRun, keys: &mut serde_json::Map<String, Value>
         ("uts", &args.uts),
         ("cgroup", &args.cgroupns),
         ("userns_mode", &args.userns),
+        ("runtime", &args.runtime),
     ];
     let text = texts.into_iter().filter_map(|(key, text)| Some((key, Value::from(text.clone()?))));
     let numbers = [

@@ -1,5 +1,5 @@
-//! Checks, before any change, that the host has the devices of services and the parent interfaces of networks. Problems are shown at their
-//! position in the stack file.
+//! Checks, before any change, that the host has the runtimes and devices of services and the parent interfaces of networks. Problems are
+//! shown at their position in the stack file.
 
 use std::collections::BTreeSet;
 
@@ -26,6 +26,9 @@ pub(crate) async fn check(
 ) -> Result<()> {
     let services =
         || loaded.spec.services.iter().filter(|(name, _)| chosen.is_none_or(|chosen| chosen.contains(*name)));
+    let unknown =
+        services().filter_map(|(name, spec)| Some(loaded.unknown_runtime(name, &spec.check_runtime().err()?)));
+    refuse(settings, loaded, &unknown.collect::<Vec<_>>())?;
     let parents: Vec<(&str, String)> = loaded
         .spec
         .networks
@@ -63,10 +66,14 @@ pub(crate) async fn check(
         let missing = parents.iter().filter(|(_, parent)| !has_interface(&interfaces, parent));
         problems.extend(missing.map(|(key, parent)| loaded.missing_parent(key, parent, &interfaces)));
     }
+    refuse(settings, loaded, &problems)
+}
+
+fn refuse(settings: &Settings, loaded: &Loaded, problems: &[Problem]) -> Result<()> {
     if problems.is_empty() {
         return Ok(());
     }
-    loaded.print_problems(settings, &problems);
+    loaded.print_problems(settings, problems);
     Err(Failure::reported(Exit::Failed).into())
 }
 

@@ -68,8 +68,10 @@ pub(in crate::container) fn spec(request: &CreateRequest) -> Answer<ServiceSpec>
         cgroup: namespace("cgroup namespace", &host.cgroupns_mode)?,
         userns_mode: namespace("USER", &host.userns_mode)?,
         logging: logging(&host.log_config),
+        runtime: text(&host.runtime),
         ..ServiceSpec::default()
     };
+    spec.request_runtime_gpus();
     limits(&mut spec, host);
     publish(&mut spec, request)?;
     mount(&mut spec, request)?;
@@ -516,10 +518,26 @@ mod tests {
     }
 
     #[test]
+    fn nvidia_runtime_requests_the_visible_gpus() {
+        let gpus = |env: &[&str], requests: serde_json::Value| {
+            let host = json!({ "Runtime": "nvidia", "DeviceRequests": requests });
+            let spec = service(json!({ "Env": env, "HostConfig": host })).unwrap();
+            spec.gpus.iter().map(|request| request.device_ids.join(" ")).collect::<Vec<_>>()
+        };
+        assert_eq!(gpus(&[], json!([])), ["all"]);
+        assert_eq!(gpus(&["NVIDIA_VISIBLE_DEVICES=1,nvidia.com/gpu=GPU-a"], json!([])), ["1 GPU-a"]);
+        assert_eq!(gpus(&["NVIDIA_VISIBLE_DEVICES=all"], json!([{ "DeviceIDs": ["0"] }])), ["0"]);
+        for value in ["", "=", "=void", "=none"] {
+            assert!(gpus(&[&format!("NVIDIA_VISIBLE_DEVICES{value}")], json!([])).is_empty(), "{value}");
+        }
+    }
+
+    #[test]
     fn unknown_runtime_is_refused_and_a_missing_log_driver_is_named() {
         let judged =
             |host| crate::container::support::judge(&serde_json::from_value(json!({ "HostConfig": host })).unwrap());
         assert!(judged(json!({ "Runtime": "kata" })).is_err());
+        assert!(["crun", "nvidia", "io.containerd.runc.v2"].iter().all(|it| judged(json!({ "Runtime": it })).is_ok()));
         let warnings = judged(json!({ "LogConfig": { "Type": "splunk", "Config": { "splunk-url": "a" } } })).unwrap();
         assert!(warnings[0].text.contains("log driver splunk"), "{warnings:?}");
     }
