@@ -88,7 +88,7 @@ pub use state::{
 pub use state::{AutoUpdateCommand, AutoUpdateStep, AutoUpdates, TaggedImage};
 pub use state::{Encryption, EncryptionCommand, KeyStep};
 pub use state::{
-    Exchange, Failover, Replica, RestoreKind, Restoring, SkipReason, SnapshotContent, SnapshotPart, SnapshotPhase,
-    StackData, StackSnapshot,
+    Exchange, Failover, PausedSchedule, Replica, RestoreKind, Restoring, SkipReason, SnapshotContent, SnapshotPart,
+    SnapshotPhase, StackData, StackSnapshot,
 };
 pub use trust::TrustCommand;

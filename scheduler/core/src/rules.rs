@@ -102,6 +102,8 @@ pub(crate) const ONE_DIE_EVENT: u32 = 26;
 
 /// The schedule of `x-snapshots` keeps its clock through `down` and `up`.
 pub(crate) const SCHEDULE_CLOCKS: u32 = 27;
+/// A restore records which data a volume has got, so that `keep` tells it from the data that it has replaced.
+pub(crate) const DATA_ORIGINS: u32 = 27;
 /// A client that is bound to stacks restores and creates only volumes that it may mount, also if no service mounts them.
 pub(crate) const OWN_VOLUMES: u32 = 27;
 /// Stacks and snapshots record whether a client that is bound to stacks has chosen the repository of their `x-snapshots`.

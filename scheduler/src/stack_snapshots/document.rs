@@ -22,7 +22,7 @@ struct Document {
     cause: Cause,
     paused_ms: u64,
     volumes: Vec<SnapshotVolume>,
-    /// The IDs of the volumes' data, by key. Backups of 0.2.0 have none.
+    /// The first IDs of the volumes' data, by key. Backups of 0.2.0 have none.
     #[serde(default)]
     data_ids: BTreeMap<String, String>,
     #[serde(flatten)]
@@ -38,7 +38,8 @@ struct Format {
 pub(super) fn encode(snapshot: &StackSnapshot, cluster: String) -> StoredBackup {
     let StackSnapshot { name, stack, copy, cause, created_at, paused_ms, content, .. } = snapshot.clone();
     let volumes = snapshot_view::snapshot(snapshot).volumes;
-    let data_ids = snapshot.parts.iter().filter_map(|part| Some((part.key.clone(), part.data.clone()?))).collect();
+    let data_ids =
+        snapshot.parts.iter().filter_map(|part| Some((part.key.clone(), part.origin()?.to_owned()))).collect();
     let document =
         Document { format: FORMAT, copy, cause, paused_ms, volumes, data_ids, content: Arc::unwrap_or_clone(content) };
     let document = serde_json::to_string_pretty(&document).expect("types with text keys and finite numbers serialise");

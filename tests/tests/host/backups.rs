@@ -227,3 +227,26 @@ fn keep_spares_the_snapshots_of_an_anonymous_volume_that_was_created_anew() {
     is_thinned_out_beside(&host, &[], &spared);
     host.orch(&["down", "-v", "-t", "0"]).ok();
 }
+
+#[test]
+fn keep_follows_the_data_that_a_restore_brings_back() {
+    let host = Host::with_busybox();
+    host.write("password", "");
+    host.stack(&format!("x-snapshots: {{schedule: 5s, keep: 1}}{}", SHOP.replace(", /var/anonymous", "")));
+    host.up();
+    until(WAIT_TIMEOUT, "the first snapshot", || !scheduled(&host, &[]).is_empty());
+    for step in [&["create", "lost"][..], &["push", "lost", "--repo", "repo"], &["rm", "lost"]] {
+        snapshot(&host, step).ok();
+    }
+    host.orch(&["down", "-v", "-t", "0"]).ok();
+    let lost = scheduled(&host, &[]);
+    host.up();
+    is_thinned_out_beside(&host, &[], &lost);
+    host.down();
+    let replaced = Vec::from_iter(scheduled(&host, &[]).into_iter().filter(|name| !lost.contains(name)));
+    snapshot(&host, &["pull", "lost", "--repo", "repo"]).ok();
+    snapshot(&host, &["restore", "lost"]).ok();
+    until(WAIT_TIMEOUT, "the restored data expires", || !scheduled(&host, &[]).iter().any(|it| lost.contains(it)));
+    is_thinned_out_beside(&host, &[], &replaced);
+    host.orch(&["down", "-v", "-t", "0"]).ok();
+}

@@ -12,6 +12,7 @@ use crate::error::{DataFault, Refusal};
 use crate::state::{
     Network, NodeState, Revision, SkipReason, SnapshotContent, SnapshotPart, Stack, State, Task, Volume,
 };
+use crate::volume_data::lineage;
 
 impl Task {
     /// The name of its anonymous volume at a path.
@@ -181,7 +182,10 @@ impl State {
         let data =
             volume.and_then(|it| it.data.as_ref()).filter(|it| it.claim == Claim::Confirmed).map(|it| it.id.clone());
         let hostname = self.hostname(node).to_owned();
-        SnapshotPart { key, name: name.to_owned(), node: node.clone(), hostname, data, size: None }
+        // Data that was created anew since the restore has another first id.
+        let is_present = |(first, _): &(String, String)| data.as_deref().is_some_and(|id| lineage(id).0 == first);
+        let restored = volume.and_then(|it| it.restored.clone()).filter(is_present).map(|(_, origin)| origin);
+        SnapshotPart { key, name: name.to_owned(), node: node.clone(), hostname, data, restored, size: None }
     }
 
     /// Refuses a snapshot of a stack that has lost the data of a mounted volume.

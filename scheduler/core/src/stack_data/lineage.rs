@@ -5,6 +5,13 @@ use std::collections::BTreeMap;
 use crate::state::{SnapshotPart, StackSnapshot};
 use crate::volume_data::lineage;
 
+impl SnapshotPart {
+    /// The first ID of its data, which moves, failovers and restores pass on.
+    pub fn origin(&self) -> Option<&str> {
+        self.restored.as_deref().or(self.data.as_deref().map(|id| lineage(id).0))
+    }
+}
+
 impl StackSnapshot {
     /// Whether this snapshot shares a volume with an earlier one, and none of that one's volumes was created anew in between. A volume
     /// that was added to the stack or has left it does not count.
@@ -17,9 +24,9 @@ impl StackSnapshot {
             let Some(part) = by_name.or_else(|| self.parts.iter().find(|it| it.key == former.key)) else {
                 return self.misses(former).then_some(false);
             };
-            Some(match (&former.data, &part.data) {
-                (Some(former), present) => present.as_ref().is_some_and(|id| lineage(id).0 == lineage(former).0),
-                (None, _) => created.get(&part.key).is_some_and(|at| *at <= earlier.created_at),
+            Some(match former.origin() {
+                Some(origin) => part.origin() == Some(origin),
+                None => created.get(&part.key).is_some_and(|at| *at <= earlier.created_at),
             })
         };
         let verdicts: Vec<bool> = earlier.parts.iter().filter_map(continues).collect();
@@ -60,7 +67,7 @@ mod tests {
         let created = created.map(|(key, at)| (key.to_owned(), at)).into();
         for (case, earlier, present, descends) in [
             ("unchanged", "a=x b=y", "a=x b=y", true),
-            ("restored or failed over", "a=x-5", "a=x-7", true),
+            ("failed over", "a=x-5", "a=x-7", true),
             ("volume added", "a=x", "a=x b=y", true),
             ("volume dropped", "a=x b=y", "a=x", true),
             ("scaled down", "a=x db.2:/old", "a=x", true),

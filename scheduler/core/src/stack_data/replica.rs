@@ -305,7 +305,8 @@ impl State {
             self.snapshots.insert(id.clone(), former);
             self.list_if_collected(moment, &id);
         }
-        let exchange = |name: &String| Exchange { key: name.clone(), volume: name.clone(), node: to.clone() };
+        let exchange =
+            |name: &String| Exchange { key: name.clone(), volume: name.clone(), node: to.clone(), origin: None };
         let exchanges = names.iter().map(exchange).collect();
         self.restores
             .insert(replica.id.clone(), Restoring { stack: stack.clone(), kind: RestoreKind::Failover, exchanges });

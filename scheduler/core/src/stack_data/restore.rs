@@ -18,7 +18,7 @@ use crate::settle::Settling;
 use crate::state::{
     Exchange, Initiator, RestoreKind, Restoring, SnapshotPart, SnapshotPhase, StackSnapshot, State, Task, Volume,
 };
-use crate::volume_data::successor_id;
+use crate::volume_data::{lineage, successor_id};
 
 /// What a restore would do.
 #[derive(Debug, Clone)]
@@ -211,7 +211,8 @@ impl State {
                 return Err(DataFault::Changed { what: format!("stack {}", request.spec.name) }.into());
             }
             former.extend((!is_fill).then(|| self.part(part.key.clone(), &volume, &present)));
-            exchanges.push(Exchange { key: part.key.clone(), volume, node: part.node.clone() });
+            let origin = part.origin().filter(|_| self.follows(rules::DATA_ORIGINS)).map(str::to_owned);
+            exchanges.push(Exchange { key: part.key.clone(), volume, node: part.node.clone(), origin });
         }
         self.check_together(&records)?;
         let present = self.stacks.get(&request.spec.name).filter(|_| !is_fill).map(|stack| self.parts_of(stack));
@@ -397,7 +398,11 @@ impl State {
                 self.volumes.get_mut(&exchange.volume).filter(|it| it.pinned.as_ref() == Some(&exchange.node))
             {
                 // New data: no former copy may pass for an older state of it.
-                volume.data = Some(Expected::new(successor_id(volume.data.as_ref(), moment), Claim::Chosen));
+                let id = successor_id(volume.data.as_ref(), moment);
+                if let Some(origin) = &exchange.origin {
+                    volume.restored = Some((lineage(&id).0.to_owned(), origin.clone()));
+                }
+                volume.data = Some(Expected::new(id, Claim::Chosen));
                 volume.changed = index;
             }
         }

@@ -228,6 +228,9 @@ pub struct Volume {
     /// The copy on that node; `None` = it has never had data, or its node does not stamp copies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data: Option<Expected>,
+    /// After a restore: the first id of `data`, which a restore keeps, and that of the data in the snapshot.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restored: Option<(String, String)>,
     /// Other nodes whose copy has yet to take this phase.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub retired: BTreeMap<NodeId, Phase>,

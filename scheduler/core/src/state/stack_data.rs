@@ -160,6 +160,9 @@ pub struct SnapshotPart {
     pub hostname: String,
     /// The id of the volume's data; `None` = it is not known to have any.
     pub data: Option<String>,
+    /// The first id of the data that a restore has put into the volume.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restored: Option<String>,
     /// `None` until the files are there.
     pub size: Option<CopiedFiles>,
 }
@@ -196,6 +199,9 @@ pub struct Exchange {
     pub volume: String,
     /// The node with the files.
     pub node: NodeId,
+    /// [`SnapshotPart::origin`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub origin: Option<String>,
 }
 
 impl StackSnapshot {
