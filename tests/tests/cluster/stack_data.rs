@@ -252,3 +252,28 @@ fn restore_of_a_snapshot_from_before_the_replication_keeps_it() {
         ![&before, &Value::Null].contains(&&volume(host, "shop_data")["replica"])
     });
 }
+
+#[test]
+fn keep_removes_snapshots_of_an_anonymous_volume_on_a_worker() {
+    let hosts = Hosts::new(2);
+    hosts.init();
+    hosts.join(2, &hosts.token(&["worker"])).ok();
+    hosts.wait_for_nodes(1);
+    hosts.host(2).load("busybox");
+    let manager = hosts.host(1);
+    manager.stack(
+        "x-snapshots: {schedule: 5s, keep: 1}
+services:
+  db:
+    image: busybox
+    init: true
+    command: [sleep, infinity]
+    volumes: [/anonymous]
+    deploy: {placement: {constraints: [node.hostname == host2]}}",
+    );
+    manager.up();
+    let listed = || manager.orch(&["snapshot", "ls", "--format", "json"]).ok().json_lines();
+    let first = eventually(WAIT_TIMEOUT, "the first snapshot", || listed().pop().ok_or("none"));
+    assert_eq!(first["volumes"][0]["node"], "host2");
+    until(WAIT_TIMEOUT, "a later one replaces it", || !listed().iter().any(|it| it["name"] == first["name"]));
+}

@@ -198,7 +198,7 @@ fn is_thinned_out_beside(host: &Host, place: &[&str], spared: &[String]) {
 }
 
 #[test]
-fn keep_spares_the_backups_of_a_volume_that_was_created_anew() {
+fn keep_spares_the_backups_of_a_volume_that_was_recreated() {
     let (host, place) = (Host::with_busybox(), ["--repo", "repo"]);
     host.write("password", "correct");
     host.stack(&format!("x-snapshots: {{schedule: 5s, keep: 1, repo: repo, passphrase: password}}{SHOP}"));
@@ -215,7 +215,7 @@ fn keep_spares_the_backups_of_a_volume_that_was_created_anew() {
 }
 
 #[test]
-fn keep_spares_the_snapshots_of_an_anonymous_volume_that_was_created_anew() {
+fn keep_spares_the_snapshots_of_an_anonymous_volume_that_was_recreated() {
     let host = Host::with_busybox();
     host.write("password", "");
     host.stack(&format!("x-snapshots: {{schedule: 5s, keep: 1}}{}", SHOP.replace("'data:/data', ", "")));

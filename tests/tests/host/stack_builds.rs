@@ -377,7 +377,7 @@ fn watch_explains_what_it_cannot_do() {
 }
 
 #[test]
-fn ci_tests_the_present_sources_unless_told_not_to_build() {
+fn ci_tests_the_present_sources_except_with_no_build() {
     let host = Host::with_busybox();
     host.stack("services: {app: {build: ./app, init: true, command: sleep infinity}}");
     host.write("app/Dockerfile", "FROM busybox\nCOPY version /\n");

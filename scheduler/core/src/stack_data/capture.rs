@@ -182,7 +182,7 @@ impl State {
         let data =
             volume.and_then(|it| it.data.as_ref()).filter(|it| it.claim == Claim::Confirmed).map(|it| it.id.clone());
         let hostname = self.hostname(node).to_owned();
-        // Data that was created anew since the restore has another first id.
+        // Data that was recreated since the restore has another first id.
         let is_present = |(first, _): &(String, String)| data.as_deref().is_some_and(|id| lineage(id).0 == first);
         let restored = volume.and_then(|it| it.restored.clone()).filter(is_present).map(|(_, origin)| origin);
         SnapshotPart { key, name: name.to_owned(), node: node.clone(), hostname, data, restored, size: None }

@@ -13,7 +13,7 @@ impl SnapshotPart {
 }
 
 impl StackSnapshot {
-    /// Whether this snapshot shares a volume with an earlier one, and none of that one's volumes was created anew in between. A volume
+    /// Whether this snapshot shares a volume with an earlier one, and none of that one's volumes was recreated in between. A volume
     /// that was added to the stack or has left it does not count.
     ///
     /// Anonymous volumes, those of global services, and backups of 0.2.0 have no data IDs. For them `created` decides: by key, when the
@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn data_descends_from_a_snapshot_until_a_volume_is_created_anew() {
+    fn data_descends_from_a_snapshot_until_a_volume_is_recreated() {
         let created = [("old", 9), ("new", 11), ("db.1:/old", 9), ("db.1:/new", 11)];
         let created = created.map(|(key, at)| (key.to_owned(), at)).into();
         for (case, earlier, present, descends) in [
@@ -73,12 +73,12 @@ mod tests {
             ("scaled down", "a=x db.2:/old", "a=x", true),
             ("no volumes", "", "a=x", true),
             ("no ID, older volume", "old db.1:/old", "old=x db.1:/old", true),
-            ("one of two created anew", "a=x b=y", "a=x b=z", false),
+            ("one of two recreated", "a=x b=y", "a=x b=z", false),
             ("nothing in common", "a=x", "b=y", false),
             ("not confirmed yet", "old=x", "old", false),
             ("no ID, newer volume", "new", "new=x", false),
             ("no ID, unknown age", "a", "a=x", false),
-            ("anonymous volume created anew", "a=x db.1:/new", "a=x db.1:/new", false),
+            ("anonymous volume recreated", "a=x db.1:/new", "a=x db.1:/new", false),
             ("anonymous volume not there yet", "a=x db.1:/old", "a=x", false),
         ] {
             assert_eq!(snapshot(present).descends_from(&snapshot(earlier), &created), descends, "{case}");
