@@ -1,6 +1,6 @@
 # orch on a Mac, in a virtual machine of Lima. RELEASE is the address of a release, or its folder below your home:
 #
-#   limactl start --set '.param.RELEASE = "https://example.org/orch/0.2.0"' deploy/lima/orch.yaml
+#   limactl start --set '.param.RELEASE = "https://example.org/orch/0.3.0"' deploy/lima/orch.yaml
 #   limactl shell orch orch up -d
 minimumLimaVersion: 2.0.0
 base: ["template:_images/debian-13"]
