@@ -463,7 +463,7 @@ pub struct Device {
 /// Limits. `None` means the kernel's default.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Resources {
-    /// Processor time in billionths of a CPU.
+    /// CPU time in billionths of a CPU.
     pub nano_cpus: Option<u64>,
     /// CFS period in µs.
     pub cpu_period: Option<u64>,

@@ -53,7 +53,7 @@ pub fn main(arguments: &[OsString]) -> ExitCode {
     if result.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// Makes sure that no container can write to this program's executable (CVE-2019-5736): re-executes it from a sealed copy unless the
+/// Makes sure that no container can write to orch's executable (CVE-2019-5736): re-executes it from a sealed copy unless the
 /// agent has started it from one.
 fn seal() -> Result<Launcher, ShimError> {
     use std::os::unix::process::CommandExt;

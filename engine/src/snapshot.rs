@@ -1,7 +1,7 @@
 //! Snapshots of volumes, as plain folders: `snapshots/<id>/volumes/<key>/data`.
 //!
 //! The control plane decides which snapshots exist: it records an id before its folder is made, and lists it only when the folder is
-//! complete and on disk. [`mirror`] copies files, the engine holds their writers, and [`delta`] carries changes to a replica.
+//! complete and on disk. [`mirror`] copies files, the engine holds their writers, and [`delta`] carries changes to a volume replica.
 //!
 //! A restore fills the folder of a new snapshot and exchanges it with the volumes, so that folder ends with the data that was replaced.
 
@@ -63,7 +63,7 @@ pub enum SnapshotError {
     /// The caller has given up.
     #[error("cancelled")]
     Cancelled,
-    /// The changes are not for this replica.
+    /// The changes are not for this volume replica.
     #[error("the replica has changed meanwhile")]
     Outdated,
     /// A volume.

@@ -1,7 +1,7 @@
 //! The only place with `unsafe`: system calls that neither std nor nix offers, and the code between clone and exec.
 //!
 //! [`raw`] has one safe, allocation-free function per system call; [`child`] is everything a container's first process does before it
-//! executes the user's program; [`bpf`] loads device filters; [`seal`] protects this program's own executable from writes; [`reaper`] is
+//! executes the user's program; [`bpf`] loads device filters; [`seal`] protects orch's own executable from writes; [`reaper`] is
 //! PID 1 for `init: true`; [`clock`] asks the kernel how well its clock is synchronised; [`beneath`] opens paths inside a root.
 
 #![allow(unsafe_code, reason = "system calls without a safe wrapper live here and nowhere else")]

@@ -76,7 +76,7 @@ pub(crate) fn set_terminal_size(terminal: impl AsFd, rows: u16, columns: u16) ->
     if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
 
-/// Limits how many arenas the threads of this process allocate from: by default glibc has eight per processor, and each keeps its peak
+/// Limits how many arenas the threads of this process allocate from: by default glibc has eight per CPU, and each keeps its peak
 /// usage. To be called before there is a second thread.
 pub fn limit_arenas(count: u8) {
     // SAFETY: mallopt only sets a parameter of the allocator, under its own lock.

@@ -1,4 +1,4 @@
-//! TUN links, for WireGuard in user space. They are here because only this crate may make raw system calls.
+//! TUN interfaces, for WireGuard in user space. They are here because only this crate may make raw system calls.
 
 use std::fs::File;
 use std::io;
@@ -7,10 +7,10 @@ use std::os::unix::fs::OpenOptionsExt;
 
 use nix::errno::Errno;
 
-/// Opens the TUN link with this name for IP packets, without blocking. A missing link is created, and outlives the process.
+/// Opens the TUN interface with this name for IP packets, without blocking. A missing interface is created, and outlives the process.
 ///
 /// # Errors
-/// Without `/dev/net/tun` or `CAP_NET_ADMIN`; when another process has the link open.
+/// Without `/dev/net/tun` or `CAP_NET_ADMIN`; when another process has the interface open.
 pub fn open_persistent(name: &str) -> io::Result<File> {
     if name.len() >= libc::IFNAMSIZ {
         return Err(io::ErrorKind::InvalidInput.into());

@@ -122,7 +122,7 @@ fn sink(namespace: &Namespace, port: u16) {
 /// Accepts and closes connections, as cheaply as possible: only the path to the server is measured.
 fn door(namespace: &Namespace, port: u16) {
     let listener = namespace.run(|| TcpListener::bind(("0.0.0.0", port))).unwrap().unwrap();
-    // The standard library's queue of 128 fills up whenever this thread waits for a processor, and further clients retry only after a
+    // The standard library's queue of 128 fills up whenever this thread waits for a CPU, and further clients retry only after a
     // second.
     nix::sys::socket::listen(&listener, Backlog::new(QUEUE).unwrap()).unwrap();
     std::thread::spawn(move || listener.incoming().for_each(drop));

@@ -1,6 +1,6 @@
 //! Queries a second of the embedded DNS, and the cost of one, with 1 000 names of both families.
 //!
-//! `dns_bench [SECONDS [RATE]]`, as root. Everything runs in two network namespaces of its own. The cost is the processor time of the
+//! `dns_bench [SECONDS [RATE]]`, as root. Everything runs in two network namespaces of its own. The cost is the CPU time of the
 //! serving threads (of the process, for dnsmasq) divided by the number of answers, without the time of the client and of the kernel on its
 //! behalf. dnsmasq, if installed, gets the same names and clients in the same run.
 #![allow(clippy::print_stdout, reason = "its output is what it is for")]
@@ -153,7 +153,7 @@ fn serving_threads() -> Outcome<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// Processor time of a thread, according to the scheduler.
+/// CPU time of a thread, according to the scheduler.
 fn busy(task: &Path) -> Duration {
     let text = std::fs::read_to_string(task.join("schedstat")).unwrap_or_default();
     Duration::from_nanos(text.split(' ').next().and_then(|word| word.parse().ok()).unwrap_or(0))

@@ -159,7 +159,7 @@ impl FromStr for Mac {
         for byte in &mut bytes {
             *byte = u8::from_str_radix(parts.next().ok_or_else(wrong)?, 16).map_err(|_| wrong())?;
         }
-        // The kernel refuses multicast and all-zero addresses for links; the error is clearer here.
+        // The kernel refuses multicast and all-zero addresses for interfaces; the error is clearer here.
         if parts.next().is_some() || bytes[0] & 1 == 1 || bytes == [0; 6] {
             return Err(wrong());
         }

@@ -46,7 +46,7 @@ pub struct Underlay {
     /// ([`UnderlayVerdict::Checksums`](crate::UnderlayVerdict)). This costs most of the throughput.
     #[serde(default)]
     pub own_checksums: bool,
-    /// The address of this host's link, if a router translates it to `address`.
+    /// The address of this host's interface, if a router translates it to `address`.
     #[serde(default)]
     pub translated: Option<IpAddr>,
 }

@@ -86,7 +86,7 @@ pub struct NetworkConfig {
     pub icc: bool,
     /// Outgoing packets get the host's address. `false`: they are routed unchanged.
     pub masquerade: bool,
-    /// Link MTU in bytes; 0 = 1500, with outgoing packets limited to the MTU of the host's default route.
+    /// Interface MTU in bytes; 0 = 1500, with outgoing packets limited to the MTU of the host's default route.
     pub mtu: u32,
     /// Name of the bridge (Docker's `com.docker.network.bridge.name`). `None`: derived from instance and id.
     pub bridge_name: Option<String>,

@@ -1,4 +1,4 @@
-//! Limits the destinations of sandboxes. The rules are in the kernel before a sandbox has a link, and outlive the agent.
+//! Limits the destinations of sandboxes. The rules are in the kernel before a sandbox has an interface, and outlive the agent.
 
 mod guard;
 
@@ -116,7 +116,7 @@ impl Guards {
         deleted.map(drop).map_err(NetdError::link("delete the flows of a former container"))
     }
 
-    /// Removes the guards of sandboxes, after their links: a joined container may still run.
+    /// Removes the guards of sandboxes, after their interfaces: a joined container may still run.
     pub(crate) fn remove(&self, records: &[&SandboxRecord]) -> Result<(), NetdError> {
         let records: Vec<_> = records.iter().filter(|record| record.config.egress.is_some()).collect();
         if records.is_empty() {

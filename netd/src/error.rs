@@ -29,7 +29,7 @@ pub enum NetdError {
         /// What is wrong and, where possible, what would be valid.
         why: String,
     },
-    /// The kernel refused a request on a link, address or route.
+    /// The kernel refused a request on an interface, address or route.
     #[error("cannot {action}: {source}")]
     Link {
         /// The operation and its object.

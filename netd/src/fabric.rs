@@ -47,7 +47,7 @@ struct ClusterState {
     numbers: NodeNumbers,
     /// The mesh that is being replaced. Its containers stay reachable until no rule sends packets to them.
     previous_mesh: Option<Mesh>,
-    /// MTU of the link with an address of this node, as last read.
+    /// MTU of the interface with an address of this node, as last read.
     mtu: Option<(IpAddr, u32)>,
     /// What the kernel has; `None` when it must be read again.
     installed: Option<Installed>,
@@ -73,7 +73,7 @@ fn tunnel_elements(desired: &DesiredCluster) -> Vec<(Set, Element)> {
     peers.chain([(Set::TunnelPorts, ruleset::port(underlay.port))]).chain(wireguard).collect()
 }
 
-/// MTU inside tunnels over a link with this address and MTU. It falls before the first packet is encrypted: the mesh's tunnel would lose
+/// MTU inside tunnels over an interface with this address and MTU. It falls before the first packet is encrypted: the mesh's tunnel would lose
 /// larger ones silently.
 fn mtu_inside(desired: &DesiredCluster, underlay: IpAddr, mtu: u32) -> u32 {
     desired.encryption.as_ref().map_or(mtu, |it| it.link_mtu(underlay, mtu)).saturating_sub(overhead(underlay))
@@ -122,7 +122,7 @@ impl Fabric {
         cluster.overlay(network).map(|overlay| overlay.underlay_mtu).zip(cluster.desired.underlay)
     }
 
-    /// MTU inside tunnels from this address. `limit`: the MTU of another node's link; 0 = unknown.
+    /// MTU inside tunnels from this address. `limit`: the MTU of another node's interface; 0 = unknown.
     pub(crate) fn tunnel_mtu(&self, underlay: IpAddr, limit: u32) -> Result<u32, NetdError> {
         let own = self.host.mtu_at(underlay)?;
         Ok(mtu_inside(&self.desired(), underlay, if limit > 0 { own.min(limit) } else { own }))
@@ -137,7 +137,7 @@ impl Fabric {
     ) -> Result<Arc<DesiredCluster>, NetdError> {
         let old: BTreeSet<(Set, Element)> = self.elements().into_iter().collect();
         let before = self.save(desired)?;
-        // Inner addresses are confined to their link before the filter admits them.
+        // Inner addresses are confined to their interface before the filter admits them.
         report.failed.extend(self.wireguard().apply(desired, false).err());
         // The filter for tunnel packets exists before any tunnel does.
         self.change_table(Vec::new(), tunnel_elements(desired), report);
@@ -307,7 +307,7 @@ impl Fabric {
             let plan = tunnel::plan(&desired, &observed.setup);
             let mut indices = observed.indices;
             failed = install::execute(&self.host, &plan, &mut indices);
-            // A link that is new or recreated has another index.
+            // An interface that is new or recreated has another index.
             if let Some(index) = indices.get(&mesh_link).filter(|index| configured != Some(**index)) {
                 failed.extend(mesh::configure_link(&self.host, *index).err());
             }

@@ -159,7 +159,7 @@ fn nftables_obstacles(socket: &mut NetlinkSocket) -> Result<Vec<Obstacle>, Netli
             .iter()
             .filter(|it| it.hook == Some(hook::FORWARD) && it.policy == Some(0))
         {
-            // A table that mentions our links has rules for them already.
+            // A table that mentions our interfaces has rules for them already.
             if !nft::rules(socket, family, &chain.table, None)?.iter().any(|rule| rule.mentions(links)) {
                 found.push(Obstacle {
                     chain: format!("chain `{}` of the nftables table `{word} {}`", chain.name, chain.table),

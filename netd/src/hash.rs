@@ -1,5 +1,5 @@
 //! A hash that never changes. The standard library's may change with the compiler; an agent of another build would then not find its own
-//! links, and would distribute connections differently.
+//! interfaces, and would distribute connections differently.
 
 /// FNV-1a over the parts, with the final mixing step of MurmurHash3.
 pub(crate) fn hash<P: AsRef<[u8]>>(parts: &[P]) -> u64 {

@@ -1,4 +1,4 @@
-//! The host's kernel objects: links, the nftables table, connection tracking, published sockets, and the run directory. Nothing here knows
+//! The host's kernel objects: interfaces, the nftables table, connection tracking, published sockets, and the run directory. Nothing here knows
 //! networks, sandboxes or other nodes: the callers above do.
 
 pub(crate) mod forwarding;
@@ -31,10 +31,10 @@ use forwarding::Forwarding;
 pub(crate) const ETHERNET_MTU: u32 = 1500;
 /// The smallest MTU that IPv6 allows, in bytes.
 const MIN_MTU: u32 = 1280;
-/// Link group for deleting many links in one request. Any number works that is not zero and not in use at that moment; this one reads
+/// Interface group for deleting many interfaces in one request. Any number works that is not zero and not in use at that moment; this one reads
 /// "orch" in ASCII.
 const DELETION_GROUP: u32 = 0x6f72_6368;
-/// A link is gone after about a millisecond.
+/// An interface is gone after about a millisecond.
 const DELETION_POLL_INTERVAL: Duration = Duration::from_micros(200);
 
 /// The real host of an ordinary user, whose [`Host`] is a private namespace.
@@ -97,7 +97,7 @@ impl Host {
         Ok((host, notifications))
     }
 
-    /// The socket for links, addresses and routes.
+    /// The socket for interfaces, addresses and routes.
     pub(crate) fn links(&self) -> MutexGuard<'_, LinkSocket> {
         self.links.lock()
     }
@@ -112,12 +112,12 @@ impl Host {
         self.namespace.run(work).map_err(NetdError::system("enter the host's network namespace"))
     }
 
-    /// All links.
+    /// All interfaces.
     pub(crate) fn list_links(&self) -> Result<Vec<ObservedLink>, NetdError> {
         self.links().links().map_err(NetdError::link("list links"))
     }
 
-    /// Deletes links by name, in one request. Missing ones are ignored. Returns once they are gone with their names and routes: the
+    /// Deletes interfaces by name, in one request. Missing ones are ignored. Returns once they are gone with their names and routes: the
     /// request itself then waits some 30 ms more to free their memory.
     pub(crate) fn delete_links(&self, names: &[String]) -> Result<(), NetdError> {
         let check = |sent: Result<(), Vec<NetlinkError>>| {
@@ -130,7 +130,7 @@ impl Host {
             return Ok(());
         }
         let mut socket = self.run(LinkSocket::open)?.map_err(NetdError::system("open an rtnetlink socket"))?;
-        // By their group, so that a late request cannot hit a new link of the same name.
+        // By their group, so that a late request cannot hit a new interface of the same name.
         let (mut marks, mut deletion) = (LinkBatch::new(), LinkBatch::new());
         names.iter().for_each(|name| marks.set_group(name, DELETION_GROUP));
         deletion.delete_group(DELETION_GROUP);
@@ -149,7 +149,7 @@ impl Host {
         Ok(())
     }
 
-    /// MTU of the link that has this address.
+    /// MTU of the interface that has this address.
     pub(crate) fn mtu_at(&self, address: IpAddr) -> Result<u32, NetdError> {
         let mut links = self.links();
         let addresses = links.addresses().map_err(NetdError::link("list addresses"))?;
@@ -161,7 +161,7 @@ impl Host {
         Ok(link.mtu)
     }
 
-    /// MTU of the link that the default route uses, at most Ethernet's.
+    /// MTU of the interface that the default route uses, at most Ethernet's.
     pub(crate) fn egress_mtu(&self) -> Result<u32, NetdError> {
         let mut links = self.links();
         let routes = links.routes().map_err(NetdError::link("list routes"))?;

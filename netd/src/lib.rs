@@ -3,12 +3,12 @@
 //! [`Netd`] is the entry point. It manages networks (a bridge each), sandboxes (a network namespace with endpoints) and published ports. It
 //! knows no containers; addresses are assigned by the caller.
 //!
-//! Everything that must outlive the agent is in the kernel: links with names derived from instance and ids, namespaces bound to files, and
+//! Everything that must outlive the agent is in the kernel: interfaces with names derived from instance and ids, namespaces bound to files, and
 //! one nftables table, which is owned by our socket and persists when it closes. Small records of the requests are in the run directory.
 //! [`Netd::open`] takes over all of it; [`Netd::sync`] reconciles it with the desired state.
 //!
 //! The state has three owners with locks of their own. Calls go in one direction: `sandboxes` (networks and sandboxes) → `fabric`
-//! (tunnels, services, cluster-wide ports) → `host` (links, nftables table, connection tracking).
+//! (tunnels, services, cluster-wide ports) → `host` (interfaces, nftables table, connection tracking).
 //!
 //! Threads: the callers', for the short time of a call; one to create each new namespace; one that watches nf_tables for changes by other
 //! programs; two that delete conntrack entries, on the host and in sandboxes; one for the relay, once a port needs it. Callers need no

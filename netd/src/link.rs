@@ -1,4 +1,4 @@
-//! Links, addresses and routes over rtnetlink: requests built with the rtnetlink crates, sent in batches.
+//! Interfaces, addresses and routes over rtnetlink: requests built with the rtnetlink crates, sent in batches.
 //!
 //! rtnetlink's own connection sends one datagram for each request and needs an async runtime. A sandbox takes a dozen requests whose
 //! answers matter only if one fails, so only its builders are used, and [`crate::netlink`] sends.
@@ -29,7 +29,7 @@ use std::os::fd::AsRawFd;
 /// Index of `lo` in every namespace.
 pub(crate) const LOOPBACK_INDEX: u32 = 1;
 
-/// A link as observed.
+/// An interface as observed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ObservedLink {
     pub(crate) index: u32,
@@ -39,7 +39,7 @@ pub(crate) struct ObservedLink {
     pub(crate) master: Option<u32>,
     pub(crate) mtu: u32,
     pub(crate) is_bridge: bool,
-    /// Represents hardware, not a virtual link.
+    /// Represents hardware, not a virtual interface.
     pub(crate) is_card: bool,
 }
 
@@ -48,7 +48,7 @@ pub(crate) struct ObservedLink {
 pub(crate) struct ObservedRoute {
     /// `None`: the default route.
     pub(crate) destination: Option<Prefix>,
-    /// Index of the link it leads through.
+    /// Index of the interface it leads through.
     pub(crate) link: Option<u32>,
 }
 
@@ -103,7 +103,7 @@ impl LinkBatch {
     }
 
     /// Creates a veth pair whose other end is created inside the namespace: moving it there later takes 20 ms of waiting for RCU. Both
-    /// ends are down. They get one queue: otherwise the kernel creates one for each processor, and waits while it disables them.
+    /// ends are down. They get one queue: otherwise the kernel creates one for each CPU, and waits while it disables them.
     pub(crate) fn add_veth(&mut self, pair: &VethPair<'_>) {
         let peer = LinkMessageBuilder::<LinkUnspec>::new()
             .name(pair.name)
@@ -125,7 +125,7 @@ impl LinkBatch {
         self.set_port(pair.host_name, pair.isolated, &pair.alias);
     }
 
-    /// Configures a bridge port. The kernel accepts this only for an existing link.
+    /// Configures a bridge port. The kernel accepts this only for an existing interface.
     pub(crate) fn set_port(&mut self, name: &str, isolated: bool, alias: &str) {
         let port = vec![
             // With br_netfilter on, a container that connects to itself through a published port needs this.
@@ -141,7 +141,7 @@ impl LinkBatch {
         self.push(&RouteNetlinkMessage::NewLink(message), 0);
     }
 
-    /// Stops a bridge port at once: unlike taking the link down or out of the bridge, this does not wait. A dormant link is not
+    /// Stops a bridge port at once: unlike taking the interface down or out of the bridge, this does not wait. A dormant interface is not
     /// operational, so the bridge disables its port, and no late carrier event enables it again, as it would a port that was only set to
     /// disabled.
     pub(crate) fn stop_port(&mut self, name: &str) {
@@ -159,7 +159,7 @@ impl LinkBatch {
         self.push(&RouteNetlinkMessage::SetLink(message), 0);
     }
 
-    /// Sets a link up, and its MTU.
+    /// Sets an interface up, and its MTU.
     pub(crate) fn set_up(&mut self, index: u32, mtu: Option<u32>) {
         let mut message = LinkMessageBuilder::<LinkUnspec>::new().index(index).up();
         if let Some(mtu) = mtu {
@@ -168,36 +168,36 @@ impl LinkBatch {
         self.push(&RouteNetlinkMessage::SetLink(message.build()), 0);
     }
 
-    /// Sets a link up.
+    /// Sets an interface up.
     pub(crate) fn set_up_by_name(&mut self, name: &str) {
         self.push(&RouteNetlinkMessage::SetLink(LinkMessageBuilder::<LinkUnspec>::new().name(name).up().build()), 0);
     }
 
-    /// Attaches a link to a bridge, and sets it up.
+    /// Attaches an interface to a bridge, and sets it up.
     pub(crate) fn set_controller(&mut self, name: &str, bridge: u32) {
         let message = LinkMessageBuilder::<LinkUnspec>::new().name(name).controller(bridge).up().build();
         self.push(&RouteNetlinkMessage::SetLink(message), 0);
     }
 
-    /// Puts a link into a group, which can be deleted in one request.
+    /// Puts an interface into a group, which can be deleted in one request.
     pub(crate) fn set_group(&mut self, name: &str, group: u32) {
         let message = LinkMessageBuilder::<LinkUnspec>::new().name(name).link_group(group).build();
         self.push(&RouteNetlinkMessage::SetLink(message), 0);
     }
 
-    /// Deletes all links of a group, waiting for RCU only once.
+    /// Deletes all interfaces of a group, waiting for RCU only once.
     pub(crate) fn delete_group(&mut self, group: u32) {
         let message = LinkMessageBuilder::<LinkUnspec>::new().link_group(group).build();
         self.push(&RouteNetlinkMessage::DelLink(message), 0);
     }
 
-    /// Deletes one link.
+    /// Deletes one interface.
     pub(crate) fn delete(&mut self, name: &str) {
         let message = LinkMessageBuilder::<LinkUnspec>::new().name(name).build();
         self.push(&RouteNetlinkMessage::DelLink(message), 0);
     }
 
-    /// Adds an address to a link. It is usable at once, without duplicate address detection, as addresses are unique.
+    /// Adds an address to an interface. It is usable at once, without duplicate address detection, as addresses are unique.
     pub(crate) fn add_address(&mut self, index: u32, address: IpAddr, length: u8) {
         let message = match address {
             IpAddr::V4(v4) => {
@@ -266,7 +266,7 @@ impl LinkSocket {
         self.socket.dump(batch.batch, each)
     }
 
-    /// All links.
+    /// All interfaces.
     pub(crate) fn links(&mut self) -> Result<Vec<ObservedLink>, NetlinkError> {
         consistent(|| {
             let mut links = Vec::new();
@@ -277,7 +277,7 @@ impl LinkSocket {
         })
     }
 
-    /// The link with this name; `None` when there is none.
+    /// The interface with this name; `None` when there is none.
     pub(crate) fn link(&mut self, name: &str) -> Result<Option<ObservedLink>, NetlinkError> {
         let mut link = None;
         let request = LinkMessageBuilder::<LinkUnspec>::new().name(name).build();
@@ -292,13 +292,13 @@ impl LinkSocket {
         }
     }
 
-    /// Requests a link without parsing the answer.
+    /// Requests an interface without parsing the answer.
     pub(crate) fn exists(&mut self, name: &str) -> bool {
         let request = RouteNetlinkMessage::GetLink(LinkMessageBuilder::<LinkUnspec>::new().name(name).build());
         !self.dump(&request, crate::netlink::ACK, |_, _| {}).is_err_and(|error| error.errno == Errno::ENODEV)
     }
 
-    /// All addresses, each with the index of its link.
+    /// All addresses, each with the index of its interface.
     pub(crate) fn addresses(&mut self) -> Result<Vec<(u32, Prefix)>, NetlinkError> {
         consistent(|| self.read_addresses())
     }

@@ -50,7 +50,7 @@ pub(crate) const MAX_PEERS: u16 = 4095;
 /// The source of a node's own connections through the mesh when nodes reach each other by IPv6: the IPv4 dummy address (RFC 7600). All
 /// nodes can share it, because marks route the replies.
 const DUMMY_SOURCE: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 8);
-/// On a link without an address, even the kernel's loose reverse path filter is strict. A loopback address is never chosen as a source.
+/// On an interface without an address, even the kernel's loose reverse path filter is strict. A loopback address is never chosen as a source.
 const LINK_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 8);
 
 /// Identifies a port that every node publishes.
@@ -242,7 +242,7 @@ pub(crate) fn removed_forwards(before: &DesiredCluster, after: &DesiredCluster) 
     all(before).difference(&all(after)).copied().collect()
 }
 
-/// Lets the mesh's link accept and forward the packets of clients.
+/// Lets the mesh's interface accept and forward the packets of clients.
 pub(crate) fn configure_link(host: &Host, index: u32) -> Result<(), NetdError> {
     host.run(|| write_sysctls(&host.names.mesh()))??;
     let mut batch = LinkBatch::new();
@@ -252,10 +252,10 @@ pub(crate) fn configure_link(host: &Host, index: u32) -> Result<(), NetdError> {
     error.map_or(Ok(()), |error| Err(NetdError::link("add the address of the mesh's tunnel")(error)))
 }
 
-/// Settings of the mesh's link, in the calling thread's namespace.
+/// Settings of the mesh's interface, in the calling thread's namespace.
 fn write_sysctls(link: &str) -> Result<(), SysctlError> {
     let name = sysctl::interface(link);
-    // Clients may have any source address. The higher of this and the setting for all links counts, and 2 (loose) is laxer than 1 (strict).
+    // Clients may have any source address. The higher of this and the setting for all interfaces counts, and 2 (loose) is laxer than 1 (strict).
     let all = sysctl::read("net.ipv4.conf.all.rp_filter");
     let filter = if all.as_deref() == Some("0") { "0" } else { "2" };
     sysctl::write(&format!("net.ipv4.conf.{name}.rp_filter"), filter)?;

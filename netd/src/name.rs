@@ -10,12 +10,12 @@ pub const BRIDGE_PREFIX: &str = "orb-";
 pub const VETH_PREFIX: &str = "orv-";
 /// Prefix of all tunnels.
 pub(crate) const TUNNEL_PREFIX: &str = "orx-";
-/// Prefix of all WireGuard links.
+/// Prefix of all WireGuard interfaces.
 const WIREGUARD_PREFIX: &str = "orw-";
 /// Digits and letters, without those that are easily confused.
 const DIGITS: &[u8; 32] = b"0123456789abcdefghjkmnpqrstvwxyz";
 
-/// Whether a link belongs to any instance of orch, by its name.
+/// Whether an interface belongs to any instance of orch, by its name.
 #[must_use]
 pub fn is_orch_link(name: &str) -> bool {
     [BRIDGE_PREFIX, VETH_PREFIX, TUNNEL_PREFIX, WIREGUARD_PREFIX].iter().any(|prefix| name.starts_with(prefix))
@@ -59,12 +59,12 @@ impl Names {
         format!("{}mesh", self.tunnel_prefix())
     }
 
-    /// The WireGuard link below all tunnels.
+    /// The WireGuard interface below all tunnels.
     pub(crate) fn wireguard(&self) -> String {
         format!("{WIREGUARD_PREFIX}{}", self.mark)
     }
 
-    /// The nftables table that exists with that link.
+    /// The nftables table that exists with that interface.
     pub(crate) fn wireguard_table(&self) -> String {
         format!("{}_wireguard", self.table())
     }
@@ -89,7 +89,7 @@ impl Names {
         format!("{VETH_PREFIX}{}", self.mark)
     }
 
-    /// Whether a link belongs to this instance, by its name.
+    /// Whether an interface belongs to this instance, by its name.
     pub(crate) fn is_own_link(&self, name: &str) -> bool {
         [self.bridge_prefix(), self.veth_prefix(), self.tunnel_prefix(), self.wireguard()]
             .iter()

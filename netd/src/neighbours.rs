@@ -19,7 +19,7 @@ pub fn observe() -> Option<Neighbours> {
     Some(Neighbours { entries: entries(&statistics)?, limit: limit.trim().parse().ok()? })
 }
 
-/// Each processor's line begins with the number of entries in the whole table, in hexadecimal.
+/// Each CPU's line begins with the number of entries in the whole table, in hexadecimal.
 fn entries(statistics: &str) -> Option<u64> {
     u64::from_str_radix(statistics.lines().nth(1)?.split_whitespace().next()?, 16).ok()
 }

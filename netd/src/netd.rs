@@ -23,7 +23,7 @@ use crate::sync::SyncReport;
 use crate::watch::{Changes, Watch};
 use crate::wireguard::EncryptionStatus;
 
-/// How long [`Netd::teardown`] waits for the links of removed sandboxes.
+/// How long [`Netd::teardown`] waits for the interfaces of removed sandboxes.
 const TEARDOWN_SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The networks of one host. All methods are thread-safe and block for as long as the kernel takes, a few milliseconds at most: call them
@@ -179,21 +179,21 @@ impl Netd {
     }
 
     /// Removes sandboxes. When this returns, their ports, addresses and files are free and no packet reaches them; the kernel deletes their
-    /// links within some 50 ms ([`Netd::settle`] waits for that). Unknown ones are ignored.
+    /// interfaces within some 50 ms ([`Netd::settle`] waits for that). Unknown ones are ignored.
     pub fn remove_sandboxes(&self, ids: &[SandboxId]) -> Result<(), NetdErrors> {
         self.sandboxes.remove_sandboxes(ids)
     }
 
-    /// Waits until the kernel has deleted all links of removed sandboxes; false after `timeout`.
+    /// Waits until the kernel has deleted all interfaces of removed sandboxes; false after `timeout`.
     pub fn settle(&self, timeout: Duration) -> Result<bool, NetdError> {
         self.sandboxes.settle(timeout)
     }
 
-    /// Deletes the links of removed sandboxes that still exist because something keeps their namespaces alive. It checks once and does not
+    /// Deletes the interfaces of removed sandboxes that still exist because something keeps their namespaces alive. It checks once and does not
     /// wait, so that it can run while other sandboxes start.
     ///
     /// # Errors
-    /// When links cannot be listed. Links that cannot be deleted are tried again with the next call.
+    /// When interfaces cannot be listed. Interfaces that cannot be deleted are tried again with the next call.
     pub fn delete_lingering_links(&self) -> Result<(), NetdError> {
         let links = self.sandboxes.lingering_links()?;
         if !links.is_empty() {
@@ -202,7 +202,7 @@ impl Netd {
         Ok(())
     }
 
-    /// Deletes those of these links whose sandbox is removed. [`Self::delete_lingering_links`] makes up for a failure.
+    /// Deletes those of these interfaces whose sandbox is removed. [`Self::delete_lingering_links`] makes up for a failure.
     pub fn delete_removed_links(&self, mut links: Vec<String>) {
         links.retain(|name| self.sandboxes.state().removed_links.contains(name));
         let _ = self.sandboxes.host.delete_links(&links);
@@ -262,15 +262,15 @@ impl Netd {
         !self.sandboxes.fabric.is_standalone()
     }
 
-    /// MTU of the link that has this address, which a node reports to its cluster.
+    /// MTU of the interface that has this address, which a node reports to its cluster.
     ///
     /// # Errors
-    /// When no link has the address.
+    /// When no interface has the address.
     pub fn underlay_mtu(&self, address: IpAddr) -> Result<u32, NetdError> {
         self.sandboxes.host.mtu_at(address)
     }
 
-    /// Tests whether the network under the tunnels carries them to a peer, with packets as large as the link here allows. Call it when a
+    /// Tests whether the network under the tunnels carries them to a peer, with packets as large as the interface here allows. Call it when a
     /// node joins, once the mesh is up on both. It tests one direction: the other node tests its own. It takes a second or two if there is
     /// a problem.
     ///
@@ -280,7 +280,7 @@ impl Netd {
         self.sandboxes.fabric.probe_underlay(peer)
     }
 
-    /// The state of the encryption; `None` if the cluster has none. It repairs the WireGuard link, starts missing handshakes and sends
+    /// The state of the encryption; `None` if the cluster has none. It repairs the WireGuard interface, starts missing handshakes and sends
     /// the packets of a test, so call it about every second.
     pub fn check_encryption(&self) -> Option<EncryptionStatus> {
         self.sandboxes.fabric.wireguard().check()

@@ -99,7 +99,7 @@ impl Sandboxes {
         Ok((if config.mtu > 0 { fits.min(config.mtu) } else { fits }, None))
     }
 
-    /// Refuses a configured bridge name that another program's link already has.
+    /// Refuses a configured bridge name that another program's interface already has.
     fn refuse_foreign_bridge(&self, config: &NetworkConfig, bridge: &str) -> Result<(), NetdError> {
         if config.bridge_name.is_none() {
             return Ok(());
@@ -213,7 +213,7 @@ impl Sandboxes {
         errors.into_result()
     }
 
-    /// The links of removed sandboxes that are still on the bridges of these networks.
+    /// The interfaces of removed sandboxes that are still on the bridges of these networks.
     fn lingering_ports(&self, records: &[NetworkRecord]) -> Vec<String> {
         let networks = self.networks();
         let bridges: Vec<u32> =

@@ -1,4 +1,4 @@
-//! Offload features of a link, set through the kernel's ethtool netlink (Documentation/networking/ethtool-netlink.rst).
+//! Offload features of an interface, set through the kernel's ethtool netlink (Documentation/networking/ethtool-netlink.rst).
 
 use crate::generic_netlink::{self, write_command};
 use crate::netlink::{ACK, Batch, NetlinkError, NetlinkSocket, attribute, nest, text};
@@ -30,7 +30,7 @@ impl Offloads {
         Ok(Self { socket, family })
     }
 
-    /// Turns a feature of a link on or off.
+    /// Turns a feature of an interface on or off.
     pub(crate) fn set(&mut self, link: &str, feature: &str, on: bool) -> Result<(), NetlinkError> {
         let mut request = Batch::new();
         request.push(self.family, ACK, |body| {

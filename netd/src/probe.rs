@@ -60,7 +60,7 @@ pub enum UnderlayVerdict {
     },
     /// Only small packets arrive.
     TooSmall {
-        /// MTU inside the tunnel according to the link here.
+        /// MTU inside the tunnel according to the interface here.
         mtu: u32,
         /// The largest size that arrived.
         fits: u32,

@@ -1,4 +1,4 @@
-//! A relay in user space, for traffic that the kernel cannot redirect: to `[::1]`, which it never routes off the loopback link, and between
+//! A relay in user space, for traffic that the kernel cannot redirect: to `[::1]`, which it never routes off the loopback interface, and between
 //! IP families, for a sandbox that has only one. It serves on the sockets that reserve the ports.
 //!
 //! One thread serves all ports; it starts with the first one. Relayed connections lose the client's address, unlike those that the kernel

@@ -47,7 +47,7 @@ fn plan_endpoints(
             name
         });
         let address = config.ipv4.map(IpAddr::V4).or(config.ipv6.map(IpAddr::V6));
-        // Without any address, the host's name for the link serves as the seed.
+        // Without any address, the host's name for the interface serves as the seed.
         let host_interface = names.veth(id, &config.network);
         let mac = config.mac.or(address.map(Mac::from_address)).unwrap_or_else(|| seeded_mac(&host_interface));
         endpoints.push(Endpoint {
@@ -73,7 +73,7 @@ fn seeded_mac(seed: &str) -> Mac {
 struct DefaultRoute<'a> {
     config: &'a EndpointConfig,
     gateway: IpAddr,
-    /// The MTU of the way out, if it is smaller than the link's.
+    /// The MTU of the way out, if it is smaller than the interface's.
     mtu: Option<u32>,
 }
 
@@ -127,7 +127,7 @@ impl Sandboxes {
             let mut state = self.state();
             crate::check::sandbox(config, &state)?;
             for endpoint in &endpoints {
-                // The link of an earlier sandbox with this name is replaced, so its removal is no longer waited for.
+                // The interface of an earlier sandbox with this name is replaced, so its removal is no longer waited for.
                 state.removed_links.remove(&endpoint.host_interface);
             }
             state.networks.clone()
@@ -232,7 +232,7 @@ impl Sandboxes {
         excursion(work).map_err(NetdError::system("leave the network namespace"))?
     }
 
-    /// Creates veth pairs into `namespace`. Two obstacles are removed once: the link of an earlier sandbox with the same name that the
+    /// Creates veth pairs into `namespace`. Two obstacles are removed once: the interface of an earlier sandbox with the same name that the
     /// kernel has not deleted yet, and a missing bridge.
     fn create_pairs(
         &self,
@@ -288,7 +288,7 @@ impl Sandboxes {
         }
         let mut batch = LinkBatch::new();
         for name in (0..endpoints.len()).filter(is_bridged).map(|at| &endpoints[at].host_interface) {
-            // A bridge port needs no address. It would get two routes, and the kernel walks all routes at each change of any link.
+            // A bridge port needs no address. It would get two routes, and the kernel walks all routes at each change of any interface.
             let _ = self.host.run(|| sysctl::write(&format!("net.ipv6.conf.{name}.disable_ipv6"), "1"));
             batch.set_up_by_name(name);
         }
@@ -373,7 +373,7 @@ impl Sandboxes {
         let endpoint = record.endpoints.remove(at);
         record.config.endpoints.retain(|config| config.network != *network);
         self.move_ports(&before, &record, &networks)?;
-        // The kernel removes routes through the link; another endpoint may have to give the default route instead.
+        // The kernel removes routes through the interface; another endpoint may have to give the default route instead.
         self.host.delete_links(std::slice::from_ref(&endpoint.host_interface))?;
         self.delete_lan_interfaces(id, std::slice::from_ref(&endpoint), &networks);
         self.guards.set(&record, &networks)?;
@@ -449,7 +449,7 @@ impl Sandboxes {
         errors.into_result()
     }
 
-    /// Removes sandboxes from the kernel, also incomplete ones. The kernel deletes their links later.
+    /// Removes sandboxes from the kernel, also incomplete ones. The kernel deletes their interfaces later.
     pub(crate) fn uninstall_sandboxes(&self, records: &[&SandboxRecord], errors: &mut NetdErrors) {
         let networks = self.networks();
         // First no new connections are forwarded, then no packets pass.
@@ -461,7 +461,7 @@ impl Sandboxes {
             batch.stop_port(&endpoint.host_interface);
             links.push(endpoint.host_interface.clone());
         }
-        // Fails for links that do not exist, which is fine.
+        // Fails for interfaces that do not exist, which is fine.
         let _ = self.host.links().send(batch);
         errors.record(self.guards.remove(records));
         self.fabric.services.remove_sandboxes(records.iter().map(|record| &record.config.id));
@@ -518,7 +518,7 @@ fn network_of<'a>(endpoint: &Endpoint, networks: &'a Networks) -> Result<&'a Net
 }
 
 /// Makes the kernel notice at once that both ends of the pairs are up. Otherwise it may take a second until a new bridge counts as
-/// operational and IPv6 works there. A request for a link triggers the check on newer kernels (seen on 6.18); for veth ends all kernels
+/// operational and IPv6 works there. A request for an interface triggers the check on newer kernels (seen on 6.18); for veth ends all kernels
 /// check at once.
 fn refresh_carriers(outside: &mut LinkSocket, endpoints: &[Endpoint], networks: &Networks) {
     for endpoint in endpoints {
@@ -584,7 +584,7 @@ fn configure_endpoint(
     }
     if network.lan.is_some() {
         // Other hosts on the LAN may have cached another MAC for this address. The kernel announces the new one if the address exists when
-        // the link comes up.
+        // the interface comes up.
         let interface = sysctl::interface(&endpoint.interface);
         sysctl::write(&format!("net.ipv4.conf.{interface}.arp_notify"), "1")?;
         batch.set_up(index, None);
@@ -610,7 +610,7 @@ fn update_default_routes(
     let (old, new) = (routes(before), routes(record));
     let mut removal = LinkBatch::new();
     for (interface, gateway, _) in old.iter().filter(|route| !new.contains(route)) {
-        // The kernel has already removed the routes of a link that is gone.
+        // The kernel has already removed the routes of an interface that is gone.
         if let Ok(index) = index_of(interface) {
             removal.delete_default_route(*gateway, index);
         }

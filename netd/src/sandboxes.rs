@@ -20,9 +20,9 @@ use crate::record::{self, SandboxRecord};
 use crate::spare::Spares;
 use crate::state::{Networks, SandboxState, State, Vacated};
 
-/// How often to check whether the kernel has removed a link.
+/// How often to check whether the kernel has removed an interface.
 const LINK_POLL_INTERVAL: Duration = Duration::from_millis(2);
-/// After this long, a link that should have gone with its namespace is deleted explicitly: something keeps the namespace alive. The
+/// After this long, an interface that should have gone with its namespace is deleted explicitly: something keeps the namespace alive. The
 /// kernel's own cleanup takes 50 ms for one and 90 ms for four hundred.
 const LINK_CLEANUP_TIMEOUT: Duration = Duration::from_millis(400);
 
@@ -168,7 +168,7 @@ impl Sandboxes {
         Ok(report)
     }
 
-    /// Waits until the links of removed sandboxes are gone; false after `timeout`.
+    /// Waits until the interfaces of removed sandboxes are gone; false after `timeout`.
     pub(crate) fn settle(&self, timeout: Duration) -> Result<bool, NetdError> {
         let start = Instant::now();
         let mut deleted = false;
@@ -188,7 +188,7 @@ impl Sandboxes {
         }
     }
 
-    /// Links of removed sandboxes that still exist.
+    /// Interfaces of removed sandboxes that still exist.
     pub(crate) fn lingering_links(&self) -> Result<Vec<String>, NetdError> {
         let removed: Vec<String> = self.state().removed_links.iter().cloned().collect();
         if removed.is_empty() {
@@ -209,7 +209,7 @@ impl Sandboxes {
         let _ = self.host.delete_links(links);
     }
 
-    /// Prefixes that the host routes or has addresses in, outside our own links.
+    /// Prefixes that the host routes or has addresses in, outside our own interfaces.
     pub(crate) fn host_routes(&self) -> Result<Vec<Prefix>, NetdError> {
         let bridges: BTreeSet<String> =
             self.state().networks.values().map(|network| network.record.bridge.clone()).collect();

@@ -39,7 +39,7 @@ pub enum NetOp {
     RemoveSandbox(SandboxId),
     /// The network is not in the desired state.
     RemoveNetwork(NetworkId),
-    /// A link with one of our names that belongs to no network or sandbox.
+    /// An interface with one of our names that belongs to no network or sandbox.
     DeleteLink(String),
     /// A bound namespace that belongs to no sandbox.
     DeleteNamespace(String),
@@ -158,7 +158,7 @@ fn plan(desired: &DesiredNetworking, recorded: &Recorded, observed: &Observed) -
     plan
 }
 
-/// Links and namespaces with our names that belong to no recorded network or sandbox.
+/// Interfaces and namespaces with our names that belong to no recorded network or sandbox.
 fn leftovers(recorded: &Recorded, observed: &Observed) -> Vec<NetOp> {
     let bridges: BTreeSet<&str> = recorded.networks.values().map(|network| &*network.bridge).collect();
     let ends: BTreeSet<&str> = recorded
@@ -167,7 +167,7 @@ fn leftovers(recorded: &Recorded, observed: &Observed) -> Vec<NetOp> {
         .flat_map(|sandbox| &sandbox.endpoints)
         .map(|endpoint| &*endpoint.host_interface)
         .collect();
-    // The links of a sandbox that is being created are not recorded yet.
+    // The interfaces of a sandbox that is being created are not recorded yet.
     let all_recorded = recorded.busy.is_empty();
     let links = observed.links.keys().filter(|name| {
         let is_bridge = name.starts_with(&recorded.bridge_prefix) && !bridges.contains(&***name);
@@ -435,7 +435,7 @@ impl Sandboxes {
         }
     }
 
-    /// Recreates an endpoint's links. The end inside the sandbox was deleted with the other one, and with it its routes.
+    /// Recreates an endpoint's interfaces. The end inside the sandbox was deleted with the other one, and with it its routes.
     fn repair_endpoint(&self, id: &SandboxId, network: &NetworkId) -> Result<(), NetdError> {
         let _busy = self.claim(id, false)?;
         let (record, networks) = self.sandbox_and_networks(id)?;

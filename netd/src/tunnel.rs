@@ -1,4 +1,4 @@
-//! The tunnels between nodes as values: VXLAN links, the entries behind them, and the routes into them. The desired and the observed state
+//! The tunnels between nodes as values: VXLAN interfaces, the entries behind them, and the routes into them. The desired and the observed state
 //! have the same type, and the plan is the difference.
 //!
 //! Nothing is learnt and nothing is flooded. A tunnel is a port of its network's bridge, and each container on another node has three
@@ -34,7 +34,7 @@ pub(crate) fn inner(underlay: IpAddr, number: u16) -> Prefix {
     }
 }
 
-/// A VXLAN link.
+/// A VXLAN interface.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Tunnel {
     pub(crate) vni: u32,
@@ -51,7 +51,7 @@ pub(crate) struct Tunnel {
 }
 
 impl Tunnel {
-    /// Whether the link can be changed to match `other` without being recreated.
+    /// Whether the interface can be changed to match `other` without being recreated.
     fn can_become(&self, other: &Tunnel) -> bool {
         let fixed = |tunnel: &Tunnel| (tunnel.vni, tunnel.local.is_ipv4(), tunnel.port);
         // The kernel caches the source with each entry. A switch of the encryption replaces all of those.
@@ -99,7 +99,7 @@ pub(crate) struct TunnelSetup {
     /// Forwarding database: tunnel and MAC → node. An observed entry that exists only in the bridge or only in the tunnel has the
     /// unspecified address.
     pub(crate) fdb: BTreeMap<(String, Mac), IpAddr>,
-    /// Link and address → MAC.
+    /// Interface and address → MAC.
     pub(crate) neighbours: BTreeMap<(String, IpAddr), Mac>,
     pub(crate) routes: BTreeSet<Route>,
     pub(crate) rules: BTreeSet<RouteRule>,
@@ -154,7 +154,7 @@ impl fmt::Display for Route {
 }
 
 /// The changes that turn `observed` into `desired`. Removals come first, from routes down to tunnels, then additions in the opposite order,
-/// so that no route ever points to a missing link.
+/// so that no route ever points to a missing interface.
 pub(crate) fn plan(desired: &TunnelSetup, observed: &TunnelSetup) -> Vec<TunnelOp> {
     let stays = |name: &String| {
         let pair = desired.tunnels.get(name).zip(observed.tunnels.get(name));
@@ -163,7 +163,7 @@ pub(crate) fn plan(desired: &TunnelSetup, observed: &TunnelSetup) -> Vec<TunnelO
     let is_routed = |name: &str| observed.tunnels.get(name).is_some_and(|tunnel| tunnel.bridge.is_none());
     let mut plan = Vec::new();
     plan.extend(observed.rules.difference(&desired.rules).cloned().map(TunnelOp::RemoveRule));
-    // The kernel removes routes and entries together with their link.
+    // The kernel removes routes and entries together with their interface.
     let is_removed = |link: &String| observed.tunnels.contains_key(link) && !stays(link);
     let routes = observed.routes.difference(&desired.routes).filter(|route| !is_removed(&route.link));
     plan.extend(routes.cloned().map(TunnelOp::RemoveRoute));

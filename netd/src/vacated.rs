@@ -32,7 +32,7 @@ impl Vacated {
 }
 
 impl Sandboxes {
-    /// Refuses the addresses of endpoints whose links are down. They still own their addresses, so no new sandbox can have them.
+    /// Refuses the addresses of endpoints whose interfaces are down. They still own their addresses, so no new sandbox can have them.
     pub(crate) fn vacate<'e>(&self, endpoints: impl Iterator<Item = &'e Endpoint>) {
         let mut vacated = self.vacated.lock();
         if !self.fabric.is_standalone() {

@@ -1,7 +1,7 @@
-//! Encryption between nodes: one WireGuard link below all tunnels.
+//! Encryption between nodes: one WireGuard interface below all tunnels.
 //!
 //! Each node has an inner address on it. A tunnel is encrypted when its source and its entries name inner addresses, so isolation, mesh and
-//! marks stay as they are. Without the link those addresses are unreachable: a failure stops the traffic, and never exposes it.
+//! marks stay as they are. Without the interface those addresses are unreachable: a failure stops the traffic, and never exposes it.
 
 pub mod device;
 mod kernel;
@@ -39,7 +39,7 @@ pub enum Implementation {
     User,
 }
 
-/// The implementation that a new link would get.
+/// The implementation that a new interface would get.
 ///
 /// # Errors
 /// Why there is none.
@@ -56,7 +56,7 @@ pub fn implementation() -> Result<Implementation, String> {
 /// The result of [`crate::Netd::check_encryption`]. Nodes are named by their addresses.
 #[derive(Debug)]
 pub struct EncryptionStatus {
-    /// The implementation, or why the link does not work.
+    /// The implementation, or why the interface does not work.
     pub link: Result<Implementation, NetdError>,
     /// MTU inside the tunnels, in bytes.
     pub mtu: u32,
@@ -67,7 +67,7 @@ pub struct EncryptionStatus {
 }
 
 impl Encryption {
-    /// MTU of the WireGuard link over a link with this address and MTU.
+    /// MTU of the WireGuard interface over an interface with this address and MTU.
     pub(crate) fn link_mtu(&self, underlay: IpAddr, mtu: u32) -> u32 {
         let mtu = if self.has_user_space { mtu.min(ETHERNET_MTU) } else { mtu };
         mtu.saturating_sub(if underlay.is_ipv4() { OVERHEAD4 } else { OVERHEAD6 })
@@ -78,7 +78,7 @@ impl Encryption {
         inner(node, self.peers.get(&node).map_or(0, |peer| peer.number)).address
     }
 
-    /// Leads tunnels through the link, once this node sends encrypted.
+    /// Leads tunnels through the interface, once this node sends encrypted.
     pub(crate) fn divert(&self, setup: &mut TunnelSetup) {
         if self.clear != Clear::Sent {
             setup.tunnels.values_mut().for_each(|tunnel| tunnel.local = inner(tunnel.local, self.number).address);
@@ -87,7 +87,7 @@ impl Encryption {
     }
 }
 
-/// The link of this host, with its table and route. The table is the first to come and the last to go.
+/// The interface of this host, with its table and route. The table is the first to come and the last to go.
 #[derive(Debug)]
 pub(crate) struct Wireguard {
     host: Arc<Host>,
@@ -96,9 +96,9 @@ pub(crate) struct Wireguard {
     exists: bool,
     /// The rules of the table, if they are known.
     rules: Option<Rules>,
-    /// The link as it was configured; `None` when that must be done again.
+    /// The interface as it was configured; `None` when that must be done again.
     link: Option<ObservedLink>,
-    /// `None`: the link is served in user space.
+    /// `None`: the interface is served in user space.
     kernel: Option<Kernel>,
     peers: BTreeMap<Key, Peer>,
 }
@@ -115,7 +115,7 @@ impl Wireguard {
         self.exists = has_table || self.find_link().is_ok_and(|link| link.is_some());
     }
 
-    /// Creates or changes the link, before tunnels use it. `read`: compares everything with the kernel.
+    /// Creates or changes the interface, before tunnels use it. `read`: compares everything with the kernel.
     pub(crate) fn apply(&mut self, cluster: &DesiredCluster, read: bool) -> Result<(), NetdError> {
         let desired = cluster.underlay.zip(cluster.encryption.clone());
         if desired == self.desired && self.link.is_some() && !read {
@@ -125,7 +125,7 @@ impl Wireguard {
         desired.map_or(Ok(()), |(underlay, encryption)| self.reconcile(underlay, &encryption).map(drop))
     }
 
-    /// Removes everything if the cluster does not encrypt, after the tunnels have left the link.
+    /// Removes everything if the cluster does not encrypt, after the tunnels have left the interface.
     pub(crate) fn remove_if_unused(&mut self) -> Result<(), NetdError> {
         if !self.exists || self.desired.is_some() {
             return Ok(());
@@ -172,7 +172,7 @@ impl Wireguard {
         self.host.delete_links(&[self.host.names.wireguard()])
     }
 
-    /// Makes everything match, and returns the link as it was before its peers changed.
+    /// Makes everything match, and returns the interface as it was before its peers changed.
     fn reconcile(&mut self, underlay: Underlay, encryption: &Encryption) -> Result<Device, NetdError> {
         self.exists = true;
         let configured = self.link.take();
@@ -218,12 +218,12 @@ impl Wireguard {
                 batch.add_wireguard(&name);
             }
         } else if self.kernel.is_none() && !self.host.run_dir.tunnel_socket().exists() {
-            // An existing link keeps its implementation, even if the kernel has got the module since.
+            // An existing interface keeps its implementation, even if the kernel has got the module since.
             let kernel = self.host.run(Kernel::open)?.ok();
             self.kernel = kernel.and_then(|mut kernel| kernel.observe(&name).is_ok().then_some(kernel));
         }
         self.host.links().send(batch).map_err(NetdError::first_link("create the WireGuard link and its route"))?;
-        // In user space, this creates the link.
+        // In user space, this creates the interface.
         self.observe()?;
         let link = self
             .find_link()?
@@ -271,7 +271,7 @@ impl Wireguard {
         Ok(observed)
     }
 
-    /// Sends empty datagrams, which tunnels ignore. Through the link, they start missing handshakes.
+    /// Sends empty datagrams, which tunnels ignore. Through the interface, they start missing handshakes.
     fn knock(&self, from: IpAddr, to: Vec<IpAddr>, port: u16) {
         // A failure shows as a peer that is not reached or not heard.
         let _ = self.host.run(|| {

@@ -1,4 +1,4 @@
-//! Compresses the OpenAPI document, which the program contains.
+//! Compresses the OpenAPI document, which the executable contains.
 
 use std::fs::File;
 use std::io;

@@ -21,11 +21,11 @@ use crate::threads::{Message, Reply, Shared, panic_text, spawn};
 pub(crate) enum ApplyTask {
     /// Apply these entries; some have a waiting caller.
     Entries(Vec<Committed>, HashMap<u64, Reply>),
-    /// Build a snapshot.
+    /// Build a raft snapshot.
     Build,
-    /// Decode a received snapshot.
+    /// Decode a received raft snapshot.
     Check(Bytes),
-    /// Replace the state by the decoded snapshot's.
+    /// Replace the state by the decoded raft snapshot's.
     Restore(u64),
     /// Send a node its assignments from now on.
     Connect {
@@ -62,7 +62,7 @@ struct Applier {
     shared: Arc<Shared>,
     assignments: Assignments,
     nodes: HashMap<NodeId, watch::Sender<Arc<Assignment>>>,
-    /// The decoded snapshot: its index, term and state.
+    /// The decoded raft snapshot: its index, term and state.
     checked: Option<(u64, u64, State)>,
     /// The term of the last applied entry.
     term: u64,
@@ -113,7 +113,7 @@ impl Applier {
     fn apply(&mut self, entries: Vec<Committed>, mut replies: HashMap<u64, Reply>) -> Result<Applied, Unreadable> {
         let batch = {
             let mut state = self.shared.state.write();
-            // This copies the state only while a snapshot is being built from it.
+            // This copies the state only while a raft snapshot is being built from it.
             let state = Arc::make_mut(&mut *state);
             let batch = machine::apply(state, entries)?;
             self.shared.time.advance_to(state.time);
@@ -139,7 +139,7 @@ impl Applier {
         Ok(applied)
     }
 
-    /// Builds a snapshot in the background; this thread only takes a reference to the state.
+    /// Builds a raft snapshot in the background; this thread only takes a reference to the state.
     fn build(&mut self, events: Sender<Message>) {
         let state = self.shared.state.read().clone();
         let term = self.term;

@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 
 use crate::control::Control;
 
-/// Orders at the same time, of each authority: a slow name delays no other, and many names are no flood.
+/// Orders at the same time, of each CA: a slow name delays no other, and many names are no flood.
 const MAX_ORDERS: usize = 8;
 /// Longest sleep while there are hosts: the clock may be set meanwhile.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(60);
@@ -26,7 +26,7 @@ const READ_INTERVAL: Duration = Duration::from_millis(20);
 const NODES_TIMEOUT: Duration = Duration::from_secs(3);
 /// Between attempts to store the outcome of an order, which must not be repeated for that.
 const STORE_RETRY_DELAY: Duration = Duration::from_secs(1);
-/// An authority may quote a stranger's page in its error.
+/// A CA may quote a stranger's page in its error.
 const MAX_ERROR_LETTERS: usize = 400;
 
 /// The account with the settings for which it was opened.
@@ -109,7 +109,7 @@ async fn order(
     wait_for_nodes(control).await;
     let ordered = account.order(name).await;
     if ordered.is_err() {
-        // The authority may have lost the account.
+        // The CA may have lost the account.
         session.lock().await.take();
     }
     ordered
@@ -132,7 +132,7 @@ async fn account(control: &Control, session: &Session, settings: &IngressSetting
     Ok(account)
 }
 
-/// The local authority, which is created when it is first needed.
+/// The local CA, which is created when it is first needed.
 pub(crate) async fn local_authority(control: &Control) -> Result<KeyedChain, String> {
     let known = || control.read(|state| state.ingress.authority.clone());
     if known().is_none() {

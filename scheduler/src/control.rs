@@ -38,7 +38,7 @@ const READ_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// The configuration of a control plane.
 #[derive(Clone)]
 pub struct ControlConfig {
-    /// Directory of the log and the snapshot.
+    /// Directory of the log and the raft snapshot.
     pub data_dir: PathBuf,
     /// The node it runs on.
     pub node: NodeId,

@@ -2,7 +2,7 @@
 //!
 //! *raft* owns the replica. It only waits for its inbox and its ticks, so that heartbeats leave in time whatever the disk and the state
 //! machine do. *raft-log* owns the log: it writes in order, and combines all waiting appends into one fsync. *raft-apply* owns the state:
-//! it applies entries, derives the nodes' assignments, and answers callers. A snapshot is encoded on a separate thread. The queues between
+//! it applies entries, derives the nodes' assignments, and answers callers. A raft snapshot is encoded on a separate thread. The queues between
 //! them only hold admitted work; [`Control`](crate::Control) and the replica limit what is admitted.
 //!
 //! A panic of the raft library means that this disk or this driver is faulty: the replica is quarantined, every caller gets an error, and
@@ -37,9 +37,9 @@ use crate::transport::Transport;
 
 /// Messages that are handled in one batch.
 const MAX_INBOX_BATCH: usize = 512;
-/// The log is replaced by a snapshot when it is larger than this and than four snapshots, bytes. All of it is also in memory.
+/// The log is replaced by a raft snapshot when it is larger than this and than four snapshots, bytes. All of it is also in memory.
 const LOG_COMPACTION_BYTES: u64 = 2 << 20;
-/// Entries that stay in memory after a snapshot, so that a follower that is slightly behind needs none.
+/// Entries that stay in memory after a raft snapshot, so that a follower that is slightly behind needs none.
 const TRAILING_ENTRIES: u64 = 2000;
 /// Most ticks that are made up for after a stall: more would cause an unneeded election.
 const MAX_CATCH_UP_TICKS: u32 = 2;
@@ -183,7 +183,7 @@ impl Driver {
         loop {
             self.announce(ready);
             let first = if self.replica.is_alone() && self.ending.is_none() {
-                // Without other replicas no ticks are needed.
+                // Without other raft replicas no ticks are needed.
                 due = Instant::now() + tick;
                 inbox.recv().map_err(|_| RecvTimeoutError::Disconnected)
             } else {
@@ -304,7 +304,7 @@ impl Driver {
         }
     }
 
-    /// Does the replica's work.
+    /// Does the raft replica's work.
     fn work(&mut self) {
         let Work { messages, writes, tasks, failed, reads, leadership } = self.replica.work();
         let counters = &self.shared.counters;

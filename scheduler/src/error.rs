@@ -18,7 +18,7 @@ pub enum StartError {
     /// An error of the raft library.
     #[error("start raft: {0}")]
     Raft(String),
-    /// This replica's state differs from the others.
+    /// This raft replica's state differs from the others.
     #[error(transparent)]
     Contradiction(#[from] Contradiction),
     /// The thread could not be started.

@@ -1,4 +1,4 @@
-//! The durable log: an append-only file of checksummed records, and a snapshot.
+//! The durable log: an append-only file of checksummed records, and a raft snapshot.
 //!
 //! A record consists of a length, a CRC-32C of what follows, a kind, the length of the file that was known to be durable when the record
 //! was written, and a payload. The file is preallocated, so that an admitted append cannot run out of space, and zeros mark the end of the
@@ -35,15 +35,15 @@ const LOG_MAGIC: &[u8; 8] = b"orchlog3";
 const FORMER_LOG_MAGIC: &[u8; 8] = b"orchlog2";
 /// The log file.
 const LOG_FILE: &str = "log";
-/// The snapshot file.
+/// The raft snapshot file.
 const SNAPSHOT_FILE: &str = "snapshot";
 /// The file with the reason why the log must not be used, if there is one.
 const CONDEMNED_FILE: &str = "condemned";
-/// First bytes of an unencrypted snapshot, before its checksum.
+/// First bytes of an unencrypted raft snapshot, before its checksum.
 const SNAPSHOT_MAGIC: &[u8; 8] = b"orchsnp1";
-/// First bytes of an encrypted snapshot.
+/// First bytes of an encrypted raft snapshot.
 const SEALED_SNAPSHOT_MAGIC: &[u8; 8] = b"orchsnp2";
-/// The kind under which snapshots are encrypted; records have their own.
+/// The kind under which raft snapshots are encrypted; records have their own.
 const SNAPSHOT_KIND: u8 = 0xff;
 
 /// The kinds of records.
@@ -80,7 +80,7 @@ pub struct Record {
 /// The content of an opened log.
 #[derive(Debug, Default)]
 pub struct Recovered {
-    /// The snapshot, if there is one.
+    /// The raft snapshot, if there is one.
     pub snapshot: Option<Vec<u8>>,
     /// All records in order, without marks.
     pub records: Vec<Record>,
@@ -125,7 +125,7 @@ pub enum LogError {
         /// The offset.
         at: u64,
     },
-    /// The replica's state had diverged from the others.
+    /// The raft replica's state had diverged from the others.
     #[error("{path} must not be used any more: {why}")]
     Condemned {
         /// The log.
@@ -256,7 +256,7 @@ impl Log {
         let snapshot = read_snapshot(disk.as_ref(), seal.as_ref())?;
         let bytes = match named("read", path.clone(), disk.read(LOG_FILE))? {
             Some(bytes) => bytes,
-            // A snapshot is always written beside a log: without one, the log is missing.
+            // A raft snapshot is always written beside a log: without one, the log is missing.
             None if snapshot.is_some() => return Err(LogError::Damaged { path, at: 0 }),
             None => {
                 write_fresh(disk.as_ref(), &[])?;
@@ -402,7 +402,7 @@ impl Log {
         self.end
     }
 
-    /// Replaces all records by a snapshot and `keep`. At every moment an open finds either the old or the new pair: the snapshot contains
+    /// Replaces all records by a raft snapshot and `keep`. At every moment an open finds either the old or the new pair: the snapshot contains
     /// its last index, and older entries in the log are skipped.
     ///
     /// # Errors

@@ -19,7 +19,7 @@ const FULL_DISK_RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// Runs until all senders of jobs are dropped, and closes the log.
 pub(crate) fn run(mut log: Log, jobs: &Receiver<Write>, events: &Sender<Message>, fsyncs: &Histogram) {
-    // The raft thread would hand the leadership over while this one waits for a processor.
+    // The raft thread would hand the leadership over while this one waits for a CPU.
     crate::urgency::raise_priority();
     let done = catch_unwind(AssertUnwindSafe(|| write(&mut log, jobs, events, fsyncs)));
     let failed = match done {

@@ -186,7 +186,7 @@ fn own_certificate(peers: &Peers) -> Vec<Expiry> {
     own.map(|own| ("node", peers.node().0.clone(), seconds(own.not_after))).into_iter().collect()
 }
 
-/// The authority's certificate and those of clients.
+/// The CA's certificate and those of clients.
 fn issued(state: &State) -> Vec<Expiry> {
     let authority = X509Certificate::from_der(&state.security.authority).ok();
     let authority = authority.map(|(_, read)| read.validity().not_after.timestamp() as f64);

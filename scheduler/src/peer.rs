@@ -228,7 +228,7 @@ impl Peers {
         self.present().map(|present| present.certificate.clone())
     }
 
-    /// The phase of the authority's replacement that the node's certificates belong to; `None` for a standalone host.
+    /// The phase of the CA's replacement that the node's certificates belong to; `None` for a standalone host.
     pub fn authority_phase(&self) -> Option<AuthorityPhase> {
         self.present().map(|present| present.phase)
     }

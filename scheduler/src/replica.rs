@@ -64,9 +64,9 @@ const STALLED_DISK_TICKS: u64 = 15;
 const HANDOVER_RETRY_TICKS: u64 = 2 * ELECTION_TICKS as u64;
 /// How long pending proposals of a former leader may still be committed by the next one.
 const ORPHANED_PROPOSAL_TICKS: u64 = 2 * ELECTION_TICKS as u64;
-/// A snapshot transfer fails when no piece was requested for this long.
+/// A raft snapshot transfer fails when no piece was requested for this long.
 const UPLOAD_TIMEOUT_TICKS: u64 = 120;
-/// A snapshot that no follower fetches is dropped from memory after this long.
+/// A raft snapshot that no follower fetches is dropped from memory after this long.
 const SNAPSHOT_OFFER_TICKS: u64 = 1200;
 /// Space that is kept free for entries and hard states that raft writes by itself, bytes.
 const RESERVED_LOG_BYTES: u64 = 4096;
@@ -88,9 +88,9 @@ pub struct Settings {
     pub election: (usize, usize),
     /// A random number that identifies this run of the replica.
     pub nonce: u64,
-    /// The log is replaced by a snapshot when it exceeds this size, bytes.
+    /// The log is replaced by a raft snapshot when it exceeds this size, bytes.
     pub compact_at: u64,
-    /// Entries that stay in memory after a snapshot, so that a follower that is slightly behind needs none.
+    /// Entries that stay in memory after a raft snapshot, so that a follower that is slightly behind needs none.
     pub trailing: u64,
     /// A voter that has been silent for this long may lose its vote to another manager, ticks: [`VOTER_TIMEOUT_TICKS`], or less in tests.
     pub voter_timeout: u64,
@@ -129,9 +129,9 @@ pub enum Failure {
 pub enum Task {
     /// Apply these entries and report with [`Replica::applied`].
     Apply(Vec<Committed>),
-    /// Build a snapshot of the state as it is then, in the background, and report with [`Replica::built`].
+    /// Build a raft snapshot of the state as it is then, in the background, and report with [`Replica::built`].
     Build,
-    /// Decode this snapshot, keep its state for [`Task::Restore`], and report with [`Replica::checked`].
+    /// Decode this raft snapshot, keep its state for [`Task::Restore`], and report with [`Replica::checked`].
     Check(Bytes),
     /// Replace the state by the decoded one; report with [`Replica::applied`].
     Restore(u64),
@@ -166,7 +166,7 @@ struct Unwritten {
     since: u64,
     /// The term that becomes durable with it; 0 when it has none.
     term: u64,
-    /// The index of the snapshot that it installs.
+    /// The index of the raft snapshot that it installs.
     installs: Option<u64>,
     /// It only reserves space.
     reserves: bool,
@@ -194,7 +194,7 @@ pub struct Replica {
     ticks: u64,
     /// Index and term of the last applied entry.
     applied: (u64, u64),
-    /// The installed snapshot contains the configuration changes up to this index.
+    /// The installed raft snapshot contains the configuration changes up to this index.
     configured: u64,
     hard_state: HardState,
     /// Term, vote and commit as last written.
@@ -517,7 +517,7 @@ impl Replica {
         }
         self.applied = (applied.index, applied.term);
         for (index, change) in &applied.changes {
-            // A snapshot that was installed meanwhile contains its configuration.
+            // A raft snapshot that was installed meanwhile contains its configuration.
             if *index <= self.configured {
                 continue;
             }
@@ -537,10 +537,10 @@ impl Replica {
         self.raw.advance_apply_to(applied.index);
         self.campaign_alone();
         if self.raw.store().first() == 1 {
-            // A new member must start with a snapshot: the entries do not contain the first manager's configuration.
+            // A new member must start with a raft snapshot: the entries do not contain the first manager's configuration.
             self.raw.mut_store().compact(1);
         }
-        // No follower needs them. A snapshot that is being built needs those after it, and `position` the last one.
+        // No follower needs them. A raft snapshot that is being built needs those after it, and `position` the last one.
         if self.is_alone() && !self.building {
             self.raw.mut_store().compact(applied.index.saturating_sub(1));
         }

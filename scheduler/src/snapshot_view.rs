@@ -1,4 +1,4 @@
-//! Snapshots and replicas as the API shows them.
+//! Snapshots and volume replicas as the API shows them.
 
 use orch_api::control::{FailoverView, ReplicaView};
 use orch_api::snapshot::{SkippedMount, SnapshotView, SnapshotVolume};

@@ -1,4 +1,4 @@
-//! Leader-only: the work on snapshots, backups and replicas.
+//! Leader-only: the work on snapshots, backups and volume replicas.
 //!
 //! A request starts a [`job`], which only copies until one log entry commits it. [`due`] finishes what is committed and removes what is not,
 //! whichever leader began it; it also starts what the clock asks for.

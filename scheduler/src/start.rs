@@ -1,4 +1,4 @@
-//! Opens a replica from a disk: checks the log's owner, and sets aside the log of a former membership.
+//! Opens a raft replica from a disk: checks the log's owner, and sets aside the log of a former membership.
 
 use orch_core::State;
 use serde::{Deserialize, Serialize};
@@ -36,14 +36,14 @@ pub struct Invitation {
     pub cluster: String,
 }
 
-/// An open log and its replica.
+/// An open log and its raft replica.
 #[derive(Debug)]
 pub struct Opened {
     /// The log.
     pub log: Log,
-    /// The replica.
+    /// The raft replica.
     pub replica: Replica,
-    /// The state of the last snapshot.
+    /// The state of the last raft snapshot.
     pub state: State,
     /// The term of its last entry.
     pub term: u64,
@@ -51,7 +51,7 @@ pub struct Opened {
     pub dropped: u64,
 }
 
-/// Opens the log of a disk and its replica.
+/// Opens the log of a disk and its raft replica.
 ///
 /// A damaged log is refused: a replica that has lost its promises must not vote again under the same raft id. It rejoins under a new one
 /// ([`Bootstrap::Join`]), and the former log is then set aside.
@@ -127,7 +127,7 @@ fn mark_joined(disk: &dyn Disk, id: u64) -> Result<(), LogError> {
     write().map_err(|source| LogError::Io(IoError { doing: "write", path: disk.path(JOINED_FILE), source }))
 }
 
-/// Creates the log of a replica that continues a known state, on an empty disk. It is opened with the same invitation.
+/// Creates the log of a raft replica that continues a known state, on an empty disk. It is opened with the same invitation.
 ///
 /// # Errors
 /// See [`LogError`].
@@ -139,7 +139,7 @@ pub fn create(disk: Box<dyn Disk>, invitation: &Invitation, term: u64, state: &S
     mark_joined(log.disk(), id)
 }
 
-/// Renames the files of a former membership. The log goes first: a snapshot without a log is never used, and the reason against using them
+/// Renames the files of a former membership. The log goes first: a raft snapshot without a log is never used, and the reason against using them
 /// counts as long as one of them exists.
 fn set_aside(disk: &dyn Disk) -> Result<(), LogError> {
     for name in ["log", "snapshot", "condemned"] {

@@ -23,7 +23,7 @@ use crate::stopwatch::Stopwatch;
 /// The state that the threads publish.
 #[derive(Debug)]
 pub(crate) struct Shared {
-    /// In an `Arc`, so that a snapshot can be built from it in the background.
+    /// In an `Arc`, so that a raft snapshot can be built from it in the background.
     pub(crate) state: RwLock<Arc<State>>,
     /// Index of the last applied entry.
     pub(crate) applied: watch::Sender<u64>,
@@ -59,7 +59,7 @@ pub(crate) enum Message {
     Propose {
         /// The command, encoded.
         data: Vec<u8>,
-        /// Whether it must be on disk even when this is the only replica.
+        /// Whether it must be on disk even when this is the only raft replica.
         durable: bool,
         /// The waiting caller.
         reply: Reply,
@@ -88,9 +88,9 @@ pub(crate) enum Message {
     Full { number: u64, why: String },
     /// The state machine has applied entries.
     Applied(Applied),
-    /// A snapshot was built.
+    /// A raft snapshot was built.
     Built { index: u64, term: u64, members: Members, bytes: Bytes },
-    /// A received snapshot was decoded.
+    /// A received raft snapshot was decoded.
     Checked { index: u64, members: Option<Members> },
     /// Another thread has failed.
     Failed(StartError),

@@ -1,4 +1,4 @@
-//! The interface between the replicas of the control plane and the network.
+//! The interface between the raft replicas of the control plane and the network.
 //!
 //! Messages are opaque: only replicas encode and decode them. A transport knows node ids, not raft ids. It proves a message's sender by its
 //! certificate, and the replica compares that with the message.

@@ -5,7 +5,7 @@ use std::io;
 
 use tokio::runtime::{Builder, Handle};
 
-/// The highest priority below real time (setpriority(2)). These threads run for microseconds, and preempt processes that use the processors
+/// The highest priority below real time (setpriority(2)). These threads run for microseconds, and preempt processes that use the CPUs
 /// for hours, even at the same priority.
 const HIGHEST_PRIORITY: i32 = -20;
 

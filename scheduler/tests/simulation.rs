@@ -62,7 +62,7 @@ const REGRESSIONS: &[(&str, u64)] = &[
     ("Safety", 2854),
     // A bug of the oracle: it used the log of a removed manager, in which that one was still alone (R6).
     ("Safety+Nodes", 9),
-    // Another one: it did not notice that the last manager was alone, since that one restarted with an older snapshot (R3).
+    // Another one: it did not notice that the last manager was alone, since that one restarted with an older raft snapshot (R3).
     ("Safety", 1402),
     // A bug of the simulation: it removed one of two voters while the other's disk was damaged (R14).
     ("Safety", 1080),

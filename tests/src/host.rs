@@ -148,7 +148,7 @@ impl Host {
         self.program.lock().expect("no thread panics while it holds the lock").clone().unwrap_or_else(binary)
     }
 
-    /// Starts agents with this program from now on; `None` = the binary under test.
+    /// Starts agents with this executable from now on; `None` = the binary under test.
     ///
     /// # Panics
     /// Never: no thread panics while it holds the lock.
@@ -469,7 +469,7 @@ impl Drop for Host {
 pub struct Invocation<'a> {
     host: &'a Host,
     executable: PathBuf,
-    /// By what name the program is called.
+    /// By what name the executable is called.
     name: String,
     arguments: Vec<String>,
     environment: Vec<(String, String)>,
@@ -478,7 +478,7 @@ pub struct Invocation<'a> {
 }
 
 impl<'a> Invocation<'a> {
-    /// Calls the program by another name, as a link to it does.
+    /// Calls the executable by another name, as a link to it does.
     #[must_use]
     pub fn called(mut self, name: &str) -> Self {
         name.clone_into(&mut self.name);

@@ -86,7 +86,7 @@ fn answer_without_command(arguments: &[OsString], dialect: Dialect) -> Option<Ex
     Some(Exit::Done)
 }
 
-/// Runs a command line, whose first argument is the program.
+/// Runs a command line, whose first argument is the executable.
 fn run_arguments(arguments: Vec<OsString>, dialect: Dialect, daemon: Daemon) -> ExitCode {
     let report = |error: anyhow::Error| printer::failure(&error, false, dialect);
     if let Some(exit) = answer_without_command(&arguments, dialect) {

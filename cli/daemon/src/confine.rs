@@ -12,7 +12,7 @@ const UNPRIVILEGED_ID: u32 = 65_534;
 
 /// `folder` becomes its root. The process must have one thread.
 pub(crate) fn confine(folder: &Path) -> io::Result<()> {
-    // In a static program, this crate opens /dev/urandom at its first use.
+    // In a static executable, this crate opens /dev/urandom at its first use.
     getrandom::u32()?;
     std::env::set_current_dir(folder)?;
     chroot(".")?;

@@ -97,7 +97,7 @@ fn replace(program: &Path, listener: &OwnedFd, arguments: &[std::ffi::OsString])
     }
 }
 
-/// Serves until the socket is switched off or removed. Returns the program that takes over, with the socket.
+/// Serves until the socket is switched off or removed. Returns the executable that takes over, with the socket.
 async fn serve(run_dir: &Path, is_supervised: bool) -> Result<Option<(PathBuf, OwnedFd)>> {
     let path = socket(run_dir);
     let inherited = inherited()?;

@@ -13,7 +13,7 @@ use orch_netd::wireguard::{self, process};
 /// The process needs no files, and this folder has none but its own.
 const ROOT: &str = "/proc/self/fdinfo";
 
-/// Runs the process. Its argument is the name of the link.
+/// Runs the process. Its argument is the name of the interface.
 pub fn main(arguments: &[OsString]) -> ExitCode {
     tracing_subscriber::fmt().with_max_level(tracing::Level::ERROR).with_writer(io::stderr).with_ansi(false).init();
     match serve(&arguments.first().map(|name| name.to_string_lossy()).unwrap_or_default()) {
@@ -27,7 +27,7 @@ pub fn main(arguments: &[OsString]) -> ExitCode {
 
 fn serve(name: &str) -> io::Result<()> {
     let listener = std::os::unix::net::UnixListener::from(io::stdin().as_fd().try_clone_to_owned()?);
-    // Fails for a person's terminal, before a link is created.
+    // Fails for a person's terminal, before an interface is created.
     listener.local_addr()?;
     let _ = prctl::set_name(c"orch-tunnel");
     let _ = nix::unistd::setsid();

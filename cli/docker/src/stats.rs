@@ -20,9 +20,9 @@ use crate::container::missing;
 use crate::refusal::Answer;
 use crate::stream;
 
-/// Docker's interval. Clients compute processor usage from two samples.
+/// Docker's interval. Clients compute CPU usage from two samples.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
-/// What the kernel counts processor time in (`USER_HZ`): 10 ms.
+/// What the kernel counts CPU time in (`USER_HZ`): 10 ms.
 const NANOS_PER_TICK: u64 = 10_000_000;
 /// The zero of times in Go.
 const NO_TIME: &str = "0001-01-01T00:00:00Z";
@@ -31,7 +31,7 @@ const NO_TIME: &str = "0001-01-01T00:00:00Z";
 struct Sample {
     stats: Stats,
     details: StatsDetails,
-    /// Processor time of the whole machine, ns.
+    /// CPU time of the whole machine, ns.
     system: u64,
 }
 

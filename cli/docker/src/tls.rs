@@ -105,7 +105,7 @@ mod tests {
 
     use super::*;
 
-    /// Writes an authority and a certificate of it for this host.
+    /// Writes a CA and a certificate of it for this host.
     fn certificates(folder: &Path) -> DockerTcp {
         let mut authority = CertificateParams::new(Vec::new()).unwrap();
         authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);

@@ -1,6 +1,6 @@
 //! The lock of the data directory: only one agent uses it.
 //!
-//! An agent that a command has started is replaced by the service, and by the next command after an upgrade of the program: it is asked to
+//! An agent that a command has started is replaced by the service, and by the next command after an upgrade of the executable: it is asked to
 //! exit, and its successor waits for that. Containers keep running. Two services refuse each other, because ending the other one would only
 //! make its supervisor start it again.
 
@@ -75,7 +75,7 @@ pub fn is_held(data_dir: &Path) -> bool {
     File::open(data_dir.join("agent.lock")).is_ok_and(|file| file.try_lock_shared().is_err())
 }
 
-/// Whether a command has started the running agent, and the program has been upgraded since.
+/// Whether a command has started the running agent, and the executable has been upgraded since.
 pub fn is_outdated(data_dir: &Path) -> bool {
     let text = std::fs::read_to_string(data_dir.join("agent.lock")).unwrap_or_default();
     let holder = text.trim();

@@ -37,7 +37,7 @@ const WAITING_LINES: usize = 256;
 const HOST_NAME: &str = "buildkitsandbox";
 /// The build argument that sets another one.
 pub(crate) const HOST_NAME_ARGUMENT: &str = "BUILDKIT_SANDBOX_HOSTNAME";
-/// The error of execve(2) for a program of another processor.
+/// The error of execve(2) for a program of another CPU.
 const FOREIGN_PROGRAM: &str = "exec format error";
 
 /// The part of a command's keys that its instruction decides. Proxies, secrets and host names have no part in it.

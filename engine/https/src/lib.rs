@@ -1,4 +1,4 @@
-//! An HTTP client with the roots and the name servers of this host, for a static program. Registries have a stricter one of their own.
+//! An HTTP client with the roots and the name servers of this host, for a static executable. Registries have a stricter one of their own.
 #![forbid(unsafe_code)]
 
 mod resolver;

@@ -8,7 +8,7 @@ use std::io::{self, BufReader, Read, Write};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-/// Bytes that [`Digest::of_reader`] reads at once: many times a page, and still in the processor's cache.
+/// Bytes that [`Digest::of_reader`] reads at once: many times a page, and still in the CPU's cache.
 const READ_BYTES: usize = 128 << 10;
 
 /// The sha256 of some bytes.

@@ -42,7 +42,7 @@ pub struct ImageDocument {
     /// The author, as free text.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub author: Option<String>,
-    /// Operating system and processor.
+    /// Operating system and CPU.
     #[serde(flatten)]
     pub platform: Platform,
     /// The execution defaults.

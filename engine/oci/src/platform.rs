@@ -1,4 +1,4 @@
-//! Operating system and processor of an image, and which hosts can run it.
+//! Operating system and CPU of an image, and which hosts can run it.
 
 use serde::{Deserialize, Serialize};
 
@@ -68,14 +68,14 @@ impl Platform {
         self.distance(wanted).is_some()
     }
 
-    /// Ranks an image for `self` on `wanted`: 0 is the best match, `None` means that it does not run. A processor also runs programs for
+    /// Ranks an image for `self` on `wanted`: 0 is the best match, `None` means that it does not run. A CPU also runs programs for
     /// its earlier versions and for its 32-bit mode, as in containerd's `platformVector`.
     pub fn distance(&self, wanted: &Platform) -> Option<u32> {
         self.normalized().normalized_distance(&wanted.normalized())
     }
 
     fn normalized_distance(&self, wanted: &Platform) -> Option<u32> {
-        /// Any version of the processor's own mode is preferred to its 32-bit mode.
+        /// Any version of the CPU's own mode is preferred to its 32-bit mode.
         const OTHER_MODE: u32 = 100;
         if self.os != wanted.os {
             return None;
@@ -90,7 +90,7 @@ impl Platform {
         }
     }
 
-    /// The processor version in the variant; the usual one by default.
+    /// The CPU version in the variant; the usual one by default.
     fn version(&self) -> Option<u32> {
         match (self.architecture.as_str(), self.variant.as_str()) {
             ("amd64", "") => Some(1),

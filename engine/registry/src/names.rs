@@ -1,4 +1,4 @@
-//! Name resolution by `/etc/hosts` and `/etc/resolv.conf`, never by the C library, which a static program does not have whole.
+//! Name resolution by `/etc/hosts` and `/etc/resolv.conf`, never by the C library, which a static executable does not have whole.
 //!
 //! [`Names`] reads both files again when one of them changed: a laptop changes its network while the agent runs.
 

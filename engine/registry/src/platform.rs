@@ -22,7 +22,7 @@ fn variants(wanted: &Platform) -> Vec<&str> {
     }
 }
 
-/// The levels of x86-64 that this processor has, the lowest first: other nodes get the image from here, and their processors may have
+/// The levels of x86-64 that this CPU has, the lowest first: other nodes get the image from here, and their CPUs may have
 /// less.
 #[cfg(target_arch = "x86_64")]
 fn amd64_levels() -> Vec<&'static str> {

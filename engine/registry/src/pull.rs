@@ -244,7 +244,7 @@ fn no_image(wanted: &Platform, available: Vec<String>) -> Failure {
     Failure::Platform { wanted: wanted.to_string(), available }
 }
 
-/// A warning for an image of another processor: an emulator may run it, or its configuration may be wrong. Another system is refused.
+/// A warning for an image of another CPU: an emulator may run it, or its configuration may be wrong. Another system is refused.
 fn check_platform(config: &[u8], wanted: &Platform) -> Result<Option<String>, Failure> {
     let Ok(ConfigView { platform: own }) = serde_json::from_slice(config) else { return Ok(None) };
     if platform::runs_on(&own, wanted) {

@@ -131,7 +131,7 @@ async fn catalog(session: &Session, host: &str, word: &str, limit: usize) -> Res
     for _ in 0..MAX_PAGES {
         let (page, link): (Catalog, _) = page::read(session, &url, ANSWER).await?;
         let names = page.repositories.unwrap_or_default();
-        // Not every registry names the page after a full one.
+        // Some registries omit the `Link` header although more results follow.
         let last = names.last().filter(|_| names.len() >= REPOSITORIES_PER_PAGE);
         let next = link.or_else(|| last.map(|last| address(session, &path, &[("n", &count), ("last", last)])));
         found.extend(names.into_iter().filter(|name| name.contains(word)));

@@ -1,4 +1,4 @@
-//! TLS as one endpoint needs it: the trusted authorities and the client certificate.
+//! TLS as one endpoint needs it: the trusted CAs and the client certificate.
 
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
@@ -12,14 +12,14 @@ use rustls::{AlertDescription, CertificateError, ClientConfig, RootCertStore};
 
 use orch_https::verifier::{Authorities, Verifier, parse};
 
-/// Trusted authorities and the client certificate. Files are read when the first connection needs them.
+/// Trusted CAs and the client certificate. Files are read when the first connection needs them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Trust {
     /// Any certificate is accepted.
     pub(crate) unverified: bool,
     /// The name that is not verified because it led to this host. It must not lead elsewhere when it is looked up again.
     pub(crate) loopback_name: Option<String>,
-    /// Certificates of authorities, trusted beside the system's.
+    /// Certificates of CAs, trusted beside the system's.
     pub(crate) authorities: Vec<PathBuf>,
     /// The client's certificate and its key, which may be one file.
     pub(crate) identity: Option<(PathBuf, PathBuf)>,

@@ -35,7 +35,7 @@ pub struct Cgroup {
 /// Resource usage of a group.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Stats {
-    /// Processor time in nanoseconds.
+    /// CPU time in nanoseconds.
     pub cpu_ns: u64,
     /// Bytes of memory without the inactive page cache, as Docker's client shows it.
     pub memory: u64,
@@ -513,7 +513,7 @@ fn move_to_leaf(directory: &Path) -> Result<(), CgroupError> {
     Ok(())
 }
 
-/// A new v1 cpuset is empty and refuses processes until it has processors and memory nodes.
+/// A new v1 cpuset is empty and refuses processes until it has CPUs and memory nodes.
 fn inherit_cpuset(directory: &Path) -> Result<(), CgroupError> {
     let Some(parent) = directory.parent() else { return Ok(()) };
     // It is filled last.

@@ -9,13 +9,13 @@ use super::{Cgroup, Stats};
 /// What a group has used since it was created. A file that the kernel lacks counts as zero, or as `None` where zero would be a claim.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Measures {
-    /// Processor time, nanoseconds.
+    /// CPU time, nanoseconds.
     pub cpu_ns: u64,
     /// Its part in user mode, nanoseconds.
     pub cpu_user_ns: u64,
     /// Its part in the kernel, nanoseconds.
     pub cpu_system_ns: u64,
-    /// Periods in which the group ran with a processor limit.
+    /// Periods in which the group ran with a CPU limit.
     pub periods: u64,
     /// Periods in which it reached the limit.
     pub throttled_periods: u64,

@@ -169,7 +169,7 @@ impl Lowering<'_> {
         if !set.split(',').all(range) {
             return refuse("cpuset", format!("{set:?} is not a list such as `0-3,5`"));
         }
-        // For a missing processor the kernel returns a bare error number, and under cgroup v2 no error at all.
+        // For a missing CPU the kernel returns a bare error number, and under cgroup v2 no error at all.
         let online = std::fs::read_to_string("/sys/devices/system/cpu/online").unwrap_or_default();
         if let (Some(last), Some(wanted)) = (last_processor(&online), last_processor(set))
             && wanted > last

@@ -15,7 +15,7 @@ pub struct ProcessInfo {
     pub uid: u32,
     /// `R`, `S`, `D`, `Z`, …
     pub state: char,
-    /// Processor time in ms.
+    /// CPU time in ms.
     pub cpu_ms: u64,
     /// When it was started, in ms after boot.
     pub started_ms: u64,

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use super::{Engine, Inner};
 use crate::container::directory;
 
-/// Removals are over after this time without one. Until then a deletion would take the processor and the disk from them.
+/// Removals are over after this time without one. Until then a deletion would take the CPU and the disk from them.
 const QUIET_TIME: Duration = Duration::from_millis(50);
 /// Space becomes free even if removals never pause.
 const MAX_DELAY: Duration = Duration::from_secs(1);

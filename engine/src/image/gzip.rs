@@ -2,7 +2,7 @@
 //!
 //! The stream is split into parts of fixed size, and each becomes a separate gzip member: a gzip file may have many, and every image
 //! client reads all of them. The result does not depend on the number of cores, so a layer usually gets the same digest again; another
-//! version of the compressor, or another processor, may produce other bytes.
+//! version of the compressor, or another CPU, may produce other bytes.
 
 use std::io::{self, Read, Write};
 

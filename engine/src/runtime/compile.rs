@@ -179,7 +179,7 @@ impl<'a> Compiler<'a> {
     fn process(&mut self, id: &str, plan: &ProcessPlan, stdio: Stdio, init: bool) -> Result<Compiled, LaunchError> {
         let mut argv = texts("an argument", &plan.argv)?;
         if init {
-            // The reaper is this program, and an image does not have its libraries.
+            // The reaper is this executable, and an image does not have its libraries.
             if !cfg!(target_feature = "crt-static") {
                 let source = io::Error::other("this build of orch is not static; docs/install.md has the flags");
                 return Err(LaunchError::Host { what: "the program for `init`", source });

@@ -148,7 +148,7 @@ pub enum LaunchError {
     /// The new process neither executed nor reported an error in time.
     #[error("the new process neither started nor reported an error")]
     Silent,
-    /// This program does not run from a sealed copy of its executable, so a container could overwrite it.
+    /// orch does not run from a sealed copy of its executable, so a container could overwrite it.
     #[error("this program does not run from a sealed copy of its executable; start it through `sealed_executable`")]
     Unsealed,
     /// A file of the host that the launcher needs.

@@ -10,7 +10,7 @@ use super::error::LaunchError;
 #[derive(Debug)]
 pub(super) struct Host {
     pub(super) null: OwnedFd,
-    /// This program: the reaper that is PID 1 of a container with `init`.
+    /// This executable: the reaper that is PID 1 of a container with `init`.
     pub(super) executable: OwnedFd,
     pub(super) last_capability: u32,
     /// Use only features of Linux 6.1.

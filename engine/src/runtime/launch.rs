@@ -102,7 +102,7 @@ enum Time {
 
 impl Launcher {
     /// A launcher for a process that runs from a sealed executable ([`sealed_executable`](super::sealed_executable)): a container that
-    /// executes `/proc/self/exe` or opens `/proc/1/exe` accesses this program's file, and must not be able to write to it
+    /// executes `/proc/self/exe` or opens `/proc/1/exe` accesses orch's executable, and must not be able to write to it
     /// (CVE-2019-5736).
     ///
     /// # Errors

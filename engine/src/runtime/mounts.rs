@@ -34,7 +34,7 @@ fn is_confined(config: &ContainerConfig) -> bool {
     !config.privileged && !config.systempaths_unconfined
 }
 
-/// Paths that reveal or change the host, masked by empty mounts. The per-processor ones are those of this host.
+/// Paths that reveal or change the host, masked by empty mounts. The per-CPU ones are those of this host.
 fn masked() -> Vec<String> {
     // In Docker's order, which clients compare.
     let fixed = [

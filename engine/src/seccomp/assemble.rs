@@ -300,7 +300,7 @@ mod tests {
     use super::super::table::{Permission, SYSCALLS};
     use super::*;
 
-    /// The ABI of `libc`'s numbers, and that of the same processor's 32-bit programs.
+    /// The ABI of `libc`'s numbers, and that of the same CPU's 32-bit programs.
     const NATIVE: Abi = if cfg!(target_arch = "aarch64") { Abi::Aarch64 } else { Abi::X86_64 };
     const COMPATIBLE: Abi = if cfg!(target_arch = "aarch64") { Abi::Arm } else { Abi::I386 };
 

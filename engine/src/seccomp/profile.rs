@@ -7,13 +7,13 @@ use super::assemble::{Calls, Comparison, Policy, Rule, Test, verdict};
 use super::table::{Abi, Permission, SYSCALLS, find};
 use crate::capability::capability_bit;
 
-/// The ABI that this program is built for.
+/// The ABI that this executable is built for.
 #[cfg(target_arch = "x86_64")]
 const NATIVE: Abi = Abi::X86_64;
 #[cfg(target_arch = "aarch64")]
 const NATIVE: Abi = Abi::Aarch64;
 
-/// Also allowed: the processor's 32-bit programs, as in Docker's profile. Images for the Raspberry Pi are often built for 32-bit ARM.
+/// Also allowed: the CPU's 32-bit programs, as in Docker's profile. Images for the Raspberry Pi are often built for 32-bit ARM.
 #[cfg(target_arch = "x86_64")]
 const COMPATIBLE: &[Abi] = &[Abi::I386];
 #[cfg(target_arch = "aarch64")]
@@ -145,7 +145,7 @@ pub(super) fn custom_policy(text: &str, capabilities: u64) -> Result<Policy, Pro
         // counts as known to the profile.
         let alternatives = if verdict == default { Vec::new() } else { alternatives(tests) };
         let rules: Vec<_> = alternatives.into_iter().map(|tests| Rule { tests, verdict }).collect();
-        // Calls that this ABI lacks are skipped; profiles list calls of all processors.
+        // Calls that this ABI lacks are skipped; profiles list calls of all CPUs.
         for call in group.names.iter().flatten().chain(&group.name).filter_map(|name| find(name)) {
             for (abi, calls) in &mut abis {
                 if let Some(number) = call.number(*abi) {

@@ -1,4 +1,4 @@
-//! Every system call of the supported processors by name and number, with its permission in the default profile.
+//! Every system call of the supported CPUs by name and number, with its permission in the default profile.
 //!
 //! The numbers are the kernel's ABI (arch/{x86/entry/syscalls,arm/tools}/*.tbl, include/uapi/asm-generic/unistd.h, up to Linux 6.17); the
 //! permissions are Docker's default profile, which images are built for. Calls of newer kernels are missing here and fail with ENOSYS, so
@@ -34,7 +34,7 @@ pub(super) struct Syscall {
     pub(super) permission: Permission,
 }
 
-/// A processor's calling convention.
+/// A CPU's calling convention.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Abi {
     /// 64-bit x86.

@@ -39,7 +39,7 @@ pub enum FrameError {
     Version {
         /// The version in the peer's header.
         theirs: u16,
-        /// The version of this program.
+        /// The version of this executable.
         ours: u16,
     },
 }

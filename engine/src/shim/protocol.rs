@@ -1,7 +1,7 @@
 //! The messages between the agent and a shim. A shim outlives the agent that started it, and a newer agent connects to it, so a change of
 //! these types needs a new [`VERSION`], and an agent that still supports the old one.
 //!
-//! The plans of the runtime are different: the same version of the program writes and reads them. [`PLAN_FORMAT`] changes automatically
+//! The plans of the runtime are different: the same version of the executable writes and reads them. [`PLAN_FORMAT`] changes automatically
 //! with their types and is part of the socket's name, so a newer agent keeps monitoring, stopping and attaching through the old shim, and
 //! starts new processes through one of its own.
 

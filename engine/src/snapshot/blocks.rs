@@ -9,7 +9,7 @@ use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, copy_file_range, fallocate};
 use nix::unistd::{Whence, lseek};
 
-/// Bytes that are compared at once: both buffers stay in the processor's cache.
+/// Bytes that are compared at once: both buffers stay in the CPU's cache.
 pub(super) const COMPARED_BYTES: usize = 128 << 10;
 /// Bytes that are copied at once, between two looks at the deadline.
 const COPIED_BYTES: u64 = 16 << 20;

@@ -1,4 +1,4 @@
-//! What a folder has, with a digest for each block: two manifests tell what a replica lacks.
+//! What a folder has, with a digest for each block: two manifests tell what a volume replica lacks.
 
 use std::collections::BTreeMap;
 use std::ffi::{CStr, CString};

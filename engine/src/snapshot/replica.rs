@@ -1,6 +1,6 @@
 //! Sends the standing folder of replicated volumes to another node.
 //!
-//! The replica writes the changes to a journal and syncs it before it touches a file, so after a crash it has the former state or, by
+//! The volume replica writes the changes to a journal and syncs it before it touches a file, so after a crash it has the former state or, by
 //! applying the journal again, the new one. The id of a manifest names each state.
 
 use std::fs::File;
@@ -14,7 +14,7 @@ use crate::container::directory::remove_tree;
 use crate::io_error::IoError;
 
 const JOURNAL_FILE: &str = "journal";
-/// Has the id of the state of a replica.
+/// Has the id of the state of a volume replica.
 const STATE_FILE: &str = "state";
 const MANIFEST_PREFIX: &str = "manifest-";
 /// Names the manifest that was made last, whose digests need not be computed again.
@@ -59,7 +59,7 @@ pub(super) fn apply_journal(turn: &Turn<'_>) -> Result<(), SnapshotError> {
 }
 
 impl SnapshotStore {
-    /// The id of the state that a replica has; `None` = it has none.
+    /// The id of the state that a volume replica has; `None` = it has none.
     ///
     /// # Errors
     /// When its journal cannot be applied.
@@ -108,7 +108,7 @@ impl SnapshotStore {
         Ok(send().map_err(IoError::on("send", folder))?)
     }
 
-    /// Brings a replica to the state that the changes lead to. It is on the disk when this returns.
+    /// Brings a volume replica to the state that the changes lead to. It is on the disk when this returns.
     ///
     /// # Errors
     /// `Outdated`, `Space`, changes that end early, a failing disk. The replica then has the former or the new state.

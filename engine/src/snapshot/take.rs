@@ -28,7 +28,7 @@ pub struct Take<'e> {
     turn: Turn<'e>,
     parts: Vec<Part>,
     mirrors: Vec<Mirror>,
-    /// It updates the standing folder of a replica.
+    /// It updates the standing folder of a volume replica.
     is_standing: bool,
     progress: &'e Progress,
 }

@@ -1,4 +1,4 @@
-//! Random changes of a folder: its mirror, a snapshot that shares files with an earlier one, and its replica all equal it afterwards.
+//! Random changes of a folder: its mirror, a snapshot that shares files with an earlier one, and its volume replica all equal it afterwards.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};

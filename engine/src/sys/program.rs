@@ -179,7 +179,7 @@ pub(crate) struct Program {
     pub(crate) last_capability: u32,
     pub(crate) no_new_privileges: bool,
     pub(crate) filter: Option<Vec<u8>>,
-    /// This program's own executable, which runs as the reaper with PID 1 and gets `argv` and `envp`.
+    /// orch's own executable, which runs as the reaper with PID 1 and gets `argv` and `envp`.
     pub(crate) reaper: Option<RawFd>,
     /// Paths to try in order, as execvp(3).
     pub(crate) candidates: Vec<CString>,

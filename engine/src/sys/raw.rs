@@ -341,9 +341,9 @@ pub(crate) fn set_rlimit(resource: u32, soft: u64, hard: u64) -> Sys<()> {
     done(unsafe { libc::syscall(libc::SYS_prlimit64, 0, resource, limit.as_ptr(), std::ptr::null_mut::<c_void>()) })
 }
 
-/// Lets the calling thread run on every processor that exists (the kernel intersects with the cpuset).
+/// Lets the calling thread run on every CPU that exists (the kernel intersects with the cpuset).
 pub(crate) fn reset_affinity() -> Sys<()> {
-    // 8192 processors: the largest NR_CPUS that distributions build with.
+    // 8192 CPUs: the largest NR_CPUS that distributions build with.
     let all = [u8::MAX; 1024];
     // SAFETY: length and pointer are one array; the kernel only reads it.
     done(unsafe { libc::syscall(libc::SYS_sched_setaffinity, 0, all.len(), all.as_ptr()) })

@@ -1,6 +1,6 @@
 //! PID 1 for `init: true`: forwards signals to the program, reaps orphans, and exits with the program's status.
 //!
-//! It is this program executed again, by the container's first process instead of the user's command: a fork would keep the shim's memory
+//! It is orch itself, executed again by the container's first process instead of the user's command: a fork would keep the shim's memory
 //! (other containers' environments) inside a container. It runs before main, from `.init_array`: so every program that contains the
 //! engine can be its own reaper without extra code, Rust's runtime is not set up, and PID 1 stays as small as a process can be. It uses
 //! no allocation and raw calls only, as in [`super::child`], since its second half is a child between clone and exec, too.

@@ -1,6 +1,6 @@
-//! Protects this program's executable from writes.
+//! Protects orch's executable from writes.
 //!
-//! Until it executes the user's program, a container's process has this program's file as /proc/PID/exe, and a container whose command is
+//! Until it executes the user's program, a container's process has orch's executable as /proc/PID/exe, and a container whose command is
 //! `#!/proc/self/exe` executes it. Through that link the file could be opened for writing once no process executes it any more
 //! (CVE-2019-5736). So the shim is started from a descriptor of a read-only view of the file: an unattached overlay without an upper
 //! layer, which needs no memory and cannot be remounted; or, where overlayfs cannot provide the file, from a sealed copy in memory.
@@ -41,7 +41,7 @@ pub fn is_sealed() -> bool {
     overlay && refused == Some(libc::EROFS)
 }
 
-/// A descriptor of this program's executable that cannot be used for writing, for starting the shim: execute `/proc/self/fd/N`. Closed on
+/// A descriptor of orch's executable that cannot be used for writing, for starting the shim: execute `/proc/self/fd/N`. Closed on
 /// exec.
 ///
 /// # Errors

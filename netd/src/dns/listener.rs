@@ -152,7 +152,7 @@ fn open_here(sandbox: &SandboxId, rules: DnsRules) -> Result<(UdpSocket, TcpList
 
 fn open_socket(kind: SockType) -> io::Result<std::os::fd::OwnedFd> {
     let socket = socket(AddressFamily::Inet, kind, SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK, None)?;
-    // The loopback interface may still be down and without addresses, as links and DNS are set up in any order.
+    // The loopback interface may still be down and without addresses, as interfaces and DNS are set up in any order.
     setsockopt(&socket, sockopt::IpFreebind, &true)?;
     if kind == SockType::Stream {
         // Connections to an earlier agent may be in TIME_WAIT. Not for UDP, where it would let a process inside take over the port.

@@ -9,7 +9,7 @@ use crate::host::Host;
 use crate::link::LinkBatch;
 use crate::tunnel::{TunnelOp, TunnelSetup};
 
-/// The tunnels in the kernel, and the indices of links by name.
+/// The tunnels in the kernel, and the indices of interfaces by name.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Installed {
     pub(super) setup: TunnelSetup,
@@ -84,7 +84,7 @@ impl Requests {
     }
 
     fn push_removal(&mut self, op: &TunnelOp, indices: &BTreeMap<String, u32>) {
-        // The kernel has removed everything on a link that is gone.
+        // The kernel has removed everything on an interface that is gone.
         let index = |name: &str| indices.get(name).copied();
         match op {
             TunnelOp::RemoveRule(rule) => self.push(op, |batch| batch.delete_rule(rule)),
@@ -108,7 +108,7 @@ impl Requests {
     }
 
     fn push_addition(&mut self, op: &TunnelOp, indices: &BTreeMap<String, u32>) {
-        // With index 0 the kernel reports the missing link.
+        // With index 0 the kernel reports the missing interface.
         let index = |name: &str| indices.get(name).copied().unwrap_or(0);
         match op {
             TunnelOp::SetFdbEntry(tunnel, mac, node, bridged) => {

@@ -1,8 +1,8 @@
 //! IP forwarding by the host, which containers need. Where it was off, the host's other networks do not get it: our table drops what would
-//! be forwarded between links that existed at that time, and forwarding is turned off again with the last network.
+//! be forwarded between interfaces that existed at that time, and forwarding is turned off again with the last network.
 //!
-//! Links that are created later are not blocked, except network cards: a program that creates a bridge or a tunnel (another container
-//! manager, a VPN) and finds forwarding on relies on it. While there is such a link, forwarding stays on.
+//! Interfaces that are created later are not blocked, except network cards: a program that creates a bridge or a tunnel (another container
+//! manager, a VPN) and finds forwarding on relies on it. While there is such an interface, forwarding stays on.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -31,7 +31,7 @@ const SYSCTL_CONF: &str = "/etc/sysctl.conf";
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Forwarding {
-    /// Links between which no IPv4 is forwarded; `None`: the host forwards by its own configuration.
+    /// Interfaces between which no IPv4 is forwarded; `None`: the host forwards by its own configuration.
     #[serde(rename = "ipv4")]
     blocked4: Option<BTreeSet<String>>,
     /// The same for IPv6.
@@ -39,7 +39,7 @@ pub(crate) struct Forwarding {
     blocked6: Option<BTreeSet<String>>,
     /// Bridges among them. With br_netfilter on, frames between their own ports pass the same chain and must be accepted.
     bridges: BTreeSet<String>,
-    /// Links that were configured to keep accepting router advertisements.
+    /// Interfaces that were configured to keep accepting router advertisements.
     #[serde(rename = "listening")]
     accept_ra: BTreeSet<String>,
 }
@@ -59,7 +59,7 @@ impl Forwarding {
     }
 }
 
-/// Whether a link belongs to the host, and not to any instance of orch.
+/// Whether an interface belongs to the host, and not to any instance of orch.
 fn is_host_link(link: &ObservedLink) -> bool {
     link.name != "lo" && !is_orch_link(&link.name)
 }
@@ -92,7 +92,7 @@ impl Host {
         for (is_needed, blocked, name) in
             [(ipv4, &mut wanted.blocked4, IPV4_FORWARDING), (ipv6, &mut wanted.blocked6, IPV6_FORWARDING)]
         {
-            // If another program turned it off meanwhile, the recorded links stay blocked.
+            // If another program turned it off meanwhile, the recorded interfaces stay blocked.
             if is_needed && blocked.is_none() && !is_configured(name) {
                 *blocked = Some(others.iter().map(|link| link.name.clone()).collect());
                 wanted.bridges.extend(others.iter().filter(|link| link.is_bridge).map(|link| link.name.clone()));
@@ -154,7 +154,7 @@ impl Host {
         self.save_forwarding(&mut forwarding, wanted)
     }
 
-    /// The host's links, if forwarding may have to be turned off.
+    /// The host's interfaces, if forwarding may have to be turned off.
     pub(crate) fn links_for_forwarding(&self) -> Result<Vec<ObservedLink>, NetdError> {
         if !self.forwarding.lock().blocks_links() {
             return Ok(Vec::new());
@@ -162,7 +162,7 @@ impl Host {
         self.list_links()
     }
 
-    /// Turns off what was turned on for containers, unless a newer link may rely on it. The table is deleted in either case.
+    /// Turns off what was turned on for containers, unless a newer interface may rely on it. The table is deleted in either case.
     pub(super) fn stop_forwarding(&self, links: &[ObservedLink]) -> Result<(), NetdError> {
         let forwarding = std::mem::take(&mut *self.forwarding.lock());
         record::remove(&self.run_dir.forwarding())?;
@@ -191,7 +191,7 @@ impl Host {
                 }
             }
             for link in forwarding.accept_ra.iter().filter(|_| sysctl::read(IPV6_FORWARDING).as_deref() == Some("0")) {
-                // Fails for a link that is gone, which needs no setting.
+                // Fails for an interface that is gone, which needs no setting.
                 let _ = sysctl::write(&format!("net.ipv6.conf.{}.accept_ra", sysctl::interface(link)), "1");
             }
             Ok::<_, SysctlError>(())
@@ -200,7 +200,7 @@ impl Host {
     }
 }
 
-/// A host that forwards IPv6 ignores router advertisements, and so loses its own default route, unless `accept_ra` is 2. Returns the links
+/// A host that forwards IPv6 ignores router advertisements, and so loses its own default route, unless `accept_ra` is 2. Returns the interfaces
 /// whose setting was changed.
 fn keep_router_advertisements() -> BTreeSet<String> {
     let mut changed = BTreeSet::new();

@@ -29,7 +29,7 @@ const DELETE_ROUTE_RULE: u16 = 33;
 const GET_ROUTE_RULE: u16 = 34;
 /// `AF_BRIDGE`.
 const BRIDGE: u8 = 7;
-/// `NTF_SELF`: the link's own table; `NTF_MASTER`: the table of its bridge.
+/// `NTF_SELF`: the interface's own table; `NTF_MASTER`: the table of its bridge.
 const OF_LINK: u8 = 1 << 1;
 const OF_BRIDGE: u8 = 1 << 2;
 /// `NUD_REACHABLE | NUD_NOARP`: for the bridge, an entry that does not age and is not the host's own; the tunnel needs `NUD_REACHABLE`.
@@ -94,13 +94,13 @@ impl LinkBatch {
         }
     }
 
-    /// Creates a link of the kernel's WireGuard.
+    /// Creates an interface of the kernel's WireGuard.
     pub(crate) fn add_wireguard(&mut self, name: &str) {
         let message = LinkMessageBuilder::<LinkUnspec>::new_with_info_kind(InfoKind::Wireguard).name(name);
         self.push(&RouteNetlinkMessage::NewLink(message.build()), CREATE | EXCL);
     }
 
-    /// Adds or deletes the route that refuses a range while no link has it. Without it, the default route would apply.
+    /// Adds or deletes the route that refuses a range while no interface has it. Without it, the default route would apply.
     pub(crate) fn set_unreachable(&mut self, range: Prefix, exists: bool) {
         /// Above those of the routes that come with an address: 0 and 256.
         const METRIC: u32 = 4096;
@@ -274,7 +274,7 @@ pub(crate) struct Ours<'a> {
 }
 
 impl LinkSocket {
-    /// All tunnels with their entries, and the indices of all links by name.
+    /// All tunnels with their entries, and the indices of all interfaces by name.
     pub(crate) fn tunnel_setup(
         &mut self,
         ours: &Ours<'_>,
@@ -292,7 +292,7 @@ impl LinkSocket {
         })?;
         let names: BTreeMap<u32, &str> = links.iter().map(|(link, _)| (link.index, &*link.name)).collect();
         for (link, tunnel) in links.iter().filter(|(link, _)| link.name.starts_with(ours.tunnel_prefix)) {
-            // Another kind of link with a tunnel's name matches no tunnel, so it is recreated.
+            // Another kind of interface with a tunnel's name matches no tunnel, so it is recreated.
             let mut tunnel = tunnel.clone().unwrap_or_else(not_a_tunnel);
             tunnel.mtu = link.mtu;
             tunnel.up = link.up;

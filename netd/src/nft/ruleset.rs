@@ -130,9 +130,9 @@ pub(crate) enum Set {
     Peers4,
     /// The other nodes.
     Peers6,
-    /// Host links between which no IPv4 is forwarded.
+    /// Host interfaces between which no IPv4 is forwarded.
     Closed4,
-    /// Host links between which no IPv6 is forwarded.
+    /// Host interfaces between which no IPv6 is forwarded.
     Closed6,
     /// Addresses of sandboxes that are gone.
     Vacated4,

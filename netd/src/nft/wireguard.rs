@@ -1,4 +1,4 @@
-//! The table that keeps inner addresses on the WireGuard link. The main table admits tunnel packets by their source address.
+//! The table that keeps inner addresses on the WireGuard interface. The main table admits tunnel packets by their source address.
 //!
 //! ```text
 //! chain in   { type filter hook prerouting priority -310

@@ -25,7 +25,7 @@ use crate::port;
 
 /// The relay answers within microseconds, unless it was stopped.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
-/// Before a relay is started again, so that one that cannot start does not keep a processor busy.
+/// Before a relay is started again, so that one that cannot start does not keep a CPU busy.
 const RESTART_DELAY: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]

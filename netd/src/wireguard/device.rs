@@ -1,4 +1,4 @@
-//! The keys and peers of a WireGuard link as values, for the kernel and for user space. The plan is their difference.
+//! The keys and peers of a WireGuard interface as values, for the kernel and for user space. The plan is their difference.
 //!
 //! `orch tunnel` exchanges these types with agents of other versions, as JSON.
 
@@ -16,7 +16,7 @@ pub const KEEPALIVE_SECONDS: u16 = 25;
 /// A session lasts 180 seconds, and the next keepalive renews it.
 const MAX_HANDSHAKE_AGE_SECONDS: u64 = 180 + KEEPALIVE_SECONDS as u64 + 10;
 
-/// A link as observed.
+/// An interface as observed.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Device {
     /// Its public key.
@@ -27,12 +27,12 @@ pub struct Device {
     pub peers: Vec<(Peer, Option<u64>)>,
 }
 
-/// A peer of a link.
+/// A peer of an interface.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Peer {
     /// Its public key.
     pub key: Key,
-    /// The only address inside the link that it has.
+    /// The only address inside the interface that it has.
     pub address: Option<IpAddr>,
     /// Where its packets go. In a [`Change`], `None` keeps what WireGuard has learnt.
     pub endpoint: Option<SocketAddr>,
@@ -40,7 +40,7 @@ pub struct Peer {
     pub keeps_alive: bool,
 }
 
-/// A change of a link.
+/// A change of an interface.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct Change {
     /// A new key and port.
@@ -55,7 +55,7 @@ pub(super) fn is_recent(handshake: Option<u64>) -> bool {
     handshake.is_some_and(|age| age <= MAX_HANDSHAKE_AGE_SECONDS)
 }
 
-/// The peers that a link must have.
+/// The peers that an interface must have.
 pub(super) fn peers(encryption: &Encryption) -> BTreeMap<Key, Peer> {
     let of_nodes = encryption.peers.iter().flat_map(|(node, peer)| {
         let passive = |key| Peer { key, address: None, endpoint: None, keeps_alive: false };

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::device::{Change, Device};
 
-/// The command word with which this program serves a link. The link's name follows, and standard input is the listening socket.
+/// The command word with which this executable serves an interface. The interface's name follows, and standard input is the listening socket.
 pub const COMMAND: &str = "tunnel";
 /// The process answers within milliseconds, unless it was stopped.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -25,9 +25,9 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Request {
-    /// Change the link, and describe it.
+    /// Change the interface, and describe it.
     Change(Change),
-    /// Release link and port, and exit. There is no answer.
+    /// Release interface and port, and exit. There is no answer.
     Exit,
 }
 
@@ -36,7 +36,7 @@ pub enum Request {
 pub struct Answer {
     /// The [`program`] of the process.
     pub program: (u64, u64),
-    /// The link afterwards, or why the process exits.
+    /// The interface afterwards, or why the process exits.
     pub device: Result<Device, String>,
 }
 
@@ -65,11 +65,11 @@ pub(super) fn change(socket: &Path, change: Change) -> io::Result<Device> {
     ask(socket, change)?.device.map_err(io::Error::other)
 }
 
-/// Describes the link. Starts a process in the calling thread's namespace if there is none of this program.
+/// Describes the interface. Starts a process in the calling thread's namespace if there is none of this executable.
 pub(super) fn observe(socket: &Path, link: &str) -> io::Result<Device> {
     match ask(socket, Change::default()) {
         Ok(answer) if answer.program == program() => return answer.device.map_err(io::Error::other),
-        // It still has the link, and only its socket leads to it.
+        // It still has the interface, and only its socket leads to it.
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Err(io::Error::other("it does not answer")),
         _ => stop(socket),
     }

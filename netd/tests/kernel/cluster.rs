@@ -102,7 +102,7 @@ pub(crate) fn in_cluster(test: impl FnOnce(&mut Cluster) + Send) {
     in_cluster_of(3, 1500, test);
 }
 
-/// Runs a test on `count` hosts whose links have this MTU in bytes.
+/// Runs a test on `count` hosts whose interfaces have this MTU in bytes.
 pub(crate) fn in_cluster_of(count: usize, mtu: u32, test: impl FnOnce(&mut Cluster) + Send) {
     std::thread::scope(|scope| {
         let stage = scope.spawn(|| {

@@ -14,7 +14,7 @@ fn at(address: impl ToString, port: u16) -> SocketAddr {
     SocketAddr::new(address.to_string().parse().unwrap(), port)
 }
 
-/// Adds a neighbour with this address on a network of its own, connected by a link with this name.
+/// Adds a neighbour with this address on a network of its own, connected by an interface with this name.
 fn neighbour(world: &World, link: &str, address: Ipv4Addr) -> Namespace {
     let neighbour = new_namespace();
     let [a, b, c, _] = address.octets();

@@ -142,7 +142,7 @@ impl World {
         self.lan.run(|| ip(arguments)).unwrap()
     }
 
-    /// Names of links on the host, without those of the environment.
+    /// Names of interfaces on the host, without those of the environment.
     pub(crate) fn links(&self) -> Vec<String> {
         let listed = ip("-o link show");
         let names =

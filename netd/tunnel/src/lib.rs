@@ -1,4 +1,4 @@
-//! WireGuard in user space, for kernels that lack it: gotatun on a TUN link, configured by netd through a socket.
+//! WireGuard in user space, for kernels that lack it: gotatun on a TUN interface, configured by netd through a socket.
 //!
 //! Deliberately absent: files, addresses and routes. After any failure it ends, and netd starts and configures another.
 #![forbid(unsafe_code)]
@@ -27,7 +27,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 type Link = device::Device<(Port, Tun, Tun)>;
 
-/// Serves a link until it is deleted, fails, or netd ends it. If `link` is an error, that answers the first request.
+/// Serves an interface until it is deleted, fails, or netd ends it. If `link` is an error, that answers the first request.
 ///
 /// # Errors
 /// When the socket or the threads fail.
@@ -64,7 +64,7 @@ pub fn serve(
             }
         }
     });
-    // The end of the last connection says that link and port are free.
+    // The end of the last connection says that interface and port are free.
     drop(runtime);
     last.map(drop)
 }

@@ -1,4 +1,4 @@
-//! A TUN link as gotatun's source and sink of packets.
+//! A TUN interface as gotatun's source and sink of packets.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -9,7 +9,7 @@ use gotatun::tun::{IpRecv, IpSend, MtuWatcher};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-/// gotatun pads packets up to this size at most. The least MTU of IPv6 less WireGuard's headers fits every path, whatever the link's MTU.
+/// gotatun pads packets up to this size at most. The least MTU of IPv6 less WireGuard's headers fits every path, whatever the interface's MTU.
 const MAX_PADDED_BYTES: u16 = 1200;
 
 #[derive(Clone)]
@@ -27,7 +27,7 @@ impl Tun {
 
 impl IpSend for Tun {
     async fn send(&mut self, packet: Packet<Ip>) -> io::Result<()> {
-        // A write never waits. One that fails is a lost packet, as while the link is down.
+        // A write never waits. One that fails is a lost packet, as while the interface is down.
         let _ = self.0.get_ref().write_all(&packet.into_bytes());
         Ok(())
     }
@@ -39,7 +39,7 @@ impl IpRecv for Tun {
         pool: &mut PacketBufPool,
     ) -> io::Result<impl Iterator<Item = Packet<Ip>> + Send + 'a> {
         let mut packet = pool.get();
-        // A deleted link signals only an error.
+        // A deleted interface signals only an error.
         let length = self.0.async_io(Interest::READABLE | Interest::ERROR, |mut file| file.read(&mut packet)).await?;
         packet.truncate(length);
         Ok(packet.try_into_ip().ok().into_iter())

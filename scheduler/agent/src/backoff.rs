@@ -1,4 +1,4 @@
-//! Back-off of operations that fail: each is tried again after a pause that doubles, so that a lasting cause costs neither processor time
+//! Back-off of operations that fail: each is tried again after a pause that doubles, so that a lasting cause costs neither CPU time
 //! nor log space. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -28,7 +28,7 @@ const NETWORK_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Default)]
 struct Supervisor {
     proxy: Option<Proxy>,
-    /// The proxy of the former program, until its last connection ends.
+    /// The proxy of the former executable, until its last connection ends.
     retired: Option<Proxy>,
     listeners: Vec<TcpListener>,
     /// What the proxy serves.

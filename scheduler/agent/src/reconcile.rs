@@ -27,7 +27,7 @@ const MEMORY_RELEASE_DELAY: Duration = Duration::from_secs(2);
 const MEMORY_RELEASE_INTERVAL: Duration = Duration::from_secs(5);
 /// By then the command that has caused a start has its answer.
 const PREPARATION_DELAY: Duration = Duration::from_millis(10);
-/// After a burst, its containers and those that depend on them need the processors first.
+/// After a burst, its containers and those that depend on them need the CPUs first.
 const BURST_PREPARATION_DELAY: Duration = Duration::from_millis(300);
 /// Concurrent operations. Most of them wait: for the kernel's network lock, for a file system, for a grace period to end.
 const MAX_CONCURRENT_OPERATIONS: usize = 16;

@@ -117,7 +117,7 @@ pub enum Endpoint {
         address: String,
         /// The name that its certificate must have.
         name: String,
-        /// Own certificate, and the trusted authority.
+        /// Own certificate, and the trusted CA.
         config: Arc<rustls::ClientConfig>,
     },
     /// A program whose standard input and output are the connection (`ssh host orch system dial-stdio`).

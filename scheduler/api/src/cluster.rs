@@ -47,7 +47,7 @@ pub struct ClusterView {
     pub quorum: Option<Quorum>,
     /// All members, when a manager answers.
     pub members: Vec<PeerView>,
-    /// SHA-256 of the authority's certificate, hexadecimal.
+    /// SHA-256 of the CA's certificate, hexadecimal.
     pub authority: String,
     /// When the certificate of the node that answers ends, milliseconds since the epoch.
     pub certificate_until: Option<u64>,
@@ -62,10 +62,10 @@ pub struct ClusterView {
     /// What each node runs, when a manager answers.
     #[serde(default)]
     pub versions: Vec<VersionView>,
-    /// The former authority, while its certificates are accepted, too; when a manager answers.
+    /// The former CA, while its certificates are accepted, too; when a manager answers.
     #[serde(default)]
     pub former_authority: Option<FormerAuthority>,
-    /// Host names of the nodes that must join again, because the authority of their certificates was dropped by force.
+    /// Host names of the nodes that must join again, because the CA of their certificates was dropped by force.
     #[serde(default)]
     pub excluded: Vec<String>,
     /// The backups at an interval.
@@ -97,13 +97,13 @@ pub struct FormerAuthority {
     pub authority: String,
     /// When it was replaced, milliseconds since the epoch.
     pub replaced_at: u64,
-    /// The nodes without a certificate of the present authority.
+    /// The nodes without a certificate of the present CA.
     pub nodes: Vec<OutdatedNode>,
-    /// The client certificates that the present authority has not renewed.
+    /// The client certificates that the present CA has not renewed.
     pub clients: Vec<String>,
 }
 
-/// A node without a certificate of the present authority.
+/// A node without a certificate of the present CA.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct OutdatedNode {
@@ -266,7 +266,7 @@ pub struct ClientRequest {
 pub struct ClientCertificate {
     /// The name in it.
     pub name: String,
-    /// The authority.
+    /// The CA.
     pub ca: String,
     /// The certificate.
     pub cert: String,
@@ -343,9 +343,9 @@ pub struct Admission {
     pub role: String,
     /// Its certificate (base 64).
     pub certificate: String,
-    /// The authority's (base 64).
+    /// The CA's (base 64).
     pub authority: String,
-    /// All trusted authorities; empty from an older manager.
+    /// All trusted CAs; empty from an older manager.
     pub authorities: AuthorityCertificates,
     /// The managers.
     pub managers: Vec<PeerView>,
@@ -361,18 +361,18 @@ pub struct Admission {
 pub struct CertificateRequest {
     /// Request (PKCS #10, base 64), signed by the key that the cluster knows.
     pub request: String,
-    /// The generation of the authority of the sender's present certificate; see [`crate::session::AuthorityPhase`].
+    /// The generation of the CA of the sender's present certificate; see [`crate::session::AuthorityPhase`].
     #[serde(default)]
     pub generation: Option<u32>,
 }
 
-/// The authorities' certificates that a node or client stores (base 64).
+/// The CAs' certificates that a node or client stores (base 64).
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct AuthorityCertificates {
     /// The trusted ones; the first has issued the certificate.
     pub trusted: Vec<String>,
-    /// Those to send with the certificate to peers that only know the former authority.
+    /// Those to send with the certificate to peers that only know the former CA.
     pub links: Vec<String>,
 }
 
@@ -387,7 +387,7 @@ pub struct CertificateAnswer {
     pub role: String,
     /// Its number among the managers, when it has become one.
     pub manager_number: Option<u64>,
-    /// The authorities; empty from an older manager.
+    /// The CAs; empty from an older manager.
     pub authorities: AuthorityCertificates,
 }
 

@@ -597,7 +597,7 @@ pub struct NodeView {
     pub rules: u32,
     /// `linux/amd64` and the like.
     pub platform: String,
-    /// Usable processors.
+    /// Usable CPUs.
     pub cpus: u32,
     /// Memory in bytes.
     pub memory: u64,
@@ -609,7 +609,7 @@ pub struct NodeView {
     /// Labels that its own configuration gives it.
     #[serde(default)]
     pub engine_labels: BTreeMap<String, String>,
-    /// Processor time that its tasks are promised, in billionths of a processor.
+    /// CPU time that its tasks are promised, in billionths of a CPU.
     #[serde(default)]
     pub reserved_cpus: u64,
     /// Memory that its tasks are promised, bytes.
@@ -624,7 +624,7 @@ pub struct NodeView {
     /// Services whose tasks keep failing on it (`stack/service`): other nodes are preferred.
     #[serde(default)]
     pub faulty: Vec<String>,
-    /// Its certificate: `current`, `outdated` (of the former authority, which is still trusted) or `rejected` (it must join again); empty on
+    /// Its certificate: `current`, `outdated` (of the former CA, which is still trusted) or `rejected` (it must join again); empty on
     /// one host.
     #[serde(default)]
     pub certificate: String,

@@ -26,7 +26,7 @@ pub struct DockerSocket {
 pub struct DockerTcp {
     /// `ADDRESS:PORT`
     pub address: String,
-    /// File with the authority of the clients' certificates.
+    /// File with the CA of the clients' certificates.
     pub ca: PathBuf,
     /// File with the port's own certificate.
     pub certificate: PathBuf,

@@ -65,7 +65,7 @@ pub struct NodeEncryption {
     pub node: String,
     /// Whether it encrypts.
     pub state: EncryptionState,
-    /// `None` without a link.
+    /// `None` without an interface.
     pub implementation: Option<Implementation>,
     /// Its WireGuard key, in base64.
     pub public_key: Option<String>,

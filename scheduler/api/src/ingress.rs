@@ -70,7 +70,7 @@ pub struct IngressView {
     pub http_port: u16,
     /// The port of HTTPS.
     pub https_port: u16,
-    /// The URL of the ACME authority.
+    /// The URL of the ACME CA.
     pub acme_directory: String,
     /// The roots for its HTTPS, PEM; empty = those of the host.
     pub acme_ca: String,
@@ -78,7 +78,7 @@ pub struct IngressView {
     pub acme_email: String,
     /// Subnets whose forwarding headers count.
     pub trusted_proxies: Vec<String>,
-    /// The certificate of the local authority, PEM; empty until it is needed.
+    /// The certificate of the local CA, PEM; empty until it is needed.
     pub local_authority: String,
     /// The nodes that do not serve a port, with the reason.
     pub problems: Vec<String>,

@@ -185,7 +185,7 @@ pub struct ContainerUpdate {
     pub name: Option<String>,
     /// `no`, `always`, `unless-stopped`, `on-failure` or `on-failure:3`.
     pub restart: Option<String>,
-    /// Billionths of a processor.
+    /// Billionths of a CPU.
     pub nano_cpus: Option<u64>,
     /// Relative weight.
     pub cpu_shares: Option<u64>,
@@ -384,7 +384,7 @@ pub struct Stats {
     pub id: String,
     /// Name.
     pub name: String,
-    /// Processor time so far in ns.
+    /// CPU time so far in ns.
     pub cpu_ns: u64,
     /// When it was read, ns since the epoch.
     pub time_ns: u64,
@@ -411,11 +411,11 @@ pub struct Stats {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct StatsDetails {
-    /// Processor time in user mode, ns.
+    /// CPU time in user mode, ns.
     pub cpu_user_ns: u64,
-    /// Processor time in the kernel, ns.
+    /// CPU time in the kernel, ns.
     pub cpu_system_ns: u64,
-    /// Periods with a processor limit.
+    /// Periods with a CPU limit.
     pub periods: u64,
     /// Periods in which the limit was reached.
     pub throttled_periods: u64,
@@ -591,7 +591,7 @@ pub struct Info {
     /// How many users exist in the agent's user namespace; `None` for the host's root.
     #[serde(default)]
     pub user_ids: Option<u64>,
-    /// Usable processors.
+    /// Usable CPUs.
     pub cpus: u32,
     /// Bytes.
     pub memory: u64,

@@ -58,9 +58,9 @@ pub enum ManagerMessage {
 /// The phase of the certificate authority's replacement, as a node's certificates show it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuthorityPhase {
-    /// How often the authority was replaced.
+    /// How often the CA was replaced.
     pub generation: u32,
-    /// Whether the former authority is trusted, too.
+    /// Whether the former CA is trusted, too.
     pub trusts_former: bool,
     /// Whether the managers wait for the node to confirm its new certificate.
     #[serde(default)]

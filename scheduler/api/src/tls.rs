@@ -1,4 +1,4 @@
-//! Mutual TLS between nodes, and from remote clients to managers: TLS 1.3 only, the cluster's own authority, names instead of addresses.
+//! Mutual TLS between nodes, and from remote clients to managers: TLS 1.3 only, the cluster's own CA, names instead of addresses.
 //!
 //! A node's certificate carries `<id>.node.orch.internal`, and a manager's also `manager.orch.internal`. A client requires one of these
 //! names, so a worker cannot pose as a manager, and an address may pass to another node.
@@ -17,7 +17,7 @@ use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, RootCertStor
 
 /// Clocks may differ by so much, seconds: an hour is what a machine with the wrong daylight saving is off.
 pub const CLOCK_SKEW: u64 = 90 * 60;
-/// The error when a server's certificate is of an unknown authority.
+/// The error when a server's certificate is of an unknown CA.
 const UNKNOWN_AUTHORITY: &str = "its certificate is of an authority that is not trusted here; if the cluster's authority was replaced by \
                                  force, a node must leave the cluster and join again, and a client needs a new certificate";
 
@@ -60,12 +60,12 @@ pub enum TlsError {
     Trust(#[source] Box<dyn std::error::Error + Send + Sync>),
 }
 
-/// A certificate with its key, and the trusted authorities.
+/// A certificate with its key, and the trusted CAs.
 #[derive(Debug)]
 pub struct Credentials {
-    /// The authorities: one, or two while a new one replaces the former.
+    /// The CAs: one, or two while a new one replaces the former.
     pub authorities: Vec<CertificateDer<'static>>,
-    /// The certificate and those between it and the authority.
+    /// The certificate and those between it and the CA.
     pub chain: Vec<CertificateDer<'static>>,
     /// The key.
     pub key: PrivateKeyDer<'static>,
@@ -86,7 +86,7 @@ impl Credentials {
         Self::read_files(&folder.join("ca.pem"), &folder.join("cert.pem"), &folder.join("key.pem"))
     }
 
-    /// Reads the files of the authorities, of the certificate, and of its key.
+    /// Reads the files of the CAs, of the certificate, and of its key.
     ///
     /// # Errors
     /// When one is not there or holds something else.
@@ -106,14 +106,14 @@ impl Credentials {
     }
 }
 
-/// The trusted authorities.
+/// The trusted CAs.
 #[derive(Debug, Clone)]
 pub enum Trust {
     /// Any of these.
     Authorities(Vec<CertificateDer<'static>>),
     /// The same. The flag is set when a server's certificate is of a newer CA, which the first of these has signed.
     Watched(Vec<CertificateDer<'static>>, Arc<AtomicBool>),
-    /// The authority whose certificate has this SHA-256, which the server must present: all that a join token contains. Times are
+    /// The CA whose certificate has this SHA-256, which the server must present: all that a join token contains. Times are
     /// not checked, because the clock of a joining host may be far off.
     Digest([u8; 32]),
 }
@@ -142,7 +142,7 @@ pub fn client_config(trust: Trust, credentials: Option<&Credentials>) -> Result<
     }))
 }
 
-/// How to serve clients that have a certificate of a trusted authority, and nobody else.
+/// How to serve clients that have a certificate of a trusted CA, and nobody else.
 ///
 /// # Errors
 /// When the certificates cannot be used.
@@ -256,7 +256,7 @@ macro_rules! signatures_by {
     };
 }
 
-/// Servers of a known authority.
+/// Servers of a known CA.
 #[derive(Debug)]
 struct Known {
     present: Option<CertificateDer<'static>>,
@@ -291,7 +291,7 @@ impl ServerCertVerifier for Known {
     signatures_by!(self => provider());
 }
 
-/// Servers of an authority of which only the digest is known.
+/// Servers of a CA of which only the digest is known.
 #[derive(Debug)]
 struct Pinned {
     digest: [u8; 32],

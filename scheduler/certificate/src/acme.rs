@@ -20,10 +20,10 @@ use crate::certificate::{chain, keyed};
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 /// A chain has a few kilobytes.
 const MAX_ANSWER_BYTES: usize = 1 << 20;
-/// Authorities check a name within seconds, but may wait for a silent server of it.
+/// CAs check a name within seconds, but may wait for a silent server of it.
 const POLLING: RetryPolicy = RetryPolicy::new().backoff(1.5).timeout(Duration::from_secs(90));
 
-/// An authority.
+/// A CA.
 pub struct Directory {
     url: Url,
     client: reqwest::Client,
@@ -77,10 +77,10 @@ impl Directory {
         Ok(Self { url, client: client.map_err(|error| error.to_string())? })
     }
 
-    /// Finds or creates the account of a key, and so agrees to the authority's terms.
+    /// Finds or creates the account of a key, and so agrees to the CA's terms.
     ///
     /// # Errors
-    /// The authority's.
+    /// The CA's.
     pub async fn account(self, key: &[u8], email: &str) -> Result<Account, String> {
         let (der, url) = (PrivatePkcs8KeyDer::from(key.to_vec()), self.url.to_string());
         let key = (Key::from_pkcs8_der(der.clone_key()).map_err(describe)?, der.into());
@@ -101,7 +101,7 @@ pub fn new_key() -> Result<Vec<u8>, String> {
     Key::generate_pkcs8().map(|(_, der)| der.secret_pkcs8_der().to_vec()).map_err(describe)
 }
 
-/// Whether a name has an address. An order for one that has none would only count against the authority's limits.
+/// Whether a name has an address. An order for one that has none would only count against the CA's limits.
 pub async fn resolves(host: &str) -> bool {
     let Ok(name) = format!("{host}.").parse() else { return false };
     orch_https::SystemResolver.resolve(name).await.is_ok()
@@ -116,7 +116,7 @@ impl Account {
     /// Orders a certificate with a new key.
     ///
     /// # Errors
-    /// The authority's.
+    /// The CA's.
     pub async fn order(&self, host: &str) -> Result<KeyedChain, String> {
         let names = [Identifier::Dns(host.to_owned())];
         let mut order = self.0.new_order(&NewOrder::new(&names)).await.map_err(describe)?;
@@ -141,7 +141,7 @@ impl Account {
     }
 }
 
-/// What the authority has seen in place of the right answer.
+/// What the CA has seen in place of the right answer.
 async fn failed_challenge(order: &mut Order) -> Option<Error> {
     let mut all = order.authorizations();
     let mut first = all.next().await?.ok()?;

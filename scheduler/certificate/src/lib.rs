@@ -1,4 +1,4 @@
-//! Certificates of routes: reading them, the [`local`] authority, and orders by [`acme`].
+//! Certificates of routes: reading them, the [`local`] CA, and orders by [`acme`].
 //!
 //! Errors are sentences: they are stored with the certificate and shown to people. Deliberately absent: when to order, and all storage.
 #![forbid(unsafe_code)]

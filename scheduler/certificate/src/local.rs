@@ -1,4 +1,4 @@
-//! The authority for development. People add it to their browsers, so it is limited to local names, and is not that of the cluster.
+//! The CA for development. People add it to their browsers, so it is limited to local names, and is not that of the cluster.
 
 use std::time::{Duration, SystemTime};
 
@@ -31,7 +31,7 @@ fn params(
     Ok(params)
 }
 
-/// Creates the authority of a cluster.
+/// Creates the CA of a cluster.
 ///
 /// # Errors
 /// When the host has no random numbers.
@@ -53,7 +53,7 @@ pub fn authority(cluster: &str, now: SystemTime) -> Result<KeyedChain, rcgen::Er
 /// Issues a certificate.
 ///
 /// # Errors
-/// When the authority cannot be read.
+/// When the CA cannot be read.
 pub fn issue(authority: &KeyedChain, host: &str, now: SystemTime) -> Result<KeyedChain, rcgen::Error> {
     let [own, own_key] = [&authority.chain, &authority.key].map(|pem| String::from_utf8_lossy(&pem.0));
     let issuer = Issuer::from_ca_cert_pem(&own, KeyPair::from_pem(&own_key)?)?;

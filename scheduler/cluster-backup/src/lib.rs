@@ -1,6 +1,6 @@
 //! Backups: the whole replicated state at one index, in an encrypted file.
 //!
-//! The content is one line with the format's version, then a snapshot as in the control log ([`encode_snapshot`]). [`age`] encrypts it.
+//! The content is one line with the format's version, then a raft snapshot as in the control log ([`encode_snapshot`]). [`age`] encrypts it.
 //! Deliberately absent: passphrases. Commands encrypt and decrypt with them, so that they never reach an agent; scheduled backups
 //! are encrypted for a public key.
 #![forbid(unsafe_code)]

@@ -1,4 +1,4 @@
-//! A checksum of the state at fixed log indexes, with which replicas compare their states.
+//! A checksum of the state at fixed log indexes, with which raft replicas compare their states.
 //!
 //! A large state is summed part by part, one part each time: the cost does not grow with the number of tasks, nothing is copied, and all
 //! parts are compared in turn. The part depends only on the index and the state.

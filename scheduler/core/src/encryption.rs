@@ -139,7 +139,7 @@ impl State {
             (!names.is_empty()).then(|| names.join(", "))
         };
         let port = self.cluster_settings.as_ref()?.overlay_port;
-        // A broken link must not keep a cluster from switching off.
+        // A broken interface must not keep a cluster from switching off.
         if !self.encryption.is_wanted {
             return names(&report.unheard).map(|peers| format!("no packet from {peers}: is UDP {port} open?"));
         }

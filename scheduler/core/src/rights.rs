@@ -207,7 +207,7 @@ impl Bound {
             | Command::ObserveNode { .. }
             | Command::ObserveSilence { .. }
             | Command::Tick => Ok(()),
-            // It has a certificate of the present authority.
+            // It has a certificate of the present CA.
             Command::Security(SecurityCommand::Authority(AuthorityCommand::Renewed { name, .. }))
                 if *name == self.client =>
             {

@@ -1,11 +1,11 @@
-//! The encoding of the whole state, for the control log, other replicas and backups.
+//! The encoding of the whole state, for the control log, other raft replicas and backups.
 
 use serde::{Deserialize, Serialize};
 
 use crate::rules::NEWEST;
 use crate::state::State;
 
-/// A snapshot or log has content that this version cannot read.
+/// A raft snapshot or log has content that this version cannot read.
 #[derive(Debug, thiserror::Error)]
 #[error("{what}: {why}")]
 pub struct Unreadable {
@@ -20,7 +20,7 @@ pub fn unreadable(what: impl Into<String>, why: &dyn std::fmt::Display) -> Unrea
     Unreadable { what: what.into(), why: why.to_string() }
 }
 
-/// A snapshot, on disk and between replicas: JSON, so that a later version can read it.
+/// A raft snapshot, on disk and between replicas: JSON, so that a later version can read it.
 ///
 /// Once a rule is in force, the field `state` is called `governed`. A version that knows no rules then misses `state` and refuses the
 /// snapshot, instead of continuing by its own rules.
@@ -42,7 +42,7 @@ struct GovernedSnapshot<'s> {
     governed: &'s State,
 }
 
-/// The part of a snapshot that is readable when its state is not.
+/// The part of a raft snapshot that is readable when its state is not.
 #[derive(Debug, Deserialize)]
 struct SnapshotRules {
     #[serde(default)]
@@ -71,7 +71,7 @@ pub fn check_known(what: impl Into<String>, newest: u32, known: u32) -> Result<(
     Err(unreadable(what, &why))
 }
 
-/// Encodes a snapshot.
+/// Encodes a raft snapshot.
 pub fn encode_snapshot(index: u64, term: u64, state: &State) -> Vec<u8> {
     let encoded = match state.members.rules {
         0 => serde_json::to_vec(&Snapshot { index, term, state }),
@@ -80,7 +80,7 @@ pub fn encode_snapshot(index: u64, term: u64, state: &State) -> Vec<u8> {
     encoded.expect("types with text keys and finite numbers serialise")
 }
 
-/// Index, term and state of a snapshot.
+/// Index, term and state of a raft snapshot.
 ///
 /// # Errors
 /// [`Unreadable`].

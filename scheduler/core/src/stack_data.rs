@@ -51,7 +51,7 @@ pub enum Due {
 }
 
 impl State {
-    /// Whether all managers know snapshots, copies, times to live and replicas.
+    /// Whether all managers know snapshots, copies, times to live and volume replicas.
     pub fn keeps_stack_data(&self) -> bool {
         self.follows(rules::STACK_DATA)
     }

@@ -1,4 +1,4 @@
-//! The authorities that a node trusts and shows: one, or two while a new one replaces the former.
+//! The CAs that a node trusts and shows: one, or two while a new one replaces the former.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -9,17 +9,17 @@ use orch_core::Security;
 
 use crate::certificate::generation;
 
-/// The certificates of authorities (DER) that a node stores beside its own.
+/// The certificates of CAs (DER) that a node stores beside its own.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Authorities {
     /// The trusted ones; the first has issued the node's certificate.
     pub trusted: Vec<Vec<u8>>,
-    /// Sent with the node's certificate to peers that trust only the former authority: the present one signed by the former, and the former.
+    /// Sent with the node's certificate to peers that trust only the former CA: the present one signed by the former, and the former.
     pub links: Vec<Vec<u8>>,
 }
 
 impl Authorities {
-    /// A single authority.
+    /// A single CA.
     pub fn only(authority: &[u8]) -> Self {
         Self { trusted: vec![authority.to_vec()], links: Vec::new() }
     }
@@ -34,12 +34,12 @@ impl Authorities {
         all
     }
 
-    /// The number of the cluster's authorities before the first one.
+    /// The number of the cluster's CAs before the first one.
     pub fn generation(&self) -> u32 {
         self.trusted.first().map_or(0, |authority| generation(authority))
     }
 
-    /// A certificate of the first authority with those that are sent along.
+    /// A certificate of the first CA with those that are sent along.
     pub fn chain(&self, certificate: &[u8]) -> Vec<Vec<u8>> {
         [certificate.to_vec()]
             .into_iter()

@@ -14,7 +14,7 @@ use rustls::pki_types::{CertificateDer, CertificateSigningRequestDer, PrivatePkc
 
 use crate::certificate::{BACKDATED, Subject, authority_name, generation};
 
-/// Life of the authority: longer than most clusters exist, so that only a leaked key makes it necessary to replace it.
+/// Life of the CA: longer than most clusters exist, so that only a leaked key makes it necessary to replace it.
 const AUTHORITY_LIFE: Duration = Duration::from_secs(20 * 365 * 24 * 3600);
 /// Default life of a node's certificate: a stolen one soon expires, and a node that was off for longer gets a new one by its key.
 pub const NODE_LIFE: Duration = Duration::from_secs(7 * 24 * 3600);
@@ -63,12 +63,12 @@ impl Request {
     }
 }
 
-/// The contents of an authority's certificate.
+/// The contents of a CA's certificate.
 fn params(generation: u32, cluster: &str, now: SystemTime) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name.push(DnType::CommonName, authority_name(generation));
     params.distinguished_name.push(DnType::OrganizationName, cluster);
-    // It signs certificates of nodes and clients, and that of the next authority.
+    // It signs certificates of nodes and clients, and that of the next CA.
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(1));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::DigitalSignature];
     params.not_before = (now - BACKDATED).into();
@@ -84,7 +84,7 @@ pub struct Authority {
 }
 
 impl Authority {
-    /// Creates the authority of a new cluster.
+    /// Creates the CA of a new cluster.
     ///
     /// # Errors
     /// [`AuthorityError::Make`].
@@ -98,7 +98,7 @@ impl Authority {
         Ok(Self { certificate, issuer: Issuer::new(params, key) })
     }
 
-    /// Creates the authority that replaces this one, and its certificate signed by this one (DER), which proves it to those that trust only
+    /// Creates the CA that replaces this one, and its certificate signed by this one (DER), which proves it to those that trust only
     /// this one.
     ///
     /// # Errors
@@ -110,7 +110,7 @@ impl Authority {
         Ok((next, link.der().to_vec()))
     }
 
-    /// The authority from the replicated state.
+    /// The CA from the replicated state.
     ///
     /// # Errors
     /// [`AuthorityError::Read`].

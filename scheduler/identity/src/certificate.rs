@@ -9,19 +9,19 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 /// How long before its issue a certificate becomes valid: it then works on a host whose clock is behind by less.
 pub const BACKDATED: Duration = Duration::from_secs(CLOCK_SKEW);
 
-/// The common name of an authority's certificate, by the number of authorities before it.
+/// The common name of a CA's certificate, by the number of CAs before it.
 pub(super) fn authority_name(generation: u32) -> String {
     if generation == 0 { "orch".to_owned() } else { format!("orch {generation}") }
 }
 
-/// The number of the cluster's authorities before this one, from its certificate (DER).
+/// The number of the cluster's CAs before this one, from its certificate (DER).
 pub fn generation(authority: &[u8]) -> u32 {
     let Ok((_, read)) = X509Certificate::from_der(authority) else { return 0 };
     let name = read.subject().iter_common_name().next().and_then(|name| name.as_str().ok());
     name.and_then(|name| name.strip_prefix("orch ")?.parse().ok()).unwrap_or(0)
 }
 
-/// The holder of a certificate. TLS has already verified that the authority has signed it.
+/// The holder of a certificate. TLS has already verified that the CA has signed it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Subject {
     /// A node's id or a client's name.

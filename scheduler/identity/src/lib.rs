@@ -34,7 +34,7 @@ use moved::MovedManagers;
 const KEY_FILE: &str = "key.pem";
 /// The node's certificate.
 const CERTIFICATE_FILE: &str = "cert.pem";
-/// The certificate of the cluster's authority.
+/// The certificate of the cluster's CA.
 const AUTHORITY_FILE: &str = "ca.pem";
 /// The cluster membership.
 const MEMBERSHIP_FILE: &str = "membership.json";
@@ -192,7 +192,7 @@ impl Identity {
     /// # Errors
     /// See [`IdentityError`].
     pub fn request(&self) -> Result<Vec<u8>, IdentityError> {
-        // The authority ignores everything but the key.
+        // The CA ignores everything but the key.
         Ok(CertificateParams::default().serialize_request(&self.key()?)?.der().to_vec())
     }
 
@@ -204,7 +204,7 @@ impl Identity {
         Ok(key_digest(&self.key()?.subject_public_key_info()))
     }
 
-    /// Saves a certificate and those of the authorities. Between the two steps the old certificate still works: its authority stays trusted
+    /// Saves a certificate and those of the CAs. Between the two steps the old certificate still works: its CA stays trusted
     /// until this node has a new one.
     ///
     /// # Errors
@@ -212,7 +212,7 @@ impl Identity {
     pub fn keep_certificate(&self, certificate: &[u8], authorities: &Authorities) -> Result<(), IdentityError> {
         let all = |certificates: &[Vec<u8>]| certificates.iter().map(|der| pem(der)).collect::<String>();
         self.write(AUTHORITY_FILE, all(&authorities.trusted).as_bytes())?;
-        // The authority's certificate is sent along: a joining node only knows its digest.
+        // The CA's certificate is sent along: a joining node only knows its digest.
         let chain = authorities.chain(certificate);
         self.write(CERTIFICATE_FILE, all(&chain).as_bytes())
     }

@@ -26,7 +26,7 @@ pub struct JoinToken {
     pub role: Role,
     /// Expiry, milliseconds since the epoch in whole seconds; 0 = never.
     pub expires_at: u64,
-    /// SHA-256 of the authority's certificate.
+    /// SHA-256 of the CA's certificate.
     pub authority: [u8; 32],
     /// Identifies the token.
     pub id: String,

@@ -30,7 +30,7 @@ const ALLOCATOR: &str = "glibc.malloc.tcache_count=128";
 pub struct Proxy(UnixStream);
 
 impl Proxy {
-    /// The argument with which this program calls [`serve`](crate::serve). The folder follows it.
+    /// The argument with which this executable calls [`serve`](crate::serve). The folder follows it.
     pub const COMMAND: &str = "ingress-proxy";
 
     /// Connects to the proxy of a folder.

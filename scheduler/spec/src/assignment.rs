@@ -637,7 +637,7 @@ pub struct NodeFacts {
     pub hostname: String,
     /// Subnets that the host routes or holds, in CIDR form: address pools keep out of them.
     pub routes: Vec<String>,
-    /// Usable processors.
+    /// Usable CPUs.
     pub cpus: u32,
     /// Memory in bytes.
     pub memory: u64,

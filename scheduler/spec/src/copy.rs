@@ -14,9 +14,9 @@ pub use crate::model::CopyOf;
 use crate::node::{Node, Value};
 use crate::problem::{Problem, Report};
 
-/// The variable that names the copy.
+/// The variable that names the stack copy.
 pub const VARIABLE: &str = "ORCH_COPY";
-/// The variable that has the address of a copy.
+/// The variable that has the address of a stack copy.
 pub const ADDRESS_VARIABLE: &str = "ORCH_ADDRESS";
 /// The name that stands for one of this host and project folder.
 const AUTO: &str = "auto";
@@ -24,7 +24,7 @@ const AUTO: &str = "auto";
 const MAX_NAME_BYTES: usize = 40;
 
 impl CopyOf {
-    /// The copy that `--copy` or [`VARIABLE`] names.
+    /// The stack copy that `--copy` or [`VARIABLE`] names.
     ///
     /// # Errors
     /// Why the name is not valid.
@@ -51,7 +51,7 @@ impl CopyOf {
     }
 }
 
-/// Whether an address is one of those of copies. Ports that are published on all addresses are not published on these.
+/// Whether an address is one of those of stack copies. Ports that are published on all addresses are not published on these.
 pub fn is_copy_address(address: IpAddr) -> bool {
     matches!(address.to_canonical(), IpAddr::V4(four) if four.octets()[0] == 127 && four.octets()[1] >= 128)
 }
@@ -137,7 +137,7 @@ fn written_volumes(tree: &Node) -> Vec<String> {
     written.filter_map(|mount| Some(mount.get("source")?.as_text()?.to_owned())).collect()
 }
 
-/// The names of the original's containers, and those of the copy's.
+/// The names of the original's containers, and those of the stack copy's.
 fn container_names(tree: &Node, copy: &CopyOf) -> BTreeMap<String, String> {
     let names = services(tree).map(|(name, service)| match service.get("container_name").and_then(Node::as_text) {
         Some(fixed) => (fixed.to_owned(), format!("{fixed}-{}", copy.name)),
@@ -146,7 +146,7 @@ fn container_names(tree: &Node, copy: &CopyOf) -> BTreeMap<String, String> {
     names.collect()
 }
 
-/// The names of the images that the original builds, and those of the copy's.
+/// The names of the images that the original builds, and those of the stack copy's.
 fn image_names(tree: &Node, copy: &CopyOf) -> BTreeMap<String, String> {
     let built = services(tree).filter(|(_, service)| service.some("build").is_some());
     let names = built.map(|(name, service)| {
@@ -177,7 +177,7 @@ fn rewrite_image(service: &mut Node, own: &str, images: &BTreeMap<String, String
     }
 }
 
-/// Makes `container:NAME` mean the copy's container.
+/// Makes `container:NAME` mean the stack copy's container.
 fn rewrite_references(service: &mut Node, containers: &BTreeMap<String, String>) {
     let follow = |node: &mut Node| {
         let Some(rest) = node.as_text().and_then(|text| text.strip_prefix("container:")) else { return };

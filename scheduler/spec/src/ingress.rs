@@ -50,7 +50,7 @@ pub struct Route {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Tls {
-    /// The local authority for local names, ACME for all others.
+    /// The local CA for local names, ACME for all others.
     #[default]
     Auto,
     /// The host is served by HTTP only.

@@ -83,7 +83,7 @@ fn member(node: &Node, escaped: bool, path: &[&str]) -> Json {
         (["secrets" | "configs", "mode"] | ["volumes", "tmpfs", "mode"], Value::Int(mode)) => {
             Json::String(format!("0{mode:o}"))
         }
-        // Compose prints amounts of processor time and ratios as numbers.
+        // Compose prints amounts of CPU time and ratios as numbers.
         (
             [.., "cpus" | "max_failure_ratio"] | ["cpu_period" | "cpu_quota" | "cpu_rt_period" | "cpu_rt_runtime"],
             Value::Text(text),

@@ -5,7 +5,7 @@ pub fn suggest<'c>(found: &str, candidates: impl Iterator<Item = &'c str>) -> Op
     closest(found, candidates).map(|candidate| format!("did you mean `{candidate}`?"))
 }
 
-/// The candidate that differs by few letters, if there is one.
+/// The candidate that differs by few characters, if there is one.
 pub(crate) fn closest<'c>(found: &str, candidates: impl Iterator<Item = &'c str>) -> Option<&'c str> {
     let lower = found.to_lowercase().replace('-', "_");
     candidates

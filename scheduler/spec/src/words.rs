@@ -51,7 +51,7 @@ pub(crate) fn split(line: &str) -> Result<Vec<String>, String> {
 /// the middle of a word, as in an address with `&`, is taken for what it is.
 pub(crate) fn operator(line: &str) -> Option<&str> {
     let (mut quote, mut escaped) = (None, false);
-    // Where the word began, whether some of it is quoted, and whether its last letter is a bare `;`.
+    // Where the word began, whether some of it is quoted, and whether its last character is a bare `;`.
     let (mut start, mut quoted, mut ends) = (0, false, false);
     for (at, c) in line.char_indices().chain([(line.len(), ' ')]) {
         if std::mem::take(&mut escaped) {

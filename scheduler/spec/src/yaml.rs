@@ -146,7 +146,7 @@ impl Builder<'_> {
         }
     }
 
-    /// Text from web pages and word processors has U+00A0 where a blank belongs. YAML takes it for a letter, so that `image:` followed by
+    /// Text from web pages and word processors has U+00A0 where a blank belongs. YAML takes it for an ordinary character, so that `image:` followed by
     /// one is no key, and a line indented by some belongs elsewhere than it seems.
     fn no_break_space(&mut self, text: &str, span: Span) {
         let key_len = text.find(|c: char| !(c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '-'))).unwrap_or(0);

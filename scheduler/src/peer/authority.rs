@@ -1,5 +1,5 @@
 //! The managers' part in the replacement of the certificate authority. Each manager follows the replicated state with its own certificate
-//! ([`renewal`](super::renewal)) and tells it to the nodes ([`session`](super::session)); the leader drops the former authority when nothing
+//! ([`renewal`](super::renewal)) and tells it to the nodes ([`session`](super::session)); the leader drops the former CA when nothing
 //! depends on it any longer. Everything follows from the state, so a new leader continues where the former one stopped.
 
 use std::time::Duration;
@@ -15,9 +15,9 @@ use super::forward::Leader;
 
 /// How long changes of the state are collected before they are looked at.
 const CHANGE_SETTLE_DELAY: Duration = Duration::from_millis(150);
-/// Client certificates of the former authority expire without a change of the state.
+/// Client certificates of the former CA expire without a change of the state.
 const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(600);
-/// Pause after a failed attempt to drop the former authority.
+/// Pause after a failed attempt to drop the former CA.
 const DROP_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The phase that the certificates of a node should have.
@@ -30,7 +30,7 @@ pub fn phase(state: &State, node: &NodeId) -> AuthorityPhase {
     }
 }
 
-/// Tells this manager's renewal the phase that its certificates should have, and drops the former authority as the leader. Runs until the
+/// Tells this manager's renewal the phase that its certificates should have, and drops the former CA as the leader. Runs until the
 /// control plane stops.
 pub async fn follow(leader: Leader, wanted: watch::Sender<Option<AuthorityPhase>>) {
     let (mut applied, mut leadership) = (leader.control.watch(), leader.control.leadership());

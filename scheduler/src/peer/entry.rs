@@ -372,7 +372,7 @@ pub async fn readmit(host: &Host) -> Result<(), ErrorDetail> {
             let asking = host.peers.call(&manager.address, &name, routes::PEER_READMISSION.with([], &request));
             match tokio::time::timeout(JOIN_TIMEOUT, asking).await {
                 Ok(Ok(Readmission { node, manager_number, cluster })) => {
-                    // With another manager's id, or its own former one, two replicas would vote as one.
+                    // With another manager's id, or its own former one, two raft replicas would vote as one.
                     if node != host.peers.node().0 || manager_number <= former {
                         let text = format!(
                             "{} assigned id {manager_number} to {node}, which is not a new id of this manager",

@@ -136,7 +136,7 @@ impl Leader {
     /// # Errors
     /// See [`Leader::propose`].
     pub async fn propose_elsewhere(&self, command: Command) -> Result<(), ErrorDetail> {
-        // A removed replica may never learn of the new leader; any other manager forwards the command.
+        // A removed raft replica may never learn of the new leader; any other manager forwards the command.
         let node = self.peers.node().clone();
         let mut others = self.control.read(managers);
         others.retain(|manager| manager.node != node.0);

@@ -32,7 +32,7 @@ pub enum Caller {
     Socket,
     /// A client without a certificate.
     Anonymous,
-    /// A client with a certificate of this cluster's authority. Its validity is not checked yet.
+    /// A client with a certificate of this cluster's CA. Its validity is not checked yet.
     Certified(Arc<Certificate>),
 }
 

@@ -102,7 +102,7 @@ pub async fn answer(leader: Leader, pulse: LastHeartbeats, node: NodeId, mut con
     let (mut is_member, mut place) = (true, Place::Nowhere);
     while let Ok(Some(beat)) = session::read::<Beat>(&mut connection).await {
         let leadership = leader.control.leadership().borrow().clone();
-        // While the state is locked, the result of the last heartbeat is used: the thread that changes it may be waiting for a processor.
+        // While the state is locked, the result of the last heartbeat is used: the thread that changes it may be waiting for a CPU.
         let check = |state: &State| (state.security.members.contains_key(&node), place_in(state, &leadership));
         if let Some(now) = leader.control.try_read(check) {
             (is_member, place) = now;

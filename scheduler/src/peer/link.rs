@@ -56,7 +56,7 @@ pub struct ClusterInfo {
     pub revoked: Arc<RwLock<BTreeSet<String>>>,
     /// Wakes the renewal: a change of role needs a new certificate.
     pub role_changed: Arc<Notify>,
-    /// The phase of the authority's replacement that the managers want this node's certificates to have.
+    /// The phase of the CA's replacement that the managers want this node's certificates to have.
     pub authority: watch::Sender<Option<AuthorityPhase>>,
 }
 

@@ -29,7 +29,7 @@ const RENEWAL_RETRY_DELAY: Duration = Duration::from_secs(5);
 const ROLE_CHECK_DELAY: Duration = Duration::from_millis(200);
 /// How often a node that was notified of a new role asks for it, with a pause that doubles each time: six seconds in all.
 const MAX_ROLE_CHECKS: u32 = 6;
-/// Pause after a renewal for a new authority, until the managers have noticed it.
+/// Pause after a renewal for a new CA, until the managers have noticed it.
 const PHASE_CHECK_DELAY: Duration = Duration::from_millis(300);
 /// How long a manager that another one has refused waits for a leader.
 const LEADER_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -42,7 +42,7 @@ pub enum RenewalError {
     /// The cluster is not open.
     #[error("the cluster has no certificate authority yet")]
     Closed,
-    /// The authority.
+    /// The CA.
     #[error(transparent)]
     Authority(#[from] orch_identity::authority::AuthorityError),
     /// The files of the identity.
@@ -57,7 +57,7 @@ pub enum RenewalError {
     /// The response.
     #[error("the manager's answer is not understood")]
     Answer(#[source] Box<dyn std::error::Error + Send + Sync>),
-    /// A certificate of a former authority would replace one of a newer authority.
+    /// A certificate of a former CA would replace one of a newer CA.
     #[error("the manager does not know the cluster's new certificate authority yet")]
     Outdated,
     /// The confirmation.
@@ -73,7 +73,7 @@ pub enum RenewalError {
 pub struct Issuer {
     /// The cluster's certificate authority.
     pub authority: Authority,
-    /// The authorities that a node stores with its certificate.
+    /// The CAs that a node stores with its certificate.
     pub authorities: Authorities,
     /// The life of the certificates of nodes.
     pub life: Duration,
@@ -124,14 +124,14 @@ pub fn renew_here(control: &Control, peers: &Peers) -> Result<(), RenewalError> 
     Ok(())
 }
 
-/// Refuses authorities that are older than that of this node's certificate: they come from a manager whose state is behind, and other nodes
+/// Refuses CAs that are older than that of this node's certificate: they come from a manager whose state is behind, and other nodes
 /// may not trust them any longer.
 fn check_generation(peers: &Peers, authorities: &Authorities) -> Result<(), RenewalError> {
     let is_older = peers.authority_phase().is_some_and(|present| authorities.generation() < present.generation);
     if is_older { Err(RenewalError::Outdated) } else { Ok(()) }
 }
 
-/// Records in the log that this manager has a certificate of the present authority, if the others wait for that.
+/// Records in the log that this manager has a certificate of the present CA, if the others wait for that.
 async fn confirm(leader: &Leader) -> Result<(), RenewalError> {
     let node = leader.peers.node();
     let wanted = leader.control.read(|state| phase(state, node));
@@ -141,7 +141,7 @@ async fn confirm(leader: &Leader) -> Result<(), RenewalError> {
     Ok(leader.propose(renewed(node.0.clone(), wanted.generation)).await?)
 }
 
-/// The command that records a certificate of the present authority.
+/// The command that records a certificate of the present CA.
 pub fn renewed(name: String, generation: u32) -> Command {
     Command::Security(SecurityCommand::Authority(AuthorityCommand::Renewed { name, generation }))
 }
@@ -214,7 +214,7 @@ async fn doubted(peers: &Peers, leadership: Option<&tokio::sync::watch::Receiver
     }
 }
 
-/// Waits until the managers want certificates of another phase than the stored ones. A phase of an older authority comes from a manager whose
+/// Waits until the managers want certificates of another phase than the stored ones. A phase of an older CA comes from a manager whose
 /// state is behind.
 async fn outdated(peers: &Peers, wanted: &mut watch::Receiver<Option<AuthorityPhase>>) {
     let is_outdated = |wanted: &Option<AuthorityPhase>| {

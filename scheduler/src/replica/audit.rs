@@ -67,7 +67,7 @@ impl Replica {
     /// Sends or compares new checksums of the state.
     pub(super) fn summed(&mut self, sums: &[(u64, u32)]) {
         for &(index, sum) in sums {
-            // It belongs to a state that an installed snapshot has replaced.
+            // It belongs to a state that an installed raft snapshot has replaced.
             if index <= self.configured || self.removed {
                 continue;
             }

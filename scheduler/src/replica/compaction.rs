@@ -1,4 +1,4 @@
-//! Replaces the beginning of the log by a snapshot, on the disk and in memory.
+//! Replaces the beginning of the log by a raft snapshot, on the disk and in memory.
 
 use bytes::Bytes;
 use orch_core::Members;
@@ -6,11 +6,11 @@ use orch_core::Members;
 use super::entries::Offer;
 use super::{Job, Replica, Task, Unwritten, identity_record, record};
 
-/// Entries that a slow follower still needs are kept in memory up to this size, bytes; beyond it the follower gets a snapshot.
+/// Entries that a slow follower still needs are kept in memory up to this size, bytes; beyond it the follower gets a raft snapshot.
 const MAX_RETAINED_BYTES: usize = 32 << 20;
 
 impl Replica {
-    /// A snapshot of the state was built; see [`Task::Build`].
+    /// A raft snapshot of the state was built; see [`Task::Build`].
     pub fn built(&mut self, index: u64, term: u64, members: &Members, bytes: Bytes) {
         self.building = false;
         if self.removed || index < self.raw.store().first().saturating_sub(1) {
@@ -34,7 +34,7 @@ impl Replica {
         self.compact_memory(index);
     }
 
-    /// Drops entries that a snapshot contains, except those that a follower is likely to need.
+    /// Drops entries that a raft snapshot contains, except those that a follower is likely to need.
     fn compact_memory(&mut self, snapshot: u64) {
         let mut target = snapshot.min(self.applied.0);
         if !self.is_alone() {
@@ -47,7 +47,7 @@ impl Replica {
         self.raw.mut_store().compact(target);
     }
 
-    /// Asks for a snapshot, unless one is being built.
+    /// Asks for a raft snapshot, unless one is being built.
     pub(super) fn build(&mut self) {
         if !self.building {
             self.building = true;

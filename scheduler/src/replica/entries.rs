@@ -1,7 +1,7 @@
 //! The in-memory log that raft reads.
 //!
 //! It holds every entry that is on disk and not compacted, so reads never fail: the library treats any storage error as fatal. The
-//! library's `MemStorage` does not fit: it cannot take a snapshot that is built elsewhere, moves every entry on compaction, and has a lock
+//! library's `MemStorage` does not fit: it cannot take a raft snapshot that is built elsewhere, moves every entry on compaction, and has a lock
 //! that is not needed here.
 
 use std::cell::Cell;
@@ -15,7 +15,7 @@ use raft::{Error, StorageError};
 /// What an entry takes beside its data, bytes.
 const ENTRY_OVERHEAD_BYTES: usize = 64;
 
-/// A snapshot that followers can fetch.
+/// A raft snapshot that followers can fetch.
 #[derive(Debug, Clone)]
 pub(crate) struct Offer {
     pub(crate) index: u64,
@@ -105,7 +105,7 @@ impl Entries {
         }
     }
 
-    /// Continues after an installed snapshot.
+    /// Continues after an installed raft snapshot.
     pub(crate) fn restart(&mut self, index: u64, term: u64) {
         self.entries.clear();
         self.bytes = 0;

@@ -30,14 +30,14 @@ pub enum Job {
     Reserve(usize),
     /// Mark the log as unusable, permanently, with the reason.
     Condemn(String),
-    /// Replace everything by a snapshot and the records that follow it. `own` means that this only saves space: when it fails, the log
+    /// Replace everything by a raft snapshot and the records that follow it. `own` means that this only saves space: when it fails, the log
     /// stays as it is.
     Replace {
-        /// The snapshot.
+        /// The raft snapshot.
         snapshot: Bytes,
         /// The records that follow it.
         keep: Records,
-        /// Whether the snapshot was built here rather than received.
+        /// Whether the raft snapshot was built here rather than received.
         own: bool,
     },
 }

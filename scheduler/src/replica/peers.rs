@@ -135,7 +135,7 @@ impl Replica {
         }
     }
 
-    /// The leader offers this replica a snapshot.
+    /// The leader offers this replica a raft snapshot.
     fn snapshot_offered(&mut self, message: Message) {
         let index = message.get_snapshot().get_metadata().index;
         if index <= self.raw.raft.raft_log.committed {
@@ -175,7 +175,7 @@ impl Replica {
         }
     }
 
-    /// A received snapshot was decoded; `members` are those in it, or `None` when it is unreadable. See [`Task::Check`].
+    /// A received raft snapshot was decoded; `members` are those in it, or `None` when it is unreadable. See [`Task::Check`].
     pub fn checked(&mut self, index: u64, members: Option<&super::Members>) {
         if self.removed {
             return;

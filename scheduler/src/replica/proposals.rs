@@ -67,7 +67,7 @@ impl Proposals {
         None
     }
 
-    /// An installed snapshot covers all entries up to this index, so the results of their proposals are unknown.
+    /// An installed raft snapshot covers all entries up to this index, so the results of their proposals are unknown.
     pub(crate) fn covered(&mut self, index: u64, lost: &mut Vec<(u64, Failure)>) {
         let later = self.waiting.split_off(&(index + 1));
         lost.extend(std::mem::replace(&mut self.waiting, later).into_values().map(|(_, n, _)| (n, Failure::Unknown)));

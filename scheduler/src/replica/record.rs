@@ -24,12 +24,12 @@ pub const FIRST_ID: u64 = 1;
 #[derive(Debug)]
 pub(crate) struct Found {
     pub(crate) identity: Identity,
-    /// Index and term before the entries: those of the snapshot.
+    /// Index and term before the entries: those of the raft snapshot.
     pub(crate) before: (u64, u64),
     pub(crate) state: State,
     pub(crate) entries: Vec<Entry>,
     pub(crate) hard_state: HardState,
-    /// The log has entries of another history than the snapshot, and must be replaced before anything is appended.
+    /// The log has entries of another history than the raft snapshot, and must be replaced before anything is appended.
     pub(crate) is_stale: bool,
 }
 
@@ -154,7 +154,7 @@ struct Replayed {
     is_stale: bool,
 }
 
-/// Returns the entries after the snapshot, and the last hard state.
+/// Returns the entries after the raft snapshot, and the last hard state.
 ///
 /// A later record of an index replaces the earlier one and all after it, as in raft. A snapshot from the leader may have been put in place
 /// while the log beside it was still the former one: when the entry at the snapshot's index has another term, the entries after it are of
@@ -282,7 +282,7 @@ mod tests {
         assert!(replay(&records, 0, 0).is_err(), "an entry between others is missing");
     }
 
-    /// The power failed when the leader's snapshot was in place and the log beside it was still the former one, with another entry at its
+    /// The power failed when the leader's raft snapshot was in place and the log beside it was still the former one, with another entry at its
     /// index.
     #[test]
     fn entries_after_a_snapshot_beside_a_stale_log_survive_a_restart() {
@@ -323,7 +323,7 @@ mod tests {
 
     #[test]
     fn snapshot_with_unknown_rules_is_refused() {
-        /// The snapshot as the first release reads it.
+        /// The raft snapshot as the first release reads it.
         #[derive(Deserialize)]
         struct Released {
             #[expect(dead_code, reason = "only its presence matters")]

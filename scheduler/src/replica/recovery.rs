@@ -29,14 +29,14 @@ pub(crate) fn continued_index(index: u64, now_ms: u64) -> u64 {
 pub struct Rewritten {
     /// The owner: the node's raft id and the cluster.
     pub identity: Identity,
-    /// The snapshot.
+    /// The raft snapshot.
     pub snapshot: Vec<u8>,
     /// The records beside it.
     pub keep: Records,
 }
 
 impl Replica {
-    /// How far this replica's log goes. The time is unknown when a snapshot contains the last change.
+    /// How far this replica's log goes. The time is unknown when a raft snapshot contains the last change.
     pub fn position(&self) -> LogPosition {
         let log = &self.raw.raft.raft_log;
         let entries: Vec<&Entry> = self.raw.store().from(0).collect();

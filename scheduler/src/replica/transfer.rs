@@ -1,4 +1,4 @@
-//! Transfers snapshots between replicas in checked pieces.
+//! Transfers raft snapshots between replicas in checked pieces.
 //!
 //! Raft's message only describes the snapshot. The receiver fetches a few pieces at a time, checks each piece and the whole, and has the
 //! state decoded. Only then does raft receive the message: an unreadable snapshot is never installed.
@@ -19,17 +19,17 @@ const PIECES_IN_FLIGHT: u32 = 8;
 const PIECE_RETRY_TICKS: u64 = 6;
 /// The transfer fails when no piece has arrived for this many ticks.
 const TRANSFER_TIMEOUT_TICKS: u64 = 100;
-/// Largest snapshot that is accepted, bytes.
+/// Largest raft snapshot that is accepted, bytes.
 const MAX_SNAPSHOT_BYTES: u64 = 4 << 30;
 
-/// A piece of an offered snapshot.
+/// A piece of an offered raft snapshot.
 pub(crate) fn piece(offer: &Offer, number: u32) -> Option<Frame> {
     let from = (number as usize).checked_mul(PIECE_BYTES).filter(|from| *from < offer.bytes.len())?;
     let bytes = offer.bytes.slice(from..(from + PIECE_BYTES).min(offer.bytes.len()));
     Some(Frame::Chunk { index: offer.index, check: offer.check, number, sum: crc32c::crc32c(&bytes), bytes })
 }
 
-/// A snapshot that is being fetched.
+/// A raft snapshot that is being fetched.
 #[derive(Debug)]
 pub(crate) struct Download {
     /// The message that offered it: raft receives it once the snapshot is complete.
@@ -49,7 +49,7 @@ pub(crate) struct Download {
 pub(crate) enum Progress {
     /// More pieces are needed; perhaps some must be requested.
     Going(Option<Frame>),
-    /// The snapshot is complete.
+    /// The raft snapshot is complete.
     Whole(Bytes),
     /// All pieces have arrived, but the checksum is wrong.
     Broken,
@@ -69,7 +69,7 @@ impl Download {
         Some(Self { message, index, check, length, pieces, asked: 0, last_progress: tick, last_asked: tick })
     }
 
-    /// Whether a later offer is for the same snapshot.
+    /// Whether a later offer is for the same raft snapshot.
     pub(crate) fn is_same(&self, message: &Message) -> bool {
         let (ours, theirs) = (self.message.get_snapshot(), message.get_snapshot());
         message.from == self.message.from

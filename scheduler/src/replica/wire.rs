@@ -41,22 +41,22 @@ pub enum Frame {
         /// The bytes of the part.
         bytes: Bytes,
     },
-    /// Requests pieces of a snapshot.
+    /// Requests pieces of a raft snapshot.
     Ask {
-        /// The index of the snapshot.
+        /// The index of the raft snapshot.
         index: u64,
-        /// The checksum of the whole snapshot.
+        /// The checksum of the whole raft snapshot.
         check: u32,
         /// The first piece.
         first: u32,
         /// The number of pieces.
         count: u32,
     },
-    /// A piece of a snapshot.
+    /// A piece of a raft snapshot.
     Chunk {
-        /// The index of the snapshot.
+        /// The index of the raft snapshot.
         index: u64,
-        /// The checksum of the whole snapshot.
+        /// The checksum of the whole raft snapshot.
         check: u32,
         /// The piece's number.
         number: u32,
@@ -65,9 +65,9 @@ pub enum Frame {
         /// The bytes of the piece.
         bytes: Bytes,
     },
-    /// The receiver has accepted or refused a snapshot.
+    /// The receiver has accepted or refused a raft snapshot.
     Received {
-        /// The index of the snapshot.
+        /// The index of the raft snapshot.
         index: u64,
         /// Whether it was accepted.
         good: bool,

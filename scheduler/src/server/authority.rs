@@ -20,7 +20,7 @@ use crate::peer::forward::{Leader, to_leader};
 use crate::peer::guard::Admitted;
 use crate::peer::renewal::{Issuer, issuer, renewed};
 
-/// How long a manager may take to stop trusting a dropped authority: longer than its pause after a failed renewal.
+/// How long a manager may take to stop trusting a dropped CA: longer than its pause after a failed renewal.
 const DROP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often that is checked.
 const DROP_POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -67,7 +67,7 @@ async fn drop_former(Inject(leader): Inject<Leader>) -> Reply<()> {
     }
     let command = SecurityCommand::Authority(AuthorityCommand::Drop { force: true });
     leader.control.propose(Command::Security(command)).await?;
-    // The listener accepts the former authority's certificates until this manager has stored its new ones.
+    // The listener accepts the former CA's certificates until this manager has stored its new ones.
     let begun = tokio::time::Instant::now();
     while leader.peers.authority_phase().is_some_and(|phase| phase.trusts_former) && begun.elapsed() < DROP_TIMEOUT {
         tokio::time::sleep(DROP_POLL_INTERVAL).await;
@@ -75,7 +75,7 @@ async fn drop_former(Inject(leader): Inject<Leader>) -> Reply<()> {
     Ok(Json(()))
 }
 
-/// A client gets a certificate of the present authority for the same key, role and time.
+/// A client gets a certificate of the present CA for the same key, role and time.
 async fn renew_client(
     Inject(leader): Inject<Leader>,
     caller: Option<Extension<Admitted>>,

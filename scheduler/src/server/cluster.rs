@@ -273,7 +273,7 @@ async fn leave_cluster(manager: &Manager, node: &NodeId) -> Result<(), ErrorDeta
             Err(detail) => return Err(detail),
         }
     }
-    // This replica no longer leads, and knows the new leader.
+    // This raft replica no longer leads, and knows the new leader.
     manager.leader.propose_elsewhere(Command::Security(SecurityCommand::Remove { node: node.clone() })).await
 }
 

@@ -378,7 +378,7 @@ pub(crate) fn volume(state: &State, volume: &Volume) -> VolumeView {
     }
 }
 
-/// Whether a node's certificate is of the present authority.
+/// Whether a node's certificate is of the present CA.
 fn certificate(state: &State, node: &NodeId) -> &'static str {
     let security = &state.security;
     if !security.members.contains_key(node) {

@@ -15,13 +15,13 @@ use super::job::Job;
 
 /// The interval is at least this many times the pause, so that containers run 95 % of the time.
 const INTERVAL_PER_PAUSE: u64 = 20;
-/// The longest wait after a failure: a first replica should not take a whole interval longer.
+/// The longest wait after a failure: a first volume replica should not take a whole interval longer.
 const MAX_RETRY_DELAY_MS: u64 = 30_000;
 
 impl Data {
     /// Runs until it is no longer due.
     pub(super) async fn replicate(&self, group: &ReplicaGroup) {
-        // A first replica that fails is continued by the next attempt.
+        // A first volume replica that fails is continued by the next attempt.
         let new = self.fill();
         let mut last_error = String::new();
         loop {

@@ -93,7 +93,7 @@ impl Cluster {
         self.control.propose(Command::Security(command)).await.expect("it is taken");
     }
 
-    /// A certificate of this cluster's authority, with a record of its holder.
+    /// A certificate of this cluster's CA, with a record of its holder.
     async fn credentials(&self, name: &str, role: Role, issued: SystemTime, life: Duration) -> Credentials {
         let Issuer { authority, .. } = issuer(&self.control).expect("the cluster is open");
         let own = credentials(&authority, &self.control.read(|s| s.cluster.clone()), name, role, issued, life);
@@ -203,7 +203,7 @@ async fn every_route_enforces_its_access_rule() {
     callers.push(("a demoted manager", cluster.client(Some(&demoted)), Box::new(|rule| rule.allows(Role::Worker))));
     let Issuer { authority: own_authority, .. } = issuer(&cluster.control).expect("it is open");
     let id = cluster.control.read(|state| state.cluster.clone());
-    // Signed by the right authority, but never admitted; and a name that belongs to another key.
+    // Signed by the right CA, but never admitted; and a name that belongs to another key.
     let unknown = credentials(&own_authority, &id, "unknown", Role::Manager, now, DAY);
     callers.push(("an unknown manager", cluster.client(Some(&unknown)), Box::new(|_| false)));
     let stolen = credentials(&own_authority, &id, "worker", Role::Worker, now, DAY);

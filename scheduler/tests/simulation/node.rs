@@ -72,7 +72,7 @@ pub(crate) struct Up {
 pub(crate) enum Done {
     /// These entries were applied, or refused by the state.
     Applied(Batch),
-    /// A snapshot was built; it is reported later.
+    /// A raft snapshot was built; it is reported later.
     Built {
         index: u64,
         term: u64,
@@ -80,7 +80,7 @@ pub(crate) enum Done {
     },
     Checked,
     Restored,
-    /// The entry or snapshot is of a later version than the host's.
+    /// The entry or raft snapshot is of a later version than the host's.
     Outdated,
 }
 

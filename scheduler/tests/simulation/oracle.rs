@@ -13,7 +13,7 @@
 //! | R9 removed raft ids neither lead nor return | [`Oracle::members`], [`Oracle::settle`] |
 //! | R10 nothing is promised before it is on disk | [`Oracle::sent`] with [`Oracle::restarted`] |
 //! | R11 a replica starts after every crash | the simulation itself: opening must succeed |
-//! | R12 a snapshot and entries give the same state as all entries | R5, which compares nodes with and without a snapshot |
+//! | R12 a raft snapshot and entries give the same state as all entries | R5, which compares nodes with and without a snapshot |
 //! | R13 reads see everything that was acknowledged before | [`Oracle::read`] |
 //! | R14 a healthy majority makes progress | the liveness mode |
 //!
@@ -239,7 +239,7 @@ impl Oracle {
         let last = (raft.raft_log.last_term(), raft.raft_log.last_index());
         let promise = self.promises.get(&id).copied().unwrap_or_default();
         assert!(last >= promise, "R10: {id} has promised {promise:?} and is back with {last:?} (term, index)");
-        // The quorum is that of the last members, not of the configuration with which the replica restarts: that one comes from a snapshot,
+        // The quorum is that of the last members, not of the configuration with which the replica restarts: that one comes from a raft snapshot,
         // which a removed replica may have from a time when it was alone, and the last member from a time when it was not.
         if self.latest.managers.keys().all(|member| *member == id) {
             // If it leads already, its own first entry is not written yet.

@@ -48,7 +48,7 @@ impl World {
         self.nodes[0].invitation = Some(Invitation { id: 1, cluster: "simulated".to_owned() });
         self.network.weather = Weather::FAIR;
         self.trouble = false;
-        // A snapshot contains its sender's state: here all replicas are up to date, so only one that restarts gets any.
+        // A raft snapshot contains its sender's state: here all replicas are up to date, so only one that restarts gets any.
         self.trailing = 10_000;
         self.nodes.iter_mut().for_each(|node| node.slowness = 2 * MS);
         self.at(0, Event::Start(0));

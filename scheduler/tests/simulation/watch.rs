@@ -1,5 +1,5 @@
 //! Clients that watch a manager and continue at another one when it stops: what they receive is complete and in order, across a change of
-//! the leader and across a snapshot.
+//! the leader and across a raft snapshot.
 //!
 //! They use the real streams: [`EventTail`] and [`StackTail`].
 

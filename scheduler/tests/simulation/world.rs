@@ -49,7 +49,7 @@ const FAULT_PHASE: u64 = 12 * SECOND;
 const LONG_FAULT_PHASE: u64 = 45 * SECOND;
 /// How long the cluster may take to recover completely after the last fault.
 const RECOVERY_TIMEOUT: u64 = 14 * SECOND;
-/// Disk operations that replace a log by a snapshot and a new log, and one more.
+/// Disk operations that replace a log by a raft snapshot and a new log, and one more.
 const REPLACEMENT_OPERATIONS: usize = 13;
 /// The shortest time after which a silent voter loses its vote: longer than most restarts.
 const SHORT_VOTER_TIMEOUT_TICKS: u64 = 4 * ELECTION_TICKS as u64;
@@ -608,7 +608,7 @@ impl World {
         let nonce = self.next_command;
         let name = format!("volume-{}", self.random.below(12));
         let command = if self.large && nonce.is_multiple_of(8) {
-            // So that a snapshot has several pieces, and a disk fills up.
+            // So that a raft snapshot has several pieces, and a disk fills up.
             let labels = BTreeMap::from([("filler".to_owned(), "x".repeat(300_000))]);
             Command::CreateVolume(NewVolume { name: "large".to_owned(), labels, ..NewVolume::default() })
         } else if self.large && nonce % 8 == 4 {

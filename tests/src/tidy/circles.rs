@@ -73,7 +73,7 @@ fn read(files: &[File], source: &str) -> Crate {
     read
 }
 
-/// Words, `::` and single signs.
+/// Words, `::` and single characters.
 fn tokens(code: &str) -> Vec<&str> {
     let part = |c: char| c.is_alphanumeric() || c == '_';
     let mut tokens = Vec::new();

@@ -220,7 +220,7 @@ pub fn ignored_tests(files: &[File]) -> Vec<String> {
 pub fn unknown_work(files: &[File]) -> Vec<String> {
     let mut findings = Vec::new();
     for file in files {
-        // A lock file's hashes and recorded data hold any letters.
+        // A lock file's hashes and recorded data hold any characters.
         if file.path.ends_with(".lock") || file.path.contains("testdata/") {
             continue;
         }

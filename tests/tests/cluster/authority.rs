@@ -60,7 +60,7 @@ fn authority(hosts: &Hosts, asked: usize) -> Value {
     hosts.host(asked).orch(&["cluster", "ca", "--format", "json"]).ok().json()
 }
 
-/// The nodes and clients that still depend on the former authority; `None` when it is no longer trusted.
+/// The nodes and clients that still depend on the former CA; `None` when it is no longer trusted.
 fn dependents(hosts: &Hosts, asked: usize) -> Option<Vec<String>> {
     let former = authority(hosts, asked)["former_authority"].take();
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
@@ -122,7 +122,7 @@ fn authority_is_replaced_without_an_interruption_while_a_host_is_off_and_the_lea
         assert_eq!(node["certificate"], if node["hostname"] == "host4" { "outdated" } else { "current" }, "{node}");
     }
 
-    // The fourth host knows nothing of the new authority yet.
+    // The fourth host knows nothing of the new CA yet.
     hosts.host(4).start_agent();
     becomes(&hosts, other, Some(&[&alice.name]));
     let certificate = || std::fs::read(alice.folder.join("cert.pem")).expect("alice has a certificate");
@@ -154,7 +154,7 @@ fn forced_replacement_drops_the_former_authority_and_names_who_must_join_again()
     let early = hosts.token(&["worker"]);
     hosts.join(2, &early).ok();
     hosts.host(1).orch(&["cluster", "ca", "rotate"]).ok().says(&["the former one is dropped"]);
-    // A join token stays valid: the new authority proves itself by a signature of the former one.
+    // A join token stays valid: the new CA proves itself by a signature of the former one.
     hosts.join(3, &early).ok();
     hosts.wait_for_node_count(1, 3);
     let alice = Client::new(&hosts, 4, "alice");

@@ -1,4 +1,4 @@
-//! `x-ingress` on three hosts, with pebble as the ACME authority.
+//! `x-ingress` on three hosts, with pebble as the ACME CA.
 
 use orch_tests::backup::PASSPHRASE;
 use orch_tests::cluster::Hosts;

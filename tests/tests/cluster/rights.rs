@@ -124,7 +124,7 @@ fn bound_client_works_in_its_stacks_without_access_to_hosts() {
         alice(other).fails().says(&["may only see and change the stacks shop"]);
     }
 
-    // Her certificate follows the authority of the cluster.
+    // Her certificate follows the CA of the cluster.
     admin.orch(&["cluster", "ca", "rotate"]).ok().says(&[&name]);
     assert_eq!(alice(&["ls", "-q"]).ok().text(), "shop");
     let authority = admin.orch(&["cluster", "ca"]).ok();

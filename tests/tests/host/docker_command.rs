@@ -1,4 +1,4 @@
-//! The word `docker`: the program called by that name, as scripts call Docker's client.
+//! The word `docker`: the executable called by that name, as scripts call Docker's client.
 
 use orch_tests::host::Host;
 use orch_tests::output::Output;

@@ -168,7 +168,7 @@ fn image_for_several_platforms_has_one_name() {
     let found: serde_json::Value =
         serde_json::from_str(&host.orch(&["image", "inspect", &name]).ok().stdout).expect("valid JSON");
     assert_eq!(found[0]["Architecture"], orch_tests::image::ARCHITECTURE);
-    // Commands for another processor need an emulator.
+    // Commands for another CPU need an emulator.
     let (platform, machine) = if cfg!(target_arch = "aarch64") { ("linux/amd64", 0x3e) } else { ("linux/arm64", 0xb7) };
     let mut program = vec![0; 120];
     program[..18].copy_from_slice(b"\x7fELF\x02\x01\x01\0\0\0\0\0\0\0\0\0\x02\0");

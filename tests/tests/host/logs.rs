@@ -132,7 +132,7 @@ fn log_flood_is_bounded_and_does_not_block_other_services() {
     host.orch(&["logs", "calm"]).ok().prints(&["calm"]);
     let shim = host.shims();
     assert_eq!(shim.len(), 1, "one shim per stack");
-    // Without the pages of the program, which all of its processes share.
+    // Without the pages of the executable, which all of its processes share.
     let memory = host.processes().status(shim[0].pid, "RssAnon").unwrap_or_default();
     let kilobytes: u64 = memory.split(' ').next().and_then(|n| n.parse().ok()).unwrap_or(u64::MAX);
     assert!(kilobytes <= 4 * 1024, "the shim uses {memory}");

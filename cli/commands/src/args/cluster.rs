@@ -117,7 +117,7 @@ pub(crate) struct ClusterCa {
 pub(crate) enum CaCommand {
     /// Replace the certificate authority and all certificates; nothing is interrupted
     Rotate {
-        /// Drop the former authority now, for example because its key has leaked: nodes that are off must join again
+        /// Drop the former CA now, for example because its key has leaked: nodes that are off must join again
         #[arg(long)]
         force: bool,
     },

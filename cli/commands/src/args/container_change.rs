@@ -80,13 +80,13 @@ pub(crate) struct ContainerUpdate {
     /// Relative weight of block I/O, 10 to 1000
     #[arg(long, value_name = "N")]
     pub blkio_weight: Option<u16>,
-    /// Processors, such as 1.5
+    /// CPUs, such as 1.5
     #[arg(long, value_name = "N")]
     pub cpus: Option<String>,
-    /// Relative processor weight
+    /// Relative CPU weight
     #[arg(short = 'c', long, value_name = "N")]
     pub cpu_shares: Option<u64>,
-    /// Processors to run on, such as 0-2,4
+    /// CPUs to run on, such as 0-2,4
     #[arg(long, value_name = "LIST")]
     pub cpuset_cpus: Option<String>,
     /// Memory limit, such as 512m

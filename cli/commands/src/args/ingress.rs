@@ -24,7 +24,7 @@ pub(crate) enum IngressCommand {
         #[arg(value_name = "HOST", value_parser = orch_spec::ingress::host::parse)]
         name: Option<String>,
     },
-    /// Print the certificate of the local authority
+    /// Print the certificate of the local CA
     Ca,
     /// Order the certificate of a host now
     Renew {
@@ -45,13 +45,13 @@ pub(crate) enum IngressCommand {
 #[derive(Debug, Args)]
 #[group(required = true, multiple = true)]
 pub(crate) struct IngressUpdate {
-    /// Port of HTTP; authorities check a name on port 80
+    /// Port of HTTP; CAs check a name on port 80
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     pub http_port: Option<u16>,
     /// Port of HTTPS
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     pub https_port: Option<u16>,
-    /// Directory of the ACME authority; by default Let's Encrypt
+    /// Directory of the ACME CA; by default Let's Encrypt
     #[arg(long, value_name = "URL")]
     pub acme_directory: Option<String>,
     /// Root certificates for the HTTPS of that directory

@@ -624,7 +624,7 @@ pub(crate) enum SystemCommand {
         /// Also serve clients that have a certificate at this TCP port
         #[arg(long, value_name = "ADDRESS:PORT", requires_all = ["tls_ca", "tls_cert", "tls_key"])]
         tcp: Option<SocketAddr>,
-        /// File with the authority of the clients' certificates
+        /// File with the CA of the clients' certificates
         #[arg(long, value_name = "FILE", requires = "tcp")]
         tls_ca: Option<PathBuf>,
         /// File with the certificate of the port

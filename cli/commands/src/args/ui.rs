@@ -4,7 +4,7 @@ use clap::Args;
 
 #[derive(Debug, Args)]
 pub(crate) struct Ui {
-    /// Serve the page at this loopback address; port 0 is a free one
+    /// Serve the web UI at this loopback address; port 0 is a free one
     #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:0")]
     pub listen: String,
     /// Refuse every change

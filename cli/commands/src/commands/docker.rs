@@ -1,4 +1,4 @@
-//! The word `docker`: a link of this name to the program runs Docker's commands, where no client of Docker is installed.
+//! The word `docker`: a link of this name to the executable runs Docker's commands, where no client of Docker is installed.
 //!
 //! What scripts read comes from Docker's API, whose translation runs in this process, so neither the socket nor a server is needed
 //! ([`show`], [`list`], [`act`]). Everything else becomes a command of orch, which takes Docker's options: [`words`] has the table.
@@ -36,7 +36,7 @@ const USAGE: Exit = Dialect::Docker.usage_exit();
 /// A listing of thousands of containers takes a few MiB.
 const MAX_ANSWER_BYTES: usize = 256 << 20;
 
-/// Whether the program was called by this name.
+/// Whether the executable was called by this name.
 pub fn is_called() -> bool {
     Dialect::of_executable() == Dialect::Docker
 }
@@ -78,7 +78,7 @@ pub(super) fn main(run_orch: impl FnOnce(Vec<OsString>, Dialect) -> ExitCode) ->
         Some(DockerCommand::Other(words)) if fixed::answer(&words) => Exit::Done.into(),
         Some(DockerCommand::Other(words)) => match words::of_orch(&words) {
             Ok(own) => {
-                // clap names the program by this in its help.
+                // clap names the executable by this in its help.
                 let (name, dialect) = match words.first().is_some_and(|word| word == "compose") {
                     true => ("docker compose", Dialect::ComposePlugin),
                     false => ("docker", Dialect::Docker),

@@ -110,7 +110,7 @@ struct Row {
     underlay: BTreeMap<String, String>,
     /// Services whose tasks keep failing on this node.
     faulty: Vec<String>,
-    /// `current`, `outdated` (of the former authority) or `rejected`.
+    /// `current`, `outdated` (of the former CA) or `rejected`.
     certificate: String,
     /// Ports that it does not publish, and why.
     unpublished: Vec<String>,

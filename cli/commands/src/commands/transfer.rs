@@ -134,7 +134,7 @@ fn near_names(image: &str, here: &[String]) -> Vec<String> {
         let reference = Reference::parse(name).ok()?;
         let (found, wanted) = (reference.name(), wanted.name());
         let distance = strsim::damerau_levenshtein(found, wanted);
-        // One wrong letter in four is a typo; with more it is another word. A common registry and folder do not count.
+        // One wrong character in four is a typo; with more it is another word. A common registry and folder do not count.
         let length = |name: &str| name.rsplit('/').next().map_or(0, str::len);
         (distance > 0 && distance <= (length(found).max(length(wanted)) / 4).max(1)).then_some((distance, name.clone()))
     };

@@ -1,6 +1,6 @@
-//! `ui`: serves the page on loopback, and relays its requests to the agent with the rights of the user's context.
+//! `ui`: serves the web UI on loopback, and relays its requests to the agent with the rights of the user's context.
 //!
-//! Beside the agent's routes that [`guard`] allows, the page has three of its own below `/ui/`. They give its settings, the history of
+//! Beside the agent's routes that [`guard`] allows, the web UI has three of its own below `/ui/`. They give its settings, the history of
 //! resource usage, and one stream for each visible tab.
 
 mod files;
@@ -60,7 +60,7 @@ struct Server {
     usage: usage::History,
 }
 
-/// The query of the page's own routes.
+/// The query of the web UI's own routes.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Selection {

@@ -90,7 +90,7 @@ impl ProgressWriter {
         Self { template, ..self }
     }
 
-    /// For a terminal that also shows logs: the same signs, in one line for each state that lasts.
+    /// For a terminal that also shows logs: the same symbols, in one line for each state that lasts.
     pub(crate) fn beside_logs(self) -> Self {
         Self { is_beside_logs: true, ..self }
     }
@@ -159,7 +159,7 @@ impl ProgressWriter {
         }
     }
 
-    /// The sign of a final state.
+    /// The symbol of a final state.
     fn sign(&self, step: &Step) -> String {
         let (sign, paint) = if step.failed { ("✘", "31") } else { ("✔", "32") };
         if self.color { format!("\x1b[{paint}m{sign}\x1b[0m") } else { sign.to_owned() }

@@ -270,7 +270,7 @@ fn follow_translation(peers: &Peers) -> Arc<AtomicBool> {
     flag
 }
 
-/// A link that can make the agent remove all containers.
+/// An interface that can make the agent remove all containers.
 fn evictable(link: NodeLink) -> (NodeLink, watch::Sender<bool>) {
     let (evict, mut evicted) = watch::channel(false);
     let NodeLink { assignments: mut from, reports, leases } = link;

@@ -1,4 +1,4 @@
-//! The instance name: distinguishes the network links, nftables tables and cgroups of several agents on one kernel.
+//! The instance name: distinguishes the network interfaces, nftables tables and cgroups of several agents on one kernel.
 //!
 //! Every data directory has its own instance, stored in `<data>/instance`. Directories without that file but with a node ID belong to the
 //! default instance, whose name is empty.
@@ -40,7 +40,7 @@ pub(super) fn name(data_dir: &Path, given: &str) -> Result<String> {
 }
 
 /// Reserves an instance while the result exists. The kernel releases it when the process exits. Network namespaces have separate names, as
-/// they have separate links and tables.
+/// they have separate interfaces and tables.
 pub(super) fn reserve(name: &str) -> Result<Option<UnixListener>> {
     let shown = if name.is_empty() { "orch" } else { name };
     let address =

@@ -74,7 +74,7 @@ impl<'c> Copier<'c> {
         }
     }
 
-    /// Runs `copy` for all children, with further threads while folders are left and processors are free.
+    /// Runs `copy` for all children, with further threads while folders are left and CPUs are free.
     fn for_all(&self, children: &[Child], copy: impl Fn(&Child) -> io::Result<()> + Sync) -> io::Result<()> {
         let next = AtomicUsize::new(0);
         let work = |before: &mut dyn FnMut(&Child)| {

@@ -1,4 +1,4 @@
-//! `/etc/docker/certs.d/<host:port>/` and its like below `/etc/containers`: `*.crt` are authorities, `x.cert` and `x.key` the
+//! `/etc/docker/certs.d/<host:port>/` and its like below `/etc/containers`: `*.crt` are CAs, `x.cert` and `x.key` the
 //! client's own certificate.
 
 use std::collections::BTreeMap;

@@ -140,7 +140,7 @@ async fn a_registry_with_passwords_wants_the_right_one() {
     assert_says(&words(&error), &["cannot push", "wants a login"]);
 }
 
-/// An authority, and a certificate of it for 127.0.0.1.
+/// A CA, and a certificate of it for 127.0.0.1.
 fn certificates() -> (String, String, String) {
     let authority_key = KeyPair::generate().unwrap();
     let mut params = CertificateParams::new(Vec::new()).unwrap();

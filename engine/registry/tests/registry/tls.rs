@@ -44,7 +44,7 @@ async fn registry() -> Server {
     Server::start(move |asked| contents.serve(asked)).await
 }
 
-/// One certificate for the authority and the server, as `openssl req -x509` makes it, and its key.
+/// One certificate for the CA and the server, as `openssl req -x509` makes it, and its key.
 fn own_authority(name: &str, years: (i32, i32)) -> (String, String) {
     let (key, mut params) = (KeyPair::generate().unwrap(), CertificateParams::new([name.to_owned()]).unwrap());
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -89,7 +89,7 @@ async fn server_may_present_the_configured_certificate_itself() {
     }
 }
 
-/// An authority on a curve, a certificate that it signs with a hash, and that one's key.
+/// A CA on a curve, a certificate that it signs with a hash, and that one's key.
 fn issued(curve: &str, hash: &str, has_names: bool) -> [String; 3] {
     orch_test_needs::program("openssl");
     let folder = tempfile::tempdir().unwrap();

@@ -94,7 +94,7 @@ pub(super) fn start_container(
         refresh(shared, &container);
         started.map(drop).map_err(TaskFailure::from)
     };
-    // In a burst no processor is free, and `pre_start` needs the whole network.
+    // In a burst no CPU is free, and `pre_start` needs the whole network.
     let may_overlap = task.spec.pre_start.is_empty() && !burst::is_on(shared);
     match standalone_network(shared, task)?.as_ref().unwrap_or(&task.network) {
         TaskNetwork::None => start(NetworkNs::None, None),

@@ -167,7 +167,7 @@ fn lower_port(port: &PortAssignment, default_address: Option<IpAddr>) -> Result<
     })
 }
 
-/// Removes the sandbox of a container that is removed too. The last one of a burst deletes the links of all.
+/// Removes the sandbox of a container that is removed too. The last one of a burst deletes the interfaces of all.
 pub(super) fn discard_sandbox(shared: &Arc<Shared>, id: &TaskId) -> bool {
     let removals = &shared.network.removals;
     if burst::is_on(shared) {

@@ -1,4 +1,4 @@
-//! Processors, memory and the kernel's own counters, as the node exporter names them.
+//! CPUs, memory and the kernel's own counters, as the node exporter names them.
 
 use orch_api::exposition::{Exposition, Kind, Labels};
 use orch_engine::ClockDiscipline;

@@ -107,7 +107,7 @@ pub(super) fn write(out: &mut Exposition) {
     neighbours(&read("/proc/net/arp"), out);
 }
 
-/// Packets that each processor received from interfaces: a line for each, with hexadecimal numbers.
+/// Packets that each CPU received from interfaces: a line for each, with hexadecimal numbers.
 fn received(text: &str, out: &mut Exposition) {
     for (column, name, help) in [
         (0, "node_softnet_processed_total", "Packets that a processor received."),

@@ -6,7 +6,7 @@ use orch_engine::cgroup::{DeviceIo, Measures, Pressure};
 
 use super::{numbers, read};
 
-/// Ticks of processor time are hundredths of a second.
+/// Ticks of CPU time are hundredths of a second.
 const NS_PER_TICK: u64 = 10_000_000;
 const BYTES_PER_KIB: u64 = 1024;
 const BYTES_PER_SECTOR: u64 = 512;
@@ -51,7 +51,7 @@ pub(super) fn measures() -> Measures {
     measures
 }
 
-/// The first line has the sum of all processors: user, nice, system, idle, iowait, irq, softirq.
+/// The first line has the sum of all CPUs: user, nice, system, idle, iowait, irq, softirq.
 fn processors(text: &str, measures: &mut Measures) {
     let line = text.lines().find_map(|line| line.strip_prefix("cpu ")).unwrap_or_default();
     let ticks: Vec<u64> = line.split_whitespace().filter_map(|word| word.parse().ok()).collect();

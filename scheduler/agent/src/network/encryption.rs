@@ -79,7 +79,7 @@ fn report(Encrypting { assigned, peers, keys }: &Encrypting, status: &Encryption
         step: assigned.step,
         key: match keys {
             Ok((key, _)) => Some(key.to_string()),
-            // A full disk prevents a next key, but the link keeps its present one.
+            // A full disk prevents a next key, but the interface keeps its present one.
             Err(_) => assigned.recorded.as_ref().and_then(|recorded| recorded.key.clone()),
         },
         next_key: keys.as_ref().ok().and_then(|(_, next)| next.map(|key| key.to_string())),
@@ -91,7 +91,7 @@ fn report(Encrypting { assigned, peers, keys }: &Encrypting, status: &Encryption
     }
 }
 
-/// Background task: keeps the link working, also before a manager answers, and reports its state.
+/// Background task: keeps the interface working, also before a manager answers, and reports its state.
 pub(crate) async fn watch(shared: Arc<Shared>, reports: mpsc::Sender<NodeReport>) {
     let mut changes = shared.network.encryption.subscribe();
     let (mut interval, mut repeat_delay) = (MIN_CHECK_INTERVAL, FIRST_REPEAT_DELAY);

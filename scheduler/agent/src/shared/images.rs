@@ -9,7 +9,7 @@ use orch_registry::Registries;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 
-/// Concurrent layer downloads of all pulls. More would share the same bandwidth and processors without finishing sooner.
+/// Concurrent layer downloads of all pulls. More would share the same bandwidth and CPUs without finishing sooner.
 const MAX_CONCURRENT_LAYERS: usize = 6;
 /// Concurrent fetches: a few saturate the network, and each needs a thread that writes.
 const MAX_CONCURRENT_FETCHES: usize = 3;

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use orch_engine::config::ContainerId;
 use parking_lot::Mutex;
 
-/// The pause after a walk is this many times its duration, so walks take at most 1 % of a processor.
+/// The pause after a walk is this many times its duration, so walks take at most 1 % of a CPU.
 const PAUSE_FACTOR: u32 = 100;
 /// Shortest pause: below the usual intervals of scrapes.
 const MIN_PAUSE: Duration = Duration::from_secs(5);

@@ -1,5 +1,5 @@
-//! Removes sandboxes from the kernel in batches: whenever the kernel takes links down, it waits for a grace period with its network lock
-//! held, once per message regardless of the number of links in it.
+//! Removes sandboxes from the kernel in batches: whenever the kernel takes interfaces down, it waits for a grace period with its network lock
+//! held, once per message regardless of the number of interfaces in it.
 
 use std::fs::File;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 
 use crate::chain;
 
-/// The kernel has deleted the links of a removed sandbox after this time, unless something holds its namespace.
+/// The kernel has deleted the interfaces of a removed sandbox after this time, unless something holds its namespace.
 const LINK_DELETION_DELAY: Duration = Duration::from_secs(1);
 /// Upper bound on waiting for a quiet period of [`LINK_DELETION_DELAY`].
 const MAX_QUIET_WAIT: Duration = Duration::from_secs(10);
@@ -73,7 +73,7 @@ impl Removals {
     }
 
     /// Keeps the namespace of a sandbox for a moment after its removal. The kernel would clean up the first few of a burst, and get to the
-    /// links of the others 40 ms later.
+    /// interfaces of the others 40 ms later.
     pub(crate) fn hold(&self, netd: &Netd, id: &SandboxId) {
         let Some(sandbox) = netd.sandbox(id) else { return };
         let mut held = self.held.lock();
@@ -85,7 +85,7 @@ impl Removals {
         }
     }
 
-    /// Deletes the links of the held namespaces with one request.
+    /// Deletes the interfaces of the held namespaces with one request.
     pub(crate) fn delete_held_links(&self, netd: &Netd) {
         let links = std::mem::take(&mut self.held.lock().links);
         netd.delete_removed_links(links);
@@ -107,12 +107,12 @@ impl Removals {
         }
     }
 
-    /// Background task: deletes veth links of removed sandboxes that the kernel has not cleaned up. Links disappear with their namespace, which
+    /// Background task: deletes veth interfaces of removed sandboxes that the kernel has not cleaned up. Interfaces disappear with their namespace, which
     /// something can hold for minutes: one TCP connection with an unacknowledged last packet is enough.
     pub(crate) async fn delete_lingering_links(&self, netd: &Arc<Netd>) {
         loop {
             self.removed.notified().await;
-            // If removals never pause, links that the kernel is about to delete are deleted here too.
+            // If removals never pause, interfaces that the kernel is about to delete are deleted here too.
             self.quiet().await;
             let netd = netd.clone();
             match tokio::task::spawn_blocking(move || netd.delete_lingering_links()).await {

@@ -58,13 +58,13 @@ pub struct VolumeView {
     /// Volumes that services mount together with it, and that move with it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub joined: Vec<String>,
-    /// Its replica on another node.
+    /// Its volume replica on another node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replica: Option<ReplicaView>,
-    /// Why it has no usable replica, although it should.
+    /// Why it has no usable volume replica, although it should.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replica_problem: Option<String>,
-    /// The last change to its replica.
+    /// The last change to its volume replica.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_failover: Option<FailoverView>,
 }

@@ -48,9 +48,9 @@ routes! {
     REVOKE_CLIENT: DELETE "/v1/cluster/clients/{name}", () => (), Admin, Closed, CalledNode;
     /// Replaces the certificate authority; continues a replacement that is under way.
     REPLACE_AUTHORITY: POST "/v1/cluster/authority", () => (), Admin, Closed, CalledNode;
-    /// Drops the former authority, also when nodes or clients depend on it.
+    /// Drops the former CA, also when nodes or clients depend on it.
     DROP_FORMER_AUTHORITY: DELETE "/v1/cluster/authority", () => (), Admin, Closed, CalledNode;
-    /// Renews the caller's own client certificate after a replacement of the authority.
+    /// Renews the caller's own client certificate after a replacement of the CA.
     RENEW_CLIENT: POST "/v1/cluster/certificate", Json<CertificateRequest> => CertificateAnswer, Read, Free, CalledNode;
     /// The encryption between nodes.
     ENCRYPTION: GET "/v1/cluster/encryption", () => EncryptionView, Read, Closed, ControlPlane;

@@ -8,7 +8,7 @@ routes! {
     INGRESS: GET "/v1/ingress", () => IngressView, Read, Free, ControlPlane;
     /// Changes the settings of the ingress.
     UPDATE_INGRESS: POST "/v1/ingress", Json<IngressUpdate> => IngressView, Admin, Closed, ControlPlane;
-    /// Creates the local authority, unless it exists.
+    /// Creates the local CA, unless it exists.
     CREATE_LOCAL_AUTHORITY: POST "/v1/ingress/authority", () => IngressView, Deploy, Closed, ControlPlane;
     /// The routes of all stacks.
     INGRESS_ROUTES: GET "/v1/ingress/routes", () => Vec<RouteView>, Read, Listed("/stack"), ControlPlane;

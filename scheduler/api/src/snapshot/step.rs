@@ -41,7 +41,7 @@ pub enum Step {
     Survey { labels: BTreeMap<String, String> },
     /// Remove a snapshot.
     Remove { id: String },
-    /// The answer is the id of the state that a replica has, if any.
+    /// The answer is the id of the state that a volume replica has, if any.
     ReplicaState { id: String },
     /// Work on a repository with these volumes of a snapshot. The answer is a [`RepositoryAnswer`].
     Repository { job: Box<RepositoryJob>, id: String, sizes: Sizes },
@@ -72,7 +72,7 @@ pub enum StepReport {
     Failed(ErrorDetail),
 }
 
-/// The state of a replica that changes start from.
+/// The state of a volume replica that changes start from.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct ChangesQuery {
     pub base: Option<String>,

@@ -222,7 +222,7 @@ pub(super) fn runs_on(wanted: &str, node: &Node) -> bool {
     os && wanted.next().is_none_or(|wanted| arch(Some(wanted)) == arch(has.next()))
 }
 
-/// Whether a node runs images of a platform for this service: by its processor, or by an emulator if the service names a platform.
+/// Whether a node runs images of a platform for this service: by its CPU, or by an emulator if the service names a platform.
 pub(super) fn runs_for(state: &State, spec: &ServiceSpec, wanted: &str, node: &Node) -> bool {
     let is_emulated = || {
         let wanted = wanted.strip_prefix("linux/").and_then(|rest| rest.split('/').next());

@@ -1,4 +1,4 @@
-//! The part of an `up` that concerns a stack's data: its copy, time to live, snapshots and replicas.
+//! The part of an `up` that concerns a stack's data: its copy, time to live, snapshots and volume replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
 

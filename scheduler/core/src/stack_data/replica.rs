@@ -25,14 +25,14 @@ pub struct ReplicaGroup {
     pub volumes: BTreeMap<String, String>,
     /// Their node.
     pub from: NodeId,
-    /// The node of the replica.
+    /// The node of the volume replica.
     pub to: NodeId,
     /// The interval, milliseconds.
     pub every_ms: u64,
 }
 
 impl Volume {
-    /// Its replica, unless a restore or a person has replaced its data since. An outdated one only shortens the next transfer.
+    /// Its volume replica, unless a restore or a person has replaced its data since. An outdated one only shortens the next transfer.
     pub fn current_replica(&self) -> Option<&Replica> {
         self.replica
             .as_ref()
@@ -88,7 +88,7 @@ impl State {
     fn replication(&self, group: &[&Volume]) -> Option<ReplicaGroup> {
         let first = group.first()?;
         let from = first.pinned.as_ref().filter(|node| self.node_state(node) == NodeState::Ready)?;
-        // An empty or outdated copy must not replace the replica.
+        // An empty or outdated copy must not replace the volume replica.
         let data = |volume: &&Volume| {
             let data = volume
                 .data
@@ -119,7 +119,7 @@ impl State {
         })
     }
 
-    /// The id of the replica that a group has on its node `to`.
+    /// The id of the volume replica that a group has on its node `to`.
     pub fn replica_id(&self, group: &ReplicaGroup) -> Option<&str> {
         let mut replicas = group.volumes.keys().map(|name| self.volumes.get(name)?.replica.as_ref());
         let first = replicas.next()??;

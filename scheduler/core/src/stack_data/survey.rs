@@ -25,7 +25,7 @@ impl State {
         self.snapshots.values_mut().for_each(|snapshot| snapshot.may_be_gone = true);
     }
 
-    /// The snapshots and replicas whose records go if this node lacks their folders.
+    /// The snapshots and volume replicas whose records go if this node lacks their folders.
     pub fn doubted_snapshots(&self, node: &NodeId) -> BTreeSet<String> {
         let replicas = self.volumes.values().filter_map(|it| it.replica.as_ref()).filter(|it| it.node == *node);
         let replicas = replicas.filter_map(|replica| self.snapshots.get(&replica.id));

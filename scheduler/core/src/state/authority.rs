@@ -1,7 +1,7 @@
 //! Replacement of the cluster's certificate authority.
 //!
-//! A new authority issues all certificates from the entry on that makes it known. Its predecessor stays trusted until every node and client
-//! has a certificate of the new one. No node has to learn of the new authority first: [`Predecessor::link`] proves it to all that trust the
+//! A new CA issues all certificates from the entry on that makes it known. Its predecessor stays trusted until every node and client
+//! has a certificate of the new one. No node has to learn of the new CA first: [`Predecessor::link`] proves it to all that trust the
 //! predecessor.
 
 use std::collections::BTreeSet;
@@ -19,18 +19,18 @@ impl std::fmt::Debug for SecretBytes {
     }
 }
 
-/// The authority before the present one.
+/// The CA before the present one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Predecessor {
     /// Its certificate (DER).
     pub certificate: Vec<u8>,
-    /// The present authority's certificate, signed by this one (DER).
+    /// The present CA's certificate, signed by this one (DER).
     pub link: Vec<u8>,
     /// When it was replaced, milliseconds since the epoch.
     pub replaced_at: u64,
     /// Whether its certificates are still accepted.
     pub trusted: bool,
-    /// Names of the nodes and clients without a certificate of the present authority.
+    /// Names of the nodes and clients without a certificate of the present CA.
     pub pending: BTreeSet<String>,
 }
 
@@ -38,7 +38,7 @@ pub struct Predecessor {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum AuthorityCommand {
-    /// A new authority takes over.
+    /// A new CA takes over.
     Replace {
         /// Its certificate (DER).
         certificate: Vec<u8>,
@@ -47,14 +47,14 @@ pub enum AuthorityCommand {
         /// See [`Predecessor::link`].
         link: Vec<u8>,
     },
-    /// A node or client has stored a certificate of the present authority.
+    /// A node or client has stored a certificate of the present CA.
     Renewed {
         /// The name in the certificate.
         name: String,
-        /// The `Security::generation` of the authority that has issued it.
+        /// The `Security::generation` of the CA that has issued it.
         generation: u32,
     },
-    /// The former authority is no longer trusted.
+    /// The former CA is no longer trusted.
     Drop {
         /// Even if nodes or clients depend on it. Join tokens that contain its digest become invalid.
         force: bool,

@@ -16,11 +16,11 @@ const RETRY_MINUTES: [u64; 5] = [1, 5, 15, 30, 60];
 pub struct Ingress {
     /// What `ingress update` sets.
     pub settings: IngressSettings,
-    /// The account. Its key serves at every authority.
+    /// The account. Its key serves at every CA.
     pub account: Option<AcmeAccount>,
-    /// The local authority.
+    /// The local CA.
     pub authority: Option<KeyedChain>,
-    /// By host. They outlive their routes until they expire: authorities limit repeated orders.
+    /// By host. They outlive their routes until they expire: CAs limit repeated orders.
     pub certificates: BTreeMap<String, HostCertificate>,
 }
 
@@ -34,7 +34,7 @@ pub struct IngressSettings {
     pub https_port: u16,
     /// Clients whose forwarding headers count.
     pub trusted_proxies: Vec<IpNet>,
-    /// The URL of the ACME authority.
+    /// The URL of the ACME CA.
     pub acme_directory: String,
     /// The roots for its HTTPS, PEM; empty = those of the host.
     pub acme_ca: String,
@@ -55,7 +55,7 @@ impl Default for IngressSettings {
     }
 }
 
-/// The key of an account at an ACME authority.
+/// The key of an account at an ACME CA.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct AcmeAccount {
     /// PKCS #8.
@@ -85,7 +85,7 @@ pub struct HostCertificate {
 pub struct IssuedCertificate {
     /// Chain and key.
     pub pair: KeyedChain,
-    /// When it arrived. Authorities backdate their own time.
+    /// When it arrived. CAs backdate their own time.
     pub issued_at: u64,
     /// The end of its validity.
     pub not_after: u64,
@@ -101,7 +101,7 @@ pub enum IngressCommand {
     Configure(IngressSettings),
     /// Records the account, unless there is one.
     Account(AcmeAccount),
-    /// Records the local authority, unless there is one.
+    /// Records the local CA, unless there is one.
     Authority(KeyedChain),
     /// Asks for an order for this host.
     Renew(String),

@@ -8,24 +8,24 @@ use super::authority::{AuthorityCommand, Predecessor};
 use super::security::{Security, SecurityFault};
 
 impl Security {
-    /// Whether certificates of two authorities are accepted.
+    /// Whether certificates of two CAs are accepted.
     pub fn is_replacing(&self) -> bool {
         self.predecessor.as_ref().is_some_and(|former| former.trusted)
     }
 
-    /// Names of the nodes and clients that depend on the former authority at `now_ms`. An expired client certificate does not count; a node
+    /// Names of the nodes and clients that depend on the former CA at `now_ms`. An expired client certificate does not count; a node
     /// renews an expired one by its key.
     pub fn dependents(&self, now_ms: u64) -> impl Iterator<Item = &String> {
         let is_valid = move |name: &&String| self.clients.get(*name).is_none_or(|client| client.expires_at > now_ms);
         self.predecessor.iter().flat_map(|former| &former.pending).filter(is_valid)
     }
 
-    /// Whether the managers wait for a node to confirm a certificate of the present authority.
+    /// Whether the managers wait for a node to confirm a certificate of the present CA.
     pub fn awaits(&self, node: &NodeId) -> bool {
         self.excluded.contains(node) || self.predecessor.as_ref().is_some_and(|former| former.pending.contains(&node.0))
     }
 
-    /// Whether nothing depends on the former authority any longer.
+    /// Whether nothing depends on the former CA any longer.
     pub fn can_drop_predecessor(&self, now_ms: u64) -> bool {
         self.is_replacing() && self.dependents(now_ms).next().is_none()
     }
@@ -60,7 +60,7 @@ impl Security {
             AuthorityCommand::Renewed { name, generation } => {
                 if *generation == self.generation {
                     self.needs_no_certificate(name);
-                    // It had a new certificate when the former authority was dropped, but had not confirmed it.
+                    // It had a new certificate when the former CA was dropped, but had not confirmed it.
                     self.excluded.retain(|node| node.0 != *name);
                 }
             }
@@ -83,7 +83,7 @@ impl Security {
         Ok(())
     }
 
-    /// Forgets the former authority, and the join tokens that contain its digest.
+    /// Forgets the former CA, and the join tokens that contain its digest.
     fn forget_predecessor(&mut self) {
         if let Some(former) = self.predecessor.take() {
             self.tokens.retain(|_, token| token.created_at >= former.replaced_at);

@@ -15,7 +15,7 @@ pub struct Replica {
     /// The same by the log's time.
     pub taken_time: u64,
     /// The [`Node::down_since`](crate::Node::down_since) of the volume's node when its leases ran out, and the milliseconds of writes that
-    /// the replica may lack.
+    /// the volume replica may lack.
     pub loss: Option<(u64, u64)>,
 }
 

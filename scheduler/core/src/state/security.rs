@@ -1,6 +1,6 @@
 //! Cluster membership: the certificate authority, join tokens, members, clients and revocations.
 //!
-//! The state contains only digests of token secrets and of members' public keys. The exception is the authority's private key: every
+//! The state contains only digests of token secrets and of members' public keys. The exception is the CA's private key: every
 //! manager needs it to issue certificates, and the log is encrypted on disk. The expiry of tokens is checked against the time in the log
 //! entry, so that all replicas decide alike.
 
@@ -24,17 +24,17 @@ const MAX_CLIENTS: usize = 4096;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Security {
-    /// The authority's certificate (DER); empty = the cluster is not initialised, and nobody can join.
+    /// The CA's certificate (DER); empty = the cluster is not initialised, and nobody can join.
     pub authority: Vec<u8>,
     /// Its private key (PKCS #8).
     pub authority_key: SecretBytes,
-    /// How often the authority was replaced.
+    /// How often the CA was replaced.
     #[serde(skip_serializing_if = "is_zero")]
     pub generation: u32,
-    /// The authority before the present one, unless it was dropped by force.
+    /// The CA before the present one, unless it was dropped by force.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub predecessor: Option<Predecessor>,
-    /// Nodes that had no certificate of the present authority when its predecessor was dropped by force: they cannot connect.
+    /// Nodes that had no certificate of the present CA when its predecessor was dropped by force: they cannot connect.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub excluded: BTreeSet<NodeId>,
     /// Lifetime of node certificates, seconds; 0 = default.
@@ -110,7 +110,7 @@ pub struct Candidate {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SecurityCommand {
-    /// Initialise the cluster with its authority and its first manager.
+    /// Initialise the cluster with its CA and its first manager.
     Open {
         /// Certificate (DER).
         authority: Vec<u8>,
@@ -223,7 +223,7 @@ pub enum SecurityFault {
 }
 
 impl Security {
-    /// Whether the cluster has an authority, so that others can join.
+    /// Whether the cluster has a CA, so that others can join.
     pub fn is_open(&self) -> bool {
         !self.authority.is_empty()
     }

@@ -1,4 +1,4 @@
-//! The records of a stack's data: snapshots, restores, replicas, and the settings of a stack that concern them.
+//! The records of a stack's data: snapshots, restores, volume replicas, and the settings of a stack that concern them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -121,7 +121,7 @@ pub struct SnapshotContent {
     pub spec: Arc<StackSpec>,
     /// Paths of its files.
     pub files: Vec<String>,
-    /// Numbers of replicas, by service.
+    /// Numbers of volume replicas, by service.
     pub replicas: BTreeMap<String, u32>,
     /// Image ids, by service.
     pub images: BTreeMap<String, String>,

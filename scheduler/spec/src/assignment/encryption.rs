@@ -13,7 +13,7 @@ pub const ENCRYPTION_PORT: u16 = 14_790;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum EncryptionStep {
-    /// There are no WireGuard links.
+    /// There are no WireGuard interfaces.
     #[default]
     Off,
     /// Nodes send in clear, and accept both.
@@ -56,7 +56,7 @@ pub struct NodeKeys {
     pub next_key: Option<String>,
 }
 
-/// The state of a node's WireGuard link.
+/// The state of a node's WireGuard interface.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct EncryptionReport {
@@ -76,6 +76,6 @@ pub struct EncryptionReport {
     pub unreached: BTreeSet<NodeId>,
     /// Peers whose test packets have not arrived.
     pub unheard: BTreeSet<NodeId>,
-    /// Why the link does not work.
+    /// Why the interface does not work.
     pub error: Option<String>,
 }

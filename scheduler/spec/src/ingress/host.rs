@@ -1,6 +1,6 @@
 //! The host names of routes.
 
-/// The domains that no public authority certifies. The local one is limited to them.
+/// The domains that no public CA certifies. The local one is limited to them.
 pub const LOCAL_DOMAINS: [&str; 5] = [LOCALHOST, "test", "internal", "local", "home.arpa"];
 const LOCALHOST: &str = "localhost";
 /// The limits of DNS.
@@ -33,7 +33,7 @@ fn is_in(host: &str, domain: &str) -> bool {
     host.strip_suffix(domain).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
 }
 
-/// Whether the local authority certifies it.
+/// Whether the local CA certifies it.
 pub fn is_local(host: &str) -> bool {
     LOCAL_DOMAINS.iter().any(|domain| is_in(host, domain))
 }
@@ -43,7 +43,7 @@ pub fn is_localhost(host: &str) -> bool {
     is_in(host, LOCALHOST)
 }
 
-/// Whether an authority can check it by HTTP: it is no wildcard, no address and no single label.
+/// Whether a CA can check it by HTTP: it is no wildcard, no address and no single label.
 pub(super) fn is_public(host: &str) -> bool {
     !host.contains(['*', '_']) && host.rsplit_once('.').is_some_and(|(_, last)| last.parse::<u64>().is_err())
 }

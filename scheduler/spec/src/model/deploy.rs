@@ -177,7 +177,7 @@ pub struct DeployResources {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ResourceLimits {
-    /// Processor time.
+    /// CPU time.
     pub cpus: Option<NanoCpus>,
     /// Memory.
     pub memory: Option<ByteSize>,
@@ -189,7 +189,7 @@ pub struct ResourceLimits {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ResourceReservations {
-    /// Processor time.
+    /// CPU time.
     pub cpus: Option<NanoCpus>,
     /// Memory.
     pub memory: Option<ByteSize>,

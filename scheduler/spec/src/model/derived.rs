@@ -15,7 +15,7 @@ pub const DEFAULT_STOP_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Resources {
-    /// Processor time limit.
+    /// CPU time limit.
     pub cpus: Option<NanoCpus>,
     /// Relative weight.
     pub cpu_shares: Option<u64>,
@@ -23,7 +23,7 @@ pub struct Resources {
     pub cpu_quota: Option<i64>,
     /// CFS period in microseconds.
     pub cpu_period: Option<u64>,
-    /// Processors it may run on.
+    /// CPUs it may run on.
     pub cpuset: Option<String>,
     /// Memory limit.
     pub memory: Option<ByteSize>,
@@ -33,7 +33,7 @@ pub struct Resources {
     pub memory_swappiness: Option<u8>,
     /// Process limit; 0 and less = none, `None` = the node's default.
     pub pids: Option<i64>,
-    /// Guaranteed processor time; what placement counts with.
+    /// Guaranteed CPU time; what placement counts with.
     pub reserved_cpus: Option<NanoCpus>,
     /// Guaranteed memory; what placement counts with.
     pub reserved_memory: Option<ByteSize>,

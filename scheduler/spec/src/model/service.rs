@@ -122,9 +122,9 @@ pub struct ServiceSpec {
     /// Profiles that turn it on; empty = always on.
     pub profiles: Vec<String>,
 
-    /// Processor time limit. For all of these see [`ServiceSpec::resources`], which merges `deploy.resources`.
+    /// CPU time limit. For all of these see [`ServiceSpec::resources`], which merges `deploy.resources`.
     pub cpus: Option<NanoCpus>,
-    /// Relative processor weight (2..262144, default 1024).
+    /// Relative CPU weight (2..262144, default 1024).
     pub cpu_shares: Option<u64>,
     /// CFS quota in microseconds.
     pub cpu_quota: Option<i64>,
@@ -134,11 +134,11 @@ pub struct ServiceSpec {
     pub cpu_rt_period: Option<i64>,
     /// Real-time budget in microseconds (cgroup v1 only).
     pub cpu_rt_runtime: Option<i64>,
-    /// Processors it may run on, as in `0-3,5`.
+    /// CPUs it may run on, as in `0-3,5`.
     pub cpuset: Option<String>,
-    /// Number of processors (Windows only).
+    /// Number of CPUs (Windows only).
     pub cpu_count: Option<u64>,
-    /// Percent of the processors (Windows only), in millionths of one percent.
+    /// Percent of the CPUs (Windows only), in millionths of one percent.
     pub cpu_percent: Option<NanoCpus>,
     /// Memory limit.
     pub mem_limit: Option<ByteSize>,

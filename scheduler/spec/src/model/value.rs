@@ -1,4 +1,4 @@
-//! Small values with a unit: durations, byte sizes, processor shares, ratios, opaque bytes and free-form data.
+//! Small values with a unit: durations, byte sizes, CPU shares, ratios, opaque bytes and free-form data.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -188,7 +188,7 @@ impl fmt::Display for ByteSize {
     }
 }
 
-/// An amount of processor time in billionths of one processor: `1.5` processors are 1 500 000 000.
+/// An amount of CPU time in billionths of one CPU: `1.5` CPUs are 1 500 000 000.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct NanoCpus(pub u64);

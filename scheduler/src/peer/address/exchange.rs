@@ -1,7 +1,7 @@
 //! Nodes tell each other where the managers are, when their addresses have changed and the usual connections are lost.
 //!
 //! One node connects to another one at an address that it was given or has found, and both proceed from mutual TLS: a node only joins in
-//! with a certificate of the cluster's authority. A manager then connects to each address that is new to it, and believes it when the other
+//! with a certificate of the cluster's CA. A manager then connects to each address that is new to it, and believes it when the other
 //! manager proves its identity there.
 
 use std::time::Duration;

@@ -129,7 +129,7 @@ async fn number(manager: &Manager, node: &NodeId, address: String) -> Result<u64
 }
 
 /// A manager has lost its log and with it its promises. Its raft id is removed, which needs a majority of the
-/// remaining voters, and it gets a new one. When it repeats the request because the answer was lost, it gets the same id, which no replica
+/// remaining voters, and it gets a new one. When it repeats the request because the answer was lost, it gets the same id, which no raft replica
 /// has used yet. Only the leader answers, and the request is not forwarded: a forwarded one would carry the certificate of the manager that
 /// forwards it.
 pub(super) async fn readmit(

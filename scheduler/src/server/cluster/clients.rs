@@ -74,7 +74,7 @@ pub(super) async fn create(Inject(manager): Injected, body: Body<ClientRequest>)
     let stacks = request.stacks;
     let client = ClientGrant { role: request.role, expires_at, created_at: millis(now), stacks };
     propose(&manager, SecurityCommand::Grant { name: name.clone(), client }).await?;
-    // Issued after it is recorded: a replacement of the authority counts all certificates of the former one.
+    // Issued after it is recorded: a replacement of the CA counts all certificates of the former one.
     let Issuer { authority, authorities, .. } = issuer(control).map_err(|e| failed("issue a certificate", &e))?;
     let (cluster, managers) = control
         .read(|state| (state.cluster.clone(), managers(state).into_iter().map(|manager| manager.address).collect()));

@@ -1,4 +1,4 @@
-//! `cluster ca …`, and the renewal of this client's certificate after the authority was replaced.
+//! `cluster ca …`, and the renewal of this client's certificate after the CA was replaced.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -66,7 +66,7 @@ pub(crate) async fn run(settings: &Settings, args: ClusterCa) -> Result<()> {
 
 const REJOIN: &str = "`orch cluster leave --force` and `orch cluster join` there, `orch node rm` here";
 
-/// What still depends on the former authority, one line each.
+/// What still depends on the former CA, one line each.
 fn dependents(former: &FormerAuthority) -> Vec<String> {
     let node = |node: &orch_api::cluster::OutdatedNode| match node.state {
         NodeState::Down => format!("node {} (down): renewed when it is back", node.hostname),
@@ -85,7 +85,7 @@ async fn rotate(client: &Client, force: bool) -> Result<()> {
         // The manager that answers may fail meanwhile, or be behind the leader.
         let view = client.call(&routes::CLUSTER, [], &()).await;
         let view = view.ok().filter(|view| view.authority != before.authority || before.former_authority.is_some());
-        // With an empty list, the leader is about to drop the former authority.
+        // With an empty list, the leader is about to drop the former CA.
         let is_ready = |former: &FormerAuthority| {
             let is_empty = former.nodes.is_empty() && former.clients.is_empty();
             !is_empty && former.nodes.iter().all(|node| node.state == NodeState::Down)
@@ -133,7 +133,7 @@ async fn drop_former(client: &Client, former: &FormerAuthority) -> Result<()> {
     Ok(())
 }
 
-/// Renews this client's certificate after the cluster has replaced its authority: the key, the role and the expiry stay. The second request
+/// Renews this client's certificate after the cluster has replaced its CA: the key, the role and the expiry stay. The second request
 /// confirms what the first one has brought.
 pub(crate) async fn renew_certificate(folder: &Path, endpoint: &Endpoint) -> Result<()> {
     let Endpoint::Tls { address, name, .. } = endpoint else { return Ok(()) };

@@ -64,7 +64,7 @@ pub(super) fn access(settings: &Settings, options: &RepositoryOptions, may_be_ne
     } else if !repo.starts_with("s3:") {
         return Err(Failure::usage(format!("--repo {repo}: use a folder or s3:https://HOST/BUCKET/PREFIX")).into());
     } else if !has_keys(&credentials) {
-        // The file's keys are for the file's server only.
+        // Send the S3 credentials of the stack file only to the repository that the file names.
         let of_file = if policy.repo.as_ref() == Some(&repo) { secret(&policy.credentials)? } else { None };
         credentials =
             of_file.map(|content| RepositoryAccess::credentials_in(&content)).filter(has_keys).ok_or_else(|| {

@@ -1,4 +1,4 @@
-//! The files of the page, as they are written: no build step stands between them and the browser.
+//! The files of the web UI, as they are written: no build step stands between them and the browser.
 
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};

@@ -1,4 +1,4 @@
-//! Decides which requests the page's server accepts. Other users of the machine and every site in the browser can reach its port.
+//! Decides which requests the web UI's server accepts. Other users of the machine and every site in the browser can reach its port.
 
 use axum::http::header::{AUTHORIZATION, HOST};
 use axum::http::{HeaderMap, Method};

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use crate::commands::stack::collector::{Collector, Style};
 
-/// Earlier lines of each container: five replicas fill the page's buffer.
+/// Earlier lines of each container: five replicas fill the web UI's buffer.
 const TAIL_LINES: u64 = 1000;
 
 struct Live {

@@ -1,4 +1,4 @@
-//! Passes requests to the agent. Unlike the client of short commands it reuses connections: the page reads all day, and over `ssh://` each
+//! Passes requests to the agent. Unlike the client of short commands it reuses connections: the web UI reads all day, and over `ssh://` each
 //! new one is a login.
 
 use std::time::Duration;
@@ -81,7 +81,7 @@ impl Relay {
     }
 }
 
-/// The error that the page gets for a failed request.
+/// The error that the web UI gets for a failed request.
 pub(super) fn refusal(error: ClientError) -> ErrorDetail {
     match error {
         ClientError::Refused(detail) => detail,

@@ -1,4 +1,4 @@
-//! Processor and memory of all running tasks over the last minutes. The command keeps them, so a tab that was hidden or reloaded has charts.
+//! CPU and memory of all running tasks over the last minutes. The command keeps them, so a tab that was hidden or reloaded has charts.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -14,13 +14,13 @@ use tokio::sync::watch;
 
 use super::relay::Relay;
 
-/// The width of the page's charts.
+/// The width of the web UI's charts.
 const HISTORY_MS: u64 = 5 * 60 * 1000;
 /// Pause between rounds: charts move visibly, and a rate has enough ticks.
 const ROUND_PAUSE: Duration = Duration::from_secs(2);
 /// Pause between the containers of a node: a large node gets rarer samples instead of more load.
 const SAMPLE_PAUSE: Duration = Duration::from_millis(50);
-/// Nodes that are read at once. With the page's own connections it stays below the ten logins that sshd accepts at once.
+/// Nodes that are read at once. With the web UI's own connections it stays below the ten logins that sshd accepts at once.
 const PARALLEL_NODES: usize = 3;
 
 /// One sample of each task.
@@ -36,7 +36,7 @@ struct Sample {
     /// The id of its service, whose chart outlives the task.
     service: String,
     node: String,
-    /// Percent of one processor; `None` in the first round after a start.
+    /// Percent of one CPU; `None` in the first round after a start.
     cpu: Option<f64>,
     memory: u64,
     limit: u64,
@@ -51,7 +51,7 @@ impl History {
         self.0.borrow().iter().filter(|round| round.time > time).cloned().collect()
     }
 
-    /// Samples until it is cancelled. Failures leave gaps; the page reports a lost agent by its own requests.
+    /// Samples until it is cancelled. Failures leave gaps; the web UI reports a lost agent by its own requests.
     pub(super) async fn record(&self, relay: &Relay) {
         let mut before: BTreeMap<String, Stats> = BTreeMap::new();
         loop {

@@ -1,4 +1,4 @@
-//! The same world with snapshots, restores, replicas and failover. D1 to D3 hold, with the folders of snapshots as disks, and:
+//! The same world with snapshots, restores, volume replicas and failover. D1 to D3 hold, with the folders of snapshots as disks, and:
 //!
 //! * S1: a listed snapshot has all its folders, and they never change.
 //! * S2: after a restore, no new task runs on other data than the snapshot's, also after a failover.
@@ -42,7 +42,7 @@ enum Job {
 #[derive(Debug, Default)]
 pub(super) struct Work {
     job: Option<(String, Job)>,
-    /// A replica on its way, and whether its node has written it.
+    /// A volume replica on its way, and whether its node has written it.
     transfer: Option<(ReplicaGroup, Replica, Contents, bool)>,
 }
 
@@ -53,7 +53,7 @@ pub(super) struct Expectations {
     listed: BTreeMap<String, (Cause, Folders)>,
     /// The tasks before the last restore, and the contents that it has brought.
     restored: Option<(BTreeSet<TaskId>, Contents)>,
-    /// When each replica had all writes.
+    /// When each volume replica had all writes.
     replicated: BTreeMap<String, u64>,
 }
 
