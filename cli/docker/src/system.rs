@@ -166,7 +166,7 @@ const INFO: &str = r#"{
   "OSType": "linux", "IndexServerAddress": "https://index.docker.io/v1/",
   "RegistryConfig": { "InsecureRegistryCIDRs": ["127.0.0.0/8"], "IndexConfigs": {}, "Mirrors": [] },
   "GenericResources": null, "HttpProxy": "", "HttpsProxy": "", "NoProxy": "", "Labels": [], "ExperimentalBuild": false,
-  "Runtimes": { "runc": { "path": "orch" } }, "DefaultRuntime": "runc", "LiveRestoreEnabled": true, "Isolation": "",
+  "Runtimes": { "runc": { "path": "orch" }, "crun": { "path": "orch" } }, "DefaultRuntime": "runc", "LiveRestoreEnabled": true, "Isolation": "",
   "ContainerdCommit": { "ID": "" }, "RuncCommit": { "ID": "" }, "InitCommit": { "ID": "" },
   "InitBinary": "orch", "CDISpecDirs": []
 }"#;

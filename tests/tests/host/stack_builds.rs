@@ -388,3 +388,22 @@ fn ci_tests_the_present_sources_except_with_no_build() {
     };
     assert_eq!([tested("1", &[]), tested("2", &[]), tested("3", &["--no-build"])], ["1", "2", "2"]);
 }
+
+#[test]
+fn ci_builds_the_images_of_services_that_only_its_command_runs() {
+    let host = Host::with_busybox();
+    host.stack(
+        "services:
+           db: {image: busybox, init: true, command: sleep infinity}
+           tests: {build: ./app, profiles: [test]}
+           builder: {build: ./app, image: shared}
+           user: {image: shared}",
+    );
+    host.write("app/Dockerfile", "FROM busybox\nCOPY version /\n");
+    let tested = |version: &str, options: &[&str]| {
+        host.write("app/version", version);
+        let script = "for name in tests user; do /proc/$PPID/exe run --rm -T $name cat /version; done";
+        host.orch(&[&["ci", "db"], options, &["--", "sh", "-c", script]].concat()).ok().text().to_owned()
+    };
+    assert_eq!([tested("1", &[]), tested("2", &[]), tested("3", &["--no-build"])], ["11", "22", "22"]);
+}

@@ -59,6 +59,9 @@ pub(crate) struct Building {
     /// Build without showing progress
     #[arg(long)]
     pub quiet_build: bool,
+    /// The command is `ci`, whose runner may still have the images of another commit.
+    #[arg(skip)]
+    pub is_ci: bool,
 }
 
 #[derive(Debug, Args)]

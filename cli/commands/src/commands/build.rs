@@ -102,6 +102,9 @@ impl Builds {
     }
 }
 
+/// `ci` sets this variable for its command, so that `run` and `up` in it build as `ci` does.
+pub(super) const CI_VARIABLE: &str = "ORCH_CI_BUILD";
+
 /// When a command builds the images of a stack.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum BuildWhen {
@@ -125,12 +128,20 @@ pub(super) struct StackBuilds<'a> {
 
 impl<'a> StackBuilds<'a> {
     /// The images of these services; `None` = all.
-    pub(super) fn new(loaded: &'a Loaded, services: Option<BTreeSet<String>>, options: &Building) -> Self {
+    pub(super) fn new(loaded: &'a Loaded, mut services: Option<BTreeSet<String>>, options: &Building) -> Self {
+        let is_ci = options.is_ci || loaded.is_set(CI_VARIABLE);
         let when = match options {
-            Building { build: true, .. } => BuildWhen::Always,
             Building { no_build: true, .. } => BuildWhen::Never,
+            _ if options.build || is_ci => BuildWhen::Always,
             _ => BuildWhen::Missing,
         };
+        if let Some(services) = services.as_mut().filter(|_| is_ci) {
+            // A service may run the image that another one builds.
+            let all = &loaded.spec.services;
+            let used: Vec<&str> = services.iter().filter_map(|name| Some(untagged(&all.get(name)?.image))).collect();
+            let builders = all.iter().filter(|(_, service)| used.contains(&untagged(&service.image)));
+            services.extend(builders.map(|(name, _)| name.clone()));
+        }
         Self { loaded, services, when, policy: None, quiet: options.quiet_build }
     }
 
@@ -157,7 +168,7 @@ impl<'a> StackBuilds<'a> {
     /// The service whose `build` section makes this image.
     pub(super) fn builder(&self, image: &str) -> Option<String> {
         self.built()
-            .find(|(_, service)| service.image.trim_end_matches(":latest") == image.trim_end_matches(":latest"))
+            .find(|(_, service)| untagged(&service.image) == untagged(image))
             .map(|(name, _)| name.clone())
     }
 
@@ -170,6 +181,11 @@ impl<'a> StackBuilds<'a> {
         let settings = if self.quiet { &quiet } else { settings };
         build(settings, client, self.loaded, services, &BuildOptions::default()).await.map(drop)
     }
+}
+
+/// The name of an image without the default tag.
+fn untagged(image: &str) -> &str {
+    image.trim_end_matches(":latest")
 }
 
 /// Builds the images of these services and of those that they use. Returns the IDs.

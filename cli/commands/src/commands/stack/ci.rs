@@ -61,8 +61,7 @@ impl Signals {
 /// `ci`.
 pub(crate) async fn run(settings: &Settings, mut args: Ci) -> Result<Exit> {
     let settings = &settings.reporting_to_github();
-    // A runner may still have the images of another commit.
-    args.common.building.build = !args.common.building.no_build;
+    args.common.building.is_ci = true;
     let loaded = stack_file::load(settings, &args.services)?;
     let (client, stack) = (connect(settings)?, &loaded.spec.name);
     let request =
@@ -179,6 +178,7 @@ async fn run_command(
     let mut command = tokio::process::Command::new(program);
     command.args(arguments).env(orch_spec::copy::VARIABLE, "").env_remove(orch_spec::copy::ADDRESS_VARIABLE);
     command.envs(environment::variables(settings, client, &loaded.spec.name).await?);
+    command.env(crate::commands::build::CI_VARIABLE, (!args.common.building.no_build).to_string());
     // So that `orch` in the command means this stack, from any folder.
     command.env("COMPOSE_PROJECT_NAME", loaded.spec.copy.as_ref().map_or(&loaded.spec.name, |copy| &copy.original));
     if !loaded.files.iter().any(|file| file == "-") {
