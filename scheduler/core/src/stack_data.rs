@@ -259,9 +259,10 @@ impl State {
     pub(crate) fn pause_schedule(&mut self, stack: &str) {
         let data = self.stacks.get(stack).map(|it| &it.data).filter(|it| it.scheduled().is_some());
         if self.follows(rules::SCHEDULE_CLOCKS)
-            && let Some(crate::StackData { policy: Some(policy), scheduled_until, .. }) = data
+            && let Some(crate::StackData { policy: Some(policy), scheduled_until, snapshot_error, .. }) = data
         {
-            let paused = PausedSchedule { policy: policy.clone(), until: *scheduled_until };
+            let paused =
+                PausedSchedule { policy: policy.clone(), until: *scheduled_until, error: snapshot_error.clone() };
             self.paused_schedules.insert(stack.to_owned(), paused);
         }
     }

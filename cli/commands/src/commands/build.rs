@@ -167,9 +167,7 @@ impl<'a> StackBuilds<'a> {
 
     /// The service whose `build` section makes this image.
     pub(super) fn builder(&self, image: &str) -> Option<String> {
-        self.built()
-            .find(|(_, service)| untagged(&service.image) == untagged(image))
-            .map(|(name, _)| name.clone())
+        self.built().find(|(_, service)| untagged(&service.image) == untagged(image)).map(|(name, _)| name.clone())
     }
 
     /// Builds the images of these services.

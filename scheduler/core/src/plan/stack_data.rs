@@ -146,11 +146,11 @@ fn record_policy(draft: &mut Draft<'_>, spec: &StackSpec, exists: bool) -> Resul
     let (value, policy) = (spec.extensions.get(snapshot::KEY).cloned(), spec.snapshot_policy());
     let data = &mut draft.stack.data;
     let former = data.policy.as_ref().map(Policy::new).unwrap_or_default();
+    let paused = draft.state.paused_schedules.get(&spec.name);
+    let paused = paused.filter(|it| Policy::new(&it.policy).schedule == policy.schedule);
     if former.schedule != policy.schedule {
         // An interval begins with a snapshot. Times of a cron expression before the change are not made up for.
         let start = if matches!(policy.schedule, Some(When::At(_))) { draft.moment.now_ms } else { 0 };
-        let paused = draft.state.paused_schedules.get(&spec.name);
-        let paused = paused.filter(|it| Policy::new(&it.policy).schedule == policy.schedule);
         data.scheduled_until = paused.map_or(start, |it| it.until);
     }
     if former.repo != policy.repo || policy.schedule.is_none() {
@@ -160,6 +160,8 @@ fn record_policy(draft: &mut Draft<'_>, spec: &StackSpec, exists: bool) -> Resul
         let newest =
             draft.state.newest_snapshot(&spec.name).filter(|it| it.content.spec.snapshot_policy().repo == policy.repo);
         data.repository = newest.and_then(|it| it.repository.clone());
+        // The clock says that the last run has happened, so its failure must stay visible.
+        data.snapshot_error = paused.and_then(|it| it.error.clone());
     }
     data.policy = value;
     data.secrets.clear();

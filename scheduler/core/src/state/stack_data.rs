@@ -53,6 +53,9 @@ pub struct PausedSchedule {
     pub policy: Data,
     /// [`StackData::scheduled_until`].
     pub until: u64,
+    /// [`StackData::snapshot_error`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
 }
 
 /// A folder on some nodes with the files of volumes. It is recorded before it is made, and until it is gone.
