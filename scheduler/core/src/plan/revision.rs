@@ -180,7 +180,7 @@ fn file(
             let (name, stack) = (object.name.clone(), stack.to_owned());
             return Err(Missing::External { kind, name, key, stack }.into());
         }
-        let why = "secret and config drivers are not supported";
+        let why = "secret and config drivers are not supported; if a backup lacks it, `orch up --from NAME` takes it from the stack file";
         return Err(SpecFault::NoContent { service, kind, key, why }.into());
     };
     Ok(FileAssignment {

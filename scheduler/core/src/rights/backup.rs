@@ -31,7 +31,7 @@ impl State {
         Ok(self.bound(initiator)?.is_some())
     }
 
-    /// Takes from a snapshot what a bound client may not read: the contents of the external secrets and configs that its stack does not
+    /// Takes from a snapshot what a bound client may not read: the contents of the secrets and external configs that its stack does not
     /// mount, and an `x-snapshots` with the keys to a repository of others. Returns their names.
     pub fn withhold_secrets(&self, snapshot: &mut StackSnapshot) -> BTreeSet<String> {
         let spec = Arc::make_mut(&mut Arc::make_mut(&mut snapshot.content).spec);
@@ -45,6 +45,15 @@ impl State {
             };
             if !spec.services.values().any(uses) {
                 spec.secrets.remove(key);
+            }
+        }
+        // The key of a route may come from a file that only others have.
+        for (key, secret) in spec.secrets.iter_mut().filter(|(_, secret)| !secret.external) {
+            let is_mounted = spec.services.values().flat_map(|it| &it.secrets).any(|it| it.source == *key);
+            let is_own = snapshot.has_bound_repo && policy.secrets().any(|it| it == key);
+            if !is_mounted && !is_own {
+                secret.content = None;
+                withheld.insert(format!("secret {}", secret.name));
             }
         }
         let mounted: Vec<_> = present_revisions(self, &snapshot.stack).flat_map(|revision| &revision.files).collect();

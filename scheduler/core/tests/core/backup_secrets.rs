@@ -8,7 +8,7 @@ use orch_spec::role::Role;
 use crate::cluster::file;
 use crate::fleet::Fleet;
 
-/// Deploys a stack with a repository, whose secrets contain their own keys. `shared` and `tls` are external.
+/// Deploys a stack with a repository, whose secrets contain their own keys. Only `shared` and `tls` are external.
 fn deploy(fleet: &mut Fleet, initiator: Option<Initiator>, repo: &str) {
     let mut spec = file(&format!(
         "x-snapshots: {{repo: 's3:https://{repo}/b', passphrase: phrase}}
@@ -16,8 +16,8 @@ services:
   app:
     image: app
     secrets: [own, shared]
-    x-ingress: [{{host: shop.example.com, port: 80, tls: {{certificate: tls, key: tls}}}}]
-secrets: {{own: {{external: true}}, phrase: {{external: true}}, shared: {{external: true}}, tls: {{external: true}}}}"
+    x-ingress: [{{host: shop.example.com, port: 80, tls: {{certificate: tls, key: key}}}}]
+secrets: {{key: {{external: true}}, own: {{external: true}}, phrase: {{external: true}}, shared: {{external: true}}, tls: {{external: true}}}}"
     ));
     for (key, secret) in &mut std::sync::Arc::make_mut(&mut spec).secrets {
         secret.content = Some(ContentBytes(key.clone().into_bytes()));
