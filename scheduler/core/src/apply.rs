@@ -184,6 +184,8 @@ impl State {
             Command::ApplyStack(_) | Command::RunOneOff(_) | Command::UpdateService(_) | Command::CreateNetwork(_)
         ) {
             plan::check_protection(self, &records)?;
+        } else if matches!(command, Command::Scale(_)) {
+            plan::check_runtimes(self, &records)?;
         }
         self.execute(moment, command, records, changes);
         Ok(answer)

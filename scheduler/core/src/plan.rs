@@ -38,7 +38,7 @@ use orch_spec::model::StackSpec;
 pub(crate) use auto_update::plan_auto_update;
 pub use diff::explain_changes;
 pub(crate) use draft::Records;
-pub(crate) use protection::{check_egress, check_inner_ranges, check_protection};
+pub(crate) use protection::{check_egress, check_inner_ranges, check_protection, check_runtimes};
 pub(crate) use publish::service_keys;
 pub(crate) use replacement::{Relocation, can_overlap, plan_relocations, plan_slots, replaces_beside};
 pub(crate) use replicas::completes;

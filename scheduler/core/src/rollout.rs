@@ -460,6 +460,7 @@ pub(crate) fn request_rollback(
     let Some(former) = service.history.last().cloned() else {
         return Err(Missing::Version { stack: stack.to_owned(), service: name.to_owned() }.into());
     };
+    state.check_runtime(name, state.revision(former.revision))?;
     let warnings = state.check_rollback(record, name, former.revision)?;
     let mut rollout = Rollout::default();
     start_rollback(state, moment, stack, name, &former, "requested".to_owned(), &mut rollout);

@@ -160,6 +160,7 @@ fn stack_that_a_release_ran_without_its_runtime_can_be_removed() {
     host.start_agent_with(&[]);
     assert_eq!(host.running().len(), 1);
     host.orch(&["up", "-d"]).code(1).says(&["runsc"]);
+    host.orch(&["scale", "app=2"]).fails().says(&["runsc"]);
     for command in ["logs", "stop", "down"] {
         host.orch(&[command]).ok();
     }

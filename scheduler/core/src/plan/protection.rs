@@ -35,21 +35,30 @@ pub(crate) fn check_protection(state: &State, records: &Records) -> Result<(), P
     if state.encryption.is_wanted || state.encryption.step != EncryptionStep::Off {
         records.networks.values().try_for_each(check_inner_ranges)?;
     }
-    if state.follows(rules::RUNTIMES) {
-        check_runtimes(state, records)?;
-    }
+    check_runtimes(state, records)?;
     check_egress(state, records)
 }
 
 /// Checks the changed services and the new tasks of a plan. What an older version has deployed does not block other services.
-fn check_runtimes(state: &State, records: &Records) -> Result<(), ProtectionFault> {
+pub(crate) fn check_runtimes(state: &State, records: &Records) -> Result<(), ProtectionFault> {
     let services = records.stack.iter().flat_map(|stack| &stack.services).map(|(name, it)| (name, it.revision));
     let changed = services.filter(|(_, id)| records.revisions.contains_key(id));
     let new = records.tasks.values().filter(|task| !state.tasks.contains_key(&task.id));
-    changed.chain(new.map(|task| (&task.service, task.revision))).try_for_each(|(service, id)| {
-        let checked = revision(state, records, id).spec.check_runtime();
-        checked.map_err(|runtime| ProtectionFault::Runtime { service: service.clone(), runtime })
-    })
+    changed
+        .chain(new.map(|task| (&task.service, task.revision)))
+        .try_for_each(|(service, id)| state.check_runtime(service, revision(state, records, id)))
+}
+
+impl State {
+    /// Refuses a revision whose runtime orch does not provide.
+    pub(crate) fn check_runtime(&self, service: &str, revision: &Revision) -> Result<(), ProtectionFault> {
+        match revision.spec.check_runtime() {
+            Err(runtime) if self.follows(rules::RUNTIMES) => {
+                Err(ProtectionFault::Runtime { service: service.to_owned(), runtime })
+            }
+            _ => Ok(()),
+        }
+    }
 }
 
 /// Refuses a network whose route would take the traffic of all tunnels.

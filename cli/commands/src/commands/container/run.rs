@@ -44,6 +44,8 @@ async fn make(settings: &Settings, args: ContainerRun, start: bool) -> Result<Ex
         Err(other) => other,
     };
     let mut spec = service(&args, &settings.typed_env_files).map_err(refused)?;
+    // A released agent would run the container without the runtime.
+    spec.check_runtime().map_err(|runtime| Failure::new(Exit::Code(125), runtime.to_string()))?;
     if args.tty && args.interactive && !args.detach && !std::io::stdin().is_terminal() {
         let message = "-t with -i needs a terminal, but standard input is not one";
         return Err(Failure::usage(message).hint("omit -t, or run the command in a terminal").into());
