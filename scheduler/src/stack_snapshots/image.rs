@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use axum::body::to_bytes;
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::node::ImageView;
-use orch_api::query::ImageQuery;
+use orch_api::query::{ImageListQuery, ImageQuery};
 use orch_api::routes;
 use orch_core::{NodeState, SnapshotContent};
 use serde_json::Value;
@@ -19,7 +19,8 @@ const ESSENTIAL_FIELDS: [&str; 4] = ["RootFS", "Config", "Os", "Architecture"];
 impl Data {
     /// The images of all nodes.
     async fn images(&self) -> Result<Vec<ImageView>, ErrorDetail> {
-        let body = self.ask(self.own_node(), routes::IMAGES.with([], &Default::default()).into_raw(), None).await?;
+        let query = ImageListQuery { all_nodes: true, ..ImageListQuery::default() };
+        let body = self.ask(self.own_node(), routes::IMAGES.with([], &query).into_raw(), None).await?;
         let listed = serde_json::from_slice(&to_bytes(body, MAX_JSON_BYTES).await.unwrap_or_default());
         listed.map_err(|error| ErrorDetail::new(ErrorCode::Failed, format!("cannot list the images: {error}")))
     }

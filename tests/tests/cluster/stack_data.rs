@@ -277,3 +277,26 @@ services:
     assert_eq!(first["volumes"][0]["node"], "host2");
     until(WAIT_TIMEOUT, "a later one replaces it", || !listed().iter().any(|it| it["name"] == first["name"]));
 }
+
+#[test]
+fn restore_finds_an_image_that_the_leader_lacks() {
+    let hosts = Hosts::cluster(&["worker"]);
+    hosts.host(2).load("busybox");
+    let manager = hosts.host(1);
+    manager.stack(
+        "services:
+  db:
+    image: busybox
+    init: true
+    command: [sleep, infinity]
+    volumes: ['data:/data']
+    deploy: {placement: {constraints: [node.hostname == host2]}}
+volumes: {data: {}}",
+    );
+    manager.up();
+    exec(manager, "db", "echo before >/data/f");
+    manager.orch(&["snapshot", "create", "old"]).ok();
+    exec(manager, "db", "echo after >/data/f");
+    manager.orch(&["snapshot", "restore", "old"]).ok();
+    assert_eq!(exec(manager, "db", "cat /data/f"), "before");
+}
