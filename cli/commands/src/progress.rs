@@ -620,7 +620,8 @@ mod tests {
         for (mut observed, event) in [(stopped, "stopped"), (ObservedStack::default(), "removed")] {
             observed.tasks.values().for_each(|task| observed.first_desired.note(task));
             observed.expect_services(&plan);
-            let failure = failure_of_stack(&format!("service web was {event} by another command"));
+            let text = format!("service web was {event} by another command");
+            let failure = FailedResource { service: Some("web".into()), ..failure_of_stack(&text) };
             assert_eq!(verdict(&observed, None, DesiredState::Ready, 10_000), Verdict::Failed(vec![failure]));
         }
     }
