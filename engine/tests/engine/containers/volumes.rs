@@ -186,7 +186,8 @@ fn volume_file_system_is_mounted_only_while_in_use() {
     let with = |script: &str| with_volume(&host, &image_id, "fast", "/d", script);
     let first =
         host.start(with("grep ' /d ' /proc/mounts; stat -c %u /d; cat /d/default; echo one > /d/note; sleep 1000"));
-    eventually("it has written", || made.data.join("note").exists());
+    // The shim writes the log after the container has gone on.
+    eventually("it has written", || made.data.join("note").exists() && host.output(&first).lines().count() == 3);
     let output = host.output(&first);
     assert!(
         output.contains("tmpfs /d tmpfs") && output.contains("size=5120k") && output.ends_with("1000\nof the image\n")
