@@ -179,11 +179,7 @@ impl<'a> Compiler<'a> {
     fn process(&mut self, id: &str, plan: &ProcessPlan, stdio: Stdio, init: bool) -> Result<Compiled, LaunchError> {
         let mut argv = texts("an argument", &plan.argv)?;
         if init {
-            // The reaper is this executable, and an image does not have its libraries.
-            if !cfg!(target_feature = "crt-static") {
-                let source = io::Error::other("this build of orch is not static; docs/install.md has the flags");
-                return Err(LaunchError::Host { what: "the program for `init`", source });
-            }
+            // The reaper is this executable. cli/build.rs sees to it that it needs no libraries, which an image may lack.
             argv.splice(0..0, reaper::ARGUMENTS.map(CString::from));
         }
         let env = texts("the environment", &plan.env)?;
