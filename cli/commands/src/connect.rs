@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use orch_api::client::Client;
-use orch_launch::{READY_LINE, data_lock, folders};
+use orch_launch::{LOCKED_LINE, READY_LINE, data_lock, folders};
 
 use crate::exit::{Exit, Failure};
 use crate::settings::Settings;
@@ -22,6 +22,9 @@ const IDLE_EXIT_SECONDS: u64 = 60;
 
 /// How long to wait for the other agent when two start at once.
 const STARTUP_RACE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long the data directory must stay unlocked until a command starts another agent. A service that replaces an agent locks it sooner.
+const HANDOVER_TIME: Duration = Duration::from_millis(200);
 
 /// Variables that an auto-started agent inherits. All others belong to the user and may hold secrets of stack files, which anyone who can
 /// read the environment of the agent's process would see as long as it runs.
@@ -122,6 +125,36 @@ fn start(settings: &Settings) -> Result<()> {
             .into());
     }
     folders::create_run_dir(&settings.run_dir)?;
+    let mut deadline = None;
+    loop {
+        let Launch::Yielded(failure) = launch(settings)? else { return Ok(()) };
+        let deadline = *deadline.get_or_insert_with(|| Instant::now() + STARTUP_RACE_TIMEOUT);
+        // The other agent may be starting, exiting, or handing over to a third. Only its socket says that it stays.
+        let mut last_held = Instant::now();
+        while last_held.elapsed() < HANDOVER_TIME {
+            if probe(&settings.socket).is_ok() {
+                return Ok(());
+            }
+            if Instant::now() > deadline {
+                return Err(failure.into());
+            }
+            if data_lock::is_held(&settings.data_dir) {
+                last_held = Instant::now();
+            }
+            std::thread::sleep(Duration::from_millis(5));
+        }
+    }
+}
+
+/// What became of an agent that has not failed by itself.
+enum Launch {
+    Ready,
+    /// Another agent has the data directory, or has replaced this one. The failure applies if that one never answers.
+    Yielded(Failure),
+}
+
+/// Starts an agent, and waits until it is ready or has exited.
+fn launch(settings: &Settings) -> Result<Launch> {
     let log_path = settings.run_dir.join("agent.log");
     let log = std::fs::OpenOptions::new()
         .create(true)
@@ -157,31 +190,19 @@ fn start(settings: &Settings) -> Result<()> {
     }
     if let Some(warnings) = output.strip_prefix(READY_LINE) {
         crate::printer::warnings(&warnings.lines().map(str::to_owned).collect::<Vec<_>>());
-        return Ok(());
+        return Ok(Launch::Ready);
     }
     // An agent that was asked to exit is being replaced by the service, which is ready soon.
     let is_replaced = child.wait().is_ok_and(|status| status.success() || status.signal() == Some(nix::libc::SIGTERM));
-    let has_successor = is_replaced || data_lock::is_held(&settings.data_dir);
-    let deadline = Instant::now() + STARTUP_RACE_TIMEOUT;
-    while Instant::now() < deadline {
-        if probe(&settings.socket).is_ok() {
-            return Ok(());
-        }
-        if has_successor {
-            std::thread::sleep(Duration::from_millis(5));
-        } else {
-            break;
-        }
-    }
     let tail = log_tail(&log_path, log_start);
     // The agent's own error is the reason; the lines before it are its log.
     let (errors, details): (Vec<String>, _) =
         tail.lines().map(str::to_owned).partition(|line| line.starts_with("error: "));
     let reason = errors.last().and_then(|line| line.strip_prefix("error")).unwrap_or_default();
-    Err(Failure::new(Exit::Failed, format!("the agent could not be started{reason}"))
+    let failure = Failure::new(Exit::Failed, format!("the agent could not be started{reason}"))
         .details(details)
-        .hint(format!("`orch system doctor` checks this host; the agent's log is {}", log_path.display()))
-        .into())
+        .hint(format!("`orch system doctor` checks this host; the agent's log is {}", log_path.display()));
+    if is_replaced || output == LOCKED_LINE { Ok(Launch::Yielded(failure)) } else { Err(failure.into()) }
 }
 
 /// Log entries since `from`, at most the last 4 KiB.

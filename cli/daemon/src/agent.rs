@@ -23,7 +23,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use orch_launch::{AgentOptions, READY_LINE, data_lock};
+use orch_launch::{AgentOptions, LOCKED_LINE, READY_LINE, data_lock};
 use orch_scheduler::Control;
 use orch_scheduler::peer::{entry, restore};
 use tokio::signal::unix::{SignalKind, signal};
@@ -61,7 +61,11 @@ pub fn run(args: &AgentOptions) -> Result<()> {
     admission::check_owner(&args.data_dir, is_rootless)?;
     admission::create_folders(&args, is_rootless)?;
     node_id::check_data_dir(&args.data_dir)?;
-    let lock = data_lock::acquire(&args.data_dir, args.idle_exit == 0)?;
+    let lock = data_lock::acquire(&args.data_dir, args.idle_exit == 0).inspect_err(|error| {
+        if error.is::<data_lock::Held>() {
+            tell_command(LOCKED_LINE);
+        }
+    })?;
     args.instance = instance::name(&args.data_dir, &args.instance)?;
     // Only a process with one thread can change its user namespace.
     let warnings = rootless::enter(&args.data_dir, &args.run_dir, &args.instance)?;
@@ -121,7 +125,7 @@ async fn serve(args: &AgentOptions, lock: nix::fcntl::Flock<std::fs::File>, mut 
     let socket = args.run_dir.join("orch.sock");
     let listener = unix_socket::listen(&socket)?;
     tracing::info!(socket = %socket.display(), pid = std::process::id(), "ready");
-    ready(&warnings);
+    tell_command(&format!("{READY_LINE}{}", warnings.join("\n")));
     let supervisor = Supervisor::from_environment();
     supervisor.ready();
     let activity = Arc::new(Activity::default());
@@ -195,10 +199,10 @@ fn restart(args: &AgentOptions) -> anyhow::Error {
 }
 
 /// Notifies the command that started the agent.
-fn ready(warnings: &[String]) {
+fn tell_command(text: &str) {
     if std::env::var_os("ORCH_READY_STDOUT").is_some() {
         let mut stdout = std::io::stdout();
-        let _ = write!(stdout, "{READY_LINE}{}", warnings.join("\n"));
+        let _ = stdout.write_all(text.as_bytes());
         let _ = stdout.flush();
         // The command closes the pipe, so nothing else may be written to it.
         if let Ok(null) = std::fs::OpenOptions::new().write(true).open("/dev/null") {

@@ -7,7 +7,7 @@
 use std::fs::File;
 use std::io::Write;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
@@ -23,10 +23,18 @@ const OLD_AGENT_EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
+/// Another agent keeps the data directory.
+#[derive(Debug, thiserror::Error)]
+#[error("another agent (pid {pid}) has the data directory {}", data_dir.display())]
+pub struct Held {
+    pid: String,
+    data_dir: PathBuf,
+}
+
 /// Locks the data directory. `is_service`: the agent was not started by a command.
 ///
 /// # Errors
-/// When another agent keeps the directory.
+/// [`Held`], or when the lock file cannot be used.
 pub fn acquire(data_dir: &Path, is_service: bool) -> Result<Flock<File>> {
     let path = data_dir.join("agent.lock");
     let file = std::fs::OpenOptions::new().create(true).truncate(false).read(true).write(true).open(&path);
@@ -50,7 +58,7 @@ pub fn acquire(data_dir: &Path, is_service: bool) -> Result<Flock<File>> {
             replace(holder)?;
             deadline = Instant::now() + OLD_AGENT_EXIT_TIMEOUT;
         } else if is_running(holder) || Instant::now() > deadline {
-            anyhow::bail!("another agent (pid {holder}) has the data directory {}", data_dir.display());
+            return Err(Held { pid: holder.to_owned(), data_dir: data_dir.to_owned() }.into());
         }
         std::thread::sleep(POLL_INTERVAL);
     }

@@ -16,6 +16,8 @@ pub use folders::{DEFAULT_DATA_DIR, DEFAULT_RUN_DIR};
 pub const DEFAULT_REGISTRIES: &str = "/etc/orch/registries.toml";
 /// Line that the agent prints when its socket is ready. Each further line is a warning for the user.
 pub const READY_LINE: &str = "ready\n";
+/// Line that the agent prints instead when another agent keeps its data directory.
+pub const LOCKED_LINE: &str = "locked\n";
 /// The folders of the CDI specification. The second one takes precedence: drivers write there while the host runs.
 const CDI_FOLDERS: [&str; 2] = ["/etc/cdi", "/var/run/cdi"];
 

@@ -102,6 +102,24 @@ fn take_over_from(former: Option<&std::path::Path>) {
 }
 
 #[test]
+fn command_starts_an_agent_once_the_exiting_one_has_released_the_data_directory() {
+    let host = Host::new();
+    host.start_agent();
+    host.stop_agent();
+    // What an exiting agent looks like: it has the lock and no socket. It goes when the command's agent has been refused.
+    let script = format!(
+        "exec 9<>{lock}; flock 9; echo $$ >{lock}; echo locked; \
+         until grep -qs 'another agent' /run/orch/agent.log; do sleep 0.01; done",
+        lock = host.data().join("agent.lock").display()
+    );
+    let exiting = host.bash(&script).start();
+    exiting.prints("locked");
+    host.orch(&["network", "ls"]).ok();
+    exiting.exits_within(WAIT_TIMEOUT).ok();
+    host.leaves_no_trace();
+}
+
+#[test]
 fn service_starts_although_commands_keep_starting_agents() {
     let host = Host::with_busybox();
     host.stack(COUNTER);
