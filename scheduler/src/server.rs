@@ -279,6 +279,7 @@ async fn run(Inject(server): Injected, Path(name): Path<String>, body: Body<RunR
         no_deps: request.no_deps,
         use_aliases: request.use_aliases,
         remove_orphans: request.remove_orphans,
+        ignore_orphans: request.ignore_orphans,
         remove_ended: request.remove_ended,
         images,
     };

@@ -11,9 +11,9 @@ use orch_api::control::{
     NetworkView, ServiceView, StackChange, StackView, TaskView, UpdateState, VolumeView, WaitView,
 };
 use orch_api::service::UpdateView;
-use orch_api::stored_text;
 use orch_spec::assignment::{DesiredTask, Health, TaskState};
 
+use writer::Phase;
 pub(crate) use writer::{ProgressWriter, Step};
 
 /// The observed state of a stack: the sum of all changes of its watch stream.
@@ -52,6 +52,12 @@ impl ObservedStack {
         self.since.is_some_and(|since| update.begun >= since).then_some(update)
     }
 
+    /// Whether an update of a service is in progress, whichever command has begun it.
+    fn is_rolling(&self, service: &str) -> bool {
+        let update = self.services.get(service).and_then(|service| service.update.as_ref());
+        update.is_some_and(|update| matches!(update.state, UpdateState::Updating | UpdateState::RollingBack))
+    }
+
     /// Tasks that have failed during the update of their service; they may be gone when it completes.
     pub(crate) fn failed_in_update(&self) -> impl Iterator<Item = &TaskView> {
         self.tasks.values().filter(|task| {
@@ -65,9 +71,9 @@ impl ObservedStack {
         })
     }
 
-    /// Whether the message of an update names a task's container as the reason for its failure.
+    /// Whether the failure of a task's container has stopped an update.
     pub(crate) fn is_blamed(&self, task: &TaskView) -> bool {
-        self.update(&task.service).is_some_and(|update| stored_text::blames(update, &task.container_name))
+        self.update(&task.service).is_some_and(|update| update.failed_container.as_ref() == Some(&task.container_name))
     }
 
     /// Whether a task was created by an update that is waited for.
@@ -132,7 +138,7 @@ impl ObservedStack {
                 let failed = !volume.error.is_empty();
                 let word = if failed { format!("Error: {}", volume.error) } else { word.to_owned() };
                 let resource = format!("volume {}", volume.name);
-                let step = Step { resource, word, settled: !volume.removing || failed, failed };
+                let step = Step { resource, word, settled: !volume.removing || failed, failed, ..Step::default() };
                 self.volumes.insert(volume.name.clone(), *volume);
                 vec![step]
             }
@@ -214,13 +220,18 @@ fn judge_update(service: &str, update: &UpdateView) -> Judgement {
 }
 
 fn done(resource: String, word: &str) -> Step {
-    Step { resource, word: word.to_owned(), settled: true, failed: false }
+    Step { resource, word: word.to_owned(), settled: true, failed: false, ..Step::default() }
 }
 
 /// State of a task in a word or short phrase.
 pub(crate) fn task_step(task: &TaskView) -> Step {
     let status = &task.status;
     let removing = task.desired == DesiredTask::Removed;
+    let mut phase = Phase::Other;
+    let mut in_phase = |its: Phase, word: String| {
+        phase = its;
+        word
+    };
     let (word, settled, failed) = match status.state {
         _ if !task.blocked.is_empty() => (format!("Error: {}", task.blocked), true, true),
         // Its health no longer matters; it may still wait for services that depend on it.
@@ -229,33 +240,43 @@ pub(crate) fn task_step(task: &TaskView) -> Step {
         {
             ("Removing".to_owned(), false, false)
         }
-        _ if !removing && is_on_lost_node(task) => (format!("Waiting for {}", wait_reasons(task)), false, false),
+        _ if !removing && is_on_lost_node(task) => {
+            (in_phase(Phase::Delayed, format!("Waiting for {}", wait_reasons(task))), false, false)
+        }
         TaskState::Running | TaskState::Paused if task.desired == DesiredTask::Stopped => {
             ("Stopping".to_owned(), false, false)
         }
         TaskState::Pending => match task.waiting_on.first() {
-            Some(wait) => (format!("Waiting for {}", wait.text), false, false),
+            Some(wait) => (in_phase(Phase::Delayed, format!("Waiting for {}", wait.text)), false, false),
             None => ("Waiting".to_owned(), false, false),
         },
         TaskState::Preparing if !status.note.is_empty() => (sentence(&status.note), false, false),
         TaskState::Assigned | TaskState::Preparing => ("Creating".to_owned(), false, false),
-        TaskState::Created => ("Created".to_owned(), task.desired == DesiredTask::Created, false),
-        TaskState::Starting => ("Starting".to_owned(), false, false),
+        TaskState::Created => {
+            (in_phase(Phase::Created, "Created".to_owned()), task.desired == DesiredTask::Created, false)
+        }
+        TaskState::Starting => (in_phase(Phase::Started, "Starting".to_owned()), false, false),
         TaskState::Running | TaskState::Paused if task.again => {
             // It keeps running until other replicas of its service are available.
             let held = task.waiting_on.iter().find(|wait| WaitKind::of(wait) == WaitKind::Sibling);
-            (held.map_or("Restarting".to_owned(), |wait| format!("Waiting for {}", wait.text)), false, false)
+            (
+                held.map_or("Restarting".to_owned(), |wait| {
+                    in_phase(Phase::Delayed, format!("Waiting for {}", wait.text))
+                }),
+                false,
+                false,
+            )
         }
         TaskState::Running => match status.health {
             // An update has not replaced it yet.
             Health::None if !task.up_to_date => (writer::RUNNING.to_owned(), true, false),
-            Health::None => (writer::STARTED.to_owned(), true, false),
-            Health::Starting => ("Started, not healthy yet".to_owned(), false, false),
+            Health::None => (in_phase(Phase::Started, writer::STARTED.to_owned()), true, false),
+            Health::Starting => (in_phase(Phase::Started, "Started, not healthy yet".to_owned()), false, false),
             Health::Healthy => ("Healthy".to_owned(), true, false),
             Health::Unhealthy => ("Unhealthy".to_owned(), true, true),
         },
         TaskState::Paused => ("Paused".to_owned(), true, false),
-        TaskState::Restarting => (format!("Restarting ({})", code(task)), false, false),
+        TaskState::Restarting => (in_phase(Phase::Delayed, format!("Restarting ({})", code(task))), false, false),
         TaskState::Stopping => (if removing { "Removing" } else { "Stopping" }.to_owned(), false, false),
         TaskState::Exited if task.desired == DesiredTask::Stopped => ("Stopped".to_owned(), true, false),
         TaskState::Exited if removing => ("Removing".to_owned(), false, false),
@@ -263,7 +284,7 @@ pub(crate) fn task_step(task: &TaskView) -> Step {
         TaskState::Failed => (format!("Error: {}", status.error), true, true),
         TaskState::Removed => ("Removed".to_owned(), true, false),
     };
-    Step { resource: format!("container {}", task.container_name), word, settled, failed }
+    Step { resource: format!("container {}", task.container_name), word, settled, failed, phase }
 }
 
 /// Capitalizes the first letter, as in the other states.
@@ -400,6 +421,17 @@ pub(crate) fn verdict(
         text,
         exit_code: task.status.error_code,
     };
+    // An update waits for a failed dependency until its deadline. Only an update of that dependency would end that sooner.
+    let is_stuck = |task: &&TaskView| {
+        let mut needed = observed.services.get(&task.service).into_iter().flat_map(|service| &service.depends_on);
+        let is_new =
+            updating.contains(task.service.as_str()) && task.up_to_date && task.desired == DesiredTask::Running;
+        is_new && !task.blocked.is_empty() && !needed.any(|name| observed.is_rolling(name))
+    };
+    let stuck = observed.tasks.values().filter(is_stuck);
+    failures.extend(
+        stuck.map(|task| failure(task, format!("container {} cannot start: {}", task.container_name, task.blocked))),
+    );
     let mut loops = Vec::new();
     for task in observed.tasks.values().filter(counts) {
         let restarts = observed.restarts(task);

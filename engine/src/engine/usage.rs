@@ -114,16 +114,18 @@ impl Engine {
         self.inner.volume_users(name)
     }
 
-    /// Removes volumes that no container mounts: anonymous ones, or `all`.
+    /// Removes volumes that no container mounts, and that are free of the caller's holders: anonymous ones, or `all`.
     ///
     /// # Errors
     /// When the volumes cannot be read.
-    pub fn prune_volumes(&self, all: bool) -> Result<Pruned, EngineError> {
+    pub fn prune_volumes(&self, all: bool, is_free: impl Fn(&str) -> bool) -> Result<Pruned, EngineError> {
         let mut pruned = Pruned::default();
         for volume in self.volumes().list()? {
             if (all || volume.anonymous) && self.inner.volume_users(&volume.name).is_empty() {
                 let bytes = volume_bytes(&volume);
-                if self.inner.discard_unused_volume(&volume.name, &Removal::Requested)?.is_empty() {
+                if is_free(&volume.name)
+                    && self.inner.discard_unused_volume(&volume.name, &Removal::Requested)?.is_empty()
+                {
                     pruned.bytes += bytes;
                     pruned.volumes.push(volume.name);
                 }

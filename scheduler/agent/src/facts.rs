@@ -35,7 +35,7 @@ pub(crate) fn facts(shared: &Shared) -> NodeFacts {
     let abilities = [
         &orch_spec::model::LIVE_KEYS[..],
         &[orch_spec::egress::KEY, NodeFacts::ENCRYPTION, orch_spec::log_driver::ABILITY, orch_spec::trust::ABILITY],
-        &[NodeFacts::CONFIRMED_STOPS],
+        &[NodeFacts::CONFIRMED_STOPS, NodeFacts::ANONYMOUS_VOLUMES],
     ]
     .concat();
     labels.insert(NodeFacts::ABILITIES.to_owned(), abilities.join(","));

@@ -53,6 +53,7 @@ pub mod state;
 pub mod task;
 mod unrecorded;
 mod view;
+mod volume_removal;
 
 pub use agent::{Agent, AgentError};
 pub use build::LocalProcess;

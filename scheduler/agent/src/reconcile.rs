@@ -247,6 +247,7 @@ async fn sweep(shared: &Arc<Shared>) {
     let swept = tokio::task::spawn_blocking(move || {
         refresh_all(&inner);
         crate::copies::refresh_all(&inner);
+        crate::volume_removal::report_missing(&inner);
         cluster::apply(&inner);
         execute::repair_networks(&inner);
         // The shim of standalone containers is kept for the next one, but not indefinitely.

@@ -102,9 +102,9 @@ pub(crate) fn volume_detail(error: &VolumeError) -> ErrorDetail {
         VolumeError::Exists { .. } | VolumeError::Foreign { .. } | VolumeError::HasMount { .. } => {
             ErrorDetail::new(ErrorCode::Conflict, text)
         }
-        VolumeError::HasFiles { .. } => {
-            ErrorDetail::new(ErrorCode::Conflict, text).with_hint("`orch volume import --force` replaces them")
-        }
+        VolumeError::HasFiles { .. } => ErrorDetail::new(ErrorCode::Conflict, text)
+            .with_reason(Reason::HasFiles)
+            .with_hint("`orch volume import --force` replaces them"),
         VolumeError::Busy { .. } => {
             ErrorDetail::new(ErrorCode::InUse, text).with_hint("stop and remove what uses it first")
         }

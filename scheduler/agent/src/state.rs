@@ -256,6 +256,7 @@ impl State {
                 let why = failure.unwrap_or(&volume.problem);
                 if !why.is_empty() {
                     (status.state, status.note) = (TaskState::Preparing, why.clone());
+                    status.reason = Some(orch_spec::assignment::StatusReason::AwaitsVolume);
                 }
             }
             if self.reported.get(&task.id) != Some(&status) {

@@ -403,6 +403,9 @@ pub fn status(desired: &TaskAssignment, seen: Option<&ObservedTask>, now: u64) -
         restart_generation: record.restart_generation,
         error: error.map(|e| e.message.clone()).unwrap_or_default(),
         error_code: error.map(|e| e.code),
+        reason: error
+            .filter(|e| e.reason == Some(orch_api::error::Reason::PortInUse))
+            .map(|_| orch_spec::assignment::StatusReason::PortInUse),
         again: wanted && state == TaskState::Failed && retry(desired, record) != Restart::Never,
         note: seen.sleep_problem.clone(),
         created_at: container.map(|c| c.created_at),

@@ -202,6 +202,9 @@ pub struct RunRequest {
     /// Neither bring up nor wait for what it depends on.
     #[serde(default)]
     pub no_deps: bool,
+    /// Do not warn of orphans.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ignore_orphans: bool,
     /// It answers to the service's names in DNS.
     #[serde(default)]
     pub use_aliases: bool,
@@ -375,6 +378,9 @@ pub struct UpdateView {
     pub done: u32,
     /// New tasks that failed.
     pub failed: usize,
+    /// The container whose failure has stopped it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failed_container: Option<String>,
     /// A rollback was requested.
     pub asked: bool,
     /// Index of the log entry that it began with.

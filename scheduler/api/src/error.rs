@@ -61,6 +61,8 @@ pub enum Reason {
     ReadOnly,
     /// A port of the host is in use.
     PortInUse,
+    /// A volume has files that the request would replace.
+    HasFiles,
     /// An image that is removed by its ID has several names.
     SeveralNames,
     /// A registry refuses a pull without a login.

@@ -39,7 +39,6 @@ mod schema;
 pub mod service;
 pub mod session;
 pub mod snapshot;
-pub mod stored_text;
 pub mod stream;
 pub mod tls;
 pub mod trust;

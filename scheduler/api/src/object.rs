@@ -50,6 +50,9 @@ pub struct ObjectView {
     /// Index of the log entry that changed it and updates its services; 0 when it was only read or did not change.
     #[serde(default)]
     pub changed: u64,
+    /// Warnings of a change, such as of services that keep the former content.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
     /// A config's content, as base64, when one was asked for by its name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(test, schemars(with = "Option<String>"))]

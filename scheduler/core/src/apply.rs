@@ -1,13 +1,14 @@
-//! Applying log entries: plan, execute, settle.
+//! Applying log entries: plan, admit, execute, settle.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use orch_spec::assignment::{NetworkName, TaskId};
 
+use crate::admit::{Admitted, Origin, admit};
 use crate::command::{Command, Entry, Outcome};
 use crate::error::{Missing, Refusal};
 use crate::operation::{Answer, Changes, Moment};
-use crate::plan::{self, Planned, Records};
+use crate::plan;
 use crate::settle::Settling;
 use crate::state::{Event, MeshPort, NetworkPhase, RevisionId, Stack, State, Task, Timer, vip_holder};
 use crate::{dependency, endpoint, rollout, rules};
@@ -41,25 +42,26 @@ impl State {
     fn dispatch(&mut self, moment: Moment, entry: &Entry, changes: &mut Changes) -> Result<Answer, Refusal> {
         let bound = self.check_rights(entry)?;
         let command = &entry.command;
-        let planned = match command {
-            Command::ApplyStack(request) => plan::plan_up(self, request, moment)?,
-            Command::RemoveStack(request) => plan::plan_down(self, request, moment)?,
-            Command::Act(request) => plan::plan_act(self, request, moment)?,
-            Command::Scale(request) => plan::plan_scale(self, request, moment)?,
-            Command::RunOneOff(request) => plan::plan_run(self, request, moment)?,
-            Command::SetTaskDesired(request) => plan::plan_desired(self, request, moment)?,
-            Command::CreateNetwork(request) => plan::plan_network(self, request, moment)?,
-            Command::CreateVolume(request) => plan::plan_volume(self, request, moment)?,
-            Command::ReserveAddress(request) => plan::plan_reservation(self, request, moment)?,
+        let (origin, mut planned) = match command {
+            Command::ApplyStack(request) => (Origin::Specification, plan::plan_up(self, request, moment)?),
+            Command::RemoveStack(request) => (Origin::Request, plan::plan_down(self, request, moment)?),
+            Command::Act(request) => (Origin::Request, plan::plan_act(self, request, moment)?),
+            Command::Scale(request) => (Origin::Request, plan::plan_scale(self, request, moment)?),
+            Command::RunOneOff(request) => (Origin::Specification, plan::plan_run(self, request, moment)?),
+            Command::SetTaskDesired(request) => (Origin::Request, plan::plan_desired(self, request, moment)?),
+            Command::CreateNetwork(request) => (Origin::Specification, plan::plan_network(self, request, moment)?),
+            Command::CreateVolume(request) => (Origin::Request, plan::plan_volume(self, request, moment)?),
+            Command::ReserveAddress(request) => (Origin::Request, plan::plan_reservation(self, request, moment)?),
             Command::AttachTask(request) => {
-                let Planned { answer, records } = plan::plan_attach(self, request, moment)?;
-                plan::check_egress(self, &records)?;
+                let (records, answer) =
+                    admit(self, Origin::Connection, bound.as_ref(), plan::plan_attach(self, request, moment)?)?;
                 self.execute(moment, command, records, changes);
                 self.touch_endpoints(&request.task);
                 return Ok(answer);
             }
             Command::DetachTask(request) => {
-                let Planned { answer, records } = plan::plan_detach(self, request, moment)?;
+                let (records, answer) =
+                    admit(self, Origin::Request, bound.as_ref(), plan::plan_detach(self, request, moment)?)?;
                 // Before the task leaves the network, whose endpoints change too.
                 self.touch_endpoints(&request.task);
                 self.execute(moment, command, records, changes);
@@ -146,26 +148,26 @@ impl State {
                 self.remove_node(moment, node, *force, changes)?;
                 return Ok(Answer::default());
             }
-            Command::StartRun(request) => return self.start_run(moment, command, request, changes),
+            Command::StartRun(request) => return self.start_run(moment, command, request, bound.as_ref(), changes),
             Command::MoveTask(request) => {
                 self.move_task(moment, request, changes)?;
                 return Ok(Answer::default());
             }
-            Command::UpdateService(request) => plan::plan_service(self, request, moment)?,
+            Command::UpdateService(request) => (Origin::Specification, plan::plan_service(self, request, moment)?),
             Command::CreateObject(request) => {
                 self.create_object(moment, request)?;
                 return Ok(Answer::default());
             }
             Command::ChangeObject(request) => {
-                self.change_object(moment, command, request, changes)?;
-                return Ok(Answer::default());
+                let warnings = self.change_object(moment, command, request, changes)?;
+                return Ok(Answer { warnings, ..Answer::default() });
             }
             Command::RemoveObject { kind, name } => {
                 self.remove_object(moment, *kind, name)?;
                 return Ok(Answer::default());
             }
             Command::RollbackService { stack, service } => {
-                let warnings = rollout::request_rollback(self, moment, stack, service, changes)?;
+                let warnings = rollout::request_rollback(self, moment, (stack, service), bound.as_ref(), changes)?;
                 let mut settling = Settling::new(self, moment, changes);
                 settling.mark_stack(stack);
                 settling.run();
@@ -176,23 +178,14 @@ impl State {
                 return Ok(Answer::default());
             }
         };
-        let Planned { answer, mut records } = planned;
-        bound.iter().try_for_each(|bound| bound.check_planned(self, &records))?;
-        self.record_who_chose_repo(&mut records, bound.is_some());
-        if matches!(
-            command,
-            Command::ApplyStack(_) | Command::RunOneOff(_) | Command::UpdateService(_) | Command::CreateNetwork(_)
-        ) {
-            plan::check_protection(self, &records)?;
-        } else if matches!(command, Command::Scale(_)) {
-            plan::check_runtimes(self, &records)?;
-        }
+        self.record_who_chose_repo(&mut planned.records, bound.is_some());
+        let (records, answer) = admit(self, origin, bound.as_ref(), planned)?;
         self.execute(moment, command, records, changes);
         Ok(answer)
     }
 
     /// Copies a plan's records into the state and settles whatever is affected.
-    pub(crate) fn execute(&mut self, moment: Moment, command: &Command, records: Records, changes: &mut Changes) {
+    pub(crate) fn execute(&mut self, moment: Moment, command: &Command, admitted: Admitted, changes: &mut Changes) {
         let action = match command {
             Command::ApplyStack(_) => Some("apply"),
             Command::RemoveStack(_) => Some("down"),
@@ -200,8 +193,8 @@ impl State {
             Command::UpdateService(_) | Command::ChangeObject(_) => Some("update"),
             _ => None,
         };
-        let is_new = records.stack.as_ref().is_some_and(|stack| !self.stacks.contains_key(&stack.name));
-        let Some(name) = self.copy_records(moment, records, action, changes) else { return };
+        let is_new = admitted.records().stack.as_ref().is_some_and(|stack| !self.stacks.contains_key(&stack.name));
+        let Some(name) = self.copy_records(moment, admitted, action, changes) else { return };
         self.drop_revisions();
         let mut settling = Settling::new(self, moment, changes);
         settling.mark_stack(&name);
@@ -246,10 +239,11 @@ impl State {
     pub(crate) fn copy_records(
         &mut self,
         moment: Moment,
-        mut records: Records,
+        admitted: Admitted,
         action: Option<&'static str>,
         changes: &mut Changes,
     ) -> Option<String> {
+        let mut records = admitted.into_records();
         let (index, known) = (self.index, self.task_sequence);
         // Only new specifications can change dependencies; records of existing tasks cannot.
         let may_change_needs = action.is_some() || !records.revisions.is_empty();

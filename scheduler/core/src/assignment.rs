@@ -85,6 +85,13 @@ impl Assignments {
         let has_tunnels = !state.nodes.get(node).is_some_and(|node| state.is_cut_off(node));
         Assignment {
             kept_volumes: unassigned.map(|volume| volume.name.clone()).collect(),
+            held_volumes: state.held_volumes(node),
+            anonymous_volumes: state
+                .nodes
+                .get(node)
+                .into_iter()
+                .flat_map(|it| it.anonymous_volumes.keys().cloned())
+                .collect(),
             volumes_with_data: state.volumes.values().filter(has_data).map(|volume| volume.name.clone()).collect(),
             encryption: state.encryption_of(node),
             retired_volumes: state.volumes.values().filter_map(retired).collect(),
@@ -202,12 +209,7 @@ fn task_assignment(state: &State, task: &Task, assigned: DesiredTask) -> TaskAss
         files: revision.files.clone(),
         renew_anonymous_volumes: task.renew_anonymous_volumes,
         anonymous_volumes_of: task.anonymous_volumes_of.clone(),
-        bequeaths_volumes: assigned == DesiredTask::Removed
-            && !task.one_off
-            && (task.renew_anonymous_volumes || task.anonymous_volumes_of.is_some())
-            && state
-                .slot_tasks(&task.stack, &task.service, task.slot)
-                .all(|other| !other.is_replica() && other.sequence <= task.sequence),
+        bequeaths_volumes: assigned == DesiredTask::Removed && state.bequeaths_volumes(task),
         one_off: task.one_off,
         // A single host restarts containers as Docker does.
         comes_back: state.is_cluster() && !task.one_off,

@@ -1,5 +1,6 @@
 //! Automatic updates: which services take one, and which images they never take again.
 
+use crate::admit::{Origin, admit};
 use crate::command::{Command, UpdateService};
 use crate::error::Refusal;
 use crate::operation::{Changes, Moment};
@@ -121,21 +122,22 @@ impl State {
                         replicas: None,
                         force: false,
                     };
-                    update = Some((
-                        plan::plan_auto_update(self, &request, moment)?.records,
-                        Command::UpdateService(request),
-                    ));
+                    update = Some((plan::plan_auto_update(self, &request, moment)?, Command::UpdateService(request)));
                 }
                 updates.former = updates.image(&service.image_id).cloned();
                 (updates.latest, updates.error) = (Some(found.clone()), None);
             }
         }
-        let record = update.as_mut().map_or_else(|| self.stacks.get_mut(stack), |(records, _)| records.stack.as_mut());
+        let record =
+            update.as_mut().map_or_else(|| self.stacks.get_mut(stack), |(planned, _)| planned.records.stack.as_mut());
         if let Some(service) = record.and_then(|it| it.services.get_mut(name)) {
             service.auto_updates = Some(updates);
         }
+        if let Some((planned, command)) = update {
+            let (admitted, _) = admit(self, Origin::Unattended, None, planned)?;
+            self.execute(moment, &command, admitted, changes);
+        }
         changes.stacks.insert(stack.clone());
-        update.into_iter().for_each(|(records, command)| self.execute(moment, &command, records, changes));
         Ok(())
     }
 }

@@ -104,6 +104,7 @@ impl State {
             snapshots,
             restores,
             paused_schedules,
+            kept_binds,
             ingress,
             trust,
             requests,
@@ -128,6 +129,7 @@ impl State {
         sum.add_items(snapshots);
         sum.add_items(restores);
         sum.add_items(paused_schedules);
+        sum.add_items(kept_binds);
         sum.add_items(secrets);
         sum.add_items(configs);
         sum.add_items(nodes);

@@ -399,6 +399,9 @@ pub struct RunOneOff {
     pub use_aliases: bool,
     /// Remove orphans.
     pub remove_orphans: bool,
+    /// Do not warn of orphans.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ignore_orphans: bool,
     /// It is removed when it has exited.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub remove_ended: bool,

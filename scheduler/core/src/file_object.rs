@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use orch_spec::model::ContentBytes;
 
+use crate::admit::{Origin, admit};
 use crate::command::{ChangeObject, Command, NewObject};
 use crate::error::{Clash, Missing, Refusal, SpecFault};
 use crate::identity::sha256_hex;
@@ -51,14 +52,14 @@ impl State {
         Ok(())
     }
 
-    /// Changes an object and all services that use it.
+    /// Changes an object and all services that use it. Returns warnings.
     pub(crate) fn change_object(
         &mut self,
         moment: Moment,
         command: &Command,
         request: &ChangeObject,
         changes: &mut Changes,
-    ) -> Result<(), Refusal> {
+    ) -> Result<Vec<String>, Refusal> {
         let ChangeObject { kind, name, content } = request;
         check(*kind, name, content)?;
         let (word, digest) = (kind.as_str(), sha256_hex(&content.0));
@@ -66,24 +67,31 @@ impl State {
             return Err(Missing::Object { kind: word, name: name.clone() }.into());
         };
         if object.digest == digest {
-            return Ok(());
+            return Ok(Vec::new());
         }
         (object.content, object.digest) = (Arc::clone(content), digest);
         (object.version, object.updated_at) = (object.version + 1, moment.now_ms);
         let version = object.version.to_string();
         self.event(moment, word, "update", name, name, "", &[("version", version)]);
+        let mut warnings = Vec::new();
         for (stack, service) in self.object_users(*kind, name) {
             // A run keeps the content that it began with.
             let record = self.stacks.get(&stack).and_then(|stack| stack.services.get(&service));
             if record.is_some_and(|record| record.job(&service).is_some()) {
                 continue;
             }
-            // Stacks that are being removed do not need the new version.
-            if let Ok(planned) = plan::plan_files(self, &stack, &service, moment) {
-                self.execute(moment, command, planned.records, changes);
+            let planned = plan::plan_files(self, &stack, &service, moment);
+            match planned.and_then(|planned| admit(self, Origin::Request, None, planned)) {
+                Ok((admitted, answer)) => {
+                    warnings.extend(answer.warnings);
+                    self.execute(moment, command, admitted, changes);
+                }
+                // Stacks that are being removed do not need the new version.
+                Err(Refusal::Busy { .. }) => {}
+                Err(refusal) => warnings.push(format!("service {stack}_{service} keeps the former content: {refusal}")),
             }
         }
-        Ok(())
+        Ok(warnings)
     }
 
     pub(crate) fn remove_object(&mut self, moment: Moment, kind: ObjectKind, name: &str) -> Result<(), Refusal> {

@@ -2,6 +2,7 @@
 
 use orch_spec::assignment::{DesiredTask, TaskId, TaskState};
 
+use crate::admit::admit_continuation;
 use crate::command::Down;
 use crate::job;
 use crate::operation::{Changes, Moment};
@@ -143,8 +144,10 @@ pub(crate) fn drop_surplus(state: &mut State, moment: Moment, stack: &str, job: 
     }
     // With their anonymous volumes.
     let down = Down { stack: stack.to_owned(), services: surplus, volumes: true, ..Down::default() };
-    let Ok(planned) = plan::plan_down(state, &down, moment) else { return false };
-    state.copy_records(moment, planned.records, None, changes);
+    let Ok(admitted) = plan::plan_down(state, &down, moment).and_then(|it| admit_continuation(state, it)) else {
+        return false;
+    };
+    state.copy_records(moment, admitted, None, changes);
     state.drop_revisions();
     true
 }

@@ -1,10 +1,11 @@
 //! The replicated state machine: the desired state of the cluster as a pure function of a log of commands.
 //!
 //! [`State`] is everything that managers agree on. [`State::apply`] takes the next [`Entry`] of the log and is total: a command that cannot
-//! be carried out returns a [`Refusal`] and changes nothing. Every change of intent goes the same way, *plan → execute → settle*:
+//! be carried out returns a [`Refusal`] and changes nothing. Every change of intent goes the same way, *plan → admit → execute → settle*:
 //!
 //! * [`plan`] compares the request with the state and returns a [`Plan`], a graph of operations with their causes. The same function
 //!   answers `orch plan`.
+//! * `admit` decides from the plan's records whether they may enter the state.
 //! * executing copies the plan's records into the state; it decides nothing.
 //! * `settle` checks every task that may be affected and decides how much of its desired state is assigned to its node now: a task waits
 //!   for the old container of its slot and for its dependencies, and stops only after its dependents.
@@ -16,6 +17,7 @@
 #![forbid(unsafe_code)]
 
 mod address;
+mod admit;
 mod apply;
 mod assignment;
 mod auto_update;
@@ -30,6 +32,7 @@ mod error;
 mod faulty;
 mod file_object;
 mod gate;
+mod holders;
 mod identity;
 mod ingress;
 mod initiator;
@@ -40,13 +43,13 @@ mod node;
 mod operation;
 mod place;
 pub mod plan;
+mod policy;
 mod pre_start;
 mod pre_update;
 pub mod rebalance;
 mod relocate;
 mod report;
 mod restart;
-mod revert;
 mod rights;
 mod rollout;
 pub mod rules;
@@ -78,12 +81,13 @@ pub use place::{Explanation, Obstacle};
 pub use state::security;
 pub use state::{AcmeAccount, HostCertificate, Ingress, IngressCommand, IngressSettings, IssuedCertificate};
 pub use state::{
-    AuthorityCommand, Availability, BackupCommand, BackupFailure, BackupSchedule, Backups, ClusterSettings,
-    CopiedFiles, Draining, Event, EventRing, FileObject, Former, HandOver, Initiator, JobRun, MadeBackup, Member,
-    MemberChange, MemberRefusal, MemberRole, Members, MeshPort, Network, NetworkDefinition, NetworkPhase, Node,
-    NodeRole, NodeState, ObjectKind, Predecessor, Removing, ReportOrder, Requests, Reservation, Revision, RevisionId,
-    Rollout, RolloutRules, RolloutState, Security, SecurityCommand, SecurityFault, Service, Serving, SlotReplacement,
-    Stack, State, Task, TaskIndex, Tasks, Timer, Usage, Vip, Volume, VolumeMove, VolumeMoveEnd, Wait, state_word,
+    AnonymousVolume, AuthorityCommand, Availability, BackupCommand, BackupFailure, BackupSchedule, Backups,
+    ClusterSettings, CopiedFiles, Draining, Event, EventRing, FileObject, Former, HandOver, Initiator, JobRun,
+    MadeBackup, Member, MemberChange, MemberRefusal, MemberRole, Members, MeshPort, Network, NetworkDefinition,
+    NetworkPhase, Node, NodeRole, NodeState, ObjectKind, Predecessor, Removing, ReportOrder, Requests, Reservation,
+    Revision, RevisionId, Rollout, RolloutRules, RolloutState, Security, SecurityCommand, SecurityFault, Service,
+    Serving, SlotReplacement, Stack, State, Task, TaskIndex, Tasks, Timer, Usage, Vip, Volume, VolumeMove,
+    VolumeMoveEnd, Wait, state_word,
 };
 pub use state::{AutoUpdateCommand, AutoUpdateStep, AutoUpdates, TaggedImage};
 pub use state::{Encryption, EncryptionCommand, KeyStep};

@@ -251,7 +251,10 @@ impl State {
         }
         // The refusal without `force` has named these volumes. Between other copies and an empty one, a person has to choose.
         let has_replica = |name: &String| self.volumes.get(name).is_some_and(|volume| volume.replica.is_some());
-        let has_others = |name: &String| has_replica(name) || self.stamps(name).any(|(other, _)| other != id);
+        // The user of a restore has asked for data, not for an empty volume.
+        let is_awaited = |name: &String| self.follows(rules::OWN_DATA) && self.is_restoring(name);
+        let has_others =
+            |name: &String| has_replica(name) || is_awaited(name) || self.stamps(name).any(|(other, _)| other != id);
         let given_up: Vec<String> =
             self.only_copies(id).into_iter().filter(|name| force && !has_others(name)).collect();
         for name in &given_up {

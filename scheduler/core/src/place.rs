@@ -445,11 +445,19 @@ fn decide(state: &State, tasks: &[TaskId], nonce: u64) -> BTreeMap<TaskId, NodeI
     if first.namespace_parents().next().is_some() {
         return beside_network_owner(state, first, &check);
     }
-    // The node of the replaced task already has its image and anonymous volumes.
+    // The first task decides where the data of a new volume is, and the others must follow.
+    let together = local_volumes(state, check.revision).next().is_some() && check.volume_nodes.is_empty();
+    let kept =
+        if together && records.len() > 1 { BTreeMap::new() } else { state.slot_homes(&first.stack, &first.service) };
+    // The node of the replaced task already has its image and anonymous volumes. So has that of the slot's last task before a `down`.
     let mut rest = Vec::new();
     for task in records {
         let replaced = replaced(state, task);
-        let place = replaced.and_then(|replaced| replaced.node.as_ref()).and_then(|id| state.nodes.get_key_value(id));
+        let former = || kept.get(&task.slot).copied();
+        let place = replaced
+            .and_then(|replaced| replaced.node.as_ref())
+            .or_else(former)
+            .and_then(|id| state.nodes.get_key_value(id));
         match place.filter(|(id, node)| check.obstacle(id, node, replaced).is_none()) {
             Some((id, _)) => {
                 check.reserve(id, replaced);
@@ -475,8 +483,6 @@ fn decide(state: &State, tasks: &[TaskId], nonce: u64) -> BTreeMap<TaskId, NodeI
     let (avoided, others) =
         candidates.partition(|candidate| state.is_faulty_for(candidate.id, first) || emulates(candidate.id));
     let (mut preferred, mut least_preferred) = (spread::Distribution::new(others), spread::Distribution::new(avoided));
-    // The first task decides where the data of a new volume is, and the others must follow.
-    let together = local_volumes(state, check.revision).next().is_some() && check.volume_nodes.is_empty();
     let mut home = None;
     for task in &rest {
         let node = match home.filter(|_| together) {

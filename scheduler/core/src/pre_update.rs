@@ -3,6 +3,7 @@
 
 use orch_spec::model::HookSpec;
 
+use crate::admit::admit_continuation;
 use crate::operation::{Changes, Moment};
 use crate::plan;
 use crate::rules;
@@ -73,9 +74,11 @@ pub(crate) fn advance(
         rollout.message = format!("waiting for {run} of the former update");
         return Progress::Running { started: false };
     }
-    match plan::plan_step(state, stack, name, step, moment) {
-        Ok((planned, run)) => {
-            state.copy_records(moment, planned.records, None, changes);
+    match plan::plan_step(state, stack, name, step, moment)
+        .and_then(|(it, run)| Ok((admit_continuation(state, it)?, run)))
+    {
+        Ok((admitted, run)) => {
+            state.copy_records(moment, admitted, None, changes);
             rollout.message = format!("waiting for pre_start[{place}] in {run}");
             rollout.step_run = Some(run);
             Progress::Running { started: true }

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 
 use orch_spec::assignment::{DesiredTask, NodeId, TaskId};
 
+use crate::admit::{Origin, admit};
 use crate::command::MoveTask;
 use crate::error::{Missing, Refusal, SpecFault};
 use crate::operation::{Changes, Moment};
@@ -177,7 +178,8 @@ impl State {
         }
         let relocation = Relocation { task: id.clone(), lost: false, beside: true, by: None };
         let planned = plan::plan_relocations(self, &task.stack, &[relocation], &BTreeMap::new(), &[], moment)?;
-        self.copy_records(moment, planned.records, None, changes);
+        let (admitted, _) = admit(self, Origin::Request, None, planned)?;
+        self.copy_records(moment, admitted, None, changes);
         let new = self.slot_tasks(&task.stack, &task.service, task.slot).rfind(|next| next.is_replica());
         if let Some(new) = new.map(|new| new.id.clone()) {
             self.assign(&BTreeMap::from([(new, to.clone())]), moment.nonce);

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use orch_spec::assignment::{DesiredTask, NodeId, TaskId, TaskState};
 
+use crate::admit::admit_continuation;
 use crate::dependency::namespace_services;
 use crate::faulty;
 use crate::job;
@@ -31,14 +32,16 @@ pub(crate) fn step(state: &mut State, moment: Moment, stack: &str, changes: &mut
     if moves.is_empty() && missing.is_empty() && surplus.is_empty() {
         return restored;
     }
-    match plan::plan_relocations(state, stack, &moves, &missing, &surplus, moment) {
-        Ok(planned) => {
+    match plan::plan_relocations(state, stack, &moves, &missing, &surplus, moment)
+        .and_then(|it| admit_continuation(state, it))
+    {
+        Ok(admitted) => {
             for one in &moves {
                 if let Some(by) = one.by {
                     state.set_timer(by, crate::state::Timer::Task(one.task.clone()));
                 }
             }
-            state.copy_records(moment, planned.records, None, changes);
+            state.copy_records(moment, admitted, None, changes);
             // Those that inherit mounts from the replaced tasks follow.
             let follows = |task: &Task| {
                 let spec = &state.revision(task.revision).spec;

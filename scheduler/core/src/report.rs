@@ -75,6 +75,7 @@ impl State {
         // A manager of an earlier version would drop this field.
         let removes_stopped = self.follows(crate::rules::AS_COMPOSE);
         let keeps_anonymous_volumes = self.follows_stamps();
+        let keeps_reason = self.follows(crate::rules::TYPED_REASONS);
         for status in statuses {
             let Some(task) = self.tasks.get_mut(&status.task) else { continue };
             // Ignore tasks that are not assigned to this node.
@@ -86,6 +87,7 @@ impl State {
                 task.unconfirmed_stop = None;
             }
             task.status.anonymous_volumes.retain(|_| keeps_anonymous_volumes);
+            task.status.reason.take_if(|_| !keeps_reason);
             task.changed = index;
             if task.remove_ended
                 && (task.desired == DesiredTask::Running || removes_stopped && task.desired == DesiredTask::Stopped)
@@ -95,6 +97,10 @@ impl State {
             }
             let changes_use = job::has_stopped(status) != job::has_stopped(&former);
             frees_resources |= changes_use && self.tasks.get(&status.task).is_some_and(|task| job::is_task(self, task));
+            if status.container.is_empty() && !former.anonymous_volumes.is_empty() {
+                self.record_anonymous_volumes(&status.task, &former.anonymous_volumes);
+                changes.objects = true;
+            }
             self.refresh_availability(&status.task);
             if status.image_ports != former.image_ports {
                 self.touch_endpoints(&status.task);
@@ -214,6 +220,7 @@ impl State {
     ) {
         let index = self.index;
         for (name, error) in names {
+            changes.objects |= self.nodes.get_mut(node).and_then(|it| it.anonymous_volumes.remove(name)).is_some();
             let Some(volume) = self.volumes.get_mut(name).filter(|volume| volume.removing && volume.users.is_empty())
             else {
                 continue;

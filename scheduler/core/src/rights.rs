@@ -13,12 +13,10 @@ use orch_spec::assignment::{FileAssignment, NetworkName};
 use orch_spec::lan::is_lan_driver;
 use orch_spec::model::{ServiceSpec, StackSpec};
 use orch_spec::network_option::BRIDGE_NAME;
-use orch_spec::role::Role;
 
 use crate::command::{ApplyStack, Command, DataCommand, Entry};
 use crate::error::{Forbidden, Refusal};
-use crate::operation::{Answer, Moment};
-use crate::plan::{self, Planned, Records};
+use crate::plan::Records;
 use crate::rules;
 use crate::state::{AuthorityCommand, Initiator, Revision, SecurityCommand, SecurityFault, State};
 
@@ -308,7 +306,8 @@ impl Bound {
         }
         // Restores and `--all-resources` also record volumes that no service mounts. The record makes them the stack's.
         let is_new = |name: &&String| state.follows(rules::OWN_VOLUMES) && !state.volumes.contains_key(*name);
-        records.volumes.keys().filter(is_new).try_for_each(|name| self.check_volume(state, stack, name))
+        let restored = records.restored_volumes.iter().filter(|_| state.follows(rules::OWN_VOLUMES));
+        records.volumes.keys().filter(is_new).chain(restored).try_for_each(|name| self.check_volume(state, stack, name))
     }
 }
 
@@ -325,7 +324,7 @@ fn is_of_host(options: &BTreeMap<String, String>) -> bool {
 }
 
 /// The present specifications of a stack's services.
-fn present_revisions<'s>(state: &'s State, stack: &str) -> impl Iterator<Item = &'s Revision> {
+pub(crate) fn present_revisions<'s>(state: &'s State, stack: &str) -> impl Iterator<Item = &'s Revision> {
     let services = state.stacks.get(stack).into_iter().flat_map(|stack| stack.services.values());
     services.map(|service| &**state.revision(service.revision))
 }
@@ -354,36 +353,6 @@ impl State {
         let bound = self.bound(entry.initiator.as_ref())?;
         bound.iter().try_for_each(|bound| bound.check_command(self, &entry.command))?;
         Ok(bound)
-    }
-
-    /// The plan of an `up` by this initiator.
-    ///
-    /// # Errors
-    /// Why it is refused.
-    pub fn plan_up(&self, initiator: Option<&Initiator>, request: &ApplyStack) -> Result<Answer, Refusal> {
-        let bound = self.bound(initiator)?;
-        bound.iter().try_for_each(|bound| bound.check_apply(self, request))?;
-        let reads_only = matches!(initiator, Some(Initiator::Client(name)) if self.security.clients.get(name).is_none_or(|client| client.role == Role::Read));
-        let blind = (reads_only && !request.spec.secrets.is_empty()).then(|| self.with_present_secrets(request));
-        let Planned { mut answer, records } =
-            plan::plan_up(self, blind.as_ref().unwrap_or(request), Moment::default())?;
-        if blind.is_some() {
-            answer.warnings.push("the contents of secrets are not compared for the role `read`".to_owned());
-        }
-        bound.iter().try_for_each(|bound| bound.check_planned(self, &records))?;
-        plan::check_protection(self, &records)?;
-        Ok(answer)
-    }
-
-    /// The request with the deployed contents of its secrets, so that its plan confirms no guess of them.
-    fn with_present_secrets(&self, request: &ApplyStack) -> ApplyStack {
-        let mut spec = (*request.spec).clone();
-        let files = || present_revisions(self, &request.spec.name).flat_map(|revision| &revision.files);
-        for secret in spec.secrets.values_mut().filter(|secret| secret.content.is_some()) {
-            let present = files().find(|file| file.secret && file.name == secret.name);
-            secret.content = Some(present.map(|file| (*file.content).clone()).unwrap_or_default());
-        }
-        ApplyStack { spec: spec.into(), ..request.clone() }
     }
 
     /// Whether a client may enter containers of a stack: run commands in them, and copy files.

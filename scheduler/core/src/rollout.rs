@@ -6,12 +6,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use orch_spec::assignment::{DesiredTask, Health, TaskId, TaskState};
-use orch_spec::model::FailureAction;
+use orch_spec::model::{FailureAction, UpdateOrder};
 
+use crate::admit::{Admitted, Origin, admit, admit_continuation};
 use crate::availability;
+use crate::error::{Missing, Refusal};
 use crate::operation::{Changes, Moment};
 use crate::plan::{self, completes};
 use crate::pre_update;
+use crate::rights::Bound;
 use crate::rules;
 use crate::state::{
     Former, NodeState, Rollout, RolloutRules, RolloutState, Service, SlotReplacement, State, Task, Timer,
@@ -25,8 +28,9 @@ pub(crate) fn step(state: &mut State, moment: Moment, stack: &str, name: &str, c
     check_replacements(state, stack, name, &mut rollout);
     check_monitored(state, &mut rollout);
     let (mut acted, mut check_at) = (false, None);
-    if let Some(why) = too_many_failures(state, &rollout) {
-        acted = apply_failure_action(state, moment, stack, name, &mut rollout, &why);
+    if let Some((why, container)) = too_many_failures(state, &rollout) {
+        rollout.failed_container = container.filter(|_| state.follows(rules::TYPED_REASONS));
+        acted = apply_failure_action(state, moment, stack, name, &mut rollout, &why, changes);
     }
     let steps = pre_update::advance(state, moment, stack, name, &mut rollout, changes);
     match &steps {
@@ -36,7 +40,7 @@ pub(crate) fn step(state: &mut State, moment: Moment, stack: &str, name: &str, c
             pause(moment, &mut rollout, why);
         }
         pre_update::Progress::Failed(why) => {
-            acted |= apply_failure_action(state, moment, stack, name, &mut rollout, why);
+            acted |= apply_failure_action(state, moment, stack, name, &mut rollout, why, changes);
         }
         pre_update::Progress::Done => {}
     }
@@ -58,7 +62,11 @@ pub(crate) fn step(state: &mut State, moment: Moment, stack: &str, name: &str, c
         state.set_timer(at, Timer::Rollout { stack: stack.to_owned(), service: name.to_owned() });
     }
     if rollout != before {
+        let has_turned_back = before.former.is_some() && rollout.former.is_none();
         enter(state, moment, stack, name, rollout, changes);
+        if has_turned_back && state.follows(rules::ADMISSION) {
+            state.drop_revisions();
+        }
     }
     acted
 }
@@ -169,8 +177,8 @@ fn failure(state: &State, task: &Task) -> Option<String> {
     }
 }
 
-/// Why the update stops, if too many tasks failed.
-fn too_many_failures(state: &State, rollout: &Rollout) -> Option<String> {
+/// Why the update stops, if too many tasks failed, and the container that this names.
+fn too_many_failures(state: &State, rollout: &Rollout) -> Option<(String, Option<String>)> {
     let failed = rollout.failed.len() as u64;
     if failed * 1_000_000 <= rollout.rules.max_failures * u64::from(rollout.total) {
         return None;
@@ -181,7 +189,8 @@ fn too_many_failures(state: &State, rollout: &Rollout) -> Option<String> {
         let why = failure(state, task).unwrap_or_else(|| format!("was not ready in time{waits}"));
         format!("{} {why}", task.container_name)
     });
-    Some(why.unwrap_or_else(|| format!("{failed} of {} tasks failed", rollout.total)))
+    let why = why.unwrap_or_else(|| format!("{failed} of {} tasks failed", rollout.total));
+    Some((why, task.map(|task| task.container_name.clone())))
 }
 
 /// Applies the failure action. Returns whether the service has changed.
@@ -192,13 +201,37 @@ fn apply_failure_action(
     name: &str,
     rollout: &mut Rollout,
     why: &str,
+    changes: &mut Changes,
 ) -> bool {
+    let follows_admission = state.follows(rules::ADMISSION);
     let back = rollout.former.clone().filter(|_| rollout.state == RolloutState::Updating);
     match (rollout.rules.failure_action, back) {
         (FailureAction::Continue, _) => false,
         (FailureAction::Rollback, Some(former)) => {
-            let message = format!("rolling back because {why}");
-            start_rollback(state, moment, stack, name, &former, message, rollout)
+            let planned = plan::plan_rollback(state, stack, name, &former, moment);
+            let Ok((admitted, answer)) = admit(state, Origin::AutomaticRollback, None, planned) else {
+                pause(moment, rollout, why);
+                return false;
+            };
+            // No command prints them.
+            for text in answer.warnings.into_iter().filter(|_| follows_admission) {
+                state.event(
+                    moment,
+                    "service",
+                    "warning",
+                    &format!("{stack}_{name}"),
+                    name,
+                    stack,
+                    &[("message", text)],
+                );
+            }
+            *rollout = Rollout {
+                message: format!("rolling back because {why}"),
+                initiator: std::mem::take(&mut rollout.initiator),
+                failed_container: rollout.failed_container.take(),
+                ..start_rollback(state, moment, (stack, name), &former, admitted, changes)
+            };
+            true
         }
         _ => {
             pause(moment, rollout, why);
@@ -217,55 +250,41 @@ fn pause(moment: Moment, rollout: &mut Rollout, why: &str) {
     rollout.monitored.clear();
 }
 
-/// Restores a former specification and starts a rolling update to it. Its tasks that still run are kept.
+/// Gives a service its former specification, and returns the rolling update to it. Its tasks that still run are kept.
 fn start_rollback(
     state: &mut State,
     moment: Moment,
-    stack: &str,
-    name: &str,
+    (stack, name): (&str, &str),
     former: &Former,
-    message: String,
-    rollout: &mut Rollout,
-) -> bool {
-    state.revert_routes(stack, name, former.revision);
-    let Some(service) = state.stacks.get_mut(stack).and_then(|stack| stack.services.get_mut(name)) else {
-        return false;
-    };
-    service.reject_image_for(&former.image_id);
-    service.revision = former.revision;
-    service.image_id.clone_from(&former.image_id);
-    service.generation += 1;
-    if service.history.last() == Some(former) {
-        service.history.pop();
+    admitted: Admitted,
+    changes: &mut Changes,
+) -> Rollout {
+    state.copy_records(moment, admitted, None, changes);
+    let service = &state.stacks[stack].services[name];
+    let (generation, revision) = (service.generation, state.revision(service.revision).clone());
+    let mut rules = RolloutRules::new(revision.spec.deploy.rollback_config.as_ref());
+    if plan::has_anonymous_volumes(state, stack, name, &revision.spec) {
+        rules.order = UpdateOrder::StopFirst;
     }
-    let generation = service.generation;
-    let rules = RolloutRules::new(state.revision(former.revision).spec.deploy.rollback_config.as_ref());
-    state.rebuild_needs(stack);
-    keep_former_tasks(state, stack, name, former, generation);
+    // The present policy may need other containers than they are.
+    if revision.hash == state.revision(former.revision).hash {
+        keep_former_tasks(state, stack, name, former, generation);
+    }
     let total = u32::try_from(outdated_slots(state, stack, name).len()).unwrap_or(u32::MAX);
-    *rollout = Rollout {
-        state: RolloutState::RollingBack,
-        message,
-        begun: state.index,
-        started_at: moment.now_ms,
-        rules,
-        total,
-        initiator: std::mem::take(&mut rollout.initiator),
-        ..Rollout::default()
-    };
-    true
+    let (begun, started_at) = (state.index, moment.now_ms);
+    Rollout { state: RolloutState::RollingBack, begun, started_at, rules, total, ..Rollout::default() }
 }
 
 /// Keeps tasks of the former specification: those not replaced yet, and those whose replacement failed.
 fn keep_former_tasks(state: &mut State, stack: &str, name: &str, former: &Former, generation: u64) {
-    let index = state.index;
+    let (index, revision) = (state.index, state.stacks[stack].services[name].revision);
     let same = state
         .service_tasks(stack, name)
         .filter(|task| task.is_replica() && task.revision == former.revision && task.image_id == former.image_id);
     let same: Vec<TaskId> = same.map(|task| task.id.clone()).collect();
     for id in same {
         if let Some(task) = state.tasks.get_mut(&id) {
-            (task.generation, task.changed) = (generation, index);
+            (task.generation, task.revision, task.changed) = (generation, revision, index);
         }
     }
     let alive = state.service_tasks(stack, name).filter(|task| {
@@ -298,7 +317,7 @@ fn keep_former_tasks(state: &mut State, stack: &str, name: &str, former: &Former
         }
         if let Some(task) = state.tasks.get_mut(&id) {
             (task.desired, task.hand_over, task.hand_over_by) = (DesiredTask::Running, None, None);
-            (task.generation, task.lost, task.changed) = (generation, false, index);
+            (task.generation, task.revision, task.lost, task.changed) = (generation, revision, false, index);
         }
         state.mark_unsettled(&id);
     }
@@ -399,9 +418,10 @@ fn start_slots(
         return false;
     }
     let deadline = state.time.saturating_add(rollout.rules.deadline);
-    match plan::plan_slots(state, stack, name, slots, rollout.rules.order, moment) {
-        Ok((planned, tasks)) => {
-            state.copy_records(moment, planned.records, None, changes);
+    let planned = plan::plan_slots(state, stack, name, slots, rollout.rules.order, moment);
+    match planned.and_then(|(planned, tasks)| Ok((admit_continuation(state, planned)?, tasks))) {
+        Ok((admitted, tasks)) => {
+            state.copy_records(moment, admitted, None, changes);
             rollout
                 .replacements
                 .extend(tasks.into_iter().map(|(slot, task)| (slot, SlotReplacement { task, deadline })));
@@ -445,11 +465,10 @@ fn finish(state: &State, moment: Moment, stack: &str, name: &str, rollout: &mut 
 pub(crate) fn request_rollback(
     state: &mut State,
     moment: Moment,
-    stack: &str,
-    name: &str,
+    (stack, name): (&str, &str),
+    bound: Option<&Bound>,
     changes: &mut Changes,
-) -> Result<Vec<String>, crate::error::Refusal> {
-    use crate::error::Missing;
+) -> Result<Vec<String>, Refusal> {
     let Some(record) = state.stacks.get(stack) else { return Err(Missing::Stack(stack.to_owned()).into()) };
     let missing = || Missing::Service {
         stack: stack.to_owned(),
@@ -460,11 +479,14 @@ pub(crate) fn request_rollback(
     let Some(former) = service.history.last().cloned() else {
         return Err(Missing::Version { stack: stack.to_owned(), service: name.to_owned() }.into());
     };
-    state.check_runtime(name, state.revision(former.revision))?;
-    let warnings = state.check_rollback(record, name, former.revision)?;
-    let mut rollout = Rollout::default();
-    start_rollback(state, moment, stack, name, &former, "requested".to_owned(), &mut rollout);
-    rollout.asked = true;
-    enter(state, moment, stack, name, rollout, changes);
-    Ok(warnings)
+    let planned = plan::plan_rollback(state, stack, name, &former, moment);
+    // Under former rules, `check_rights` alone has judged the former specification.
+    let (admitted, answer) =
+        admit(state, Origin::Rollback, bound.filter(|_| state.follows(rules::ADMISSION)), planned)?;
+    let rollout = start_rollback(state, moment, (stack, name), &former, admitted, changes);
+    enter(state, moment, stack, name, Rollout { message: "requested".to_owned(), asked: true, ..rollout }, changes);
+    if state.follows(rules::ADMISSION) {
+        state.drop_revisions();
+    }
+    Ok(answer.warnings)
 }

@@ -108,8 +108,17 @@ pub(crate) const DATA_ORIGINS: u32 = 27;
 pub(crate) const OWN_VOLUMES: u32 = 27;
 /// Stacks and snapshots record whether a client that is bound to stacks has chosen the repository of their `x-snapshots`.
 pub(crate) const BOUND_REPOSITORIES: u32 = 27;
-/// Plans refuse a `runtime` that orch does not provide. Without this rule the key has no effect.
-pub(crate) const RUNTIMES: u32 = 27;
+/// Guards judge the effects of every plan, not only those of `up`. Plans refuse a `runtime` that orch does not provide; without this rule
+/// the key has no effect. A rollback makes a new revision, and a service with a replicated volume always has a lease.
+pub(crate) const ADMISSION: u32 = 27;
+/// Nodes have records of the anonymous volumes that containers of stacks have left. An update that no user watches keeps them.
+pub(crate) const ANONYMOUS_VOLUMES: u32 = 27;
+/// A restore replaces only volumes that the stack can have changed, runs no tool of a profile again, and is refused if it has no data to give.
+pub(crate) const OWN_DATA: u32 = 27;
+/// A stack that is down keeps its copies from the folders that it has written to.
+pub(crate) const KEPT_BINDS: u32 = 27;
+/// Statuses, updates and requests have fields for what clients have read from their texts.
+pub(crate) const TYPED_REASONS: u32 = 27;
 
 /// The newest rule of this version. The first release has none.
 pub const NEWEST: u32 = SCHEDULE_CLOCKS;

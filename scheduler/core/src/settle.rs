@@ -559,6 +559,7 @@ impl<'s> Settling<'s> {
             if removing.volumes {
                 self.state.remove_undo_snapshots(self.moment, name);
             }
+            self.state.keep_binds(name, !removing.volumes);
             self.finish_stack(name);
         }
     }

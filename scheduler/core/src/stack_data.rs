@@ -21,10 +21,11 @@ use orch_spec::snapshot::Cause;
 pub use replica::ReplicaGroup;
 pub use restore::RestorePlan;
 
+use crate::admit::{Origin, admit};
 use crate::command::{Command, DataCommand, Down, Naming};
 use crate::error::{DataFault, Missing, Refusal, SpecFault};
 use crate::operation::{Answer, Changes, Moment};
-use crate::plan::{self, Planned};
+use crate::plan;
 use crate::rights::Bound;
 use crate::rules;
 use crate::state::{CopiedFiles, NodeState, PausedSchedule, RestoreKind, SnapshotPhase, StackSnapshot, State};
@@ -93,13 +94,15 @@ impl State {
             .max_by_key(|it| it.named)
     }
 
-    /// Refuses to give up a node with snapshots that only a person may remove.
+    /// Refuses to give up a node with snapshots that only a person may remove, or that have the only copy of replaced data.
     ///
     /// # Errors
     /// Names them.
     pub fn check_has_no_snapshots(&self, node: &NodeId) -> Result<(), Refusal> {
-        let kept =
-            self.listed_snapshots(None).into_iter().filter(|it| matches!(it.cause, Cause::Manual | Cause::Failover));
+        let kept = self
+            .listed_snapshots(None)
+            .into_iter()
+            .filter(|it| matches!(it.cause, Cause::Manual | Cause::Failover | Cause::Restore));
         let names: Vec<String> = kept
             .filter(|it| it.parts.iter().any(|part| part.node == *node))
             .map(|it| format!("{}/{}", it.stack, it.name))
@@ -252,6 +255,8 @@ impl State {
             }
             DataCommand::Expire { stack, at } => self.expire(moment, stack, *at, changes)?,
         }
+        // Snapshots in progress hold volumes.
+        changes.objects = true;
         Ok(Answer::default())
     }
 
@@ -273,7 +278,7 @@ impl State {
         }
         let down =
             Down { stack: stack.to_owned(), volumes: true, timeout: Some(0), remove_orphans: true, ..Down::default() };
-        let Planned { records, .. } = plan::plan_down(self, &down, moment)?;
+        let (records, _) = admit(self, Origin::Unattended, None, plan::plan_down(self, &down, moment)?)?;
         self.event(moment, "stack", "expire", stack, stack, stack, &[]);
         self.execute(moment, &Command::RemoveStack(down), records, changes);
         Ok(())

@@ -5,12 +5,14 @@ use std::sync::Arc;
 use orch_spec::assignment::{DesiredTask, TaskId};
 use orch_spec::schedule::Overlap;
 
+use crate::admit::{Origin, admit};
 use crate::command::{Command, StartRun};
 use crate::error::{Missing, Refusal, SpecFault};
 use crate::job;
 use crate::job_run;
 use crate::operation::{Answer, Changes, Moment};
 use crate::plan;
+use crate::rights::Bound;
 use crate::rules;
 use crate::settle::Settling;
 use crate::state::{JobRun, RevisionId, Service, State};
@@ -45,6 +47,7 @@ impl State {
         moment: Moment,
         command: &Command,
         request: &StartRun,
+        bound: Option<&Bound>,
         changes: &mut Changes,
     ) -> Result<Answer, Refusal> {
         let StartRun { stack, job, scheduled_at } = request;
@@ -81,14 +84,15 @@ impl State {
             }
             (Overlap::Allow, _) | (_, None) => {}
         }
-        match plan::plan_run_of_job(self, request, &former, moment) {
-            Ok(planned) => {
-                let name = planned.answer.run.clone().unwrap_or_default();
-                self.execute(moment, command, planned.records, changes);
+        let origin = if scheduled_at.is_some() { Origin::Unattended } else { Origin::Request };
+        match plan::plan_run_of_job(self, request, &former, moment).and_then(|it| admit(self, origin, bound, it)) {
+            Ok((admitted, answer)) => {
+                let name = answer.run.clone().unwrap_or_default();
+                self.execute(moment, command, admitted, changes);
                 let run = self.stacks.get(stack).map_or(0, |record| record.services.get(job).map_or(0, |job| job.runs));
                 let attributes = [("run", run.to_string()), ("service", name)];
                 self.event(moment, "job", "start", &format!("{stack}_{job}"), job, stack, &attributes);
-                Ok(planned.answer)
+                Ok(answer)
             }
             // No client reads the refusal of a scheduled run: it becomes the result.
             Err(refusal) if scheduled_at.is_some() => {

@@ -46,7 +46,7 @@ pub use network::{
     CopiedFiles, Network, NetworkDefinition, NetworkPhase, Reservation, Vip, Volume, VolumeMove, VolumeMoveEnd,
 };
 pub(crate) use network::{leave_network, volume_driver};
-pub use node::{Availability, Node, NodeRole, NodeState, ReportOrder, Usage};
+pub use node::{AnonymousVolume, Availability, Node, NodeRole, NodeState, ReportOrder, Usage};
 pub use replica::{Failover, Replica};
 pub use request::Requests;
 pub use revision::{Revision, RevisionId};
@@ -147,6 +147,9 @@ pub struct State {
     /// The schedules of stacks that were removed, by stack, until they run again.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub paused_schedules: BTreeMap<String, PausedSchedule>,
+    /// The folders of the host that stacks have written to which are down, by stack.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub kept_binds: BTreeMap<String, BTreeSet<String>>,
     /// Settings and certificates of the ingress.
     #[serde(default, skip_serializing_if = "Ingress::is_default")]
     pub ingress: Ingress,

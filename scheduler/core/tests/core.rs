@@ -2,6 +2,8 @@
 
 #[path = "core/abilities.rs"]
 mod abilities;
+#[path = "core/admission.rs"]
+mod admission;
 #[path = "core/authority.rs"]
 mod authority;
 #[path = "core/availability.rs"]

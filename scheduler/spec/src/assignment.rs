@@ -8,6 +8,7 @@
 mod anonymous;
 mod cluster;
 mod encryption;
+mod holder;
 mod ingress;
 mod options;
 
@@ -24,6 +25,7 @@ pub use cluster::{
     ServiceAssignment,
 };
 pub use encryption::{ENCRYPTION_PORT, EncryptionAssignment, EncryptionReport, EncryptionStep, NodeKeys};
+pub use holder::Holder;
 pub use ingress::{IngressAssignment, IngressReport, KeyedChain, RouteAssignment, RouteBackend};
 pub use options::StandaloneOptions;
 
@@ -103,6 +105,12 @@ pub struct Assignment {
     /// Copies of volumes that belong to deployed stacks but are not assigned here: a prune keeps them.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub kept_volumes: BTreeSet<String>,
+    /// Volumes that work in progress needs: nothing removes them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub held_volumes: BTreeMap<String, Holder>,
+    /// The anonymous volumes that have a record. The agent answers [`NodeReport::VolumesRemoved`] for those that are gone.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub anonymous_volumes: BTreeSet<String>,
     /// The volumes whose data is recorded to be on this node. No standalone container gets an empty one in their place.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub volumes_with_data: BTreeSet<String>,
@@ -470,6 +478,8 @@ impl NodeFacts {
     pub const ENCRYPTION: &str = "encryption";
     /// In that list: the node reports [`TaskStatus::confirmed_stop`].
     pub const CONFIRMED_STOPS: &str = "confirmed-stops";
+    /// In that list: the node answers [`Assignment::anonymous_volumes`].
+    pub const ANONYMOUS_VOLUMES: &str = "anonymous-volumes";
     /// The label that lists the cgroup controllers which the node lacks.
     pub const MISSING_CONTROLLERS: &str = "orch.missing-controllers";
 
@@ -582,6 +592,9 @@ pub struct TaskStatus {
     pub error: String,
     /// Docker's code for that failure: 125, 126, 127.
     pub error_code: Option<i32>,
+    /// The cause of its `error` or `note`, as far as clients distinguish it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<StatusReason>,
     /// It failed, and its node tries it again by its restart policy.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub again: bool,
@@ -612,6 +625,20 @@ pub struct TaskStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(test, schemars(skip))]
     pub confirmed_stop: Option<u64>,
+}
+
+/// See [`TaskStatus::reason`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum StatusReason {
+    /// A port of the host is in use.
+    PortInUse,
+    /// It waits for the data of a volume.
+    AwaitsVolume,
+    /// Any reason of a later version.
+    #[serde(other)]
+    Other,
 }
 
 /// A port as it is published.

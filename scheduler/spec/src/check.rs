@@ -32,6 +32,16 @@ pub(crate) struct Check<'a> {
     pub(crate) partial: bool,
 }
 
+/// What belongs at a place, in the words of a message.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Expected {
+    /// A text is among it, so quotes would help.
+    Text(&'static str),
+    /// Only a list.
+    List(&'static str),
+    Other(&'static str),
+}
+
 impl<'a> Check<'a> {
     pub(crate) fn new(report: &'a mut Report, files: &'a Files) -> Self {
         Self { report, files, path: Vec::new(), partial: false }
@@ -51,7 +61,7 @@ impl<'a> Check<'a> {
             Kind::BoolOrText => match node.value {
                 Value::Bool(value) => node.value = Value::Text(value.to_string().into()),
                 Value::Text(_) => {}
-                _ => self.wrong(node, "a boolean or a text"),
+                _ => self.wrong(node, Expected::Text("a boolean or a text")),
             },
             Kind::Int(min, max) => self.integer(node, *min, *max),
             Kind::Number => self.number(node),
@@ -102,7 +112,8 @@ impl<'a> Check<'a> {
         self.refuse(node, problem);
     }
 
-    pub(crate) fn wrong(&mut self, node: &mut Node, expected: &str) {
+    pub(crate) fn wrong(&mut self, node: &mut Node, kind: Expected) {
+        let (Expected::Text(expected) | Expected::List(expected) | Expected::Other(expected)) = kind;
         let place = self.place();
         let problem = if node.is_null() {
             Problem::error(code::WRONG_TYPE, format!("{place} must be {expected}, but nothing is given"))
@@ -118,10 +129,10 @@ impl<'a> Check<'a> {
                 Value::Bool(false) if matches!(self.path.last(), Some(Step::Key(key)) if &**key == "restart") => {
                     problem.hint("write `restart: \"no\"` for \"never\"")
                 }
-                _ if scalar && expected.contains("text") && !written.is_empty() => {
+                _ if scalar && matches!(kind, Expected::Text(_)) && !written.is_empty() => {
                     problem.hint(format!("put it in quotes: `\"{written}\"`"))
                 }
-                Value::Text(text) if expected.starts_with("a list") => {
+                Value::Text(text) if matches!(kind, Expected::List(_)) => {
                     problem.hint(format!("write `[\"{}\"]`, or one line with `- ` for each entry", text.trim()))
                 }
                 _ => problem,
@@ -153,7 +164,7 @@ impl<'a> Check<'a> {
                 let why = format!("`{number}` has no unit; write for example `{number}s`");
                 self.bad(node, why);
             }
-            _ => self.wrong(node, "a text"),
+            _ => self.wrong(node, Expected::Text("a text")),
         }
     }
 
@@ -163,7 +174,7 @@ impl<'a> Check<'a> {
             Value::Int(value) => value.to_string().into(),
             Value::Large(digits) => digits.clone(),
             Value::Float(value) => float_text(*value).into(),
-            _ => return self.wrong(node, "a text or a number"),
+            _ => return self.wrong(node, Expected::Text("a text or a number")),
         };
         match parse.map_or_else(|| Ok(text.to_string()), |parse| parse(&text)) {
             Ok(canonical) => node.value = Value::Text(canonical.into()),
@@ -174,7 +185,7 @@ impl<'a> Check<'a> {
     fn boolean(&mut self, node: &mut Node) {
         let Value::Text(text) = &node.value else {
             if !matches!(node.value, Value::Bool(_)) {
-                self.wrong(node, "a boolean");
+                self.wrong(node, Expected::Other("a boolean"));
             }
             return;
         };
@@ -221,7 +232,7 @@ impl<'a> Check<'a> {
                 let why = format!("{digits} is out of range");
                 return self.bad(node, why);
             }
-            _ => return self.wrong(node, "a whole number"),
+            _ => return self.wrong(node, Expected::Other("a whole number")),
         };
         if value < min {
             return self.bad(node, format!("must be greater than or equal to {min}, but is {value}"));
@@ -242,13 +253,13 @@ impl<'a> Check<'a> {
                     self.bad(node, why);
                 }
             },
-            _ => self.wrong(node, "a number"),
+            _ => self.wrong(node, Expected::Other("a number")),
         }
     }
 
     fn choice(&mut self, node: &mut Node, choices: &'static [&'static str]) {
         let Value::Text(text) = &node.value else {
-            return self.wrong(node, "a text");
+            return self.wrong(node, Expected::Text("a text"));
         };
         if choices.contains(&&**text) {
             return;
@@ -268,7 +279,7 @@ impl<'a> Check<'a> {
                 let digits = text.trim_start_matches("0o");
                 i64::from_str_radix(digits, 8).ok()
             }
-            _ => return self.wrong(node, "a number or a text"),
+            _ => return self.wrong(node, Expected::Text("a number or a text")),
         };
         match mode.filter(|mode| (0..=0o7777).contains(mode)) {
             Some(mode) => node.value = Value::Int(mode),
@@ -310,7 +321,7 @@ impl<'a> Check<'a> {
                 }
                 node.value = Value::List(items);
             }
-            _ => self.wrong(node, "a text or a list of texts"),
+            _ => self.wrong(node, Expected::Text("a text or a list of texts")),
         }
     }
 
@@ -344,7 +355,7 @@ impl<'a> Check<'a> {
                     if matches!(item.value, Value::Text(_)) {
                         self.assignment(&mut map, &item);
                     } else if !matches!(item.value, Value::Invalid) {
-                        self.wrong(&mut item, "a text `KEY=VALUE`");
+                        self.wrong(&mut item, Expected::Text("a text `KEY=VALUE`"));
                     }
                     self.path.pop();
                 }
@@ -352,7 +363,7 @@ impl<'a> Check<'a> {
             }
             other => {
                 node.value = other;
-                self.wrong(node, "a mapping or a list of `KEY=VALUE`");
+                self.wrong(node, Expected::Other("a mapping or a list of `KEY=VALUE`"));
             }
         }
     }
@@ -383,13 +394,13 @@ impl<'a> Check<'a> {
         if let Some(text) = node.scalar_text() {
             node.value = Value::Text(text.into());
         } else if !matches!(node.value, Value::Null | Value::Invalid) {
-            self.wrong(node, "a text, a number, a boolean or nothing");
+            self.wrong(node, Expected::Text("a text, a number, a boolean or nothing"));
         }
     }
 
     fn scalars(&mut self, node: &mut Node) {
         let Value::Map(map) = &mut node.value else {
-            return self.wrong(node, "a mapping");
+            return self.wrong(node, Expected::Other("a mapping"));
         };
         let mut map = std::mem::take(map);
         for (key, entry) in &mut map {
@@ -400,7 +411,7 @@ impl<'a> Check<'a> {
 
     fn list(&mut self, node: &mut Node, item: &'static Kind, unique: Unique) {
         let Value::List(items) = &mut node.value else {
-            return self.wrong(node, "a list");
+            return self.wrong(node, Expected::List("a list"));
         };
         let mut items = std::mem::take(items);
         for (index, entry) in items.iter_mut().enumerate() {
@@ -411,7 +422,7 @@ impl<'a> Check<'a> {
 
     fn named(&mut self, node: &mut Node, item: &'static Kind) {
         let Value::Map(map) = &mut node.value else {
-            return self.wrong(node, "a mapping");
+            return self.wrong(node, Expected::Other("a mapping"));
         };
         let mut map = std::mem::take(map);
         let top = self.path.len() == 1;
@@ -431,7 +442,7 @@ impl<'a> Check<'a> {
 
     fn table(&mut self, node: &mut Node, table: &'static Table) {
         let Value::Map(map) = &mut node.value else {
-            return self.wrong(node, "a mapping");
+            return self.wrong(node, Expected::Other("a mapping"));
         };
         let mut map = std::mem::take(map);
         let mut unknown = Vec::new();

@@ -414,7 +414,7 @@ impl<'a> Loader<'a> {
             let mut check = Check::new(&mut self.report, &self.files);
             check.path.push(crate::check::Step::Key("version".into()));
             let mut node = entry.node;
-            check.wrong(&mut node, "a text");
+            check.wrong(&mut node, crate::check::Expected::Text("a text"));
         } else if !std::mem::replace(seen, true) {
             self.report.add(
                 Problem::warning(code::OBSOLETE, "`version` is obsolete and ignored").at(entry.key, "remove this line"),

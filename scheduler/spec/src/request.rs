@@ -38,6 +38,9 @@ pub struct UpOptions {
     /// A copy may write to the bind mounts of its original.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub share_binds: bool,
+    /// Do not warn of orphans.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub ignore_orphans: bool,
 }
 
 /// What `act` does to tasks that exist.

@@ -38,6 +38,7 @@ fn view(state: &State, kind: ObjectKind, object: &FileObject) -> ObjectView {
         created_at: object.created_at,
         updated_at: object.updated_at,
         changed: 0,
+        warnings: Vec::new(),
         content: None,
     }
 }
@@ -65,10 +66,10 @@ async fn change(server: &Server, kind: ObjectKind, name: String, request: Object
     let command = ChangeObject { kind, name: name.clone(), content: request.content };
     let version = |state: &State| state.objects(kind).get(&name).map_or(0, |object| object.version);
     let before = server.control.read(version);
-    let (index, _) = propose(server, Command::ChangeObject(command)).await?;
+    let (index, answer) = propose(server, Command::ChangeObject(command)).await?;
     let changed = if server.control.read(version) == before { 0 } else { index };
     let Json(view) = one(server, kind, &name)?;
-    Ok(Json(ObjectView { changed, ..view }))
+    Ok(Json(ObjectView { changed, warnings: answer.warnings, ..view }))
 }
 
 async fn remove(server: &Server, kind: ObjectKind, name: String) -> Result<Json<()>, Refused> {

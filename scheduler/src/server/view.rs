@@ -186,6 +186,7 @@ fn update(rollout: &Rollout) -> UpdateView {
         total: rollout.total,
         done: rollout.done,
         failed: rollout.failed.len(),
+        failed_container: rollout.failed_container.clone(),
         asked: rollout.asked,
         begun: rollout.begun,
         started_at: rollout.started_at,

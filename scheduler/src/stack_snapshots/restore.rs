@@ -98,7 +98,7 @@ impl Data {
             self.propose(DataCommand::Restore(Box::new(RestoreStack { source, id, copied, target }))).await?
         };
         if !dry_run {
-            result.replaced = self.await_exchange(job).await;
+            result.replaced = self.await_exchange(job).await?;
         }
         result.applied =
             Some(ApplyResponse { index, plan: crate::plan_view::plan(&answer.plan), warnings: answer.warnings });
@@ -139,7 +139,12 @@ impl Data {
     }
 
     /// Waits for the due steps of a committed restore. Returns the snapshot of the former data.
-    async fn await_exchange(&self, job: &Job) -> Option<orch_api::snapshot::SnapshotView> {
+    ///
+    /// # Errors
+    /// When a volume has not got its data.
+    async fn await_exchange(&self, job: &Job) -> Result<Option<orch_api::snapshot::SnapshotView>, ErrorDetail> {
+        let exchanges =
+            self.read(|state| state.restores.get(&job.id).map(|it| it.exchanges.clone())).unwrap_or_default();
         job.begin("stopping containers");
         while !self.control().wait_until(OBSTACLE_INTERVAL, |state| !state.restores.contains_key(&job.id)).await {
             if let Some(why) = self.0.obstacles.lock().get(&job.id) {
@@ -153,7 +158,14 @@ impl Data {
                 .any(|due| matches!(due, orch_core::stack_data::Due::Collect { id, .. } if *id == job.id))
         };
         self.control().wait_until(COLLECTION_TIMEOUT, |state| !is_due(state)).await;
-        self.read(|state| state.snapshots.get(&job.id).filter(|it| it.is_listed()).map(snapshot_view::snapshot))
+        self.read(|state| {
+            if let Some(lost) = exchanges.iter().find(|it| !state.nodes.contains_key(&it.node)) {
+                let text = format!("volume {} is not restored: its node was removed meanwhile", lost.volume);
+                return Err(ErrorDetail::new(ErrorCode::Failed, text)
+                    .with_hint("`orch volume ls` names the ways to give it data"));
+            }
+            Ok(state.snapshots.get(&job.id).filter(|it| it.is_listed()).map(snapshot_view::snapshot))
+        })
     }
 
     /// The result of a job that another leader, or an earlier agent, has begun.
@@ -162,7 +174,7 @@ impl Data {
         match (snapshot.phase, snapshot.cause) {
             (SnapshotPhase::Exchanging | SnapshotPhase::Collecting, _)
             | (SnapshotPhase::Ready, orch_spec::snapshot::Cause::Restore) => {
-                let replaced = self.await_exchange(job).await;
+                let replaced = self.await_exchange(job).await?;
                 Ok(WorkResult { replaced, applied: Some(ApplyResponse::default()), ..WorkResult::default() })
             }
             (SnapshotPhase::Ready, _) => {

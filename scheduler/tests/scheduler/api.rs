@@ -259,6 +259,7 @@ fn one_off_task_starts_its_dependencies_first() {
             start: false,
             no_deps: false,
             use_aliases: false,
+            ignore_orphans: false,
             remove_orphans: false,
             remove_ended: false,
         };

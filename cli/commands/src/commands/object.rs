@@ -80,6 +80,7 @@ pub(super) async fn run(settings: &Settings, kind: &str, command: ObjectCommand)
         }
         ObjectCommand::Update { wait, name, file } => {
             let made = client.call(&update, [&name], &ObjectUpdate { content: content(&file)? }).await?;
+            printer::warnings(&made.warnings);
             printer::message(&format!("{kind} {name} is at version {}", made.version));
             if !made.used_by.is_empty() && made.changed > 0 {
                 printer::message(&format!("updating its services: {}", made.used_by.join(", ")));

@@ -8,7 +8,7 @@ use orch_api::client::{Client, ClientError};
 use orch_api::control::{ApplyRequest, DesiredRequest, RunRequest, RunResponse, TaskView, UpOptions};
 use orch_api::error::ErrorCode;
 use orch_api::node::{AttachRequest, ExecRequest};
-use orch_api::{routes, stored_text};
+use orch_api::routes;
 use orch_spec::assignment::{DesiredTask, TaskState};
 use orch_spec::model::ServiceSpec;
 use serde_json::json;
@@ -181,12 +181,13 @@ pub(super) async fn run(settings: &Settings, args: Run) -> Result<Exit> {
         container_name: args.name.clone(),
         start: args.detach,
         use_aliases: args.use_aliases,
+        ignore_orphans: loaded.is_set("COMPOSE_IGNORE_ORPHANS"),
         remove_ended: args.rm,
     };
     super::versions::require_agent_for(&client, &loaded.spec).await?;
     let made: RunResponse =
         images.provide(settings, &client, async || client.call(&routes::RUN_ONE_OFF, [&stack], &request).await).await?;
-    super::stack::apply::warn(&loaded, &made.warnings);
+    printer::warnings(&made.warnings);
     let mut terminate = signal(SignalKind::terminate())?;
     let created = tokio::select! {
         created = wait_created(&client, &made.task, args.detach) => created,
@@ -269,7 +270,8 @@ async fn wait_created(client: &Client, task: &str, started: bool) -> Result<Task
         let view = client.call(&routes::TASK, [task], &()).await?;
         // Such as a volume whose data is missing, or whose node is down.
         let unplaced = view.waiting_on.iter().filter(|_| view.node.is_empty()).map(|wait| &wait.text);
-        let note = Some(&view.status.note).filter(|_| stored_text::waits_for_volume(&view.status));
+        let note = Some(&view.status.note)
+            .filter(|_| view.status.reason == Some(orch_spec::assignment::StatusReason::AwaitsVolume));
         if let Some(why) = unplaced.chain(note).next().filter(|why| **why != said) {
             said.clone_from(why);
             printer::message(&format!("container {} waits: {said}", view.container_name));

@@ -180,9 +180,17 @@ fn print_list(settings: &Settings, format: &Format, snapshots: &[SnapshotView], 
 /// `snapshot restore`; without a name `undo`.
 pub(crate) async fn restore(settings: &Settings, name: Option<String>, data_only: bool, wait: &Undo) -> Result<Exit> {
     let selected = Selected::new(settings, name.as_deref())?;
+    let deadline = wait.wait_timeout.map(|seconds| tokio::time::Instant::now() + Duration::from_secs(seconds));
     let (client, stack) = (&selected.client, &selected.stack);
     let action = SnapshotAction::Restore { name: name.map(|name| selected.reference(&name)), data_only };
-    let result = match selected.run(action.clone()).await {
+    let run = async || {
+        let Some(deadline) = deadline else { return Ok(selected.run(action.clone()).await) };
+        tokio::time::timeout_at(deadline, selected.run(action.clone())).await.map_err(|_| {
+            let text = format!("timed out waiting for the restore of stack {stack}, which goes on");
+            crate::exit::Failure::new(Exit::Deadline, text).hint("`orch ps -a` shows what it waits for")
+        })
+    };
+    let result = match run().await? {
         Err(ClientError::Refused(missing))
             if missing.code == ErrorCode::ImageMissing && !missing.subjects.is_empty() && !settings.dry_run =>
         {
@@ -195,7 +203,7 @@ pub(crate) async fn restore(settings: &Settings, name: Option<String>, data_only
             {
                 settings.report(&error);
             }
-            selected.run(action).await?
+            run().await??
         }
         result => result?,
     };

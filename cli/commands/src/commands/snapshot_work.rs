@@ -42,6 +42,7 @@ pub(crate) async fn run(
                 word: format!("{}{amount}", work.step),
                 settled: false,
                 failed: false,
+                ..Step::default()
             });
             shown = Some((work.step, Instant::now()));
         }
@@ -56,6 +57,7 @@ pub(crate) async fn run(
             word: if result.is_ok() { "Done" } else { "Failed" }.to_owned(),
             settled: true,
             failed: result.is_err(),
+            ..Step::default()
         });
     }
     progress.finish();
@@ -78,7 +80,13 @@ pub(crate) fn explain_old_agent(error: ClientError) -> ClientError {
 /// Prints one finished step.
 pub(crate) fn show(settings: &Settings, resource: &str, word: &str) {
     let mut progress = ProgressWriter::of(settings);
-    progress.show(&Step { resource: resource.to_owned(), word: word.to_owned(), settled: true, failed: false });
+    progress.show(&Step {
+        resource: resource.to_owned(),
+        word: word.to_owned(),
+        settled: true,
+        failed: false,
+        ..Step::default()
+    });
     progress.finish();
 }
 

@@ -240,7 +240,13 @@ impl BuildProgress {
             _ => {}
         }
         let Some(line) = build.state.fold(event) else { return };
-        let step = Step { resource: name.to_owned(), word: line.text, settled: line.settled, failed: line.failed };
+        let step = Step {
+            resource: name.to_owned(),
+            word: line.text,
+            settled: line.settled,
+            failed: line.failed,
+            ..Step::default()
+        };
         match self.mode {
             Progress::Tty => self.progress.show(&step),
             Progress::Plain if line.settled => {

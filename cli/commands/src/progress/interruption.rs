@@ -63,7 +63,8 @@ pub(super) fn find(
                 (Stopped | Created, Some(Running)) if desired == DesiredState::Stopped => Some("started"),
                 _ => None,
             });
-        let is_expected = desired == DesiredState::Ready && observed.expected.contains(name);
+        let is_expected =
+            matches!(desired, DesiredState::Ready | DesiredState::Started) && observed.expected.contains(name);
         let event = event.or_else(|| is_expected.then(|| end_of_all(observed, tasks.keys()))?)?;
         Some((name.clone(), format!("service {name} was {event} by another command")))
     })

@@ -100,6 +100,7 @@ impl Transfers {
             word,
             settled: is_final,
             failed: event.stage == Failed,
+            ..Step::default()
         };
         let plain = news.then(|| step(with_note(if entered { short } else { long.clone() })));
         TransferLine { drawn: step(with_note(long)), plain }

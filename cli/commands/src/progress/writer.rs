@@ -16,7 +16,7 @@ pub(super) const STARTED: &str = "Started";
 pub(super) const RUNNING: &str = "Running";
 
 /// One line of progress: a resource and its state.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Step {
     /// `container web-app-1`.
     pub resource: String,
@@ -26,6 +26,21 @@ pub(crate) struct Step {
     pub settled: bool,
     /// The resource has failed.
     pub failed: bool,
+    /// What the word says, as far as the writer acts on it.
+    pub phase: Phase,
+}
+
+/// See [`Step::phase`].
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Phase {
+    /// A container exists, and has not been started.
+    Created,
+    /// It starts, or has started.
+    Started,
+    /// It waits for something, or for its restart.
+    Delayed,
+    #[default]
+    Other,
 }
 
 impl Step {
@@ -116,7 +131,13 @@ impl ProgressWriter {
                 "restart" => ("Restarting", false),
                 _ => continue,
             };
-            self.show(&Step { resource: op.resource.clone(), word: word.to_owned(), settled, failed: false });
+            self.show(&Step {
+                resource: op.resource.clone(),
+                word: word.to_owned(),
+                settled,
+                failed: false,
+                ..Step::default()
+            });
         }
     }
 
@@ -133,11 +154,11 @@ impl ProgressWriter {
         if self.last.get(&step.resource) == Some(&step.word) {
             return;
         }
-        if (step.word.starts_with("Start") || step.word == "Created")
+        if matches!(step.phase, Phase::Created | Phase::Started)
             && let Some(word) = self.passed.remove(&step.resource)
         {
-            self.show(&Step { word: word.to_owned(), settled: true, ..step.clone() });
-            if step.word == "Created" {
+            self.show(&Step { word: word.to_owned(), settled: true, phase: Phase::Other, ..step.clone() });
+            if step.phase == Phase::Created {
                 self.last.insert(step.resource.clone(), step.word.clone());
                 return;
             }
@@ -152,7 +173,7 @@ impl ProgressWriter {
             Progress::Tty if shown.settled => {
                 printer::formatted_message(&format!("{} {}", self.sign(&shown), shown.text(self.dialect)))
             }
-            Progress::Tty if shown.word.starts_with("Waiting for") || shown.word.starts_with("Restarting (") => {
+            Progress::Tty if shown.phase == Phase::Delayed => {
                 printer::formatted_message(&format!("  {}", shown.text(self.dialect)));
             }
             Progress::Tty => {}
@@ -217,6 +238,7 @@ mod tests {
             word: word.to_owned(),
             settled: true,
             failed: false,
+            ..Step::default()
         };
         assert_eq!(writer.word(&step("planned", STARTED)), STARTED);
         assert_eq!(writer.word(&step("kept", STARTED)), RUNNING);

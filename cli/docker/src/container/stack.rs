@@ -5,7 +5,7 @@ use std::time::Duration;
 use orch_api::control::{ActRequest, Action, DesiredRequest, TaskView};
 use orch_api::node::{ContainerView, StopRequest};
 use orch_api::operation::Operation;
-use orch_api::{routes, stored_text};
+use orch_api::routes;
 use orch_spec::assignment::{DesiredTask, TaskState};
 
 use super::missing;
@@ -57,7 +57,8 @@ impl Docker {
                     && task.status.state == TaskState::Failed
                     && matches!(action, Action::Start | Action::Restart)
                 {
-                    let reason = stored_text::failure_reason(&task.status);
+                    let reason = (task.status.reason == Some(orch_spec::assignment::StatusReason::PortInUse))
+                        .then_some(orch_api::error::Reason::PortInUse);
                     return Err(Refusal { reason, ..Refusal::invalid(task.status.error) });
                 }
                 if !task.again && reached(&task) {

@@ -6,6 +6,8 @@ use orch_spec::assignment::{Health, TaskState};
 /// Docker's word for a state.
 pub(crate) fn state(view: &ContainerView) -> &'static str {
     match view.state {
+        // Its process has exited, and the event `die` has said so. orch's stop goes on until its network is gone.
+        TaskState::Stopping if view.pid.is_none() && !view.finished_at.is_empty() => "exited",
         TaskState::Running | TaskState::Stopping => "running",
         TaskState::Paused => "paused",
         TaskState::Restarting => "restarting",

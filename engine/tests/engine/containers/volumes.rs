@@ -152,11 +152,11 @@ fn anonymous_volumes_are_removed_with_their_container() {
         assert_eq!(host.engine().volumes().list().unwrap().len(), left);
     }
     host.engine().volumes().create("kept", [("owner".to_owned(), "me".to_owned())].into()).unwrap();
-    let pruned = host.engine().prune_volumes(false).unwrap();
+    let pruned = host.engine().prune_volumes(false, |_| true).unwrap();
     assert_eq!((pruned.volumes.len(), pruned.bytes > 0), (1, true));
     let left = host.engine().volumes().list().unwrap();
     assert_eq!((left.len(), left[0].name.as_str(), left[0].labels["owner"].as_str()), (1, "kept", "me"));
-    assert_eq!(host.engine().prune_volumes(true).unwrap().volumes, ["kept"]);
+    assert_eq!(host.engine().prune_volumes(true, |_| true).unwrap().volumes, ["kept"]);
 }
 
 #[test]
@@ -292,7 +292,7 @@ fn prunes_keep_the_volumes_of_containers_that_are_created_meanwhile() {
             }
         });
         while !creator.is_finished() {
-            assert_eq!(engine.prune_volumes(true).unwrap().volumes, Vec::<String>::new());
+            assert_eq!(engine.prune_volumes(true, |_| true).unwrap().volumes, Vec::<String>::new());
         }
     });
     assert_eq!(engine.volumes().list().unwrap().len(), 30);

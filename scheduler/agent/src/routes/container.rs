@@ -65,22 +65,27 @@ pub(super) async fn create(
         TaskState::Running | TaskState::Exited | TaskState::Restarting | TaskState::Paused => true,
         _ => false,
     };
-    wait_for_state(&shared, &TaskId::from(created.id.as_str()), reached).await?;
+    wait_for_new(&shared, &TaskId::from(created.id.as_str()), reached).await?;
     Ok(Json(created))
 }
 
-/// Waits until a standalone container reaches a state. If it fails, it is removed and its error returned.
+/// [`wait_for_state`] for a container that this request has created: if it fails, it is removed.
+async fn wait_for_new(shared: &Arc<Shared>, id: &TaskId, reached: impl Fn(TaskState) -> bool) -> Result<(), Refusal> {
+    let result = wait_for_state(shared, id, reached).await;
+    if result.is_err() {
+        shared.lock().locals.get_mut(id).into_iter().for_each(|local| local.task.desired = DesiredTask::Removed);
+        shared.touch();
+    }
+    result
+}
+
+/// Waits until a standalone container reaches a state, or fails.
 async fn wait_for_state(shared: &Arc<Shared>, id: &TaskId, reached: impl Fn(TaskState) -> bool) -> Result<(), Refusal> {
     let mut version = shared.version.subscribe();
     loop {
         {
             let mut state = shared.lock();
             if let Some(error) = state.errors.remove(id) {
-                if let Some(local) = state.locals.get_mut(id) {
-                    local.task.desired = DesiredTask::Removed;
-                }
-                drop(state);
-                shared.touch();
                 return Err(ErrorDetail::from(error).into());
             }
             let Some(local) = state.locals.get(id) else { return Ok(()) };
@@ -101,14 +106,14 @@ pub(super) async fn run(State(shared): State<Arc<Shared>>, request: Request) -> 
     let (stdin, size) = (request.attach_stdin, request.size);
     let created = local::create(&shared, request, DesiredTask::Created, true).await?;
     let id = TaskId::from(created.id.as_str());
-    wait_for_state(&shared, &id, |state| state == TaskState::Created).await?;
+    wait_for_new(&shared, &id, |state| state == TaskState::Created).await?;
     let container = ContainerId(created.id.clone());
     let (inner, of) = (shared.clone(), container.clone());
     let session = blocking(move || attach_session(&inner, &of, stdin, size)).await?;
     local::change_task(&shared, &id, |task| task.desired = DesiredTask::Running).await?;
     let started =
         |state| matches!(state, TaskState::Running | TaskState::Exited | TaskState::Restarting | TaskState::Removed);
-    wait_for_state(&shared, &id, started).await?;
+    wait_for_new(&shared, &id, started).await?;
     tokio::spawn(async move {
         let Ok(upgraded) = on.await else { return };
         let mut connection = TokioIo::new(upgraded);

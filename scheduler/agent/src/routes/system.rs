@@ -18,7 +18,7 @@ use orch_spec::assignment::{DesiredTask, TaskId, TaskState};
 use super::{Answer, blocking};
 use crate::image::disk_space;
 use crate::task::ContainerState;
-use crate::{Shared, facts, local, view};
+use crate::{Shared, facts, local, view, volume_removal};
 
 pub(super) async fn description() -> Response {
     ([(CONTENT_TYPE, "application/json")], routes::openapi_document()).into_response()
@@ -144,8 +144,9 @@ pub(super) async fn prune(State(shared): State<Arc<Shared>>, Json(request): Json
     let needed = if request.images { Some(disk_space::needed(&shared).await?) } else { None };
     let mut pruned = Pruned::default();
     if request.containers {
-        for id in stopped(&shared) {
-            local::change_task(&shared, &id, |task| task.desired = DesiredTask::Removed).await?;
+        for id in retire_stopped(&shared) {
+            // Saves the record, unless the container is gone already.
+            let _ = local::change_task(&shared, &id, |_| {}).await;
             let mut version = shared.version.subscribe();
             while shared.lock().observed.tasks.get(&id).is_some_and(|t| t.container.is_some()) {
                 if version.changed().await.is_err() {
@@ -155,7 +156,8 @@ pub(super) async fn prune(State(shared): State<Arc<Shared>>, Json(request): Json
             pruned.removed.push(id.to_string());
         }
     }
-    blocking(move || {
+    let outer = shared.clone();
+    let pruned = blocking(move || {
         if let Some(needed) = needed {
             let images = shared.engine.prune_images(&filter, &disk_space::used(&shared, needed))?;
             pruned.reclaimed += images.bytes;
@@ -169,63 +171,40 @@ pub(super) async fn prune(State(shared): State<Arc<Shared>>, Json(request): Json
                 builder.prune(std::time::Duration::from_secs(request.build_cache_unused)).map_err(EngineError::from)?;
         }
         if request.volumes {
-            let volumes = prune_volumes(&shared, request.all_volumes)?;
+            let volumes = volume_removal::prune::<super::Refusal>(&shared, request.all_volumes)?;
             pruned.reclaimed += volumes.bytes;
-            let mut state = shared.lock();
-            for name in &volumes.volumes {
-                state.observed.volumes.remove(name);
-            }
-            drop(state);
-            crate::copies::refresh_all(&shared);
             pruned.removed.extend(volumes.volumes);
         }
-        Ok(Json(pruned))
+        Ok(pruned)
     })
-    .await
+    .await?;
+    volume_removal::records_are_gone(&outer, &pruned.removed).await;
+    Ok(Json(pruned))
 }
 
-/// Removes volumes that no container mounts and no running stack declares.
-fn prune_volumes(shared: &Shared, all: bool) -> Result<orch_engine::engine::Pruned, super::Refusal> {
-    if !all {
-        return Ok(shared.engine.prune_volumes(false)?);
-    }
-    let (assignment, is_assigned) = {
-        let state = shared.lock();
-        (state.assignment.clone(), state.assigned)
+/// Marks the standalone containers for removal that are not running, are not about to, and have no operation in progress. Returns them.
+fn retire_stopped(shared: &Shared) -> Vec<TaskId> {
+    let (mut state, now) = (shared.lock(), crate::now_ms());
+    let is_stopped = |id: &&TaskId| {
+        let Some((task, seen)) = state.task(id).zip(state.observed.tasks.get(*id)) else { return false };
+        let is_asked_to_start = task.desired == DesiredTask::Running
+            && (task.restart_generation > seen.record.restart_generation
+                || seen.container.as_ref().is_some_and(|it| it.state == ContainerState::Created)
+                    && seen.record.error.is_none());
+        seen.activity.is_none()
+            && seen
+                .container
+                .as_ref()
+                .is_some_and(|it| matches!(it.state, ContainerState::Exited | ContainerState::Created))
+            && crate::task::state(task, seen, now) != TaskState::Restarting
+            && !is_asked_to_start
     };
-    if !is_assigned || assignment.volume_reports == orch_spec::assignment::VolumeReports::All {
-        let text = "this node does not know yet which volumes its stacks need";
-        return Err(ErrorDetail::new(ErrorCode::Unavailable, text).with_hint("it needs contact to a manager").into());
-    }
-    let kept: std::collections::BTreeSet<&String> =
-        assignment.volumes.iter().map(|volume| &volume.name).chain(&assignment.kept_volumes).collect();
-    let mut pruned = orch_engine::engine::Pruned::default();
-    let usage = shared.engine.disk_usage()?;
-    for (volume, bytes, users) in usage.volumes {
-        if users.is_empty() && !kept.contains(&volume.name) {
-            shared.engine.remove_volume(&volume.name, &orch_engine::volume::Removal::Requested)?;
-            pruned.bytes += bytes;
-            pruned.volumes.push(volume.name);
-        }
-    }
-    Ok(pruned)
-}
-
-/// Standalone containers that are not running and have no operation in progress.
-fn stopped(shared: &Arc<Shared>) -> Vec<TaskId> {
-    let state = shared.lock();
-    let is_stopped = |id: &TaskId| {
-        state.observed.tasks.get(id).is_some_and(|t| {
-            t.activity.is_none()
-                && t.container
-                    .as_ref()
-                    .is_some_and(|c| matches!(c.state, ContainerState::Exited | ContainerState::Created))
-        })
-    };
-    let now = crate::now_ms();
-    let restarts = |id: &TaskId| {
-        let task = state.task(id).zip(state.observed.tasks.get(id));
-        task.is_some_and(|(desired, seen)| crate::task::state(desired, seen, now) == TaskState::Restarting)
-    };
-    state.locals.keys().filter(|id| is_stopped(id) && !restarts(id)).cloned().collect()
+    let stopped: Vec<TaskId> = state.locals.keys().filter(is_stopped).cloned().collect();
+    // Under the same lock, so that no start comes in between.
+    state
+        .locals
+        .iter_mut()
+        .filter(|(id, _)| stopped.contains(id))
+        .for_each(|(_, it)| it.task.desired = DesiredTask::Removed);
+    stopped
 }

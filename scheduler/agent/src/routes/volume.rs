@@ -15,6 +15,7 @@ use orch_stamp::Proof;
 use super::{Answer, Refusal, blocking};
 use crate::body::{body_reader, written_body};
 use crate::refusal::volume_detail;
+use crate::volume_removal::{self, Reason};
 use crate::{Shared, copies, view};
 
 impl From<VolumeError> for Refusal {
@@ -79,24 +80,16 @@ pub(super) async fn remove(
     Path(name): Path<String>,
     Query(query): Query<VolumeRemovalQuery>,
 ) -> Answer<()> {
-    blocking(move || {
-        let why = proof(query.covered_by.as_deref())?.map_or(Removal::Requested, Removal::Covered);
-        let assignment = shared.lock().assignment.clone();
-        let is_wanted = assignment.volumes.iter().find(|volume| volume.name == name).is_some_and(|volume| match why {
-            // Volumes of `volume create` are assigned to all nodes.
-            Removal::Covered(_) => volume.data.is_some(),
-            _ => volume.problem.is_empty(),
-        });
-        if is_wanted || query.unless_kept && assignment.kept_volumes.contains(&name) {
-            let detail = ErrorDetail::new(ErrorCode::InUse, format!("volume {name} belongs to a running stack"));
-            return Err(detail.with_hint("`orch down -v` removes a stack with its volumes").into());
-        }
-        shared.engine.remove_volume(&name, &why)?;
-        shared.lock().observed.volumes.remove(&name);
-        copies::refresh(&shared, &name);
-        Ok(Json(()))
-    })
-    .await
+    let removal = proof(query.covered_by.as_deref())?.map_or(Removal::Requested, Removal::Covered);
+    let reason = match removal {
+        Removal::Covered(_) => Reason::Covered,
+        _ if query.unless_kept => Reason::Prune,
+        _ => Reason::Named,
+    };
+    let (inner, volume) = (shared.clone(), name.clone());
+    blocking(move || volume_removal::remove(&inner, &volume, reason, &removal)).await?;
+    volume_removal::records_are_gone(&shared, &[name]).await;
+    Ok(Json(()))
 }
 
 pub(super) async fn export(

@@ -28,6 +28,10 @@ pub enum DataFault {
     Address { stack: String, other: String, address: std::net::Ipv4Addr },
     #[error("{what}, and a time to live would remove data that was meant to stay")]
     Lasting { what: String },
+    #[error("volume {volume} has files, and `driver_opts` would hide them")]
+    Hidden { volume: String },
+    #[error("no volume would get data: the snapshot has {has}, and stack {stack} has {wants}")]
+    NoTarget { has: String, stack: String, wants: String },
     #[error("node {node} has the files of the snapshots {names}")]
     OnNode { node: String, names: String },
 }
@@ -54,6 +58,8 @@ impl Hint for DataFault {
             Self::OnNode { .. } => {
                 "`orch snapshot push` saves them, and `orch snapshot rm` or --force gives them up".to_owned()
             }
+            Self::Hidden { .. } => "remove the options to keep its data, or give the volume another `name`".to_owned(),
+            Self::NoTarget { .. } => "give the volume its former key in the stack file".to_owned(),
             Self::Volume { .. } => return None,
             Self::NoSpecification { .. } => "`orch up --from NAME` starts the stack with that data".to_owned(),
             Self::IsCopy { original, copy, .. } => format!("select it with `-p {original} --copy {copy}`"),

@@ -29,7 +29,7 @@ pub(crate) fn plan(state: &State, request: &Act, moment: Moment) -> Result<Plann
         check_freezers(&draft, request, &tasks)?;
     }
     for task in tasks.iter().filter_map(|id| state.tasks.get(id)).filter(|_| request.action == Action::Restart) {
-        super::protection::check_restartable(state, task)?;
+        check_restartable(state, task)?;
     }
     match request.action {
         Action::Start => start(&mut draft, request, tasks)?,
@@ -371,4 +371,14 @@ pub(crate) fn plan_desired(state: &State, request: &SetTaskDesired, moment: Mome
     }
     task::check_ports(&mut draft)?;
     Ok(draft.finish())
+}
+
+/// Refuses to restart a container that its node would not start again: an older version has created it without its `x-egress`.
+fn check_restartable(state: &State, task: &Task) -> Result<(), crate::error::ProtectionFault> {
+    let revision = state.revision(task.revision);
+    if state.follows(rules::EGRESS) && revision.spec.limits_egress() && !revision.limits_egress {
+        let why = "an older orch has created its containers without their `x-egress`; run `orch up`".to_owned();
+        return Err(crate::error::ProtectionFault::Egress { service: task.service.clone(), why });
+    }
+    Ok(())
 }

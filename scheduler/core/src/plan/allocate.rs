@@ -127,14 +127,14 @@ impl UsedSubnets {
 
     fn check(&self, network: &NetworkName, pool: Pool, is_lan: bool) -> Result<Pool, Refusal> {
         // A host route with exactly this subnet may be the old bridge of this network. If it is not, the node reports an error.
-        let own = |owner: &str| owner.starts_with(&format!("the route {} ", pool.subnet));
-        let found = if is_lan { first_overlap(self.networks.iter(), pool.subnet) } else { self.find(pool.subnet) };
-        match found {
-            Some(other) if !own(other) => {
+        let route = self.routes.iter().find(|(route, _)| route.contains(&pool.subnet) || pool.subnet.contains(route));
+        let route = route.filter(|(route, _)| !is_lan && *route != pool.subnet).map(|(_, owner)| owner.as_str());
+        match first_overlap(self.networks.iter(), pool.subnet).or(route) {
+            Some(other) => {
                 let (network, subnet, other) = (network.clone(), pool.subnet.to_string(), other.to_owned());
                 Err(Clash::Subnet { network, subnet, other }.into())
             }
-            _ => Ok(pool),
+            None => Ok(pool),
         }
     }
 

@@ -20,6 +20,23 @@ pub(crate) struct Records {
     pub(crate) tasks: Tasks,
     pub(crate) networks: BTreeMap<NetworkName, Network>,
     pub(crate) volumes: BTreeMap<String, Volume>,
+    /// The named volumes that a restore has data for.
+    pub(crate) restored_volumes: BTreeSet<String>,
+}
+
+impl Records {
+    /// Stores a changed form of a specification. A stored one is never rewritten, as it was under former rules: tasks and the history refer to it.
+    pub(crate) fn revise(&mut self, state: &State, id: RevisionId, revision: Revision) -> RevisionId {
+        let stored = state.revisions.get(&id);
+        if stored.is_some_and(|stored| **stored == revision) {
+            return id;
+        }
+        let is_new = stored.is_some() && state.follows(rules::ADMISSION);
+        self.revision_sequence += u64::from(is_new);
+        let id = if is_new { RevisionId(self.revision_sequence) } else { id };
+        self.revisions.insert(id, Arc::new(revision));
+        id
+    }
 }
 
 /// A plan in progress.
@@ -54,6 +71,8 @@ pub(crate) struct Draft<'s> {
     pub(crate) restored_images: Option<BTreeMap<String, String>>,
     /// No user watches this update, so it is monitored on a single host, too.
     pub(crate) is_automatic: bool,
+    /// The user wants no warning of orphans.
+    pub(crate) ignores_orphans: bool,
     /// Services that the plan is asked to start.
     pub(crate) started: BTreeSet<String>,
 }
@@ -89,6 +108,7 @@ impl<'s> Draft<'s> {
             recreates: false,
             restored_images: None,
             is_automatic: false,
+            ignores_orphans: false,
             started: BTreeSet::new(),
         }
     }

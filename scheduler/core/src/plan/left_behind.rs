@@ -7,15 +7,25 @@ use orch_spec::model::{MountSource, ServiceSpec};
 
 use super::draft::Draft;
 use crate::place::{NodeCheck, Obstacle};
-use crate::state::Revision;
+use crate::rules;
+use crate::state::{Revision, State};
 
 /// The paths of a service's anonymous volumes: those of its file, and those that its containers have from the image.
-fn anonymous(draft: &Draft<'_>, name: &str, spec: &ServiceSpec) -> Option<String> {
+fn paths<'s>(state: &'s State, stack: &str, name: &str, spec: &'s ServiceSpec) -> BTreeSet<&'s str> {
     let mounts = spec.volumes.iter().filter(|mount| matches!(mount.source, MountSource::Volume { name: None, .. }));
-    let tasks = draft.state.service_tasks(&draft.stack.name, name).filter(|task| task.is_replica());
+    let tasks = state.service_tasks(stack, name).filter(|task| task.is_replica());
     let paths = mounts.map(|mount| &mount.target).chain(tasks.flat_map(|task| &task.status.anonymous_volumes));
-    let paths: BTreeSet<&str> = paths.map(|path| path.trim_end_matches('/')).collect();
+    paths.map(|path| path.trim_end_matches('/')).collect()
+}
+
+fn anonymous(draft: &Draft<'_>, name: &str, spec: &ServiceSpec) -> Option<String> {
+    let paths = paths(draft.state, &draft.stack.name, name, spec);
     (!paths.is_empty()).then(|| Vec::from_iter(paths).join(", "))
+}
+
+/// Whether `start-first` would cost a service data. An update that warns no user of that must stop each container first.
+pub(crate) fn has_anonymous_volumes(state: &State, stack: &str, name: &str, spec: &ServiceSpec) -> bool {
+    state.follows(rules::ANONYMOUS_VOLUMES) && !paths(state, stack, name, spec).is_empty()
 }
 
 /// For a new specification, which may place the service's tasks on other nodes.

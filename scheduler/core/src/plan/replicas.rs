@@ -211,7 +211,11 @@ fn begin_rollout(
     }
     if rules.order == orch_spec::model::UpdateOrder::StartFirst {
         let spec = draft.revision(desired.revision).spec.clone();
-        super::left_behind::by_start_first(draft, desired.service, &spec);
+        if draft.is_automatic && super::has_anonymous_volumes(draft.state, &draft.stack.name, desired.service, &spec) {
+            rules.order = orch_spec::model::UpdateOrder::StopFirst;
+        } else {
+            super::left_behind::by_start_first(draft, desired.service, &spec);
+        }
     }
     let (started_at, begun) = (draft.moment.now_ms, draft.state.index);
     let renews = desired.renew_anonymous_volumes && draft.state.follows_stamps();

@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use orch_spec::assignment::{FileAssignment, NetworkName};
 use orch_spec::model::{
-    ContentBytes, FileObjectSpec, GrantSpec, MountSource, NetworkMode, NetworkSpec, ServiceSpec, StackSpec,
+    ContentBytes, Data, FileObjectSpec, GrantSpec, MountSource, NetworkMode, NetworkSpec, ServiceSpec, StackSpec,
 };
 
+use super::draft::Draft;
 use crate::error::{Missing, Refusal, SpecFault};
 use crate::state::{ObjectKind, Revision, State};
 use crate::{identity, rules};
@@ -103,6 +104,18 @@ pub(crate) fn with_service(state: &State, applied: &Revision, spec: &Arc<Service
     );
     let (hash, lease_ms) = if former == now { (applied.hash.clone(), applied.lease_ms) } else { (now, lease_ms) };
     Revision { spec: Arc::clone(spec), hash, lease_ms, limits_egress, ..applied.clone() }
+}
+
+/// Gives a service with a replicated volume a lease if it has none: a failover must not start a second writer.
+pub(super) fn with_needed_lease(draft: &Draft<'_>, revision: Revision) -> Revision {
+    let is_replicated = |name: &String| draft.volume(name).is_some_and(|volume| volume.replication.is_some());
+    let may_have_lease = draft.state.follows(rules::ADMISSION) && !revision.spec.deploy.mode.is_global();
+    if !may_have_lease || revision.lease_ms.is_some() || !revision.volumes.values().any(is_replicated) {
+        return revision;
+    }
+    let mut spec = ServiceSpec::clone(&revision.spec);
+    spec.deploy.extensions.insert(orch_spec::lease::KEY.to_owned(), Data::Bool(true));
+    with_service(draft.state, &revision, &Arc::new(spec))
 }
 
 /// The definition of a network of the stack; the default network may be implicit.

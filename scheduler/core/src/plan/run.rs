@@ -30,17 +30,17 @@ pub(crate) fn plan(state: &State, request: &RunOneOff, moment: Moment) -> Result
         return Err(SpecFault::Options(text).into());
     }
     let mut draft = up::start_draft(state, &spec, &request.files, moment)?;
+    draft.ignores_orphans = request.ignore_orphans;
     let selection = up::select(&mut draft, &spec, std::slice::from_ref(&request.service), request.no_deps)?;
     let needed: BTreeSet<String> = selection.all.into_iter().filter(|name| *name != request.service).collect();
     if request.spec.is_some() {
-        let selection = Selection { chosen: needed.clone(), all: needed };
+        let selection = Selection { chosen: needed.clone(), all: needed, is_of_up: false };
         // Running services are not changed: a one-off is no reason to replace a database.
         let options = UpOptions { no_recreate: true, ..UpOptions::default() };
         up::bring_up(&mut draft, &spec, &request.images, &options, &selection)?;
         up::orphans(&mut draft, &spec, request.remove_orphans);
     }
     let id = add(&mut draft, &spec, request)?;
-    super::routes::check(&draft)?;
     task::check_ports(&mut draft)?;
     let mut planned = draft.finish();
     planned.answer.task = Some(id);

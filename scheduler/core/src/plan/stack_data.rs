@@ -54,10 +54,10 @@ pub(super) fn begin_restore(draft: &mut Draft<'_>, spec: &StackSpec, restored: &
     draft.restored_images = Some(restored.images.clone());
     let runs: Vec<String> =
         draft.stack.services.iter().filter(|(name, it)| it.job(name).is_some()).map(|(name, _)| name.clone()).collect();
-    for task in state
-        .stack_tasks(&spec.name)
-        .filter(|task| !task.is_retiring() && (task.one_off || runs.contains(&task.service)))
-    {
+    for task in state.stack_tasks(&spec.name).filter(|task| {
+        !task.is_retiring()
+            && (task.one_off || runs.contains(&task.service) || spec.inactive_services.contains(&task.service))
+    }) {
         draft.retire(&task.id);
         draft.task_operation(Verb::Remove, &task.id, "the data of its stack is replaced");
     }
@@ -77,6 +77,22 @@ pub(super) fn begin_restore(draft: &mut Draft<'_>, spec: &StackSpec, restored: &
     }
 }
 
+/// Records the `x-replicate` of the stack's volumes. That is policy, so a restore leaves it as it is.
+pub(super) fn record_replication(draft: &mut Draft<'_>, spec: &StackSpec) {
+    let state = draft.state;
+    for volume in spec.volumes.values().filter(|volume| !volume.external && state.keeps_stack_data()) {
+        let replication = volume.replication();
+        let is_kept = draft.restored_images.is_some() && draft.state.volumes.contains_key(&volume.name);
+        if !is_kept
+            && draft.volume(&volume.name).is_some_and(|it| it.stack == spec.name && it.replication != replication)
+        {
+            let record = draft.volume_mut(&volume.name);
+            (record.replication, record.replica) =
+                (replication, record.replica.take().filter(|_| replication.is_some()));
+        }
+    }
+}
+
 /// Records the settings, once the volumes are planned.
 pub(super) fn record_settings(
     draft: &mut Draft<'_>,
@@ -88,14 +104,12 @@ pub(super) fn record_settings(
         return Ok(());
     }
     if let Some(ttl_ms) = options.ttl_ms {
-        check_expiry(draft)?;
         if draft.stack.data.expires_at.is_none() {
             draft.stack.data.expiring_since = draft.state.index;
         }
         draft.stack.data.expires_at = Some(draft.moment.now_ms.saturating_add(ttl_ms));
     }
     if draft.stack.data.expires_at.is_some() {
-        check_new_volumes(draft)?;
         if options.ttl_ms.is_none() {
             draft.warn(format!("stack {} keeps its time to live, and is then removed with its volumes", spec.name));
         }
@@ -110,20 +124,11 @@ pub(super) fn record_settings(
     let exists = draft.state.stacks.contains_key(&spec.name);
     for volume in spec.volumes.values() {
         let excluded = &mut draft.stack.data.excluded;
-        let mut is_changed =
+        let is_changed =
             if volume.is_excluded() { excluded.insert(volume.name.clone()) } else { excluded.remove(&volume.name) };
-        let replication = volume.replication();
-        // As with `x-snapshots`, a restore takes no protection away.
-        let is_kept = restored.is_some() && draft.state.volumes.contains_key(&volume.name);
-        if !volume.external
-            && !is_kept
-            && draft.volume(&volume.name).is_some_and(|it| it.stack == spec.name && it.replication != replication)
-        {
-            let record = draft.volume_mut(&volume.name);
-            (record.replication, record.replica) =
-                (replication, record.replica.take().filter(|_| replication.is_some()));
-            is_changed = true;
-        }
+        let replication = |it: &Volume| it.replication;
+        let is_changed = is_changed
+            || draft.volume(&volume.name).map(replication) != draft.state.volumes.get(&volume.name).map(replication);
         if is_changed && exists && draft.state.volumes.contains_key(&volume.name) {
             draft.plan.settings.push(format!("change snapshots or replication of volume {}", volume.name));
         }
@@ -186,29 +191,4 @@ fn record_policy(draft: &mut Draft<'_>, spec: &StackSpec, exists: bool) -> Resul
         draft.plan.settings.push(format!("change {}", snapshot::KEY));
     }
     Ok(())
-}
-
-/// No option makes data expire that was meant to stay.
-fn check_expiry(draft: &Draft<'_>) -> Result<(), DataFault> {
-    let (state, stack) = (draft.state, &draft.stack.name);
-    let kept: Vec<&str> = state.volumes.values().filter(|it| it.stack == *stack).map(|it| it.name.as_str()).collect();
-    let what = match state.stacks.get(stack) {
-        Some(present) if present.data.expires_at.is_none() => format!("stack {stack} exists"),
-        None if !kept.is_empty() => format!("stack {stack} has volumes ({})", kept.join(", ")),
-        _ => return Ok(()),
-    };
-    Err(DataFault::Lasting { what })
-}
-
-/// Refuses to adopt a volume that only a node knows, such as an imported one.
-fn check_new_volumes(draft: &Draft<'_>) -> Result<(), DataFault> {
-    let new = draft
-        .records
-        .volumes
-        .values()
-        .filter(|it| it.stack == draft.stack.name && !draft.state.volumes.contains_key(&it.name));
-    match new.into_iter().find(|volume| draft.state.stamps(&volume.name).next().is_some()) {
-        Some(volume) => Err(DataFault::Lasting { what: format!("volume {} exists", volume.name) }),
-        None => Ok(()),
-    }
 }

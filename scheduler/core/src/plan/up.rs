@@ -11,10 +11,11 @@ use super::desired::DesiredService;
 use super::draft::Draft;
 use super::replicas::{self, Cascade};
 use super::stack_data::Restored;
-use super::{Moment, Planned, Verb, diff, left_behind, objects, order, publish, revision, routes, stack_data, task};
+use super::{Moment, Planned, Verb, diff, left_behind, objects, order, publish, revision, stack_data, task};
 use crate::command::{ApplyStack, UpOptions, UpdateService};
 use crate::dependency::{self, namespace_services};
 use crate::error::{Clash, Missing, Refusal, SpecFault};
+use crate::policy::carry_policy;
 use crate::rules;
 use crate::state::{Revision, RevisionId, State, Task};
 
@@ -37,7 +38,7 @@ pub(crate) fn plan_up_or_restore(
     if let Some(restored) = restored {
         stack_data::begin_restore(&mut draft, &spec, restored);
     }
-    draft.timeout = request.options.timeout;
+    (draft.timeout, draft.ignores_orphans) = (request.options.timeout, request.options.ignore_orphans);
     check_options(&spec, &request.options)?;
     let selection = select(&mut draft, &spec, &request.options.services, request.options.no_deps)?;
     // A renamed service takes over the name and the addresses of its former container.
@@ -50,10 +51,6 @@ pub(crate) fn plan_up_or_restore(
     bring_up(&mut draft, &spec, &request.images, &request.options, &selection)?;
     orphans(&mut draft, &spec, request.options.remove_orphans);
     stack_data::record_settings(&mut draft, &spec, &request.options, restored)?;
-    routes::check(&draft)?;
-    if restored.is_some() {
-        routes::warn_of_lost_restrictions(&mut draft);
-    }
     task::check_ports(&mut draft)?;
     Ok(draft.finish())
 }
@@ -141,6 +138,8 @@ pub(crate) struct Selection {
     pub(crate) chosen: BTreeSet<String>,
     /// The requested services and their dependencies.
     pub(crate) all: BTreeSet<String>,
+    /// The stack also gets the settings of the file; `run` leaves them.
+    pub(crate) is_of_up: bool,
 }
 
 /// Selects the requested services (none = all) and their dependencies.
@@ -176,7 +175,7 @@ pub(crate) fn select(
             }
         }
     }
-    Ok(Selection { chosen, all })
+    Ok(Selection { chosen, all, is_of_up: true })
 }
 
 /// The services that a service needs, and whether they are required.
@@ -214,11 +213,8 @@ pub(crate) fn bring_up(
         if service.sends_logs() && !revision.sends_logs {
             draft.warn(format!("the log driver of service {name} has no effect until all managers are upgraded"));
         }
-        if let Some(present) = draft.stack.services.get(name).filter(|_| draft.restored_images.is_some()) {
-            revision.revert_from(name, draft.revision(present.revision)).into_iter().for_each(|text| draft.warn(text));
-        }
         if draft.restored_images.is_some() {
-            revision.take_restrictions(draft.state.stack_routes(&spec.name).filter(|it| it.service != name));
+            draft.warnings.extend(carry_policy(draft.state, &spec.name, name, &mut revision));
         }
         objects::ensure_networks(draft, spec, &revision.networks, &endpoints)?;
         objects::ensure_volumes(draft, spec, &revision.volumes)?;
@@ -230,6 +226,10 @@ pub(crate) fn bring_up(
         objects::ensure_networks(draft, spec, &networks.collect::<BTreeMap<_, _>>(), &endpoints)?;
         let volumes = spec.volumes.iter().map(|(key, it)| (key.clone(), it.name.clone()));
         objects::ensure_volumes(draft, spec, &volumes.collect::<BTreeMap<_, _>>())?;
+    }
+    // Before the services, whose leases follow from it.
+    if selection.is_of_up {
+        stack_data::record_replication(draft, spec);
     }
     let mut cascade = Cascade::default();
     for name in &order {
@@ -268,6 +268,7 @@ pub(crate) fn bring_up(
 
 /// Updates the service's record. Returns its new specification.
 fn enter(draft: &mut Draft<'_>, name: &str, resolved: Revision, replicas: u32, image_id: &str) -> RevisionId {
+    let resolved = revision::with_needed_lease(draft, resolved);
     left_behind::by_placement(draft, name, &resolved);
     let present = draft.stack.services.get(name);
     let present_image = present.map(|service| service.image_id.clone()).unwrap_or_default();
@@ -333,7 +334,6 @@ pub(crate) fn plan_service(state: &State, request: &UpdateService, moment: Momen
         request.image_id.clone()
     };
     replan(&mut draft, name, revision, replicas, &image_id, request.force)?;
-    routes::check(&draft)?;
     Ok(draft.finish())
 }
 
@@ -467,7 +467,7 @@ fn exited_one_offs(draft: &mut Draft<'_>, remove: bool) {
             draft.retire(id);
             draft.task_operation(Verb::Remove, id, "its command has exited");
         }
-    } else if !ids.is_empty() {
+    } else if !ids.is_empty() && !draft.ignores_orphans {
         draft.warn(format!(
             "orphan containers of `run` that have exited: {}; --remove-orphans removes them",
             names.join(", ")
@@ -503,7 +503,7 @@ pub(crate) fn orphans(draft: &mut Draft<'_>, spec: &StackSpec, remove: bool) {
         }
     }
     order::order_stops(draft, &downs);
-    if !left.is_empty() {
+    if !left.is_empty() && !draft.ignores_orphans {
         let list = left.join(", ");
         draft.warn(format!(
             "orphaned containers, whose services are no longer in the file: {list}; --remove-orphans removes them"

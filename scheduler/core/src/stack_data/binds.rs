@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use orch_spec::model::{MountSource, ServiceSpec, StackSpec};
 
+use crate::rules;
 use crate::state::State;
 
 /// The sources of the writable bind mounts of a service.
@@ -26,6 +27,22 @@ impl State {
             let paths = other.services.values().flat_map(|it| writable_binds(&self.revision(it.revision).spec));
             paths.map(|path| (path.clone(), other.name.clone()))
         });
-        binds.collect()
+        let kept = self.kept_binds.get(original).filter(|_| spec.copy.is_some() && !self.stacks.contains_key(original));
+        binds.chain(kept.into_iter().flatten().map(|path| (path.clone(), original.clone()))).collect()
+    }
+
+    /// Remembers the folders of an original that is being removed, unless its user gives up its data.
+    pub(crate) fn keep_binds(&mut self, name: &str, keeps_data: bool) {
+        let Some(stack) = self.stacks.get(name).filter(|it| it.data.copy.is_none() && self.follows(rules::KEPT_BINDS))
+        else {
+            return;
+        };
+        let paths = stack.services.values().flat_map(|it| writable_binds(&self.revision(it.revision).spec));
+        let paths: BTreeSet<String> = paths.cloned().collect();
+        if !keeps_data {
+            self.kept_binds.remove(name);
+        } else if !paths.is_empty() {
+            self.kept_binds.insert(name.to_owned(), paths);
+        }
     }
 }

@@ -120,9 +120,8 @@ impl State {
     fn has_ended(&self, stack: &Stack, name: &str, revision: &Revision) -> bool {
         let mut tasks = self.service_tasks(&stack.name, name).filter(|task| task.is_replica());
         let has_ended = |task: &Task| {
-            task.desired == DesiredTask::Running
-                && task.status.state == TaskState::Exited
-                && task.status.exit_code == Some(0)
+            let is_final = task.status.exit_code == Some(0) || self.follows(crate::rules::OWN_DATA);
+            task.desired == DesiredTask::Running && task.status.state == TaskState::Exited && is_final
         };
         let is_scaled_down = stack.services.get(name).is_some_and(|service| service.replicas == 0);
         !is_scaled_down
@@ -214,6 +213,22 @@ impl State {
                 for path in &task.status.anonymous_volumes {
                     parts.insert(format!("{service}.{}:{path}", task.slot), (task.anonymous_volume(path), node));
                 }
+            }
+        }
+        // Those that the next container of a slot gets.
+        let mut kept: Vec<_> = self.anonymous_volumes(&stack.name).collect();
+        kept.sort_by_key(|(.., it)| std::cmp::Reverse(it.left_at));
+        for (node, name, volume) in kept {
+            let slot = self.slot_tasks(&stack.name, &volume.service, volume.slot).rfind(|task| task.is_replica());
+            let is_next = slot.map_or(*name == volume.name_of_slot(), |task| {
+                task.status.container.is_empty()
+                    && task.node.as_ref() == Some(node)
+                    && task.anonymous_volume(&volume.path) == *name
+            });
+            if is_next && self.node_state(node) != NodeState::Down {
+                parts
+                    .entry(format!("{}.{}:{}", volume.service, volume.slot, volume.path))
+                    .or_insert((name.clone(), node));
             }
         }
         parts.into_iter().map(|(key, (name, node))| self.part(key, &name, node)).collect()

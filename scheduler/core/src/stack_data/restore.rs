@@ -3,10 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use orch_spec::assignment::{NodeId, TaskId};
+use orch_spec::model::{MountSource, StackSpec};
 use orch_spec::snapshot::Cause;
 use orch_stamp::{Claim, Expected, LocalCopy, Phase};
 
 use super::Sizes;
+use crate::admit::{Admitted, Origin, admit};
 use crate::command::{ApplyStack, Command, RestoreStack, RestoreTarget, UpOptions};
 use crate::error::{DataFault, Refusal, VolumeFault};
 use crate::operation::{Answer, Changes, Moment};
@@ -16,7 +18,8 @@ use crate::rights::Bound;
 use crate::rules;
 use crate::settle::Settling;
 use crate::state::{
-    Exchange, Initiator, RestoreKind, Restoring, SnapshotPart, SnapshotPhase, StackSnapshot, State, Task, Volume,
+    Exchange, Initiator, RestoreKind, Restoring, Revision, Service, SnapshotPart, SnapshotPhase, Stack, StackSnapshot,
+    State, Task, Volume,
 };
 use crate::volume_data::{lineage, successor_id};
 
@@ -35,7 +38,7 @@ pub struct RestorePlan {
 struct Prepared {
     plan: RestorePlan,
     request: ApplyStack,
-    records: Records,
+    admitted: Admitted,
     /// Where the data is that it replaces.
     former: Vec<SnapshotPart>,
 }
@@ -109,7 +112,17 @@ impl State {
             RestoreTarget::Stack { name, equal_images, .. } => {
                 let mut content = match self.stacks.get(name) {
                     _ if target.takes_specification(source) => (*source.content).clone(),
-                    Some(stack) => self.content_of(stack),
+                    Some(stack) => {
+                        let mut content = self.content_of(stack);
+                        // Tools that have ended are not run again, and stay services of the stack.
+                        let spec = std::sync::Arc::make_mut(&mut content.spec);
+                        let tools = stack
+                            .services
+                            .keys()
+                            .filter(|it| self.follows(rules::OWN_DATA) && !spec.services.contains_key(*it));
+                        spec.inactive_services = tools.cloned().collect();
+                        content
+                    }
                     None => return Err(DataFault::NoSpecification { stack: name.clone() }.into()),
                 };
                 for id in content.images.values_mut() {
@@ -150,8 +163,6 @@ impl State {
         let keys = source.parts.iter().map(|part| part.key.as_str()).collect();
         let restored = images.as_ref().map(|images| Restored { images, keys });
         let Planned { mut answer, mut records } = plan::plan_up_or_restore(self, &request, restored.as_ref(), moment)?;
-        bound.iter().try_for_each(|bound| bound.check_planned(self, &records))?;
-        crate::plan::check_protection(self, &records)?;
         let is_bound = if is_revived { newest.unwrap_or(source).has_bound_repo } else { bound.is_some() };
         self.record_who_chose_repo(&mut records, is_bound);
         if source.content.spec.services.is_empty() && matches!(target, RestoreTarget::Stack { data_only: false, .. }) {
@@ -196,15 +207,12 @@ impl State {
             let Some((volume, present)) = found else {
                 if !is_fill {
                     answer.warnings.push(format!(
-                        "volume {} of the snapshot is not restored: the stack does not use it, or leaves it out",
+                        "volume {} of the snapshot is not restored: the stack does not write to it, or leaves it out",
                         part.key
                     ));
                 }
                 continue;
             };
-            if let Some(bound) = bound.filter(|_| self.follows(rules::OWN_VOLUMES) && part.anonymous().is_none()) {
-                bound.check_volume(self, &request.spec.name, &volume)?;
-            }
             self.check_reachable(part)?;
             self.check_users_fit(&records, &volume, part)?;
             if !is_copied {
@@ -215,6 +223,7 @@ impl State {
             exchanges.push(Exchange { key: part.key.clone(), volume, node: part.node.clone(), origin });
         }
         self.check_together(&records)?;
+        self.check_has_target(source, &request.spec, exchanges.is_empty())?;
         let present = self.stacks.get(&request.spec.name).filter(|_| !is_fill).map(|stack| self.parts_of(stack));
         for part in present.iter().flatten().filter(|part| !former.iter().any(|it| it.key == part.key)) {
             if part
@@ -230,7 +239,50 @@ impl State {
             .flatten()
             .filter(|(service, id)| !id.is_empty() && request.options.scale.get(*service) != Some(&0));
         let images: BTreeMap<_, _> = used.map(|(service, id)| (id.clone(), name(service))).collect();
-        Ok(Prepared { plan: RestorePlan { answer, exchanges, images }, request, records, former })
+        let (admitted, answer) = admit(self, Origin::Restore, bound, Planned { answer, records })?;
+        Ok(Prepared { plan: RestorePlan { answer, exchanges, images }, request, admitted, former })
+    }
+
+    /// Refuses a restore that would report success without data, because the stack has none of the snapshot's volumes.
+    fn check_has_target(&self, source: &StackSnapshot, spec: &StackSpec, gives_nothing: bool) -> Result<(), DataFault> {
+        let is_known = |part: &SnapshotPart| match part.anonymous() {
+            Some((service, ..)) => spec.services.contains_key(service),
+            None => {
+                spec.volumes.iter().any(|(key, it)| it.name == part.name || part.key.split('@').next() == Some(key))
+            }
+        };
+        if !self.follows(rules::OWN_DATA)
+            || !gives_nothing
+            || source.parts.is_empty()
+            || source.parts.iter().any(is_known)
+        {
+            return Ok(());
+        }
+        let list = |keys: Vec<&str>| if keys.is_empty() { "none".to_owned() } else { keys.join(", ") };
+        let has = list(source.parts.iter().map(|part| part.key.as_str()).collect());
+        Err(DataFault::NoTarget {
+            has,
+            stack: spec.name.clone(),
+            wants: list(spec.volumes.keys().map(String::as_str).collect()),
+        })
+    }
+
+    /// Whether a restore of a stack may replace a volume: the stack can write to it, before or after the restore, owns it, or creates it.
+    fn may_replace(&self, records: &Records, stack: &Stack, volume: &Volume) -> bool {
+        let present = self.stacks.get(&stack.name).into_iter().flat_map(|it| it.services.values());
+        let revision = |it: &Service| records.revisions.get(&it.revision).unwrap_or_else(|| self.revision(it.revision));
+        let writes = |revision: &Revision| {
+            revision.spec.volumes.iter().any(|mount| match &mount.source {
+                MountSource::Volume { name: Some(key), .. } => {
+                    !mount.read_only && revision.volumes.get(key) == Some(&volume.name)
+                }
+                _ => false,
+            })
+        };
+        let is_own = volume.stack == stack.name || !self.volumes.contains_key(&volume.name);
+        !self.follows(rules::OWN_DATA)
+            || is_own
+            || stack.services.values().chain(present).any(|it| writes(revision(it)))
     }
 
     /// Refuses to put the volumes of one service on two nodes. Those that the snapshot lacks stay where they are.
@@ -325,6 +377,10 @@ impl State {
         if !volume.has_own_files() || is_foreign || is_kept {
             return Ok(None);
         }
+        records.restored_volumes.insert(name.clone());
+        if !self.may_replace(records, stack, &volume) {
+            return Ok(None);
+        }
         present.into_iter().try_for_each(|present| self.check_at_rest(present))?;
         let others = present.into_iter().flat_map(|it| &it.users).filter_map(|id| self.tasks.get(id));
         let users: Vec<String> =
@@ -360,7 +416,7 @@ impl State {
         let nodes = self.filling(id)?.nodes.clone();
         let source = self.snapshots.get(&request.source).filter(|source| source.is_listed() || source.id == *id);
         let source = source.ok_or_else(|| DataFault::Changed { what: "the snapshot".to_owned() })?;
-        let Prepared { plan, request: apply, records, former } =
+        let Prepared { plan, request: apply, admitted, former } =
             self.prepare(source, &request.target, Some(&request.copied), bound, moment)?;
         let kind =
             if matches!(request.target, RestoreTarget::Up(_)) { RestoreKind::Fill } else { RestoreKind::Restore };
@@ -385,7 +441,7 @@ impl State {
         if !source_name.is_empty() {
             self.event(moment, "snapshot", "restore", &source_id, &source_name, stack, &[]);
         }
-        self.execute(moment, &Command::ApplyStack(apply), records, changes);
+        self.execute(moment, &Command::ApplyStack(apply), admitted, changes);
         Ok(plan.answer)
     }
 

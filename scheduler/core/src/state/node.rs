@@ -79,6 +79,9 @@ pub struct Node {
     /// A restore or a recovery has dropped its report of volumes, and it has not sent another.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub owes_volumes: bool,
+    /// The anonymous volumes that containers of stacks have left on it, by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub anonymous_volumes: BTreeMap<String, AnonymousVolume>,
     /// The last report of its proxy.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ingress: Option<IngressReport>,
@@ -220,6 +223,28 @@ impl Usage {
             pids: self.pids.min(other.pids),
             generic: generic.collect(),
         }
+    }
+}
+
+/// Whose an anonymous volume is.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AnonymousVolume {
+    /// The stack, which may be down.
+    pub stack: String,
+    /// The service.
+    pub service: String,
+    /// The replica.
+    pub slot: u32,
+    /// Where its container mounts it.
+    pub path: String,
+    /// Index of the entry at which its last container went.
+    pub left_at: u64,
+}
+
+impl AnonymousVolume {
+    /// The name of the volume that the first container of its slot gets.
+    pub(crate) fn name_of_slot(&self) -> String {
+        orch_spec::assignment::anonymous_volume(None, &self.stack, &self.service, self.slot, &self.path)
     }
 }
 

@@ -122,6 +122,9 @@ pub struct Rollout {
     pub state: RolloutState,
     /// The reason for this state, for users.
     pub message: String,
+    /// The container whose failure the message names.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failed_container: Option<String>,
     /// A rollback requested by a user.
     #[serde(default)]
     pub asked: bool,

@@ -370,6 +370,7 @@ impl Script {
         one_off.ports.clear();
         let images = self.world.request(&spec, UpOptions::default()).images;
         let command = RunOneOff {
+            ignore_orphans: false,
             stack: spec.name.clone(),
             spec: Some(spec),
             files: Vec::new(),

@@ -1,5 +1,6 @@
 //! The short forms of the specification and what they mean in the long one.
 
+use super::Expected;
 use super::{Check, Step};
 use crate::code;
 use crate::node::{Entry, Map, Node, Value};
@@ -56,7 +57,7 @@ fn list_to_map(check: &mut Check<'_>, node: &mut Node, make: impl Fn(&Node) -> V
     for (index, mut item) in items.into_iter().enumerate() {
         let Value::Text(name) = &item.value else {
             if !matches!(item.value, Value::Invalid) {
-                check.step(Step::Index(index), |check| check.wrong(&mut item, "a text"));
+                check.step(Step::Index(index), |check| check.wrong(&mut item, Expected::Text("a text")));
             }
             continue;
         };
@@ -147,7 +148,9 @@ pub(crate) fn extra_hosts(check: &mut Check<'_>, node: &mut Node) {
         for (index, mut item) in items.into_iter().enumerate() {
             let Value::Text(text) = &item.value else {
                 if !matches!(item.value, Value::Invalid) {
-                    check.step(Step::Index(index), |check| check.wrong(&mut item, "a text `HOST=ADDRESS`"));
+                    check.step(Step::Index(index), |check| {
+                        check.wrong(&mut item, Expected::Text("a text `HOST=ADDRESS`"))
+                    });
                 }
                 continue;
             };
@@ -170,15 +173,15 @@ pub(crate) fn extra_hosts(check: &mut Check<'_>, node: &mut Node) {
                     for address in addresses {
                         match address.as_text() {
                             Some(text) => add_host(check, &mut map, &host, text, address),
-                            None => {
-                                check.step(Step::Key(host.clone()), |check| check.wrong(&mut address.clone(), "a text"))
-                            }
+                            None => check.step(Step::Key(host.clone()), |check| {
+                                check.wrong(&mut address.clone(), Expected::Text("a text"))
+                            }),
                         }
                     }
                 }
                 Value::Invalid => {}
                 _ => check.step(Step::Key(host.clone()), |check| {
-                    check.wrong(&mut entry.node.clone(), "an address or a list of addresses");
+                    check.wrong(&mut entry.node.clone(), Expected::Other("an address or a list of addresses"));
                 }),
             }
         }
@@ -366,7 +369,9 @@ fn ports(check: &mut Check<'_>, node: &mut Node) {
             }
             Value::Invalid => continue,
             _ => {
-                check.step(Step::Index(index), |check| check.wrong(&mut item, "a text, a number or a mapping"));
+                check.step(Step::Index(index), |check| {
+                    check.wrong(&mut item, Expected::Text("a text, a number or a mapping"))
+                });
                 continue;
             }
         };

@@ -100,6 +100,21 @@ impl Loader<'_> {
         }
         let paths: Vec<String> = named.iter().map(|file| self.typed_path(file)).collect();
         self.env_files_below(environment, &paths, None);
+        // Which stack a folder means does not depend on the files for interpolation.
+        let default = join(folder, ".env");
+        if environment.get(copy::VARIABLE).is_none() && self.selects_copy(&default) {
+            let mut with_default = environment.clone();
+            self.default_env_file(&mut with_default, folder);
+            for (name, value, origin) in with_default.iter().filter(|(name, ..)| *name == copy::VARIABLE) {
+                environment.add_below(name, value, origin);
+            }
+        }
+    }
+
+    /// Whether an environment file names the variable of copies. Other mistakes in a file that is not used must not matter.
+    fn selects_copy(&self, path: &str) -> bool {
+        let bytes = self.source.is_file(path).then(|| self.source.read(path, MAX_ENV_FILE).ok()).flatten();
+        bytes.is_some_and(|bytes| String::from_utf8_lossy(&bytes).contains(copy::VARIABLE))
     }
 
     fn default_env_file(&mut self, environment: &mut Environment, folder: &str) {

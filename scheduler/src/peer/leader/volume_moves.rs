@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use orch_api::error::{ErrorCode, ErrorDetail, chain};
+use orch_api::error::{ErrorCode, ErrorDetail, Reason, chain};
 use orch_core::volume_move::Due;
 use orch_core::{Command, CopiedFiles, PlaceVolume, State, VolumeStep};
 use orch_spec::assignment::NodeId;
@@ -125,6 +125,13 @@ async fn copy_all(
                 }
                 Err(error) => {
                     let is_final = matches!(error.code, ErrorCode::Conflict | ErrorCode::NotFound);
+                    if error.reason == Some(Reason::HasFiles) {
+                        let node = Place::find(leader, &to.0)?.hostname;
+                        let way_out = format!(
+                            "that copy may have data of its own; `orch volume rm --node {node} {name}` removes it"
+                        );
+                        return Err(ErrorDetail { message: format!("{}: {way_out}", error.message), ..error });
+                    }
                     if is_final || failing_since.get_or_insert_with(Instant::now).elapsed() > FAILURE_TIMEOUT {
                         return Err(error);
                     }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use anyhow::Result;
 use orch_api::client::{Client, ClientError};
 use orch_api::control::{ApplyRequest, ApplyResponse, UpOptions, VolumeCreate};
-use orch_api::{routes, stored_text};
+use orch_api::routes;
 use orch_spec::model::{MountSource, StackSpec};
 
 use super::follow::{Follow, follow};
@@ -41,6 +41,7 @@ pub(crate) fn options(loaded: &Loaded, common: &UpCommon, services: &[String]) -
         timeout: common.timeout,
         ttl_ms: None,
         share_binds: common.share_binds,
+        ignore_orphans: loaded.is_set("COMPOSE_IGNORE_ORPHANS"),
     })
 }
 
@@ -86,11 +87,10 @@ pub(crate) fn images<'a>(loaded: &'a Loaded, common: &UpCommon, services: &[Stri
 pub(crate) async fn apply(
     settings: &Settings,
     client: &Client,
-    loaded: &Loaded,
     request: &ApplyRequest,
     images: &Images<'_>,
 ) -> Result<ApplyResponse> {
-    apply_with_data(settings, client, loaded, request, images, &UpData::default()).await
+    apply_with_data(settings, client, request, images, &UpData::default()).await
 }
 
 /// As [`apply`], with a snapshot before it or data from one.
@@ -100,7 +100,6 @@ pub(crate) async fn apply(
 pub(crate) async fn apply_with_data(
     settings: &Settings,
     client: &Client,
-    loaded: &Loaded,
     request: &ApplyRequest,
     images: &Images<'_>,
     data: &UpData,
@@ -125,7 +124,7 @@ pub(crate) async fn apply_with_data(
     for op in response.plan.operations.iter_mut().filter(|op| op.action == "create" && exists(&op.resource)) {
         op.action = "keep".to_owned();
     }
-    warn(loaded, &response.warnings);
+    printer::warnings(&response.warnings);
     if request.options.all_resources && !client.call(&routes::CLUSTER, [], &()).await?.open {
         create_unused_volumes(client, &request.spec).await?;
     }
@@ -166,13 +165,6 @@ pub(crate) async fn record_external_volumes(client: &Client, spec: &StackSpec) {
     }
 }
 
-/// Prints the warnings of an answer.
-pub(crate) fn warn(loaded: &Loaded, warnings: &[String]) {
-    let known =
-        |warning: &&String| !(loaded.is_set("COMPOSE_IGNORE_ORPHANS") && stored_text::is_about_orphans(warning));
-    warnings.iter().filter(known).for_each(|warning| printer::message(&format!("warning: {warning}")));
-}
-
 /// Starts services in the background, as `up -d --build` does: files may have changed while nothing watched them.
 pub(crate) async fn start(settings: &Settings, client: &Client, loaded: &Loaded, services: &[String]) -> Result<()> {
     let building = Building { build: true, ..Building::default() };
@@ -195,7 +187,7 @@ pub(super) async fn start_with(
 ) -> Result<()> {
     let request = apply_request(loaded, options(loaded, common, services)?)?;
     let images = images(loaded, common, services)?;
-    let response = apply(settings, client, loaded, &request, &images).await?;
+    let response = apply(settings, client, &request, &images).await?;
     let what = Follow {
         stack: &loaded.spec.name,
         services: loaded.chosen(services, !common.no_deps)?,

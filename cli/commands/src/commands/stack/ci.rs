@@ -75,10 +75,10 @@ pub(crate) async fn run(settings: &Settings, mut args: Ci) -> Result<Exit> {
         if data.from.is_some() {
             super::data::apply(settings, &client, &request, &data).await?;
         }
-        up::print_plan(&up::planned(&client, &loaded, &request, &images).await?, false)?;
+        up::print_plan(&up::planned(&client, &request, &images).await?, false)?;
         return Ok(Exit::Done);
     }
-    let response = apply_with_data(settings, &client, &loaded, &request, &images, &data).await?;
+    let response = apply_with_data(settings, &client, &request, &images, &data).await?;
     if !response.plan.operations.iter().any(|operation| operation.action == "create")
         && !loaded.spec.services.is_empty()
     {

@@ -15,7 +15,7 @@ use orch_spec::assignment::{DesiredTask, Health, TaskState};
 use orch_spec::model::DependencyCondition;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::apply::{apply, apply_request, apply_with_data, images, options, scales, warn};
+use super::apply::{apply, apply_request, apply_with_data, images, options, scales};
 use super::collector::{Collector, Style};
 use super::follow::{Follow, Watch, follow};
 use super::watch::Watcher;
@@ -34,12 +34,7 @@ use crate::settings::Settings;
 use crate::stack_file::{self, Loaded};
 
 /// Gets the plan without changing anything.
-pub(super) async fn planned(
-    client: &Client,
-    loaded: &Loaded,
-    request: &ApplyRequest,
-    images: &Images<'_>,
-) -> Result<ApplyResponse> {
+pub(super) async fn planned(client: &Client, request: &ApplyRequest, images: &Images<'_>) -> Result<ApplyResponse> {
     super::existing_volumes::check(client, &request.spec).await?;
     let mut response = match client.call(&routes::PLAN_STACK, [&request.spec.name], request).await {
         Ok(response) => response,
@@ -55,7 +50,7 @@ pub(super) async fn planned(
     MissingPaths::of(client, &request.spec).await.check_plan(&response.plan).map_err(ClientError::Refused)?;
     images.check_plan(&response.plan).map_err(ClientError::Refused)?;
     images.name_builds(&mut response.plan);
-    warn(loaded, &response.warnings);
+    printer::warnings(&response.warnings);
     Ok(response)
 }
 
@@ -67,7 +62,7 @@ pub(crate) async fn plan(settings: &Settings, args: Plan) -> Result<Exit> {
     let images = images(&loaded, &args.common, &args.services)?;
     host_check::check(settings, &client, &loaded, loaded.chosen(&args.services, !args.common.no_deps)?.as_ref())
         .await?;
-    let response = planned(&client, &loaded, &request, &images).await?;
+    let response = planned(&client, &request, &images).await?;
     print_plan(&response, args.format == "json")?;
     Ok(if is_empty(&response.plan) { Exit::Done } else { Exit::Changes })
 }
@@ -99,10 +94,10 @@ pub(crate) async fn create(settings: &Settings, args: Create) -> Result<Exit> {
     host_check::check(settings, &client, &loaded, loaded.chosen(&args.services, !args.common.no_deps)?.as_ref())
         .await?;
     if settings.dry_run {
-        print_plan(&planned(&client, &loaded, &request, &images).await?, false)?;
+        print_plan(&planned(&client, &request, &images).await?, false)?;
         return Ok(Exit::Done);
     }
-    apply(settings, &client, &loaded, &request, &images).await?;
+    apply(settings, &client, &request, &images).await?;
     let services = loaded.chosen(&args.services, !args.common.no_deps)?;
     let stack = &loaded.spec.name;
     let what = Follow {
@@ -180,7 +175,7 @@ pub(crate) async fn up(settings: &Settings, mut args: Up) -> Result<Exit> {
     host_check::check(settings, &client, &loaded, loaded.chosen(&args.services, !args.common.no_deps)?.as_ref())
         .await?;
     if settings.dry_run {
-        let planned = planned(&client, &loaded, &request, &images).await?;
+        let planned = planned(&client, &request, &images).await?;
         if args.data.from.is_some() {
             data::apply(settings, &client, &request, &args.data).await?;
         } else if args.data.snapshot {
@@ -205,7 +200,7 @@ pub(crate) async fn up(settings: &Settings, mut args: Up) -> Result<Exit> {
     let watcher = args.watch.then(|| Watcher::new(settings, &client, &loaded, &args.services, true)).transpose()?;
     let attached_only = !args.detach && !args.wait && !args.no_start;
     let before = if attached_only { started_before(&client, &loaded.spec.name).await? } else { BTreeMap::new() };
-    let response = apply_with_data(settings, &client, &loaded, &request, &images, &args.data).await?;
+    let response = apply_with_data(settings, &client, &request, &images, &args.data).await?;
     images.report_stale(settings, &client).await;
     if response.plan.operations.is_empty() && !response.plan.settings.is_empty() {
         response.plan.settings.iter().for_each(|setting| printer::message(&format!("applied: {setting}")));
@@ -476,7 +471,7 @@ async fn attached(
                     // Compose also names those that have exited by themselves.
                     for task in tasks.iter().filter(|t| settings.dialect.is_compose() && t.status.state == TaskState::Exited) {
                         let resource = format!("container {}", task.container_name);
-                        progress.show(&Step { resource, word: "Stopped".to_owned(), settled: true, failed: false });
+                        progress.show(&Step { resource, word: "Stopped".to_owned(), settled: true, failed: false, ..Step::default() });
                     }
                     stop_all(client, stack, stopped, args.common.timeout).await?;
                     // The states from before the stop do not tell when it is complete.

@@ -11,7 +11,7 @@ use orch_api::control::{NodeView, TaskView, VolumeMoveView, VolumeView as Contro
 use orch_api::error::ErrorCode;
 use orch_api::placement::VolumePlacement;
 use orch_api::query::TaskQuery;
-use orch_api::{routes, stored_text};
+use orch_api::routes;
 use orch_spec::assignment::DesiredTask;
 
 use crate::commands::stack::follow::{Follow, follow};
@@ -111,12 +111,8 @@ async fn wait_for_copy(client: &Client, begun: &ControlVolume, target: &NodeView
     };
     if volume.node != target.id {
         let last = volume.last_move.filter(|last| last.id == begun.move_id && !last.error.is_empty());
-        let is_taken = last.as_ref().is_some_and(stored_text::target_has_files);
         let why = last.map_or_else(|| "another command has ended the move".to_owned(), |last| last.error);
-        let (node, name) = (&target.hostname, &begun.name);
-        let failure = Failure::new(Exit::Failed, why);
-        let hint = format!("that copy may have data of its own; `orch volume rm --node {node} {name}` removes it");
-        return Err(if is_taken { failure.hint(hint) } else { failure }.into());
+        return Err(Failure::new(Exit::Failed, why).into());
     }
     for name in together(begun) {
         let VolumeMoveView { files, bytes, .. } = get(client, name).await?.last_move.unwrap_or_default();

@@ -1,0 +1,66 @@
+//! Refuses plans whose containers would lack a protection that their file asks for: `encrypted` networks, `x-egress` and a `runtime`.
+
+use ipnet::IpNet;
+use orch_spec::assignment::EncryptionStep;
+
+use super::Effects;
+use crate::error::ProtectionFault;
+use crate::rules;
+use crate::state::Network;
+
+/// The addresses that netd gives nodes inside WireGuard.
+const INNER_RANGES: [&str; 2] = ["240.0.0.0/20", "fd6f:7263:6877::/116"];
+
+/// Checks the networks of a plan, and those of its stack.
+pub(super) fn check_networks(effects: Effects<'_>) -> Result<(), ProtectionFault> {
+    let Effects { state, records } = effects;
+    if state.is_cluster() && state.follows(rules::ENCRYPTION) && !state.encryption.is_on() {
+        // Also unchanged networks: an older version has created them with a warning.
+        let services = records.stack.iter().flat_map(|stack| stack.services.values());
+        let used = services.flat_map(|service| effects.revision(service.revision).networks.values());
+        let new = records.networks.keys().filter(|name| !state.networks.contains_key(*name));
+        if let Some(found) = used.chain(new).filter_map(|name| effects.network(name)).find(|it| it.is_encrypted()) {
+            return Err(ProtectionFault::Unencrypted { network: found.name.clone() });
+        }
+    }
+    if state.encryption.is_wanted || state.encryption.step != EncryptionStep::Off {
+        records.networks.values().try_for_each(check_inner_ranges)?;
+    }
+    Ok(())
+}
+
+/// Checks the changed services and the new tasks of a plan. What an older version has deployed does not block other services.
+pub(super) fn check_runtimes(effects: Effects<'_>) -> Result<(), ProtectionFault> {
+    let new = effects.new_tasks().map(|task| (&task.service, effects.revision(task.revision)));
+    effects.changed_services().chain(new).try_for_each(|(service, revision)| {
+        revision.spec.check_runtime().map_err(|runtime| ProtectionFault::Runtime { service: service.clone(), runtime })
+    })
+}
+
+/// Refuses a network whose route would take the traffic of all tunnels.
+pub(crate) fn check_inner_ranges(network: &Network) -> Result<(), ProtectionFault> {
+    let subnets = || network.pools().chain(network.planned().pools()).map(|pool| pool.subnet);
+    let mut ranges = INNER_RANGES.iter().filter_map(|text| text.parse::<IpNet>().ok());
+    let taken = ranges.find(|range| subnets().any(|subnet| subnet.contains(range) || range.contains(&subnet)));
+    taken.map_or(Ok(()), |range| Err(ProtectionFault::InnerRange { network: network.name.clone(), range }))
+}
+
+/// Checks the services and tasks of a plan that have `x-egress`.
+pub(super) fn check_egress(effects: Effects<'_>) -> Result<(), ProtectionFault> {
+    let records = effects.records;
+    let services = records.stack.iter().flat_map(|stack| &stack.services).map(|(name, it)| (name, it.revision, None));
+    let tasks = records.tasks.values().filter(|task| !task.is_retiring());
+    for (service, id, task) in services.chain(tasks.map(|task| (&task.service, task.revision, Some(task)))) {
+        let revision = effects.revision(id);
+        if !revision.limits_egress {
+            continue;
+        }
+        let fault = |why| ProtectionFault::Egress { service: service.clone(), why };
+        revision.spec.egress().map_err(fault)?;
+        let mut names = revision.networks.values().chain(task.into_iter().flat_map(|task| task.networks()));
+        if let Some(name) = names.find(|name| effects.network(name).is_some_and(|it| it.lan.is_some())) {
+            return Err(fault(format!("`x-egress` cannot be combined with the macvlan or ipvlan network {name}")));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,22 @@
+//! Plans the return of a service to a former specification. Its rolling update then replaces the tasks.
+
+use super::draft::Draft;
+use super::{Moment, Planned, revision};
+use crate::policy::carry_policy;
+use crate::state::{Former, Revision, State};
+
+/// The service exists.
+pub(crate) fn plan_rollback(state: &State, stack: &str, name: &str, former: &Former, moment: Moment) -> Planned {
+    let mut draft = Draft::new(state, stack, moment);
+    let mut wanted = Revision::clone(state.revision(former.revision));
+    draft.warnings = carry_policy(state, stack, name, &mut wanted);
+    let wanted = revision::with_needed_lease(&draft, wanted);
+    let id = draft.records.revise(state, former.revision, wanted);
+    if let Some(service) = draft.stack.services.get_mut(name) {
+        service.reject_image_for(&former.image_id);
+        (service.revision, service.image_id) = (id, former.image_id.clone());
+        service.generation += 1;
+        service.history.pop_if(|last| last == former);
+    }
+    draft.finish_unattended()
+}

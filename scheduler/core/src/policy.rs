@@ -1,0 +1,99 @@
+//! What goes back when a service returns to a former version, by a rollback or a restore.
+//!
+//! *Content* goes back. *Policy* stays as it is now: the restrictions of routes, and the lease of a service with a replicated volume. A
+//! stack's `x-snapshots` and the `x-replicate` of its volumes are policy too; they are no part of a service, and only `up` writes them.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use orch_spec::ingress::Route;
+
+use crate::ingress::ServedRoute;
+use crate::state::{Revision, State};
+
+/// Gives the former version of a service the policy of the present stack. Returns warnings of that, and of protections that go back.
+pub(crate) fn carry_policy(state: &State, stack: &str, service: &str, former: &mut Revision) -> Vec<String> {
+    let present = state.stacks.get(stack).and_then(|it| it.services.get(service)).map(|it| state.revision(it.revision));
+    let mut warnings = Vec::new();
+    if let Some(present) = present {
+        // Without `..`, so that a new key must be judged here. A key of the stack file that the control plane acts on has a field.
+        let Revision {
+            // Content: it belongs to the container, or to how that is updated.
+            spec: _,
+            hash: _,
+            networks: _,
+            volumes: _,
+            files: _,
+            idle_ms: _,
+            updates_itself: _,
+            needs_devices: _,
+            sends_logs: _,
+            // Content, with a warning.
+            limits_egress,
+            // Policy: they need no new container.
+            routes: _,
+            unmounted_secrets: _,
+            // Policy as far as a volume needs it: the planner gives that lease to every specification.
+            lease_ms: _,
+        } = &**present;
+        let list = |of: &Revision, is_enforced: bool| of.spec.egress().ok().flatten().filter(|_| is_enforced);
+        warnings.extend(match (list(present, *limits_egress), list(former, former.limits_egress)) {
+            (Some(_), None) => Some("loses `x-egress`, which the former version lacks"),
+            (Some(now), Some(then)) if then.iter().any(|it| !now.contains(it)) => {
+                Some("gets its former `x-egress`, which allows other destinations")
+            }
+            _ => None,
+        });
+        if former.keep_restrictions(present) {
+            warnings.push("keeps its present routes, with their `allow` and `basic_auth`");
+        }
+    }
+    former.take_restrictions(state.stack_routes(stack).filter(|it| it.service != service));
+    warnings.into_iter().map(|text| format!("service {service} {text}")).collect()
+}
+
+impl Revision {
+    /// Takes the routes of `present`, with its own ports, if its own would lift a restriction or bring back a password.
+    fn keep_restrictions(&mut self, present: &Self) -> bool {
+        let restrictions = |of: &Self| {
+            let users = |route: &Route| Some(of.unmounted_secrets.get(route.basic_auth.as_ref()?)?.digest.clone());
+            let restricted = of.routes.iter().filter(|it| it.is_restricted());
+            restricted
+                .map(|it| (it.host.clone(), it.path.clone(), it.allow.clone(), users(it)))
+                .collect::<BTreeSet<_>>()
+        };
+        if restrictions(present).is_subset(&restrictions(self)) {
+            return false;
+        }
+        let with_own_port = |route: &Route| {
+            let is_same = |own: &&Route| own.place() == route.place() && own.redirect == route.redirect;
+            let own = self.routes.iter().find(is_same).unwrap_or(route);
+            Route { port: own.port, h2c: own.h2c, ..route.clone() }
+        };
+        self.set_routes(present.routes.iter().map(with_own_port).collect());
+        self.unmounted_secrets.extend(present.unmounted_secrets.clone());
+        let used = self.spec.unmounted_secrets();
+        self.unmounted_secrets.retain(|key, _| used.contains(key));
+        true
+    }
+
+    /// Gives its routes the restrictions that they have now at another service, as after a rename.
+    fn take_restrictions<'s>(&mut self, others: impl Iterator<Item = ServedRoute<'s>>) {
+        let mut routes = self.routes.clone();
+        for other in others.filter(|it| it.route.is_restricted()) {
+            let Some(own) = routes.iter_mut().find(|it| it.place() == other.route.place()) else { continue };
+            (own.allow, own.basic_auth) = (other.route.allow.clone(), other.route.basic_auth.clone());
+            let users = |key: &String| Some((key.clone(), other.revision.unmounted_secrets.get(key)?.clone()));
+            self.unmounted_secrets.extend(own.basic_auth.as_ref().and_then(users));
+        }
+        self.set_routes(routes);
+    }
+
+    /// Also in the specification, from which snapshots and `service update` read them.
+    pub(crate) fn set_routes(&mut self, routes: Vec<Route>) {
+        if routes != self.routes {
+            Arc::make_mut(&mut self.spec).set_routes(&routes);
+            self.routes = routes;
+        }
+    }
+}
