@@ -33,6 +33,7 @@ pub mod random;
 pub mod registry;
 pub mod released;
 pub mod segment;
+pub mod sequence;
 pub mod server;
 pub mod terminal;
 pub mod tidy;

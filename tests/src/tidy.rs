@@ -5,6 +5,7 @@
 
 pub mod circles;
 pub mod decision;
+pub mod generator;
 pub mod guide;
 pub mod manifest;
 pub mod page;

@@ -4,7 +4,8 @@ use std::path::Path;
 use std::process::{Command, Output};
 
 use orch_tests::tidy::{
-    File, circles, decision, files, guide, manifest, page, program, promise, reference, repository, source, wording,
+    File, circles, decision, files, generator, guide, manifest, page, program, promise, reference, repository, source,
+    wording,
 };
 
 /// Fails with all findings, one a line.
@@ -109,6 +110,18 @@ fn links_of_pages_lead_somewhere() {
 #[test]
 fn guides_are_tests() {
     check("each block of a guide runs, or says why it cannot", guide::untested(&tree()));
+}
+
+#[test]
+fn sequences_draw_every_command_and_route_that_changes_something() {
+    let tree = tree();
+    let routes = orch_tests::client::rules().into_iter().filter(|rule| rule.method != "GET");
+    let routes = routes.map(|rule| format!("{} {}", rule.method, rule.path)).collect();
+    let entries = [generator::commands(&tree), routes, generator::docker_routes(&tree)].concat();
+    check(
+        "the test of sequences keeps up with the product",
+        generator::ungenerated(&entries, &orch_tests::sequence::generated(), generator::LEFT_OUT),
+    );
 }
 
 #[test]

@@ -8,5 +8,6 @@ mod histories;
 mod interrupted_snapshots;
 mod public;
 mod schedule;
+mod sequences;
 mod upgrade;
 mod virtual_machines;

@@ -1,0 +1,169 @@
+//! The test of sequences: a careless operator works with the real executable, and a model checks after each step what a user relies on.
+//!
+//! [`draw`] makes a [`Sequence`] from a seed, [`play`] runs it on new hosts, and [`shrink`] cuts a failing one down. A sequence is text, so a
+//! finding becomes a regression test that does not depend on the generator.
+//!
+//! The model does not predict orch. It writes a marker into each volume and container that runs, and knows from one table
+//! (`permission`) what each command may take away. [`Invariant`] lists what it checks.
+
+mod die_events;
+mod generator;
+mod goal;
+mod intent;
+mod model;
+mod observation;
+mod permission;
+mod stack_file;
+mod step;
+mod world;
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+pub use generator::{draw, generated};
+pub use step::{Sequence, Setup};
+
+/// What a user relies on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Invariant {
+    /// Data stays unless a command may delete it, no service starts on older data, and no command changes the volumes of another stack.
+    DataStays,
+    /// Every command ends, and so does the work that it has started.
+    CommandsEnd,
+    /// Exit code 0 means that the goal held at some moment after the request.
+    SuccessIsTrue,
+    /// A refused command and a dry run change nothing.
+    RefusalChangesNothing,
+    /// A command removes no volume that its `--dry-run` has not named.
+    DryRunIsComplete,
+    /// A completed job runs again only on request.
+    JobsRunOnRequest,
+    /// A protection ends only by `up`, or with a warning.
+    ProtectionsStay,
+    /// A client that is bound to its stack learns no secret of others.
+    SecretsStay,
+    /// An event comes after the state that it announces.
+    EventsFollowState,
+    /// A volume that is listed with a usable replica fails over, and its service runs.
+    ListsAreTrue,
+    /// After everything is removed, nothing is left.
+    NothingIsLeft,
+}
+
+/// A broken invariant.
+#[derive(Debug, Clone)]
+pub struct Finding {
+    /// Which one.
+    pub invariant: Invariant,
+    /// What was seen.
+    pub text: String,
+}
+
+impl Invariant {
+    fn broken(self, text: impl Into<String>) -> Finding {
+        Finding { invariant: self, text: text.into() }
+    }
+}
+
+/// What became of a sequence.
+#[derive(Debug, Default)]
+pub struct Report {
+    /// The steps that were played, including the one with the finding.
+    pub steps: usize,
+    /// By command: how often it ran, and how often it succeeded.
+    pub commands: BTreeMap<String, (usize, usize)>,
+    /// The steps with the output of their commands.
+    pub transcript: String,
+    /// The first finding, at which the sequence ends.
+    pub finding: Option<Finding>,
+}
+
+impl fmt::Display for Finding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?}: {}", self.invariant, self.text)
+    }
+}
+
+/// Runs a sequence on new hosts.
+#[must_use]
+pub fn play(sequence: &Sequence) -> Report {
+    let mut world = world::World::new(sequence.setup);
+    let (mut model, mut report) = (model::Model::default(), Report::default());
+    let mut play_steps = || {
+        let mut before = world.observe(false)?;
+        for step in &sequence.steps {
+            report.steps += 1;
+            report.transcript += &format!("\n{step}\n");
+            let Some(done) = world.take(step, &before)? else { continue };
+            for outcome in &done.outcomes {
+                report.transcript += &outcome.transcript();
+                let (all, succeeded) = report.commands.entry(outcome.intent.command.clone()).or_default();
+                (*all, *succeeded) = (*all + 1, *succeeded + usize::from(outcome.has_succeeded()));
+            }
+            let mut after = world.observe(done.may_continue())?;
+            model.check(&done, &before, &after)?;
+            model.mark(&mut after);
+            before = after;
+        }
+        Ok(())
+    };
+    report.finding = play_steps().and_then(|()| world.check_events()).and_then(|()| world.remove_everything()).err();
+    report
+}
+
+/// The shortest sequence that `tries` attempts find with a finding of the same invariant. A race may not repeat, and then keeps its steps.
+#[must_use]
+pub fn shrink(sequence: &Sequence, report: Report, tries: usize) -> (Sequence, Report) {
+    let invariant = |report: &Report| report.finding.as_ref().map(|finding| finding.invariant);
+    let (wanted, played) = (invariant(&report), report.steps);
+    let mut best = report;
+    let steps = shortest(sequence.steps[..played].to_vec(), tries, |steps| {
+        let report = play(&Sequence { setup: sequence.setup, steps: steps.to_vec() });
+        let played = (invariant(&report) == wanted).then_some(report.steps)?;
+        best = report;
+        Some(played)
+    });
+    (Sequence { setup: sequence.setup, steps }, best)
+}
+
+/// Removes ever smaller runs of items. `fails` says after how many items a list fails.
+fn shortest<T: Clone>(mut items: Vec<T>, mut tries: usize, mut fails: impl FnMut(&[T]) -> Option<usize>) -> Vec<T> {
+    let mut length = items.len().div_ceil(2);
+    while length > 0 {
+        let mut start = 0;
+        // The last item has the finding.
+        while start + 1 < items.len() && tries > 0 {
+            tries -= 1;
+            let rest = [&items[..start], &items[(start + length).min(items.len() - 1)..]].concat();
+            match fails(&rest) {
+                Some(played) => items = rest[..played].to_vec(),
+                None => start += length,
+            }
+        }
+        length /= 2;
+    }
+    items
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shrinking_keeps_only_the_items_that_the_failure_needs() {
+        let fails = |items: &[u32]| {
+            let end = items.iter().position(|item| *item == 31)?;
+            (items.contains(&4) && items.contains(&17)).then_some(end + 1)
+        };
+        assert_eq!(shortest((0..32).collect(), 100, fails), [4, 17, 31]);
+        assert_eq!(shortest((0..32).collect(), 0, fails).len(), 32);
+    }
+
+    #[test]
+    fn sequence_is_read_back_from_its_text() {
+        for (seed, setup) in (0..300).zip([Setup::Single, Setup::Cluster, Setup::Three].into_iter().cycle()) {
+            let sequence = draw(seed, setup);
+            assert_eq!(sequence.to_string().parse(), Ok(sequence));
+        }
+    }
+}

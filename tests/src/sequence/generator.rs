@@ -1,0 +1,381 @@
+//! Draws sequences. The draw leans towards what people do after a mistake: they repeat a command, edit and try again, run `down` and `up`,
+//! or follow the hint.
+//!
+//! In the templates of commands, `<a|b>` is a choice, and `$name` a variable that has one value within a step. The world fills in `%spec` and
+//! `%task:CONTAINER` when the command runs.
+
+use std::collections::BTreeMap;
+
+use nix::sys::signal::Signal;
+
+use super::stack_file::{CHANGES, FAULTS, FOLDERS, SETTINGS, TYPOS};
+use super::step::{Command, Sequence, Setup, Step};
+use crate::random::SeededRandom;
+
+/// Steps of a sequence: enough to get far from a new host, and few enough to shrink.
+const LENGTH: usize = 40;
+
+const UP: &str = "orch up <-d|-d|--wait|--wait|--wait --snapshot>";
+const DOWN: &str = "orch <down|down|down -v>";
+
+/// Commands by subject, with the smallest setup that has them. A sequence draws from a few subjects, so that their commands meet.
+const SUBJECTS: &[(Setup, &[&str])] = &[
+    (
+        Setup::Single,
+        &[
+            UP,
+            "orch up <-d|--wait> <--force-recreate|-V|--remove-orphans|--no-recreate|--no-deps $service|$service|--scale web=$count>",
+            "orch --profile tools up -d",
+            "orch up -d tool",
+            "orch create <|--force-recreate>",
+            "orch <start|stop|restart|kill|pause|unpause> <|$service>",
+            "orch <start|restart> --wait",
+            "orch scale web=$count",
+            "orch run <|--no-deps> <--rm $service true|-d $service sleep 600>",
+            "orch job run seed",
+            "orch job rm seed 1",
+            "orch up --exit-code-from tool tool",
+        ],
+    ),
+    (
+        Setup::Single,
+        &[
+            DOWN,
+            "orch <-p $stack|--profile tools|--env-file test.env> down <|-v>",
+            "orch down <|-v> <$service|--remove-orphans|--rmi all>",
+            "orch rm -f <|-s> <|-v> <|$service>",
+            "orch <|--copy auto> ci -- true",
+            "orch up -d --ttl 1h",
+            "orch plan",
+        ],
+    ),
+    (
+        Setup::Single,
+        &[
+            "orch snapshot create <|--force> $snapshot",
+            "orch snapshot create --force $snapshot",
+            "orch <|-p $stack> snapshot restore <|--data-only> $snapshot",
+            "orch snapshot restore $snapshot",
+            "orch undo",
+            "orch up --wait --snapshot",
+            "orch snapshot rm $snapshot",
+            "orch snapshot <push|pull> $snapshot --repo %repository",
+            "orch up -d --from <$snapshot|now>",
+        ],
+    ),
+    (
+        Setup::Single,
+        &[
+            "orch volume prune -f <|-a>",
+            "orch system prune -f <|-a> <|--volumes>",
+            "orch <container|network> prune -f",
+            "orch image prune -f -a",
+            "orch image rm solo",
+            "orch volume <rm|create> $volume",
+            "orch volume import <|-f> $volume %archive",
+        ],
+    ),
+    (
+        Setup::Single,
+        &[
+            "orch container <run -d|run -d|create> --name $solo --init <|--volume /anonymous|--volume $volume:/data> solo sleep infinity",
+            "orch container run --rm <--volume /anonymous|--volume $volume:/data> solo true",
+            "orch container <start|stop|restart|kill|pause|unpause> $container",
+            "orch container rm <|-f> <|-v> $container",
+            "orch container prune -f",
+            "orch image prune -f -a",
+            "orch network <create|rm> extra",
+            "orch network <connect|disconnect> extra $container",
+        ],
+    ),
+    (
+        Setup::Single,
+        &[
+            "orch service update $stack_web <--force|--env-add VERSION=$count|--replicas $count>",
+            "orch service rollback $stack_$server",
+            "orch service scale $stack_web=$count",
+            "orch service rm $stack_$service",
+            "orch secret update users <users1|users2>",
+            "orch secret rm users",
+            "orch secret create users users1",
+        ],
+    ),
+    (
+        Setup::Single,
+        &[
+            "docker compose <up -d|up --wait|down|down -v|stop|start|restart|create>",
+            "docker-compose <rm -f -s -v|down -v|up -d --force-recreate> $service",
+            "docker <stop|start|restart|kill> $container = container <stop|start|restart|kill> $container",
+            "docker rm <-f|-v|-f -v> $container = container rm <-f|-v|-f -v> $container",
+            "docker volume <rm $volume|prune -f|prune -f -a>",
+            "docker system prune -f -a --volumes = system prune --volumes",
+        ],
+    ),
+    (
+        Setup::Single,
+        &[
+            "socket POST /containers/$container/<start|stop|restart|kill|pause|unpause> = container <start|stop|restart|kill|pause|unpause> $container",
+            "socket DELETE /containers/$container<|?force=1|?force=1&v=1> = container rm <|-f|-f -v> $container",
+            r#"socket POST /containers/create?name=$solo {"Image":"solo","Cmd":["sleep","infinity"],"HostConfig":{"Init":true,"Binds":["$volume:/data"]}} = container create --name $solo"#,
+            "socket POST /<containers|volumes|networks>/prune = <container|volume|network> prune",
+            "socket POST /volumes/prune?filters=%7B%22all%22:[%22true%22]%7D = volume prune -a",
+            "socket POST /images/prune?filters=%7B%22dangling%22:[%22false%22]%7D = image prune -a",
+            "socket DELETE /images/solo = image rm solo",
+            r#"socket POST /volumes/create {"Name":"$volume"} = volume create $volume"#,
+            "socket DELETE /volumes/$volume = volume rm $volume",
+            "socket DELETE /networks/$stack_default = network rm $stack_default",
+        ],
+    ),
+    (
+        Setup::Single,
+        &[
+            r#"api POST /v1/stacks/$base/apply {"spec":%spec} = --copy - up -d db"#,
+            r#"api POST /v1/stacks/$stack/down {"volumes":<true|false>} = -p $stack down <-v|>"#,
+            r#"api POST /v1/stacks/$stack/act {"action":"<start|stop|restart|kill|remove>"} = -p $stack <start|stop|restart|kill|rm>"#,
+            r#"api POST /v1/stacks/$stack/scale {"services":{"web":$count}} = -p $stack scale web=$count"#,
+            r#"api POST /v1/stacks/$stack/snapshots {"action":{"restore":{<|"name":"$snapshot">}}} = -p $stack <undo|snapshot restore $snapshot>"#,
+            r#"api POST /v1/services/$stack_web/update {"force":true} = service update $stack_web"#,
+            "api POST /v1/services/$stack_$server/rollback = service rollback $stack_$server",
+            "api POST /v1/services/$stack_seed/run = -p $stack job run seed",
+            "api DELETE /v1/services/$stack_$service = service rm $stack_$service",
+            r#"api POST /v1/tasks/%task:$container/desired {"desired":"<stopped|running|removed>"} = container <stop|start|rm -f> $container"#,
+            "api DELETE /v1/<volumes|node/volumes>/$volume = volume rm $volume",
+            "api DELETE /v1/networks/$stack_default = network rm $stack_default",
+            "api DELETE /v1/containers/$container?force=<true|false>&volumes=false = container rm <-f|> $container",
+            "api POST /v1/containers/$container/<start|stop|restart|kill|pause|unpause> {} = container <start|stop|restart|kill|pause|unpause> $container",
+            r#"api POST /v1/prune {"containers":true,"images":true,"all_images":true,"volumes":true,"all_volumes":<true|false>} = system prune --volumes <-a|>"#,
+        ],
+    ),
+    (
+        Setup::Cluster,
+        &[
+            "alice <up -d|up --wait|down|down|down -v|ci -- true|undo|plan|stop|rm -f -s -v>",
+            "alice snapshot <create --force|restore|inspect> $snapshot",
+            "alice volume <rm $volume|prune -f -a>",
+            "alice service <inspect|rollback> $stack_web",
+            "alice secret inspect users",
+        ],
+    ),
+    (
+        Setup::Three,
+        &[
+            "orch volume mv $stack_data host$host",
+            "orch volume mv $stack_data host$host",
+            "orch volume pin <|--empty> $stack_data host$host --wait-timeout 20",
+            "orch volume rm --node host$host $volume",
+            "orch node drain -d host$host",
+            "orch node update host$host --availability active",
+            "orch cluster rebalance",
+            "orch system prune -f --all-nodes --volumes <|-a>",
+            r#"api POST /v1/volumes/$stack_data/place {"step":"move","node":"host$host"} = volume mv $stack_data"#,
+        ],
+    ),
+];
+
+/// Every command line and request that the templates stand for: `orch volume rm $volume`, `api DELETE /v1/volumes/$volume`.
+#[must_use]
+pub fn generated() -> Vec<String> {
+    let templates = SUBJECTS.iter().flat_map(|(_, templates)| *templates);
+    // The longest list has a dozen choices. Each choice stands in one line, though not with each choice of the other lists.
+    let lines = templates.flat_map(|template| (0..12).map(|turn| choose(template, |count| turn % count)));
+    lines.map(|line| line.split(" = ").next().unwrap_or_default().to_owned()).collect()
+}
+
+/// Makes the choices of a template. The lists in the meaning of a command repeat the choices of the lists before them.
+fn choose(template: &str, mut pick: impl FnMut(usize) -> usize) -> String {
+    let (mut line, mut picks, mut rest) = (String::new(), Vec::new(), template);
+    while let Some((before, after)) = rest.split_once('<') {
+        let (list, after) = after.split_once('>').expect("a list of choices ends");
+        let choices: Vec<&str> = list.split('|').collect();
+        line += before;
+        if line.contains(" = ") {
+            line += choices[picks.remove(0)];
+        } else {
+            picks.push(pick(choices.len()));
+            line += choices[picks[picks.len() - 1]];
+        }
+        rest = after;
+    }
+    (line + rest).split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+struct Generator {
+    random: SeededRandom,
+    setup: Setup,
+    subjects: Vec<&'static [&'static str]>,
+    /// The folder in which the operator works now.
+    folder: &'static str,
+    variables: BTreeMap<&'static str, String>,
+    steps: Vec<Step>,
+}
+
+/// The sequence of a seed.
+#[must_use]
+pub fn draw(seed: u64, setup: Setup) -> Sequence {
+    let random = SeededRandom::from(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
+    let (subjects, variables, steps) = Default::default();
+    let mut it = Generator { random, setup, subjects, folder: "shop", variables, steps };
+    let known: Vec<_> = SUBJECTS.iter().filter(|(least, _)| *least <= setup).collect();
+    it.subjects = (0..4).map(|_| it.pick(&known).1).collect();
+    it.subjects.extend(known.iter().filter(|(least, _)| *least == setup && setup != Setup::Single).map(|it| it.1));
+    for folder in ["shop", "blog"] {
+        it.folder = folder;
+        for _ in 0..4 {
+            let feature = it.pick(SETTINGS);
+            it.edit(&format!("+{feature}"));
+        }
+        it.run("orch up -d");
+        it.run("orch snapshot create s1");
+    }
+    it.folder = "shop";
+    let end = it.steps.len() + LENGTH;
+    while it.steps.len() < end {
+        it.next_steps();
+    }
+    Sequence { setup, steps: it.steps }
+}
+
+impl Generator {
+    fn below(&mut self, end: usize) -> usize {
+        usize::try_from(self.random.below(end as u64)).expect("it is below a usize")
+    }
+
+    fn pick<T: Copy>(&mut self, items: &[T]) -> T {
+        items[self.below(items.len())]
+    }
+
+    fn stack(&self) -> &'static str {
+        FOLDERS.iter().find(|(folder, ..)| *folder == self.folder).map_or("", |(.., stack)| stack)
+    }
+
+    /// The stack of the file, also in the folder of a copy.
+    fn base(&self) -> &'static str {
+        self.stack().trim_end_matches("-fix")
+    }
+
+    fn host(&mut self) -> usize {
+        if self.setup == Setup::Three { 1 + self.below(3) } else { 1 }
+    }
+
+    fn draw_variables(&mut self) {
+        let (stack, server) = (self.stack(), self.pick(&["db", "web"]));
+        let solo = self.pick(&["solo1", "solo2"]);
+        let container = [solo, &format!("{stack}-{server}-1")][self.below(2)].to_owned();
+        let volume = ["own", "shop_data", &format!("{stack}_data"), "shop_tools"][self.below(4)].to_owned();
+        self.variables = BTreeMap::from([
+            ("$stack", stack.to_owned()),
+            ("$base", self.base().to_owned()),
+            ("$server", server.to_owned()),
+            ("$service", self.pick(&[server, server, server, "seed"]).to_owned()),
+            ("$solo", solo.to_owned()),
+            ("$container", container),
+            ("$volume", volume),
+            ("$snapshot", self.pick(&["s1", "s1", "s2"]).to_owned()),
+            ("$count", self.below(3).to_string()),
+            ("$host", self.host().to_string()),
+        ]);
+    }
+
+    fn fill(&mut self, template: &str) -> Command {
+        let line = choose(template, |count| self.below(count));
+        let line = self.variables.iter().fold(line, |line, (name, value)| line.replace(name, value));
+        // Standalone containers and their volumes exist on one host only.
+        let is_of_first = ["solo", " own", "/own", "alice ", "socket "].iter().any(|word| line.contains(word));
+        let host = if is_of_first { 1 } else { self.host() };
+        let folder = if line.starts_with("alice ") && self.below(5) > 0 { "blog" } else { self.folder };
+        Command::parse(&format!("{folder}@{host} {line}")).expect("a template is a command")
+    }
+
+    fn any_command(&mut self) -> Command {
+        let subjects = self.subjects.clone();
+        let templates = self.pick(&subjects);
+        let template = self.pick(templates);
+        self.fill(template)
+    }
+
+    fn run(&mut self, template: &str) {
+        let command = self.fill(template);
+        self.steps.push(Step::Run(command));
+    }
+
+    fn edit(&mut self, change: &str) {
+        self.steps.push(Step::Edit { stack: self.base().to_owned(), change: change.to_owned() });
+    }
+
+    /// Mostly short: most commands take less than half a second.
+    fn delay(&mut self) -> u64 {
+        let most = self.pick(&[20, 100, 300, 1200]);
+        self.random.below(most)
+    }
+
+    /// A command, a third of the time beside another one.
+    fn add(&mut self, command: Command) {
+        let is_program = !matches!(command.program.as_str(), "api" | "socket");
+        let step = match self.below(18) {
+            0..6 => {
+                let (delay, other) = (self.delay(), self.any_command());
+                if self.below(3) == 0 { Step::Both(other, delay, command) } else { Step::Both(command, delay, other) }
+            }
+            6 if is_program => Step::Kill(self.pick(&[Signal::SIGINT, Signal::SIGKILL]), self.delay(), command),
+            7 => Step::Crash(self.delay(), command),
+            8..13 if command.program == "orch" && command.words.contains("down") => Step::Rehearse(command),
+            _ => Step::Run(command),
+        };
+        self.steps.push(step);
+    }
+
+    fn add_template(&mut self, template: &str) {
+        let command = self.fill(template);
+        self.add(command);
+    }
+
+    fn add_any(&mut self) {
+        let command = self.any_command();
+        self.add(command);
+    }
+
+    fn next_steps(&mut self) {
+        if self.below(6) == 0 {
+            self.folder = self.pick(&["shop", "shop", "shop", "blog", "blog", "fix"]);
+        }
+        self.draw_variables();
+        match self.below(32) {
+            0 | 1 => self.steps.extend(self.steps.last().cloned()),
+            2 | 3 => self.add_template(UP),
+            4 => {
+                self.add_template(DOWN);
+                self.add_any();
+                self.add_template(UP);
+            }
+            5..9 => {
+                let features = self.pick(&[SETTINGS, SETTINGS, CHANGES]);
+                let change = format!("{}{}", self.pick(&["+", "+", "-"]), self.pick(features));
+                self.edit(&change);
+                self.edit("version");
+                self.add_template(UP);
+            }
+            9 | 10 => {
+                let fault = self.pick(FAULTS);
+                self.with_feature(fault, UP, "orch <undo|service rollback $stack_web|up --wait --snapshot>");
+            }
+            11 => {
+                let typo = self.pick(TYPOS);
+                self.with_feature(typo, UP, "orch <down|down -v|down -v|rm -f -s -v|stop>");
+            }
+            12 if self.setup == Setup::Three => self.steps.push(Step::Lose),
+            _ => self.add_any(),
+        }
+        if self.below(3) == 0 {
+            self.steps.push(Step::Hint);
+        }
+    }
+
+    /// A mistake in the file, two commands, and its correction.
+    fn with_feature(&mut self, feature: &str, first: &str, second: &str) {
+        self.edit(&format!("+{feature}"));
+        self.edit("version");
+        self.add_template(first);
+        self.add_template(second);
+        self.edit(&format!("-{feature}"));
+    }
+}

@@ -1,0 +1,291 @@
+//! The markers that the operator has written, and the invariants that compare the hosts before and after a step.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::Value;
+
+use super::intent::{End, Outcome};
+use super::observation::{Container, MARKER, Mount, Observation, markers_in, text};
+use super::permission::{Case, Fate, Kind, Store, may_run};
+use super::world::{Done, SECRET};
+use super::{Finding, Invariant, goal};
+
+type Markers = BTreeSet<String>;
+
+/// What a user knows about the data.
+#[derive(Debug, Default)]
+pub(super) struct Model {
+    written: usize,
+    /// The markers that each store must have.
+    stores: BTreeMap<Store, Markers>,
+    /// By snapshot: the markers when it was taken, and how many had been written.
+    snapshots: BTreeMap<String, (BTreeMap<Store, Markers>, usize)>,
+    /// The jobs and tools that have ended, by stack.
+    ended: BTreeSet<(String, String)>,
+}
+
+fn store_of(container: &Container, mount: Option<&Mount>) -> Store {
+    let (stack, service) = (container.get("stack").to_owned(), container.get("service").to_owned());
+    let (id, name) = (container.get("id").to_owned(), container.get("name").to_owned());
+    match mount {
+        None => Store { kind: Kind::Layer, name: id, stack, service, container: name },
+        Some(mount) if mount.folder == "anonymous" => {
+            let slot = container.is_replica().then(|| format!("{stack}-{service}-{}", container.view["slot"]));
+            Store {
+                kind: Kind::Anonymous,
+                container: slot.clone().unwrap_or(name),
+                name: slot.unwrap_or(id),
+                stack,
+                service,
+            }
+        }
+        Some(Mount { volume, .. }) => {
+            let stack = volume.split_once('_').map_or("", |(stack, _)| stack).to_owned();
+            Store { kind: Kind::Named, name: volume.clone(), stack, service: String::new(), container: String::new() }
+        }
+    }
+}
+
+/// A store as a running container sees it.
+struct View<'o> {
+    store: Store,
+    container: &'o Container,
+    folder: std::path::PathBuf,
+    is_writable: bool,
+}
+
+/// The stores of the containers that keep running.
+fn views(observation: &Observation) -> Vec<View<'_>> {
+    let mut views = Vec::new();
+    for container in
+        observation.containers.iter().filter(|it| it.runs() && !matches!(it.get("service"), "seed" | "tool"))
+    {
+        let Some(root) = &container.root else { continue };
+        views.push(View { store: store_of(container, None), container, folder: root.clone(), is_writable: true });
+        views.extend(container.mounts.iter().map(|mount| View {
+            store: store_of(container, Some(mount)),
+            container,
+            folder: root.join(&mount.folder),
+            is_writable: mount.is_writable,
+        }));
+    }
+    views
+}
+
+fn snapshot_key(snapshot: &Value) -> String {
+    format!("{}/{} {}", snapshot["stack"], snapshot["name"], snapshot["created_at"])
+}
+
+/// The stack that has taken a snapshot.
+fn taker(snapshot: &Value) -> String {
+    let stack = text(snapshot, "stack");
+    snapshot["copy"].as_str().map_or(stack.to_owned(), |copy| format!("{stack}-{copy}"))
+}
+
+fn number(marker: &str) -> usize {
+    marker[MARKER.len()..].parse().unwrap_or(0)
+}
+
+impl Model {
+    /// Writes a new marker into each store that a running container can write to.
+    pub(super) fn mark(&mut self, observation: &mut Observation) {
+        let mut written = Vec::new();
+        for view in views(observation) {
+            if !view.is_writable
+                || observation.expires(view.container.get("stack"))
+                || observation.expires(&view.store.stack)
+            {
+                continue;
+            }
+            self.written += 1;
+            let marker = format!("{MARKER}{}", self.written);
+            // Its process may have exited.
+            if std::fs::write(view.folder.join(&marker), "").is_ok() {
+                let mount = view.container.mounts.iter().find(|it| view.folder.ends_with(&it.folder));
+                written.extend(mount.map(|mount| (marker.clone(), BTreeSet::from([mount.volume.clone()]))));
+                self.stores.entry(view.store).or_default().insert(marker);
+            }
+        }
+        observation.in_volumes.extend(written);
+    }
+
+    /// Checks a step, and learns what it has given up.
+    pub(super) fn check(&mut self, done: &Done, before: &Observation, after: &Observation) -> Result<(), Finding> {
+        let known: BTreeSet<String> = before.snapshots.iter().map(snapshot_key).collect();
+        for key in after.snapshots.iter().map(snapshot_key).filter(|key| !known.contains(key)) {
+            // Beside another command, its content is not known. A pull brings back a known one.
+            if done.outcomes.len() == 1 && done.outcomes[0].intent.command != "snapshot pull" && !done.has_lost_host {
+                self.snapshots.insert(key, (self.stores.clone(), self.written));
+            }
+        }
+        self.check_data(done, before, after).map_err(|text| Invariant::DataStays.broken(text))?;
+        self.check_jobs(done, after).map_err(|text| Invariant::JobsRunOnRequest.broken(text))?;
+        check_protections(done, before, after).map_err(|text| Invariant::ProtectionsStay.broken(text))?;
+        for (outcome, other) in done.with_others() {
+            let blame = |invariant: Invariant| move |text| invariant.broken(format!("`{}`: {text}", outcome.command));
+            if outcome.command.program == "alice" && SECRET.iter().any(|it| outcome.output.contains(it)) {
+                return Err(blame(Invariant::SecretsStay)("it shows the secret".to_owned()));
+            }
+            if !outcome.has_succeeded() || outcome.intent.has("--dry-run") || after.expires(&outcome.intent.stack) {
+                continue;
+            }
+            goal::check_moment(outcome, before, after).map_err(blame(Invariant::SuccessIsTrue))?;
+            if other.is_none_or(|other| goal::is_harmless(&other.intent, &outcome.intent)) && !before.is_updating() {
+                goal::check_end(outcome, after).map_err(blame(Invariant::SuccessIsTrue))?;
+                self.check_restore(outcome, before, after).map_err(blame(Invariant::SuccessIsTrue))?;
+            }
+        }
+        let is_refused = !done.outcomes.is_empty() && done.outcomes.iter().all(|it| it.end == End::Refused);
+        if is_refused && !before.is_updating() && before.objects() != after.objects() {
+            let changed = Vec::from_iter(before.objects().symmetric_difference(&after.objects()).cloned());
+            return Err(Invariant::RefusalChangesNothing.broken(changed.join(", ")));
+        }
+        let removed = before.volumes.iter().map(|it| text(it, "name"));
+        let mut removed = removed.filter(|name| after.volumes.iter().all(|it| it["name"] != *name));
+        match done.rehearsal.as_ref().and_then(|said| removed.find(|name| !said.contains(name))) {
+            Some(name) => Err(Invariant::DryRunIsComplete.broken(format!("it has not named volume {name}"))),
+            None => Ok(()),
+        }
+    }
+
+    fn check_data(&mut self, done: &Done, before: &Observation, after: &Observation) -> Result<(), String> {
+        let views = views(after);
+        for view in views.iter().filter(|view| view.store.kind == Kind::Layer) {
+            let is_there = |path| view.folder.join(path).symlink_metadata().is_ok();
+            if !is_there("bin/sleep") && is_there("proc/self") {
+                return Err(format!("container {} has lost the files of its image", view.store.container));
+            }
+        }
+        for (store, markers) in &mut self.stores {
+            let volumes = markers.iter().filter_map(|marker| before.in_volumes.get(marker)).flatten();
+            let volume = volumes.last().map_or("", String::as_str);
+            let fates = done.with_others().map(|(outcome, other)| {
+                Case { store, volume, before, other: other.map(|it| &it.intent) }.fate(outcome)
+            });
+            // An update that is still in progress replaces containers by itself. The command that began it has warned of `start-first`.
+            let is_replaced = (store.kind == Kind::Layer || store.service == "web") && before.is_updating();
+            let is_lost = done.has_lost_host && !store.stack.is_empty();
+            let fate = if is_replaced || is_lost { Fate::Abandoned } else { fates.max().unwrap_or(Fate::Stays) };
+            let seen = views.iter().filter(|view| view.store == *store);
+            let seen: Vec<(&str, Markers)> =
+                seen.filter_map(|view| Some((view.container.get("name"), markers_in(&view.folder)?))).collect();
+            for marker in markers.clone() {
+                let exists = match store.kind {
+                    Kind::Layer => after.containers.iter().any(|it| it.get("id") == store.name),
+                    _ => after.in_volumes.contains_key(&marker),
+                };
+                let lacking = seen.iter().find(|(_, has)| !has.contains(&marker)).map(|(name, _)| name);
+                let what = format!(
+                    "{:?} {}",
+                    store.kind,
+                    if store.kind == Kind::Named { &store.name } else { &store.container }
+                );
+                match (fate, lacking) {
+                    (Fate::Abandoned, _) => {}
+                    (_, None) if exists => continue,
+                    (Fate::Deleted, _) => {}
+                    (Fate::Replaced, _) if exists || after.in_snapshots.contains(&marker) => {}
+                    (Fate::Replaced, _) => return Err(format!("{what} is replaced, and no snapshot has its data")),
+                    (Fate::Stays, Some(name)) if exists => {
+                        return Err(format!("{name} runs without the data of {what}"));
+                    }
+                    (Fate::Stays, _) => return Err(format!("{what} has lost its data")),
+                }
+                markers.remove(&marker);
+            }
+        }
+        self.stores.retain(|_, markers| !markers.is_empty());
+        let is_given_up = |name: &str| {
+            let commands = done.outcomes.iter().map(|it| &it.intent).filter(|it| it.names(name));
+            commands.into_iter().any(|it| it.command == "snapshot rm" || it.has("--force"))
+        };
+        let stays: BTreeSet<String> = after.snapshots.iter().map(snapshot_key).collect();
+        let mut manual = before.snapshots.iter().filter(|it| it["cause"] == "manual" && !is_given_up(text(it, "name")));
+        manual
+            .find(|it| !stays.contains(&snapshot_key(it)))
+            .map_or(Ok(()), |it| Err(format!("snapshot {} is gone", it["name"])))
+    }
+
+    /// A restore that has succeeded has brought back the data of its snapshot, and has left none that was written later.
+    fn check_restore(&self, outcome: &Outcome, before: &Observation, after: &Observation) -> Result<(), String> {
+        let intent = &outcome.intent;
+        let is_meant = |it: &&Value| match intent.operands.first() {
+            Some(name) => it["name"] == *name,
+            None => matches!(text(it, "cause"), "up" | "restore"),
+        };
+        let snapshot = before.snapshots.iter().filter(|it| taker(it) == intent.stack).rfind(is_meant);
+        let known = snapshot.filter(|_| intent.is_restore()).and_then(|it| self.snapshots.get(&snapshot_key(it)));
+        let Some((stores, written)) = known else { return Ok(()) };
+        let views = views(after);
+        let own: Vec<&View<'_>> =
+            views.iter().filter(|it| it.store.stack == intent.stack && it.store.kind != Kind::Layer).collect();
+        let mut has_any = false;
+        for view in &own {
+            let (Some(then), Some(now)) = (stores.get(&view.store), markers_in(&view.folder)) else { continue };
+            has_any = true;
+            let key = if view.store.kind == Kind::Named {
+                view.store.name.rsplit('_').next().unwrap_or_default()
+            } else {
+                "anonymous"
+            };
+            if (!then.is_subset(&now) || now.iter().any(|it| number(it) > *written)) && !outcome.warns_of(key) {
+                return Err(format!(
+                    "{:?} {} does not have the data of the snapshot",
+                    view.store.kind, view.store.name
+                ));
+            }
+        }
+        let had_any = stores.keys().any(|it| it.stack == intent.stack && it.name.ends_with("data"));
+        if had_any && !has_any && own.iter().any(|it| it.store.name.ends_with("data")) {
+            return Err("no volume has got data".to_owned());
+        }
+        Ok(())
+    }
+
+    fn check_jobs(&mut self, done: &Done, after: &Observation) -> Result<(), String> {
+        for (stack, service) in &self.ended {
+            let is_replica = |it: &&Value| it["attributes"]["slot"] != "0";
+            let has_run = after
+                .events_of(stack, service)
+                .filter(is_replica)
+                .any(|it| matches!(text(it, "action"), "start" | "restart"));
+            if has_run && !done.outcomes.iter().any(|it| may_run(&it.intent, stack, service)) {
+                return Err(format!("service {service} of {stack} has run again"));
+            }
+        }
+        let jobs =
+            || after.tasks.iter().filter(|it| matches!(text(it, "service"), "seed" | "tool") && it["one_off"] == false);
+        let key = |task: &Value| (text(task, "stack").to_owned(), text(task, "service").to_owned());
+        self.ended = jobs().map(key).collect();
+        // A request may still wait for its turn.
+        jobs()
+            .filter(|it| it["status"]["state"] != "exited" || it["again"] == true || it["up_to_date"] == false)
+            .for_each(|it| _ = self.ended.remove(&key(it)));
+        Ok(())
+    }
+}
+
+fn check_protections(done: &Done, before: &Observation, after: &Observation) -> Result<(), String> {
+    for (service, had) in &before.protections {
+        let may_lift = |it: &Outcome, key| it.intent.applies_file() || it.warns_of(key);
+        let mut lost = after.protections.get(service).into_iter().flat_map(|has| had.difference(has));
+        if let Some(key) = lost.find(|key| !done.outcomes.iter().any(|it| may_lift(it, key)) && !before.is_updating()) {
+            return Err(format!("service {service} has lost its `{key}` without a warning"));
+        }
+    }
+    let [outcome] = &done.outcomes[..] else { return Ok(()) };
+    let (intent, database) = (&outcome.intent, format!("{}-db-1", outcome.intent.stack));
+    let id = |observation: &Observation| observation.container(&database).map(|it| it.get("id").to_owned());
+    let is_recreated = id(before).zip(id(after)).is_some_and(|(former, new)| former != new);
+    let newest =
+        |observation: &Observation| observation.snapshots.iter().rfind(|it| it["cause"] == "up").map(snapshot_key);
+    if intent.applies_file()
+        && intent.has_feature("before_up")
+        && is_recreated
+        && !before.is_updating()
+        && newest(before) == newest(after)
+    {
+        return Err(format!("`{}` has recreated the database without the snapshot of `before_up`", outcome.command));
+    }
+    Ok(())
+}

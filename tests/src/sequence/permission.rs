@@ -1,0 +1,189 @@
+//! What each command may take away. Written from docs/volumes.md and docs/snapshots.md; where those allow more than a user means, the
+//! user counts.
+
+use super::intent::{End, Intent, Outcome};
+use super::observation::{Observation, text};
+
+/// What kind of place has data.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Kind {
+    /// A container's own files.
+    Layer,
+    Anonymous,
+    Named,
+}
+
+/// A place with data, as its user thinks of it.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Store {
+    pub(super) kind: Kind,
+    /// The name of a named volume, the slot of a replica's anonymous volume, else the ID of the container.
+    pub(super) name: String,
+    /// Empty for standalone containers and their volumes.
+    pub(super) stack: String,
+    pub(super) service: String,
+    pub(super) container: String,
+}
+
+/// What a command may do to a store; each allows more than the one before.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Fate {
+    Stays,
+    /// It gets other data, and its present data becomes a snapshot.
+    Replaced,
+    Deleted,
+    /// The next container gets another one, while the data may stay on the disk.
+    Abandoned,
+}
+
+/// A store in a step.
+pub(super) struct Case<'c> {
+    pub(super) store: &'c Store,
+    /// The name of its volume.
+    pub(super) volume: &'c str,
+    pub(super) before: &'c Observation,
+    /// The other command of the step.
+    pub(super) other: Option<&'c Intent>,
+}
+
+/// Whether a command acts on the stack of a store. A typo in `name` makes it act on the stack of the folder's name.
+fn is_of_stack(intent: &Intent, store: &Store) -> bool {
+    store.stack == intent.stack || store.kind == Kind::Layer && intent.has_feature("nmae")
+}
+
+/// Whether a command may leave a store without a container or service that needs it.
+fn releases(intent: &Intent, store: &Store) -> bool {
+    match intent.command.as_str() {
+        "container rm" | "container prune" | "system prune" => true,
+        "container stop" | "container kill" | "container restart" => store.kind == Kind::Layer,
+        // A named volume may be needed by another stack alone.
+        "down" | "rm" | "service rm" | "job rm" => is_of_stack(intent, store) || store.kind == Kind::Named,
+        "scale" | "service scale" | "service update" => is_of_stack(intent, store) && store.service == "web",
+        // These remove surplus replicas, orphans and the containers of `run`.
+        "up" | "create" | "undo" | "snapshot restore" => {
+            is_of_stack(intent, store) && store.kind != Kind::Layer && store.name != format!("{}-db-1", store.stack)
+        }
+        _ => false,
+    }
+}
+
+impl Case<'_> {
+    fn is_released(&self) -> bool {
+        self.other.is_some_and(|other| releases(other, self.store))
+    }
+
+    fn is_stopped(&self) -> bool {
+        self.before.container(&self.store.container).is_none_or(|it| !it.runs()) || self.is_released()
+    }
+
+    fn is_unused(&self) -> bool {
+        let is_declared = self.before.volumes.iter().any(|it| it["name"] == self.volume && it["declared"] == true);
+        !self.before.is_mounted(self.volume) && !is_declared || self.is_released()
+    }
+
+    fn layer(&self, intent: &Intent) -> bool {
+        let store = self.store;
+        match intent.command.as_str() {
+            "up" | "create" | "run" | "scale" | "down" | "undo" | "snapshot restore" => is_of_stack(intent, store),
+            "service update" | "service rollback" | "service scale" | "service rm" => is_of_stack(intent, store),
+            "rm" => is_of_stack(intent, store) && (intent.has("-s") || self.is_stopped() || self.other.is_some()),
+            "volume mv" | "volume pin" | "node drain" | "node update" | "cluster rebalance" | "secret update" => {
+                !store.stack.is_empty()
+            }
+            "container rm" => {
+                intent.names(&store.container) && (intent.has("-f") || self.is_stopped() || self.other.is_some())
+            }
+            "container prune" | "system prune" => store.stack.is_empty() && self.is_stopped(),
+            _ => false,
+        }
+    }
+
+    fn anonymous(&self, outcome: &Outcome) -> Fate {
+        let (intent, store) = (&outcome.intent, self.store);
+        let is_own = is_of_stack(intent, store);
+        let is_deleted = match intent.command.as_str() {
+            _ if outcome.warns_of("anonymous") && outcome.end != End::Interrupted => return Fate::Abandoned,
+            "up" | "create" if is_own && intent.has("-V") => return Fate::Abandoned,
+            // The API has no place for the warnings of these.
+            "volume mv" | "volume pin" | "node drain" | "node update" | "cluster rebalance"
+                if outcome.end == End::Accepted || outcome.end == End::Interrupted =>
+            {
+                return Fate::Abandoned;
+            }
+            "up" | "create" | "scale" | "service update"
+                if is_own && outcome.end == End::Interrupted && store.service == "web" =>
+            {
+                return Fate::Abandoned;
+            }
+            "undo" | "snapshot restore" if is_own => return Fate::Replaced,
+            "down" | "rm" => is_own && intent.has("-v") && !intent.file.as_ref().is_some_and(|it| it.has_typo()),
+            "container rm" => intent.has("-v") && intent.names(&store.container),
+            "volume prune" => self.is_unused(),
+            "system prune" => {
+                intent.has("--volumes") && (self.is_unused() || store.stack.is_empty() && self.is_stopped())
+            }
+            _ => false,
+        };
+        if is_deleted { Fate::Deleted } else { Fate::Stays }
+    }
+
+    fn named(&self, intent: &Intent) -> Fate {
+        let store = self.store;
+        let key = store.name.split_once('_').map_or("", |(_, key)| key);
+        let is_in_file = || {
+            intent.file.as_ref().is_none_or(|file| {
+                !file.has_typo() && (key == file.data_key() || key == "tools" && intent.has("--profile tools"))
+            })
+        };
+        let is_deleted = match intent.command.as_str() {
+            "volume pin" if !store.stack.is_empty() => return Fate::Abandoned,
+            "undo" | "snapshot restore" if is_of_stack(intent, store) => return Fate::Replaced,
+            "down" => is_of_stack(intent, store) && intent.has("-v") && intent.operands.is_empty() && is_in_file(),
+            "volume rm" => intent.names(&store.name) && (!self.before.is_mounted(self.volume) || self.is_released()),
+            "volume import" => intent.names(&store.name) && intent.has("-f"),
+            "volume prune" => intent.has("-a") && self.is_unused(),
+            // It removes the stopped standalone containers first.
+            "system prune" => {
+                intent.has("-a") && intent.has("--volumes") && (self.is_unused() || self.has_only_stopped_users())
+            }
+            _ => false,
+        };
+        if is_deleted { Fate::Deleted } else { Fate::Stays }
+    }
+
+    fn has_only_stopped_users(&self) -> bool {
+        let mounts = |it: &&super::observation::Container| {
+            it.view["volumes"].as_array().is_some_and(|all| all.iter().any(|it| it == self.volume))
+        };
+        let is_declared =
+            self.before.volumes.iter().any(|it| text(it, "name") == self.volume && it["declared"] == true);
+        !is_declared && self.before.containers.iter().filter(mounts).all(|it| it.get("stack").is_empty() && !it.runs())
+    }
+
+    /// What this command may do to the store.
+    pub(super) fn fate(&self, outcome: &Outcome) -> Fate {
+        let intent = &outcome.intent;
+        if intent.has("--dry-run") || outcome.command.program == "alice" && self.store.stack != "blog" {
+            return Fate::Stays;
+        }
+        match self.store.kind {
+            Kind::Layer if self.layer(intent) => Fate::Deleted,
+            Kind::Layer => Fate::Stays,
+            Kind::Anonymous => self.anonymous(outcome),
+            Kind::Named => self.named(intent),
+        }
+    }
+}
+
+/// Whether a command asks for a run of a job (`seed`) or of a tool whose profile is off (`tool`).
+pub(super) fn may_run(intent: &Intent, stack: &str, service: &str) -> bool {
+    let is_named =
+        intent.names(service) || intent.operands.iter().any(|it| it.starts_with(&format!("{stack}_{service}")));
+    let is_own = intent.stack == stack || intent.has_feature("nmae");
+    match intent.command.as_str() {
+        // Without its file, a command knows no profiles.
+        "start" | "restart" => is_own && (is_named || service == "seed" || intent.file.is_none()),
+        "undo" | "snapshot restore" => is_own && service == "seed",
+        _ => is_own && (is_named || intent.applies_file() && service == "seed"),
+    }
+}

@@ -1,0 +1,178 @@
+//! The two stack files of a sequence, which the operator edits by switching features on and off.
+//!
+//! `shop` has a database, a web service, a job and a tool of a profile. `blog` has the first two, and may read the volume of `shop`.
+
+use std::collections::BTreeSet;
+
+use serde_json::{Value, json};
+
+/// Features that any file may begin with.
+pub(super) const SETTINGS: &[&str] = &[
+    "anonymous",
+    "anonymous",
+    "slow",
+    "guarded",
+    "egress",
+    "before_up",
+    "rolling",
+    "start-first",
+    "shares",
+    "replicated",
+];
+/// Features of a version that fails.
+pub(super) const FAULTS: &[&str] = &["crash", "unhealthy"];
+/// Other edits.
+pub(super) const CHANGES: &[&str] = &["renamed", "no-web", "two-webs", "mounted"];
+/// Mistakes in the text of the file.
+pub(super) const TYPOS: &[&str] = &["syntax", "nmae", "profile"];
+
+/// The folders of the operator, with their stacks. `fix` is a worktree of `shop` with `ORCH_COPY` in its `.env`. The file of `blog` lies in a
+/// folder that has the name of the other stack.
+pub(super) const FOLDERS: [(&str, &str, &str); 3] =
+    [("shop", "shop", "shop"), ("blog", "staging/shop", "blog"), ("fix", "fix", "shop-fix")];
+
+/// A stack file.
+#[derive(Debug, Clone)]
+pub(super) struct StackFile {
+    pub(super) name: &'static str,
+    version: u32,
+    features: BTreeSet<String>,
+}
+
+impl StackFile {
+    pub(super) fn new(name: &'static str) -> Self {
+        Self { name, version: 1, features: BTreeSet::new() }
+    }
+
+    /// `+FEATURE`, `-FEATURE`, or `version` for a new version of all services.
+    pub(super) fn edit(&mut self, change: &str) {
+        match change.split_at(1) {
+            ("+", feature) => drop(self.features.insert(feature.to_owned())),
+            ("-", feature) => drop(self.features.remove(feature)),
+            _ => self.version += 1,
+        }
+    }
+
+    pub(super) fn has(&self, feature: &str) -> bool {
+        self.features.contains(feature)
+    }
+
+    pub(super) fn has_typo(&self) -> bool {
+        // Only `shop` has profiles.
+        TYPOS.iter().any(|typo| self.has(typo) && (*typo != "profile" || self.name == "shop"))
+    }
+
+    /// The key of the database's volume.
+    pub(super) fn data_key(&self) -> &'static str {
+        if self.has("renamed") { "pgdata" } else { "data" }
+    }
+
+    /// The services that `up` starts, and that keep running.
+    pub(super) fn servers(&self) -> Vec<&'static str> {
+        if self.has("no-web") { vec!["db"] } else { vec!["db", "web"] }
+    }
+
+    fn service(&self, command: &Value, volumes: &[String]) -> Value {
+        let mut service = json!({
+            "image": "busybox", "pull_policy": "never", "init": true, "restart": "no", "command": command,
+            "environment": {"VERSION": self.version.to_string()}, "volumes": volumes,
+        });
+        // A cluster always updates in steps, and by default monitors each for five seconds.
+        if self.has("rolling") || self.has("cluster") {
+            let action = if self.has("rolling") { "rollback" } else { "pause" };
+            service["deploy"] = json!({"update_config": {"monitor": "200ms", "failure_action": action}});
+        }
+        service
+    }
+
+    fn database(&self, anonymous: &[String]) -> Value {
+        let mut volumes = [&[format!("{}:/data", self.data_key())], anonymous].concat();
+        volumes.extend((self.has("shares") && self.name == "blog").then(|| "shared:/shared:ro".to_owned()));
+        let mut db =
+            self.service(&json!(["sh", "-c", "rm -f /up; (sleep 1; touch /up) & exec sleep infinity"]), &volumes);
+        if self.has("slow") || self.has("unhealthy") {
+            let (test, retries) = if self.has("unhealthy") { ("false", 2) } else { ("test -e /up", 1000) };
+            db["healthcheck"] = json!({"test": test, "interval": "200ms", "retries": retries});
+        }
+        if self.has("replicated") {
+            db["deploy"]["x-stop-after-disconnect"] = json!("5s");
+        }
+        db
+    }
+
+    fn web(&self, anonymous: &[String]) -> Value {
+        let command = if self.has("crash") { json!(["false"]) } else { json!(["httpd", "-f"]) };
+        let mut web = self.service(&command, anonymous);
+        let condition = if self.has("slow") || self.has("unhealthy") { "service_healthy" } else { "service_started" };
+        web["depends_on"] = json!({"db": {"condition": condition}});
+        web["x-ingress"] = json!([{"host": format!("{}.test", self.name), "tls": "none"}]);
+        if self.has("guarded") {
+            web["x-ingress"][0]["basic_auth"] = json!("users");
+        }
+        if self.has("egress") {
+            web["x-egress"] = json!([]);
+        }
+        if self.has("start-first") {
+            web["deploy"]["update_config"]["order"] = json!("start-first");
+            web["deploy"]["update_config"]["monitor"] = json!("200ms");
+        }
+        if self.has("two-webs") {
+            web["deploy"]["replicas"] = json!(2);
+        }
+        web
+    }
+
+    /// The options of a volume that is a file system of its own, and so hides the files of an earlier one.
+    fn driver_options(&self) -> Value {
+        if self.has("mounted") { json!({"type": "tmpfs", "device": "tmpfs"}) } else { json!({}) }
+    }
+
+    /// Its text. JSON is YAML.
+    pub(super) fn text(&self) -> String {
+        let anonymous = Vec::from_iter(self.has("anonymous").then(|| "/anonymous".to_owned()));
+        let (key, mut file) = (self.data_key(), json!({"services": {"db": self.database(&anonymous)}}));
+        file[if self.has("nmae") { "nmae" } else { "name" }] = json!(self.name);
+        file["volumes"][key] = json!({"driver_opts": self.driver_options()});
+        if self.has("replicated") && !self.has("mounted") {
+            file["volumes"][key]["x-replicate"] = json!("2s");
+        }
+        if !self.has("no-web") {
+            file["services"]["web"] = self.web(&anonymous);
+        }
+        if self.has("guarded") {
+            file["secrets"] = json!({"users": {"external": true}});
+        }
+        if self.has("before_up") {
+            file["x-snapshots"] = json!({"before_up": true});
+        }
+        if self.name == "shop" {
+            let data = format!("{key}:/data");
+            file["services"]["seed"] = self.service(&json!(["true"]), std::slice::from_ref(&data));
+            file["services"]["seed"]["deploy"] = json!({"mode": "replicated-job"});
+            let command = if self.has("crash") { json!(["false"]) } else { json!(["sleep", "0.1"]) };
+            file["services"]["tool"] = self.service(&command, &[data]);
+            file["services"]["admin"] = self.service(&json!(["sleep", "infinity"]), &["tools:/tools".to_owned()]);
+            file["services"]["tool"]["profiles"] = json!(["danger"]);
+            file["services"]["admin"][if self.has("profile") { "profile" } else { "profiles" }] = json!(["tools"]);
+            file["volumes"]["tools"] = json!({});
+        } else if self.has("shares") {
+            file["volumes"]["shared"] = json!({"external": true, "name": "shop_data"});
+        }
+        format!("{file:#}{}\n", if self.has("syntax") { "]" } else { "" })
+    }
+
+    /// Its database alone, as a caller of the API sends it.
+    pub(super) fn for_api(&self) -> Value {
+        let key = self.data_key();
+        let mount = |name: Option<&str>, target| json!({"source": {"volume": {"name": name, "nocopy": false, "labels": {}}}, "target": target});
+        let mut mounts = vec![mount(Some(key), "/data")];
+        mounts.extend(self.has("anonymous").then(|| mount(None, "/anonymous")));
+        let db = json!({"image": "busybox", "init": true, "command": ["sleep", "infinity"], "volumes": mounts});
+        let volume = json!({"name": format!("{}_{key}", self.name), "driver_opts": self.driver_options()});
+        let mut spec = json!({"name": self.name, "services": {"db": db}, "volumes": {key: volume}});
+        if self.has("before_up") {
+            spec["extensions"] = json!({"x-snapshots": {"before_up": true}});
+        }
+        spec
+    }
+}

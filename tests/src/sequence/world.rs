@@ -1,0 +1,406 @@
+//! The hosts of a sequence, and how its steps are carried out.
+
+use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::time::{Duration, Instant};
+
+use nix::sys::signal::Signal;
+use serde_json::Value;
+
+use super::die_events::Watcher;
+use super::intent::{End, Intent, Outcome};
+use super::observation::{Observation, get, text};
+use super::stack_file::{FOLDERS, StackFile};
+use super::step::{Command, Setup, Step};
+use super::{Finding, Invariant, generated};
+use crate::cluster::Hosts;
+use crate::host::{Host, RUN};
+use crate::http::call_at_socket;
+use crate::image;
+use crate::segment::address;
+
+/// The password in the administrator's secret, and the beginning of its content in base64.
+pub(super) const SECRET: [&str; 2] = ["swordfish", "YWRtaW46c3dvcmRmaXNo"];
+/// No command of a sequence, nor the work that it starts, takes this long on a busy machine.
+const LIMIT: Duration = Duration::from_secs(60);
+/// How long a rolling update may continue after its step. One that waits for a dependency takes ten minutes.
+const UPDATE_TIME: Duration = Duration::from_secs(4);
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
+/// How long nothing must change after an interrupted command: while a restore copies, the API shows nothing of it.
+const QUIET_TIME: Duration = Duration::from_millis(1000);
+
+/// A step that has been carried out.
+#[derive(Debug, Default)]
+pub(super) struct Done {
+    pub(super) outcomes: Vec<Outcome>,
+    /// What `--dry-run` has printed.
+    pub(super) rehearsal: Option<String>,
+    pub(super) has_lost_host: bool,
+}
+
+impl Done {
+    /// Each command with the one that ran beside it.
+    pub(super) fn with_others(&self) -> impl Iterator<Item = (&Outcome, Option<&Outcome>)> {
+        self.outcomes.iter().enumerate().map(|(place, it)| (it, self.outcomes.get(1 - place)))
+    }
+
+    /// Whether work may be in progress that the API does not show.
+    pub(super) fn may_continue(&self) -> bool {
+        self.has_lost_host || self.outcomes.iter().any(|it| it.end == End::Interrupted)
+    }
+}
+
+pub(super) struct World {
+    hosts: Hosts,
+    setup: Setup,
+    files: BTreeMap<&'static str, StackFile>,
+    watcher: Watcher,
+    /// The index of the last event that was observed.
+    index: u64,
+    hint: Option<Command>,
+}
+
+impl World {
+    pub(super) fn new(setup: Setup) -> Self {
+        let hosts = match setup {
+            // Without a cable, which would count as a trace.
+            Setup::Single => {
+                let host = Host::new();
+                host.start_agent();
+                Hosts { hosts: vec![host], ..Hosts::new(0) }
+            }
+            Setup::Cluster => Hosts::cluster(&[]),
+            Setup::Three => Hosts::managers(3),
+        };
+        let first = hosts.host(1);
+        first.orch(&["system", "docker-socket", "on"]).ok();
+        let watcher = Watcher::start(first.path(format!("{RUN}/docker.sock")));
+        for (_, folder, _) in FOLDERS {
+            first.write(&format!("{folder}/test.env"), "LEVEL=debug\n");
+            (1..=2).for_each(|it| first.write(&format!("{folder}/users{it}"), &format!("admin:{}{it}\n", SECRET[0])));
+        }
+        first.write("fix/.env", "ORCH_COPY=fix\n");
+        first.write("import/imported", "");
+        first.bash("tar -C import -cf import.tar .").run().ok();
+        image::root_archive(&first.folder().join("solo.tar"), &[]);
+        first.orch(&["secret", "create", "users", "shop/users1"]).ok();
+        if setup != Setup::Single {
+            first.orch(&["cluster", "client", "create", "alice", "--stack", "blog"]).ok();
+        }
+        let files = ["shop", "blog"].map(|name| (name, StackFile::new(name))).into();
+        let mut world = Self { hosts, setup, files, watcher, index: 0, hint: None };
+        for stack in ["shop", "blog"] {
+            world.edit(stack, if setup == Setup::Single { "-cluster" } else { "+cluster" });
+        }
+        world
+    }
+
+    fn first(&self) -> &Host {
+        self.hosts.host(1)
+    }
+
+    fn file(&self, folder: &str) -> &StackFile {
+        &self.files[if folder == "blog" { "blog" } else { "shop" }]
+    }
+
+    fn edit(&mut self, stack: &str, change: &str) {
+        self.files.get_mut(stack).into_iter().for_each(|file| file.edit(change));
+        for (name, folder, _) in FOLDERS {
+            self.first().write(&format!("{folder}/stack.yaml"), &self.file(name).text());
+        }
+    }
+
+    /// Loads the images again after a prune, as a user would pull them.
+    fn provide_images(&self) {
+        let images = format!("{:?}", get(self.first(), "/v1/images"));
+        if !images.contains("busybox:latest") {
+            self.first().load("busybox");
+        }
+        if !images.contains("solo:latest") {
+            self.first().orch(&["image", "import", "solo.tar", "solo"]).ok();
+        }
+    }
+
+    /// Carries out a step; `None` if there is nothing to check.
+    pub(super) fn take(&mut self, step: &Step, before: &Observation) -> Result<Option<Done>, Finding> {
+        let mut done = Done::default();
+        let pause = |ms: &u64| std::thread::sleep(Duration::from_millis(*ms));
+        if !matches!(step, Step::Edit { .. }) {
+            self.provide_images();
+        }
+        done.outcomes = match step {
+            Step::Edit { stack, change } => {
+                self.edit(stack, change);
+                return Ok(None);
+            }
+            Step::Hint => return self.hint.take().map_or(Ok(None), |hint| self.take(&Step::Run(hint), before)),
+            Step::Lose => {
+                done.has_lost_host = self.lose_host(before)?;
+                Vec::new()
+            }
+            Step::Run(command) => vec![self.run(command, before, None)?],
+            Step::Rehearse(command) => {
+                let dry = Command { words: format!("--dry-run {}", command.words), ..command.clone() };
+                done.rehearsal = Some(self.run(&dry, before, None)?.output);
+                if Observation::of_api(&self.hosts.hosts).is_ok_and(|it| it.objects() != before.objects())
+                    && !before.is_updating()
+                {
+                    return Err(Invariant::RefusalChangesNothing.broken(format!("`{dry}` has changed something")));
+                }
+                vec![self.run(command, before, None)?]
+            }
+            Step::Kill(signal, delay, command) => vec![self.run(command, before, Some((*signal, *delay)))?],
+            Step::Both(first, delay, second) => std::thread::scope(|scope| {
+                let first = scope.spawn(|| self.run(first, before, None));
+                pause(delay);
+                let second = self.run(second, before, None);
+                Ok(vec![first.join().expect("a command does not panic")?, second?])
+            })?,
+            Step::Crash(delay, command) => std::thread::scope(|scope| {
+                let host = self.hosts.host(command.host);
+                let agent = host.agent().expect("an agent runs");
+                let outcome = scope.spawn(|| self.run(command, before, None));
+                pause(delay);
+                host.kill(agent, Signal::SIGKILL);
+                host.start_agent();
+                let outcome = outcome.join().expect("a command does not panic")?;
+                Ok(vec![Outcome {
+                    end: if outcome.has_succeeded() { outcome.end } else { End::Interrupted },
+                    ..outcome
+                }])
+            })?,
+        };
+        self.hint = done.outcomes.iter().find_map(hint);
+        Ok(Some(done))
+    }
+
+    fn run(&self, command: &Command, before: &Observation, kill: Option<(Signal, u64)>) -> Result<Outcome, Finding> {
+        let file = self.file(&command.folder);
+        let path = |name| self.first().folder().join(name).display().to_string();
+        let mut words = command.words.replace("%spec", &file.for_api().to_string());
+        words = words.replace("%archive", &path("import.tar")).replace("%repository", &path("repository"));
+        for task in &before.tasks {
+            words =
+                words.replace(&format!("%task:{}/", text(task, "container_name")), &format!("{}/", text(task, "id")));
+        }
+        let words: Vec<&str> = words.split(' ').collect();
+        let (end, output) = match command.program.as_str() {
+            "api" | "socket" => self.request(command, &words),
+            _ => self.execute(command, &words, kill),
+        }
+        .map_err(|output| {
+            Invariant::CommandsEnd.broken(format!("`{command}` still runs after {LIMIT:?}:\n{output}"))
+        })?;
+        Ok(Outcome { command: command.clone(), intent: Intent::new(command, file), end, output })
+    }
+
+    /// Runs a program. The error is its output, if it does not end.
+    fn execute(&self, command: &Command, words: &[&str], kill: Option<(Signal, u64)>) -> Result<(End, String), String> {
+        let (work, server) = (self.first().folder(), format!("tcp://{}", address(1)));
+        let folder = FOLDERS.iter().find(|(name, ..)| *name == command.folder).map_or("", |(_, folder, _)| folder);
+        let host = self.hosts.host(command.host);
+        let invocation = match command.program.as_str() {
+            "alice" => host.invoke(&[&["--host", &server], words].concat()),
+            program => host.invoke(words).called(program),
+        };
+        let invocation = invocation.folder(&work.join(folder)).env("PWD", &work.join(folder).to_string_lossy());
+        let invocation = invocation.env("ORCH_CERT_PATH", &work.join("alice").to_string_lossy());
+        let (mut running, begun) = (invocation.env("ORCH_PASSPHRASE", "passphrase").start(), Instant::now());
+        let mut kill = kill.map(|(signal, delay)| (signal, Duration::from_millis(delay)));
+        let mut is_killed = false;
+        while !running.ended() {
+            if let Some((signal, _)) = kill.take_if(|(_, delay)| begun.elapsed() >= *delay) {
+                running.signal(signal);
+                is_killed = true;
+            }
+            if begun.elapsed() > LIMIT {
+                return Err(running.stderr());
+            }
+            std::thread::sleep(Duration::from_millis(2));
+        }
+        let output = running.exits_within(LIMIT);
+        let has_progress = output.stderr.lines().any(|line| {
+            ["container ", "volume ", "network ", "snapshot ", "service "]
+                .iter()
+                .any(|it| line.trim().to_lowercase().starts_with(it))
+        });
+        // These print no progress, and fail also when the work that they wait for fails.
+        let is_silent = [
+            "service ",
+            "secret ",
+            "container ",
+            "volume pin",
+            "volume mv",
+            "job ",
+            "run ",
+            "ci ",
+            "prune",
+            "rebalance",
+        ]
+        .iter()
+        .any(|it| command.words.contains(it) || command.meaning.is_some());
+        let end = match output.code {
+            0 => End::Succeeded,
+            _ if is_killed => End::Interrupted,
+            2 => End::Refused,
+            1 if !has_progress && !is_silent => End::Refused,
+            _ => End::Failed,
+        };
+        Ok((end, output.stdout + &output.stderr))
+    }
+
+    /// Sends a request, and waits for the work that it starts. The error is why it has no answer in time.
+    fn request(&self, command: &Command, words: &[&str]) -> Result<(End, String), String> {
+        let is_docker = command.program == "socket";
+        let socket =
+            self.hosts.host(command.host).path(format!("{RUN}/{}.sock", if is_docker { "docker" } else { "orch" }));
+        let begun = Instant::now();
+        let call = |path: &str, body: &str| call_at_socket(&socket, [words[0], path], &[], body, LIMIT);
+        let mut answer = call(words[1], words.get(2).unwrap_or(&""));
+        while let Ok(work) = &answer
+            && let Some(stack) = words[1].strip_suffix("/snapshots")
+            && let Ok(work) = serde_json::from_str::<Value>(&work.body)
+            && work["id"].is_string()
+            && work["result"].is_null()
+            && begun.elapsed() < LIMIT
+        {
+            answer = call(&format!("{stack}/work/{}", text(&work, "id")), "");
+        }
+        match answer {
+            _ if begun.elapsed() >= LIMIT => Err(format!("{answer:?}")),
+            Err(error) => Ok((End::Interrupted, error)),
+            Ok(answer) => {
+                let end = match answer.status {
+                    200..400 if is_docker => End::Succeeded,
+                    200..400 => End::Accepted,
+                    400..500 => End::Refused,
+                    _ => End::Failed,
+                };
+                let has_warnings = !answer.body.contains(r#""warnings":[]"#) && answer.body.contains(r#""warnings""#);
+                Ok((end, format!("{}{}", if has_warnings { "warning: " } else { "" }, answer.body)))
+            }
+        }
+    }
+
+    /// Waits until the hosts are at rest, and observes them.
+    pub(super) fn observe(&mut self, may_continue: bool) -> Result<Observation, Finding> {
+        let quiet = if may_continue { QUIET_TIME } else { POLL_INTERVAL };
+        let (begun, mut last, mut since) = (Instant::now(), None, Instant::now());
+        loop {
+            let now = Observation::of_api(&self.hosts.hosts);
+            let objects = now.as_ref().ok().map(Observation::objects);
+            let work = match &now {
+                Ok(now) if now.is_updating() && begun.elapsed() < UPDATE_TIME => Some("an update".to_owned()),
+                Ok(now) if now.is_updating() && begun.elapsed() > 2 * UPDATE_TIME => None,
+                Ok(now) => now.work(),
+                Err(error) => Some(error.clone()),
+            };
+            if work.is_some() || objects != last {
+                (last, since) = (objects, Instant::now());
+            } else if since.elapsed() >= quiet
+                && let Ok(now) = now.and_then(|now| now.complete(&self.hosts.hosts, self.index))
+            {
+                self.index = now.events.iter().filter_map(|it| it["index"].as_u64()).fold(self.index, u64::max);
+                return Ok(now);
+            }
+            if begun.elapsed() > LIMIT {
+                return Err(Invariant::CommandsEnd.broken(format!("still in progress: {}", work.unwrap_or_default())));
+            }
+            std::thread::sleep(POLL_INTERVAL);
+        }
+    }
+
+    /// Fails if a client has found a container running after the event of its exit.
+    pub(super) fn check_events(&self) -> Result<(), Finding> {
+        let stale = self.watcher.stale_container();
+        stale.map_or(Ok(()), |name| {
+            Err(Invariant::EventsFollowState.broken(format!("{name} runs after its event `die`")))
+        })
+    }
+
+    /// Cuts off the host of `shop_data` if that is listed with a usable replica. Returns whether it did.
+    fn lose_host(&self, before: &Observation) -> Result<bool, Finding> {
+        let volumes = get(self.first(), "/v1/volumes").unwrap_or_default();
+        let is_promised =
+            |it: &&Value| it["name"] == "shop_data" && it["replica"].is_object() && it["replica_problem"].is_null();
+        let volume = volumes.iter().find(is_promised);
+        let runs = before
+            .container("shop-db-1")
+            .is_some_and(|it| it.get("state") == "running" && it.get("health") != "unhealthy");
+        let lost = volume.filter(|_| runs).and_then(|it| text(it, "hostname").strip_prefix("host")?.parse::<u8>().ok());
+        let Some(lost) = lost else { return Ok(false) };
+        self.hosts.segment.cut(lost).expect("a cable can be cut");
+        let (other, begun) = (self.hosts.host(usize::from(lost) % 3 + 1), Instant::now());
+        let node = volume.map_or("", |it| text(it, "node"));
+        let runs_elsewhere = |it: &Value| {
+            it["stack"] == "shop" && it["service"] == "db" && it["node"] != node && it["status"]["state"] == "running"
+        };
+        while !get(other, "/v1/tasks").is_ok_and(|tasks| tasks.iter().any(runs_elsewhere)) {
+            if begun.elapsed() > LIMIT {
+                let said =
+                    other.orch(&["-p", "shop", "ps", "-a"]).transcript() + &other.orch(&["volume", "ls"]).transcript();
+                return Err(
+                    Invariant::ListsAreTrue.broken(format!("the database does not run without host{lost}:\n{said}"))
+                );
+            }
+            std::thread::sleep(4 * POLL_INTERVAL);
+        }
+        self.hosts.segment.reconnect(lost).expect("a cable can be plugged in");
+        self.hosts.wait_for_nodes(usize::from(lost) % 3 + 1);
+        self.hosts.wait_for_voters();
+        Ok(true)
+    }
+
+    /// Removes all stacks, containers, volumes and snapshots, and checks that nothing of them is left.
+    pub(super) fn remove_everything(mut self) -> Result<(), Finding> {
+        let now = self.observe(false)?;
+        let first = self.first();
+        for name in now.containers.iter().filter(|it| it.get("stack").is_empty()).map(|it| it.get("name")) {
+            first.orch(&["container", "rm", "-f", name]);
+        }
+        // Twice: a stack keeps the networks and volumes that another one uses.
+        let stacks = now.stacks.iter().map(|it| text(it, "name")).chain(FOLDERS.map(|(.., stack)| stack));
+        for stack in stacks.collect::<Vec<_>>().repeat(2) {
+            first.orch(&["-p", stack, "down", "-v", "-t", "0"]);
+        }
+        for snapshot in &now.snapshots {
+            first.orch(&["-p", text(snapshot, "stack"), "snapshot", "rm", text(snapshot, "name")]);
+        }
+        first.orch(&["network", "prune", "-f"]);
+        self.hosts.hosts.iter().for_each(|host| drop(host.orch(&["volume", "prune", "-f", "-a"])));
+        let now = self.observe(false)?;
+        let left = Vec::from_iter(
+            now.objects().into_iter().chain(now.volumes_on_disk.iter().map(|it| format!("folder {it}"))),
+        );
+        if !left.is_empty() {
+            return Err(Invariant::NothingIsLeft.broken(left.join(", ")));
+        }
+        // A cluster keeps its tunnels and keys.
+        if self.setup != Setup::Single {
+            return Ok(());
+        }
+        self.first().orch(&["system", "docker-socket", "off"]).ok();
+        let host = self.hosts.hosts.remove(0);
+        catch_unwind(AssertUnwindSafe(|| host.leaves_no_trace())).map_err(|panic| {
+            Invariant::NothingIsLeft.broken(panic.downcast_ref::<String>().cloned().unwrap_or_default())
+        })
+    }
+}
+
+/// The first command that an output advises, if it is complete and one that sequences have.
+fn hint(outcome: &Outcome) -> Option<Command> {
+    let quoted = outcome.output.split('`').skip(1).step_by(2);
+    let undo = outcome.output.contains(": orch undo").then_some("orch undo");
+    let mut advised = quoted.chain(undo).filter_map(|it| it.strip_prefix("orch "));
+    let templates = generated();
+    let is_known = |words: &&str| {
+        let first_two: Vec<&str> = words.split(' ').take(2).collect();
+        let is_complete = !words.contains(|c: char| c.is_uppercase() || "'…".contains(c)) && !words.starts_with('-');
+        is_complete
+            && templates.iter().any(|it| it.split(' ').skip(1).take(first_two.len()).eq(first_two.iter().copied()))
+    };
+    let words = advised.find(is_known)?;
+    let words = if words == "up" { "up -d".to_owned() } else { words.to_owned() };
+    let program = if outcome.command.program == "alice" { "alice" } else { "orch" };
+    Some(Command { program: program.to_owned(), words, meaning: None, ..outcome.command.clone() })
+}

@@ -1,0 +1,295 @@
+//! The test of sequences draws every command and route that changes something, or a reason says why not.
+
+use std::collections::BTreeSet;
+
+use super::File;
+
+/// What sequences leave out, by reason. An entry is a command, or `METHOD PATH` of orch's API or (without `/v1`) of Docker's; one that ends
+/// with `*` stands for all that begin so.
+pub const LEFT_OUT: &[(&str, &[&str])] = &[
+    (
+        "changes nothing",
+        &[
+            "config",
+            "config ls",
+            "config inspect",
+            "ps",
+            "logs",
+            "attach",
+            "port",
+            "top",
+            "stats",
+            "egress ls",
+            "events",
+            "export",
+            "wait",
+            "ls",
+            "images",
+            "volumes",
+            "search",
+            "outdated",
+            "graph",
+            "snapshot ls",
+            "env",
+            "report",
+            "completion",
+            "man",
+            "explain",
+            "version",
+            "container diff",
+            "container export",
+            "container port",
+            "container ls",
+            "container inspect",
+            "container logs",
+            "container attach",
+            "container stats",
+            "container top",
+            "container wait",
+            "image ls",
+            "image search",
+            "image verify",
+            "image save",
+            "image inspect",
+            "image history",
+            "volume ls",
+            "volume inspect",
+            "volume export",
+            "secret ls",
+            "network ls",
+            "network inspect",
+            "node ls",
+            "node ps",
+            "node inspect",
+            "service ls",
+            "service ps",
+            "service logs",
+            "service explain",
+            "job ls",
+            "job logs",
+            "task *",
+            "system info",
+            "system df",
+            "system doctor",
+            "POST /v1/stacks/{name}/plan",
+            "POST /v1/nodes/{id}/plan",
+            "POST /v1/missing-paths",
+            "POST /v1/containers/{id}/wait",
+            "POST /v1/containers/{id}/attach",
+            "POST /v1/registry/*",
+            "POST /v1/images/outdated",
+            "POST /containers/{id}/wait",
+            "POST /containers/{id}/attach",
+            "POST /containers/{id}/resize",
+            "POST /auth",
+        ],
+    ),
+    (
+        "changes only files of the user, or in a container",
+        &[
+            "exec",
+            "cp",
+            "lock",
+            "login",
+            "logout",
+            "context *",
+            "container exec",
+            "container cp",
+            "POST /v1/containers/{id}/exec",
+            "PUT /v1/containers/{id}/archive",
+            "POST /containers/{id}/exec",
+            "POST /exec/*",
+            "PUT /containers/{id}/archive",
+        ],
+    ),
+    (
+        "only adds images, or needs a registry or a builder",
+        &[
+            "commit",
+            "build",
+            "pull",
+            "push",
+            "container commit",
+            "image build",
+            "image pull",
+            "image push",
+            "image import",
+            "image load",
+            "image tag",
+            "image trust *",
+            "POST /v1/containers/{id}/commit",
+            "POST /v1/image/tag",
+            "POST /v1/images/*",
+            "PUT /v1/images/*",
+            "POST /v1/build*",
+            "PUT /v1/build*",
+            "POST /v1/trust",
+            "DELETE /v1/trust",
+            "POST /commit",
+            "POST /images/create",
+            "POST /images/load",
+            "POST /images/{*name}",
+            "POST /build*",
+            "POST /session",
+            "POST /grpc",
+        ],
+    ),
+    (
+        "changes the hosts themselves, which each sequence sets up; the scenarios of clusters have it",
+        &[
+            "agent",
+            "cluster *",
+            "node promote",
+            "node demote",
+            "node rm",
+            "ingress *",
+            "system docker-socket",
+            "system import-docker",
+            "POST /v1/cluster/*",
+            "DELETE /v1/cluster/*",
+            "DELETE /v1/nodes/{id}",
+            "POST /v1/ingress*",
+            "POST /v1/docker-socket",
+            "POST /swarm/*",
+        ],
+    ),
+    ("runs until its user ends it, and sends the requests of other commands", &["watch", "ui"]),
+    (
+        "is the code of secrets",
+        &["config create", "config update", "config rm", "POST /v1/configs*", "DELETE /v1/configs/{name}"],
+    ),
+    (
+        "changes a name or a limit of a standalone container, which the model does not follow",
+        &[
+            "container rename",
+            "container update",
+            "POST /v1/containers/{id}/update",
+            "POST /containers/{id}/rename",
+            "POST /containers/{id}/update",
+        ],
+    ),
+    (
+        "only nodes and the leader send it",
+        &[
+            "POST /v1/peer/*",
+            "PUT /v1/peer/*",
+            "DELETE /v1/peer/*",
+            "POST /v1/networks/{name}/addresses",
+            "DELETE /v1/networks/{name}/addresses",
+            "POST /v1/volumes/{name}/copy",
+        ],
+    ),
+    (
+        "a command that is drawn sends it, and no other request",
+        &[
+            "POST /v1/containers",
+            "POST /v1/containers/run",
+            "POST /v1/stacks/{name}/run",
+            "POST /v1/stacks/{name}/renew",
+            "POST /v1/stacks/{name}/work/{id}",
+            "POST /v1/nodes/{id}",
+            "POST /v1/tasks/{id}/move",
+            "DELETE /v1/image",
+            "POST /v1/node/volumes",
+            "PUT /v1/node/volumes/{name}/archive",
+            "POST /v1/networks",
+            "POST /v1/volumes",
+            "POST /v1/secrets*",
+            "DELETE /v1/secrets/{name}",
+            "POST /v1/containers/{id}/networks",
+            "DELETE /v1/containers/{id}/networks/{name}",
+            "POST /v1/tasks/{id}/networks",
+            "DELETE /v1/tasks/{id}/networks/{name}",
+        ],
+    ),
+    (
+        "is translated to a request of a command that is drawn",
+        &["POST /networks/create", "POST /networks/{id}/connect", "POST /networks/{id}/disconnect"],
+    ),
+];
+
+/// The commands without subcommands in docs/commands.md, which a test generates from the grammar.
+#[must_use]
+pub fn commands(files: &[File]) -> Vec<String> {
+    let page = files.iter().find(|file| file.path == "docs/commands.md").map_or("", |file| &file.text);
+    let all: Vec<&str> = page
+        .lines()
+        .filter_map(|line| line.strip_prefix('#')?.trim_start_matches('#').strip_prefix(" orch "))
+        .collect();
+    // `config` is a command by itself, too.
+    let is_group = |name: &str| name != "config" && all.iter().any(|other| other.starts_with(&format!("{name} ")));
+    all.iter().filter(|name| !is_group(name)).map(|name| (*name).to_owned()).collect()
+}
+
+/// The routes of Docker's API that are not only read.
+#[must_use]
+pub fn docker_routes(files: &[File]) -> Vec<String> {
+    let table = files.iter().find(|file| file.path == "cli/docker/src/routes.rs").map_or("", |file| &file.text);
+    let entries = table.lines().filter_map(|line| line.split_once(".route(\"")?.1.split_once('"'));
+    let methods = |(path, handlers): (&str, &str)| {
+        let used = ["post", "put", "delete"].into_iter().filter(|method| handlers.contains(&format!("{method}(")));
+        used.map(|method| format!("{} {path}", method.to_uppercase())).collect::<Vec<_>>()
+    };
+    entries.flat_map(methods).collect()
+}
+
+/// Whether a line of a sequence runs this command, or calls this route.
+fn is_drawn_by(entry: &str, line: &str) -> bool {
+    let words: Vec<&str> = line.split(' ').skip(1).collect();
+    let Some((method, path)) = entry.split_once(" /") else {
+        let rest = words
+            .iter()
+            .skip_while(|word| word.starts_with(['-', '$']) || matches!(**word, "tools" | "auto" | "test.env"));
+        let wanted = entry.split(' ');
+        return matches!(line.split(' ').next(), Some("orch" | "alice"))
+            && rest.take(wanted.clone().count()).copied().eq(wanted);
+    };
+    let called: Vec<&str> =
+        words.get(1).and_then(|it| it.split('?').next()).unwrap_or_default().split('/').skip(1).collect();
+    let is_alike = |(wanted, called): (&str, &&str)| wanted.starts_with('{') && *called != "prune" || wanted == *called;
+    words.first() == Some(&method)
+        && path.split('/').count() == called.len()
+        && path.split('/').zip(&called).all(is_alike)
+}
+
+/// The entries that have neither a generator nor a reason, and the reasons that no entry needs.
+#[must_use]
+pub fn ungenerated(entries: &[String], lines: &[String], left_out: &[(&str, &[&str])]) -> Vec<String> {
+    let patterns = || left_out.iter().flat_map(|(_, patterns)| patterns.iter().copied());
+    let covers = |pattern: &str, entry: &str| {
+        pattern.strip_suffix('*').map_or(pattern == entry, |start| entry.starts_with(start))
+    };
+    let (mut findings, mut needed) = (Vec::new(), BTreeSet::new());
+    for entry in entries.iter().filter(|entry| !lines.iter().any(|line| is_drawn_by(entry, line))) {
+        match patterns().find(|pattern| covers(pattern, entry)) {
+            Some(pattern) => drop(needed.insert(pattern)),
+            None => findings.push(format!(
+                "{entry}: add a template to tests/src/sequence/generator.rs, or a reason to tests/src/tidy/generator.rs"
+            )),
+        }
+    }
+    findings
+        .extend(patterns().filter(|it| !needed.contains(it)).map(|it| format!("{it}: a reason that is not needed")));
+    findings
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn new_command_or_route_needs_a_generator_or_a_reason() {
+        let owned = |texts: &[&str]| texts.iter().map(|it| (*it).to_owned()).collect::<Vec<_>>();
+        let entries =
+            owned(&["down", "volume rm", "volume wipe", "DELETE /v1/volumes/{name}", "POST /v1/volumes/{name}/wipe"]);
+        let lines = owned(&["orch -p $stack down", "orch volume rm $volume", "api DELETE /v1/volumes/$volume?force=1"]);
+        let names = |left_out| {
+            ungenerated(&entries, &lines, left_out)
+                .iter()
+                .map(|it| it[..it.find(':').unwrap()].to_owned())
+                .collect::<Vec<_>>()
+        };
+        assert_eq!(names(&[]), ["volume wipe", "POST /v1/volumes/{name}/wipe"]);
+        assert_eq!(names(&[("why", &["volume w*", "POST *", "down"])]), ["down"]);
+    }
+}

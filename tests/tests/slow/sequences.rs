@@ -1,0 +1,84 @@
+//! A careless operator's sequences of commands; see `orch_tests::sequence`.
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use orch_tests::random::SeededRandom;
+use orch_tests::sequence::{Report, Sequence, Setup, draw, play, shrink};
+use orch_tests::tidy::repository;
+
+/// Sequences that run at the same time. Each mostly waits.
+const PARALLEL: usize = 3;
+
+fn setting<T: std::str::FromStr>(name: &str) -> Option<T> {
+    std::env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name}={text} is invalid")))
+}
+
+fn describe(title: &str, sequence: &Sequence, report: &Report) -> Option<String> {
+    let finding = report.finding.as_ref()?;
+    Some(format!("==== {title}: {finding}\n{sequence}---- with the output:{}", report.transcript))
+}
+
+/// Calls `job` with the numbers from 0 on, on several threads, until it returns `None`.
+fn in_parallel<T: Send>(job: impl Fn(u64) -> Option<T> + Sync) -> Vec<T> {
+    let (next, results) = (AtomicU64::new(0), Mutex::new(Vec::new()));
+    std::thread::scope(|scope| {
+        for _ in 0..PARALLEL {
+            scope.spawn(|| {
+                while let Some(result) = job(next.fetch_add(1, Ordering::Relaxed)) {
+                    results.lock().unwrap().push(result);
+                }
+            });
+        }
+    });
+    results.into_inner().unwrap()
+}
+
+#[test]
+fn former_findings_stay_repaired() {
+    let path =
+        setting("ORCH_TESTS_SEQUENCES").unwrap_or_else(|| repository().join("tests/tests/slow/sequences/findings.txt"));
+    let text = std::fs::read_to_string::<std::path::PathBuf>(path).unwrap();
+    let recorded: Vec<&str> = text.split("\n\n").collect();
+    let failures = in_parallel(|number| {
+        let text = recorded.get(usize::try_from(number).unwrap())?;
+        let sequence: Sequence = text.parse().unwrap();
+        Some(describe(text.lines().next().unwrap(), &sequence, &play(&sequence)))
+    });
+    let failures: String = failures.into_iter().flatten().collect();
+    assert!(failures.is_empty(), "{failures}");
+}
+
+/// Plays the sequences of new seeds, and prints each finding at once: a long search goes on after it.
+#[test]
+fn new_sequences_keep_the_invariants() {
+    let first = setting("ORCH_TESTS_SEED").unwrap_or_else(|| SeededRandom::new("sequences").below(1 << 40));
+    let end = Instant::now() + Duration::from_secs(setting("ORCH_TESTS_SECONDS").unwrap_or(60));
+    let setup = |seed: u64| match seed % 6 {
+        0 => Setup::Three,
+        1 | 2 => Setup::Cluster,
+        _ => Setup::Single,
+    };
+    let reports = in_parallel(|number| {
+        let seed = (Instant::now() < end).then_some(first + number)?;
+        let sequence = draw(seed, setting("ORCH_TESTS_SETUP").unwrap_or(setup(seed)));
+        let report = play(&sequence);
+        let (steps, commands) = (report.steps, report.commands.clone());
+        if report.finding.is_none() {
+            return Some((steps, commands, false));
+        }
+        let (sequence, report) = shrink(&sequence, report, setting("ORCH_TESTS_SHRINK").unwrap_or(40));
+        println!("{}", describe(&format!("ORCH_TESTS_SEED={seed}"), &sequence, &report)?);
+        Some((steps, commands, true))
+    });
+    let mut commands: BTreeMap<&String, (usize, usize)> = BTreeMap::new();
+    for (command, (all, succeeded)) in reports.iter().flat_map(|(_, commands, _)| commands) {
+        let sum = commands.entry(command).or_default();
+        *sum = (sum.0 + all, sum.1 + succeeded);
+    }
+    let steps: usize = reports.iter().map(|(steps, ..)| steps).sum();
+    println!("{} sequences, {steps} steps; by command (all, succeeded): {commands:?}", reports.len());
+    assert_eq!(reports.iter().filter(|(.., has_finding)| *has_finding).count(), 0, "sequences with a finding");
+}
