@@ -22,7 +22,9 @@ use crate::state::{Network, Revision, RevisionId, Stack, State, Task, Volume};
 /// Why a plan was made.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Origin {
-    /// A user states a specification: `up`, `run`, `service update`, a new network.
+    /// A user applies a stack file.
+    StackFile,
+    /// A user states another specification: `run`, `service update`, a new network.
     Specification,
     /// A user connects a container to a network.
     Connection,
@@ -122,7 +124,7 @@ pub(crate) fn admit(
     }
     let effects = Effects { state, records: &records };
     // Whole stacks are checked when a user states them. Otherwise what an older version has deployed would block `stop` and `down`.
-    let is_stated = matches!(origin, Origin::Specification | Origin::Restore);
+    let is_stated = matches!(origin, Origin::StackFile | Origin::Specification | Origin::Restore);
     let checks_effects =
         state.follows(rules::ADMISSION) && !matches!(origin, Origin::Continuation | Origin::AutomaticRollback);
     let has_new_specification = is_stated || checks_effects && effects.changed_services().next().is_some();
@@ -138,7 +140,9 @@ pub(crate) fn admit(
     if is_stated || origin == Origin::Connection || checks_effects && effects.new_tasks().next().is_some() {
         protection::check_egress(effects)?;
     }
-    data::check_expiry(effects)?;
+    if checks_effects || matches!(origin, Origin::StackFile | Origin::Restore) {
+        data::check_expiry(effects)?;
+    }
     if checks_effects {
         protection::check_runtimes(effects)?;
         effects.check_objects()?;

@@ -43,7 +43,7 @@ impl State {
         let bound = self.check_rights(entry)?;
         let command = &entry.command;
         let (origin, mut planned) = match command {
-            Command::ApplyStack(request) => (Origin::Specification, plan::plan_up(self, request, moment)?),
+            Command::ApplyStack(request) => (Origin::StackFile, plan::plan_up(self, request, moment)?),
             Command::RemoveStack(request) => (Origin::Request, plan::plan_down(self, request, moment)?),
             Command::Act(request) => (Origin::Request, plan::plan_act(self, request, moment)?),
             Command::Scale(request) => (Origin::Request, plan::plan_scale(self, request, moment)?),

@@ -62,6 +62,11 @@ impl State {
         }
     }
 
+    /// Drops the records of a stack whose user has given up its data. What is left of it goes with the next prune.
+    pub(crate) fn forget_anonymous_volumes(&mut self, stack: &str) {
+        self.nodes.values_mut().for_each(|node| node.anonymous_volumes.retain(|_, volume| volume.stack != stack));
+    }
+
     /// The volumes of a node that work in progress needs, although no container may have them.
     pub(crate) fn held_volumes(&self, node: &NodeId) -> BTreeMap<String, Holder> {
         let mut held = BTreeMap::new();

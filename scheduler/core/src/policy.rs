@@ -12,7 +12,14 @@ use crate::ingress::ServedRoute;
 use crate::state::{Revision, State};
 
 /// Gives the former version of a service the policy of the present stack. Returns warnings of that, and of protections that go back.
-pub(crate) fn carry_policy(state: &State, stack: &str, service: &str, former: &mut Revision) -> Vec<String> {
+///
+/// `takes_routes`: it gets back the routes that another service of the stack has now, as in a restore.
+pub(crate) fn carry_policy(
+    state: &State,
+    (stack, service): (&str, &str),
+    former: &mut Revision,
+    takes_routes: bool,
+) -> Vec<String> {
     let present = state.stacks.get(stack).and_then(|it| it.services.get(service)).map(|it| state.revision(it.revision));
     let mut warnings = Vec::new();
     if let Some(present) = present {
@@ -48,7 +55,7 @@ pub(crate) fn carry_policy(state: &State, stack: &str, service: &str, former: &m
             warnings.push("keeps its present routes, with their `allow` and `basic_auth`");
         }
     }
-    former.take_restrictions(state.stack_routes(stack).filter(|it| it.service != service));
+    former.take_restrictions(state.stack_routes(stack).filter(|it| takes_routes && it.service != service));
     warnings.into_iter().map(|text| format!("service {service} {text}")).collect()
 }
 

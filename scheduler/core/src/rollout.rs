@@ -259,7 +259,11 @@ fn start_rollback(
     admitted: Admitted,
     changes: &mut Changes,
 ) -> Rollout {
+    if !state.revision(former.revision).routes.is_empty() {
+        state.mesh_changed = state.index;
+    }
     state.copy_records(moment, admitted, None, changes);
+    state.rebuild_needs(stack);
     let service = &state.stacks[stack].services[name];
     let (generation, revision) = (service.generation, state.revision(service.revision).clone());
     let mut rules = RolloutRules::new(revision.spec.deploy.rollback_config.as_ref());

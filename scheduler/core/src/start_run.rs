@@ -85,6 +85,7 @@ impl State {
             (Overlap::Allow, _) | (_, None) => {}
         }
         let origin = if scheduled_at.is_some() { Origin::Unattended } else { Origin::Request };
+        let bound = bound.filter(|_| self.follows(rules::ADMISSION));
         match plan::plan_run_of_job(self, request, &former, moment).and_then(|it| admit(self, origin, bound, it)) {
             Ok((admitted, answer)) => {
                 let name = answer.run.clone().unwrap_or_default();

@@ -213,6 +213,13 @@ impl World {
                 running.signal(signal);
                 is_killed = true;
             }
+            // It has said that it waits for its user, who has drained or filled the nodes.
+            if !is_killed
+                && begun.elapsed() > 2 * UPDATE_TIME
+                && running.stderr().lines().any(|it| it.contains("no suitable node"))
+            {
+                kill = Some((Signal::SIGINT, Duration::ZERO));
+            }
             if begun.elapsed() > LIMIT {
                 return Err(running.stderr());
             }

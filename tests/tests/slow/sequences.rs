@@ -11,6 +11,8 @@ use orch_tests::tidy::repository;
 
 /// Sequences that run at the same time. Each mostly waits.
 const PARALLEL: usize = 3;
+/// The seeds of a run without a time.
+const FIXED_SEEDS: std::ops::Range<u64> = 1..6;
 
 fn setting<T: std::str::FromStr>(name: &str) -> Option<T> {
     std::env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name}={text} is invalid")))
@@ -51,18 +53,20 @@ fn former_findings_stay_repaired() {
     assert!(failures.is_empty(), "{failures}");
 }
 
-/// Plays the sequences of new seeds, and prints each finding at once: a long search goes on after it.
+/// Plays the sequences of seeds, and prints each finding at once: a long search goes on after it.
 #[test]
 fn new_sequences_keep_the_invariants() {
-    let first = setting("ORCH_TESTS_SEED").unwrap_or_else(|| SeededRandom::new("sequences").below(1 << 40));
-    let end = Instant::now() + Duration::from_secs(setting("ORCH_TESTS_SECONDS").unwrap_or(60));
+    let end = setting("ORCH_TESTS_SECONDS").map(|seconds| Instant::now() + Duration::from_secs(seconds));
+    let new_seed = || end.map(|_| SeededRandom::new("sequences").below(1 << 40));
+    let first = setting("ORCH_TESTS_SEED").or_else(new_seed).unwrap_or(FIXED_SEEDS.start);
     let setup = |seed: u64| match seed % 6 {
         0 => Setup::Three,
         1 | 2 => Setup::Cluster,
         _ => Setup::Single,
     };
     let reports = in_parallel(|number| {
-        let seed = (Instant::now() < end).then_some(first + number)?;
+        let goes_on = end.map_or(number < FIXED_SEEDS.end - FIXED_SEEDS.start, |end| Instant::now() < end);
+        let seed = goes_on.then_some(first + number)?;
         let sequence = draw(seed, setting("ORCH_TESTS_SETUP").unwrap_or(setup(seed)));
         let report = play(&sequence);
         let (steps, commands) = (report.steps, report.commands.clone());

@@ -22,7 +22,11 @@ impl ObservedStack {
     pub(crate) fn expect_services(&mut self, plan: &PlanView) {
         let is_job = |name: &String| self.services.get(name).is_some_and(|service| service.job.is_some());
         let running = self.tasks.values().filter(|t| !t.one_off && t.desired == Running && !is_job(&t.service));
-        for name in started_services(plan).chain(running.map(|task| &task.service)) {
+        // A restore only creates the container of a tool that had failed.
+        let is_tool = |name: &String| self.services.get(name).is_some_and(|service| !service.profiles.is_empty());
+        let is_left =
+            |name: &String| is_tool(name) && self.tasks.values().any(|t| t.service == *name && t.desired == Created);
+        for name in started_services(plan).filter(|name| !is_left(name)).chain(running.map(|task| &task.service)) {
             self.first_desired.0.entry(name.clone()).or_default();
             self.expected.insert(name.clone());
         }

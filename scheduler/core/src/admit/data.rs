@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use super::Effects;
 use crate::error::DataFault;
+use crate::state::AnonymousVolume;
 
 /// No option makes data expire that was meant to stay: a stack with a time to live has only volumes that it has made itself.
 pub(super) fn check_expiry(effects: Effects<'_>) -> Result<(), DataFault> {
@@ -12,8 +13,10 @@ pub(super) fn check_expiry(effects: Effects<'_>) -> Result<(), DataFault> {
     let name = &stack.name;
     let kept = || {
         let named = state.volumes.values().filter(|it| it.stack == *name).map(|it| it.name.clone());
-        let services: BTreeSet<&String> = stack.services.keys().collect();
-        let anonymous = state.anonymous_volumes(name).filter(|(_, _, it)| services.contains(&it.service));
+        let slots: BTreeSet<_> = effects.new_tasks().map(|task| (&task.service, task.slot)).collect();
+        let is_adopted =
+            |name: &String, it: &AnonymousVolume| slots.contains(&(&it.service, it.slot)) && *name == it.name_of_slot();
+        let anonymous = state.anonymous_volumes(name).filter(|(_, name, it)| is_adopted(name, it));
         named
             .chain(anonymous.map(|(_, name, it)| format!("{name} at {} of {}", it.path, it.service)))
             .collect::<Vec<_>>()

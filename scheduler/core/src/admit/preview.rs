@@ -23,7 +23,7 @@ impl State {
         let reads_only = matches!(initiator, Some(Initiator::Client(name)) if self.security.clients.get(name).is_none_or(|client| client.role == Role::Read));
         let blind = (reads_only && !request.spec.secrets.is_empty()).then(|| self.with_present_secrets(request));
         let planned = plan::plan_up(self, blind.as_ref().unwrap_or(request), Moment::default())?;
-        let (_, mut answer) = admit(self, Origin::Specification, bound.as_ref(), planned)?;
+        let (_, mut answer) = admit(self, Origin::StackFile, bound.as_ref(), planned)?;
         if blind.is_some() {
             answer.warnings.push("the contents of secrets are not compared for the role `read`".to_owned());
         }

@@ -69,6 +69,8 @@ pub(crate) struct Draft<'s> {
     pub(crate) recreates: bool,
     /// For a restore, which replaces all containers at once: image ids by service.
     pub(crate) restored_images: Option<BTreeMap<String, String>>,
+    /// The services that a restore does not start.
+    pub(crate) unstarted: BTreeSet<String>,
     /// No user watches this update, so it is monitored on a single host, too.
     pub(crate) is_automatic: bool,
     /// The user wants no warning of orphans.
@@ -107,6 +109,7 @@ impl<'s> Draft<'s> {
             timeout: None,
             recreates: false,
             restored_images: None,
+            unstarted: BTreeSet::new(),
             is_automatic: false,
             ignores_orphans: false,
             started: BTreeSet::new(),

@@ -106,16 +106,17 @@ pub(crate) fn with_service(state: &State, applied: &Revision, spec: &Arc<Service
     Revision { spec: Arc::clone(spec), hash, lease_ms, limits_egress, ..applied.clone() }
 }
 
-/// Gives a service with a replicated volume a lease if it has none: a failover must not start a second writer.
+/// Gives a service with a replicated volume a lease, unless its file has the key: a failover must not start a second writer.
 pub(super) fn with_needed_lease(draft: &Draft<'_>, revision: Revision) -> Revision {
     let is_replicated = |name: &String| draft.volume(name).is_some_and(|volume| volume.replication.is_some());
     let may_have_lease = draft.state.follows(rules::ADMISSION) && !revision.spec.deploy.mode.is_global();
-    if !may_have_lease || revision.lease_ms.is_some() || !revision.volumes.values().any(is_replicated) {
+    let has_chosen = revision.spec.deploy.extensions.contains_key(orch_spec::lease::KEY);
+    if !may_have_lease || has_chosen || !revision.volumes.values().any(is_replicated) {
         return revision;
     }
     let mut spec = ServiceSpec::clone(&revision.spec);
     spec.deploy.extensions.insert(orch_spec::lease::KEY.to_owned(), Data::Bool(true));
-    with_service(draft.state, &revision, &Arc::new(spec))
+    with_new_hash(draft.state, Revision { lease_ms: draft.state.new_lease_ms(&spec), spec: Arc::new(spec), ..revision })
 }
 
 /// The definition of a network of the stack; the default network may be implicit.
@@ -247,21 +248,21 @@ pub(crate) fn refresh_files(state: &State, applied: &Revision) -> Revision {
     if files == applied.files && unmounted_secrets != applied.unmounted_secrets {
         return Revision { unmounted_secrets, ..applied.clone() };
     }
+    with_new_hash(state, Revision { files, unmounted_secrets, ..applied.clone() })
+}
+
+/// Gives a changed specification the digest that an `up` with the same file would.
+fn with_new_hash(state: &State, applied: Revision) -> Revision {
     let mut stack = StackSpec::default();
     let spec = &applied.spec;
     // One file per grant, secrets first.
     let grants = spec.secrets.iter().map(|grant| (grant, true)).chain(spec.configs.iter().map(|grant| (grant, false)));
-    for ((grant, secret), file) in grants.zip(&files) {
+    for ((grant, secret), file) in grants.zip(&applied.files) {
         let content = Some(ContentBytes::clone(&file.content));
         let object = FileObjectSpec { name: file.name.clone(), content, ..FileObjectSpec::default() };
         let objects = if secret { &mut stack.secrets } else { &mut stack.configs };
         objects.insert(grant.source.clone(), object);
     }
     let hash = hash(state, spec, &stack, applied.needs_devices, applied.lease_ms.is_some());
-    Revision {
-        hash: with_effects(hash, applied.limits_egress, applied.sends_logs),
-        files,
-        unmounted_secrets,
-        ..applied.clone()
-    }
+    Revision { hash: with_effects(hash, applied.limits_egress, applied.sends_logs), ..applied }
 }

@@ -9,7 +9,7 @@ use crate::state::{Former, Revision, State};
 pub(crate) fn plan_rollback(state: &State, stack: &str, name: &str, former: &Former, moment: Moment) -> Planned {
     let mut draft = Draft::new(state, stack, moment);
     let mut wanted = Revision::clone(state.revision(former.revision));
-    draft.warnings = carry_policy(state, stack, name, &mut wanted);
+    draft.warnings = carry_policy(state, (stack, name), &mut wanted, false);
     let wanted = revision::with_needed_lease(&draft, wanted);
     let id = draft.records.revise(state, former.revision, wanted);
     if let Some(service) = draft.stack.services.get_mut(name) {

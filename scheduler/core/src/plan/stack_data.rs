@@ -15,6 +15,8 @@ use crate::state::Volume;
 pub(crate) struct Restored<'r> {
     /// Image ids by service: two services may have had different images of one name.
     pub(crate) images: &'r BTreeMap<String, String>,
+    /// The services whose containers are only created.
+    pub(crate) unstarted: &'r BTreeSet<String>,
     /// The keys of the volumes that get data.
     pub(crate) keys: BTreeSet<&'r str>,
 }
@@ -51,7 +53,10 @@ pub(super) fn record_copy(draft: &mut Draft<'_>, spec: &StackSpec) -> Result<(),
 /// Removes what a restore does not recreate, and records the volumes that it brings back, also external ones and those that no service mounts.
 pub(super) fn begin_restore(draft: &mut Draft<'_>, spec: &StackSpec, restored: &Restored<'_>) {
     let state = draft.state;
-    draft.restored_images = Some(restored.images.clone());
+    (draft.restored_images, draft.unstarted) = (Some(restored.images.clone()), restored.unstarted.clone());
+    for name in restored.unstarted {
+        draft.warn(format!("service {name} had failed, and is not started; `orch start {name}` runs it"));
+    }
     let runs: Vec<String> =
         draft.stack.services.iter().filter(|(name, it)| it.job(name).is_some()).map(|(name, _)| name.clone()).collect();
     for task in state.stack_tasks(&spec.name).filter(|task| {

@@ -214,7 +214,7 @@ pub(crate) fn bring_up(
             draft.warn(format!("the log driver of service {name} has no effect until all managers are upgraded"));
         }
         if draft.restored_images.is_some() {
-            draft.warnings.extend(carry_policy(draft.state, &spec.name, name, &mut revision));
+            draft.warnings.extend(carry_policy(draft.state, (&spec.name, name), &mut revision, true));
         }
         objects::ensure_networks(draft, spec, &revision.networks, &endpoints)?;
         objects::ensure_volumes(draft, spec, &revision.volumes)?;
@@ -252,7 +252,7 @@ pub(crate) fn bring_up(
             replicas: replica_count(options, name, service),
             force: if is_chosen { options.force_recreate } else { options.always_recreate_deps },
             keep: options.no_recreate,
-            start: !options.no_start,
+            start: !options.no_start && !draft.unstarted.contains(name),
             // Dependencies that the command starts as well keep their order.
             ungated: options.no_deps
                 && !(draft.state.follows(rules::AS_COMPOSE)

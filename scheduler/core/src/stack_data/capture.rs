@@ -120,14 +120,26 @@ impl State {
     fn has_ended(&self, stack: &Stack, name: &str, revision: &Revision) -> bool {
         let mut tasks = self.service_tasks(&stack.name, name).filter(|task| task.is_replica());
         let has_ended = |task: &Task| {
-            let is_final = task.status.exit_code == Some(0) || self.follows(crate::rules::OWN_DATA);
-            task.desired == DesiredTask::Running && task.status.state == TaskState::Exited && is_final
+            task.desired == DesiredTask::Running
+                && task.status.state == TaskState::Exited
+                && task.status.exit_code == Some(0)
         };
         let is_scaled_down = stack.services.get(name).is_some_and(|service| service.replicas == 0);
         !is_scaled_down
             && !revision.spec.profiles.is_empty()
             && revision.spec.schedule().is_none()
             && tasks.all(has_ended)
+    }
+
+    /// Whether a service of a profile has failed. A restore gives it its data, and does not start it: it may be a tool that resets data.
+    fn is_failed_tool(&self, stack: &Stack, name: &str, revision: &Revision) -> bool {
+        let tasks = || self.service_tasks(&stack.name, name).filter(|task| task.is_replica());
+        let is_needed = || self.file_services(stack).any(|(.., it)| it.spec.depends_on.contains_key(name));
+        self.follows(crate::rules::OWN_DATA)
+            && !revision.spec.profiles.is_empty()
+            && tasks().next().is_some()
+            && tasks().all(|task| task.desired == DesiredTask::Running && task.status.state == TaskState::Exited)
+            && !is_needed()
     }
 
     /// The stack as it is deployed.
@@ -161,6 +173,7 @@ impl State {
                 if file.secret { &mut spec.secrets } else { &mut spec.configs }.insert(key.clone(), object);
             }
             content.skipped.extend(super::writable_binds(&own).map(|path| (path.clone(), SkipReason::Bind)));
+            content.failed_tools.extend(self.is_failed_tool(stack, name, revision).then(|| name.clone()));
             content.replicas.insert(name.clone(), service.replicas);
             content.images.insert(name.clone(), service.image_id.clone());
             spec.services.insert(name.clone(), own);
@@ -225,7 +238,11 @@ impl State {
                     && task.node.as_ref() == Some(node)
                     && task.anonymous_volume(&volume.path) == *name
             });
-            if is_next && self.node_state(node) != NodeState::Down {
+            let is_wanted = stack
+                .services
+                .get(&volume.service)
+                .is_some_and(|service| slot.is_some() || volume.slot <= service.replicas);
+            if is_next && is_wanted && self.node_state(node) != NodeState::Down {
                 parts
                     .entry(format!("{}.{}:{}", volume.service, volume.slot, volume.path))
                     .or_insert((name.clone(), node));

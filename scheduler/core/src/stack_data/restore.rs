@@ -18,8 +18,8 @@ use crate::rights::Bound;
 use crate::rules;
 use crate::settle::Settling;
 use crate::state::{
-    Exchange, Initiator, RestoreKind, Restoring, Revision, Service, SnapshotPart, SnapshotPhase, Stack, StackSnapshot,
-    State, Task, Volume,
+    Exchange, Initiator, RestoreKind, Restoring, Revision, Service, SnapshotContent, SnapshotPart, SnapshotPhase,
+    Stack, StackSnapshot, State, Task, Volume,
 };
 use crate::volume_data::{lineage, successor_id};
 
@@ -101,12 +101,12 @@ impl State {
         Ok(self.prepare(source, target, None, bound.as_ref(), Moment::default())?.plan)
     }
 
-    /// The `up` of a restore, with the image of each service unless it only fills new volumes.
+    /// The `up` of a restore, with the stack that it brings back unless it only fills new volumes.
     fn restore_request(
         &self,
         source: &StackSnapshot,
         target: &RestoreTarget,
-    ) -> Result<(ApplyStack, Option<BTreeMap<String, String>>), Refusal> {
+    ) -> Result<(ApplyStack, Option<SnapshotContent>), Refusal> {
         Ok(match target {
             RestoreTarget::Up(request) => ((**request).clone(), None),
             RestoreTarget::Stack { name, equal_images, .. } => {
@@ -131,12 +131,17 @@ impl State {
                 let options = UpOptions {
                     force_recreate: true,
                     remove_orphans: true,
-                    scale: content.replicas,
+                    scale: content.replicas.clone(),
                     ..UpOptions::default()
                 };
                 (
-                    ApplyStack { spec: content.spec, files: content.files, options, images: BTreeMap::new() },
-                    Some(content.images),
+                    ApplyStack {
+                        spec: content.spec.clone(),
+                        files: content.files.clone(),
+                        options,
+                        images: BTreeMap::new(),
+                    },
+                    Some(content),
                 )
             }
         })
@@ -151,7 +156,8 @@ impl State {
         moment: Moment,
     ) -> Result<Prepared, Refusal> {
         let is_whole = target.takes_specification(source);
-        let (request, images) = self.restore_request(source, target)?;
+        let (request, content) = self.restore_request(source, target)?;
+        let images = content.as_ref().map(|content| &content.images);
         // A stack that is down gets the `x-snapshots` of its newest snapshot.
         let is_revived = images.is_some() && !self.stacks.contains_key(&request.spec.name);
         let newest = self.newest_snapshot(&request.spec.name).filter(|_| is_revived);
@@ -161,7 +167,7 @@ impl State {
             newest.into_iter().try_for_each(|it| bound.check_policy(self, &it.content.spec))?;
         }
         let keys = source.parts.iter().map(|part| part.key.as_str()).collect();
-        let restored = images.as_ref().map(|images| Restored { images, keys });
+        let restored = content.as_ref().map(|it| Restored { images: &it.images, unstarted: &it.failed_tools, keys });
         let Planned { mut answer, mut records } = plan::plan_up_or_restore(self, &request, restored.as_ref(), moment)?;
         let is_bound = if is_revived { newest.unwrap_or(source).has_bound_repo } else { bound.is_some() };
         self.record_who_chose_repo(&mut records, is_bound);
@@ -223,7 +229,7 @@ impl State {
             exchanges.push(Exchange { key: part.key.clone(), volume, node: part.node.clone(), origin });
         }
         self.check_together(&records)?;
-        self.check_has_target(source, &request.spec, exchanges.is_empty())?;
+        self.check_has_target(source, &request.spec, exchanges.is_empty() && !is_whole)?;
         let present = self.stacks.get(&request.spec.name).filter(|_| !is_fill).map(|stack| self.parts_of(stack));
         for part in present.iter().flatten().filter(|part| !former.iter().any(|it| it.key == part.key)) {
             if part
@@ -235,7 +241,7 @@ impl State {
         }
         let name = |service: &String| request.spec.services.get(service).map(|it| it.image.clone()).unwrap_or_default();
         let used = images
-            .iter()
+            .into_iter()
             .flatten()
             .filter(|(service, id)| !id.is_empty() && request.options.scale.get(*service) != Some(&0));
         let images: BTreeMap<_, _> = used.map(|(service, id)| (id.clone(), name(service))).collect();

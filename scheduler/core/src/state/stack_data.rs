@@ -126,6 +126,9 @@ pub struct SnapshotContent {
     pub files: Vec<String>,
     /// Numbers of volume replicas, by service.
     pub replicas: BTreeMap<String, u32>,
+    /// Services of profiles whose containers had failed.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub failed_tools: BTreeSet<String>,
     /// Image ids, by service.
     pub images: BTreeMap<String, String>,
     /// References by which a registry has these images, by id. Only backups have them.

@@ -310,3 +310,39 @@ fn guards_hold_whichever_command_makes_a_change() {
     }
     assert_eq!(Vec::from_iter(accepted), ["other", "restore", "rollback"]);
 }
+
+fn up(fleet: &mut Fleet, name: &str, text: &str) -> usize {
+    let operations = fleet.up(&Arc::new(stack(name, text))).expect("it is admitted").plan.len();
+    fleet.settle();
+    fleet.pass(6_000);
+    operations
+}
+
+#[test]
+fn rollback_brings_back_the_dependencies_of_the_former_version() {
+    let mut fleet = Fleet::new(1);
+    up(&mut fleet, "web", "services: {db: {image: db}, web: {image: 'web:1', depends_on: [db]}}");
+    up(&mut fleet, "web", "services: {db: {image: db}, web: {image: 'web:2'}}");
+    // Only a plan with a new specification drops the dependency of the removed task.
+    up(&mut fleet, "web", "services: {db: {image: db}, web: {image: 'web:2'}}");
+    assert!(fleet.state.stacks["web"].needs.is_empty());
+    assert!(fleet.apply(Command::RollbackService { stack: "web".into(), service: "web".into() }).result.is_ok());
+    assert_eq!(Vec::from_iter(&fleet.state.stacks["web"].needs["web"]), ["db"]);
+}
+
+#[test]
+fn reader_of_a_replicated_volume_gets_a_lease_and_still_follows_its_configs() {
+    let mut fleet = Fleet::new(3);
+    up(&mut fleet, "shop", "services: {db: {image: db, volumes: ['data:/d']}}\nvolumes: {data: {x-replicate: 10s}}");
+    let reader = |text: &str| {
+        format!(
+            "services: {{web: {{image: web, volumes: ['data:/d:ro'], configs: [c]}}}}
+volumes: {{data: {{external: true, name: shop_data}}}}
+configs: {{c: {{content: {text}}}}}"
+        )
+    };
+    up(&mut fleet, "web", &reader("one"));
+    assert!(fleet.state.revision(fleet.state.stacks["web"].services["web"].revision).lease_ms.is_some());
+    assert_eq!(up(&mut fleet, "web", &reader("one")), 0);
+    assert_eq!(up(&mut fleet, "web", &reader("two")), 1);
+}
