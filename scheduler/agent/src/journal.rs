@@ -24,6 +24,8 @@ pub(crate) struct Journal {
 struct Entries {
     events: VecDeque<ContainerEvent>,
     last_number: u64,
+    /// The last event that followers may see, while the agent's state lacks the change of a later one.
+    visible: Option<u64>,
     /// The event of a removal needs the labels of a container that no longer exists.
     subjects: BTreeMap<ContainerId, Subject>,
 }
@@ -52,8 +54,20 @@ impl Journal {
         Self { entries: Mutex::new(Entries { subjects, ..Entries::default() }), published: watch::Sender::new(0) }
     }
 
-    /// Records an event of the engine. `config` is `None` once the container no longer exists.
-    pub(crate) fn record_engine_event(&self, event: &Event, config: Option<&ContainerConfig>) {
+    /// Records an event of the engine. Followers get it only after `apply` has changed the agent's state, since they may ask for that.
+    pub(crate) fn announce(&self, event: &Event, config: Option<&ContainerConfig>, apply: impl FnOnce()) {
+        {
+            let mut entries = self.entries.lock();
+            entries.visible = Some(entries.last_number);
+        }
+        self.record_engine_event(event, config);
+        apply();
+        self.entries.lock().visible = None;
+        self.publish();
+    }
+
+    /// `config` is `None` once the container no longer exists.
+    fn record_engine_event(&self, event: &Event, config: Option<&ContainerConfig>) {
         let id = &event.container;
         match &event.kind {
             EventKind::Created => self.record(id, config, event.time, "create", |_| {}),
@@ -127,10 +141,10 @@ impl Journal {
         entries.events.push_back(event);
     }
 
-    /// Wakes the followers. Called once the agent's state has the change too, since they may ask for it.
-    pub(crate) fn publish(&self) {
-        let last = self.entries.lock().last_number;
-        self.published.send_replace(last);
+    /// Wakes the followers.
+    fn publish(&self) {
+        let entries = self.entries.lock();
+        self.published.send_replace(entries.visible.unwrap_or(entries.last_number));
     }
 
     /// The events after this number.

@@ -110,9 +110,7 @@ pub(crate) fn spawn(shared: &Arc<Shared>, link: NodeLink) {
                     EventKind::Lagged => refresh_all(&to),
                     _ => {
                         let config = to.engine.inspect(&event.container).ok().map(|info| info.config);
-                        to.journal.record_engine_event(&event, config.as_deref());
-                        refresh(&to, &event.container);
-                        to.journal.publish();
+                        to.journal.announce(&event, config.as_deref(), || refresh(&to, &event.container));
                     }
                 }
             }

@@ -114,6 +114,7 @@ pub(crate) const ADMISSION: u32 = 27;
 /// Nodes have records of the anonymous volumes that containers of stacks have left. An update that no user watches keeps them.
 pub(crate) const ANONYMOUS_VOLUMES: u32 = 27;
 /// A restore replaces only volumes that the stack can have changed, runs no tool of a profile again, and is refused if it has no data to give.
+/// A person can choose the replica from before a restore.
 pub(crate) const OWN_DATA: u32 = 27;
 /// A stack that is down keeps its copies from the folders that it has written to.
 pub(crate) const KEPT_BINDS: u32 = 27;

@@ -16,6 +16,8 @@ use crate::random::SeededRandom;
 const LENGTH: usize = 40;
 
 const UP: &str = "orch up <-d|-d|--wait|--wait|--wait --snapshot>";
+const STANDALONE: &str = "orch container <run -d|run -d|create> --name $solo --init <|--volume /anonymous|--volume $volume:/data> solo sleep infinity";
+const PRUNE: &str = "orch <image prune -f -a|volume prune -f -a|system prune -f -a --volumes>";
 const DOWN: &str = "orch <down|down|down -v>";
 
 /// Commands by subject, with the smallest setup that has them. A sequence draws from a few subjects, so that their commands meet.
@@ -78,7 +80,7 @@ const SUBJECTS: &[(Setup, &[&str])] = &[
     (
         Setup::Single,
         &[
-            "orch container <run -d|run -d|create> --name $solo --init <|--volume /anonymous|--volume $volume:/data> solo sleep infinity",
+            STANDALONE,
             "orch container run --rm <--volume /anonymous|--volume $volume:/data> solo true",
             "orch container <start|stop|restart|kill|pause|unpause> $container",
             "orch container rm <|-f> <|-v> $container",
@@ -339,7 +341,7 @@ impl Generator {
             self.folder = self.pick(&["shop", "shop", "shop", "blog", "blog", "fix"]);
         }
         self.draw_variables();
-        match self.below(32) {
+        match self.below(36) {
             0 | 1 => self.steps.extend(self.steps.last().cloned()),
             2 | 3 => self.add_template(UP),
             4 => {
@@ -358,11 +360,29 @@ impl Generator {
                 let fault = self.pick(FAULTS);
                 self.with_feature(fault, UP, "orch <undo|service rollback $stack_web|up --wait --snapshot>");
             }
-            11 => {
+            11 | 13 => {
                 let typo = self.pick(TYPOS);
                 self.with_feature(typo, UP, "orch <down|down -v|down -v|rm -f -s -v|stop>");
             }
             12 if self.setup == Setup::Three => self.steps.push(Step::Lose),
+            14 | 15 => {
+                let protection = self.pick(&["+guarded", "+guarded", "+egress", "+replicated"]);
+                self.edit(protection);
+                self.edit("version");
+                self.add_template("orch up --wait --snapshot");
+                self.add_template("orch <undo|service rollback $stack_web|snapshot restore s1>");
+            }
+            // A prune of cron comes whenever it comes.
+            16 | 17 => {
+                let command = if self.below(2) == 0 { self.any_command() } else { self.fill(STANDALONE) };
+                let (prune, delay) = (self.fill(PRUNE), self.delay() / 4);
+                let prune_is_second = self.below(2) == 0;
+                self.steps.push(if prune_is_second {
+                    Step::Both(command, delay, prune)
+                } else {
+                    Step::Both(prune, delay, command)
+                });
+            }
             _ => self.add_any(),
         }
         if self.below(3) == 0 {

@@ -30,12 +30,12 @@ fn in_parallel<T: Send>(job: impl Fn(u64) -> Option<T> + Sync) -> Vec<T> {
         for _ in 0..PARALLEL {
             scope.spawn(|| {
                 while let Some(result) = job(next.fetch_add(1, Ordering::Relaxed)) {
-                    results.lock().unwrap().push(result);
+                    results.lock().expect("no thread panics while it holds the lock").push(result);
                 }
             });
         }
     });
-    results.into_inner().unwrap()
+    results.into_inner().expect("no thread panics while it holds the lock")
 }
 
 #[test]

@@ -12,6 +12,7 @@ use orch_stamp::LocalCopy;
 use super::Due;
 use crate::error::{DataFault, Refusal};
 use crate::operation::{Changes, Moment};
+use crate::rules;
 use crate::state::{
     Exchange, Failover, NodeState, Replica, RestoreKind, Restoring, SnapshotPhase, StackSnapshot, State, Task, Volume,
 };
@@ -204,6 +205,16 @@ impl State {
         (is_shared && self.may_have_replica(group, &replica.node)).then_some(replica)
     }
 
+    /// The same for a person's choice: a replica from before the last restore or pin may be the last copy.
+    fn last_replica<'v>(&self, group: &[&'v Volume]) -> Option<&'v Replica> {
+        let replica = group.first()?.replica.as_ref().filter(|_| self.follows(rules::OWN_DATA));
+        let is_shared =
+            |id| group.iter().all(|volume| !volume.removing && volume.replica.as_ref().is_some_and(|it| it.id == id));
+        replica
+            .filter(|it| is_shared(it.id.as_str()) && self.may_have_replica(group, &it.node))
+            .or_else(|| self.usable_replica(group))
+    }
+
     /// A task that may still write to one of these volumes on a node that is down.
     fn possible_writer<'s>(&'s self, group: &'s [&Volume]) -> Option<&'s Task> {
         let is_down = |task: &&Task| task.node.as_ref().is_some_and(|node| self.node_state(node) == NodeState::Down);
@@ -240,7 +251,7 @@ impl State {
         };
         let group = self.group(name);
         let is_down = volume.pinned.as_ref().is_none_or(|home| self.node_state(home) == NodeState::Down);
-        if !is_down && self.volume_problem(volume).is_none() || self.usable_replica(&group).is_none() {
+        if !is_down && self.volume_problem(volume).is_none() || self.last_replica(&group).is_none() {
             return Ok(false);
         }
         if let Some(task) = self.possible_writer(&group) {
@@ -269,7 +280,14 @@ impl State {
 
     /// The way out by its replica, for a volume whose tasks wait.
     pub(crate) fn replica_way_out(&self, volume: &Volume) -> Option<String> {
-        let node = self.hostname(&volume.current_replica()?.node);
+        let Some(replica) = volume.current_replica() else {
+            let node = self.hostname(&self.last_replica(&self.group(&volume.name))?.node);
+            return Some(format!(
+                "`orch volume pin {} {node}` uses its replica from before the last restore or pin",
+                volume.name
+            ));
+        };
+        let node = self.hostname(&replica.node);
         let loss = self.loss_ms(volume).map(|loss| format!(" and loses up to {} s of writes", loss.div_ceil(1000)));
         Some(format!("`orch volume pin {} {node}` uses its replica{}", volume.name, loss.unwrap_or_default()))
     }

@@ -289,7 +289,7 @@ fn guards_hold_whichever_command_makes_a_change() {
             let before = fleet.state.clone();
             let outcome = fleet.apply(command.clone());
             check_guards(&before, &fleet.state, &command, &outcome);
-            accepted.extend(outcome.result.is_ok().then(|| match &command {
+            accepted.extend(outcome.result.is_ok().then_some(match &command {
                 Command::Data(DataCommand::Restore(_)) => "restore",
                 Command::RollbackService { .. } => "rollback",
                 _ => "other",
