@@ -49,7 +49,7 @@ pub use files::FilesError;
 pub use layer::ContainerFiles;
 pub use link::LinkError;
 pub use observe::ProcessInfo;
-pub use usage::{ContainerUsage, DiskUsage, Pruned};
+pub use usage::{ContainerUsage, DiskUsage};
 pub use volumes::VolumeFiles;
 
 use self::pause::HeldVolumes;
@@ -242,8 +242,6 @@ pub(crate) struct Inner {
     injecting: Mutex<()>,
     /// Held while a control group is removed. The kernel removes one at a time, and lets the other threads spin.
     removing_group: Mutex<()>,
-    /// Shared while a container with volumes is created; exclusive from the check that a volume is unused until its removal.
-    volume_use: parking_lot::RwLock<()>,
     events: event::EventHub,
     /// Queue of the thread that empties the trash.
     trash: SyncSender<PathBuf>,
@@ -263,8 +261,8 @@ struct Containers {
     by_id: BTreeMap<ContainerId, Arc<Container>>,
     names: BTreeMap<String, ContainerId>,
     shims: shim_choice::ShimLoads,
-    /// The images of containers that were created since the engine was opened.
-    pins: BTreeMap<ContainerId, Vec<crate::image::ImagePin>>,
+    /// What keeps the images and volumes of each container. Taken before this is locked: it may wait for a removal.
+    holds: BTreeMap<ContainerId, crate::holds::Hold>,
     /// Containers by the first id of their own user namespace.
     ids: BTreeMap<u32, ContainerId>,
 }
@@ -376,7 +374,7 @@ impl Engine {
         &self.inner.images.0
     }
 
-    /// The volumes of this host. Remove them through [`Engine::remove_volume`], which checks for users.
+    /// The volumes of this host. Remove them through [`Engine::remove_volume`].
     pub fn volumes(&self) -> &VolumeStore {
         &self.inner.volumes
     }

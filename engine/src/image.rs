@@ -95,11 +95,11 @@ pub use load::Loaded;
 pub use offer::{MissingContent, Naming, Offer};
 pub use orch_oci::{decompress, verify_checksum};
 pub use pack::PushCompression;
-pub(crate) use removal::ImagePin;
-pub use removal::{DiskUsage, Pruned, Removed};
+pub use removal::{DiskUsage, Needs, Pruned, Removed};
 pub use source::BlobReader;
 pub use unpack::{UnpackError, UnpackLimits};
 
+use crate::holds::Holds;
 use blobs::Blobs;
 use disk::Disk;
 use error::store;
@@ -163,14 +163,14 @@ pub struct ImageStore {
     build_cache: build_cache::BuildCache,
     /// Layers that running builds need.
     held: assembly::Held,
+    /// Images are claimed only while `state` is locked.
+    pub(crate) holds: Holds,
 }
 
 struct State {
     refs: Refs,
     /// Parsed documents of the images in `refs`.
     documents: BTreeMap<Digest, Arc<Documents>>,
-    /// See [`ImageStore::pin`].
-    pins: BTreeMap<Digest, std::sync::Weak<()>>,
 }
 
 /// The parsed documents of one image.
@@ -230,13 +230,14 @@ impl ImageStore {
         let image_store = Self {
             blobs,
             layers: Arc::new(layers),
-            state: Mutex::new(State { refs, documents: BTreeMap::new(), pins: BTreeMap::new() }),
+            state: Mutex::new(State { refs, documents: BTreeMap::new() }),
             lock_layers: Mutex::new(()),
             transit: Arc::default(),
             pipeline: pipeline::Pipeline::default(),
             outdated_gzip: pack::Outdated::default(),
             build_cache,
             held: assembly::Held::default(),
+            holds: Holds::default(),
             root,
             disk,
             limits,

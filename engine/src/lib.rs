@@ -15,6 +15,7 @@ mod device_rule;
 pub mod duplicate;
 pub mod engine;
 mod environment;
+pub mod holds;
 mod hook;
 mod identity;
 mod ids;

@@ -25,6 +25,7 @@ pub use stamp::Removal;
 use crate::clock::now;
 use crate::container::directory::{make, remove_tree};
 use crate::copy::CopyError;
+use crate::holds::{Hold, Holder, Holds, Object, Reason, Unheld, describe};
 use crate::io_error::IoError;
 use crate::mount_table::mount_points;
 use crate::name::is_valid_name;
@@ -73,6 +74,9 @@ pub enum VolumeError {
         /// What uses it.
         by: String,
     },
+    /// Something needs the volume.
+    #[error("volume {name} is in use by {}", describe(holders))]
+    Held { name: String, holders: Vec<Holder> },
     /// The volume has files, which an archive would replace.
     #[error("volume {name} has files already")]
     HasFiles { name: String },
@@ -135,6 +139,8 @@ pub struct VolumeInfo {
 pub struct VolumeStore {
     root: PathBuf,
     trash: PathBuf,
+    /// A volume is claimed before the locks below are taken.
+    holds: Holds,
     /// Serializes changes, including copying up, so that two containers never fill a volume at once.
     changing: Mutex<()>,
     /// Volumes whose own file system is mounted.
@@ -149,7 +155,7 @@ pub fn is_generated_name(name: &str) -> bool {
 }
 
 impl VolumeStore {
-    pub(crate) fn open(root: &Path, trash: &Path) -> Result<Self, VolumeError> {
+    pub(crate) fn open(root: &Path, trash: &Path, holds: Holds) -> Result<Self, VolumeError> {
         for entry in std::fs::read_dir(root).map_err(IoError::on("read", root))? {
             let entry = entry.map_err(IoError::on("read", root))?;
             let name = entry.file_name();
@@ -160,7 +166,22 @@ impl VolumeStore {
         }
         let mounted = Mutex::new(mounted_below(root).map_err(IoError::on("read the mounts below", root))?);
         let (root, trash) = (root.to_owned(), trash.to_owned());
-        Ok(Self { root, trash, changing: Mutex::new(()), mounted, mounting: Mutex::new(()) })
+        Ok(Self { root, trash, holds, changing: Mutex::new(()), mounted, mounting: Mutex::new(()) })
+    }
+
+    /// Keeps volumes, also those that do not exist yet.
+    pub fn hold<'n>(&self, names: impl IntoIterator<Item = &'n str>, holder: Holder) -> Hold {
+        self.holds.hold(holder, names.into_iter().map(|name| Object::Volume(name.to_owned())).collect())
+    }
+
+    /// What needs a volume, with the `others` that only the caller knows.
+    pub fn holders(&self, name: &str, others: Vec<Holder>) -> Vec<Holder> {
+        self.holds.holders(&Object::Volume(name.to_owned()), || others)
+    }
+
+    fn claim(&self, name: &str, reason: Reason, others: impl FnOnce() -> Vec<Holder>) -> Result<Unheld, VolumeError> {
+        let claim = self.holds.claim(Object::Volume(name.to_owned()), reason, others);
+        claim.map_err(|holders| VolumeError::Held { name: name.to_owned(), holders })
     }
 
     /// Creates a volume.
@@ -355,9 +376,16 @@ impl VolumeStore {
         self.inspect(name).is_ok_and(|volume| volume.anonymous)
     }
 
-    /// Renames a volume; one that has the new name gets the former.
-    pub(crate) fn exchange(&self, one: &str, other: &str) -> Result<(), VolumeError> {
+    /// Gives an anonymous volume another name; one that has this name gets the former. Does nothing while a container mounts either.
+    ///
+    /// # Errors
+    /// When they cannot be renamed.
+    pub fn exchange_anonymous(&self, one: &str, other: &str) -> Result<(), VolumeError> {
         check(other)?;
+        let claims = BTreeSet::from([one, other]).into_iter().map(|name| self.claim(name, Reason::Renamed, Vec::new));
+        let Some(_unheld) = claims.collect::<Result<Vec<_>, _>>().ok().filter(|_| self.is_anonymous(one)) else {
+            return Ok(());
+        };
         let _changing = self.changing.lock();
         let (from, to) = (self.root.join(one), self.root.join(other));
         let renamed = if to.exists() { crate::rename::exchange(&from, &to) } else { std::fs::rename(&from, &to) };
@@ -365,13 +393,19 @@ impl VolumeStore {
     }
 
     /// Moves a volume to the trash; returns the new path.
-    pub(crate) fn remove(&self, name: &str, why: &Removal) -> Result<PathBuf, VolumeError> {
+    pub(crate) fn remove(
+        &self,
+        name: &str,
+        why: &Removal,
+        others: impl FnOnce() -> Vec<Holder>,
+    ) -> Result<PathBuf, VolumeError> {
         check(name)?;
+        let unheld = self.claim(name, why.reason(), others)?;
         // Unmount first: the trash is deleted, and the files on a file server must not be.
         let _mounting = self.mounting.lock();
         self.unmount(name)?;
         let _changing = self.changing.lock();
-        self.delete(&self.inspect(name)?, why, || Ok(self.root.join(name)))
+        self.delete(&self.inspect(name)?, why, &unheld, || Ok(self.root.join(name)))
     }
 
     /// Copies the image's files at `target` into an empty volume, or into its empty folder `subpath`. `is_shared`: another container has it too.

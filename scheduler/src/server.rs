@@ -509,8 +509,10 @@ async fn release(
 async fn volumes(Inject(server): Injected) -> Json<Vec<VolumeView>> {
     Json(server.control.read(|state| {
         let declared = state.declared_volumes();
-        let view =
-            |one: &orch_core::Volume| VolumeView { declared: declared.contains(&one.name), ..view::volume(state, one) };
+        let view = |one: &orch_core::Volume| {
+            let held_by = declared.get(&one.name).cloned().unwrap_or_default();
+            VolumeView { declared: !held_by.is_empty(), held_by, ..view::volume(state, one) }
+        };
         state.volumes.values().map(view).collect()
     }))
 }

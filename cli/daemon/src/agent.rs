@@ -110,13 +110,17 @@ enum End {
 }
 
 async fn serve(args: &AgentOptions, lock: nix::fcntl::Flock<std::fs::File>, mut warnings: Vec<String>) -> Result<End> {
-    if entry::has_left(&args.data_dir) {
+    let has_left = entry::has_left(&args.data_dir);
+    if has_left {
         entry::finish_leaving(&args.data_dir).context("remove the state of the previous cluster")?;
     }
     restore::finish(&args.data_dir).context("put the restored state in place")?;
     let is_new = !args.data_dir.join("engine/format").exists();
     let _instance = instance::reserve(&args.instance)?;
     let composition = compose(args).await?;
+    if has_left {
+        composition.agent.reserve_addresses().await;
+    }
     let docker = docker_socket::Switch::open(args)?;
     let router = composition.router.clone().merge(docker.routes());
     let router = if rootless::is_rootless(&args.run_dir) { admission::without_clusters(router) } else { router };

@@ -98,9 +98,13 @@ impl Filters {
 
     /// Whether a time, in seconds since the epoch, is before the `until` filter: a duration ago, a Unix time or RFC 3339.
     pub(crate) fn until(&self, created: i64) -> Result<bool, Refusal> {
-        // A prune does not guess which of several limits is meant.
-        self.single("until")?;
-        self.is_before_until(Timestamp::from_second(created).unwrap_or_default())
+        Ok(self.limit()?.is_none_or(|until| Timestamp::from_second(created).unwrap_or_default() < until))
+    }
+
+    /// The `until` filter of a prune, which does not guess which of several limits is meant.
+    pub(crate) fn limit(&self) -> Result<Option<Timestamp>, Refusal> {
+        let parse = |text| moment(text).ok_or_else(|| Refusal::invalid(format!("invalid filter 'until={text}'")));
+        self.single("until")?.map(parse).transpose()
     }
 
     /// As [`Self::until`], for an exact time and any number of values.

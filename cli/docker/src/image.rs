@@ -3,7 +3,7 @@
 mod list;
 mod transfer;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use axum::Json;
@@ -13,6 +13,7 @@ use axum::response::IntoResponse;
 use jiff::Timestamp;
 use orch_api::client::ClientError;
 use orch_api::error::Reason;
+use orch_api::node::PruneRequest;
 use orch_api::query::{ImageListQuery, ImageQuery, ImageRemovalQuery, TagQuery};
 use orch_api::routes;
 use parking_lot::Mutex;
@@ -134,7 +135,7 @@ pub(crate) fn digests<'n>(names: impl IntoIterator<Item = &'n str>, tags: &[Stri
         |repository: &str| tags.iter().any(|tag| tag.rsplit_once(':').is_some_and(|(path, _)| path == repository));
     let names = names.into_iter().map(familiar);
     let names = names.filter(|name| tags.is_empty() || name.split_once('@').is_some_and(|(path, _)| has_tag(path)));
-    names.collect::<std::collections::BTreeSet<_>>().into_iter().collect()
+    names.collect::<BTreeSet<_>>().into_iter().collect()
 }
 
 impl Docker {
@@ -215,22 +216,29 @@ impl Docker {
             Err(refusal) if refusal.status == StatusCode::CONFLICT => return Err(self.in_use(name, id, refusal).await),
             lines => lines?,
         };
-        let removed = lines.iter().filter_map(|line| {
-            let (what, name) = line.split_once(": ")?;
-            let (key, action) = if what == "untagged" { ("Untagged", "untag") } else { ("Deleted", "delete") };
-            let name = if what == "untagged" { tagged(familiar(name)) } else { name.to_owned() };
-            self.image_event(action, id);
-            self.parents.forget(&name);
-            Some(json!({ key: name }))
-        });
-        let mut removed: Vec<Value> = removed.collect();
-        if removed.iter().any(|line| line.get("Deleted").is_some()) {
+        let untagged = lines.iter().filter_map(|line| line.strip_prefix("untagged: "));
+        let kept = if lines.contains(&format!("deleted: {id}")) { Some(self.layers().await?) } else { None };
+        Ok(self.removed(&image, untagged, kept.as_ref()))
+    }
+
+    /// Records that an image has lost names, and lists them. With the layers that are `kept`, the image itself is gone.
+    fn removed<'n>(
+        &self,
+        image: &Value,
+        untagged: impl Iterator<Item = &'n str>,
+        kept: Option<&BTreeSet<String>>,
+    ) -> Vec<Value> {
+        let id = image["Id"].as_str().unwrap_or_default();
+        let mut removed: Vec<Value> = untagged.map(|name| json!({ "Untagged": tagged(familiar(name)) })).collect();
+        removed.iter().for_each(|_| self.image_event("untag", id));
+        if let Some(kept) = kept {
+            self.image_event("delete", id);
+            self.parents.forget(id);
             // As in Docker, layers that no other image has are listed too.
-            let kept = self.layers().await?;
-            let layers = texts(&image["RootFS"]["Layers"]);
-            removed.extend(layers.filter(|layer| !kept.contains(*layer)).map(|layer| json!({ "Deleted": layer })));
+            let layers = texts(&image["RootFS"]["Layers"]).filter(|layer| !kept.contains(*layer));
+            removed.extend([id].into_iter().chain(layers).map(|id| json!({ "Deleted": id })));
         }
-        Ok(removed)
+        removed
     }
 
     /// Why an image was not removed, in Docker's words.
@@ -263,27 +271,21 @@ impl Docker {
 /// `POST /images/prune`: images without a name, with `dangling=false` all that nothing uses.
 pub(crate) async fn prune(State(docker): State<Arc<Docker>>, query: Query) -> Answer {
     let filters = Filters::parse(query.get("filters"), &["dangling", "label", "label!", "until"])?;
-    let all = !filters.flag("dangling")?.unwrap_or(true);
-    let (mut removed, mut reclaimed) = (Vec::new(), 0);
-    let query = orch_api::query::ImageListQuery { for_removal: true, all_nodes: false };
-    let listed = docker.orch.call(&routes::IMAGES, [], &query).await?;
-    let unused: std::collections::BTreeSet<&String> =
-        listed.iter().filter(|it| it.containers == 0 && !it.needed).map(|it| &it.id).collect();
-    for (image, details) in docker.images(&filters).await? {
-        if !unused.contains(&image.id) || (!all && !image.references.is_empty()) {
-            continue;
-        }
-        let created = details["Created"].as_str().map_or(0, crate::container::list::seconds);
-        if !filters.until(created)? {
-            continue;
-        }
-        // A container may use it by now.
-        if let Ok(lines) = docker.remove_image(&image.id, true).await {
-            reclaimed += image.size;
-            removed.extend(lines);
-        }
+    let all_images = !filters.flag("dangling")?.unwrap_or(true);
+    let labels =
+        ["label", "label!"].iter().flat_map(|key| filters.get(key).iter().map(move |it| format!("{key}={it}")));
+    let image_filters = labels.chain(filters.limit()?.map(|until| format!("until={until}"))).collect();
+    // Their details are gone afterwards.
+    let before = docker.images(&filters).await?;
+    let request = PruneRequest { images: true, all_images, image_filters, ..PruneRequest::default() };
+    let pruned = docker.orch.call(&routes::PRUNE, [], &request).await?;
+    let (mut removed, mut kept) = (Vec::new(), docker.layers().await?);
+    for (image, details) in before.iter().filter(|(image, _)| pruned.removed.contains(&image.id)) {
+        removed.extend(docker.removed(details, image.references.iter().map(String::as_str), Some(&kept)));
+        // A layer of several images is listed once.
+        kept.extend(texts(&details["RootFS"]["Layers"]).map(str::to_owned));
     }
-    Ok(Json(json!({ "ImagesDeleted": removed, "SpaceReclaimed": reclaimed })).into_response())
+    Ok(Json(json!({ "ImagesDeleted": removed, "SpaceReclaimed": pruned.reclaimed })).into_response())
 }
 
 #[cfg(test)]

@@ -448,7 +448,7 @@ pub(crate) async fn prune(State(docker): State<Arc<Docker>>, query: Query) -> An
     for network in docker.networks().await? {
         let is_used = containers.iter().any(|view| view.networks.contains_key(&network.name));
         let created = i64::try_from(network.created_at / 1000).unwrap_or(0);
-        let kept = is_used || is_built_in(&network) || !network.stack.is_empty();
+        let kept = is_used || network.declared || is_built_in(&network) || !network.stack.is_empty();
         if kept || !filters.labels(&network.labels) || !filters.until(created)? {
             continue;
         }

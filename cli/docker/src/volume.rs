@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::Json;
 use axum::extract::{Path, State};
@@ -21,10 +20,6 @@ use crate::filter::{Filters, name_matches};
 use crate::refusal::{Answer, Refusal};
 use crate::version::Version;
 
-/// How long a node may take to move a volume to its trash.
-const REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
-/// How often to ask whether it has.
-const REMOVAL_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The label of a volume that was created without a name.
 const ANONYMOUS: &str = "com.docker.volume.anonymous";
 const FILTERS: &[&str] = &["dangling", "driver", "label", "name"];
@@ -74,34 +69,7 @@ impl Docker {
         self.events.record("volume", action, name, BTreeMap::from([("driver".to_owned(), "local".to_owned())]));
     }
 
-    /// Removes a volume that the control plane has a record of, if no deployed service mounts it and its data is on this node.
-    async fn remove_recorded_volume(&self, name: &str) -> Option<()> {
-        let (own, record) = tokio::join!(
-            self.orch.call(&routes::NODE_VOLUME, [name], &()),
-            self.orch.call(&routes::VOLUME, [name], &())
-        );
-        let (own, record) = (own.ok()?, record.ok()?);
-        // This node may have another volume of that name than the one that the record describes.
-        let cluster = self.orch.call(&routes::CLUSTER, [], &()).await.ok()?;
-        // One that nothing has used yet has neither data nor a node. A node that is away may have data that it has not reported.
-        let nodes = self.orch.call(&routes::NODES, [], &()).await.ok()?;
-        let have_reported = !cluster.open || nodes.iter().all(|node| node.state.as_str() == "ready");
-        let is_unused = own.live().is_none() && record.node.is_empty() && have_reported;
-        let is_here = is_unused || own.live().is_some() && (!cluster.open || record.node == cluster.node);
-        if !(own.used_by.is_empty() && is_here && !record.declared) {
-            return None;
-        }
-        self.orch.call(&routes::REMOVE_VOLUME, [name], &()).await.ok()?;
-        let is_gone = async {
-            while self.orch.call(&routes::NODE_VOLUME, [name], &()).await.is_ok() {
-                tokio::time::sleep(REMOVAL_POLL_INTERVAL).await;
-            }
-        };
-        tokio::time::timeout(REMOVAL_TIMEOUT, is_gone).await.ok()?;
-        self.volume_event("destroy", name);
-        Some(())
-    }
-
+    /// The node decides as for a prune: a volume that a deployed service mounts stays, also without containers.
     async fn remove_volume(&self, name: &str) -> Answer<()> {
         let query = orch_api::query::VolumeRemovalQuery { unless_kept: true, covered_by: None };
         let removed = self.orch.call(&routes::REMOVE_NODE_VOLUME, [name], &query).await;
@@ -177,9 +145,6 @@ pub(crate) async fn create(State(docker): State<Arc<Docker>>, body: body::Json<C
 /// `DELETE /volumes/{name}`.
 pub(crate) async fn remove(State(docker): State<Arc<Docker>>, Path(name): Path<String>, query: Query) -> Answer {
     match docker.remove_volume(&name).await {
-        Err(refusal) if refusal.status == StatusCode::CONFLICT => {
-            docker.remove_recorded_volume(&name).await.map(|()| StatusCode::NO_CONTENT.into_response()).ok_or(refusal)
-        }
         Err(refusal) if !(refusal.is_not_found() && query.flag("force")) => Err(refusal),
         _ => Ok(StatusCode::NO_CONTENT.into_response()),
     }
@@ -198,15 +163,16 @@ pub(crate) async fn prune(State(docker): State<Arc<Docker>>, version: Version, q
     let sizes = docker.sizes().await?;
     let (mut deleted, mut reclaimed) = (Vec::new(), 0);
     for volume in docker.volumes().await? {
-        if !volume.used_by.is_empty() || (!all && !is_anonymous(&volume)) || !filters.labels(&volume.labels) {
+        if !(all || is_anonymous(&volume)) || !filters.labels(&volume.labels) {
             continue;
         }
-        // One that a stack declares is refused, and stays.
-        if docker.remove_volume(&volume.name).await.is_ok()
-            || docker.remove_recorded_volume(&volume.name).await.is_some()
-        {
-            reclaimed += sizes.volume(&volume.name);
-            deleted.push(volume.name);
+        match docker.remove_volume(&volume.name).await {
+            Ok(()) => {
+                reclaimed += sizes.volume(&volume.name);
+                deleted.push(volume.name);
+            }
+            Err(refusal) if refusal.status == StatusCode::SERVICE_UNAVAILABLE => return Err(refusal),
+            Err(_) => {}
         }
     }
     Ok(Json(json!({ "VolumesDeleted": deleted, "SpaceReclaimed": reclaimed })).into_response())

@@ -37,7 +37,7 @@ pub(super) fn open(config: EngineConfig) -> Result<Arc<Inner>, EngineError> {
     }
     let images = ImageStore::open_for(config.data_dir.join("images"), data.storage)?;
     let storage = Storage { kind: data.storage, scratch: config.run_dir.join("root") };
-    let volumes = VolumeStore::open(&data.volumes, &data.trash)?;
+    let volumes = VolumeStore::open(&data.volumes, &data.trash, images.holds.clone())?;
     let boot_id = boot_id().map_err(IoError::on("read", Path::new("/proc/sys/kernel/random/boot_id")))?;
     let (trash, to_delete) = sync_channel(MAX_QUEUED_TRASH);
     let snapshots =
@@ -63,6 +63,7 @@ pub(super) fn open(config: EngineConfig) -> Result<Arc<Inner>, EngineError> {
             tracing::error!(id = %config.id, error = %e, "duplicate user namespace ids");
         }
         containers.shims.add(&config);
+        containers.holds.insert(config.id.clone(), super::usage::hold(&images.holds, &config));
         containers.by_id.insert(config.id.clone(), Arc::new(Container::new(path, config)));
     }
     let mut layout = Layout::detect()?;
@@ -89,7 +90,6 @@ pub(super) fn open(config: EngineConfig) -> Result<Arc<Inner>, EngineError> {
         links: Mutex::default(),
         spawning: Mutex::new(()),
         injecting: Mutex::new(()),
-        volume_use: parking_lot::RwLock::default(),
         removing_group: Mutex::new(()),
         events: event::EventHub::default(),
         trash,

@@ -19,7 +19,7 @@ use crate::record::{ExitRecord, Loss, write_exit};
 use crate::runtime;
 use crate::shim::protocol::{Reply, Request, Start, Target};
 use crate::storage::{StorageKind, copy_layers};
-use crate::volume::is_generated_name;
+use crate::volume::{Removal, VolumeError, is_generated_name};
 
 /// How long to wait for a process after SIGKILL. It dies in milliseconds, or hangs in the kernel. Docker waits ten seconds; callers need
 /// an answer within five.
@@ -167,6 +167,7 @@ impl Engine {
         };
         let config = Arc::new(ContainerConfig { name: name.to_owned(), ..(*old).clone() });
         let written = directory::rewrite(&container.directory, &config);
+        let hold = super::usage::hold(&self.images().holds, &config);
         let mut containers = self.inner.containers.lock();
         if let Err(source) = written {
             if old.name != name {
@@ -181,6 +182,7 @@ impl Engine {
         if old.name != name {
             containers.names.remove(&old.name);
         }
+        containers.holds.entry(id.clone()).and_modify(|former| *former = hold);
         *container.config.lock() = config;
         Ok(())
     }
@@ -224,7 +226,7 @@ impl Container {
 impl Inner {
     fn create(self: &Arc<Self>, mut config: ContainerConfig) -> Result<(), EngineError> {
         check_config(&config)?;
-        let pins = super::usage::images_of(&config).map(|id| self.images.0.pin(id)).collect();
+        let hold = super::usage::hold(&self.images.0.holds, &config);
         // Repairs missing layers now, so that the start is fast and errors show at creation.
         self.layers(&config)?;
         if let (StorageKind::Overlay, Some(why)) = (self.storage.kind, &self.data.overlay_obstacle) {
@@ -253,11 +255,10 @@ impl Inner {
             config.shim = containers.shims.choose(&config.group);
             containers.shims.add(&config);
         }
-        let _volumes = self.protect_volumes(&config);
         let result = self.create_on_disk(config.clone());
         match result {
             Ok(container) => {
-                self.containers.lock().pins.insert(id.clone(), pins);
+                self.containers.lock().holds.insert(id.clone(), hold);
                 self.containers.lock().by_id.insert(id.clone(), container);
                 self.events.send(&id, &name, EventKind::Created);
                 Ok(())
@@ -576,7 +577,7 @@ impl Inner {
         {
             let mut containers = self.containers.lock();
             containers.by_id.remove(id);
-            containers.pins.remove(id);
+            containers.holds.remove(id);
             containers.release_ids(&config);
             containers.shims.remove(&config);
             if containers.names.get(&config.name) == Some(id) {
@@ -620,7 +621,8 @@ impl Inner {
             if let MountKind::Volume { name, .. } = &mount.kind
                 && self.volumes.is_anonymous(name)
                 && !config.borrowed_volumes.contains(name)
-                && let Err(error) = self.discard_unused_volume(name, &crate::volume::Removal::Requested)
+                && let Err(error) = self.remove_volume(name, &Removal::Requested, Vec::new)
+                && !matches!(error, VolumeError::Held { .. })
             {
                 tracing::warn!(
                     volume = name,

@@ -53,6 +53,7 @@ impl Engine {
     /// # Errors
     /// When there is no such image, or it cannot be read.
     pub fn write_files(&self, image: &str, to: impl Write) -> Result<(), EngineError> {
+        let _image = self.images().hold(image, crate::holds::Holder::Export)?;
         let layers = self.images().resolve(image)?.layers;
         let host = |source| CopyError::Host(source);
         let root = self.storage().merged(&layers).map_err(host)?;

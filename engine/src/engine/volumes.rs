@@ -5,16 +5,20 @@ use std::os::fd::OwnedFd;
 
 use super::{Engine, EngineError};
 use crate::copy::CopyError;
+use crate::holds::{Hold, Holder};
 use crate::volume::{Content, Import, archive};
 
 /// The files of a volume, ready to be packed.
 #[derive(Debug)]
-pub struct VolumeFiles(OwnedFd);
+pub struct VolumeFiles {
+    directory: OwnedFd,
+    _volume: Option<Hold>,
+}
 
 /// The files of any open directory.
 impl From<OwnedFd> for VolumeFiles {
     fn from(directory: OwnedFd) -> Self {
-        Self(directory)
+        Self { directory, _volume: None }
     }
 }
 
@@ -24,7 +28,7 @@ impl VolumeFiles {
     /// # Errors
     /// When a file cannot be read or the archive cannot be written.
     pub fn pack(self, to: impl Write) -> Result<(), CopyError> {
-        archive::export(self.0, to)
+        archive::export(self.directory, to)
     }
 
     /// Summarises them; reads all of them.
@@ -32,7 +36,7 @@ impl VolumeFiles {
     /// # Errors
     /// When a file cannot be read.
     pub fn summarise(self) -> Result<Content, CopyError> {
-        archive::summarise(self.0)
+        archive::summarise(self.directory)
     }
 }
 
@@ -42,11 +46,12 @@ impl Engine {
     /// # Errors
     /// When there is no such volume, or its own file system cannot be mounted.
     pub fn volume_files(&self, name: &str) -> Result<VolumeFiles, EngineError> {
+        let held = self.inner.volumes.hold([name], Holder::Export);
         self.inner.volumes.mount(name)?;
         let files = self.inner.volumes.open_content(name);
         // The open directory keeps a file system of its own usable.
         self.inner.release_volumes();
-        Ok(VolumeFiles(files?))
+        Ok(VolumeFiles { directory: files?, _volume: Some(held) })
     }
 
     /// Replaces the files of a volume by those of a tar archive; creates the volume when missing. After a failure or a crash it has the

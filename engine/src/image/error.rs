@@ -21,9 +21,9 @@ pub enum ImageError {
     /// Not a reference.
     #[error(transparent)]
     Reference(#[from] ReferenceError),
-    /// Containers use the image.
-    #[error("image {0} is used by a container: remove the container first, or force")]
-    InUse(String),
+    /// Something needs the image.
+    #[error("image {0} is used by {by}", by = crate::holds::describe(.1))]
+    InUse(String, Vec<crate::holds::Holder>),
     /// Removing by id an image with several names would also remove names that were not given.
     #[error("image {id} has several names: {}; remove them one by one, or force", names.join(", "))]
     SeveralNames { id: Digest, names: Vec<String> },

@@ -7,7 +7,7 @@
 //! 3. images without a name that can be pulled again, or whose name a newer image has taken, an hour after their last use,
 //!    the least recently used first.
 //!
-//! Never removed: images with a name, images that a container uses, blobs of running transfers, and images that never had a name and
+//! Never removed: images with a name, images that are held, blobs of running transfers, and images that never had a name and
 //! exist only here.
 
 use std::collections::BTreeSet;
@@ -15,7 +15,8 @@ use std::collections::BTreeSet;
 use orch_oci::Digest;
 
 use super::disk_space::DiskSpace;
-use super::{ImageError, ImageStore, store};
+use super::{ImageError, ImageStore, Needs, store};
+use crate::holds::Reason;
 
 const HOUR_MS: u64 = 60 * 60 * 1000;
 
@@ -46,7 +47,7 @@ pub struct FreedSpace {
 #[derive(Debug, Clone, Copy)]
 struct Candidate {
     id: Digest,
-    /// Used by a container or a transfer.
+    /// Held, or used by a transfer.
     is_used: bool,
     has_name: bool,
     /// Available in a registry.
@@ -76,10 +77,12 @@ fn removable(images: &[Candidate], now: u64) -> Vec<Digest> {
 }
 
 impl ImageStore {
-    /// Frees space for `wanted` more bytes if the disk is filling up: see the rules above. `used` are the ids of images that containers
-    /// use, `now` is in milliseconds since the epoch. To be called periodically and before a transfer.
-    pub fn free_disk_space(&self, used: &BTreeSet<Digest>, wanted: u64, now: u64) -> Result<FreedSpace, ImageError> {
+    /// Frees space for `wanted` more bytes if the disk is filling up: see the rules above. `now` is in milliseconds since the
+    /// epoch. To be called periodically and before a transfer.
+    pub fn free_disk_space(&self, needs: &Needs, wanted: u64, now: u64) -> Result<FreedSpace, ImageError> {
         let failed = |source| store("free space on the disk of the images", source);
+        let mut used: BTreeSet<Digest> = self.state().refs.images.keys().copied().collect();
+        used.retain(|id| !self.holders(*id, needs).is_empty());
         used.iter().for_each(|id| self.blobs.mark_used(*id));
         self.remove_old_parts().map_err(failed)?;
         let disk_space = self.disk_space()?;
@@ -114,11 +117,12 @@ impl ImageStore {
                 break;
             }
         }
-        for id in removable(&self.holdings(used, &in_use)?, now) {
+        for id in removable(&self.holdings(&used, &in_use)?, now) {
             let _turn = self.lock_layers();
             let mut state = self.state();
             let mut refs = state.refs.clone();
-            let Some(record) = refs.images.remove(&id).filter(|_| !state.is_pinned(id)) else { continue };
+            let unheld = self.claim(id, Reason::Unused, needs).ok();
+            let Some(record) = unheld.and_then(|unheld| refs.delete(id, &unheld)) else { continue };
             self.write_refs(&mut state, refs)?;
             cleared.bytes += self.sweep(&mut state)?;
             drop(state);

@@ -160,9 +160,9 @@ fn archives_and_names(store: &ImageStore) -> Vec<Step<'_>> {
         Box::new(|| store.tag("first", "second:x")),
         // The name moves to another image; the old one keeps its other name.
         Box::new(|| store.import(&layer("two").build()[..], &options("first")).map(drop)),
-        Box::new(|| store.remove("second:x", &BTreeSet::new(), false).map(drop)),
+        Box::new(|| store.remove("second:x", &Default::default(), false).map(drop)),
         Box::new(|| store.import(&layer("below").build()[..], &options("shares-a-layer")).map(drop)),
-        Box::new(|| store.remove("loaded:1", &BTreeSet::new(), false).map(drop)),
+        Box::new(|| store.remove("loaded:1", &Default::default(), false).map(drop)),
     ]
 }
 

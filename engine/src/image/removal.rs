@@ -3,10 +3,9 @@
 //! `refs.json` is replaced before files are removed: a crash in between leaves garbage, which is removed when the store is opened, and
 //! never an image without its files.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use orch_oci::{Digest, chains};
@@ -15,7 +14,8 @@ use serde::{Deserialize, Serialize};
 use super::assembly::BuiltLayer;
 use super::filter::PruneFilter;
 use super::layers::Layers;
-use super::{ImageError, ImageStore, Reference, State, find, store};
+use super::{ImageError, ImageStore, Record, Reference, Refs, State, find, store};
+use crate::holds::{Hold, Holder, Object, Reason, Unheld};
 
 /// Older parts of blobs have probably been abandoned.
 const PART_LIFETIME: Duration = Duration::from_secs(7 * 24 * 60 * 60);
@@ -38,6 +38,8 @@ pub struct Pruned {
     pub deleted: Vec<Digest>,
     /// Their names.
     pub untagged: Vec<String>,
+    /// The selected images that stay.
+    pub kept: Needs,
     /// Bytes of disk freed.
     pub bytes: u64,
 }
@@ -53,7 +55,7 @@ pub struct DiskUsage {
     pub layers: u64,
     /// Unpacked layers; one shared by several images counts once.
     pub layer_count: usize,
-    /// Bytes of both that are only needed by images outside `used`.
+    /// Bytes of both that are only needed by images that are not held.
     pub reclaimable: u64,
     /// Bytes of both that no image needs, only later builds.
     #[serde(default)]
@@ -70,32 +72,36 @@ struct Needed {
     chains: BTreeSet<Digest>,
 }
 
-/// Marks an image as used until it is dropped.
-#[derive(Debug)]
-pub(crate) struct ImagePin {
-    _count: Arc<()>,
-}
+/// The holders of images that only the caller knows.
+pub type Needs = BTreeMap<Digest, Vec<Holder>>;
 
-impl State {
-    pub(super) fn is_pinned(&self, id: Digest) -> bool {
-        self.pins.get(&id).is_some_and(|pin| pin.strong_count() > 0)
+impl Refs {
+    /// The only way in which an image is deleted.
+    pub(super) fn delete(&mut self, id: Digest, unheld: &Unheld) -> Option<Record> {
+        unheld.assert_of(&Object::Image(id));
+        self.images.remove(&id)
     }
 }
 
 impl ImageStore {
-    /// Protects an image from removals that have listed the used images already. Check afterwards that it still exists.
-    pub(crate) fn pin(&self, id: Digest) -> ImagePin {
-        let pins = &mut self.state().pins;
-        pins.retain(|_, pin| pin.strong_count() > 0);
-        let count = pins.get(&id).and_then(Weak::upgrade).unwrap_or_default();
-        pins.insert(id, Arc::downgrade(&count));
-        ImagePin { _count: count }
+    /// Keeps an image that exists.
+    pub fn hold(&self, reference: &str, holder: Holder) -> Result<Hold, ImageError> {
+        let state = self.state();
+        Ok(self.holds.hold(holder, vec![Object::Image(find(&state.refs, reference)?)]))
     }
 
-    /// Removes a name, and with the last name, or by id, the image. `used` are the ids of images that containers use: removing one is
-    /// refused. `force` removes all names of an image given by id, and all names of a used one: the files that containers need stay until
-    /// [`ImageStore::prune`] finds them unused.
-    pub fn remove(&self, reference: &str, used: &BTreeSet<Digest>, force: bool) -> Result<Removed, ImageError> {
+    /// What needs an image.
+    pub fn holders(&self, id: Digest, needs: &Needs) -> Vec<Holder> {
+        self.holds.holders(&Object::Image(id), || needs.get(&id).cloned().unwrap_or_default())
+    }
+
+    pub(super) fn claim(&self, id: Digest, reason: Reason, needs: &Needs) -> Result<Unheld, Vec<Holder>> {
+        self.holds.claim(Object::Image(id), reason, || needs.get(&id).cloned().unwrap_or_default())
+    }
+
+    /// Removes a name, and with the last name, or by id, the image. That is refused while it is held. `force` removes all names of an image
+    /// given by id, and all names of a held one: its files stay until [`ImageStore::prune`] finds them unused.
+    pub fn remove(&self, reference: &str, needs: &Needs, force: bool) -> Result<Removed, ImageError> {
         let _turn = self.lock_layers();
         let mut state = self.state();
         let id = find(&state.refs, reference)?;
@@ -104,7 +110,7 @@ impl ImageStore {
         let named =
             Reference::parse(reference).ok().filter(|name| name.digest().is_none()).map(|name| name.canonical());
         let named = named.filter(|canonical| record.names.contains_key(canonical));
-        let in_use = used.contains(&id) || state.is_pinned(id);
+        let claim = self.claim(id, Reason::Named, needs);
         let mut removed = Removed::default();
         let pinned = Reference::parse(reference)
             .ok()
@@ -122,15 +128,17 @@ impl ImageStore {
             Some(canonical) if record.names.len() > 1 => {
                 removed.untagged.extend(record.remove_name(&canonical));
             }
-            _ if in_use && !force => return Err(ImageError::InUse(reference.to_owned())),
+            _ if claim.is_err() && !force => {
+                return Err(ImageError::InUse(reference.to_owned(), claim.err().unwrap_or_default()));
+            }
             None if record.names.len() > 1 && !force => {
                 return Err(ImageError::SeveralNames { id, names: record.names.values().cloned().collect() });
             }
             _ => {
                 let names: Vec<String> = record.names.keys().cloned().collect();
                 removed.untagged.extend(names.iter().filter_map(|name| record.remove_name(name)));
-                if !in_use {
-                    refs.images.remove(&id);
+                if let Ok(unheld) = &claim {
+                    refs.delete(id, unheld);
                     removed.deleted = Some(id);
                 }
             }
@@ -147,29 +155,32 @@ impl ImageStore {
         find(&self.state().refs, reference).ok()
     }
 
-    /// Removes images that no container uses: those without a name, or all.
-    pub fn prune(&self, used: &BTreeSet<Digest>, all: bool) -> Result<Pruned, ImageError> {
-        self.prune_matching(used, &PruneFilter { all, ..PruneFilter::default() })
+    /// Removes images that nothing holds: those without a name, or all.
+    pub fn prune(&self, needs: &Needs, all: bool) -> Result<Pruned, ImageError> {
+        self.prune_matching(needs, &PruneFilter { all, ..PruneFilter::default() })
     }
 
-    /// Removes images that no container uses and that the filter matches.
-    pub fn prune_matching(&self, used: &BTreeSet<Digest>, filter: &PruneFilter) -> Result<Pruned, ImageError> {
+    /// Removes images that nothing holds and that the filter matches.
+    pub fn prune_matching(&self, needs: &Needs, filter: &PruneFilter) -> Result<Pruned, ImageError> {
         let _turn = self.lock_layers();
         let mut state = self.state();
         let mut refs = state.refs.clone();
         let mut pruned = Pruned::default();
         let variants = refs.kept_variants();
         for (id, record) in &state.refs.images.clone() {
-            if used.contains(id)
-                || state.is_pinned(*id)
-                || !(filter.all || record.names.is_empty() && !variants.contains(id))
+            if !(filter.all || record.names.is_empty() && !variants.contains(id))
                 || !self.matches(&mut state, *id, filter)
             {
                 continue;
             }
-            refs.images.remove(id);
-            pruned.deleted.push(*id);
-            pruned.untagged.extend(record.names.values().cloned());
+            match self.claim(*id, Reason::Unused, needs) {
+                Ok(unheld) => {
+                    refs.delete(*id, &unheld);
+                    pruned.deleted.push(*id);
+                    pruned.untagged.extend(record.names.values().cloned());
+                }
+                Err(holders) => drop(pruned.kept.insert(*id, holders)),
+            }
         }
         if std::mem::take(&mut refs.is_rebuilt) || !pruned.deleted.is_empty() {
             self.write_refs(&mut state, refs)?;
@@ -189,8 +200,8 @@ impl ImageStore {
         filter.matches(created, &documents.config.config.labels)
     }
 
-    /// Disk usage of the store, and how much pruning everything except `used` would free.
-    pub fn disk_usage(&self, used: &BTreeSet<Digest>) -> Result<DiskUsage, ImageError> {
+    /// Disk usage of the store, and how much of it the engine does not hold.
+    pub fn disk_usage(&self) -> Result<DiskUsage, ImageError> {
         let mut state = self.state();
         let failed = |source| store("measure the image store", source);
         let mut usage = DiskUsage { images: state.refs.images.len(), ..DiskUsage::default() };
@@ -198,7 +209,8 @@ impl ImageStore {
         let steps = self.needed_by_builds();
         let ids = state.refs.images.keys().copied().collect();
         let images = self.needed(&mut state, ids)?;
-        let kept: Vec<Digest> = state.refs.images.keys().filter(|id| used.contains(id)).copied().collect();
+        let kept: Vec<Digest> =
+            state.refs.images.keys().filter(|id| !self.holders(**id, &Needs::new()).is_empty()).copied().collect();
         let needed = self.needed(&mut state, kept)?;
         for (_, digest, bytes) in self.blobs.list().map_err(failed)? {
             if digest.is_some_and(|digest| steps.blobs.contains(&digest) && !images.blobs.contains(&digest)) {

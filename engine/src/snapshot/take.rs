@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use super::mirror::{self, Index, Mirror, Source};
 use super::{Progress, Size, SnapshotError, SnapshotStore, Turn};
+use crate::holds::{Hold, Holder};
 use crate::volume::{VolumeError, VolumeStore};
 
 /// More rounds before the pause rarely shorten it.
@@ -26,6 +27,7 @@ pub struct Part {
 #[derive(Debug)]
 pub struct Take<'e> {
     turn: Turn<'e>,
+    _volumes: Hold,
     parts: Vec<Part>,
     mirrors: Vec<Mirror>,
     /// It updates the standing folder of a volume replica.
@@ -48,6 +50,7 @@ impl SnapshotStore {
         progress: &'e Progress,
     ) -> Result<Take<'e>, SnapshotError> {
         let turn = self.turn(id);
+        let held = volumes.hold(wanted.iter().map(|part| part.volume.as_str()), Holder::Copying);
         // Taken out until the end: after a failure or a restart nothing is known about the folder.
         let standing = self.standing.lock().remove(id);
         let mut standing =
@@ -81,7 +84,7 @@ impl SnapshotStore {
                 break;
             }
         }
-        Ok(Take { turn, parts, mirrors, is_standing, progress })
+        Ok(Take { turn, _volumes: held, parts, mirrors, is_standing, progress })
     }
 }
 

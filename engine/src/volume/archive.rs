@@ -17,6 +17,7 @@ use super::{DATA_DIRECTORY, Removal, Stored, VOLUME_FILE, VolumeError, VolumeInf
 use crate::clock::now;
 use crate::container::directory::{make, remove_tree};
 use crate::copy::{CopyError, CopyIn, extract, pack};
+use crate::holds::Reason;
 use crate::io_error::IoError;
 use crate::root::Root;
 use crate::tar_reader::{Archive, Extent, Kind};
@@ -86,11 +87,12 @@ impl VolumeStore {
             made => made.map_err(IoError::on("make", &new))?,
         }
         let replaced = self.unpack(&new, archive, name, options).and_then(|()| {
+            let unheld = self.claim(name, Reason::Replaced, Vec::new)?;
             let _changing = self.changing.lock();
             match self.check_replaceable(name, options, &is_used)? {
                 Some(former) => {
                     let exchange = || self.rename(&new, name, crate::rename::exchange).map(|()| new.clone());
-                    self.delete(&former, &options.removal(), exchange).map(Some)
+                    self.delete(&former, &options.removal(), &unheld, exchange).map(Some)
                 }
                 None => {
                     // What is left of a volume whose `data` is gone.

@@ -9,6 +9,7 @@ use orch_stamp::{LocalCopy, Proof, Stamp};
 use super::{Stored, VOLUME_FILE, VolumeError, VolumeInfo, VolumeStore, check, mount_points};
 use crate::clock::now;
 use crate::container::directory::discard;
+use crate::holds::{Object, Reason, Unheld};
 use crate::io_error::IoError;
 
 /// Why the files of a volume may be deleted.
@@ -16,10 +17,22 @@ use crate::io_error::IoError;
 pub enum Removal {
     /// A person has asked for it.
     Requested,
+    /// A person has asked to remove what is unused.
+    Pruned,
     /// Another node has just shown this copy. It counts only if that has all writes of the one here.
     Covered(Proof),
     /// No reason but that there are no files, or only those that the move of this name has copied.
     Unused(Option<String>),
+}
+
+impl Removal {
+    pub(super) fn reason(&self) -> Reason {
+        match self {
+            Self::Requested => Reason::Named,
+            Self::Covered(_) => Reason::Covered,
+            Self::Pruned | Self::Unused(_) => Reason::Unused,
+        }
+    }
 }
 
 impl VolumeInfo {
@@ -41,7 +54,7 @@ impl VolumeInfo {
     /// Refuses to delete its files for a reason that does not hold.
     pub(super) fn check_removal(&self, why: &Removal) -> Result<(), VolumeError> {
         let holds = match why {
-            Removal::Requested => true,
+            Removal::Requested | Removal::Pruned => true,
             Removal::Covered(proof) => self.stamp.as_ref().is_some_and(|stamp| stamp.is_covered_by(proof)),
             Removal::Unused(copy_of) => copy_of.is_some() && self.copy_of == *copy_of && self.stamp.is_some(),
         };
@@ -56,8 +69,10 @@ impl VolumeStore {
         &self,
         volume: &VolumeInfo,
         why: &Removal,
+        unheld: &Unheld,
         vacate: impl FnOnce() -> Result<PathBuf, VolumeError>,
     ) -> Result<PathBuf, VolumeError> {
+        unheld.assert_of(&Object::Volume(volume.name.clone()));
         volume.check_removal(why)?;
         // A file system of its own is unmounted by `vacate`. An empty anonymous volume is the common case, and has no mount in it.
         if volume.file_system.is_none() && !(volume.anonymous && volume.is_empty()) {

@@ -146,6 +146,21 @@ impl Agent {
         self.shared.lock().is_idle()
     }
 
+    /// Whether nothing is assigned, and only standalone containers are left.
+    pub fn is_free_of_stacks(&self) -> bool {
+        self.shared.lock().is_free_of_stacks()
+    }
+
+    /// Tells a new control plane the addresses that standalone containers have, so that it gives them to no other.
+    pub async fn reserve_addresses(&self) {
+        let locals: Vec<_> = self.shared.lock().locals.keys().cloned().collect();
+        for id in locals {
+            if let Err(error) = crate::local::reserve_again(&self.shared, &id).await {
+                tracing::warn!(container = %id, %error, "failed to reserve the addresses of a container");
+            }
+        }
+    }
+
     /// Its log drivers, which outlive removed containers.
     pub fn log_drivers(&self) -> &orch_logging::LogDrivers {
         &self.shared.log_drivers

@@ -5,6 +5,7 @@ pub(crate) mod download;
 pub(crate) mod failure;
 pub(crate) mod fetch;
 pub(crate) mod logins;
+pub(crate) mod needs;
 pub(crate) mod pull;
 pub(crate) mod push;
 pub(crate) mod trust;

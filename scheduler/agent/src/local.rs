@@ -7,6 +7,7 @@ use orch_api::control::{AddressRequest, NetworkConnect};
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::node::{ContainerRequest, Created};
 use orch_engine::config::ContainerId;
+use orch_engine::holds::{Hold, Holder};
 use orch_engine::image::{Image, ImageError};
 use orch_engine::volume::FileSystem;
 use orch_spec::assignment::{
@@ -20,7 +21,7 @@ use crate::record::{LocalTask, RecordError};
 use crate::{DEFAULT_NETWORK, Shared, chain};
 
 /// Registers a standalone container; the reconcile loop creates it. With `at_once` it starts immediately, so the containers whose
-/// namespaces it joins must be running.
+/// namespaces it joins must be running. The holds keep its image and volumes until it exists.
 ///
 /// # Errors
 /// When the name is taken, the image or a network does not exist, or the request is invalid.
@@ -29,7 +30,7 @@ pub(crate) async fn create(
     mut request: ContainerRequest,
     desired: DesiredTask,
     at_once: bool,
-) -> Result<Created, ErrorDetail> {
+) -> Result<(Created, Vec<Hold>), ErrorDetail> {
     let id = random_id().map_err(|e| failed(&e))?;
     request.spec.take_egress_label();
     let invalid = |why: String| ErrorDetail::new(ErrorCode::Invalid, why).with_exit_code(125);
@@ -49,7 +50,13 @@ pub(crate) async fn create(
         _ => Ok(None),
     });
     let (pid_of, ipc_of) = (pid_of?, ipc_of?);
-    let name = claim_name(shared, &request.name, &id)?;
+    let name = if request.name.is_empty() { generated_name(&id) } else { request.name.clone() };
+    let (volumes, holder) = (volumes(&request.spec), Holder::NewContainer(name.clone()));
+    let holds = vec![
+        shared.engine.volumes().hold(volumes.keys().map(String::as_str), holder.clone()),
+        shared.engine.images().hold(&image.id.to_string(), holder).map_err(|e| failed(&e))?,
+    ];
+    claim_name(shared, &name)?;
     let assembled = assemble(shared, &request, &id, &name, at_once).await;
     let (network, reserved) = match assembled {
         Ok(assembled) => assembled,
@@ -58,7 +65,6 @@ pub(crate) async fn create(
             return Err(e);
         }
     };
-    let volumes = volumes(&request.spec);
     let task = TaskAssignment {
         id: TaskId::from(id.as_str()),
         container_name: name.clone(),
@@ -92,7 +98,7 @@ pub(crate) async fn create(
         state.locals.insert(local.task.id.clone(), local);
         drop(state);
         inner.touch();
-        Ok::<_, RecordError>(created)
+        Ok::<_, RecordError>((created, holds))
     });
     adding.await.map_err(|e| failed(&e))?.map_err(|e| failed(&e))
 }
@@ -134,10 +140,9 @@ fn publish_all<'i>(spec: &mut ServiceSpec, exposed: impl Iterator<Item = &'i Str
     }
 }
 
-/// Reserves the requested name, or a generated one if none is requested.
-fn claim_name(shared: &Arc<Shared>, wanted: &str, id: &str) -> Result<String, ErrorDetail> {
-    let name = if wanted.is_empty() { generated_name(id) } else { wanted.to_owned() };
-    if !orch_spec::name::is_plain(&name) {
+/// Reserves the name of a new container.
+fn claim_name(shared: &Arc<Shared>, name: &str) -> Result<(), ErrorDetail> {
+    if !orch_spec::name::is_plain(name) {
         let message = format!(
             "invalid container name `{name}`: use letters, digits, `_`, `.` and `-`, starting with a letter or digit"
         );
@@ -149,12 +154,12 @@ fn claim_name(shared: &Arc<Shared>, wanted: &str, id: &str) -> Result<String, Er
     let exists = |id: &TaskId| state.observed.tasks.get(id).is_some_and(|seen| seen.container.is_some());
     let holds = |t: &&TaskAssignment| t.container_name == name && (t.desired != DesiredTask::Removed || exists(&t.id));
     let desired = state.desired().iter().any(holds);
-    if taken || desired || !state.names.insert(name.clone()) {
+    if taken || desired || !state.names.insert(name.to_owned()) {
         return Err(ErrorDetail::new(ErrorCode::Conflict, format!("a container named {name} already exists"))
             .with_exit_code(125)
             .with_hint(format!("choose another --name, or remove it with `orch container rm {name}`")));
     }
-    Ok(name)
+    Ok(())
 }
 
 /// Two words and the beginning of the id: easy to remember, and unique enough to be free at the first attempt.
@@ -332,11 +337,11 @@ pub(crate) async fn disconnect(shared: &Arc<Shared>, id: &TaskId, network: &str)
     change_endpoints(shared, id, |_, reserved| reserved.retain(|reserved| reserved != network)).await
 }
 
-/// Gives the container's name service its new name: the same addresses are reserved again under it.
+/// Reserves a container's addresses again, under its present name.
 ///
 /// # Errors
 /// The control plane's.
-pub(crate) async fn rename(shared: &Arc<Shared>, id: &TaskId) -> Result<(), ErrorDetail> {
+pub(crate) async fn reserve_again(shared: &Arc<Shared>, id: &TaskId) -> Result<(), ErrorDetail> {
     let (name, endpoints) = named_endpoints(shared, id);
     for endpoint in endpoints {
         let aliases = shared

@@ -10,6 +10,7 @@ use axum::response::{IntoResponse, Response};
 use orch_api::error::{ErrorBody, ErrorCode, ErrorDetail, Reason};
 use orch_build::ChangeError;
 use orch_engine::engine::{EngineError, PartError};
+use orch_engine::holds::Holder;
 use orch_engine::image::ImageError;
 use orch_engine::volume::VolumeError;
 
@@ -108,6 +109,17 @@ pub(crate) fn volume_detail(error: &VolumeError) -> ErrorDetail {
         VolumeError::Busy { .. } => {
             ErrorDetail::new(ErrorCode::InUse, text).with_hint("stop and remove what uses it first")
         }
+        VolumeError::Held { holders, .. } => match holders.first() {
+            Some(Holder::Container(name)) => ErrorDetail::new(ErrorCode::Conflict, text)
+                .with_hint(format!("`orch container rm -f {name}` removes it")),
+            Some(Holder::Unknown) => {
+                ErrorDetail::new(ErrorCode::Unavailable, text).with_hint("it needs contact to a manager")
+            }
+            Some(Holder::Record | Holder::Assignment | Holder::Data | Holder::Service(_)) => {
+                ErrorDetail::new(ErrorCode::InUse, text).with_hint("`orch down -v` removes a stack with its volumes")
+            }
+            _ => ErrorDetail::new(ErrorCode::InUse, text),
+        },
         VolumeError::Name { .. } => ErrorDetail::new(ErrorCode::Invalid, text),
         _ => ErrorDetail::new(ErrorCode::Failed, text),
     }

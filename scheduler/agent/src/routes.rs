@@ -91,6 +91,7 @@ pub fn routes(shared: Arc<Shared>) -> Router {
         .serve(&routes::STAT_PATH, container::stat)
         .serve(&routes::IMAGES, image::list)
         .serve(&routes::INSPECT_IMAGE, image::inspect)
+        .serve(&routes::IMAGE_HELD_BY, image::holders)
         .serve(&routes::REMOVE_IMAGE, image::remove)
         .serve(&routes::IMAGE_FILES, image::files)
         .serve(&routes::TAG_IMAGE, image::tag)

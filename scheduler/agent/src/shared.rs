@@ -10,6 +10,7 @@ mod underlays;
 
 use std::sync::Arc;
 
+use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::histogram::Histogram;
 use orch_api::plane::ControlPlane;
 use orch_engine::engine::Engine;
@@ -62,6 +63,17 @@ impl Shared {
     /// Locks the state.
     pub(crate) fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock()
+    }
+
+    /// Runs blocking work on a thread.
+    pub(crate) async fn blocking<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&Self) -> T + Send + 'static,
+    ) -> Result<T, ErrorDetail> {
+        let shared = self.clone();
+        tokio::task::spawn_blocking(move || work(&shared))
+            .await
+            .map_err(|e| ErrorDetail::new(ErrorCode::Failed, chain(&e)))
     }
 
     /// Marks the state as changed.

@@ -362,13 +362,18 @@ impl State {
         sleep.is_some() && !self.runs(container)
     }
 
-    /// Whether nothing is assigned to this node, not even the routes and ports of others, and nothing runs on it.
+    /// Whether this node has neither a container nor an assignment.
     pub fn is_idle(&self) -> bool {
+        self.locals.is_empty() && self.is_free_of_stacks()
+    }
+
+    /// Whether nothing is assigned to this node, not even the routes and ports of others, and only standalone containers are left.
+    pub(crate) fn is_free_of_stacks(&self) -> bool {
+        let mut of_stacks = self.observed.tasks.iter().filter(|(id, _)| !self.locals.contains_key(*id));
         self.assignment.tasks.is_empty()
             && self.assignment.ingress.is_none()
             && self.assignment.mesh_ports.is_empty()
-            && self.locals.is_empty()
-            && self.observed.tasks.values().all(|t| t.container.is_none() && t.activity.is_none())
+            && of_stacks.all(|(_, t)| t.container.is_none() && t.activity.is_none())
             && self.assignment.networks.iter().all(|n| n.stack.is_empty())
     }
 

@@ -1,84 +1,103 @@
-//! The removal of this node's volumes on request: what keeps a volume, for each reason to remove it.
-//!
-//! The engine refuses while a container mounts a volume. All other holders come with the assignment.
+//! The removal of this node's volumes on request, with the holders that the engine cannot know.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use orch_api::error::{ErrorCode, ErrorDetail};
-use orch_engine::engine::{EngineError, Pruned};
+use orch_api::error::ErrorDetail;
+use orch_api::node::Pruned;
+use orch_engine::holds::Holder;
 use orch_engine::volume::{Removal, VolumeError};
 use orch_spec::assignment::{Assignment, VolumeReports};
 
+use crate::refusal::volume_detail;
 use crate::{Shared, copies};
 
-/// How long a removal waits for the control plane to drop its record. Without a manager, that happens later.
-const RECORD_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a removal waits for the control plane. Without a manager, it goes on without it.
+const ASSIGNMENT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Why a volume is to go.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Reason {
-    /// It seems unused.
-    Prune,
-    /// A user has named it.
-    Named,
-    /// Another node has an equal or newer copy.
-    Covered,
-}
-
-/// Refuses the removal of a volume that something needs.
-fn check(assignment: &Assignment, name: &str, reason: Reason) -> Result<(), ErrorDetail> {
-    if let Some(holder) = assignment.held_volumes.get(name) {
-        return Err(ErrorDetail::new(ErrorCode::InUse, format!("volume {name} is in use by {holder}")));
-    }
+/// The holders of a volume that come with the assignment.
+fn assigned_holders(assignment: &Assignment, name: &str) -> Vec<Holder> {
     let assigned = assignment.volumes.iter().find(|volume| volume.name == name);
-    let is_needed = match reason {
-        Reason::Prune => assigned.is_some() || assignment.kept_volumes.contains(name),
-        // Its user may choose another copy instead.
-        Reason::Named => assigned.is_some_and(|volume| volume.problem.is_empty()),
-        // Volumes of `volume create` are assigned to all nodes.
-        Reason::Covered => assigned.is_some_and(|volume| volume.data.is_some()),
-    };
-    if !is_needed {
-        return Ok(());
-    }
-    let detail = ErrorDetail::new(ErrorCode::InUse, format!("volume {name} belongs to a running stack"));
-    Err(detail.with_hint("`orch down -v` removes a stack with its volumes"))
+    let of_record = [
+        (Holder::Record, assigned.is_some() || assignment.kept_volumes.contains(name)),
+        (Holder::Assignment, assigned.is_some_and(|volume| volume.problem.is_empty())),
+        (Holder::Data, assigned.is_some_and(|volume| volume.data.is_some())),
+    ];
+    let of_record = of_record.into_iter().filter_map(|(holder, holds)| holds.then_some(holder));
+    assignment.held_volumes.get(name).cloned().into_iter().chain(of_record).collect()
 }
 
-/// Removes one volume.
-pub(crate) fn remove<E>(shared: &Shared, name: &str, reason: Reason, removal: &Removal) -> Result<(), E>
-where
-    E: From<ErrorDetail> + From<EngineError>,
-{
-    let assignment = shared.lock().assignment.clone();
-    check(&assignment, name, reason)?;
-    shared.engine.remove_volume(name, removal)?;
+/// What needs a volume on this node. Its record is left out: that goes when a user asks.
+pub(crate) fn holders(shared: &Shared, name: &str) -> Vec<Holder> {
+    let work = shared.lock().assignment.held_volumes.get(name).cloned();
+    shared.engine.volumes().holders(name, work.into_iter().collect())
+}
+
+/// Whether the assignment has all holders. Those of named volumes follow this node's report of its copies.
+fn knows_holders(shared: &Shared, is_anonymous: bool) -> bool {
+    let state = shared.lock();
+    state.assigned && (is_anonymous || state.assignment.volume_reports != VolumeReports::All)
+}
+
+/// Removes this node's copy.
+fn remove_copy(shared: &Shared, name: &str, why: &Removal) -> Result<(), VolumeError> {
+    let is_anonymous = shared.engine.volumes().inspect(name).is_ok_and(|volume| volume.anonymous);
+    shared.engine.remove_volume(name, why, || {
+        let unknown = (!knows_holders(shared, is_anonymous)).then_some(Holder::Unknown);
+        let assignment = shared.lock().assignment.clone();
+        assigned_holders(&assignment, name).into_iter().chain(unknown).collect()
+    })?;
     shared.lock().observed.volumes.remove(name);
     copies::refresh(shared, name);
-    report_missing(shared);
     Ok(())
 }
 
-/// Removes the volumes that nothing needs: anonymous ones, or `all`.
-pub(crate) fn prune<E>(shared: &Shared, all: bool) -> Result<Pruned, E>
-where
-    E: From<ErrorDetail> + From<EngineError>,
-{
-    let is_known = {
-        let state = shared.lock();
-        state.assigned && !(all && state.assignment.volume_reports == VolumeReports::All)
-    };
-    if !is_known {
-        let text = "this node does not know yet which volumes its stacks need";
-        return Err(ErrorDetail::new(ErrorCode::Unavailable, text).with_hint("it needs contact to a manager").into());
+/// Removes a volume. An unused one that only its record holds goes with that record. The inner error is the store's.
+async fn try_remove(shared: &Arc<Shared>, name: &str, why: Removal) -> Result<Result<(), VolumeError>, ErrorDetail> {
+    let (is_pruned, own) = (why == Removal::Pruned, name.to_owned());
+    let removed = shared.blocking(move |shared| remove_copy(shared, &own, &why)).await?;
+    let only_recorded =
+        matches!(&removed, Err(VolumeError::Held { holders, .. }) if holders.iter().all(Holder::is_record));
+    if !(is_pruned && only_recorded) {
+        return Ok(removed);
     }
-    // Asked for each volume just before it goes: measuring a large one takes long.
-    let is_free = |name: &str| check(&shared.lock().assignment, name, Reason::Prune).is_ok();
-    let pruned = shared.engine.prune_volumes(all, is_free)?;
-    shared.lock().observed.volumes.retain(|name| !pruned.volumes.contains(name));
-    copies::refresh_all(shared);
-    report_missing(shared);
-    Ok(pruned)
+    let mut holders = shared.control.prune_volume(name.to_owned()).await?;
+    // The removal of the record leaves a copy with other data.
+    if holders.is_empty() && shared.engine.volumes().inspect(name).is_ok() {
+        holders.push(Holder::Record);
+    }
+    Ok(if holders.is_empty() { Ok(()) } else { Err(VolumeError::Held { name: name.to_owned(), holders }) })
+}
+
+/// Removes one volume.
+pub(crate) async fn remove(shared: &Arc<Shared>, name: &str, why: Removal) -> Result<(), ErrorDetail> {
+    wait_until(shared, || why != Removal::Pruned || knows_holders(shared, false)).await;
+    try_remove(shared, name, why).await?.map_err(|error| volume_detail(&error))?;
+    records_are_gone(shared, &[name.to_owned()]).await
+}
+
+/// Removes the volumes that nothing needs: anonymous ones, or `all`.
+pub(crate) async fn prune(shared: &Arc<Shared>, all: bool, pruned: &mut Pruned) -> Result<(), ErrorDetail> {
+    wait_until(shared, || knows_holders(shared, !all)).await;
+    let volumes = shared.blocking(|shared| shared.engine.volumes().list()).await?.map_err(|e| volume_detail(&e))?;
+    for volume in volumes.into_iter().filter(|volume| all || volume.anonymous) {
+        let name = volume.name.clone();
+        // Measuring a large one takes long.
+        let is_held = !holders(shared, &name).is_empty();
+        let bytes = if is_held { 0 } else { shared.blocking(move |_| volume.bytes()).await? };
+        match try_remove(shared, &name, Removal::Pruned).await? {
+            Ok(()) => {
+                pruned.reclaimed += bytes;
+                pruned.removed.push(name);
+            }
+            Err(VolumeError::Held { holders, .. }) if !holders.contains(&Holder::Unknown) => {
+                pruned.kept.get_or_insert_default().insert(name, holders);
+            }
+            Err(VolumeError::NotFound { .. }) => {}
+            Err(error) => return Err(volume_detail(&error)),
+        }
+    }
+    records_are_gone(shared, &pruned.removed).await
 }
 
 /// Reports the anonymous volumes that have a record, and are gone.
@@ -96,16 +115,22 @@ pub(crate) fn report_missing(shared: &Shared) {
 }
 
 /// Waits until the control plane knows that these volumes are gone, so that it does not refuse the user's next command for them.
-pub(crate) async fn records_are_gone(shared: &Shared, names: &[String]) {
+async fn records_are_gone(shared: &Arc<Shared>, names: &[String]) -> Result<(), ErrorDetail> {
+    shared.blocking(report_missing).await?;
+    wait_until(shared, || !names.iter().any(|name| shared.lock().assignment.anonymous_volumes.contains(name))).await;
+    Ok(())
+}
+
+async fn wait_until(shared: &Shared, is_reached: impl Fn() -> bool) {
     let mut version = shared.version.subscribe();
-    let has_record = || names.iter().any(|name| shared.lock().assignment.anonymous_volumes.contains(name));
-    let _ =
-        tokio::time::timeout(RECORD_TIMEOUT, async { while has_record() && version.changed().await.is_ok() {} }).await;
+    let waiting = async { while !is_reached() && version.changed().await.is_ok() {} };
+    let _ = tokio::time::timeout(ASSIGNMENT_TIMEOUT, waiting).await;
 }
 
 #[cfg(test)]
 mod tests {
-    use orch_spec::assignment::{Holder, VolumeAssignment};
+    use orch_engine::holds::Reason;
+    use orch_spec::assignment::VolumeAssignment;
 
     use super::*;
 
@@ -123,15 +148,11 @@ mod tests {
             ..Assignment::default()
         };
         let removable = |reason| {
-            let names = ["free", "kept", "outdated", "assigned", "held"];
-            Vec::from_iter(names.into_iter().filter(|name| check(&assignment, name, reason).is_ok()))
+            let is_free = |name: &&str| assigned_holders(&assignment, name).iter().all(|it| it.yields_to(reason));
+            Vec::from_iter(["free", "kept", "outdated", "assigned", "held"].into_iter().filter(is_free))
         };
-        assert_eq!(removable(Reason::Prune), ["free"]);
+        assert_eq!(removable(Reason::Unused), ["free"]);
         assert_eq!(removable(Reason::Named), ["free", "kept", "outdated"]);
         assert_eq!(removable(Reason::Covered), ["free", "kept", "outdated", "assigned"]);
-        assert_eq!(
-            check(&assignment, "held", Reason::Named).unwrap_err().message,
-            "volume held is in use by a restore of stack shop"
-        );
     }
 }

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use orch_spec::assignment::{Health, PublishedPort, StandaloneOptions, TaskState};
+use orch_spec::assignment::{Health, Holder, PublishedPort, StandaloneOptions, TaskState};
 use orch_spec::model::ServiceSpec;
 use serde::{Deserialize, Serialize};
 
@@ -510,6 +510,10 @@ pub struct VolumeView {
     pub options: BTreeMap<String, String>,
     /// Containers that mount it.
     pub used_by: Vec<String>,
+    /// What needs it on its node, such as `{"container": NAME}` or `"export"`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[cfg_attr(test, schemars(with = "Vec<serde_json::Value>"))]
+    pub held_by: Vec<Holder>,
     /// Host name of the node that has it, where several nodes were queried.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub node: String,
@@ -674,4 +678,18 @@ pub struct Pruned {
     pub removed: Vec<String>,
     /// Bytes.
     pub reclaimed: u64,
+    /// The selected images and volumes that stay, with their holders. Agents up to 0.2.0 omit it, and leave volumes that have a record.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schemars(with = "Option<BTreeMap<String, Vec<serde_json::Value>>>"))]
+    pub kept: Option<BTreeMap<String, Vec<Holder>>>,
+}
+
+/// What needs an image.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct Held {
+    /// Such as `{"container": NAME}` or `{"rollback": SERVICE}`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[cfg_attr(test, schemars(with = "Vec<serde_json::Value>"))]
+    pub held_by: Vec<Holder>,
 }

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use futures_util::future::BoxFuture;
+use orch_spec::assignment;
 
 use crate::control::{AddressRequest, AddressResponse};
 use crate::error::ErrorDetail;
@@ -28,8 +29,11 @@ pub trait ControlPlane: Send + Sync + 'static {
     /// The id of the image that got this name last on another node; `None` where there is none, or this node has no access.
     fn image_named(&self, name: String) -> BoxFuture<'_, Option<String>>;
 
-    /// Ids and names of the images that services may need later: for a start, a run, a step or a rollback. A worker asks a manager.
-    fn needed_images(&self) -> BoxFuture<'_, Result<BTreeSet<String>, ErrorDetail>>;
+    /// Ids and names of the images that services may need later, each with its holder. A worker asks a manager.
+    fn needed_images(&self) -> BoxFuture<'_, Result<Vec<(String, assignment::Holder)>, ErrorDetail>>;
+
+    /// Removes a volume of this node with its record, or returns what holds it. A worker removes none.
+    fn prune_volume(&self, name: String) -> BoxFuture<'_, Result<Vec<assignment::Holder>, ErrorDetail>>;
 
     /// The rules for signatures, with one that was added a moment ago; `None` on a worker to which no manager tells them.
     fn trust_rules(&self) -> BoxFuture<'_, Option<TrustRules>>;

@@ -118,7 +118,7 @@ pub struct VolumeImportQuery {
 pub struct VolumeRemovalQuery {
     /// `ID.GENERATION` of another node's live copy: remove this one only if that has all of its writes.
     pub covered_by: Option<String>,
-    /// Keep a copy of a volume that a deployed stack declares, as a prune does.
+    /// Decide as a prune does: keep a volume that a deployed stack declares, and remove an unused one with its record.
     pub unless_kept: bool,
 }
 

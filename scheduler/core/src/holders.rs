@@ -1,4 +1,4 @@
-//! Who needs a volume. Derived from the records, and never stored.
+//! Who needs a volume or an image. Derived from the records, and never stored.
 //!
 //! The absence of holders permits a removal, and never causes one. Containers hold their volumes on their node; the state adds what a node
 //! cannot see, and sends that with the assignment.
@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use orch_spec::assignment::{Holder, NodeFacts, NodeId, TaskId};
 
 use crate::rules;
-use crate::state::{AnonymousVolume, SnapshotPhase, State, Task};
+use crate::state::{AnonymousVolume, NodeState, Service, SnapshotPhase, State, Task};
 
 impl State {
     /// The anonymous volumes that containers of a stack have left on the nodes, with their names.
@@ -67,6 +67,64 @@ impl State {
         self.nodes.values_mut().for_each(|node| node.anonymous_volumes.retain(|_, volume| volume.stack != stack));
     }
 
+    /// The deployed services, with their full names.
+    fn named_services(&self) -> impl Iterator<Item = (String, &Service)> {
+        self.stacks
+            .iter()
+            .flat_map(|(stack, it)| it.services.iter().map(move |(name, it)| (format!("{stack}_{name}"), it)))
+    }
+
+    /// Ids and names of the images that are needed later: for a start, a run, a step, a rollback or a restore.
+    pub fn needed_images(&self) -> Vec<(String, Holder)> {
+        let mut needed = Vec::new();
+        for (name, service) in self.named_services() {
+            let former = service.history.last().map(|it| (it.revision, &it.image_id, Holder::Rollback(name.clone())));
+            for (revision, image, holder) in
+                [(service.revision, &service.image_id, Holder::Service(name))].into_iter().chain(former)
+            {
+                let images = self.revision(revision).spec.further_images().chain([image]);
+                needed.extend(images.map(|image| (image.clone(), holder.clone())));
+            }
+        }
+        for snapshot in self.snapshots.values().filter(|snapshot| snapshot.phase != SnapshotPhase::Removing) {
+            let further = snapshot.content.spec.services.values().flat_map(|service| service.further_images());
+            let images = further.chain(snapshot.content.images.values());
+            needed.extend(images.map(|image| (image.clone(), Holder::Snapshots(snapshot.stack.clone()))));
+        }
+        needed
+    }
+
+    /// The volumes that services of deployed stacks mount, with or without tasks, each with these services.
+    pub fn declared_volumes(&self) -> BTreeMap<&String, Vec<Holder>> {
+        let mut declared: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for (name, service) in self.named_services() {
+            for volume in self.revision(service.revision).volumes.values() {
+                declared.entry(volume).or_default().push(Holder::Service(name.clone()));
+            }
+        }
+        declared
+    }
+
+    /// What keeps a prune on one node from removing a volume with its record, and so on all nodes.
+    pub fn prune_holders(&self, name: &String, node: &NodeId) -> Vec<Holder> {
+        let Some(volume) = self.volumes.get(name) else { return Vec::new() };
+        let mut holders = self.declared_volumes().remove(name).unwrap_or_default();
+        let users = volume.users.iter().filter_map(|id| self.tasks.get(id));
+        holders.extend(users.map(|task| Holder::Container(task.container_name.clone())));
+        holders.extend(volume.moving.as_ref().map(|_| Holder::Move));
+        let home = volume.pinned.as_ref();
+        // Beside the data, other copies are outdated. Without it, one of them may be the last.
+        let has_data = home == Some(node) && self.stamps(name).any(|(id, stamp)| id == node && stamp.is_live());
+        for (id, other) in self.nodes.iter().filter(|(id, _)| *id != node && !has_data) {
+            if home == Some(id) || self.local_copy(id, name).is_some_and(|copy| copy.stamp().is_some()) {
+                holders.push(Holder::Node(other.facts.hostname.clone()));
+            } else if home.is_none() && (other.state != NodeState::Ready || other.owes_volumes) {
+                holders.push(Holder::SilentNode(other.facts.hostname.clone()));
+            }
+        }
+        holders
+    }
+
     /// The volumes of a node that work in progress needs, although no container may have them.
     pub(crate) fn held_volumes(&self, node: &NodeId) -> BTreeMap<String, Holder> {
         let mut held = BTreeMap::new();
@@ -79,7 +137,7 @@ impl State {
             let mut next = self.slot_tasks(&volume.stack, &volume.service, volume.slot).filter(continues);
             // Once it has a container, that holds the volume, if it still mounts it.
             let next = next.find(|task| task.status.container.is_empty());
-            held.extend(next.map(|task| (name.clone(), Holder::Container(task.container_name.clone()))));
+            held.extend(next.map(|task| (name.clone(), Holder::NewContainer(task.container_name.clone()))));
         }
         for snapshot in self.snapshots.values().filter(|it| it.nodes.contains(node)) {
             let holder = match snapshot.phase {

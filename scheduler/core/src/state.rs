@@ -179,22 +179,6 @@ impl Default for ClusterSettings {
 }
 
 impl State {
-    /// Ids and names of the images of all services, with those of their steps and mounts, and of what a rollback or a restore returns to.
-    pub fn needed_images(&self) -> BTreeSet<String> {
-        let services = self.stacks.values().flat_map(|stack| stack.services.values());
-        let versions = services.flat_map(|service| {
-            let former = service.history.last().map(|former| (former.revision, &former.image_id));
-            [(service.revision, &service.image_id)].into_iter().chain(former)
-        });
-        let images = versions.flat_map(|(id, image)| self.revision(id).spec.further_images().chain([image]));
-        let kept = self.snapshots.values().filter(|snapshot| snapshot.phase != SnapshotPhase::Removing);
-        let of_snapshots = kept.flat_map(|snapshot| {
-            let further = snapshot.content.spec.services.values().flat_map(|service| service.further_images());
-            further.chain(snapshot.content.images.values())
-        });
-        images.chain(of_snapshots).cloned().collect()
-    }
-
     /// When it has last changed, by the leader's clock. [`State::time`] falls behind that with each restore.
     pub fn changed_at(&self) -> u64 {
         self.events.since(0).last().map_or(self.time, |event| event.time.max(self.time))

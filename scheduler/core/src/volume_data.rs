@@ -377,10 +377,4 @@ impl State {
             volume.data = Some(Expected::new(new_id(nonce), Claim::First));
         }
     }
-
-    /// The volumes that services of deployed stacks mount, with or without tasks.
-    pub fn declared_volumes(&self) -> BTreeSet<&String> {
-        let services = self.stacks.values().flat_map(|stack| stack.services.values());
-        services.flat_map(|service| self.revision(service.revision).volumes.values()).collect()
-    }
 }

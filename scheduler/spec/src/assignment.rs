@@ -8,7 +8,6 @@
 mod anonymous;
 mod cluster;
 mod encryption;
-mod holder;
 mod ingress;
 mod options;
 
@@ -25,9 +24,9 @@ pub use cluster::{
     ServiceAssignment,
 };
 pub use encryption::{ENCRYPTION_PORT, EncryptionAssignment, EncryptionReport, EncryptionStep, NodeKeys};
-pub use holder::Holder;
 pub use ingress::{IngressAssignment, IngressReport, KeyedChain, RouteAssignment, RouteBackend};
 pub use options::StandaloneOptions;
+pub use orch_holder::Holder;
 
 use crate::lan::Lan;
 use crate::model::{ContentBytes, EffectiveRestart, ServiceSpec};

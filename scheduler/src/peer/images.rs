@@ -268,7 +268,7 @@ async fn named(
 }
 
 async fn needed(Inject(asked): Injected) -> Json<BTreeSet<String>> {
-    Json(asked.leader.control.read(State::needed_images))
+    Json(asked.leader.control.read(State::needed_images).into_iter().map(|(image, _)| image).collect())
 }
 
 /// The rules for signatures: the leader's if it answers, else the last that this manager knows.

@@ -361,6 +361,7 @@ pub(crate) fn volume(state: &State, volume: &Volume) -> VolumeView {
         hostname: node.map(|node| node.facts.hostname.clone()).unwrap_or_default(),
         problem: state.volume_problem(volume).or_else(|| state.volume_absence(volume)).unwrap_or_default(),
         declared: false,
+        held_by: Vec::new(),
         moving_to: volume.moving.as_ref().map(|moving| moving.to.0.clone()).unwrap_or_default(),
         move_id: volume.moving.as_ref().map(|moving| state.move_id(moving.since)).unwrap_or_default(),
         moved_from: volume.moved_from.as_ref().map(|node| node.0.clone()).unwrap_or_default(),
@@ -416,8 +417,13 @@ pub(crate) fn former_authority(state: &State, now_ms: u64) -> Option<FormerAutho
 pub(crate) fn volume_with_joined(state: &State, volume: &Volume) -> VolumeView {
     let mut joined = state.joined_volumes(&volume.name);
     joined.remove(&volume.name);
-    let declared = state.declared_volumes().contains(&volume.name);
-    VolumeView { joined: joined.into_iter().collect(), declared, ..self::volume(state, volume) }
+    let held_by = state.declared_volumes().remove(&volume.name).unwrap_or_default();
+    VolumeView {
+        joined: joined.into_iter().collect(),
+        declared: !held_by.is_empty(),
+        held_by,
+        ..self::volume(state, volume)
+    }
 }
 
 /// A node. The state does not contain the leader: see [`with_leader`].

@@ -9,10 +9,11 @@ use serde_json::Value;
 
 /// Our crates and the ones of ours that each may name in its manifest, as any kind of dependency. Everything else is forbidden.
 pub const ARROWS: &[(&str, &[&str])] = &[
+    ("orch-holder", &[]),
     ("orch-stamp", &[]),
     ("orch-template", &[]),
     ("orch-duration", &[]),
-    ("orch-spec", &["orch-duration", "orch-stamp", "orch-template"]),
+    ("orch-spec", &["orch-duration", "orch-holder", "orch-stamp", "orch-template"]),
     ("orch-core", &["orch-spec", "orch-stamp"]),
     ("orch-api", &["orch-spec", "orch-stamp"]),
     ("orch-identity", &["orch-api", "orch-core", "orch-spec"]),
@@ -33,7 +34,7 @@ pub const ARROWS: &[(&str, &[&str])] = &[
     ("orch-docker", &["orch-api", "orch-dockerfile", "orch-spec"]),
     ("orch-oci", &[]),
     ("orch-dockerfile", &["orch-duration", "orch-oci"]),
-    ("orch-engine", &["orch-oci", "orch-stamp"]),
+    ("orch-engine", &["orch-holder", "orch-oci", "orch-stamp"]),
     ("orch-build", &["orch-dockerfile", "orch-engine", "orch-oci"]),
     ("orch-registry", &["orch-https", "orch-oci"]),
     ("orch-https", &[]),
@@ -128,8 +129,16 @@ const FOLDERS: &[(&str, &[&str])] = &[
 const TEST_NEEDS: &str = "orch-test-needs";
 
 /// The crates that must be pure: text and values in, values out.
-pub const PURE: &[&str] =
-    &["orch-spec", "orch-core", "orch-dockerfile", "orch-duration", "orch-oci", "orch-stamp", "orch-template"];
+pub const PURE: &[&str] = &[
+    "orch-spec",
+    "orch-core",
+    "orch-dockerfile",
+    "orch-duration",
+    "orch-holder",
+    "orch-oci",
+    "orch-stamp",
+    "orch-template",
+];
 
 /// What makes a crate impure: an executor, system calls, sockets, the raft library. Direct or not.
 pub const IMPURE: &[&str] = &[
@@ -388,6 +397,7 @@ mod tests {
             node("orch-core", &[]),
             node("orch-dockerfile", &[]),
             node("orch-oci", &[]),
+            node("orch-holder", &[]),
             node("orch-stamp", &[]),
             node("orch-duration", &[]),
             node("orch-template", &[]),

@@ -669,3 +669,18 @@ services:
     host.orch(&["logs"]).says(&["cannot read the log of idle-1", "timed out"]);
     hosts.heal();
 }
+
+#[test]
+fn standalone_container_keeps_its_address_when_its_host_leaves() {
+    let hosts = Hosts::cluster(&[]);
+    hosts.load("busybox");
+    let host = hosts.host(1);
+    let address = |name: &str| {
+        host.orch(&["container", "run", "-d", "--init", "--name", name, "busybox", "sleep", "infinity"]).ok();
+        host.orch(&["container", "exec", name, "hostname", "-i"]).ok().text().to_owned()
+    };
+    let kept = address("kept");
+    host.orch(&["cluster", "leave", "--force"]).ok();
+    assert_ne!(address("new"), kept);
+    host.orch(&["container", "exec", "new", "ping", "-c", "1", &kept]).ok();
+}

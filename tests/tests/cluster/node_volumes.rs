@@ -4,6 +4,7 @@ use nix::sys::signal::Signal;
 use orch_tests::backup::PASSPHRASE;
 use orch_tests::cluster::Hosts;
 use orch_tests::host::Host;
+use orch_tests::released;
 use orch_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::Value;
 
@@ -518,4 +519,36 @@ fn dockers_prune_of_a_volume_with_the_same_name_leaves_the_data_on_another_node(
     });
     host.invoke(&["volume", "prune", "-af"]).called("docker").run().ok();
     assert!(hosts.host(2).data().join("engine/volumes/v_d/data/file").exists());
+}
+
+#[test]
+fn prune_of_one_node_leaves_a_volume_whose_data_is_on_another() {
+    let hosts = Hosts::cluster(&["worker"]);
+    hosts.load("busybox");
+    label(&hosts, "host2", "yes");
+    let host = hosts.host(1);
+    host.orch(&["volume", "create", "shared"]).ok();
+    host.stack(&DATABASE.replace("{d: {}}", "{d: {name: shared, external: true}}"));
+    host.up();
+    host.exec("db", "echo precious >/data/file");
+    host.down();
+    host.orch(&["volume", "prune", "-af"]).ok().says(&["shared is kept for its data on host2"]);
+    let file = hosts.host(2).data().join("engine/volumes/shared/data/file");
+    assert!(file.exists());
+    host.orch(&["system", "prune", "-af", "--volumes", "--all-nodes"]).ok();
+    assert_eq!((volumes(host), file.exists()), (Vec::new(), false));
+}
+
+#[test]
+fn prune_takes_the_volumes_of_removed_stacks_from_an_older_agent() {
+    let Some(former) = released::binary(released::SECOND) else { return };
+    let hosts = Hosts::with_program(1, Some(&former));
+    let host = hosts.host(1);
+    host.load("busybox");
+    host.stack("name: v\nservices: {db: {image: busybox, init: true, command: sleep infinity, volumes: ['d:/d']}}\nvolumes: {d: {}}");
+    host.up();
+    host.set_program(None);
+    assert!(host.orch(&["volume", "prune", "-af"]).ok().lines().is_empty());
+    host.down();
+    assert_eq!(host.orch(&["volume", "prune", "-af"]).ok().lines(), ["v_d"]);
 }

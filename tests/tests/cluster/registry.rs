@@ -276,3 +276,22 @@ fn test_registries_answer_in_every_configuration() {
         hub.skopeo(&["copy", &format!("docker-archive:{}", archive.display()), "docker://127.0.0.1:5000/new"]);
     assert_ne!(refused.code, 0, "the stand-in for Docker Hub is read-only");
 }
+
+#[test]
+fn image_that_is_pulled_for_a_container_outlives_a_prune_until_that_exists() {
+    let host = Host::new();
+    let registry = Registry::start(&host, Place::Host, 5000, &Settings::default());
+    registry.push(&image::archive("busybox"), "app:1");
+    host.registries("");
+    let name = format!("{}/app:1", registry.address());
+    let prune = || host.orch(&["image", "prune", "-af"]).ok();
+    host.orch(&["image", "pull", &name]).ok();
+    prune().prints(&[&name]);
+
+    host.stack(&idle(&name));
+    host.orch(&["pull", "--policy", "missing"]).ok();
+    assert!(prune().says(&["just pulled"]).lines().is_empty());
+    host.up();
+    host.down();
+    prune().prints(&[&name]);
+}

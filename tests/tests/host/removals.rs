@@ -3,6 +3,7 @@
 use orch_tests::host::Host;
 use orch_tests::machine::Place;
 use orch_tests::wait::{WAIT_TIMEOUT, eventually};
+use serde_json::json;
 
 const SERVICE: &str = "{image: busybox, init: true, command: [sleep, infinity]";
 
@@ -300,4 +301,37 @@ fn commands_change_no_container_if_a_typo_may_hide_the_name_or_a_profile() {
     host.stack(&file("name: ${UNSET}", ""));
     host.orch(&["down"]).ok().says(&["variable UNSET in `name` is not set: acting on stack"]);
     assert_eq!(containers(), 0);
+}
+
+#[test]
+fn inspect_and_refusals_name_the_holders() {
+    let host = Host::with_busybox();
+    host.stack(&format!("name: p\n{}", file(&["a"], "a: {}")));
+    host.up();
+    let of_volume = || host.orch(&["volume", "inspect", "p_a"]).ok().json()[0]["held_by"].clone();
+    let of_image = || host.orch(&["image", "inspect", "busybox"]).ok().json()[0]["HeldBy"].clone();
+    let both = json!([{"container": "p-a-1"}, {"service": "p_a"}]);
+    assert_eq!((of_volume(), of_image()), (both.clone(), both));
+    let id = host.orch(&["image", "inspect", "--format", "{{.Id}}", "busybox"]).ok();
+    host.orch(&["image", "rm", id.text()]).fails().says(&["used by container p-a-1 and service p_a"]);
+
+    host.orch(&["scale", "a=0"]).ok();
+    eventually(WAIT_TIMEOUT, "only the service holds them", || match (of_volume(), of_image()) {
+        (volume, image) if volume == json!([{"service": "p_a"}]) && image == volume => Ok(()),
+        shown => Err(format!("{shown:?}")),
+    });
+    host.invoke(&["volume", "rm", "p_a"]).called("docker").run().fails().says(&["in use by service p_a"]);
+    host.orch(&["down", "-v"]).ok();
+    assert_eq!(of_image(), json!([]));
+}
+
+#[test]
+fn dockers_prune_keeps_the_external_network_of_a_service_without_containers() {
+    let host = Host::with_busybox();
+    host.orch(&["network", "create", "shared"]).ok();
+    let service = format!("{SERVICE}, networks: [shared], scale: 0}}");
+    host.stack(&format!("name: p\nservices: {{a: {service}}}\nnetworks: {{shared: {{external: true}}}}"));
+    host.up();
+    host.invoke(&["network", "prune", "-f"]).called("docker").run().ok();
+    host.orch(&["network", "ls"]).ok().prints(&["shared"]);
 }

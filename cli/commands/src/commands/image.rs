@@ -99,7 +99,13 @@ pub(super) async fn run(settings: &Settings, command: ImageCommand) -> Result<Ex
         }
         ImageCommand::Inspect { format, images } => {
             return each::inspect(settings, &format, &images, async |image| {
-                Ok(client.call(&routes::INSPECT_IMAGE, [], &ImageQuery::new(image)).await?)
+                let query = ImageQuery::new(image);
+                let mut details = client.call(&routes::INSPECT_IMAGE, [], &query).await?;
+                // Neither an older agent nor a client that is bound to stacks gets an answer.
+                if let Ok(held) = client.call(&routes::IMAGE_HELD_BY, [], &query).await {
+                    details["HeldBy"] = serde_json::to_value(held.held_by)?;
+                }
+                Ok(details)
             })
             .await;
         }

@@ -4,6 +4,7 @@ use anyhow::Result;
 use orch_api::client::Client;
 use orch_api::node::{PruneRequest, Pruned};
 use orch_api::routes;
+use orch_spec::assignment::Holder;
 
 use crate::printer;
 use crate::units::size;
@@ -17,5 +18,13 @@ pub(super) async fn here(client: &Client, request: &PruneRequest) -> Result<()> 
 /// Prints the removed objects and their size.
 pub(super) fn report(pruned: &Pruned) {
     pruned.removed.iter().for_each(|name| printer::line(name));
+    for (name, holders) in pruned.kept.iter().flatten() {
+        // The others are what a user expects to stay.
+        if let [holder @ (Holder::Node(_) | Holder::SilentNode(_) | Holder::Pull | Holder::Export), ..] =
+            holders.as_slice()
+        {
+            printer::message(&format!("note: {name} is kept for {holder}"));
+        }
+    }
     printer::message(&format!("reclaimed {}", size(pruned.reclaimed)));
 }

@@ -84,7 +84,7 @@ impl Composition {
     pub(super) async fn evict(&self) {
         self.evict.send_replace(true);
         let emptied = async {
-            while !self.agent.is_idle() {
+            while !self.agent.is_free_of_stacks() {
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
         };

@@ -1,6 +1,6 @@
 //! Requests between the control plane and this node, wherever the leader is.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -17,11 +17,13 @@ use orch_api::tls::{MANAGER_NAME, node_name};
 use orch_core::{Command, ReportOrder};
 use orch_scheduler::peer::forward::{Leader, Place};
 use orch_scheduler::peer::{Peers, images};
-use orch_spec::assignment::NodeReport;
+use orch_spec::assignment::{self, NodeReport};
 use parking_lot::Mutex;
 
 /// How long a manager may take to read its own state.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a prune waits until the nodes have removed a volume. One that is down does so on its return.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Resolves image names for the control plane: of all nodes, the image that got the name last wins. It is called before every plan, so it
 /// also reports changed routes of the host, to avoid that a new network overlaps with them.
@@ -151,7 +153,7 @@ fn detail(error: ClientError) -> ErrorDetail {
 }
 
 impl ControlPlane for ControlPlaneClient {
-    fn needed_images(&self) -> BoxFuture<'_, Result<BTreeSet<String>, ErrorDetail>> {
+    fn needed_images(&self) -> BoxFuture<'_, Result<Vec<(String, assignment::Holder)>, ErrorDetail>> {
         Box::pin(async move {
             if let Some(leader) = &self.leader {
                 return Ok(leader.control.read(orch_core::State::needed_images));
@@ -163,9 +165,29 @@ impl ControlPlane for ControlPlaneClient {
             });
             match asking.await {
                 // A manager of version 0.1.0 does not know the route.
-                Err(error) if matches!(error.code, ErrorCode::NotFound | ErrorCode::Forbidden) => Ok(BTreeSet::new()),
-                answer => answer,
+                Err(error) if matches!(error.code, ErrorCode::NotFound | ErrorCode::Forbidden) => Ok(Vec::new()),
+                answer => Ok(answer?.into_iter().map(|image| (image, assignment::Holder::Stacks)).collect()),
             }
+        })
+    }
+
+    fn prune_volume(&self, name: String) -> BoxFuture<'_, Result<Vec<assignment::Holder>, ErrorDetail>> {
+        Box::pin(async move {
+            let Some(leader) = &self.leader else { return Ok(vec![assignment::Holder::Record]) };
+            let holders = leader.control.read(|state| state.prune_holders(&name, self.peers.node()));
+            if !holders.is_empty() {
+                return Ok(holders);
+            }
+            match leader.propose(Command::RemoveVolume { name: name.clone() }).await {
+                // A user has come since, or another request was first.
+                Err(error) if matches!(error.code, ErrorCode::InUse | ErrorCode::Conflict | ErrorCode::NotFound) => {
+                    return Ok(vec![assignment::Holder::Record]);
+                }
+                proposed => proposed?,
+            }
+            let has_ended = |state: &orch_core::State| state.volumes.get(&name).is_none_or(|it| !it.error.is_empty());
+            leader.control.wait_until(REMOVAL_TIMEOUT, has_ended).await;
+            Ok(holders)
         })
     }
 

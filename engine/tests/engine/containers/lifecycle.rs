@@ -447,7 +447,7 @@ fn program_runs_only_after_its_network_is_ready() {
 #[test]
 fn a_removal_that_began_before_a_container_keeps_its_image() {
     let host = Host::new();
-    let (images, used_before) = (host.engine().images(), host.engine().used_images());
+    let (images, used_before) = (host.engine().images(), Default::default());
     let config = host.container(&["/bin/sleep", "600"]);
     let image = config.image_id.clone();
     let id = host.start(config);

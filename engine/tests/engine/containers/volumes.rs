@@ -4,8 +4,10 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 
 use orch_engine::config::{ContainerConfig, Mount, MountKind};
 use orch_engine::engine::EngineError;
+use orch_engine::holds::Holder;
 use orch_engine::image::ImportOptions;
 use orch_engine::volume::{FileSystem, Import};
+use orch_engine::volume::{Removal, VolumeError};
 
 use super::support::{Host, eventually, image, random_hex};
 use orch_engine::chain;
@@ -50,10 +52,7 @@ fn empty_volume_is_filled_from_the_image_once() {
     assert_eq!(host.run(config).1, "");
     for name in ["db", "raw"] {
         assert!(
-            matches!(
-                host.engine().remove_volume(name, &orch_engine::volume::Removal::Requested),
-                Err(EngineError::Conflict(_))
-            ),
+            matches!(host.engine().remove_volume(name, &Removal::Requested, Vec::new), Err(VolumeError::Held { .. })),
             "a container still mounts it"
         );
     }
@@ -62,10 +61,10 @@ fn empty_volume_is_filled_from_the_image_once() {
     }
     // Named volumes stay until they are removed by name.
     assert_eq!(host.engine().volumes().list().unwrap().len(), 2);
-    host.engine().remove_volume("db", &orch_engine::volume::Removal::Requested).unwrap();
+    host.engine().remove_volume("db", &Removal::Requested, Vec::new).unwrap();
     assert!(matches!(
-        host.engine().remove_volume("db", &orch_engine::volume::Removal::Requested),
-        Err(EngineError::NotFound { .. })
+        host.engine().remove_volume("db", &Removal::Requested, Vec::new),
+        Err(VolumeError::NotFound { .. })
     ));
 }
 
@@ -151,12 +150,26 @@ fn anonymous_volumes_are_removed_with_their_container() {
         host.engine().remove(&id, false, with_volumes).unwrap();
         assert_eq!(host.engine().volumes().list().unwrap().len(), left);
     }
-    host.engine().volumes().create("kept", [("owner".to_owned(), "me".to_owned())].into()).unwrap();
-    let pruned = host.engine().prune_volumes(false, |_| true).unwrap();
-    assert_eq!((pruned.volumes.len(), pruned.bytes > 0), (1, true));
-    let left = host.engine().volumes().list().unwrap();
-    assert_eq!((left.len(), left[0].name.as_str(), left[0].labels["owner"].as_str()), (1, "kept", "me"));
-    assert_eq!(host.engine().prune_volumes(true, |_| true).unwrap().volumes, ["kept"]);
+}
+
+#[test]
+fn export_and_renamed_container_hold_their_volume() {
+    let host = Host::new();
+    let engine = host.engine();
+    let config = ContainerConfig { mounts: vec![volume("v", "/v")], ..host.container(&["/bin/true"]) };
+    let id = config.id.clone();
+    engine.create(config).unwrap();
+    engine.rename(&id, "renamed").unwrap();
+    let files = engine.volume_files("v").unwrap();
+    let holders = || match engine.remove_volume("v", &Removal::Requested, Vec::new) {
+        Err(VolumeError::Held { holders, .. }) => holders,
+        removed => removed.map(|()| Vec::new()).unwrap(),
+    };
+    assert_eq!(holders(), [Holder::Container("renamed".to_owned()), Holder::Export]);
+    engine.remove(&id, false, false).unwrap();
+    assert_eq!(holders(), [Holder::Export]);
+    files.pack(std::io::sink()).unwrap();
+    assert_eq!(holders(), []);
 }
 
 #[test]
@@ -205,7 +218,7 @@ fn volume_file_system_is_mounted_only_while_in_use() {
     for info in host.engine().list() {
         host.engine().remove(&info.config.id, true, true).unwrap();
     }
-    host.engine().remove_volume("fast", &orch_engine::volume::Removal::Requested).unwrap();
+    host.engine().remove_volume("fast", &Removal::Requested, Vec::new).unwrap();
     assert!(!mounted());
     let nowhere = FileSystem { kind: "ext4".to_owned(), device: "/dev/no-such".to_owned(), options: String::new() };
     volumes.create_with("gone", Default::default(), Some(nowhere)).unwrap();
@@ -229,7 +242,7 @@ fn removing_a_volume_keeps_its_mounted_file_system() {
     host.close();
     host.open();
     host.engine().remove(&id, true, true).unwrap();
-    host.engine().remove_volume("remote", &orch_engine::volume::Removal::Requested).unwrap();
+    host.engine().remove_volume("remote", &Removal::Requested, Vec::new).unwrap();
     let file = nix::fcntl::openat(&other, "file", nix::fcntl::OFlag::O_RDONLY, nix::sys::stat::Mode::empty());
     assert!(file.is_ok(), "it was emptied with the trash");
 }
@@ -292,7 +305,9 @@ fn prunes_keep_the_volumes_of_containers_that_are_created_meanwhile() {
             }
         });
         while !creator.is_finished() {
-            assert_eq!(engine.prune_volumes(true, |_| true).unwrap().volumes, Vec::<String>::new());
+            for volume in engine.volumes().list().unwrap() {
+                engine.remove_volume(&volume.name, &Removal::Pruned, Vec::new).unwrap_err();
+            }
         }
     });
     assert_eq!(engine.volumes().list().unwrap().len(), 30);

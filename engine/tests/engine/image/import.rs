@@ -1,6 +1,5 @@
 //! Importing root file systems, and managing images.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::io::Write;
 use std::os::unix::ffi::OsStrExt;
@@ -8,7 +7,8 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use orch_engine::image::{Digest, ImageError, ImageStore, ImportOptions, UnpackLimits};
+use orch_engine::holds::Holder;
+use orch_engine::image::{Digest, ImageError, ImageStore, ImportOptions, Needs, UnpackLimits};
 
 use super::tar::{Tar, device, dir, file, hardlink, member, symlink as link};
 use super::tree::{SmallDisk, allocated, listing};
@@ -287,7 +287,7 @@ fn images_are_found_by_name_id_and_id_prefix() {
 fn image_is_removed_with_its_last_name_unless_used() {
     let home = tempfile::tempdir().unwrap();
     let store = ImageStore::open(home.path()).unwrap();
-    let unused = BTreeSet::new();
+    let unused = Needs::new();
     let first = store.import(&Tar::new().add(file("a", b"1")).build()[..], &named("app")).unwrap();
     store.tag("app", "other:x").unwrap();
     let second = store.import(&Tar::new().add(file("a", b"2")).build()[..], &named("app")).unwrap();
@@ -295,10 +295,10 @@ fn image_is_removed_with_its_last_name_unless_used() {
     assert_eq!(store.resolve("other:x").unwrap().references, ["other:x"]);
     store.tag("other:x", "third").unwrap();
 
-    let used = BTreeSet::from([first.id]);
+    let used = Needs::from([(first.id, vec![Holder::Stacks])]);
     assert!(matches!(store.remove(&first.id.hex(), &unused, false), Err(ImageError::SeveralNames { .. })));
     assert_eq!(store.remove("third", &used, false).unwrap().untagged, ["third:latest"]);
-    assert!(matches!(store.remove("other:x", &used, false), Err(ImageError::InUse(_))));
+    assert!(matches!(store.remove("other:x", &used, false), Err(ImageError::InUse(..))));
     let forced = store.remove("other:x", &used, true).unwrap();
     assert_eq!((forced.untagged.as_slice(), forced.deleted), (&["other:x".to_owned()][..], None));
     assert!(first.layers[0].join("a").exists(), "a running container lost its root");
@@ -307,9 +307,9 @@ fn image_is_removed_with_its_last_name_unless_used() {
     assert_eq!(pruned.deleted, [first.id]);
     assert!(pruned.bytes > 0 && !first.layers[0].exists());
 
-    assert!(store.disk_usage(&unused).unwrap().reclaimable > 0);
+    assert!(store.disk_usage().unwrap().reclaimable > 0);
     assert_eq!(store.remove("app", &unused, false).unwrap().deleted, Some(second.id));
-    let usage = store.disk_usage(&unused).unwrap();
+    let usage = store.disk_usage().unwrap();
     assert_eq!((usage.images, usage.blobs, usage.layers, usage.layer_count), (0, 0, 0, 0));
 }
 
@@ -412,7 +412,7 @@ fn concurrent_imports_do_not_interfere() {
                     store.import(&own[..], &named(&format!("own:{thread}"))).unwrap();
                     store.load(&loaded[..]).unwrap();
                     // Images that lost their name to the next round.
-                    store.prune(&BTreeSet::new(), false).unwrap();
+                    store.prune(&Default::default(), false).unwrap();
                     assert!(store.resolve("loaded").unwrap().layers.iter().all(|layer| layer.is_dir()));
                 }
             });

@@ -1,6 +1,5 @@
 //! Several layers together: the tree seen through overlayfs must equal that of extracting them on top of each other.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -293,7 +292,7 @@ fn layer_with_a_damaged_record_is_kept_until_reboot() {
         let store = ImageStore::open(home.path()).unwrap();
         let image = store.resolve("image").unwrap();
         assert_eq!(fs::read_to_string(image.layers[0].join("content")).unwrap(), "right");
-        store.prune(&BTreeSet::new(), false).unwrap();
+        store.prune(&Default::default(), false).unwrap();
         let below = format!("/proc/self/fd/{}/content", std::os::fd::AsRawFd::as_raw_fd(&lower));
         assert_eq!(fs::read_to_string(below).unwrap(), "right");
     }

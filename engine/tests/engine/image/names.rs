@@ -1,6 +1,5 @@
 //! Names, answers of registries, and a lost list of images.
 
-use std::collections::BTreeSet;
 use std::path::Path;
 
 use orch_engine::image::{Digest, ImageStore};
@@ -61,7 +60,7 @@ fn removing_the_last_name_of_a_repository_drops_its_digests() {
     let store = ImageStore::open(home.path()).unwrap();
     remote("example.com/app:1", "content").pull(&store).unwrap();
     store.tag("example.com/app:1", "mine").unwrap();
-    store.remove("example.com/app:1", &BTreeSet::new(), false).unwrap();
+    store.remove("example.com/app:1", &Default::default(), false).unwrap();
     let image = store.find("mine").unwrap();
     assert_eq!(image.digests, [format!("mine@{}", image.manifest)]);
 }
@@ -147,10 +146,10 @@ fn unreferenced_blobs_of_a_rebuilt_list_stay_until_a_prune() {
     for _ in 0..2 {
         let store = ImageStore::open(home.path()).unwrap();
         remote("second", "second").pull(&store).unwrap();
-        store.remove("second", &BTreeSet::new(), false).unwrap();
+        store.remove("second", &Default::default(), false).unwrap();
         assert!(foreign.exists());
     }
     let store = ImageStore::open(home.path()).unwrap();
-    store.prune(&BTreeSet::new(), false).unwrap();
+    store.prune(&Default::default(), false).unwrap();
     assert!(!foreign.exists());
 }

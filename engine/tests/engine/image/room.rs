@@ -1,6 +1,5 @@
 //! Pruning by filters, and freeing space on a disk that fills up.
 
-use std::collections::BTreeSet;
 use std::fs;
 
 use orch_engine::image::{Digest, ImageConfig, ImageStore, ImportOptions, PruneFilter};
@@ -37,7 +36,7 @@ fn images_are_pruned_by_age_and_label() {
     let kept = import(&store, Some("kept"), "2020-01-01T00:00:00Z", "keep=yes");
     let prune = |filters: &[&str]| {
         let filter = PruneFilter::parse(true, filters, now() as i64).unwrap();
-        store.prune_matching(&BTreeSet::new(), &filter).unwrap().deleted
+        store.prune_matching(&Default::default(), &filter).unwrap().deleted
     };
     assert_eq!(prune(&["until=2021-01-01", "label!=keep"]), [old]);
     assert_eq!(prune(&["label=stage=live"]), []);
@@ -57,7 +56,7 @@ fn full_disk_evicts_parts_then_untagged_images() {
     let [used, idle, tagged] = ["used", "idle", "tagged"].map(|name| remote(name).pull(&store).unwrap().id);
     // The tag has moved to another image.
     let newer = Remote::new("example.com/idle:1", &[Tar::new().add(file("newer", "newer"))]).pull(&store).unwrap().id;
-    let containers = BTreeSet::from([used]);
+    let containers = orch_engine::image::Needs::from([(used, vec![orch_engine::holds::Holder::Stacks])]);
     let part = disk.path().join("ingest").join(format!("{}.part", "b".repeat(64)));
     fs::write(&part, vec![1; 100]).unwrap();
 
@@ -84,9 +83,9 @@ fn layers_needed_by_a_running_pull_are_kept() {
     let old = Remote::new("example.com/base:1", &[base()]).pull(&store).unwrap().id;
     let coming = Remote::new("example.com/app:1", &[base(), Tar::new().add(file("app", "app"))]);
     assert_eq!(store.missing_blobs(&coming.offer).unwrap().len(), 1);
-    let cleared = store.free_disk_space(&BTreeSet::new(), 100 << 20, now() + 8 * DAY).unwrap();
+    let cleared = store.free_disk_space(&Default::default(), 100 << 20, now() + 8 * DAY).unwrap();
     assert!(cleared.images.is_empty(), "{cleared:?}");
     coming.pull(&store).unwrap();
-    let cleared = store.free_disk_space(&BTreeSet::new(), 100 << 20, now() + 8 * DAY).unwrap();
+    let cleared = store.free_disk_space(&Default::default(), 100 << 20, now() + 8 * DAY).unwrap();
     assert!(cleared.images.is_empty() || cleared.images.contains(&old));
 }

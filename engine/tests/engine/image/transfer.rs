@@ -188,12 +188,12 @@ fn later_image_gets_a_contested_name() {
 #[test]
 fn prune_keeps_the_blobs_that_a_transfer_relies_on() {
     let (from, to) = (holding("app", &[1, 2, 3]), holding("base", &[1, 2]));
-    let (offer, used) = (from.offer("app").unwrap(), std::collections::BTreeSet::new());
+    let (offer, used) = (from.offer("app").unwrap(), Default::default());
     let wanted = to.missing_blobs(&offer).unwrap();
     assert_eq!(to.prune(&used, true).unwrap().deleted.len(), 1);
     carry(&from, &to, &offer, &wanted[0]).unwrap();
     to.adopt(&offer).unwrap();
     assert_eq!(files(&to, "app"), ["f1", "f2", "f3"]);
     to.prune(&used, true).unwrap();
-    assert_eq!(to.disk_usage(&used).unwrap().blobs, 0);
+    assert_eq!(to.disk_usage().unwrap().blobs, 0);
 }

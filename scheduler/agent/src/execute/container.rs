@@ -62,6 +62,7 @@ pub(super) fn create_container(shared: &Arc<Shared>, task: &TaskAssignment) -> R
     let config = configuration(shared, task, &id, &image, Vec::new())?;
     super::volume::create_anonymous(shared, task).map_err(TaskFailure::from)?;
     shared.engine.create(config)?;
+    crate::image::needs::note_container(shared, image.id);
     refresh(shared, &id);
     Ok(())
 }
@@ -188,7 +189,7 @@ fn bequeath_volumes(shared: &Shared, task: &TaskAssignment, targets: &[String]) 
     let first = TaskAssignment { renew_anonymous_volumes: false, anonymous_volumes_of: None, ..task.clone() };
     for target in targets {
         let [own, of_slot] = [task, &first].map(|task| crate::lower::anonymous_volume(task, target));
-        if let Err(error) = shared.engine.exchange_anonymous_volumes(&own, &of_slot) {
+        if let Err(error) = shared.engine.volumes().exchange_anonymous(&own, &of_slot) {
             tracing::warn!(task = %task.id, error = chain(&error), "failed to keep an anonymous volume for the next container");
         }
     }

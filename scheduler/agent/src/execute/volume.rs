@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use orch_engine::engine::EngineError;
+use orch_engine::holds::Holder;
 use orch_engine::volume::{FileSystem, Removal, VolumeError};
 use orch_spec::assignment::{TaskAssignment, TaskId, VolumeAssignment};
 use orch_spec::model::MountSource;
@@ -116,8 +116,14 @@ pub(super) fn bound_path(volume: &VolumeAssignment) -> Option<PathBuf> {
 /// The volume stays in the assignment until the control plane has the report. Until then the removal does not count as successful, so that
 /// it is repeated with a back-off.
 pub(super) fn remove_volume(shared: &Arc<Shared>, name: &str) -> bool {
-    let removed = match shared.engine.remove_volume(name, &Removal::Requested) {
-        Ok(()) | Err(EngineError::NotFound { .. }) => None,
+    let ends_soon = |holder: &Holder| matches!(holder, Holder::Export | Holder::Copying);
+    // The log has judged the holders of the state.
+    let removed = match shared.engine.remove_volume(name, &Removal::Requested, Vec::new) {
+        Ok(()) | Err(VolumeError::NotFound { .. }) => None,
+        Err(VolumeError::Held { holders, .. }) if holders.iter().all(ends_soon) => {
+            shared.lock().observed.busy_volumes.remove(name);
+            return false;
+        }
         Err(e) => Some(chain(&e)),
     };
     copies::refresh(shared, name);

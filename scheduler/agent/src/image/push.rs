@@ -72,6 +72,7 @@ async fn transfer(
 ) -> Result<Pushed, ErrorDetail> {
     let failed = |error: &dyn std::error::Error| ErrorDetail::new(ErrorCode::Failed, chain(error));
     let target = Reference::parse(image).map_err(|error| ErrorDetail::new(ErrorCode::Invalid, error.to_string()))?;
+    let _image = shared.engine.images().hold(image, orch_engine::holds::Holder::Export);
     let (inner, name) = (shared.clone(), image.to_owned());
     let packing = tokio::task::spawn_blocking(move || inner.engine.images().pack_all(&name, compression));
     let packed =

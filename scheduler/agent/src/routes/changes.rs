@@ -140,7 +140,7 @@ pub(super) async fn update(
         let (inner, of, new) = (shared.clone(), container.clone(), name.clone());
         blocking(move || Ok(inner.engine.rename(&of, &new)?)).await?;
         local::change_task(&shared, &task, |task| task.container_name = name).await?;
-        local::rename(&shared, &task).await?;
+        local::reserve_again(&shared, &task).await?;
     }
     let (inner, of) = (shared.clone(), container.clone());
     blocking(move || {

@@ -59,7 +59,7 @@ pub(super) async fn create(
 ) -> Answer<Created> {
     let desired = if request.start { DesiredTask::Running } else { DesiredTask::Created };
     let start = request.start;
-    let created = local::create(&shared, request, desired, start).await?;
+    let (created, _holds) = local::create(&shared, request, desired, start).await?;
     let reached = |state: TaskState| match state {
         TaskState::Created => !start,
         TaskState::Running | TaskState::Exited | TaskState::Restarting | TaskState::Paused => true,
@@ -104,9 +104,10 @@ async fn wait_for_state(shared: &Arc<Shared>, id: &TaskId, reached: impl Fn(Task
 pub(super) async fn run(State(shared): State<Arc<Shared>>, request: Request) -> Result<Response<Body>, Refusal> {
     let (request, on) = upgrade::<ContainerRequest>(request).await?;
     let (stdin, size) = (request.attach_stdin, request.size);
-    let created = local::create(&shared, request, DesiredTask::Created, true).await?;
+    let (created, holds) = local::create(&shared, request, DesiredTask::Created, true).await?;
     let id = TaskId::from(created.id.as_str());
     wait_for_new(&shared, &id, |state| state == TaskState::Created).await?;
+    drop(holds);
     let container = ContainerId(created.id.clone());
     let (inner, of) = (shared.clone(), container.clone());
     let session = blocking(move || attach_session(&inner, &of, stdin, size)).await?;

@@ -8,14 +8,14 @@ use axum::body::Body;
 use axum::extract::{Query, RawQuery, State};
 use axum::http::Response;
 use orch_api::error::{ErrorCode, ErrorDetail};
-use orch_api::node::ImageView;
+use orch_api::node::{Held, ImageView};
 use orch_api::query::{ImageListQuery, ImageQuery, ImageRemovalQuery, TagQuery};
 use orch_engine::image::{Image, ImageError, ImportOptions, Platform};
 
 use super::{Answer, Refusal, blocking, image_detail};
 use crate::Shared;
 use crate::body::{body_reader, written_body};
-use crate::image::disk_space;
+use crate::image::needs;
 
 impl From<ImageError> for Refusal {
     fn from(error: ImageError) -> Self {
@@ -42,17 +42,16 @@ pub(super) async fn list(
     State(shared): State<Arc<Shared>>,
     Query(query): Query<ImageListQuery>,
 ) -> Answer<Vec<ImageView>> {
-    let needed = match disk_space::needed(&shared).await {
-        Err(_) if !query.for_removal => Default::default(),
-        needed => needed?,
-    };
+    let needs = needs::find(&shared, !query.for_removal).await?;
     let inner = shared.clone();
     let own: Vec<ImageView> = blocking(move || {
         let images = inner.engine.images().list()?;
-        let used = disk_space::used(&inner, needed);
         let listed = |image: &Image| {
             let view = view(&inner, image);
-            ImageView { needed: view.containers == 0 && used.contains(&image.id), ..view }
+            ImageView {
+                needed: view.containers == 0 && !inner.engine.images().holders(image.id, &needs).is_empty(),
+                ..view
+            }
         };
         Ok(images.iter().map(listed).collect())
     })
@@ -100,25 +99,13 @@ pub(super) async fn remove(
     State(shared): State<Arc<Shared>>,
     Query(query): Query<ImageRemovalQuery>,
 ) -> Answer<Vec<String>> {
-    let needed = match disk_space::needed(&shared).await {
-        Err(_) if query.force => Default::default(),
-        needed => needed?,
-    };
+    let needs = needs::find(&shared, query.force).await?;
     blocking(move || {
         // As in Docker, `force` takes single names from the image of a running container, but not all of them by its id.
         let id = shared.engine.images().id_of(&query.name).map(|id| id.to_string()).unwrap_or_default();
         let is_by_id = id.trim_start_matches("sha256:").starts_with(query.name.trim_start_matches("sha256:"));
         let runs = || shared.engine.list().iter().any(|it| it.config.image_id == id && it.state.phase.is_alive());
-        let removed = shared
-            .engine
-            .remove_image(&query.name, &disk_space::used(&shared, needed), query.force && !(is_by_id && runs()))
-            .map_err(|e| {
-                let mut detail = super::detail(&e);
-                if detail.code == ErrorCode::InUse {
-                    detail.message = format!("{} ({})", detail.message, users(&shared, &query.name).join(", "));
-                }
-                detail
-            })?;
+        let removed = shared.engine.images().remove(&query.name, &needs, query.force && !(is_by_id && runs()))?;
         let mut lines: Vec<String> = removed.untagged.iter().map(|name| format!("untagged: {name}")).collect();
         lines.extend(removed.deleted.map(|id| format!("deleted: {id}")));
         Ok(Json(lines))
@@ -126,13 +113,13 @@ pub(super) async fn remove(
     .await
 }
 
-/// Containers of an image.
-fn users(shared: &Shared, name: &str) -> Vec<String> {
-    let Ok(image) = shared.engine.images().find(name) else { return Vec::new() };
-    let id = image.id.to_string();
-    let containers = shared.engine.list().into_iter().filter(|c| c.config.image_id == id);
-    let users: Vec<String> = containers.map(|c| format!("container {}", c.config.name)).collect();
-    if users.is_empty() { vec!["a deployed service, its rollback, or a snapshot".to_owned()] } else { users }
+pub(super) async fn holders(State(shared): State<Arc<Shared>>, Query(query): Query<ImageQuery>) -> Answer<Held> {
+    let needs = needs::find(&shared, false).await?;
+    blocking(move || {
+        let images = shared.engine.images();
+        Ok(Json(Held { held_by: images.holders(images.find(&query.name)?.id, &needs) }))
+    })
+    .await
 }
 
 pub(super) async fn tag(State(shared): State<Arc<Shared>>, Query(query): Query<TagQuery>) -> Answer<()> {

@@ -67,6 +67,7 @@ async fn pull(State(shared): State<Arc<Shared>>, Json(request): Json<PullRequest
 /// Sends the progress of a pull until it ends. A joined transfer that fails is started again, since this request may have logins that the
 /// other one lacked.
 async fn follow_pull(shared: &Arc<Shared>, image: PullImage, logins: &Arc<Logins>, sender: &mpsc::Sender<Bytes>) {
+    crate::image::needs::expect_container(shared, &image);
     let (mut transfer, joined) = pull::start(shared, image.clone(), logins);
     let last = follow(&mut transfer, sender).await;
     let Some(mut last) = last else { return };

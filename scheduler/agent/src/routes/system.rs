@@ -16,7 +16,7 @@ use orch_engine::privilege::Privilege;
 use orch_spec::assignment::{DesiredTask, TaskId, TaskState};
 
 use super::{Answer, blocking};
-use crate::image::disk_space;
+use crate::image::needs;
 use crate::task::ContainerState;
 use crate::{Shared, facts, local, view, volume_removal};
 
@@ -141,8 +141,11 @@ pub(super) async fn prune(State(shared): State<Arc<Shared>>, Json(request): Json
     let now = jiff::Timestamp::now().as_millisecond();
     let filter = PruneFilter::parse(request.all_images, &request.image_filters, now)
         .map_err(|error| ErrorDetail::new(ErrorCode::Invalid, error.to_string()))?;
-    let needed = if request.images { Some(disk_space::needed(&shared).await?) } else { None };
-    let mut pruned = Pruned::default();
+    // A refusal comes before the first removal.
+    if request.images && request.containers {
+        needs::find(&shared, false).await?;
+    }
+    let mut pruned = Pruned { kept: Some(BTreeMap::new()), ..Pruned::default() };
     if request.containers {
         for id in retire_stopped(&shared) {
             // Saves the record, unless the container is gone already.
@@ -156,10 +159,12 @@ pub(super) async fn prune(State(shared): State<Arc<Shared>>, Json(request): Json
             pruned.removed.push(id.to_string());
         }
     }
+    let needs = if request.images { Some(needs::find(&shared, false).await?) } else { None };
     let outer = shared.clone();
-    let pruned = blocking(move || {
-        if let Some(needed) = needed {
-            let images = shared.engine.prune_images(&filter, &disk_space::used(&shared, needed))?;
+    let mut pruned = blocking(move || {
+        if let Some(needs) = needs {
+            let images = shared.engine.images().prune_matching(&needs, &filter)?;
+            pruned.kept = Some(images.kept.into_iter().map(|(id, holders)| (id.to_string(), holders)).collect());
             pruned.reclaimed += images.bytes;
             pruned.removed.extend(images.untagged);
             pruned.removed.extend(images.deleted.iter().map(ToString::to_string));
@@ -170,15 +175,12 @@ pub(super) async fn prune(State(shared): State<Arc<Shared>>, Json(request): Json
             pruned.reclaimed +=
                 builder.prune(std::time::Duration::from_secs(request.build_cache_unused)).map_err(EngineError::from)?;
         }
-        if request.volumes {
-            let volumes = volume_removal::prune::<super::Refusal>(&shared, request.all_volumes)?;
-            pruned.reclaimed += volumes.bytes;
-            pruned.removed.extend(volumes.volumes);
-        }
         Ok(pruned)
     })
     .await?;
-    volume_removal::records_are_gone(&outer, &pruned.removed).await;
+    if request.volumes {
+        volume_removal::prune(&outer, request.all_volumes, &mut pruned).await?;
+    }
     Ok(Json(pruned))
 }
 

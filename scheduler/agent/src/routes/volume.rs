@@ -15,8 +15,7 @@ use orch_stamp::Proof;
 use super::{Answer, Refusal, blocking};
 use crate::body::{body_reader, written_body};
 use crate::refusal::volume_detail;
-use crate::volume_removal::{self, Reason};
-use crate::{Shared, copies, view};
+use crate::{Shared, copies, view, volume_removal};
 
 impl From<VolumeError> for Refusal {
     fn from(error: VolumeError) -> Self {
@@ -31,6 +30,7 @@ fn show(shared: &Shared, volume: VolumeInfo) -> VolumeView {
     VolumeView {
         used_by,
         held_for,
+        held_by: volume_removal::holders(shared, &volume.name),
         driver: "local".to_owned(),
         mountpoint: volume.data.display().to_string(),
         created_at: view::time(Some(volume.created)),
@@ -80,15 +80,9 @@ pub(super) async fn remove(
     Path(name): Path<String>,
     Query(query): Query<VolumeRemovalQuery>,
 ) -> Answer<()> {
-    let removal = proof(query.covered_by.as_deref())?.map_or(Removal::Requested, Removal::Covered);
-    let reason = match removal {
-        Removal::Covered(_) => Reason::Covered,
-        _ if query.unless_kept => Reason::Prune,
-        _ => Reason::Named,
-    };
-    let (inner, volume) = (shared.clone(), name.clone());
-    blocking(move || volume_removal::remove(&inner, &volume, reason, &removal)).await?;
-    volume_removal::records_are_gone(&shared, &[name]).await;
+    let uncovered = if query.unless_kept { Removal::Pruned } else { Removal::Requested };
+    volume_removal::remove(&shared, &name, proof(query.covered_by.as_deref())?.map_or(uncovered, Removal::Covered))
+        .await?;
     Ok(Json(()))
 }
 

@@ -21,6 +21,8 @@ pub(crate) struct Images {
     pub(crate) registries: Registries,
     /// The progress of each running pull.
     pub(crate) pulls: Mutex<BTreeMap<String, watch::Sender<TransferEvent>>>,
+    /// The names of images that were pulled for a container that does not exist yet, and when.
+    pub(crate) pulled: Mutex<BTreeMap<String, std::time::Instant>>,
     /// Durations of the pulls that have transferred an image.
     pub(crate) pull_times: Histogram,
     /// A permit is held while a layer is downloaded from a registry.
@@ -36,6 +38,7 @@ impl Images {
         Self {
             registries,
             pulls: Mutex::default(),
+            pulled: Mutex::default(),
             pull_times: Histogram::default(),
             downloads: Semaphore::new(MAX_CONCURRENT_LAYERS),
             fetches: Semaphore::new(MAX_CONCURRENT_FETCHES),

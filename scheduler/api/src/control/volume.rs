@@ -43,6 +43,10 @@ pub struct VolumeView {
     /// A service of a deployed stack mounts it, with or without containers.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub declared: bool,
+    /// Those services, each as `{"service": NAME}`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[cfg_attr(test, schemars(with = "Vec<serde_json::Value>"))]
+    pub held_by: Vec<orch_spec::assignment::Holder>,
     /// Node that it is being moved to.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub moving_to: String,

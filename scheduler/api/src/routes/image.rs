@@ -17,6 +17,8 @@ routes! {
     IMAGES: GET "/v1/images", Query<ImageListQuery> => Vec<ImageView>, Read, Free, CalledNode;
     /// One image, in the format of `docker inspect`.
     INSPECT_IMAGE: GET "/v1/image", Query<ImageQuery> => Object, Read, Free, CalledNode;
+    /// What needs an image.
+    IMAGE_HELD_BY: GET "/v1/image/holders", Query<ImageQuery> => crate::node::Held, Read, Closed, CalledNode;
     /// Removes an image, or one of its names; returns what was removed.
     REMOVE_IMAGE: DELETE "/v1/image", Query<ImageRemovalQuery> => Vec<String>, Deploy, Closed, CalledNode;
     /// The files of an image.

@@ -27,7 +27,8 @@ pub(crate) async fn remove(
         all.iter().copied().filter(|copy| node.is_none_or(|node| node.id == copy.node || !copies.clustered)).collect();
     // The nodes know the current users; the control plane would notice them only later.
     if let Some((copy, user)) = chosen.iter().find_map(|copy| Some((copy, copy.volume.used_by.first()?))) {
-        return Err(in_use(name, user, &copy.place()));
+        let message = format!("volume {name} is in use by container {user}{}", copy.place());
+        return Err(ErrorDetail::new(ErrorCode::InUse, message).with_hint("remove the container first").into());
     }
     if let Some(node) = node {
         let [copy] = chosen.as_slice() else {
@@ -57,21 +58,6 @@ pub(crate) async fn remove(
     }
 }
 
-/// Removes a volume of the connected node through the control plane, or directly if the control plane does not know it.
-pub(crate) async fn remove_here(client: &Client, name: &str) -> Result<(), ClientError> {
-    let view = client.call(&routes::NODE_VOLUME, [name], &()).await?;
-    if let Some(user) = view.used_by.first() {
-        return Err(in_use(name, user, ""));
-    }
-    match client.call(&routes::REMOVE_VOLUME, [name], &()).await {
-        Ok(_) => wait_until_removed(client, &Copies::default(), name).await,
-        Err(ClientError::Refused(e)) if e.code == ErrorCode::NotFound => {
-            client.call(&routes::REMOVE_NODE_VOLUME, [name], &orch_api::query::VolumeRemovalQuery::default()).await
-        }
-        Err(e) => Err(e),
-    }
-}
-
 /// Whether no node that answers has the volume any more.
 async fn is_gone(client: &Client, copies: &Copies, name: &str) -> bool {
     for copy in copies.of(name) {
@@ -81,11 +67,6 @@ async fn is_gone(client: &Client, copies: &Copies, name: &str) -> bool {
         }
     }
     true
-}
-
-fn in_use(name: &str, user: &str, place: &str) -> ClientError {
-    let message = format!("volume {name} is in use by container {user}{place}");
-    ClientError::Refused(ErrorDetail::new(ErrorCode::InUse, message).with_hint("remove the container first"))
 }
 
 /// Waits until all nodes that answer have removed a volume.

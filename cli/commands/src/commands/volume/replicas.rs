@@ -19,10 +19,11 @@ pub(super) struct Row {
 }
 
 impl Row {
-    pub(super) fn new(volume: VolumeView, records: &[Record]) -> Self {
+    pub(super) fn new(mut volume: VolumeView, records: &[Record]) -> Self {
         let is_its = |it: &&Record| it.name == volume.name && (it.hostname == volume.node || volume.node.is_empty());
         let record =
             records.binary_search_by(|it| it.name.cmp(&volume.name)).ok().map(|at| &records[at]).filter(is_its);
+        volume.held_by.extend(record.iter().flat_map(|it| it.held_by.clone()));
         let (replica, last_failover) =
             record.map(|it| (it.replica.clone(), it.last_failover.clone())).unwrap_or_default();
         Self { volume, replica, last_failover }

@@ -1,0 +1,60 @@
+//! The holders of images that the engine cannot know.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_api::registry::{PullImage, PullWhen};
+use orch_engine::holds::Holder;
+use orch_engine::image::{Digest, Needs};
+
+use crate::Shared;
+
+/// How long a pulled image waits for its container: the command may still pull or build the other images of its stack.
+const PULL_HOLD_TIME: Duration = Duration::from_secs(5 * 60);
+
+/// Holds an image that is about to be pulled because a container lacks it. By its name, so that it is held as soon as it exists.
+pub(crate) fn expect_container(shared: &Shared, image: &PullImage) {
+    if image.when != PullWhen::Always && shared.engine.images().id_of(&image.name).is_none() {
+        let mut pulled = shared.images.pulled.lock();
+        pulled.retain(|_, since| since.elapsed() < PULL_HOLD_TIME);
+        pulled.insert(image.name.clone(), Instant::now());
+    }
+}
+
+/// Ends that hold: a container has the image now.
+pub(crate) fn note_container(shared: &Shared, image: Digest) {
+    shared.images.pulled.lock().retain(|name, _| shared.engine.images().id_of(name) != Some(image));
+}
+
+/// The images that pulls, tasks and services need. With `may_be_partial`, a worker that reaches no manager leaves out those of services.
+///
+/// # Errors
+/// Otherwise on such a worker. Any of its images may then be the only copy of one that is needed.
+pub(crate) async fn find(shared: &Arc<Shared>, may_be_partial: bool) -> Result<Needs, ErrorDetail> {
+    let of_services = match shared.control.needed_images().await {
+        Err(error) if !may_be_partial => {
+            let text = format!("this node cannot tell which images the services need: {}", error.message);
+            let hint = "it needs contact to a manager; `image rm --force` does not";
+            return Err(ErrorDetail::new(ErrorCode::Unavailable, text).with_hint(hint));
+        }
+        needed => needed.unwrap_or_default(),
+    };
+    shared.blocking(|shared| with_local(shared, of_services)).await
+}
+
+/// Adds the holders on this node, and looks up the names.
+fn with_local(shared: &Shared, mut named: Vec<(String, Holder)>) -> Needs {
+    let pulled = shared.images.pulled.lock().clone().into_iter().filter(|(_, since)| since.elapsed() < PULL_HOLD_TIME);
+    named.extend(pulled.map(|(name, _)| (name, Holder::Pull)));
+    for task in shared.lock().desired() {
+        let images = task.spec.further_images().chain([&task.image_id]);
+        named.extend(images.map(|image| (image.clone(), Holder::Container(task.container_name.clone()))));
+    }
+    let mut needs = Needs::new();
+    for (image, holder) in named {
+        let id = Digest::parse(&image).ok().or_else(|| shared.engine.images().id_of(&image));
+        id.into_iter().for_each(|id| needs.entry(id).or_default().push(holder.clone()));
+    }
+    needs
+}
