@@ -119,7 +119,7 @@ async fn serve(args: &AgentOptions, lock: nix::fcntl::Flock<std::fs::File>, mut 
     let _instance = instance::reserve(&args.instance)?;
     let composition = compose(args).await?;
     if has_left {
-        composition.agent.reserve_addresses().await;
+        composition.adopt_addresses().await;
     }
     let docker = docker_socket::Switch::open(args)?;
     let router = composition.router.clone().merge(docker.routes());

@@ -151,6 +151,12 @@ impl Agent {
         self.shared.lock().is_free_of_stacks()
     }
 
+    /// Name and subnet of the default network, if this host has it.
+    pub fn default_network(&self) -> Option<(String, String)> {
+        let network = self.shared.netd.networks().into_iter().find(|it| it.id.0 == crate::DEFAULT_NETWORK)?;
+        Some((network.id.0, network.subnet4?.to_string()))
+    }
+
     /// Tells a new control plane the addresses that standalone containers have, so that it gives them to no other.
     pub async fn reserve_addresses(&self) {
         let locals: Vec<_> = self.shared.lock().locals.keys().cloned().collect();

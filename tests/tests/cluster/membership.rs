@@ -679,8 +679,12 @@ fn standalone_container_keeps_its_address_when_its_host_leaves() {
         host.orch(&["container", "run", "-d", "--init", "--name", name, "busybox", "sleep", "infinity"]).ok();
         host.orch(&["container", "exec", name, "hostname", "-i"]).ok().text().to_owned()
     };
+    // Its network takes the first subnet, which the new control plane would give to the default network.
+    host.stack("services: {a: {image: busybox, init: true, command: [sleep, infinity]}}");
+    host.up();
     let kept = address("kept");
     host.orch(&["cluster", "leave", "--force"]).ok();
+    host.up();
     assert_ne!(address("new"), kept);
     host.orch(&["container", "exec", "new", "ping", "-c", "1", &kept]).ok();
 }

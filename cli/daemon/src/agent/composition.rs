@@ -12,6 +12,7 @@ use orch_agent::{Agent, AgentConfig};
 use orch_api::control::NodeLink;
 use orch_api::plane::ControlPlane;
 use orch_api::session::AuthorityPhase;
+use orch_core::{Command, NetworkDefinition, NewNetwork};
 use orch_engine::storage::StorageKind;
 use orch_identity::{Identity, Membership};
 use orch_launch::AgentOptions;
@@ -30,7 +31,8 @@ use orch_scheduler::peer::{Peers, authority, images, recovery, renewal, volumes}
 use orch_scheduler::server::cluster::{Manager, Worker, leader_routes, own_routes, urgent_routes, worker_routes};
 use orch_scheduler::stack_snapshots;
 use orch_scheduler::{Bootstrap, Control, ControlConfig, urgency};
-use orch_spec::assignment::{Assignment, NodeId};
+use orch_spec::assignment::{Assignment, NetworkName, NodeId};
+use orch_spec::model::IpamPool;
 use orch_spec::role::Role;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
@@ -78,6 +80,19 @@ impl Composition {
             Some(membership) if membership.role == Role::Worker => worker(args, host, sockets, membership).await,
             _ => manager(args, host, sockets).await,
         }
+    }
+
+    /// After the node has left a cluster: records the subnet and the addresses that its standalone containers keep.
+    pub(super) async fn adopt_addresses(&self) {
+        if let Some((control, (name, subnet))) = self.control.as_ref().zip(self.agent.default_network()) {
+            let pools = vec![IpamPool { subnet: Some(subnet), ..IpamPool::default() }];
+            let definition = NetworkDefinition { pools, ..NetworkDefinition::default() };
+            let network = NewNetwork { name: NetworkName(name), definition };
+            if let Err(error) = control.propose(Command::CreateNetwork(network)).await {
+                tracing::warn!(%error, "failed to record the default network");
+            }
+        }
+        self.agent.reserve_addresses().await;
     }
 
     /// Removes all containers of a cluster that the node has left.
