@@ -11,6 +11,7 @@ use orch_api::clock::now_ms;
 use orch_api::quorum::LogPosition;
 use orch_core::{Answer, Command, Entry, State};
 use orch_spec::assignment::{Assignment, NodeId};
+use orch_spec::request::Goal;
 use tokio::sync::{Semaphore, oneshot, watch};
 
 use crate::disk::{Directory, Disk};
@@ -131,6 +132,14 @@ impl Control {
     /// # Errors
     /// See [`ProposeError`].
     pub async fn propose(&self, command: Command) -> Result<(u64, Answer), ProposeError> {
+        self.propose_with(command, None).await
+    }
+
+    /// The same for a request whose client waits for a goal.
+    ///
+    /// # Errors
+    /// See [`ProposeError`].
+    pub async fn propose_with(&self, command: Command, goal: Option<Goal>) -> Result<(u64, Answer), ProposeError> {
         // Nodes repeat these by themselves, so a single manager need not write them to disk at once.
         let durable =
             !matches!(command, Command::Report { .. } | Command::ReserveAddress(_) | Command::ReleaseAddress { .. });
@@ -141,6 +150,7 @@ impl Control {
             nonce: random(),
             request: request::next(),
             initiator: request::initiator(),
+            goal,
             command,
         };
         let data = serde_json::to_vec(&entry).map_err(|error| ProposeError::Unavailable(error.to_string()))?;

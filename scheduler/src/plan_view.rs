@@ -1,7 +1,11 @@
 //! A plan as the API shows it.
 
-use orch_api::control::{OperationView, PlanView};
-use orch_core::Plan;
+use orch_api::control::{ApplyResponse, OperationView, PlanView};
+use orch_core::{Answer, Plan};
+
+pub(crate) fn response(index: u64, answer: Answer) -> ApplyResponse {
+    ApplyResponse { index, plan: plan(&answer.plan), warnings: answer.warnings, request: answer.tracked }
+}
 
 pub(crate) fn plan(plan: &Plan) -> PlanView {
     let operations: Vec<OperationView> = plan

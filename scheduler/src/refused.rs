@@ -5,7 +5,7 @@ use axum::extract::rejection::JsonRejection;
 use axum::extract::rejection::QueryRejection;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use orch_api::error::{ErrorBody, ErrorCode, ErrorDetail};
+use orch_api::error::{ErrorBody, ErrorCode, ErrorDetail, Reason};
 use orch_core::{Hint, Refusal};
 
 use crate::error::ProposeError;
@@ -47,7 +47,8 @@ impl From<ErrorDetail> for Refused {
 
 impl From<Refusal> for Refused {
     fn from(refusal: Refusal) -> Self {
-        let detail = ErrorDetail::new(refusal.code().into(), refusal.to_string());
+        let reason = matches!(refusal, Refusal::Selection(_)).then_some(Reason::InvalidFile);
+        let detail = ErrorDetail::new(refusal.code().into(), refusal.to_string()).with_reason(reason);
         Self(match refusal.hint() {
             Some(hint) => detail.with_hint(hint),
             None => detail,

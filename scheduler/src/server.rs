@@ -2,6 +2,8 @@
 
 pub mod authority;
 mod backup;
+mod before_up;
+mod change;
 pub mod cluster;
 mod encryption;
 mod image;
@@ -29,7 +31,7 @@ use axum::extract::rejection::JsonRejection;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{DefaultBodyLimit, Path, Query, State as Inject};
 use orch_api::control::{
-    ActRequest, AddressRequest, AddressResponse, ApplyRequest, ApplyResponse, DesiredRequest, DownRequest,
+    ActRequest, AddressRequest, AddressResponse, ApplyRequest, ApplyResponse, DesiredRequest, DownRequest, Goal,
     ImageResolver, IndexResponse, NetworkConnect, NetworkCreate, NetworkView, NodeView, Reachability, RunRequest,
     RunResponse, ScaleRequest, StackSummary, StackView, TaskView, VolumeCreate, VolumeView,
 };
@@ -48,8 +50,10 @@ use orch_spec::model::{IpamPool, ServiceSpec, StackSpec};
 use self::image::{MissingImage, Resolved};
 pub use crate::arrival;
 use crate::control::Control;
+use crate::plan_view::response;
 use crate::refused::{MAX_JSON_BYTES, Refused, Reply};
 use crate::request;
+use crate::stack_snapshots::Data;
 
 /// How long a change waits for the first node after the agent's start.
 const FIRST_NODE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -68,6 +72,8 @@ const DEFAULT_NETWORK: &str = "bridge";
 struct Server {
     control: Control,
     images: Arc<dyn ImageResolver>,
+    /// `None` for a control plane without a node.
+    data: Option<Data>,
 }
 
 type Injected = Inject<Arc<Server>>;
@@ -88,7 +94,7 @@ fn not_found(kind: &str, name: &str) -> Refused {
 }
 
 /// All routes.
-pub fn routes(control: Control, images: Arc<dyn ImageResolver>) -> Router {
+pub fn routes(control: Control, images: Arc<dyn ImageResolver>, data: Option<Data>) -> Router {
     Router::new()
         .serve(&routes::STACKS, stacks)
         .serve(&routes::STACK, stack)
@@ -96,6 +102,9 @@ pub fn routes(control: Control, images: Arc<dyn ImageResolver>) -> Router {
         .serve(&routes::STACK_REACHABILITY, reachable)
         .serve(&routes::PLAN_STACK, plan_up)
         .serve(&routes::APPLY_STACK, apply)
+        .serve(&routes::CHANGE_STACK, change::change)
+        .serve(&routes::PLAN_CHANGE, change::plan)
+        .serve(&routes::REQUEST, change::result)
         .serve(&routes::REMOVE_STACK, down)
         .serve(&routes::ACT_ON_STACK, act)
         .serve(&routes::SCALE_STACK, scale)
@@ -136,16 +145,16 @@ pub fn routes(control: Control, images: Arc<dyn ImageResolver>) -> Router {
         .merge(object::routes())
         .merge(placement::routes())
         .layer(DefaultBodyLimit::max(MAX_JSON_BYTES))
-        .with_state(Arc::new(Server { control, images }))
+        .with_state(Arc::new(Server { control, images, data }))
 }
 
 async fn propose(server: &Server, command: Command) -> Result<(u64, Answer), Refused> {
-    encryption::check_managers(&server.control, &command).await?;
-    Ok(server.control.propose(command).await?)
+    propose_with(server, command, None).await
 }
 
-fn response(index: u64, answer: Answer) -> ApplyResponse {
-    ApplyResponse { index, plan: crate::plan_view::plan(&answer.plan), warnings: answer.warnings }
+async fn propose_with(server: &Server, command: Command, goal: Option<Goal>) -> Result<(u64, Answer), Refused> {
+    encryption::check_managers(&server.control, &command).await?;
+    Ok(server.control.propose_with(command, goal).await?)
 }
 
 /// The services that a request changes: the selected ones and their dependencies.
@@ -195,6 +204,7 @@ async fn plan_up(Inject(server): Injected, Path(name): Path<String>, body: Body<
     let initiator = request::initiator();
     // An image that has yet to be pulled has no id.
     command.images.extend(missing.iter().map(|image| (image.reference.clone(), String::new())));
+    before_up::check_paths(&server, &command).await?;
     let (index, answer) = server.control.read(|state| (state.index, state.plan_up(initiator.as_ref(), &command)));
     let mut response = response(index, answer?);
     image::plan_pulls(&mut response.plan, &missing);
@@ -203,11 +213,14 @@ async fn plan_up(Inject(server): Injected, Path(name): Path<String>, body: Body<
 
 async fn apply(Inject(server): Injected, Path(name): Path<String>, body: Body<ApplyRequest>) -> Reply<ApplyResponse> {
     let Json(request) = body?;
+    let goal = request.goal.clone();
     let (command, missing) = up_command(&server, &name, request).await?;
     image::refuse_missing(&missing)?;
+    before_up::check_paths(&server, &command).await?;
+    before_up::take_snapshot(&server, &command).await?;
     let shared =
         crate::shared_binds::shared_path(&server.control, &command.spec, true).filter(|_| !command.options.share_binds);
-    let (index, mut answer) = propose(&server, Command::ApplyStack(command)).await?;
+    let (index, mut answer) = propose_with(&server, Command::ApplyStack(command), goal).await?;
     answer.warnings.extend(shared.map(|(path, other)| format!("stack {other} can write to {path}, too")));
     Ok(Json(response(index, answer)))
 }
@@ -241,17 +254,22 @@ async fn act(Inject(server): Injected, Path(name): Path<String>, body: Body<ActR
         implicit: request.implicit,
     };
     let (index, answer) = propose(&server, Command::Act(command)).await?;
-    // A sleeping task counts as running, so the client of `start` cannot tell when it is done.
-    let is_waking =
-        |task: &Task| task.status.sleeping && task.changed == index && matches!(request.action, Action::Start);
-    server.control.wait_until(WAKE_TIMEOUT, |state| !state.stack_tasks(&name).any(is_waking)).await;
+    if request.action == Action::Start {
+        await_wakes(&server.control, &name, index).await;
+    }
     Ok(Json(response(index, answer)))
+}
+
+/// Waits for the processes of the tasks that an entry has woken. A sleeping task counts as running, so no result tells that.
+async fn await_wakes(control: &Control, stack: &str, index: u64) {
+    let is_waking = |task: &Task| task.status.sleeping && task.changed == index;
+    control.wait_until(WAKE_TIMEOUT, |state| !state.stack_tasks(stack).any(is_waking)).await;
 }
 
 async fn scale(Inject(server): Injected, Path(name): Path<String>, body: Body<ScaleRequest>) -> Reply<ApplyResponse> {
     let Json(request) = body?;
     let command = Scale { stack: name, services: request.services, no_deps: request.no_deps, timeout: request.timeout };
-    let (index, answer) = propose(&server, Command::Scale(command)).await?;
+    let (index, answer) = propose_with(&server, Command::Scale(command), request.goal).await?;
     Ok(Json(response(index, answer)))
 }
 
@@ -283,7 +301,7 @@ async fn run(Inject(server): Injected, Path(name): Path<String>, body: Body<RunR
         remove_ended: request.remove_ended,
         images,
     };
-    let (index, answer) = propose(&server, Command::RunOneOff(command)).await?;
+    let (index, answer) = propose_with(&server, Command::RunOneOff(command), request.goal).await?;
     let Some(task) = answer.task else { return Err(ErrorDetail::new(ErrorCode::Failed, "no task was created").into()) };
     let container_name = server.control.read(|state| state.tasks.get(&task).map(|t| t.container_name.clone()));
     Ok(Json(RunResponse {
@@ -292,6 +310,7 @@ async fn run(Inject(server): Injected, Path(name): Path<String>, body: Body<RunR
         container_name: container_name.unwrap_or_default(),
         plan: crate::plan_view::plan(&answer.plan),
         warnings: answer.warnings,
+        request: answer.tracked,
     }))
 }
 
@@ -341,17 +360,24 @@ async fn stack(Inject(server): Injected, Path(name): Path<String>) -> Reply<Stac
 }
 
 async fn reachable(Inject(server): Injected, Path(name): Path<String>) -> Reply<Reachability> {
-    let there = |state: &State| state.stacks.contains_key(&name).then(|| state.leading(&name));
-    let wanted = server.control.read(there).ok_or_else(|| not_found("stack", &name))?;
-    server.control.wait_until(ROUTES_TIMEOUT, |state| state.behind(&wanted).next().is_none()).await;
+    if !server.control.read(|state| state.stacks.contains_key(&name)) {
+        return Err(not_found("stack", &name));
+    }
+    Ok(Json(reachability(&server.control, &name).await))
+}
+
+/// Waits, for seconds at most, until every node routes traffic to the present tasks of a stack.
+async fn reachability(control: &Control, stack: &str) -> Reachability {
+    let wanted = control.read(|state| state.leading(stack));
+    control.wait_until(ROUTES_TIMEOUT, |state| state.behind(&wanted).next().is_none()).await;
     let hostname = |node: &orch_core::Node| node.facts.hostname.clone();
-    let mut answer = server.control.read(|state| Reachability {
+    let mut answer = control.read(|state| Reachability {
         behind: state.behind(&wanted).map(hostname).collect(),
-        unpublished: view::unpublished_ports(state, &name),
+        unpublished: view::unpublished_ports(state, stack),
         ..Reachability::default()
     });
-    ingress::complete(&server.control, &name, &mut answer).await;
-    Ok(Json(answer))
+    ingress::complete(control, stack, &mut answer).await;
+    answer
 }
 
 async fn tasks(Inject(server): Injected, query: Asked<TaskQuery>) -> Reply<Vec<TaskView>> {

@@ -12,6 +12,7 @@ pub mod page;
 pub mod program;
 pub mod promise;
 pub mod reference;
+pub mod request;
 pub mod source;
 pub mod wording;
 

@@ -4,8 +4,8 @@ use std::path::Path;
 use std::process::{Command, Output};
 
 use orch_tests::tidy::{
-    File, circles, decision, files, generator, guide, manifest, page, program, promise, reference, repository, source,
-    wording,
+    File, circles, decision, files, generator, guide, manifest, page, program, promise, reference, repository, request,
+    source, wording,
 };
 
 /// Fails with all findings, one a line.
@@ -122,6 +122,11 @@ fn sequences_draw_every_command_and_route_that_changes_something() {
         "the test of sequences keeps up with the product",
         generator::ungenerated(&entries, &orch_tests::sequence::generated(), generator::LEFT_OUT),
     );
+}
+
+#[test]
+fn command_sends_one_change() {
+    check("a command states what its user means in one request", request::several_changes(&tree(), request::SEVERAL));
 }
 
 #[test]

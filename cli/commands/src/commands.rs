@@ -23,7 +23,6 @@ mod job;
 mod login;
 mod logs;
 mod lookup;
-mod missing_paths;
 mod network;
 mod node;
 mod object;

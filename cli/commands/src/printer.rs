@@ -353,6 +353,8 @@ pub(crate) fn failure(error: &anyhow::Error, color: bool, dialect: Dialect) -> E
             exit = Exit::Code(code);
         } else if refused.code == ErrorCode::Timeout {
             exit = Exit::Deadline;
+        } else if refused.reason == Some(orch_api::error::Reason::InvalidFile) {
+            exit = Exit::Usage;
         }
         details = refused.details.to_vec();
         hint.clone_from(&refused.hint);

@@ -195,6 +195,11 @@ impl Settings {
         Self { reports_to_github: printer::is_on_github(), ..self.clone() }
     }
 
+    /// For a wait whose steps the command prints itself.
+    pub(crate) fn without_progress(&self) -> Self {
+        Self { progress: Progress::Quiet, ..self.clone() }
+    }
+
     /// Prints an error and returns its exit code.
     pub(crate) fn report(&self, error: &anyhow::Error) -> Exit {
         printer::failure(error, self.color_stderr, self.dialect)

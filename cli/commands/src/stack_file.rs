@@ -1,6 +1,7 @@
 //! Loads the stack file with the file system and environment of this process, and prints its problems.
 
 mod locked;
+pub(crate) mod outline;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
@@ -11,9 +12,7 @@ use std::sync::{Arc, OnceLock};
 use anyhow::Result;
 use orch_spec::copy::CopyOf;
 use orch_spec::load::{LoadRequest, ReadError, Skip, Source, is_true, load as load_spec};
-use orch_spec::model::{
-    DevicePlace, MountSource, MountSpec, NoDevice, PortSpec, ServiceSpec, StackSpec, UnknownRuntime,
-};
+use orch_spec::model::{DevicePlace, MountSpec, NoDevice, PortSpec, ServiceSpec, StackSpec, UnknownRuntime};
 use orch_spec::node::{Node, Value};
 use orch_spec::problem::Problem;
 use orch_spec::{Variable, code};
@@ -444,176 +443,6 @@ fn find_name(settings: &Settings, must_be_certain: bool) -> Result<(String, Opti
         ));
     }
     Ok((loaded.name, loaded.copy))
-}
-
-/// The first error other than a missing variable, which `down` does not need, or a wrong value.
-fn malformed(problems: &[orch_spec::problem::Problem]) -> Option<String> {
-    let lacks_variable = problems.iter().any(|it| [code::UNSET_VARIABLE, code::REQUIRED_VARIABLE].contains(&it.code));
-    let harmless =
-        [code::REQUIRED_VARIABLE, code::BAD_VALUE, code::BAD_PORT, code::BAD_MOUNT, code::NOT_A_CHOICE, code::NO_IMAGE];
-    let mut errors = problems.iter().filter(|it| it.is_error() && !harmless.contains(&it.code));
-    errors.find(|it| !(it.code == code::WRONG_TYPE && lacks_variable)).map(|it| it.message.clone())
-}
-
-/// What a stack file names, with all profiles.
-#[derive(Debug, Default)]
-pub(crate) struct Declared {
-    /// The name of its stack, if the file is valid and nothing overrides it.
-    pub stack: Option<String>,
-    /// An error that may hide the name of the stack or a profile.
-    pub malformed: Option<String>,
-    /// Its first error of any kind.
-    pub error: Option<String>,
-    /// Its errors and unset variables.
-    pub problems: Vec<String>,
-    /// Its services.
-    pub services: BTreeSet<String>,
-    /// Those with a `build` section.
-    pub built: BTreeSet<String>,
-    /// The images that it names, by service.
-    pub images: BTreeMap<String, String>,
-    /// The names of its volumes that are not external.
-    pub volumes: BTreeSet<String>,
-    /// Those of them that no service mounts; none with `--all-resources`.
-    pub unused_volumes: BTreeSet<String>,
-    /// It is valid, and no service has a profile.
-    pub is_without_profiles: bool,
-}
-
-const UNKNOWN_SELECTION: &str = "cannot tell which services the profiles select";
-const WITHOUT_FILE: &str = "`orch -p NAME …` without --profile and -f acts on all services of a stack";
-
-impl Declared {
-    /// Checks that the file can choose among the deployed services.
-    ///
-    /// # Errors
-    /// When one of them has a profile, which an error in the file may hide.
-    pub(crate) fn check_selection(&self, view: &orch_api::control::StackView) -> Result<(), Failure> {
-        match &self.error {
-            Some(error) if view.services.iter().any(|service| !service.profiles.is_empty()) => {
-                Err(Failure::usage(format!("{UNKNOWN_SELECTION}: {error}")).hint(WITHOUT_FILE))
-            }
-            _ => Ok(()),
-        }
-    }
-
-    /// Checks that a command may remove volumes by this file, and warns of its lesser problems.
-    ///
-    /// # Errors
-    /// When it is malformed.
-    pub(crate) fn check_volumes(&self, settings: &Settings) -> Result<(), Failure> {
-        match &self.malformed {
-            Some(error) if settings.project_name.is_none() || !self.services.is_empty() => {
-                let hint = "`orch config` shows the errors; `orch -p NAME …` needs no file";
-                Err(Failure::usage(format!("cannot tell which volumes are meant: {error}")).hint(hint))
-            }
-            _ => {
-                printer::warnings(&self.problems);
-                Ok(())
-            }
-        }
-    }
-}
-
-/// What the stack file names, as far as it can be read; `None` = the stack is given by its name alone.
-pub(crate) fn declared(settings: &Settings) -> Option<Declared> {
-    if settings.project_name.is_some() && settings.files.is_empty() {
-        return None;
-    }
-    let (skip, profiles) = (Skip { consistency: true, env_files: true, ..Skip::default() }, vec!["*".to_owned()]);
-    let request = LoadRequest { read_contents: false, all_resources: true, skip, profiles, ..request(settings).ok()? };
-    let loaded = load_spec(&request, &Disk);
-    // Only the environment names the stack.
-    if loaded.tree.is_none() && loaded.problems.iter().any(|problem| problem.code == code::NO_STACK_FILE) {
-        return None;
-    }
-    let entries = |key| loaded.tree.iter().filter_map(move |tree| tree.get(key)?.as_map()).flatten();
-    let built = entries("services").filter(|(_, service)| service.node.get("build").is_some());
-    let volumes = match &loaded.spec {
-        Some(spec) => {
-            spec.volumes.values().filter(|volume| !volume.external).map(|volume| volume.name.clone()).collect()
-        }
-        None => {
-            let own = entries("volumes").filter(|(_, volume)| volume.node.get("external").is_none());
-            own.filter_map(|(_, volume)| Some(volume.node.get("name")?.as_text()?.to_owned())).collect()
-        }
-    };
-    let mounts = entries("services").filter_map(|(_, service)| service.node.get("volumes")?.as_list()).flatten();
-    let mounted: BTreeSet<&str> = mounts.filter_map(|mount| mount.get("source")?.as_text()).collect();
-    let unused = entries("volumes").filter(|(key, _)| !settings.all_resources && !mounted.contains(&***key));
-    let is_overridden = settings.project_name.is_some() || std::env::var_os("COMPOSE_PROJECT_NAME").is_some();
-    let problems = loaded.problems.iter().filter(|it| it.is_error() || it.code == code::UNSET_VARIABLE);
-    Some(Declared {
-        malformed: malformed(&loaded.problems),
-        problems: problems.map(|it| it.message.clone()).collect(),
-        error: loaded.problems.iter().find(|it| it.is_error()).map(|it| it.message.clone()),
-        stack: (loaded.spec.is_some() && loaded.is_name_certain && loaded.unset_in_name.is_empty() && !is_overridden)
-            .then(|| loaded.name.clone()),
-        is_without_profiles: loaded.spec.is_some() && loaded.profiles.is_empty(),
-        unused_volumes: unused.filter_map(|(_, volume)| Some(volume.node.get("name")?.as_text()?.to_owned())).collect(),
-        services: entries("services").map(|(name, _)| name.to_string()).collect(),
-        built: built.map(|(name, _)| name.to_string()).collect(),
-        images: entries("services")
-            .filter_map(|(name, service)| Some((name.to_string(), service.node.get("image")?.as_text()?.to_owned())))
-            .collect(),
-        volumes,
-    })
-}
-
-/// The effect of profiles on the services of a stack file.
-#[derive(Debug)]
-pub(crate) struct Profiles {
-    /// Services without a profile, or with one that is on.
-    pub on: BTreeSet<String>,
-    /// The others.
-    pub off: BTreeSet<String>,
-    /// Keys of the volumes that those mount.
-    pub volumes_of_off: BTreeSet<String>,
-}
-
-/// The effect of profiles; `None` = no service is off, or the stack is given by its name alone.
-///
-/// # Errors
-/// When a file with profiles has errors: a command might otherwise act on more than was asked for.
-pub(crate) fn profiles(settings: &Settings) -> Result<Option<Profiles>> {
-    if settings.project_name.is_some() && settings.files.is_empty() && settings.profiles.is_empty() {
-        return Ok(None);
-    }
-    let Ok(request) = request(settings) else { return Ok(None) };
-    let skip = Skip { consistency: true, env_files: true, ..Skip::default() };
-    let request = LoadRequest { read_contents: false, all_resources: true, skip, ..request };
-    let mut loaded = load_spec(&request, &Disk);
-    let Some(active) = loaded.spec.take() else {
-        // Compose acts on the whole project of `-p` when it finds no file.
-        let has_no_file = loaded.problems.iter().any(|problem| problem.code == code::NO_STACK_FILE);
-        let mut services = loaded.tree.iter().filter_map(|tree| tree.get("services")?.as_map()).flatten();
-        let has_profiles = !loaded.profiles.is_empty() || services.any(|(_, it)| it.node.get("profiles").is_some());
-        if !has_profiles && (settings.profiles.is_empty() || has_no_file && settings.dialect.is_compose()) {
-            return Ok(None);
-        }
-        print_problems(&loaded, settings, News::All);
-        return Err(Failure::usage(UNKNOWN_SELECTION).hint(WITHOUT_FILE).into());
-    };
-    let off: BTreeSet<String> = active.inactive_services.into_iter().collect();
-    if off.is_empty() {
-        return Ok(None);
-    }
-    let mounted = |service: &ServiceSpec| -> Vec<String> {
-        let key = |mount: &MountSpec| match &mount.source {
-            MountSource::Volume { name, .. } => name.clone(),
-            _ => None,
-        };
-        service.volumes.iter().filter_map(key).collect()
-    };
-    let Some(all) = load_spec(&LoadRequest { profiles: vec!["*".to_owned()], ..request }, &Disk).spec else {
-        // Those services have errors of their own, so any volume may be theirs.
-        let declared = loaded.tree.iter().filter_map(|tree| tree.get("volumes")?.as_map()).flatten();
-        let volumes_of_off = declared.map(|(key, _)| key.to_string()).collect();
-        return Ok(Some(Profiles { on: active.services.into_keys().collect(), off, volumes_of_off }));
-    };
-    let volumes_of_off =
-        all.services.iter().filter(|(name, _)| off.contains(*name)).flat_map(|(_, it)| mounted(it)).collect();
-    Ok(Some(Profiles { on: active.services.into_keys().collect(), off, volumes_of_off }))
 }
 
 /// Name and services of the stack file; `None` if it cannot be read.

@@ -14,7 +14,7 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use orch_spec::assignment::{Assignment, DesiredTask, NodeReport, PortAssignment, TaskStatus};
+use orch_spec::assignment::{Assignment, DesiredTask, NodeReport, PortAssignment, TaskState, TaskStatus};
 use orch_spec::model::{ServiceSpec, StackSpec};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, watch};
@@ -22,7 +22,7 @@ use tokio::sync::{mpsc, watch};
 use crate::job::JobView;
 use crate::lease::LeaseRenewal;
 pub use network::{AddressRequest, AddressResponse, NetworkConnect, NetworkCreate, NetworkView};
-pub use orch_spec::request::{Action, UpOptions};
+pub use orch_spec::request::{Action, Goal, UpOptions};
 pub use state::{NodeState, UpdateState};
 pub use volume::{FailoverView, ReplicaView, VolumeCreate, VolumeMoveView, VolumeView};
 
@@ -59,11 +59,16 @@ pub struct ApplyRequest {
     #[serde(default)]
     #[cfg_attr(test, schemars(with = "crate::schema::ApplyOptions"))]
     pub options: UpOptions,
+    /// What the caller waits for. With it, the answer names a record that gets the result.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schemars(with = "Option<crate::schema::Goal>"))]
+    pub goal: Option<Goal>,
 }
 
 /// The plan of a change, applied or not.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
+#[must_use = "a change has succeeded only when its result says so"]
 pub struct ApplyResponse {
     /// Index of the state that has the change in it (for `plan`: that it was planned against).
     pub index: u64,
@@ -71,6 +76,9 @@ pub struct ApplyResponse {
     pub plan: PlanView,
     /// Warnings: orphans, optional dependencies that are missing.
     pub warnings: Vec<String>,
+    /// The ID of its record, if it has a goal: `GET /v1/stacks/{name}/requests/{id}` waits for the result.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub request: Option<u64>,
 }
 
 /// A plan as data; [`OperationView`]'s `Display` is its line for people.
@@ -175,6 +183,10 @@ pub struct ScaleRequest {
     /// Stop timeout in seconds for removed replicas.
     #[serde(default)]
     pub timeout: Option<i64>,
+    /// See [`ApplyRequest::goal`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schemars(with = "Option<crate::schema::Goal>"))]
+    pub goal: Option<Goal>,
 }
 
 /// `run`: a one-off task beside a service's replicas. What it depends on is brought up in the same change.
@@ -214,6 +226,10 @@ pub struct RunRequest {
     /// Remove it after its exit, with its anonymous volumes, also when the client is gone.
     #[serde(default)]
     pub remove_ended: bool,
+    /// See [`ApplyRequest::goal`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schemars(with = "Option<crate::schema::Goal>"))]
+    pub goal: Option<Goal>,
 }
 
 /// The task that `run` made.
@@ -230,6 +246,9 @@ pub struct RunResponse {
     pub plan: PlanView,
     /// See [`ApplyResponse::warnings`].
     pub warnings: Vec<String>,
+    /// See [`ApplyResponse::request`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub request: Option<u64>,
 }
 
 /// Sets the desired state of one task.
@@ -439,6 +458,16 @@ pub struct TaskView {
     pub ports: Vec<PortAssignment>,
     /// When it was made, in milliseconds since the epoch.
     pub created_at: u64,
+}
+
+impl TaskView {
+    /// Whether its container has exited or will never start, and will not be restarted by its policy.
+    pub fn has_finished(&self) -> bool {
+        let is_unwanted = matches!(self.desired, DesiredTask::Stopped | DesiredTask::Created);
+        matches!(self.status.state, TaskState::Exited | TaskState::Failed | TaskState::Removed)
+            || !self.blocked.is_empty()
+            || is_unwanted && self.status.state < TaskState::Starting
+    }
 }
 
 /// One thing that a task waits for.

@@ -55,6 +55,8 @@ words! {
 pub enum Reason {
     /// The agent does not have the route.
     UnknownRoute,
+    /// The stack file has an error that leaves open what the request means.
+    InvalidFile,
     /// A path in a container does not exist, or leads through a file.
     PathMissing,
     /// A path in a container is on a read-only file system.

@@ -1,6 +1,7 @@
 //! Changes of one container's state, for the commands and for Docker's API.
 
-use crate::control::Action;
+use orch_spec::request::{ActOptions, Action};
+
 use crate::node::StopRequest;
 use crate::route::Call;
 use crate::routes;
@@ -41,5 +42,11 @@ impl Operation {
             Self::Unpause => Action::Unpause,
             Self::Kill => request.signal.as_deref().is_none_or(orch_spec::signal::is_kill).then_some(Action::Kill)?,
         })
+    }
+}
+
+impl From<&StopRequest> for ActOptions {
+    fn from(request: &StopRequest) -> Self {
+        Self { timeout: request.timeout, signal: request.signal.clone(), ..Self::default() }
     }
 }

@@ -39,4 +39,5 @@ macro_rules! stand_ins {
     )*};
 }
 
-stand_ins!(Action, ApplyOptions, DesiredTask, Health, PortAssignment, PublishedPort, Role, TaskState, TaskStatus);
+stand_ins!(Action, ApplyOptions, Change, DesiredTask, Goal, Health, PortAssignment, PublishedPort, RequestResult, Role);
+stand_ins!(TaskState, TaskStatus);

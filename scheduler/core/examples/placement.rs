@@ -36,6 +36,7 @@ impl Log {
             nonce: index.wrapping_mul(0x9e37_79b9_7f4a_7c15),
             request: None,
             initiator: None,
+            goal: None,
             command,
         };
         let begun = Instant::now();

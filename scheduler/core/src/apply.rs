@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use orch_spec::assignment::{NetworkName, TaskId};
+use orch_spec::request::Effect;
 
 use crate::admit::{Admitted, Origin, admit};
 use crate::command::{Command, Entry, Outcome};
 use crate::error::{Missing, Refusal};
-use crate::operation::{Answer, Changes, Moment};
+use crate::operation::{Answer, Changes, Moment, Targets};
 use crate::plan;
 use crate::settle::Settling;
 use crate::state::{Event, MeshPort, NetworkPhase, RevisionId, Stack, State, Task, Timer, vip_holder};
@@ -23,9 +24,12 @@ impl State {
         if let Some(answer) = entry.request.and_then(|request| self.requests.answer(request)) {
             return Outcome { result: Ok(answer), changes };
         }
-        let result = self.dispatch(moment, entry, &mut changes);
-        if result.is_ok() {
+        let mut result = self.dispatch(moment, entry, &mut changes);
+        if let Ok(answer) = &mut result {
             self.advance_encryption(moment, &mut changes);
+            let tracked = entry.goal.as_ref().zip(answer.targets.as_ref()).filter(|_| self.tracks_requests());
+            answer.tracked = tracked.map(|(goal, targets)| self.track(goal, targets));
+            self.judge_requests(entry, &changes);
         }
         self.name_initiator(entry);
         if let (Some(request), Ok(answer)) = (entry.request, &result) {
@@ -45,6 +49,7 @@ impl State {
         let (origin, mut planned) = match command {
             Command::ApplyStack(request) => (Origin::StackFile, plan::plan_up(self, request, moment)?),
             Command::RemoveStack(request) => (Origin::Request, plan::plan_down(self, request, moment)?),
+            Command::Change { stack, change } => (Origin::Request, plan::plan_change(self, stack, change, moment)?),
             Command::Act(request) => (Origin::Request, plan::plan_act(self, request, moment)?),
             Command::Scale(request) => (Origin::Request, plan::plan_scale(self, request, moment)?),
             Command::RunOneOff(request) => (Origin::Specification, plan::plan_run(self, request, moment)?),
@@ -171,7 +176,8 @@ impl State {
                 let mut settling = Settling::new(self, moment, changes);
                 settling.mark_stack(stack);
                 settling.run();
-                return Ok(Answer { warnings, ..Answer::default() });
+                let targets = Some(Targets::of_versions(stack, [service.clone()]));
+                return Ok(Answer { warnings, targets, ..Answer::default() });
             }
             Command::Tick => {
                 self.tick(moment, changes);
@@ -189,14 +195,19 @@ impl State {
         let action = match command {
             Command::ApplyStack(_) => Some("apply"),
             Command::RemoveStack(_) => Some("down"),
+            Command::Change { change, .. } if matches!(change.effect, Effect::Down(_)) => Some("down"),
             Command::Scale(_) => Some("scale"),
             Command::UpdateService(_) | Command::ChangeObject(_) => Some("update"),
             _ => None,
         };
         let is_new = admitted.records().stack.as_ref().is_some_and(|stack| !self.stacks.contains_key(&stack.name));
+        let removed = admitted.records().removed_volumes.clone();
         let Some(name) = self.copy_records(moment, admitted, action, changes) else { return };
         self.drop_revisions();
+        removed.iter().for_each(|volume| self.begin_volume_removal(volume));
+        changes.objects |= !removed.is_empty();
         let mut settling = Settling::new(self, moment, changes);
+        removed.iter().for_each(|volume| settling.mark_volume(volume));
         settling.mark_stack(&name);
         if !is_new {
             // New tasks are already on a suitable node.
@@ -211,8 +222,8 @@ impl State {
     fn tick(&mut self, moment: Moment, changes: &mut Changes) {
         for timer in self.due_timers() {
             match timer {
-                // Every entry advances it.
-                Timer::Encryption => {}
+                // Every entry advances them.
+                Timer::Encryption | Timer::Request => {}
                 Timer::Node(node) => self.recheck_node(moment, &node, changes),
                 Timer::Task(id) => {
                     let Some(task) = self.tasks.get(&id) else { continue };

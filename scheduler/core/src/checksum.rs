@@ -108,6 +108,7 @@ impl State {
             ingress,
             trust,
             requests,
+            tracked,
             events,
         } = self;
         let records = tasks.len() + networks.len() + volumes.len() + nodes.len();
@@ -130,6 +131,7 @@ impl State {
         sum.add_items(restores);
         sum.add_items(paused_schedules);
         sum.add_items(kept_binds);
+        sum.add_items(tracked);
         sum.add_items(secrets);
         sum.add_items(configs);
         sum.add_items(nodes);

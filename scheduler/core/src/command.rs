@@ -9,6 +9,7 @@ use std::sync::Arc;
 use orch_spec::assignment::{DesiredTask, NetworkName, NodeId, NodeReport, TaskId};
 use orch_spec::model::{ContentBytes, ServiceSpec, StackSpec};
 pub use orch_spec::request::{Action, UpOptions};
+use orch_spec::request::{Change, Goal};
 use serde::{Deserialize, Serialize};
 
 pub use self::data::{DataCommand, Naming, RestoreStack, RestoreTarget};
@@ -35,6 +36,9 @@ pub struct Entry {
     /// Who asked for it; `None` for commands of the control plane itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub initiator: Option<Initiator>,
+    /// What its client waits for; with it, the request gets a record.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub goal: Option<Goal>,
     /// The command.
     pub command: Command,
 }
@@ -45,9 +49,16 @@ pub struct Entry {
 pub enum Command {
     /// Apply a stack file.
     ApplyStack(ApplyStack),
-    /// Remove a stack, or some of its services.
+    /// Remove, start, stop, … what a user has selected.
+    Change {
+        /// The stack.
+        stack: String,
+        /// The change.
+        change: Box<Change>,
+    },
+    /// Remove a stack, or services that are named already.
     RemoveStack(Down),
-    /// Start, stop, restart, … existing containers.
+    /// Start, stop, restart, … containers of services that are named already.
     Act(Act),
     /// Change the number of replicas.
     Scale(Scale),

@@ -46,7 +46,7 @@ fn after(state: &State, commands: Vec<Command>) -> State {
     let mut changed = state.clone();
     for command in commands {
         let (now_ms, time_ms) = (state.time, Some(state.time));
-        let entry = Entry { now_ms, time_ms, nonce: 0, request: None, initiator: None, command };
+        let entry = Entry { now_ms, time_ms, nonce: 0, request: None, initiator: None, goal: None, command };
         let _ = changed.apply(changed.index + 1, &entry);
     }
     changed

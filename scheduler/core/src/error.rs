@@ -2,12 +2,15 @@
 
 mod data;
 mod protection;
+mod unmet;
 
 pub use self::data::DataFault;
 pub use self::protection::ProtectionFault;
+pub use self::unmet::Unmet;
 use std::net::IpAddr;
 
 use orch_spec::assignment::NetworkName;
+use orch_spec::request::SelectionFault;
 
 use crate::state::{MemberRefusal, SecurityFault};
 use crate::suggest::node_property;
@@ -50,6 +53,12 @@ pub enum Refusal {
     /// The client is bound to stacks.
     #[error(transparent)]
     Forbidden(#[from] Forbidden),
+    /// The stack file leaves open what is meant.
+    #[error(transparent)]
+    Selection(#[from] SelectionFault),
+    /// The stack is not as the request presumes.
+    #[error(transparent)]
+    Unmet(#[from] Unmet),
     /// The stack is being removed.
     #[error("stack {stack} is being removed")]
     Busy {
@@ -511,10 +520,10 @@ pub enum Forbidden {
 impl Hint for Refusal {
     fn code(&self) -> &'static str {
         match self {
-            Self::Spec(_) => "invalid",
+            Self::Spec(_) | Self::Selection(_) => "invalid",
             Self::Protection(fault) => fault.code(),
             Self::Missing(_) => "not_found",
-            Self::Clash(_) | Self::Volume(_) => "conflict",
+            Self::Clash(_) | Self::Volume(_) | Self::Unmet(_) => "conflict",
             Self::Security(fault) => fault.code(),
             Self::Data(fault) => fault.code(),
             Self::Forbidden(_) => "forbidden",
@@ -529,6 +538,8 @@ impl Hint for Refusal {
     fn hint(&self) -> Option<String> {
         match self {
             Self::Spec(fault) => fault.hint(),
+            Self::Selection(fault) => Some(fault.hint().to_owned()),
+            Self::Unmet(unmet) => unmet.hint().map(str::to_owned),
             Self::Protection(fault) => fault.hint(),
             Self::Missing(missing) => missing.hint(),
             Self::Clash(clash) => clash.hint(),

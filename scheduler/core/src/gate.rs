@@ -292,14 +292,18 @@ fn evaluate_start(state: &State, task: &Task, cache: &mut Cache) -> Gate {
         }
     }
     check_dependencies(state, task, cache, &mut gate);
-    if gate.blocked.is_empty() && state.follows(rules::EXITED_OWNERS) {
-        gate.blocked =
-            task.namespace_parents().find_map(|owner| lost_owner(state.tasks.get(owner))).unwrap_or_default();
+    // An owner is a dependency, too. That it is stopped matters more for its namespace.
+    let owners = || task.namespace_parents().map(|owner| state.tasks.get(owner));
+    let has_stopped_owner = state.follows(rules::REQUEST_RESULTS) && owners().flatten().any(Task::is_kept_stopped);
+    if (gate.blocked.is_empty() || has_stopped_owner) && state.follows(rules::EXITED_OWNERS) {
+        gate.blocked = owners().find_map(lost_owner).unwrap_or_default();
     }
     if gate.waiting.is_empty() {
         check_shared_steps(state, task, &mut gate);
     }
-    if gate.waiting.is_empty() && task.released {
+    // A start that overtakes a stop restarts the container, too.
+    let restarts = task.released || task.has_process() && state.follows(rules::REQUEST_RESULTS);
+    if gate.waiting.is_empty() && restarts {
         check_restart(state, task, cache, &mut gate);
     }
     if gate.waiting.is_empty() {
@@ -524,6 +528,11 @@ fn readiness(
             state.follows(rules::READY) && state.revision(task.revision).spec.extensions.contains_key(ready::KEY);
         match task_readiness(task, condition, shows_readiness) {
             Readiness::Ready => {}
+            // Waiting for a task that never runs never ends.
+            Readiness::Waiting(why) if task.is_kept_stopped() && state.follows(rules::REQUEST_RESULTS) => {
+                found = Readiness::Failed(format!("{DEPENDENCY_FAILURE}container {why}"));
+                break;
+            }
             Readiness::Waiting(why) => {
                 if found == Readiness::Ready {
                     found = Readiness::Waiting(why);
@@ -546,7 +555,7 @@ fn task_readiness(task: &Task, condition: DependencyCondition, shows_readiness: 
     if !task.blocked.is_empty() && !task.released {
         return Readiness::Failed(task.blocked.clone());
     }
-    if task.desired == DesiredTask::Running && task.desired_generation > task.status.restart_generation {
+    if task.awaits_restart() {
         return waiting("is restarting");
     }
     let (state, code) = (task.status.state, task.status.exit_code);

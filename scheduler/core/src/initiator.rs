@@ -56,7 +56,7 @@ mod tests {
         let alice = ClientGrant { role: Role::Deploy, expires_at: 9, created_at: 1, stacks: BTreeSet::new() };
         state.security.clients.insert("alice.1".to_owned(), alice);
         let mut send = |command: Command, initiator: Option<Initiator>| {
-            let entry = Entry { now_ms: 1, time_ms: None, nonce: 1, request: None, initiator, command };
+            let entry = Entry { now_ms: 1, time_ms: None, nonce: 1, request: None, initiator, goal: None, command };
             state.apply(state.index + 1, &entry).result.unwrap();
             state.events.since(state.index - 1).map(|event| event.initiator.clone()).collect::<Vec<_>>()
         };

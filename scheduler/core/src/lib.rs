@@ -10,6 +10,8 @@
 //! * `settle` checks every task that may be affected and decides how much of its desired state is assigned to its node now: a task waits
 //!   for the old container of its slot and for its dependencies, and stops only after its dependents.
 //!
+//! `tracking` then sets the results of the requests that clients wait for.
+//!
 //! [`Assignments`] derives from the state what each node must run.
 //!
 //! Deliberately absent: clocks, random numbers, hash maps and I/O; times and seeds come with the log entry. Restarting crashed containers
@@ -46,6 +48,7 @@ pub mod plan;
 mod policy;
 mod pre_start;
 mod pre_update;
+mod prospect;
 pub mod rebalance;
 mod relocate;
 mod report;
@@ -59,6 +62,7 @@ pub mod stack_data;
 mod start_run;
 mod state;
 mod suggest;
+mod tracking;
 mod trust;
 mod volume;
 mod volume_data;
@@ -74,10 +78,11 @@ pub use command::{
 };
 pub use command::{DataCommand, Naming, RestoreStack, RestoreTarget};
 pub use error::ProtectionFault;
-pub use error::{Clash, DataFault, Forbidden, Hint, Missing, Refusal, SpecFault, VolumeFault};
+pub use error::{Clash, DataFault, Forbidden, Hint, Missing, Refusal, SpecFault, Unmet, VolumeFault};
 pub use ingress::ServedRoute;
-pub use operation::{Answer, Changes, Plan};
+pub use operation::{Answer, Changes, Plan, Targets};
 pub use place::{Explanation, Obstacle};
+pub use prospect::{Awaited, Cause, Prospect};
 pub use state::security;
 pub use state::{AcmeAccount, HostCertificate, Ingress, IngressCommand, IngressSettings, IssuedCertificate};
 pub use state::{
@@ -95,4 +100,5 @@ pub use state::{
     Exchange, Failover, PausedSchedule, Replica, RestoreKind, Restoring, SkipReason, SnapshotContent, SnapshotPart,
     SnapshotPhase, StackData, StackSnapshot,
 };
+pub use state::{OpenRequest, Progress, TrackedRequest, Wish};
 pub use trust::TrustCommand;

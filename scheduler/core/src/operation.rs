@@ -1,12 +1,13 @@
 //! The result of a command: its operations and their order, the answer, and the changed parts of the state.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 use orch_spec::assignment::TaskId;
 use petgraph::Direction;
 use petgraph::graph::{DiGraph, NodeIndex};
 use petgraph::visit::EdgeRef;
+use serde::{Deserialize, Serialize};
 
 /// What an operation does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -204,12 +205,54 @@ pub struct Answer {
     pub plan: Plan,
     /// Warnings for the user.
     pub warnings: Vec<String>,
+    /// Why something that the user may have meant is left alone.
+    pub notes: Vec<String>,
+    /// What the command acts on; `None` = nothing that a client could wait for.
+    pub targets: Option<Targets>,
+    /// The ID of its record, if it has a goal.
+    pub tracked: Option<u64>,
+    /// Its selection has left no service out.
+    pub is_whole: bool,
+    /// The images that `down` was asked to name.
+    pub images: BTreeSet<String>,
     /// The task created by `RunOneOff`.
     pub task: Option<TaskId>,
     /// The service of the run that `StartRun` has started.
     pub run: Option<String>,
     /// The addresses assigned by `ReserveAddress` or `AttachTask`.
     pub addresses: (Option<Ipv4Addr>, Option<Ipv6Addr>),
+}
+
+/// What a request acts on. Its plan says so.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Targets {
+    /// The stack.
+    pub stack: String,
+    /// Services with all their replicas, also later ones.
+    pub services: BTreeSet<String>,
+    /// Single tasks, with the names of their containers.
+    pub tasks: BTreeMap<TaskId, String>,
+    /// The volumes that it removes.
+    pub volumes: BTreeSet<String>,
+    /// It removes the stack itself.
+    pub removes_stack: bool,
+    /// It states the specifications of its services, so that a later change of them supersedes it.
+    pub sets_versions: bool,
+    /// The log index from which on updates of its services are its own; `None` = its own index.
+    pub since: Option<u64>,
+}
+
+impl Targets {
+    /// Whole services.
+    pub(crate) fn of_services(stack: &str, services: impl IntoIterator<Item = String>) -> Self {
+        Self { stack: stack.to_owned(), services: services.into_iter().collect(), ..Self::default() }
+    }
+
+    /// The same for a request that states their specifications.
+    pub(crate) fn of_versions(stack: &str, services: impl IntoIterator<Item = String>) -> Self {
+        Self { sets_versions: true, ..Self::of_services(stack, services) }
+    }
 }
 
 /// The parts of the state that a command has changed, for whatever is derived from it.

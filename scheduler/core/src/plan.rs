@@ -8,6 +8,7 @@ mod act;
 mod allocate;
 mod attach;
 mod auto_update;
+mod change;
 mod desired;
 mod diff;
 mod down;
@@ -43,7 +44,7 @@ pub(crate) use replacement::{Relocation, can_overlap, plan_relocations, plan_slo
 pub(crate) use replicas::completes;
 pub(crate) use rollback::plan_rollback;
 
-use crate::command::{Act, ApplyStack, Down, RunOneOff, Scale};
+use crate::command::ApplyStack;
 use crate::error::Refusal;
 use crate::operation::Answer;
 pub use crate::operation::{Moment, Operation, OperationId, Plan, ResourceKind, Verb};
@@ -77,41 +78,10 @@ pub fn up(state: &State, request: &ApplyStack, moment: Moment) -> Result<Answer,
     up::plan(state, request, moment).map(|planned| planned.answer)
 }
 
-/// The plan of `down`.
-///
-/// # Errors
-/// Why it is refused.
-pub fn down(state: &State, request: &Down, moment: Moment) -> Result<Answer, Refusal> {
-    down::plan(state, request, moment).map(|planned| planned.answer)
-}
-
-/// The plan of `start`, `stop`, `restart`, ….
-///
-/// # Errors
-/// Why it is refused.
-pub fn act(state: &State, request: &Act, moment: Moment) -> Result<Answer, Refusal> {
-    act::plan(state, request, moment).map(|planned| planned.answer)
-}
-
-/// The plan of `scale`.
-///
-/// # Errors
-/// Why it is refused.
-pub fn scale(state: &State, request: &Scale, moment: Moment) -> Result<Answer, Refusal> {
-    scale::plan(state, request, moment).map(|planned| planned.answer)
-}
-
-/// The plan of `run`.
-///
-/// # Errors
-/// Why it is refused.
-pub fn run(state: &State, request: &RunOneOff, moment: Moment) -> Result<Answer, Refusal> {
-    run::plan(state, request, moment).map(|planned| planned.answer)
-}
-
 pub(crate) use act::plan as plan_act;
 pub(crate) use act::plan_desired;
 pub(crate) use attach::{plan_attach, plan_detach};
+pub(crate) use change::plan as plan_change;
 pub(crate) use down::plan as plan_down;
 pub(crate) use job_run::{next_run, plan as plan_run_of_job, plan_step};
 pub(crate) use objects::{is_name, plan_network, plan_reservation, plan_volume};

@@ -81,7 +81,7 @@ impl Bound {
     }
 
     /// Checks a present stack. Its services may have been applied by others.
-    fn check_present(&self, state: &State, stack: &str) -> Result<(), Forbidden> {
+    pub(crate) fn check_present(&self, state: &State, stack: &str) -> Result<(), Forbidden> {
         self.require_stack(stack)?;
         let Some(record) = state.stacks.get(stack) else { return Ok(()) };
         let of_services = record.services.iter().map(|(name, service)| (name, service.revision));
@@ -172,6 +172,7 @@ impl Bound {
                 self.check_present(state, &request.stack)
             }
             Command::RemoveStack(request) => self.check_present(state, &request.stack),
+            Command::Change { stack, .. } => self.check_present(state, stack),
             Command::Data(command) => self.check_data(state, command),
             Command::StartRun(request) => self.check_present(state, &request.stack),
             Command::Scale(request) => self.check_present(state, &request.stack),

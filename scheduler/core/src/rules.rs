@@ -120,6 +120,9 @@ pub(crate) const OWN_DATA: u32 = 27;
 pub(crate) const KEPT_BINDS: u32 = 27;
 /// Statuses, updates and requests have fields for what clients have read from their texts.
 pub(crate) const TYPED_REASONS: u32 = 27;
+/// Requests have records with results, and the planner resolves selections. A task is blocked by a dependency that a user keeps stopped.
+/// `restart` without names runs no completed job again.
+pub(crate) const REQUEST_RESULTS: u32 = 27;
 
 /// The newest rule of this version. The first release has none.
 pub const NEWEST: u32 = SCHEDULE_CLOCKS;

@@ -24,6 +24,7 @@ mod task;
 mod task_index;
 mod tasks;
 mod timer;
+mod tracked;
 mod wait;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -63,6 +64,7 @@ pub(crate) use task::{holder_of, reservation_holder, vip_holder};
 pub use task_index::TaskIndex;
 pub use tasks::Tasks;
 pub use timer::Timer;
+pub use tracked::{OpenRequest, Progress, TrackedRequest, Wish};
 pub use wait::Wait;
 
 /// The state of the cluster after a number of log entries.
@@ -159,6 +161,9 @@ pub struct State {
     /// Recent requests, for deduplication.
     #[serde(default)]
     pub requests: Requests,
+    /// Requests that clients wait for, and recent results, by log index.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub tracked: BTreeMap<u64, TrackedRequest>,
     /// Recent events.
     pub events: EventRing,
 }

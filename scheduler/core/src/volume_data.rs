@@ -303,7 +303,11 @@ impl State {
     pub(crate) fn begin_volume_removal(&mut self, name: &str) {
         let Some(volume) = self.volumes.get(name) else { return };
         let others = self.stamps(name).filter(|(_, stamp)| volume.includes(stamp)).map(|(node, _)| node.clone());
-        let (others, index): (Vec<NodeId>, _) = (others.collect(), self.index);
+        // `--all-resources` creates a volume on a single host that no task brings there.
+        let has_unused = |node: &&NodeId| self.local_copy(node, name).is_some_and(|copy| copy.stamp().is_none());
+        let is_alone = !self.is_cluster() && self.tracks_requests() && !volume.stack.is_empty();
+        let unused = self.nodes.keys().filter(|_| is_alone).filter(has_unused).cloned();
+        let (others, index): (Vec<NodeId>, _) = (others.chain(unused).collect(), self.index);
         if let Some(volume) = self.volumes.get_mut(name) {
             volume.nodes.extend(others);
             (volume.removing, volume.changed) = (true, index);
@@ -333,6 +337,8 @@ impl State {
     /// copy ends, and the nodes report again.
     pub fn end_volume_work(&mut self) {
         self.doubt_snapshots();
+        // Their clients are gone, and the log may give their indexes to others.
+        self.tracked.clear();
         for node in self.nodes.values_mut() {
             node.owes_volumes |= node.volumes.take().is_some();
         }

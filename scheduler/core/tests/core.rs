@@ -30,10 +30,14 @@ mod properties;
 mod protection;
 #[path = "core/restart.rs"]
 mod restart;
+#[path = "core/results.rs"]
+mod results;
 #[path = "core/schedules.rs"]
 mod schedules;
 #[path = "core/scripts.rs"]
 mod scripts;
+#[path = "core/selections.rs"]
+mod selections;
 #[path = "core/stop_order.rs"]
 mod stop_order;
 #[path = "core/turbulence.rs"]

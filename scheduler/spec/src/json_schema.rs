@@ -3,7 +3,7 @@
 use schemars::generate::SchemaSettings;
 
 use crate::assignment::{DesiredTask, PortAssignment, TaskStatus};
-use crate::request::{Action, UpOptions};
+use crate::request::{Action, Change, Goal, RequestResult, UpOptions};
 use crate::role::Role;
 
 #[test]
@@ -12,6 +12,7 @@ fn committed_schemas_match_the_types() {
         .with(|settings| settings.definitions_path = "/components/schemas".into())
         .into_generator();
     generator.subschema_for::<(Action, DesiredTask, PortAssignment, Role, TaskStatus, UpOptions)>();
+    generator.subschema_for::<(Change, Goal, RequestResult)>();
     let text = format!("{:#}\n", serde_json::Value::from(generator.take_definitions(true)));
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/schemas.json");
     if std::env::var_os("UPDATE_EXPECT").is_some() {

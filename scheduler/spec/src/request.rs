@@ -1,8 +1,21 @@
 //! Parts of requests that the API sends and the log stores alike. Their encoding is that of log entries.
 
+mod change;
+mod effect;
+mod goal;
+mod selection;
+
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+
+pub use self::change::{Change, Precondition};
+pub use self::effect::{ActOptions, DownOptions, Effect, Images};
+pub use self::goal::{ExitRule, Exits, Fault, Goal, RequestResult};
+pub use self::selection::{
+    Deployed, DeployedService, FileView, Orphans, Outline, OutlinedService, Selected, Selection, SelectionFault,
+    Services,
+};
 
 /// The flags of `up` that the plan depends on.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

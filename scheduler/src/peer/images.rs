@@ -201,9 +201,12 @@ fn assigned<'s>(state: &'s State, node: &NodeId) -> impl Iterator<Item = &'s Tas
     tasks.filter_map(|id| state.tasks.get(id)).filter(|task| task.assigned.is_some())
 }
 
-/// Whether a node may have an image: a worker needs a task with it that was assigned to it.
+/// Whether a node may have an image: a worker needs a task with it, or the replica of such a task's volume.
 fn may_pull(state: &State, admitted: &Admitted, image: &str) -> bool {
-    admitted.role == Role::Manager || assigned(state, &NodeId(admitted.name.clone())).any(|task| task.image_id == image)
+    let node = NodeId(admitted.name.clone());
+    admitted.role == Role::Manager
+        || assigned(state, &node).any(|task| task.image_id == image)
+        || state.replica_images(&node, state.volumes.keys()).iter().any(|id| id == image)
 }
 
 /// The images that the tasks of a node name beside their own.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::{Path, Query, State as Inject};
-use orch_api::control::{ApplyResponse, ServiceView};
+use orch_api::control::{ApplyResponse, Goal, ServiceView};
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::job::JobRunResponse;
 use orch_api::query::ServiceQuery;
@@ -16,7 +16,7 @@ use orch_spec::assignment::TaskId;
 use orch_spec::model::{Constraint, Duration, FailureAction, ServiceSpec, UpdateOrder};
 
 use super::placement::unknown_to_a_manager;
-use super::{Asked, Body, Injected, Refused, Reply, image, not_found, propose, response, view};
+use super::{Asked, Body, Injected, Refused, Reply, image, not_found, propose, propose_with, response, view};
 
 fn find(state: &State, name: &str) -> Result<(String, String), Refused> {
     crate::service_name::find(state, name)?.ok_or_else(|| not_found("service", name))
@@ -79,7 +79,7 @@ pub(super) async fn update(
     };
     let image_id = images.get(&spec.image).cloned().unwrap_or_default();
     let command = UpdateService { stack, service, spec, image_id, replicas: request.replicas, force: request.force };
-    let (index, answer) = propose(&server, Command::UpdateService(command)).await?;
+    let (index, answer) = propose_with(&server, Command::UpdateService(command), Some(Goal::Ready)).await?;
     Ok(Json(response(index, answer)))
 }
 
@@ -134,7 +134,7 @@ pub(super) async fn rollback(Inject(server): Injected, Path(name): Path<String>)
         Some(state.revision(state.stacks.get(&stack)?.services.get(&service)?.history.last()?.revision).spec.clone())
     });
     former.iter().try_for_each(|former| crate::shared_binds::check_service(&server.control, &stack, None, former))?;
-    let (index, answer) = propose(&server, Command::RollbackService { stack, service }).await?;
+    let (index, answer) = propose_with(&server, Command::RollbackService { stack, service }, Some(Goal::Ready)).await?;
     Ok(Json(response(index, answer)))
 }
 

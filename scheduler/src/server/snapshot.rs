@@ -6,7 +6,7 @@ use std::time::Duration;
 use axum::Json;
 use axum::Router;
 use axum::extract::{DefaultBodyLimit, Path, Query, State as Inject};
-use orch_api::control::{ImageResolver, IndexResponse};
+use orch_api::control::{Goal, ImageResolver, IndexResponse};
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::router::Serve;
 use orch_api::routes;
@@ -16,7 +16,7 @@ use orch_api::snapshot::{
 use orch_core::{DataCommand, Naming, RestoreTarget, State};
 use orch_spec::snapshot::{Cause, MAX_PAUSE_MS, NOW, is_folder};
 
-use super::{Asked, Body, Server, image, stack_data};
+use super::{Asked, Body, Server, before_up, image, stack_data};
 use crate::refused::{MAX_JSON_BYTES, Reply};
 use crate::stack_snapshots::job::Job;
 use crate::stack_snapshots::{Data, Source, refused};
@@ -34,7 +34,7 @@ type Injected = Inject<Arc<Snapshots>>;
 
 /// All routes.
 pub fn routes(data: Data, images: Arc<dyn ImageResolver>) -> Router {
-    let server = Server { control: data.control().clone(), images };
+    let server = Server { control: data.control().clone(), images, data: Some(data.clone()) };
     Router::new()
         .serve(&routes::SNAPSHOTS, list)
         .serve(&routes::SNAPSHOT_WORK, begin)
@@ -149,13 +149,9 @@ impl Snapshots {
                 super::wait_until_plannable(data.control(), stack).await;
                 self.server.images.resolve(&[]).await;
                 let source = named.map_or(Source::Undo, |(stack, name)| Source::Named(stack, name));
-                data.restore(
-                    job,
-                    source,
-                    RestoreTarget::Stack { name: stack.to_owned(), data_only, equal_images: Default::default() },
-                    dry_run,
-                )
-                .await
+                let target =
+                    RestoreTarget::Stack { name: stack.to_owned(), data_only, equal_images: Default::default() };
+                data.restore(job, source, (target, Some(Goal::Ready)), dry_run).await
             }
             SnapshotAction::Up { from, request } => {
                 let original = request.spec.copy.as_ref().map(|copy| copy.original.clone());
@@ -169,11 +165,14 @@ impl Snapshots {
                     (original, name) if name == NOW => Source::Running(original),
                     named => self.find(&named).map(|_| Source::Named(named.0, named.1))?,
                 };
+                let goal = request.goal.clone();
                 let (command, missing) = super::up_command(&self.server, stack, *request).await.map_err(refused)?;
+                before_up::check_paths(&self.server, &command).await?;
                 if !dry_run {
                     image::refuse_missing(&missing).map_err(refused)?;
+                    before_up::take_snapshot(&self.server, &command).await?;
                 }
-                data.restore(job, source, RestoreTarget::Up(Box::new(command)), dry_run).await
+                data.restore(job, source, (RestoreTarget::Up(Box::new(command)), goal), dry_run).await
             }
             SnapshotAction::Push { name, repository, force } => {
                 let snapshot = self.find(&self.resolve(stack, &name, Some(&repository))?)?;

@@ -14,17 +14,24 @@ use super::tail::{EventTail, StackTail};
 use super::{Asked, Refused, Server};
 use crate::peer::guard::Admitted;
 
-/// Chunks that wait for a slow reader; then the stream skips to the present state, since only that matters.
-const STREAM_QUEUE: usize = 16;
+type Sender = mpsc::Sender<std::io::Result<Bytes>>;
 
-fn line(value: &impl Serialize, out: &mut Vec<u8>) {
-    // Plain data with text keys always serialises.
-    if serde_json::to_writer(&mut *out, value).is_ok() {
-        out.push(b'\n');
+/// Chunks that wait for a slow reader; then the stream skips to the present state, since only that matters.
+pub(super) const STREAM_QUEUE: usize = 16;
+
+/// Sends values as one chunk of lines. Fails when the reader has disconnected.
+pub(super) async fn send(sender: &Sender, values: impl IntoIterator<Item = impl Serialize>) -> Result<(), ()> {
+    let mut chunk = Vec::new();
+    for value in values {
+        // Plain data with text keys always serialises.
+        if serde_json::to_writer(&mut chunk, &value).is_ok() {
+            chunk.push(b'\n');
+        }
     }
+    if chunk.is_empty() { Ok(()) } else { sender.send(Ok(chunk.into())).await.map_err(drop) }
 }
 
-fn stream(receiver: mpsc::Receiver<std::io::Result<Bytes>>) -> Response<Body> {
+pub(super) fn stream(receiver: mpsc::Receiver<std::io::Result<Bytes>>) -> Response<Body> {
     let stream =
         futures_util::stream::unfold(receiver, |mut receiver| async move { Some((receiver.recv().await?, receiver)) });
     Response::new(Body::from_stream(stream))
@@ -43,12 +50,7 @@ pub(super) async fn watch(Inject(server): Inject<Arc<Server>>, Path(name): Path<
                 let ports = server.control.read(|state| state.mesh_changed);
                 server.control.wait_until(super::ROUTES_TIMEOUT, |state| state.has_applied_ports(ports)).await;
             }
-            let mut chunk = Vec::new();
-            lines.iter().for_each(|l| line(l, &mut chunk));
-            if !chunk.is_empty() && sender.send(Ok(chunk.into())).await.is_err() {
-                return;
-            }
-            if over || changed(&mut applied, &sender).await.is_err() {
+            if send(&sender, lines).await.is_err() || over || changed(&mut applied, &sender).await.is_err() {
                 return;
             }
         }
@@ -57,7 +59,7 @@ pub(super) async fn watch(Inject(server): Inject<Arc<Server>>, Path(name): Path<
 }
 
 /// Waits for a change, or until the reader disconnects.
-async fn changed(applied: &mut watch::Receiver<u64>, sender: &mpsc::Sender<std::io::Result<Bytes>>) -> Result<(), ()> {
+pub(super) async fn changed(applied: &mut watch::Receiver<u64>, sender: &Sender) -> Result<(), ()> {
     tokio::select! {
         result = applied.changed() => result.map_err(drop),
         () = sender.closed() => Err(()),
@@ -82,16 +84,11 @@ pub(super) async fn events(
         };
         loop {
             applied.mark_unchanged();
-            let mut chunk = Vec::new();
             let mut events = server.control.read(|state| tail.next(state, query.stack.as_deref()));
             if let Some(Extension(client)) = &client {
                 events.retain(|event| client.sees(event.attributes.get("stack").map_or("", String::as_str)));
             }
-            events.iter().for_each(|event| line(event, &mut chunk));
-            if !chunk.is_empty() && sender.send(Ok(chunk.into())).await.is_err() {
-                return;
-            }
-            if !query.follow || changed(&mut applied, &sender).await.is_err() {
+            if send(&sender, events).await.is_err() || !query.follow || changed(&mut applied, &sender).await.is_err() {
                 return;
             }
         }

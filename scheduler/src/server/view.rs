@@ -375,7 +375,7 @@ pub(crate) fn volume(state: &State, volume: &Volume) -> VolumeView {
         joined: Vec::new(),
         replica_problem: state.replica_problem(volume, orch_api::clock::now_ms()),
         copy: volume.copy.as_ref().map(|copy| copy.name.clone()),
-        replica: volume.current_replica().map(|replica| snapshot_view::replica(state, replica)),
+        replica: state.offered_replica(volume).map(|replica| snapshot_view::replica(state, replica)),
         last_failover: volume.last_failover.clone().map(snapshot_view::failover),
     }
 }

@@ -89,6 +89,13 @@ impl Data {
         Err(on(hostname.as_deref(), refusal.filter(|_| !matches!(status.as_u16(), 403 | 404)).unwrap_or_else(old)))
     }
 
+    /// Those of these paths that this host lacks. If that is not known, the start of a container reports the problem.
+    pub(crate) async fn missing_paths(&self, paths: Vec<String>) -> Vec<String> {
+        let body = self.ask(self.own_node(), routes::MISSING_PATHS.with([], &paths).into_raw(), None).await;
+        let bytes = to_bytes(body.unwrap_or_default(), MAX_REPORT_BYTES).await.unwrap_or_default();
+        serde_json::from_slice(&bytes).unwrap_or_default()
+    }
+
     /// Starts a step.
     pub(super) async fn start_step(&self, node: &NodeId, step: &Step) -> Result<Running, ErrorDetail> {
         let (hostname, asking) =

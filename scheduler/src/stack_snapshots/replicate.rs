@@ -17,10 +17,32 @@ use super::job::Job;
 const INTERVAL_PER_PAUSE: u64 = 20;
 /// The longest wait after a failure: a first volume replica should not take a whole interval longer.
 const MAX_RETRY_DELAY_MS: u64 = 30_000;
+/// How soon after an update the node of a replica fetches the new image.
+const IMAGE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 impl Data {
     /// Runs until it is no longer due.
     pub(super) async fn replicate(&self, group: &ReplicaGroup) {
+        tokio::join!(self.replicate_files(group), self.replicate_images(group));
+    }
+
+    /// Gives the node of the replica the images of its services. One that was built or loaded would be lost with the other node.
+    async fn replicate_images(&self, group: &ReplicaGroup) {
+        let (job, mut fetched) = (Job::default(), Vec::new());
+        loop {
+            let ids = self.read(|state| state.replica_images(&group.to, group.volumes.keys()));
+            if ids != fetched {
+                match self.step(&job, &group.to, &Step::FetchImages { ids: ids.clone() }).await {
+                    Ok(true) => fetched = ids,
+                    // The node logs why; one of an older version does not know the step.
+                    Ok(false) | Err(_) => tokio::time::sleep(Duration::from_millis(MAX_RETRY_DELAY_MS)).await,
+                }
+            }
+            tokio::time::sleep(IMAGE_CHECK_INTERVAL).await;
+        }
+    }
+
+    async fn replicate_files(&self, group: &ReplicaGroup) {
         // A first volume replica that fails is continued by the next attempt.
         let new = self.fill();
         let mut last_error = String::new();

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use orch_api::clock::now_ms;
-use orch_api::control::ApplyResponse;
+use orch_api::control::{ApplyResponse, Goal};
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::snapshot::WorkResult;
 use orch_api::snapshot::step::Step;
-use orch_core::{DataCommand, Exchange, RestoreStack, RestoreTarget, SnapshotPhase, StackSnapshot, State};
+use orch_core::{Command, DataCommand, Exchange, RestoreStack, RestoreTarget, SnapshotPhase, StackSnapshot, State};
 use orch_spec::assignment::NodeId;
 
 use super::job::{Job, interrupted};
@@ -61,7 +61,7 @@ impl Data {
         &self,
         job: &Job,
         from: Source,
-        mut target: RestoreTarget,
+        (mut target, goal): (RestoreTarget, Option<Goal>),
         dry_run: bool,
     ) -> Result<WorkResult, ErrorDetail> {
         let (stack, id) = (target.stack().to_owned(), job.id.clone());
@@ -95,13 +95,13 @@ impl Data {
             }
             self.check_volumes(job, Some(&id), replaced, &mut plan.exchanges).await?;
             let source = if matches!(from, Source::Running(_)) { id.clone() } else { source.id.clone() };
-            self.propose(DataCommand::Restore(Box::new(RestoreStack { source, id, copied, target }))).await?
+            let command = DataCommand::Restore(Box::new(RestoreStack { source, id, copied, target }));
+            self.control().propose_with(Command::Data(command), goal).await.map_err(refused)?
         };
         if !dry_run {
             result.replaced = self.await_exchange(job).await?;
         }
-        result.applied =
-            Some(ApplyResponse { index, plan: crate::plan_view::plan(&answer.plan), warnings: answer.warnings });
+        result.applied = Some(crate::plan_view::response(index, answer));
         std::sync::Arc::make_mut(&mut source.content)
             .skipped
             .retain(|name, _| !source.parts.iter().any(|it| it.name == *name));

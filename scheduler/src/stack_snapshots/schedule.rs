@@ -13,6 +13,7 @@ use orch_spec::snapshot::{Cause, Policy, When};
 use super::job::Job;
 use super::{Data, document};
 use crate::refused::MAX_JSON_BYTES;
+use crate::request;
 
 /// When the next snapshot of a stack is due, milliseconds since the epoch. One that was missed is made up for, once.
 pub(super) fn next(state: &State, stack: &Stack) -> Option<u64> {
@@ -42,9 +43,16 @@ impl Data {
             .read(|state| state.stacks.get(stack)?.data.policy.as_ref().map(Policy::new))
             .is_some_and(|it| it.before_up)
         {
-            self.create(&self.fill().job, stack, Naming { cause: Cause::Up, ..Naming::default() }, None, false).await?;
+            self.snapshot_for_undo(stack, None).await?;
         }
         Ok(())
+    }
+
+    pub(crate) async fn snapshot_for_undo(&self, stack: &str, max_pause_ms: Option<u64>) -> Result<(), ErrorDetail> {
+        let naming = Naming { cause: Cause::Up, ..Naming::default() };
+        // Its entries are not those of the request: a repeated one may find the snapshot done, and must keep its own numbers.
+        let creation = async { self.create(&self.fill().job, stack, naming, max_pause_ms, false).await.map(drop) };
+        request::within(request::Number::new(), request::initiator(), creation).await
     }
 
     /// One run of the schedule.

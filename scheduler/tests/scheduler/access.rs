@@ -60,7 +60,7 @@ async fn every_manager_and_worker_route_has_an_access_rule() {
     };
     let leader = Leader { control: control.clone(), peers };
     let manager = Manager { leader: leader.clone(), host: host.clone(), pulse: LastHeartbeats::default() };
-    let router = server::routes(control, Arc::new(Images))
+    let router = server::routes(control, Arc::new(Images), None)
         .merge(own_routes(manager.clone()))
         .merge(images::routes(leader))
         .merge(leader_routes(manager));

@@ -40,7 +40,7 @@ struct Plane {
 impl Plane {
     async fn start() -> Self {
         let control = Control::start_on(Box::new(SimulatedDisk::default())).await.expect("it starts");
-        let router = server::routes(control.clone(), Arc::new(Images));
+        let router = server::routes(control.clone(), Arc::new(Images), None);
         Self { control, router }
     }
 
@@ -158,7 +158,7 @@ fn spec(images: [&str; 2]) -> Arc<StackSpec> {
 }
 
 fn request(images: [&str; 2]) -> ApplyRequest {
-    ApplyRequest { spec: spec(images), files: vec!["/shop.yaml".to_owned()], options: UpOptions::default() }
+    ApplyRequest { spec: spec(images), files: vec!["/shop.yaml".to_owned()], options: UpOptions::default(), goal: None }
 }
 
 fn test(work: impl Future<Output = ()>) {
@@ -262,6 +262,7 @@ fn one_off_task_starts_its_dependencies_first() {
             ignore_orphans: false,
             remove_orphans: false,
             remove_ended: false,
+            goal: None,
         };
         let made: RunResponse = plane.post("/v1/stacks/shop/run", &run).await;
         assert!(made.container_name.starts_with("shop-web-run-"));

@@ -45,7 +45,7 @@ impl Cluster {
     /// A cluster of three nodes, with a task that triggers its timers.
     async fn start() -> Self {
         let control = Control::start_on(Box::new(SimulatedDisk::default())).await.expect("it starts");
-        let router = server::routes(control.clone(), Arc::new(Images));
+        let router = server::routes(control.clone(), Arc::new(Images), None);
         control.propose(Command::FormCluster(ClusterSettings::default())).await.expect("it is formed");
         for number in 1..=3_u8 {
             let id = format!("node-{number}");
@@ -106,7 +106,7 @@ impl Cluster {
         let app = ServiceSpec { image, network_mode, deploy, ..ServiceSpec::default() };
         let services = [("app".to_owned(), app)].into();
         let spec = Arc::new(StackSpec { name: "shop".to_owned(), services, ..StackSpec::default() });
-        let request = ApplyRequest { spec, files: Vec::new(), options: Default::default() };
+        let request = ApplyRequest { spec, files: Vec::new(), options: Default::default(), goal: None };
         let _: ApplyResponse = self.post("/v1/stacks/shop/apply", &request).await;
     }
 

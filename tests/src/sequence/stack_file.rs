@@ -171,7 +171,7 @@ impl StackFile {
         let volume = json!({"name": format!("{}_{key}", self.name), "driver_opts": self.driver_options()});
         let mut spec = json!({"name": self.name, "services": {"db": db}, "volumes": {key: volume}});
         if self.has("before_up") {
-            spec["extensions"] = json!({"x-snapshots": {"before_up": true}});
+            spec["extensions"] = json!({"x-snapshots": {"map": {"before_up": {"bool": true}}}});
         }
         spec
     }

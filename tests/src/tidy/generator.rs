@@ -72,6 +72,7 @@ pub const LEFT_OUT: &[(&str, &[&str])] = &[
             "system df",
             "system doctor",
             "POST /v1/stacks/{name}/plan",
+            "POST /v1/stacks/{name}/change/plan",
             "POST /v1/nodes/{id}/plan",
             "POST /v1/missing-paths",
             "POST /v1/containers/{id}/wait",
@@ -184,6 +185,7 @@ pub const LEFT_OUT: &[(&str, &[&str])] = &[
         &[
             "POST /v1/containers",
             "POST /v1/containers/run",
+            "POST /v1/stacks/{name}/change",
             "POST /v1/stacks/{name}/run",
             "POST /v1/stacks/{name}/renew",
             "POST /v1/stacks/{name}/work/{id}",

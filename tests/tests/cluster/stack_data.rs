@@ -142,6 +142,18 @@ fn volume_outlives_its_host_whose_data_becomes_a_snapshot() {
 }
 
 #[test]
+fn node_of_a_replica_fetches_the_image_of_its_service() {
+    let hosts = Hosts::cluster(&["worker", "worker"]);
+    let host = hosts.host(1);
+    host.load("busybox");
+    host.stack(REPLICATED);
+    host.up();
+    let id = host.orch(&["image", "inspect", "-f", "{{.Id}}", "busybox"]).ok().stdout.trim().to_owned();
+    let has_image = |number| hosts.host(number).orch(&["image", "inspect", &id]).code == 0;
+    until(WAIT_TIMEOUT, "both workers have the image", || has_image(2) && has_image(3));
+}
+
+#[test]
 fn loss_beyond_the_limit_waits_for_a_person() {
     let hosts = Hosts::managers(3);
     let ((old, new), host) = (replicated(&hosts, "6s"), hosts.host(1));

@@ -41,6 +41,7 @@ mod refusal;
 mod released;
 mod removals;
 mod replacing;
+mod requests;
 mod snapshots;
 mod stack_builds;
 mod starts;

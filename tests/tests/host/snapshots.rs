@@ -338,6 +338,7 @@ fn run_takes_the_snapshot_of_before_up_and_undo_repeats_no_finished_tool() {
     host.orch(&["wait", "reset"]).ok();
     host.exec("db", "echo kept >/data/f");
     host.invoke(&["run", "--rm", "reset"]).env("MODE", "two").run().ok().says(&["orch undo"]);
+    assert_eq!(names(&host).split(' ').count(), 1, "the leader takes no second snapshot");
     host.orch(&["undo"]).ok();
     assert_eq!(host.exec("db", "echo $MODE $(cat /data/f)"), "one kept");
     remove_all(host);

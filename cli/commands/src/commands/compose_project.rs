@@ -7,11 +7,10 @@ use orch_api::control::{ApplyRequest, ApplyResponse, NetworkView};
 use orch_api::error::ErrorCode;
 use orch_api::node::{ContainerView, StopRequest};
 use orch_api::query::{ContainerListQuery, ContainerRemovalQuery};
-use orch_api::routes;
+use orch_api::{host_paths, routes};
 use orch_spec::assignment::TaskState;
 use orch_spec::model::StackSpec;
 
-use super::missing_paths::MissingPaths;
 use crate::exit::{Exit, Failure};
 use crate::printer;
 
@@ -212,7 +211,8 @@ async fn check(
         );
     }
     let services = containers.iter().filter_map(|view| view.labels.get("com.docker.compose.service"));
-    MissingPaths::of(client, spec).await.check(services).map_err(ClientError::Refused)?;
+    let missing = client.call(&routes::MISSING_PATHS, [], &host_paths::required(spec)).await.unwrap_or_default();
+    host_paths::check(spec, &missing, services).map_err(ClientError::Refused)?;
     if let Some(why) = subnet_clash(spec, &client.call(&routes::NETWORKS, [], &()).await?, networks) {
         return refused(why, "choose another subnet in the file");
     }

@@ -6,15 +6,16 @@ mod run;
 
 use anyhow::Result;
 use orch_api::client::{Client, escape};
-use orch_api::control::{ActRequest, Action, DesiredRequest};
 use orch_api::node::{ContainerView, PruneRequest, StopRequest, WaitQuery};
 use orch_api::operation::Operation;
 use orch_api::query::{ContainerListQuery, ContainerRemovalQuery};
 use orch_api::routes;
-use orch_spec::assignment::{DesiredTask, TaskState};
+use orch_spec::assignment::TaskState;
+use orch_spec::request::{ActOptions, Action};
 
 use super::lookup::container_view;
 use super::port_text::{Port, port_text};
+use super::stack::follow;
 use super::{copy, docker, each, logs, one_off, statistics};
 use crate::args::{ContainerCommand, ContainerLs, ContainerRm, ContainerStop};
 use crate::cells::{ago, short, shown_state};
@@ -23,9 +24,6 @@ use crate::exit::{Exit, Failure};
 use crate::printer::{self, Format};
 use crate::settings::Settings;
 use crate::terminal::confirmed;
-
-/// A container usually reaches the requested state within milliseconds.
-pub(super) const CONTAINER_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(10);
 
 /// Runs a `container` command.
 pub(super) async fn run(settings: &Settings, command: ContainerCommand) -> Result<Exit> {
@@ -148,7 +146,7 @@ async fn change(settings: &Settings, containers: &[String], what: Operation, req
     let act = async |container: &str| {
         let view = container_view(&client, container).await?;
         match what.action(request).filter(|_| !view.stack.is_empty()) {
-            Some(action) => act_on_task(&client, &view, action, request).await?,
+            Some(action) => act_on_task(&client, &view, action, request.into()).await?,
             None => client.send(what.call(&view.id, request)).await?,
         }
         Ok(())
@@ -165,62 +163,9 @@ async fn change(settings: &Settings, containers: &[String], what: Operation, req
     .await
 }
 
-async fn act_on_task(client: &Client, view: &ContainerView, action: Action, stop: &StopRequest) -> Result<()> {
-    let request = ActRequest {
-        services: Vec::new(),
-        tasks: vec![view.task.clone()],
-        action,
-        timeout: stop.timeout,
-        signal: stop.signal.clone(),
-        no_deps: true,
-        remove_volumes: false,
-        stop: false,
-        implicit: false,
-    };
-    let runs = matches!(
-        (view.state, action),
-        (TaskState::Running | TaskState::Paused, _) | (TaskState::Stopping, Action::Kill)
-    );
-    if matches!(action, Action::Pause | Action::Kill) && !runs {
-        return Err(Failure::new(Exit::Failed, format!("container {} is not running", view.name)).into());
-    }
-    let get_task = async || client.call(&routes::TASK, [&view.task], &()).await;
-    let before = get_task().await?.status.started_at;
-    client.call(&routes::ACT_ON_STACK, [&view.stack], &request).await?;
-    let reached = |state: TaskState| match action {
-        Action::Stop | Action::Kill => {
-            matches!(state, TaskState::Exited | TaskState::Created | TaskState::Failed | TaskState::Removed)
-        }
-        Action::Pause => state == TaskState::Paused,
-        _ => matches!(state, TaskState::Running | TaskState::Exited | TaskState::Failed),
-    };
-    loop {
-        let task = match get_task().await {
-            // A container of `run --rm` goes when it stops.
-            Err(orch_api::client::ClientError::Refused(error))
-                if error.code == orch_api::error::ErrorCode::NotFound
-                    && matches!(action, Action::Stop | Action::Kill) =>
-            {
-                return Ok(());
-            }
-            task => task?,
-        };
-        let starts = matches!(action, Action::Start | Action::Restart);
-        if starts && task.status.state == TaskState::Failed {
-            let message = format!("container {}: {}", view.name, task.status.error);
-            return Err(Failure::new(task.status.error_code.map_or(Exit::Failed, Exit::Code), message).into());
-        }
-        if !task.blocked.is_empty() {
-            return Err(Failure::new(Exit::Failed, format!("container {}: {}", view.name, task.blocked)).into());
-        }
-        // A manager without a leader may answer with a state that is older than the change: a restart is done only when the start time
-        // differs.
-        let outdated = task.again || action == Action::Restart && task.status.started_at == before;
-        if !outdated && reached(task.status.state) {
-            return Ok(());
-        }
-        tokio::time::sleep(CONTAINER_POLL_INTERVAL).await;
-    }
+async fn act_on_task(client: &Client, view: &ContainerView, action: Action, options: ActOptions) -> Result<()> {
+    let result = client.act_on_task((&view.stack, &view.task), action, options).await?;
+    follow::faults(result).map_or(Ok(()), |faults| Err(follow::failure(faults).into()))
 }
 
 /// `start -a`: attaches first, so that no output is lost.
@@ -231,7 +176,7 @@ async fn start_attached(settings: &Settings, container: &str, interactive: bool)
     let connection = client.call(&routes::ATTACH, [&view.id], &request).await?;
     match view.stack.is_empty() {
         true => client.call(&routes::START_CONTAINER, [&view.id], &()).await?,
-        false => act_on_task(&client, &view, Action::Start, &StopRequest::default()).await?,
+        false => act_on_task(&client, &view, Action::Start, ActOptions::default()).await?,
     }
     let options = super::session::SessionOptions {
         stdin: interactive,
@@ -252,22 +197,22 @@ async fn remove(settings: &Settings, args: ContainerRm) -> Result<Exit> {
     let client = connect(settings)?;
     each::concurrently(settings, &args.containers, async |container| {
         let view = container_view(&client, container).await?;
+        if !view.stack.is_empty() {
+            let options = ActOptions {
+                timeout: Some(0),
+                remove_volumes: args.volumes,
+                stop: args.force,
+                ..ActOptions::default()
+            };
+            return act_on_task(&client, &view, Action::Remove, options).await;
+        }
         let running = matches!(view.state, TaskState::Running | TaskState::Paused | TaskState::Restarting);
         if running && !args.force {
             let message = format!("container {} is running", view.name);
             return Err(Failure::new(Exit::Failed, message).hint("stop it first, or use `rm -f`").into());
         }
-        if view.stack.is_empty() {
-            let query = ContainerRemovalQuery { force: args.force, volumes: args.volumes };
-            client.call(&routes::REMOVE_CONTAINER, [&view.id], &query).await?;
-        } else {
-            let desired = DesiredTask::Removed;
-            let request = DesiredRequest { desired, timeout: Some(0), signal: None, remove_volumes: args.volumes };
-            client.call(&routes::SET_TASK_DESIRED, [&view.task], &request).await?;
-            while container_view(&client, &view.id).await.is_ok() {
-                tokio::time::sleep(CONTAINER_POLL_INTERVAL).await;
-            }
-        }
+        let query = ContainerRemovalQuery { force: args.force, volumes: args.volumes };
+        client.call(&routes::REMOVE_CONTAINER, [&view.id], &query).await?;
         Ok(())
     })
     .await

@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use anyhow::Result;
 use orch_api::client::Client;
-use orch_api::control::{DownRequest, ServiceView};
+use orch_api::control::ServiceView;
 use orch_api::job::{JobRunView, ScheduleView};
 use orch_api::query::ServiceQuery;
 use orch_api::routes;
 use serde::Serialize;
 use tokio::time::Instant;
 
+use super::stack::change;
 use super::{logs, service};
 use crate::args::{JobCommand, JobRun, LogSelection, LogStyle, Logs};
 use crate::cells::{ago, timestamp};
@@ -44,7 +45,7 @@ pub(super) async fn run(settings: &Settings, mut command: JobCommand) -> Result<
             let run = job.run(run)?;
             return print_logs(settings, run, selection, style).await;
         }
-        JobCommand::Rm { force, job, runs } => remove(&client, &job, &runs, force).await?,
+        JobCommand::Rm { force, job, runs } => remove(settings, &client, &job, &runs, force).await?,
     }
     Ok(Exit::Done)
 }
@@ -220,7 +221,7 @@ async fn print_logs(settings: &Settings, run: &Run, select: LogSelection, style:
     logs::print_stack_logs(settings, &run.stack, args).await
 }
 
-async fn remove(client: &Client, name: &str, numbers: &[u64], force: bool) -> Result<()> {
+async fn remove(settings: &Settings, client: &Client, name: &str, numbers: &[u64], force: bool) -> Result<()> {
     let job = Job::find(client, name).await?;
     let mut services = Vec::new();
     for number in numbers {
@@ -236,8 +237,7 @@ async fn remove(client: &Client, name: &str, numbers: &[u64], force: bool) -> Re
         services.push(run.service.clone());
     }
     // With their anonymous volumes.
-    let request = DownRequest { services, volumes: true, ..DownRequest::default() };
-    client.call(&routes::REMOVE_STACK, [&job.stack], &request).await?;
+    change::remove_services(settings, client, &job.stack, services.into_iter().collect(), true).await?;
     numbers.iter().for_each(|number| printer::line(&number.to_string()));
     Ok(())
 }

@@ -10,11 +10,11 @@ use orch_spec::assignment::DesiredTask;
 use tokio::time::Instant;
 
 use super::stack::collector::{Collector, Style};
-use super::stack::follow::Watch;
+use super::stack::reconnect::Watch;
 use crate::args::{ContainerLogs, LogSelection, Logs};
 use crate::connect::connect;
 use crate::exit::{Exit, Failure};
-use crate::progress::{ObservedStack, has_finished};
+use crate::progress::ObservedStack;
 use crate::settings::Settings;
 use crate::{printer, stack_file};
 
@@ -109,7 +109,7 @@ pub(super) async fn print_stack_logs(settings: &Settings, stack: &str, mut args:
                     let query = &LogQuery { follow: true, until_end: FollowEnd::Removal, ..LogQuery::default() };
                     collector.add_query(&task.service, task.slot, &task.status.container, query);
                 }
-                end = match tasks().all(|task| has_finished(task) && !task.again) {
+                end = match tasks().all(|task| task.has_finished() && !task.again) {
                     false => None,
                     // Manually stopped containers may be started again.
                     true if tasks().any(|task| task.desired == DesiredTask::Stopped) => {

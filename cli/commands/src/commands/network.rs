@@ -11,7 +11,6 @@ use orch_api::node::ContainerView;
 use orch_api::query::HolderQuery;
 use orch_api::routes;
 
-use super::container::CONTAINER_POLL_INTERVAL;
 use super::lookup::container_view;
 use super::{docker, each};
 use crate::args::NetworkCommand;
@@ -21,6 +20,9 @@ use crate::notation::labels;
 use crate::printer::{self, Format};
 use crate::settings::Settings;
 use crate::terminal::confirmed;
+
+/// A node usually connects a container within milliseconds.
+const CONTAINER_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(10);
 
 /// Runs a `network` command.
 pub(super) async fn run(settings: &Settings, command: NetworkCommand) -> Result<Exit> {

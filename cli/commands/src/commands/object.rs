@@ -43,7 +43,8 @@ async fn wait_for_services(settings: &Settings, client: &Client, wait: ServiceWa
         stacks.entry(found.stack).or_default().insert(found.name);
     }
     for (stack, services) in stacks {
-        service::wait_for_update(settings, client, wait, &stack, services, made.changed).await?;
+        let done = orch_api::control::ApplyResponse { index: made.changed, ..Default::default() };
+        service::wait_for_update(settings, client, wait, &stack, services, done).await?;
     }
     Ok(())
 }

@@ -4,13 +4,16 @@ use std::io::IsTerminal;
 use std::sync::Arc;
 
 use anyhow::Result;
+use orch_api::change::RequestLine;
 use orch_api::client::{Client, ClientError};
-use orch_api::control::{ApplyRequest, DesiredRequest, RunRequest, RunResponse, TaskView, UpOptions};
+use orch_api::control::{ApplyRequest, ApplyResponse, DesiredRequest, RunRequest, RunResponse, TaskView, UpOptions};
 use orch_api::error::ErrorCode;
 use orch_api::node::{AttachRequest, ExecRequest};
+use orch_api::request::Expectation;
 use orch_api::routes;
-use orch_spec::assignment::{DesiredTask, TaskState};
+use orch_spec::assignment::{DesiredTask, StatusReason};
 use orch_spec::model::ServiceSpec;
+use orch_spec::request::{ActOptions, Action, Goal, Services};
 use serde_json::json;
 
 use tokio::signal::unix::{SignalKind, signal};
@@ -18,14 +21,14 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::build::StackBuilds;
 use super::session::{self, Ended, SessionOptions};
 use super::stack::act;
-use super::stack::follow::{Follow, follow};
-use super::stack::missing_stack::is_missing;
+use super::stack::follow::{self, Follow};
+use super::stack::reconnect::Request;
 use super::transfer::provision::Images;
 use super::transfer::pull;
 use crate::args::{Attach, Exec, ExecOptions, Run, name_and_command};
 use crate::connect::connect;
 use crate::exit::{Exit, Failure};
-use crate::progress::DesiredState;
+use crate::progress::ObservedStack;
 use crate::settings::Settings;
 use crate::{notation, printer, stack_file};
 
@@ -146,23 +149,14 @@ pub(super) async fn run(settings: &Settings, args: Run) -> Result<Exit> {
     let dependencies: Vec<String> = service.depends_on.keys().cloned().collect();
     if !args.no_deps && !dependencies.is_empty() {
         let options = UpOptions { services: dependencies.clone(), ..UpOptions::default() };
-        let request = ApplyRequest { spec: loaded.spec.clone(), files: loaded.files.clone(), options };
-        images
+        let request = ApplyRequest { spec: loaded.spec.clone(), files: loaded.files.clone(), options, goal: None };
+        let applied = images
             .provide(settings, &client, async || {
                 super::stack::data::apply(settings, &client, &request, &Default::default()).await
             })
             .await?;
-        let services = Some(dependencies.into_iter().collect());
-        let what = Follow {
-            stack: &stack,
-            services,
-            desired: DesiredState::Ready,
-            timeout: None,
-            show_logs: true,
-            plan: None,
-            since: None,
-        };
-        follow(&client, settings, &what).await?;
+        let what = Follow::new(&stack, Some(dependencies.into_iter().collect()), Goal::Ready, applied);
+        follow::follow(&client, settings, &what).await?;
     }
     let terminal = std::io::stdin().is_terminal() && std::io::stdout().is_terminal();
     let tty = !args.no_tty && !args.detach && terminal;
@@ -171,6 +165,7 @@ pub(super) async fn run(settings: &Settings, args: Run) -> Result<Exit> {
     let stdin_open = stdin || args.interactive && settings.dialect.is_compose();
     let spec =
         super::stack::copy::confine(overridden(service, &args, loaded.environment(), tty, stdin_open)?, &loaded.spec)?;
+    let goal = if args.detach { Goal::Started } else { Goal::Created };
     let request = RunRequest {
         service: name.to_owned(),
         spec: Arc::new(spec),
@@ -183,41 +178,39 @@ pub(super) async fn run(settings: &Settings, args: Run) -> Result<Exit> {
         use_aliases: args.use_aliases,
         ignore_orphans: loaded.is_set("COMPOSE_IGNORE_ORPHANS"),
         remove_ended: args.rm,
+        goal: Some(goal.clone()),
     };
     super::versions::require_agent_for(&client, &loaded.spec).await?;
     let made: RunResponse =
         images.provide(settings, &client, async || client.call(&routes::RUN_ONE_OFF, [&stack], &request).await).await?;
     printer::warnings(&made.warnings);
     let mut terminate = signal(SignalKind::terminate())?;
-    let created = tokio::select! {
-        created = wait_created(&client, &made.task, args.detach) => created,
-        _ = tokio::signal::ctrl_c() => return give_up(&client, &made.task, 130).await,
-        _ = terminate.recv() => return give_up(&client, &made.task, 143).await,
+    let one_off = OneOff { settings, client: &client, stack: &stack, made: &made };
+    let container = tokio::select! {
+        container = one_off.wait(goal) => container?,
+        _ = tokio::signal::ctrl_c() => return one_off.give_up(130).await,
+        _ = terminate.recv() => return one_off.give_up(143).await,
     };
     if args.detach {
-        // With --rm, a container that has exited may already be removed.
-        if !(args.rm && created.as_ref().is_err_and(is_missing)) {
-            created?;
-        }
         printer::line(&made.container_name);
         return Ok(Exit::Done);
     }
-    let task = created?;
     let attach = AttachRequest { stdin, size: session::window(), start: false };
-    let connection = client.call(&routes::ATTACH, [&task.status.container], &attach).await?;
+    let connection = client.call(&routes::ATTACH, [&container], &attach).await?;
     // Start the container only now, so that no output is lost.
-    desired(&client, &made.task, DesiredTask::Running, false).await?;
+    let start = DesiredRequest { desired: DesiredTask::Running, timeout: None, signal: None, remove_volumes: false };
+    client.call(&routes::SET_TASK_DESIRED, [&made.task], &start).await?;
     // With --rm, it may already be removed.
     if let Ok(view) = client.call(&routes::TASK, [&made.task], &()).await
         && !view.blocked.is_empty()
     {
-        return Err(not_started(&client, &view).await?.into());
+        return Err(one_off.not_started(&view.blocked, None).await?.into());
     }
     let options = SessionOptions { stdin, tty, signals: true, detach_keys: "ctrl-p,ctrl-q", hidden: &[] };
     let ended = session::run(connection, &options).await;
     if args.rm
         && !matches!(ended, Ok(Ended::Detached))
-        && let Err(error) = remove(&client, &made.task).await
+        && let Err(error) = one_off.remove().await
     {
         // The exit code of the command takes precedence.
         printer::message(&format!("warning: container {} may not have been removed: {error}", made.container_name));
@@ -225,69 +218,67 @@ pub(super) async fn run(settings: &Settings, args: Run) -> Result<Exit> {
     Ok(ended?.exit())
 }
 
-/// Removes a task that still waits for its container, which would otherwise start without anyone to see it.
-async fn give_up(client: &Client, task: &str, code: i32) -> Result<Exit> {
-    desired(client, task, DesiredTask::Removed, true).await?;
-    Ok(Exit::Code(code))
+/// The task that `run` has made.
+struct OneOff<'a> {
+    settings: &'a Settings,
+    client: &'a Client,
+    stack: &'a str,
+    made: &'a RunResponse,
 }
 
-/// Removes a one-off container and waits until it is gone, so that later commands do not see it.
-async fn remove(client: &Client, task: &str) -> Result<()> {
-    match desired(client, task, DesiredTask::Removed, true).await {
-        Err(error) if is_missing(&error) => return Ok(()),
-        outcome => outcome?,
-    }
-    let begun = tokio::time::Instant::now();
-    while begun.elapsed() < REMOVAL_TIMEOUT {
-        match client.call(&routes::TASK, [task], &()).await {
-            Err(ClientError::Refused(detail)) if detail.code == ErrorCode::NotFound => return Ok(()),
-            found => found?,
+impl OneOff<'_> {
+    /// Waits for the goal of its request. Returns the ID of its container, if that still exists.
+    async fn wait(&self, goal: Goal) -> Result<String> {
+        let RunResponse { index, task: id, container_name, request, .. } = self.made;
+        let applied = ApplyResponse { index: *index, request: *request, ..ApplyResponse::default() };
+        let expected =
+            Expectation { stack: self.stack.to_owned(), services: Services::Tasks([id.clone()].into()), goal, applied };
+        let mut request = Request::new(self.settings, self.client, expected);
+        let (mut observed, mut said) = (ObservedStack::default(), String::new());
+        let result = loop {
+            match request.next().await? {
+                RequestLine::Progress(change) => drop(observed.fold(change)),
+                RequestLine::End(end) => break end.result,
+            }
+            let Some(task) = observed.tasks.get(id) else { continue };
+            // Such as a volume whose data is missing, or whose node is down.
+            let unplaced = task.waiting_on.iter().filter(|_| task.node.is_empty()).map(|wait| &wait.text);
+            let note = Some(&task.status.note).filter(|_| task.status.reason == Some(StatusReason::AwaitsVolume));
+            if let Some(why) = unplaced.chain(note).next().filter(|why| **why != said) {
+                said.clone_from(why);
+                printer::message(&format!("container {container_name} waits: {said}"));
+            }
         };
-        tokio::time::sleep(std::time::Duration::from_millis(5)).await;
+        match follow::faults(result) {
+            None => Ok(observed.tasks.remove(id).map(|task| task.status.container).unwrap_or_default()),
+            Some(faults) => match faults.first().filter(|fault| fault.task.is_some()) {
+                Some(fault) => Err(self.not_started(&fault.cause, fault.exit_code).await?.into()),
+                None => Err(follow::failure(faults).into()),
+            },
+        }
     }
-    Err(Failure::new(Exit::Deadline, format!("timed out after {} s", REMOVAL_TIMEOUT.as_secs())).into())
-}
 
-async fn desired(client: &Client, task: &str, desired: DesiredTask, remove_volumes: bool) -> Result<()> {
-    let request = DesiredRequest { desired, timeout: None, signal: None, remove_volumes };
-    client.call(&routes::SET_TASK_DESIRED, [task], &request).await?;
-    Ok(())
-}
+    /// Removes it while it still waits for its container, which would otherwise start without anyone to see it.
+    async fn give_up(&self, code: i32) -> Result<Exit> {
+        self.remove().await.map(|()| Exit::Code(code))
+    }
 
-/// Removes a task that cannot start, and returns the reason.
-async fn not_started(client: &Client, task: &TaskView) -> Result<Failure> {
-    let why = if task.blocked.is_empty() { &task.status.error } else { &task.blocked };
-    desired(client, &task.id, DesiredTask::Removed, true).await?;
-    Ok(Failure::new(
-        Exit::Code(task.status.error_code.unwrap_or(125)),
-        format!("container {}: {why}", task.container_name),
-    ))
-}
+    /// Removes it because it cannot start, and returns the reason.
+    async fn not_started(&self, why: &str, exit_code: Option<i32>) -> Result<Failure> {
+        self.remove().await?;
+        Ok(Failure::new(Exit::Code(exit_code.unwrap_or(125)), format!("container {}: {why}", self.made.container_name)))
+    }
 
-async fn wait_created(client: &Client, task: &str, started: bool) -> Result<TaskView> {
-    let mut said = String::new();
-    loop {
-        let view = client.call(&routes::TASK, [task], &()).await?;
-        // Such as a volume whose data is missing, or whose node is down.
-        let unplaced = view.waiting_on.iter().filter(|_| view.node.is_empty()).map(|wait| &wait.text);
-        let note = Some(&view.status.note)
-            .filter(|_| view.status.reason == Some(orch_spec::assignment::StatusReason::AwaitsVolume));
-        if let Some(why) = unplaced.chain(note).next().filter(|why| **why != said) {
-            said.clone_from(why);
-            printer::message(&format!("container {} waits: {said}", view.container_name));
+    /// Removes it and waits until it is gone, so that later commands do not see it.
+    async fn remove(&self) -> Result<()> {
+        let options = ActOptions { remove_volumes: true, stop: true, ..ActOptions::default() };
+        let removal = self.client.act_on_task((self.stack, &self.made.task), Action::Remove, options);
+        let late = || Failure::new(Exit::Deadline, format!("timed out after {} s", REMOVAL_TIMEOUT.as_secs()));
+        match tokio::time::timeout(REMOVAL_TIMEOUT, removal).await.map_err(|_| late())? {
+            // Its exit has removed it.
+            Err(ClientError::Refused(detail)) if detail.code == ErrorCode::NotFound => Ok(()),
+            result => follow::faults(result?).map_or(Ok(()), |faults| Err(follow::failure(faults).into())),
         }
-        if view.status.state == TaskState::Failed || !view.blocked.is_empty() {
-            return Err(not_started(client, &view).await?.into());
-        }
-        let reached = match view.status.state {
-            TaskState::Created => !started,
-            TaskState::Running | TaskState::Exited | TaskState::Paused | TaskState::Restarting => true,
-            _ => false,
-        };
-        if reached {
-            return Ok(view);
-        }
-        tokio::time::sleep(std::time::Duration::from_millis(5)).await;
     }
 }
 

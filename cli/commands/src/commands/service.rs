@@ -1,17 +1,17 @@
 //! `service …` and `task …`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use anyhow::Result;
 use orch_api::client::Client;
-use orch_api::control::{ApplyResponse, ScaleRequest, ServiceView, TaskView};
+use orch_api::control::{ApplyResponse, Goal, ScaleRequest, ServiceView, TaskView};
 use orch_api::job::JobView;
 use orch_api::query::{ServiceQuery, TaskQuery};
 use orch_api::routes;
 use orch_api::service::{ServiceDetail, ServiceUpdate, TaskExplanation};
 use serde::Serialize;
 
+use super::stack::change;
 use super::stack::follow::{Follow, follow};
 use super::transfer::provision::Images;
 use super::volume_copies;
@@ -21,7 +21,6 @@ use crate::cells::{ago, shown_state};
 use crate::connect::connect;
 use crate::exit::{Exit, Failure};
 use crate::printer::{self, Format};
-use crate::progress::DesiredState;
 use crate::settings::Settings;
 
 /// Runs a `service` command.
@@ -72,7 +71,8 @@ pub(super) async fn run(settings: &Settings, mut command: ServiceCommand) -> Res
         ServiceCommand::Explain { format, service } => explain(&client, &format, &service).await?,
         ServiceCommand::Rm { services } => {
             return each::each(settings, &services, async |name| {
-                client.call(&routes::REMOVE_SERVICE, [name], &()).await?;
+                let found = get(&client, name).await?.service;
+                change::remove_services(settings, &client, &found.stack, [found.name].into(), false).await?;
                 printer::line(name);
                 Ok(())
             })
@@ -255,11 +255,11 @@ async fn scale(settings: &Settings, client: &Client, wait: ServiceWait, services
         Ok(())
     })
     .await;
-    for (stack, request) in stacks {
+    for (stack, mut request) in stacks {
+        request.goal = (!wait.detach).then_some(Goal::Ready);
         let names: BTreeSet<String> = request.services.keys().cloned().collect();
         let done = client.call(&routes::SCALE_STACK, [&stack], &request).await?;
-        done.warnings.iter().for_each(|warning| printer::message(&format!("warning: {warning}")));
-        wait_for_update(settings, client, wait, &stack, names, done.index).await?;
+        wait_for_update(settings, client, wait, &stack, names, done).await?;
     }
     found
 }
@@ -296,15 +296,13 @@ async fn update(settings: &Settings, client: &Client, args: ServiceUpdateArgs) -
     let done: ApplyResponse = images
         .provide(settings, client, async || client.call(&routes::UPDATE_SERVICE, [&found.id], &request).await)
         .await?;
-    done.warnings.iter().for_each(|warning| printer::message(&format!("warning: {warning}")));
-    wait_for_update(settings, client, args.wait, &found.stack, BTreeSet::from([found.name]), done.index).await
+    wait_for_update(settings, client, args.wait, &found.stack, BTreeSet::from([found.name]), done).await
 }
 
 async fn rollback(settings: &Settings, client: &Client, wait: ServiceWait, service: &str) -> Result<()> {
     let found = get(client, service).await?.service;
     let done = client.call(&routes::ROLL_BACK_SERVICE, [&found.id], &()).await?;
-    done.warnings.iter().for_each(|warning| printer::message(&format!("warning: {warning}")));
-    wait_for_update(settings, client, wait, &found.stack, BTreeSet::from([found.name]), done.index).await
+    wait_for_update(settings, client, wait, &found.stack, BTreeSet::from([found.name]), done).await
 }
 
 pub(super) async fn wait_for_update(
@@ -313,20 +311,13 @@ pub(super) async fn wait_for_update(
     wait: ServiceWait,
     stack: &str,
     services: BTreeSet<String>,
-    since: u64,
+    done: ApplyResponse,
 ) -> Result<()> {
+    printer::warnings(&done.warnings);
     if wait.detach {
         return Ok(());
     }
-    let what = Follow {
-        stack,
-        services: Some(services),
-        desired: DesiredState::Ready,
-        timeout: wait.wait_timeout.map(Duration::from_secs),
-        show_logs: true,
-        plan: None,
-        since: Some(since),
-    };
+    let what = Follow::new(stack, Some(services), Goal::Ready, done).within(wait.wait_timeout);
     follow(client, settings, &what).await.map(drop)
 }
 

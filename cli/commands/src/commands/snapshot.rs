@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use orch_api::client::{Client, ClientError};
+use orch_api::control::Goal;
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::registry::{PullImage, PullWhen};
 use orch_api::routes;
@@ -19,7 +20,6 @@ use crate::cells::ago;
 use crate::connect::connect;
 use crate::exit::Exit;
 use crate::printer::{self, Format};
-use crate::progress::DesiredState;
 use crate::settings::Settings;
 use crate::stack_file;
 use crate::units::size;
@@ -219,15 +219,6 @@ pub(crate) async fn restore(settings: &Settings, name: Option<String>, data_only
         applied.plan.operations.iter().for_each(|operation| printer::line(&operation.to_string()));
         return Ok(Exit::Done);
     }
-    let timeout = wait.wait_timeout.map(Duration::from_secs);
-    let what = Follow {
-        stack,
-        services: None,
-        desired: DesiredState::Ready,
-        timeout,
-        show_logs: true,
-        plan: Some(&applied.plan),
-        since: None,
-    };
+    let what = Follow::new(stack, None, Goal::Ready, applied).within(wait.wait_timeout).showing_plan();
     follow(client, settings, &what).await.map(|_| Exit::Done)
 }

@@ -3,6 +3,8 @@
 pub(super) mod act;
 pub(super) mod apply;
 mod as_compose;
+mod attached;
+pub(crate) mod change;
 pub(super) mod ci;
 pub(super) mod collector;
 pub(super) mod config;
@@ -17,7 +19,7 @@ mod host_check;
 mod last_lines;
 pub(super) mod list;
 pub(super) mod missing_stack;
+pub(crate) mod reconnect;
 pub(super) mod report;
-mod scope;
 pub(super) mod up;
 pub(super) mod watch;

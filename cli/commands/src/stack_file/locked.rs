@@ -6,7 +6,7 @@ use std::sync::Arc;
 use anyhow::Result;
 use orch_spec::node::{Node, Value};
 
-use super::{Loaded, declared};
+use super::{Loaded, outline};
 use crate::exit::Failure;
 use crate::lock_file::{self, LockFile};
 use crate::settings::Settings;
@@ -23,10 +23,10 @@ impl Loaded {
 
     /// The images that services build, also those of other profiles.
     pub(crate) fn built_images(&self, settings: &Settings) -> Vec<String> {
-        let mut all =
-            (!self.spec.inactive_services.is_empty()).then(|| declared(settings)).flatten().unwrap_or_default();
+        let all =
+            (!self.spec.inactive_services.is_empty()).then(|| outline::of(settings)).flatten().unwrap_or_default();
         let own = self.spec.services.values().filter(|it| it.build.is_some()).map(|it| it.image.clone());
-        own.chain(all.built.iter().filter_map(|service| all.images.remove(service))).collect()
+        own.chain(all.services.into_values().filter(|it| it.is_built).filter_map(|it| it.image)).collect()
     }
 
     pub(super) fn locked(mut self, settings: &Settings) -> Result<Self> {

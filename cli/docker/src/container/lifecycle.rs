@@ -15,6 +15,7 @@ use orch_api::operation::Operation;
 use orch_api::query::ContainerRemovalQuery;
 use orch_api::route::{Call, Lines};
 use orch_api::{routes, unenforced};
+use orch_spec::request::{ActOptions, Action};
 use serde_json::{Value, json};
 
 use super::create::{check_name, name_taken};
@@ -34,10 +35,10 @@ const DONE: StatusCode = StatusCode::NO_CONTENT;
 
 impl Docker {
     async fn control(&self, view: &ContainerView, operation: Operation, request: &StopRequest) -> Answer<()> {
-        if !view.stack.is_empty() && self.act_on_stack(view, operation, request).await? {
-            return Ok(());
+        match operation.action(request).filter(|_| !view.stack.is_empty()) {
+            Some(action) => self.act_on_task(view, action, request.into()).await,
+            None => self.act(view, operation.call(&view.id, request)).await,
         }
-        self.act(view, operation.call(&view.id, request)).await
     }
 
     /// Records the signal that a container is about to get; `None` = its own stop signal.
@@ -275,7 +276,9 @@ impl Docker {
             let query = ContainerRemovalQuery { force, volumes };
             self.orch.call(&routes::REMOVE_CONTAINER, [&view.id], &query).await.map_err(|e| owned_by_stack(e, view))?;
         } else {
-            self.remove_from_stack(view, volumes).await?;
+            let options =
+                ActOptions { timeout: Some(0), remove_volumes: volumes, stop: force, ..ActOptions::default() };
+            self.act_on_task(view, Action::Remove, options).await?;
         }
         self.records.forget(&view.id);
         Ok(())

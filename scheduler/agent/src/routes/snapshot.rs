@@ -113,6 +113,14 @@ impl Steps {
             Step::Survey { labels } => store.survey(&labels).map(|found| json!(found)),
             Step::Remove { id } => store.remove(&id).map(|()| Value::Null),
             Step::ReplicaState { id } => store.replica_state(&id).map(|state| json!(state)),
+            Step::FetchImages { ids } => {
+                let has = |id: &String| {
+                    self.shared.engine.images().find(id).is_ok()
+                        || tokio::runtime::Handle::current()
+                            .block_on(crate::image::fetch::fetch_by_id(&self.shared, id))
+                };
+                Ok(json!(ids.iter().filter(|id| !has(id)).count() == 0))
+            }
             Step::Repository { job, id, sizes } => {
                 return repository::run(&self.shared, *job, &id, &sizes, progress).map(|answer| json!(answer));
             }

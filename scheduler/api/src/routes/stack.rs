@@ -1,5 +1,6 @@
 //! Stacks, services, tasks and their events.
 
+use crate::change::{ChangeRequest, ChangeResponse, ProgressQuery, RequestLine};
 use crate::control::{
     ActRequest, AddressResponse, ApplyRequest, ApplyResponse, DesiredRequest, DownRequest, Event, IndexResponse,
     NetworkConnect, Reachability, RunRequest, RunResponse, ScaleRequest, ServiceView, StackChange, StackSummary,
@@ -25,6 +26,14 @@ routes! {
     PLAN_STACK: POST "/v1/stacks/{name}/plan", Json<ApplyRequest> => ApplyResponse, Read, Stack, ControlPlane;
     /// Applies a stack file (`orch up`).
     APPLY_STACK: POST "/v1/stacks/{name}/apply", Json<ApplyRequest> => ApplyResponse, Deploy, Stack, ControlPlane;
+    /// Removes, starts, stops, restarts, pauses or kills what a user has selected.
+    CHANGE_STACK: POST "/v1/stacks/{name}/change", Json<ChangeRequest> => ChangeResponse, Deploy, Stack, ControlPlane;
+    /// Returns the plan of `change` without applying it.
+    PLAN_CHANGE: POST "/v1/stacks/{name}/change/plan", Json<ChangeRequest> => ChangeResponse,
+        Read, Stack, ControlPlane;
+    /// Waits for the result of a request with a goal. Results are kept for ten minutes.
+    REQUEST: GET "/v1/stacks/{name}/requests/{id}", Query<ProgressQuery> => Lines<RequestLine>,
+        Read, Stack, ControlPlane;
     /// Removes the stack.
     REMOVE_STACK: POST "/v1/stacks/{name}/down", Json<DownRequest> => ApplyResponse, Deploy, Stack, ControlPlane;
     /// Starts, stops, restarts, pauses, kills or removes tasks of a stack.

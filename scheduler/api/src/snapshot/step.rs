@@ -43,6 +43,8 @@ pub enum Step {
     Remove { id: String },
     /// The answer is the id of the state that a volume replica has, if any.
     ReplicaState { id: String },
+    /// Fetch those of these images, by ID, that the node lacks. The answer is whether it has all of them.
+    FetchImages { ids: Vec<String> },
     /// Work on a repository with these volumes of a snapshot. The answer is a [`RepositoryAnswer`].
     Repository { job: Box<RepositoryJob>, id: String, sizes: Sizes },
 }

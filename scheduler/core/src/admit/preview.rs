@@ -1,7 +1,8 @@
-//! `plan`: what an `up` would do, and whether it would be admitted.
+//! `plan` and `--dry-run`: what a request would do, and whether it would be admitted.
 
 use std::collections::BTreeMap;
 
+use orch_spec::request::Change;
 use orch_spec::role::Role;
 
 use super::{Origin, admit};
@@ -28,6 +29,17 @@ impl State {
             answer.warnings.push("the contents of secrets are not compared for the role `read`".to_owned());
         }
         Ok(answer)
+    }
+
+    /// The plan of a change by this initiator.
+    ///
+    /// # Errors
+    /// Why it is refused.
+    pub fn plan_change(&self, initiator: Option<&Initiator>, stack: &str, change: &Change) -> Result<Answer, Refusal> {
+        let bound = self.bound(initiator)?;
+        bound.iter().try_for_each(|bound| bound.check_present(self, stack))?;
+        let planned = plan::plan_change(self, stack, change, Moment::default())?;
+        admit(self, Origin::Request, bound.as_ref(), planned).map(|(_, answer)| answer)
     }
 
     /// The request with the deployed contents of its secrets, so that its plan confirms no guess of them.

@@ -12,10 +12,16 @@ use crate::command::{Act, Action, SetTaskDesired};
 use crate::dependency::{self, needs};
 use crate::error::{Missing, Refusal, SpecFault};
 use crate::job;
+use crate::operation::Targets;
 use crate::rules;
 use crate::state::{State, Task};
 
 pub(crate) fn plan(state: &State, request: &Act, moment: Moment) -> Result<Planned, Refusal> {
+    plan_selected(state, request, request.services.is_empty() && request.tasks.is_empty(), moment)
+}
+
+/// `is_whole`: all services with tasks are meant. Otherwise empty lists select nothing.
+pub(super) fn plan_selected(state: &State, request: &Act, is_whole: bool, moment: Moment) -> Result<Planned, Refusal> {
     let Some(stack) = state.stacks.get(&request.stack) else {
         return Err(Missing::Stack(request.stack.clone()).into());
     };
@@ -24,7 +30,8 @@ pub(crate) fn plan(state: &State, request: &Act, moment: Moment) -> Result<Plann
     }
     let mut draft = Draft::new(state, &request.stack, moment);
     draft.timeout = request.timeout;
-    let tasks = selected(&draft, request)?;
+    let services = if is_whole { stack.tasks.keys().cloned().collect() } else { request.services.clone() };
+    let tasks = selected(&draft, request, &services)?;
     if request.action == Action::Pause && state.follows(rules::NODE_ABILITIES) {
         check_freezers(&draft, request, &tasks)?;
     }
@@ -39,7 +46,29 @@ pub(crate) fn plan(state: &State, request: &Act, moment: Moment) -> Result<Plann
         }
     }
     task::check_ports(&mut draft)?;
-    Ok(draft.finish())
+    let targets = targets(&draft, request, services, is_whole);
+    Ok(draft.finish_with(targets))
+}
+
+/// What the client of a planned action waits for.
+fn targets(draft: &Draft<'_>, request: &Act, mut services: Vec<String>, is_whole: bool) -> Targets {
+    let changed = || draft.task_operations.keys().filter_map(|id| draft.task(id));
+    let starts = matches!(request.action, Action::Start | Action::Restart);
+    let mut tasks: Vec<&Task> = request.tasks.iter().filter_map(|id| draft.task(id)).collect();
+    match request.action {
+        Action::Pause | Action::Unpause => (services, tasks) = (Vec::new(), changed().collect()),
+        Action::Remove if !request.stop => (services, tasks) = (Vec::new(), changed().collect()),
+        // A job that runs again gets a new task.
+        _ if starts && !tasks.is_empty() => {
+            tasks = tasks.into_iter().chain(changed()).filter(|it| !it.is_retiring()).collect()
+        }
+        // Dependencies that are started, and dependents that are restarted.
+        _ if starts && !is_whole && !request.implicit => services.extend(changed().map(|task| task.service.clone())),
+        _ if starts => services.retain(|name| draft.stack.is_of_file(name)),
+        _ => {}
+    }
+    let tasks = tasks.into_iter().map(|task| (task.id.clone(), task.container_name.clone())).collect();
+    Targets { tasks, ..Targets::of_services(&request.stack, services) }
 }
 
 /// Refuses to pause a task on a node that cannot do it.
@@ -59,12 +88,7 @@ fn check_freezers(draft: &Draft<'_>, request: &Act, tasks: &[TaskId]) -> Result<
 }
 
 /// The selected tasks, by service and number.
-fn selected(draft: &Draft<'_>, request: &Act) -> Result<Vec<TaskId>, Refusal> {
-    let missing = |service: &String| {
-        let has = draft.stack.services.keys().chain(draft.stack.tasks.keys()).cloned().collect::<BTreeSet<_>>();
-        let (stack, service) = (request.stack.clone(), service.clone());
-        Refusal::from(Missing::Service { stack, service, has: has.into_iter().collect() })
-    };
+fn selected(draft: &Draft<'_>, request: &Act, services: &[String]) -> Result<Vec<TaskId>, Refusal> {
     let mut found = Vec::new();
     for id in &request.tasks {
         match draft.task(id).filter(|task| task.stack == request.stack) {
@@ -72,14 +96,8 @@ fn selected(draft: &Draft<'_>, request: &Act) -> Result<Vec<TaskId>, Refusal> {
             None => return Err(Missing::Task(id.to_string()).into()),
         }
     }
-    let all: Vec<String> = match (request.services.is_empty(), request.tasks.is_empty()) {
-        (true, true) => draft.stack.tasks.keys().cloned().collect(),
-        _ => request.services.clone(),
-    };
-    for service in &all {
-        if !draft.stack.services.contains_key(service) && !draft.stack.tasks.contains_key(service) {
-            return Err(missing(service));
-        }
+    draft.check_services(services)?;
+    for service in services {
         // One-offs belong to the user who runs them: only `kill` affects them too.
         let with_one_offs = match request.action {
             Action::Kill => true,
@@ -156,7 +174,8 @@ fn add_dependencies(draft: &Draft<'_>, tasks: &mut Vec<TaskId>) {
 
 /// Restarts tasks in dependency order, and dependents with `restart: true`.
 fn restart(draft: &mut Draft<'_>, request: &Act, mut tasks: Vec<TaskId>) -> Result<(), Refusal> {
-    let are_named = !(request.services.is_empty() && request.tasks.is_empty());
+    let is_implicit = request.implicit && draft.state.follows(rules::REQUEST_RESULTS);
+    let are_named = !(is_implicit || request.services.is_empty() && request.tasks.is_empty());
     let named: BTreeSet<TaskId> = tasks.iter().filter(|_| are_named).cloned().collect();
     let mut cascade = Cascade::default();
     cascade.restarted.extend(tasks.iter().filter_map(|id| draft.task(id)).map(|task| task.service.clone()));
@@ -271,6 +290,10 @@ fn plan_each(draft: &mut Draft<'_>, request: &Act, tasks: &[TaskId]) {
         }
     }
     order_stops(draft, &downs);
+}
+
+pub(super) fn applies_to(state: &State, task: &Task, request: &Act) -> bool {
+    operation_for(state, task, request).is_some()
 }
 
 /// The operation for this task; `None` = the action does not apply to it.

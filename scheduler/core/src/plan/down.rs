@@ -3,75 +3,119 @@
 use std::collections::BTreeSet;
 
 use orch_spec::assignment::TaskId;
+use orch_spec::request::{DownOptions, Selected};
 
 use super::draft::Draft;
 use super::order::order_stops;
 use super::{Moment, OperationId, Planned, ResourceKind, Verb};
 use crate::command::Down;
 use crate::error::{Missing, Refusal};
-use crate::state::{Removing, State};
+use crate::operation::{Answer, Targets};
+use crate::state::{Removing, Service, State, Volume};
 
+/// Without names, all services go, but orphans only on request.
 pub(crate) fn plan(state: &State, request: &Down, moment: Moment) -> Result<Planned, Refusal> {
-    // An earlier `down` may have kept volumes, and networks with other users.
-    let keeps_volumes = || state.volumes.values().any(|volume| volume.stack == request.stack);
-    let keeps_networks = || state.networks.values().any(|network| network.stack == request.stack);
-    let exists = state.stacks.contains_key(&request.stack) || request.volumes && keeps_volumes() || keeps_networks();
-    if !exists {
-        return Err(Missing::Stack(request.stack.clone()).into());
+    let stack = state.stacks.get(&request.stack);
+    let is_whole = request.services.is_empty();
+    let mut selected =
+        Selected { services: request.services.iter().cloned().collect(), is_whole, ..Selected::default() };
+    let mut kept = Vec::new();
+    if let Some(stack) = stack.filter(|_| is_whole) {
+        let is_kept = |name: &String| !request.remove_orphans && stack.services.get(name).is_some_and(|it| it.orphan);
+        kept = stack.services.keys().filter(|name| is_kept(name)).cloned().collect();
+        selected.services =
+            stack.services.keys().chain(stack.tasks.keys()).filter(|name| !is_kept(name)).cloned().collect();
     }
-    state.check_not_restoring(&request.stack)?;
-    let mut draft = Draft::new(state, &request.stack, moment);
-    draft.timeout = request.timeout;
-    let whole = request.services.is_empty();
-    let services = scope(&mut draft, request)?;
-    let downs = remove_tasks(&mut draft, &services, request.volumes);
-    if whole {
-        let former = draft.stack.removing;
-        let volumes = request.volumes || former.is_some_and(|removing| removing.volumes);
-        draft.stack.removing = Some(Removing { volumes });
+    if is_whole && request.volumes {
+        selected.volumes = own_volumes(state, &request.stack).map(|volume| volume.name.clone()).collect();
+    }
+    let options = DownOptions { volumes: request.volumes, images: None, timeout: request.timeout };
+    check_exists(state, &request.stack, request.volumes)?;
+    if stack.is_none() {
+        Draft::new(state, &request.stack, moment).check_services(&request.services)?;
+    }
+    let mut planned = plan_selected(state, &request.stack, &selected, &options, moment)?;
+    if !kept.is_empty() {
+        let list = kept.join(", ");
+        let text = format!(
+            "orphaned services, which are no longer in the file, are kept: {list}; --remove-orphans removes them"
+        );
+        planned.answer.warnings.insert(0, text);
+    }
+    Ok(planned)
+}
+
+fn own_volumes<'s>(state: &'s State, stack: &'s str) -> impl Iterator<Item = &'s Volume> {
+    state.volumes.values().filter(move |volume| volume.stack == stack)
+}
+
+/// An earlier `down` may have kept volumes, and networks with other users.
+fn check_exists(state: &State, stack: &str, with_volumes: bool) -> Result<(), Missing> {
+    let exists = state.stacks.contains_key(stack)
+        || with_volumes && own_volumes(state, stack).next().is_some()
+        || state.networks.values().any(|network| network.stack == stack);
+    if exists { Ok(()) } else { Err(Missing::Stack(stack.to_owned())) }
+}
+
+/// Without anything of the stack, the answer has no targets.
+pub(super) fn plan_selected(
+    state: &State,
+    stack: &str,
+    selected: &Selected,
+    options: &DownOptions,
+    moment: Moment,
+) -> Result<Planned, Refusal> {
+    if check_exists(state, stack, options.volumes).is_err() || !selected.is_whole && !state.stacks.contains_key(stack) {
+        return Ok(Planned { answer: Answer::default(), records: Draft::new(state, stack, moment).records });
+    }
+    state.check_not_restoring(stack)?;
+    let mut draft = Draft::new(state, stack, moment);
+    draft.timeout = options.timeout;
+    draft.check_services(&selected.services)?;
+    let is_run =
+        |(name, service): &(&String, &Service)| service.job(name).is_some_and(|job| selected.services.contains(job));
+    let runs = draft.stack.services.iter().filter(is_run).filter(|_| !selected.is_whole).map(|(name, _)| name);
+    let services: BTreeSet<String> = runs.chain(&selected.services).cloned().collect();
+    let downs = remove_tasks(&mut draft, &services, |name| options.volumes && !selected.keep_volumes.contains(name));
+    let takes_all_data = options.volumes
+        && selected.keep_volumes.is_empty()
+        && own_volumes(state, stack).all(|volume| selected.volumes.contains(&volume.name));
+    let former = draft.stack.removing;
+    if selected.is_whole {
+        draft.stack.removing = Some(Removing { volumes: takes_all_data || former.is_some_and(|it| it.volumes) });
         if former.is_none() {
             remove_networks(&mut draft, &downs);
         }
-        if volumes && !former.is_some_and(|removing| removing.volumes) {
-            remove_volumes(&mut draft, &downs);
-        }
     } else {
-        for service in &services {
-            draft.stack.services.remove(service);
-        }
+        services.iter().for_each(|service| drop(draft.stack.services.remove(service)));
     }
-    Ok(draft.finish())
+    let (mut volumes, mut notes) = (BTreeSet::new(), Vec::new());
+    if selected.is_whole && takes_all_data {
+        volumes = remove_volumes(&mut draft, &selected.volumes, &downs, former.is_some_and(|it| it.volumes));
+    } else if !selected.volumes.is_empty() {
+        let others =
+            state.stacks.values().filter(|other| other.name != stack).flat_map(|other| other.services.values());
+        let staying = draft.stack.services.values().filter(|_| !selected.is_whole);
+        let mounted: BTreeSet<&String> =
+            others.chain(staying).flat_map(|it| state.revision(it.revision).volumes.values()).collect();
+        let (kept, free): (BTreeSet<_>, BTreeSet<_>) =
+            selected.volumes.iter().cloned().partition(|it| mounted.contains(it));
+        notes.extend(kept.iter().map(|name| format!("volume {name} is kept for another service")));
+        free.iter().try_for_each(|name| state.check_not_exchanged(name))?;
+        volumes = remove_volumes(&mut draft, &free, &downs, false);
+        draft.records.removed_volumes.clone_from(&volumes);
+    }
+    let targets = Targets { volumes, removes_stack: selected.is_whole, ..Targets::of_services(stack, services) };
+    let mut planned = draft.finish_with(targets);
+    planned.answer.notes = notes;
+    Ok(planned)
 }
 
-/// The services to remove.
-fn scope(draft: &mut Draft<'_>, request: &Down) -> Result<BTreeSet<String>, Refusal> {
-    let known: BTreeSet<String> = draft.stack.services.keys().chain(draft.stack.tasks.keys()).cloned().collect();
-    for service in &request.services {
-        if !known.contains(service) {
-            let (stack, service) = (request.stack.clone(), service.clone());
-            return Err(Missing::Service { stack, service, has: known.into_iter().collect() }.into());
-        }
-    }
-    if !request.services.is_empty() {
-        let services = draft.stack.services.iter();
-        let runs = services.filter(|(name, service)| {
-            service.job(name).is_some_and(|job| request.services.iter().any(|service| service == job))
-        });
-        return Ok(runs.map(|(name, _)| name).chain(&request.services).cloned().collect());
-    }
-    let is_orphan = |name: &String| draft.stack.services.get(name).is_some_and(|service| service.orphan);
-    let orphans: Vec<String> = known.iter().filter(|name| is_orphan(name)).cloned().collect();
-    if request.remove_orphans || orphans.is_empty() {
-        return Ok(known);
-    }
-    let list = orphans.join(", ");
-    draft.warn(format!(
-        "orphaned services, which are no longer in the file, are kept: {list}; --remove-orphans removes them"
-    ));
-    Ok(known.into_iter().filter(|name| !orphans.contains(name)).collect())
-}
-
-fn remove_tasks(draft: &mut Draft<'_>, services: &BTreeSet<String>, volumes: bool) -> Vec<(TaskId, OperationId)> {
+fn remove_tasks(
+    draft: &mut Draft<'_>,
+    services: &BTreeSet<String>,
+    takes_volumes: impl Fn(&String) -> bool,
+) -> Vec<(TaskId, OperationId)> {
     let mut downs = Vec::new();
     for service in services {
         let tasks: Vec<TaskId> = draft.tasks_of(service).into_iter().map(|task| task.id.clone()).collect();
@@ -81,7 +125,7 @@ fn remove_tasks(draft: &mut Draft<'_>, services: &BTreeSet<String>, volumes: boo
                 continue;
             }
             draft.retire(&id);
-            draft.task_mut(&id).remove_volumes |= volumes;
+            draft.task_mut(&id).remove_volumes |= takes_volumes(service);
             downs.push((id.clone(), draft.task_operation(Verb::Remove, &id, "")));
         }
     }
@@ -110,24 +154,34 @@ fn remove_networks(draft: &mut Draft<'_>, downs: &[(TaskId, OperationId)]) {
     }
 }
 
-fn remove_volumes(draft: &mut Draft<'_>, downs: &[(TaskId, OperationId)]) {
-    let own = draft.state.volumes.values().filter(|volume| volume.stack == draft.stack.name);
-    let own: Vec<_> = own.map(|volume| (volume.name.clone(), volume.users.clone())).collect();
-    for (name, users) in own {
+/// Returns those of these volumes that go. `is_repeated`: an earlier request has planned that already.
+fn remove_volumes(
+    draft: &mut Draft<'_>,
+    names: &BTreeSet<String>,
+    downs: &[(TaskId, OperationId)],
+    is_repeated: bool,
+) -> BTreeSet<String> {
+    let (state, mut removed) = (draft.state, BTreeSet::new());
+    for Volume { name, users, error, .. } in names.iter().filter_map(|name| state.volumes.get(name)) {
         let staying = users.iter().filter_map(|id| draft.task(id)).filter(|task| !task.is_retiring());
         let staying: Vec<String> = staying.map(|task| task.container_name.clone()).collect();
         if !staying.is_empty() {
             draft.warn(format!("volume {name} is kept: it is still used by {}", staying.join(", ")));
             continue;
         }
-        draft.state.volume_leftovers(&name).into_iter().for_each(|warning| draft.warn(warning));
-        // Retry a removal that failed earlier.
-        if draft.volume(&name).is_some_and(|volume| !volume.error.is_empty()) {
-            draft.volume_mut(&name).error.clear();
+        removed.insert(name.clone());
+        if is_repeated {
+            continue;
         }
-        let operation = draft.object_operation(Verb::Remove, ResourceKind::Volume, &name, String::new());
+        state.volume_leftovers(name).into_iter().for_each(|warning| draft.warn(warning));
+        // Retry a removal that failed earlier.
+        if !error.is_empty() {
+            draft.volume_mut(name).error.clear();
+        }
+        let operation = draft.object_operation(Verb::Remove, ResourceKind::Volume, name, String::new());
         for (_, down) in downs.iter().filter(|(id, _)| users.contains(id)) {
             draft.plan.order(*down, operation);
         }
     }
+    removed
 }

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use orch_spec::assignment::{DesiredTask, NetworkName, NodeId, TaskId};
 
 use super::{Moment, Operation, OperationId, Plan, Planned, ResourceKind, Verb};
-use crate::operation::Answer;
+use crate::error::Missing;
+use crate::operation::{Answer, Targets};
 use crate::state::{Network, Revision, RevisionId, Stack, State, Task, TaskIndex, Tasks, Volume};
 use crate::{identity, rules};
 
@@ -22,6 +23,8 @@ pub(crate) struct Records {
     pub(crate) volumes: BTreeMap<String, Volume>,
     /// The named volumes that a restore has data for.
     pub(crate) restored_volumes: BTreeSet<String>,
+    /// The volumes that go after their last task, while others of their stack stay.
+    pub(crate) removed_volumes: BTreeSet<String>,
 }
 
 impl Records {
@@ -121,6 +124,22 @@ impl<'s> Draft<'s> {
             self.hold_dependents();
         }
         self.finish_unattended()
+    }
+
+    /// Finishes the plan of a request that a client may wait for.
+    pub(crate) fn finish_with(self, targets: Targets) -> Planned {
+        let mut planned = self.finish();
+        planned.answer.targets = Some(targets);
+        planned
+    }
+
+    /// Refuses names that have neither a record nor tasks.
+    pub(crate) fn check_services<'n>(&self, names: impl IntoIterator<Item = &'n String>) -> Result<(), Missing> {
+        let stack = &self.stack;
+        let is_unknown = |name: &&String| !stack.services.contains_key(*name) && !stack.tasks.contains_key(*name);
+        let Some(service) = names.into_iter().find(is_unknown) else { return Ok(()) };
+        let has: BTreeSet<String> = stack.services.keys().chain(stack.tasks.keys()).cloned().collect();
+        Err(Missing::Service { stack: stack.name.clone(), service: service.clone(), has: has.into_iter().collect() })
     }
 
     /// Keeps tasks from starting only because the plan removes the dependency that they wait for.

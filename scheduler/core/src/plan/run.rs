@@ -14,6 +14,7 @@ use super::{Moment, Planned, Verb, objects, revision};
 use crate::command::{RunOneOff, UpOptions};
 use crate::error::{Clash, Missing, Refusal, SpecFault};
 use crate::identity;
+use crate::operation::Targets;
 use crate::rules;
 use crate::state::State;
 
@@ -42,7 +43,8 @@ pub(crate) fn plan(state: &State, request: &RunOneOff, moment: Moment) -> Result
     }
     let id = add(&mut draft, &spec, request)?;
     task::check_ports(&mut draft)?;
-    let mut planned = draft.finish();
+    let tasks = draft.task(&id).map(|task| (id.clone(), task.container_name.clone())).into_iter().collect();
+    let mut planned = draft.finish_with(Targets { tasks, ..Targets::of_services(&request.stack, []) });
     planned.answer.task = Some(id);
     Ok(planned)
 }

@@ -9,6 +9,7 @@ use super::{Moment, Planned, task};
 use crate::command::Scale;
 use crate::dependency;
 use crate::error::{Missing, Refusal, SpecFault};
+use crate::operation::Targets;
 use crate::state::State;
 
 pub(crate) fn plan(state: &State, request: &Scale, moment: Moment) -> Result<Planned, Refusal> {
@@ -77,5 +78,5 @@ pub(crate) fn plan(state: &State, request: &Scale, moment: Moment) -> Result<Pla
         }
     }
     task::check_ports(&mut draft)?;
-    Ok(draft.finish())
+    Ok(draft.finish_with(Targets::of_services(&request.stack, request.services.keys().cloned())))
 }

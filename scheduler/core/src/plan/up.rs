@@ -15,6 +15,7 @@ use super::{Moment, Planned, Verb, diff, left_behind, objects, order, publish, r
 use crate::command::{ApplyStack, UpOptions, UpdateService};
 use crate::dependency::{self, namespace_services};
 use crate::error::{Clash, Missing, Refusal, SpecFault};
+use crate::operation::Targets;
 use crate::policy::carry_policy;
 use crate::rules;
 use crate::state::{Revision, RevisionId, State, Task};
@@ -52,7 +53,7 @@ pub(crate) fn plan_up_or_restore(
     orphans(&mut draft, &spec, request.options.remove_orphans);
     stack_data::record_settings(&mut draft, &spec, &request.options, restored)?;
     task::check_ports(&mut draft)?;
-    Ok(draft.finish())
+    Ok(draft.finish_with(Targets::of_versions(&spec.name, selection.all)))
 }
 
 fn has_fixed_identity(spec: &ServiceSpec) -> bool {
@@ -334,7 +335,7 @@ pub(crate) fn plan_service(state: &State, request: &UpdateService, moment: Momen
         request.image_id.clone()
     };
     replan(&mut draft, name, revision, replicas, &image_id, request.force)?;
-    Ok(draft.finish())
+    Ok(draft.finish_with(Targets::of_versions(&request.stack, [name.to_owned()])))
 }
 
 /// Plans new versions of the secrets and configs of an applied service.

@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use orch_spec::assignment::{DesiredTask, NodeId};
 use orch_spec::snapshot::Cause;
-use orch_stamp::LocalCopy;
 
 use super::Due;
 use crate::error::{DataFault, Refusal};
@@ -120,6 +119,14 @@ impl State {
         })
     }
 
+    /// The IDs of the images that a node needs after a failover of those of these volumes whose replica it has.
+    pub fn replica_images<'n>(&self, node: &NodeId, volumes: impl Iterator<Item = &'n String>) -> Vec<String> {
+        let is_there = |volume: &&Volume| volume.replica.as_ref().is_some_and(|replica| replica.node == *node);
+        let volumes: Vec<&Volume> = volumes.filter_map(|name| self.volumes.get(name)).filter(is_there).collect();
+        let ids = self.users(&volumes).filter(|task| task.is_replica() && !task.image_id.is_empty());
+        Vec::from_iter(ids.map(|task| task.image_id.clone()).collect::<BTreeSet<_>>())
+    }
+
     /// The id of the volume replica that a group has on its node `to`.
     pub fn replica_id(&self, group: &ReplicaGroup) -> Option<&str> {
         let mut replicas = group.volumes.keys().map(|name| self.volumes.get(name)?.replica.as_ref());
@@ -205,14 +212,19 @@ impl State {
         (is_shared && self.may_have_replica(group, &replica.node)).then_some(replica)
     }
 
-    /// The same for a person's choice: a replica from before the last restore or pin may be the last copy.
+    /// The same for a person's choice.
     fn last_replica<'v>(&self, group: &[&'v Volume]) -> Option<&'v Replica> {
-        let replica = group.first()?.replica.as_ref().filter(|_| self.follows(rules::OWN_DATA));
-        let is_shared =
-            |id| group.iter().all(|volume| !volume.removing && volume.replica.as_ref().is_some_and(|it| it.id == id));
-        replica
-            .filter(|it| is_shared(it.id.as_str()) && self.may_have_replica(group, &it.node))
-            .or_else(|| self.usable_replica(group))
+        let replica = self.offered_replica(group.first()?)?;
+        let is_shared = group.iter().all(|volume| self.offered_replica(volume).is_some_and(|it| it.id == replica.id));
+        (is_shared && self.may_have_replica(group, &replica.node)).then_some(replica)
+    }
+
+    /// The replica that a person can choose. One from before the last restore or pin counts once the volume's node is removed: it may be
+    /// the last copy.
+    pub fn offered_replica<'v>(&self, volume: &'v Volume) -> Option<&'v Replica> {
+        let is_lost = volume.pinned.as_ref().is_none_or(|node| !self.nodes.contains_key(node));
+        let outdated = volume.replica.as_ref().filter(|_| is_lost && !volume.removing && self.follows(rules::OWN_DATA));
+        volume.current_replica().or(outdated)
     }
 
     /// A task that may still write to one of these volumes on a node that is down.
@@ -307,7 +319,11 @@ impl State {
         };
         let names: BTreeSet<String> = group.iter().map(|volume| volume.name.clone()).collect();
         if let Some(from) = &from {
-            let has_data = |it: &&&Volume| self.local_copy(from, &it.name).and_then(LocalCopy::stamp).is_some();
+            // After a recovery of the cluster, a node that is down has reported nothing.
+            let has_data = |it: &&&Volume| match self.local_copy(from, &it.name) {
+                Some(copy) => copy.stamp().is_some(),
+                None => self.follows(rules::OWN_DATA) && self.nodes.contains_key(from) && it.data.is_some(),
+            };
             let parts: Vec<_> =
                 group.iter().filter(has_data).map(|it| self.part(it.key.clone(), &it.name, from)).collect();
             let (id, phase, nodes) =

@@ -4,7 +4,7 @@
 //! sends the request again with the same number. If the log then contains it twice, the second entry finds the number here and changes
 //! nothing.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 use orch_spec::assignment::TaskId;
@@ -38,13 +38,17 @@ struct Done {
     v6: Option<Ipv6Addr>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     run: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    tracked: Option<u64>,
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    images: BTreeSet<String>,
 }
 
 impl Requests {
     /// The answer to an applied request, without its plan; `None` = not applied.
     pub(crate) fn answer(&self, request: u64) -> Option<Answer> {
-        let Done { task, v4, v6, run } = self.done.get(&request)?.clone();
-        Some(Answer { task, run, addresses: (v4, v6), ..Answer::default() })
+        let Done { task, v4, v6, run, tracked, images } = self.done.get(&request)?.clone();
+        Some(Answer { task, run, tracked, images, addresses: (v4, v6), ..Answer::default() })
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -64,7 +68,17 @@ impl Requests {
     /// Remembers a request and drops old ones. `now` is the log's time, milliseconds.
     pub(crate) fn note(&mut self, request: u64, now: u64, answer: &Answer) {
         let (v4, v6) = answer.addresses;
-        self.done.insert(request, Done { task: answer.task.clone(), v4, v6, run: answer.run.clone() });
+        self.done.insert(
+            request,
+            Done {
+                task: answer.task.clone(),
+                v4,
+                v6,
+                run: answer.run.clone(),
+                tracked: answer.tracked,
+                images: answer.images.clone(),
+            },
+        );
         self.order.push_back((now, request));
         while self.order.len() > MAX_REQUESTS
             || self.order.front().is_some_and(|(time, _)| time + REQUEST_LIFETIME_MS < now)
@@ -90,6 +104,7 @@ mod tests {
             nonce: 1,
             request,
             initiator: None,
+            goal: None,
             command: command.clone(),
         };
         let done = |state: &mut State, index, request, command: &Command| {

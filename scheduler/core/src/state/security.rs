@@ -417,6 +417,7 @@ mod tests {
                 nonce: 0,
                 request: None,
                 initiator: None,
+                goal: None,
                 command: Command::Security(command),
             };
             match self.state.apply(self.state.index + 1, &entry).result {

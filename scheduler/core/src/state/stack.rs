@@ -117,6 +117,11 @@ impl Stack {
         runs.filter(move |(_, run)| run.job == job)
     }
 
+    /// Whether the last `up` had this service: it is no orphan, no further run of a job, and not only used by `run`.
+    pub(crate) fn is_of_file(&self, name: &str) -> bool {
+        self.services.get(name).is_some_and(|service| !service.orphan && service.job(name).is_none())
+    }
+
     /// Records whether a task has reached its desired state, or is gone.
     pub(crate) fn note_settled(&mut self, task: &Task, is_settled: bool) {
         let Some(task_index) = self.unsettled_tasks.get_mut(&task.service) else {

@@ -22,6 +22,8 @@ pub enum Timer {
     Node(NodeId),
     /// A switch of the encryption.
     Encryption,
+    /// A request whose containers only need some uptime.
+    Request,
     /// The run of a job that has a deadline.
     Job {
         /// The stack.

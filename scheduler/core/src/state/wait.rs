@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+const TURN: &str = "turn";
+
 /// Something that a task waits for.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Wait {
@@ -17,6 +19,11 @@ pub struct Wait {
 impl Wait {
     fn new(kind: &str, on: &str, text: String) -> Self {
         Self { kind: kind.to_owned(), on: on.to_owned(), text }
+    }
+
+    /// Whether it waits for other tasks of its job.
+    pub(crate) fn is_turn(&self) -> bool {
+        self.kind == TURN
     }
 
     /// A service in its `depends_on`.
@@ -89,6 +96,6 @@ impl Wait {
 
     /// Other tasks of its job.
     pub(crate) fn turn(service: &str, limit: u32) -> Self {
-        Self::new("turn", service, format!("other tasks of the job to end (max_concurrent: {limit})"))
+        Self::new(TURN, service, format!("other tasks of the job to end (max_concurrent: {limit})"))
     }
 }

@@ -13,6 +13,7 @@ use orch_core::{
 };
 use orch_spec::assignment::{DesiredTask, NodeId, NodeReport, TaskId};
 use orch_spec::model::{ContentBytes, StackSpec};
+use orch_spec::request::{ActOptions, Change, DownOptions, Effect, Services};
 
 use crate::fleet::Fleet;
 use crate::turbulence::Dice;
@@ -95,6 +96,15 @@ impl Draw<'_> {
                 Command::ApplyStack(self.fleet.request(&self.one_of(self.files.to_vec()), UpOptions::default()))
             }
             Command::ApplyStack(_) => {
+                let services = if coin { Services::All } else { Services::Named([service].into()) };
+                let effect = match self.dice.roll(3) {
+                    0 => Effect::Down(DownOptions { volumes: self.coin(), ..DownOptions::default() }),
+                    1 => Effect::Act(Action::Restart, ActOptions::default()),
+                    _ => Effect::Wait { since: None },
+                };
+                Command::Change { stack, change: Box::new(Change::new(services.into(), effect)) }
+            }
+            Command::Change { .. } => {
                 Command::RemoveStack(Down { stack, volumes: coin, remove_orphans: true, ..Down::default() })
             }
             Command::RemoveStack(_) => Command::Act(Act {

@@ -14,6 +14,7 @@ use orch_spec::assignment::{
     Assignment, DesiredTask, Health, NodeFacts, NodeId, NodeReport, TaskAssignment, TaskId, TaskState, TaskStatus,
 };
 use orch_spec::model::{HealthTest, StackSpec};
+use orch_spec::request::Goal;
 
 use crate::oracle;
 
@@ -117,13 +118,22 @@ impl Fleet {
 
     /// Applies a command and checks all invariants.
     pub(crate) fn apply(&mut self, command: Command) -> Outcome {
+        self.apply_with(command, None)
+    }
+
+    /// The same for a request with a goal.
+    pub(crate) fn apply_with(&mut self, command: Command, goal: Option<Goal>) -> Outcome {
         self.clock += 1;
         let Moment { now_ms, nonce } = self.moment();
-        let entry = Entry { time_ms: None, now_ms, nonce, request: None, initiator: None, command };
+        let entry = Entry { time_ms: None, now_ms, nonce, request: None, initiator: None, goal, command };
         let before = self.state.clone();
         let outcome = self.state.apply(self.state.index + 1, &entry);
         self.assignments.refresh(&self.state, &outcome.changes);
         oracle::check(&before, &self.state, &entry.command);
+        assert_eq!(self.state.unjudged_requests(), [0; 0], "requests lack their results");
+        for (id, request) in before.tracked.iter().filter(|(_, request)| request.result().is_some()) {
+            assert!(self.state.tracked.get(id).is_none_or(|now| now == request), "a result has changed");
+        }
         drained_tasks_receive_no_connections(&before, self);
         for node in self.state.nodes.keys() {
             let fresh = Assignments::new(&self.state).of(&self.state, node);

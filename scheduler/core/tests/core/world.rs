@@ -75,7 +75,8 @@ impl World {
     /// Enables the newest rules.
     pub(crate) fn upgrade(&mut self) {
         let command = Command::Member(MemberChange::Rules { newest: NEWEST });
-        let entry = Entry { now_ms: self.clock, time_ms: None, nonce: 0, request: None, initiator: None, command };
+        let entry =
+            Entry { now_ms: self.clock, time_ms: None, nonce: 0, request: None, initiator: None, goal: None, command };
         assert!(self.state.apply(self.state.index + 1, &entry).result.is_ok(), "rules are never refused");
         self.log.push(entry);
     }
@@ -129,7 +130,7 @@ impl World {
         let Moment { now_ms, nonce } = self.moment();
         self.clock = now_ms;
         let initiator = self.initiator.clone();
-        let entry = Entry { time_ms: None, now_ms, nonce, request: None, initiator, command };
+        let entry = Entry { time_ms: None, now_ms, nonce, request: None, initiator, goal: None, command };
         let outcome = self.state.apply(self.state.index + 1, &entry);
         self.assignments.refresh(&self.state, &outcome.changes);
         self.log.push(entry);

@@ -1,161 +1,114 @@
 //! Commands that act on existing containers: start, stop, restart, kill, pause, unpause, rm, wait.
 
-use std::collections::BTreeSet;
-use std::time::Duration;
-
 use anyhow::Result;
 use orch_api::client::Client;
-use orch_api::control::{ActRequest, Action, StackView};
+use orch_api::control::StackView;
 use orch_api::node::WaitQuery;
 use orch_api::routes;
 use orch_spec::assignment::TaskState;
+use orch_spec::request::{ActOptions, Action, Change, Effect, Goal, Services};
 
+use super::change;
 use super::follow::{Follow, follow};
-use super::{as_compose, scope};
-use crate::args::{Kill, Restart, Rm, Services, Start, Stop, Wait};
+use crate::args::{self, Kill, Restart, Rm, Start, Stop, Wait};
 use crate::commands::compose_project;
 use crate::connect::connect;
 use crate::exit::{Exit, Failure};
-use crate::progress::DesiredState;
 use crate::settings::Settings;
+use crate::stack_file::outline;
 use crate::terminal::confirmed;
 use crate::{printer, stack_file};
 
-fn request(action: Action, services: &[String]) -> ActRequest {
-    ActRequest {
-        services: services.to_vec(),
-        tasks: Vec::new(),
-        action,
-        timeout: None,
-        signal: None,
-        no_deps: false,
-        remove_volumes: false,
-        stop: false,
-        implicit: false,
+/// How long a pause may take, seconds. A node may be unable to freeze a process.
+const PAUSE_TIMEOUT_S: u64 = 30;
+
+/// An action on what a user has selected of the current stack.
+struct Act<'a> {
+    settings: &'a Settings,
+    client: Client,
+    stack: String,
+    action: Action,
+    change: Change,
+}
+
+impl<'a> Act<'a> {
+    async fn new(settings: &'a Settings, services: Services, action: Action, options: ActOptions) -> Result<Self> {
+        let (stack, selection) = outline::select(settings, services, options.remove_volumes)?;
+        let client = connect(settings)?;
+        compose_project::refuse_while_served(&client, &stack).await?;
+        Ok(Self { settings, client, stack, action, change: Change::new(selection, Effect::Act(action, options)) })
     }
-}
 
-fn followed(services: &[String]) -> Option<BTreeSet<String>> {
-    (!services.is_empty()).then(|| services.iter().cloned().collect())
-}
-
-async fn act(
-    client: &Client,
-    settings: &Settings,
-    stack: &str,
-    request: &ActRequest,
-) -> Result<Option<orch_api::control::PlanView>> {
-    compose_project::refuse_while_served(client, stack).await?;
-    if settings.dry_run {
-        printer::message(&format!("would {:?} the services of stack {stack}", request.action).to_lowercase());
-        return Ok(None);
-    }
-    let response = client.call(&routes::ACT_ON_STACK, [stack], request).await?;
-    response.warnings.iter().for_each(|w| printer::message(&format!("warning: {w}")));
-    Ok(Some(response.plan))
-}
-
-async fn act_and_follow(
-    settings: &Settings,
-    request: ActRequest,
-    desired: DesiredState,
-    timeout: Option<u64>,
-) -> Result<Exit> {
-    let stack = stack_file::name_to_change(settings)?;
-    let client = connect(settings)?;
-    if let Some(plan) = act(&client, settings, &stack, &request).await? {
-        let mut services = followed(&request.services);
-        // Dependencies that are started, and dependents that are restarted.
-        if let Some(services) = services.as_mut().filter(|_| matches!(request.action, Action::Start | Action::Restart))
-        {
-            services.extend(
-                plan.operations.iter().map(|operation| operation.service.clone()).filter(|name| !name.is_empty()),
-            );
+    /// Carries it out, or prints its plan. `timeout` is in seconds.
+    async fn run(self, goal: Goal, timeout: Option<u64>) -> Result<Exit> {
+        let Self { settings, client, stack, action, change } = self;
+        if settings.dry_run {
+            let operations = change::send(&client, &stack, change, None).await?.applied.plan.operations;
+            operations.iter().for_each(|operation| printer::message(&format!("would {operation}")));
+            if operations.is_empty() {
+                printer::message(&format!("would {action:?} no container of stack {stack}").to_lowercase());
+            }
+        } else if let (Some(what), _) = change::make(&client, &stack, change, goal).await? {
+            follow(&client, settings, &Follow { shows_plan: action == Action::Restart, ..what.within(timeout) })
+                .await?;
         }
-        let timeout = timeout.map(Duration::from_secs);
-        let plan = Some(&plan).filter(|_| request.action == Action::Restart);
-        follow(
-            &client,
-            settings,
-            &Follow { stack: &stack, services, desired, timeout, show_logs: true, plan, since: None },
-        )
-        .await?;
+        Ok(Exit::Done)
     }
-    Ok(Exit::Done)
+}
+
+/// The goal of a start, with or without `--wait`.
+pub(crate) fn start_goal(wait: bool) -> Goal {
+    if wait { Goal::Ready } else { Goal::Started }
 }
 
 /// `start`.
-pub(crate) async fn start(settings: &Settings, mut args: Start) -> Result<Exit> {
-    let implicit = args.services.is_empty();
-    let Some(services) = scope::names(settings, args.services).await? else { return Ok(Exit::Done) };
-    args.services = services;
-    let desired = if args.wait { DesiredState::Ready } else { DesiredState::Started };
-    let request = ActRequest { implicit, ..request(Action::Start, &args.services) };
-    act_and_follow(settings, request, desired, args.wait_timeout).await
+pub(crate) async fn start(settings: &Settings, args: Start) -> Result<Exit> {
+    let act = Act::new(settings, Services::of(&args.services), Action::Start, ActOptions::default()).await?;
+    act.run(start_goal(args.wait), args.wait_timeout).await
 }
 
 /// `stop`.
-pub(crate) async fn stop(settings: &Settings, mut args: Stop) -> Result<Exit> {
-    let Some(services) = scope::names(settings, args.services).await? else { return Ok(Exit::Done) };
-    args.services = services;
-    let request = ActRequest { timeout: args.timeout, ..request(Action::Stop, &args.services) };
-    act_and_follow(settings, request, DesiredState::Stopped, None).await
+pub(crate) async fn stop(settings: &Settings, args: Stop) -> Result<Exit> {
+    let options = ActOptions { timeout: args.timeout, ..ActOptions::default() };
+    Act::new(settings, Services::of(&args.services), Action::Stop, options).await?.run(Goal::Stopped, None).await
 }
 
 /// `restart`.
-pub(crate) async fn restart(settings: &Settings, mut args: Restart) -> Result<Exit> {
-    let Some(services) = scope::names(settings, args.services).await? else { return Ok(Exit::Done) };
-    args.services = services;
-    let request =
-        ActRequest { timeout: args.timeout, no_deps: args.no_deps, ..request(Action::Restart, &args.services) };
-    let desired = if args.wait { DesiredState::Ready } else { DesiredState::Started };
-    act_and_follow(settings, request, desired, args.wait_timeout).await
+pub(crate) async fn restart(settings: &Settings, args: Restart) -> Result<Exit> {
+    let options = ActOptions { timeout: args.timeout, no_deps: args.no_deps, ..ActOptions::default() };
+    let act = Act::new(settings, Services::of(&args.services), Action::Restart, options).await?;
+    act.run(start_goal(args.wait), args.wait_timeout).await
 }
 
-/// `kill`.
-pub(crate) async fn kill(settings: &Settings, mut args: Kill) -> Result<Exit> {
-    let remove_orphans = args.remove_orphans;
-    let exit = match scope::names(settings, std::mem::take(&mut args.services)).await? {
-        Some(services) => send(settings, Kill { services, ..args }).await?,
-        None => Exit::Done,
-    };
-    if remove_orphans {
-        let stack = stack_file::name_to_change(settings)?;
-        let client = connect(settings)?;
-        let view = client.call(&routes::STACK, [&stack], &()).await?;
-        let declared = stack_file::declared(settings).filter(|declared| !declared.services.is_empty());
-        let orphans: Vec<String> = view
-            .services
-            .into_iter()
-            .filter(|s| s.orphan || scope::is_orphan(s, declared.as_ref()))
-            .map(|s| s.name)
-            .collect();
-        if !orphans.is_empty() {
-            let request = ActRequest { stop: true, ..request(Action::Remove, &orphans) };
-            return act_and_follow(settings, request, DesiredState::Removed, None).await;
-        }
-    }
-    Ok(exit)
-}
-
-/// SIGKILL stops the service; any other signal is only delivered.
-async fn send(settings: &Settings, args: Kill) -> Result<Exit> {
+/// `kill`. SIGKILL stops the service; any other signal is only delivered.
+pub(crate) async fn kill(settings: &Settings, args: Kill) -> Result<Exit> {
+    let options = ActOptions { signal: Some(args.signal.clone()), ..ActOptions::default() };
+    let act = Act::new(settings, Services::of(&args.services), Action::Kill, options).await?;
     if orch_spec::signal::is_kill(&args.signal) {
-        let request = ActRequest { signal: Some(args.signal), ..request(Action::Kill, &args.services) };
-        return act_and_follow(settings, request, DesiredState::Stopped, None).await;
+        act.run(Goal::Stopped, None).await?;
+    } else {
+        deliver(act, &args.signal).await?;
     }
-    let stack = stack_file::name_to_change(settings)?;
-    let client = connect(settings)?;
-    for task in running(&client, &stack, &args.services).await? {
+    if !args.remove_orphans {
+        return Ok(Exit::Done);
+    }
+    let options = ActOptions { stop: true, ..ActOptions::default() };
+    Act::new(settings, Services::Orphans, Action::Remove, options).await?.run(Goal::Removed, None).await
+}
+
+/// Sends a signal to the running containers of the services that a kill would act on.
+async fn deliver(Act { settings, client, stack, change, .. }: Act<'_>, signal: &str) -> Result<()> {
+    let services = change::send(&client, &stack, change, None).await?.services.unwrap_or_default();
+    for task in running(&client, &stack, &[]).await?.iter().filter(|task| services.contains(&task.service)) {
         if settings.dry_run {
-            printer::message(&format!("would send {} to container {}", args.signal, task.container_name));
+            printer::message(&format!("would send {signal} to container {}", task.container_name));
             continue;
         }
-        let body = orch_api::node::StopRequest { timeout: None, signal: Some(args.signal.clone()) };
+        let body = orch_api::node::StopRequest { timeout: None, signal: Some(signal.to_owned()) };
         client.call(&routes::KILL_CONTAINER, [&task.status.container], &body).await?;
-        printer::message(&format!("container {}  Sent {}", task.container_name, args.signal));
+        printer::message(&format!("container {}  Sent {signal}", task.container_name));
     }
-    Ok(Exit::Done)
+    Ok(())
 }
 
 /// Running tasks of these services.
@@ -205,90 +158,50 @@ pub(crate) fn check_services(view: &StackView, services: &[String]) -> Result<()
 }
 
 /// `pause` and `unpause`.
-pub(crate) async fn pause(settings: &Settings, mut args: Services, pause: bool) -> Result<Exit> {
-    let Some(services) = scope::names(settings, args.services).await? else { return Ok(Exit::Done) };
-    args.services = services;
-    let stack = stack_file::name_to_change(settings)?;
-    let client = connect(settings)?;
-    if settings.dialect.is_compose()
-        && !as_compose::has_work_to_pause(&client, &stack, &mut args.services, pause).await?
-    {
-        return Ok(Exit::Done);
+pub(crate) async fn pause(settings: &Settings, args: args::Services, pause: bool) -> Result<Exit> {
+    let (action, word) = if pause { (Action::Pause, "Paused") } else { (Action::Unpause, "Unpaused") };
+    // Scripts go by the exit code, which Compose has the other way round in both cases.
+    let is_compose = settings.dialect.is_compose();
+    let services = match Services::of(&args.services) {
+        Services::Named(names) if is_compose => Services::Present(names),
+        services => services,
+    };
+    let mut act = Act::new(settings, services, action, ActOptions::default()).await?;
+    act.change.precondition.is_not_paused = pause && is_compose;
+    if settings.dry_run {
+        return act.run(action.goal(), None).await;
     }
-    let action = if pause { Action::Pause } else { Action::Unpause };
-    let request = request(action, &args.services);
-    if act(&client, settings, &stack, &request).await?.is_some() {
-        // Both states count as started, so wait for the state itself.
-        let target = if pause { TaskState::Paused } else { TaskState::Running };
-        let other = if pause { TaskState::Running } else { TaskState::Paused };
-        let deadline = tokio::time::Instant::now() + Duration::from_secs(30);
-        loop {
-            let view = client.call(&routes::STACK, [&stack], &()).await?;
-            let tasks: Vec<_> = view
-                .tasks
-                .iter()
-                .filter(|t| !t.one_off && (args.services.is_empty() || args.services.contains(&t.service)))
-                .collect();
-            if !tasks.iter().any(|t| t.status.state == other) {
-                for task in tasks.iter().filter(|t| t.status.state == target) {
-                    let word = if pause { "Paused" } else { "Unpaused" };
-                    printer::message(
-                        &settings.dialect.progress_line(&format!("container {}", task.container_name), word),
-                    );
-                }
-                break;
-            }
-            if tokio::time::Instant::now() > deadline {
-                let verb = if pause { "pause" } else { "unpause" };
-                let message = format!("timed out after 30 s waiting for containers to {verb}");
-                return Err(Failure::new(Exit::Deadline, message).into());
-            }
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
+    let (Some(what), _) = change::make(&act.client, &act.stack, act.change, action.goal()).await? else {
+        return Ok(Exit::Done);
+    };
+    let observed =
+        follow(&act.client, &settings.without_progress(), &what.clone().within(Some(PAUSE_TIMEOUT_S))).await?;
+    // A container that had crashed is neither paused nor running.
+    let state = if pause { TaskState::Paused } else { TaskState::Running };
+    let is_done = |task: &String| observed.tasks.get(task).is_some_and(|task| task.status.state == state);
+    for operation in what.expected.applied.plan.operations.iter().filter(|operation| is_done(&operation.task)) {
+        printer::message(&settings.dialect.progress_line(&operation.resource, word));
     }
     Ok(Exit::Done)
 }
 
 /// `rm`.
-pub(crate) async fn remove(settings: &Settings, mut args: Rm) -> Result<Exit> {
-    if args.volumes
-        && let Some(declared) = stack_file::declared(settings)
-    {
-        declared.check_volumes(settings)?;
-    }
-    let Some(services) = scope::names(settings, args.services).await? else { return Ok(Exit::Done) };
-    args.services = services;
-    let stack = stack_file::name_to_change(settings)?;
-    let client = connect(settings)?;
-    let view = client.call(&routes::STACK, [&stack], &()).await?;
-    check_services(&view, &args.services)?;
-    let chosen: Vec<_> = view
-        .tasks
-        .iter()
-        .filter(|t| !t.one_off && (args.services.is_empty() || args.services.contains(&t.service)))
-        .filter(|t| args.stop || !matches!(t.status.state, TaskState::Running | TaskState::Paused))
-        .collect();
-    if chosen.is_empty() {
+pub(crate) async fn remove(settings: &Settings, args: Rm) -> Result<Exit> {
+    let options = ActOptions { stop: args.stop, remove_volumes: args.volumes, ..ActOptions::default() };
+    let mut act = Act::new(settings, Services::of(&args.services), Action::Remove, options).await?;
+    let shown = act.client.plan_change(&act.stack, &act.change).await?.applied.plan.operations;
+    if shown.is_empty() {
         printer::message("no stopped containers");
         return Ok(Exit::Done);
     }
-    let names: Vec<&str> = chosen.iter().map(|t| t.container_name.as_str()).collect();
-    if !args.force && !settings.dry_run && !confirmed(settings.dialect, &format!("Remove {}?", names.join(", "))) {
-        return printer::declined(settings.dialect, "answer y, or use `rm -f`");
+    if !args.force && !settings.dry_run {
+        let names: Vec<&str> = shown.iter().map(|it| it.resource.trim_start_matches("container ")).collect();
+        if !confirmed(settings.dialect, &format!("Remove {}?", names.join(", "))) {
+            return printer::declined(settings.dialect, "answer y, or use `rm -f`");
+        }
+        act.change.precondition.removals = Some(shown.into_iter().map(|operation| operation.task).collect());
     }
-    let request =
-        ActRequest { stop: args.stop, remove_volumes: args.volumes, ..request(Action::Remove, &args.services) };
-    if act(&client, settings, &stack, &request).await?.is_some() {
-        let services = followed(&args.services);
-        let desired = DesiredState::Removed;
-        follow(
-            &client,
-            settings,
-            &Follow { stack: &stack, services, desired, timeout: None, show_logs: false, plan: None, since: None },
-        )
-        .await?;
-    }
-    Ok(Exit::Done)
+    act.run(Goal::Removed, None).await
 }
 
 /// `wait`.

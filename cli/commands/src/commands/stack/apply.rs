@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use anyhow::Result;
-use orch_api::client::{Client, ClientError};
-use orch_api::control::{ApplyRequest, ApplyResponse, UpOptions, VolumeCreate};
+use orch_api::client::Client;
+use orch_api::control::{ApplyRequest, ApplyResponse, Goal, UpOptions, VolumeCreate};
 use orch_api::routes;
 use orch_spec::model::{MountSource, StackSpec};
 
@@ -12,12 +12,10 @@ use super::follow::{Follow, follow};
 use crate::args::{Building, UpCommon, UpData};
 use crate::commands::build::StackBuilds;
 use crate::commands::compose_project;
-use crate::commands::missing_paths::MissingPaths;
 use crate::commands::transfer::provision::Images;
 use crate::commands::transfer::pull::chosen;
 use crate::exit::Failure;
 use crate::printer;
-use crate::progress::DesiredState;
 use crate::settings::Settings;
 use crate::stack_file::Loaded;
 
@@ -64,10 +62,10 @@ pub(crate) fn scales(texts: &[String]) -> Result<BTreeMap<String, u32>, Failure>
 ///
 /// # Errors
 /// For a service that is not in the file.
-pub(crate) fn apply_request(loaded: &Loaded, options: UpOptions) -> Result<ApplyRequest, Failure> {
+pub(crate) fn apply_request(loaded: &Loaded, options: UpOptions, goal: Goal) -> Result<ApplyRequest, Failure> {
     loaded.chosen(&options.services, false)?;
     loaded.chosen(&options.scale.keys().cloned().collect::<Vec<_>>(), false)?;
-    Ok(ApplyRequest { spec: loaded.spec.clone(), files: loaded.files.clone(), options })
+    Ok(ApplyRequest { spec: loaded.spec.clone(), files: loaded.files.clone(), options, goal: Some(goal) })
 }
 
 /// Images of these services and their dependencies.
@@ -106,12 +104,8 @@ pub(crate) async fn apply_with_data(
 ) -> Result<ApplyResponse> {
     compose_project::check_beside(client, &request.spec).await?;
     record_external_volumes(client, &request.spec).await;
-    let missing = MissingPaths::of(client, &request.spec).await;
     let send = async || {
-        if !missing.is_empty() {
-            let plan = client.call(&routes::PLAN_STACK, [&request.spec.name], request).await?.plan;
-            missing.check_plan(&plan).map_err(ClientError::Refused)?;
-        }
+        client.check_paths_for_released_agent(request).await?;
         super::data::apply(settings, client, request, data).await
     };
     let existing = super::existing_volumes::check(client, &request.spec).await?;
@@ -185,17 +179,10 @@ pub(super) async fn start_with(
     services: &[String],
     common: &UpCommon,
 ) -> Result<()> {
-    let request = apply_request(loaded, options(loaded, common, services)?)?;
+    let request = apply_request(loaded, options(loaded, common, services)?, Goal::Started)?;
     let images = images(loaded, common, services)?;
     let response = apply(settings, client, &request, &images).await?;
-    let what = Follow {
-        stack: &loaded.spec.name,
-        services: loaded.chosen(services, !common.no_deps)?,
-        desired: DesiredState::Started,
-        timeout: None,
-        show_logs: true,
-        plan: Some(&response.plan),
-        since: Some(response.index),
-    };
+    let what = Follow::new(&loaded.spec.name, loaded.chosen(services, !common.no_deps)?, Goal::Started, response)
+        .showing_plan();
     follow(client, settings, &what).await.map(drop)
 }

@@ -5,35 +5,10 @@ use std::collections::BTreeSet;
 use anyhow::Result;
 use orch_api::client::Client;
 use orch_api::routes;
-use orch_spec::assignment::TaskState;
 use orch_spec::model::StackSpec;
 
 use crate::commands::transfer::pull::chosen;
 use crate::exit::{Exit, Failure};
-use crate::printer;
-
-/// Drops unknown names from `services`, and says whether `pause` or `unpause` has anything left to act on.
-///
-/// # Errors
-/// When a container that is to be paused is paused already.
-pub(super) async fn has_work_to_pause(
-    client: &Client,
-    stack: &str,
-    services: &mut Vec<String>,
-    pause: bool,
-) -> Result<bool> {
-    let view = client.call(&routes::STACK, [stack], &()).await?;
-    let tasks = || view.tasks.iter().filter(|task| !task.one_off);
-    let is_for_all = services.is_empty();
-    for name in services.extract_if(.., |name| !tasks().any(|task| task.service == *name)) {
-        printer::message(&format!("warning: service {name} has no container"));
-    }
-    let mut named = tasks().filter(|task| is_for_all || services.contains(&task.service));
-    if pause && let Some(task) = named.find(|task| task.status.state == TaskState::Paused) {
-        return Err(Failure::new(Exit::Failed, format!("container {} is already paused", task.container_name)).into());
-    }
-    Ok(is_for_all || !services.is_empty())
-}
 
 /// Checks the services that `up` starts; `None` = all.
 ///

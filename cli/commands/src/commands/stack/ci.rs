@@ -9,21 +9,21 @@ use anyhow::Result;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use orch_api::client::{Client, ClientError};
-use orch_api::control::{DownRequest, UpOptions};
+use orch_api::control::UpOptions;
 use orch_api::error::ErrorCode;
 use orch_api::routes;
 use orch_api::snapshot::RenewRequest;
+use orch_spec::request::{Change, DownOptions, Effect, Goal, Orphans, Selection, Services};
 use tokio::signal::unix::{self, SignalKind};
 use tokio::time::{Instant, sleep};
 
 use super::apply::{apply_request, apply_with_data, images, options};
 use super::follow::{Follow, follow};
-use super::{environment, host_check, report, up};
+use super::{change, environment, host_check, report, up};
 use crate::args::{Ci, UpData};
 use crate::connect::connect;
 use crate::exit::{Exit, Failure};
 use crate::printer;
-use crate::progress::DesiredState;
 use crate::settings::Settings;
 use crate::stack_file::{self, Loaded};
 
@@ -64,8 +64,11 @@ pub(crate) async fn run(settings: &Settings, mut args: Ci) -> Result<Exit> {
     args.common.building.is_ci = true;
     let loaded = stack_file::load(settings, &args.services)?;
     let (client, stack) = (connect(settings)?, &loaded.spec.name);
-    let request =
-        apply_request(&loaded, UpOptions { ttl_ms: Some(TTL_MS), ..options(&loaded, &args.common, &args.services)? })?;
+    let request = apply_request(
+        &loaded,
+        UpOptions { ttl_ms: Some(TTL_MS), ..options(&loaded, &args.common, &args.services)? },
+        Goal::Ready,
+    )?;
     let (images, services) =
         (images(&loaded, &args.common, &args.services)?, loaded.chosen(&args.services, !args.common.no_deps)?);
     host_check::check(settings, &client, &loaded, services.as_ref()).await?;
@@ -73,7 +76,7 @@ pub(crate) async fn run(settings: &Settings, mut args: Ci) -> Result<Exit> {
     let data = UpData { from: args.from.clone(), ..UpData::default() };
     if settings.dry_run {
         if data.from.is_some() {
-            super::data::apply(settings, &client, &request, &data).await?;
+            drop(super::data::apply(settings, &client, &request, &data).await?);
         }
         up::print_plan(&up::planned(&client, &request, &images).await?, false)?;
         return Ok(Exit::Done);
@@ -88,9 +91,7 @@ pub(crate) async fn run(settings: &Settings, mut args: Ci) -> Result<Exit> {
     let mut signals = Signals::new()?;
     let renewal = RenewRequest { ttl_ms: TTL_MS, since: Some(response.index).filter(|index| *index > 0) };
     let renewing = tokio::spawn(renew(client.clone(), stack.clone(), renewal.clone()));
-    let (timeout, plan, since) =
-        (args.wait_timeout.map(Duration::from_secs), Some(&response.plan), Some(response.index));
-    let what = Follow { stack, services, desired: DesiredState::Ready, timeout, show_logs: true, plan, since };
+    let what = Follow::new(stack, services, Goal::Ready, response).within(args.wait_timeout).showing_plan();
     let started = tokio::select! {
         followed = up::follow_and_report(&client, settings, &loaded, &what) => followed.map(drop),
         signal = signals.next() => Err(Failure::reported(Exit::Code(128 + signal as i32)).into()),
@@ -111,17 +112,7 @@ pub(crate) async fn run(settings: &Settings, mut args: Ci) -> Result<Exit> {
             printer::message(&format!("warning: no report was written: {error:#}"));
         }
         renewing.abort();
-        match client.call(&routes::RENEW_STACK, [stack], &renewal).await {
-            Ok(_) => remove(settings, &client, stack, args.common.timeout).await,
-            // It is gone. A stack that has its name now is not this command's.
-            Err(ClientError::Refused(refusal)) if matches!(refusal.code, ErrorCode::NotFound | ErrorCode::Conflict) => {
-                printer::message(&format!(
-                    "warning: stack {stack} was removed meanwhile; a later one of that name, and kept volumes, stay"
-                ));
-                Ok(())
-            }
-            Err(error) => Err(error.into()),
-        }
+        remove(settings, &client, (stack, renewal.since), args.common.timeout).await
     };
     let removed = tokio::select! {
         removed = end => removed,
@@ -215,22 +206,24 @@ async fn run_command(
     }
 }
 
-/// Removes the stack. Its data goes, so its containers get no time to write it.
-async fn remove(settings: &Settings, client: &Client, stack: &str, timeout: Option<i64>) -> Result<()> {
-    let request =
-        DownRequest { volumes: true, services: Vec::new(), timeout: timeout.or(Some(0)), remove_orphans: true };
-    match client.call(&routes::REMOVE_STACK, [stack], &request).await {
-        Err(ClientError::Refused(refusal)) if refusal.code == ErrorCode::NotFound => return Ok(()),
-        response => printer::warnings(&response?.warnings),
+/// Removes the stack that this command has made at a log index. Its data goes, so its containers get no time to write it.
+async fn remove(
+    settings: &Settings,
+    client: &Client,
+    (stack, since): (&str, Option<u64>),
+    timeout: Option<i64>,
+) -> Result<()> {
+    let effect = Effect::Down(DownOptions { volumes: true, images: None, timeout: timeout.or(Some(0)) });
+    let mut change = Change::new(Selection { orphans: Orphans::Remove, ..Services::All.into() }, effect);
+    change.precondition.expiring_since = since.or(Some(u64::MAX));
+    match change::make(client, stack, change, Goal::Removed).await {
+        Ok((Some(what), _)) => follow(client, settings, &what).await.map(drop),
+        Err(ClientError::Refused(refusal)) if matches!(refusal.code, ErrorCode::NotFound | ErrorCode::Conflict) => {
+            printer::message(&format!(
+                "warning: stack {stack} was removed meanwhile; a later one of that name, and kept volumes, stay"
+            ));
+            Ok(())
+        }
+        answer => Ok(answer.map(drop)?),
     }
-    let what = Follow {
-        stack,
-        services: None,
-        desired: DesiredState::StackRemoved,
-        timeout: None,
-        show_logs: false,
-        plan: None,
-        since: None,
-    };
-    follow(client, settings, &what).await.map(drop)
 }

@@ -10,7 +10,7 @@ use orch_api::node::{FollowEnd, HOOK_STREAM, LogLine, LogQuery};
 use orch_api::routes;
 use tokio::sync::{mpsc, watch};
 
-use super::follow::{AGENT_POLL_INTERVAL, AGENT_RESTART_TIMEOUT};
+use super::reconnect::{AGENT_POLL_INTERVAL, AGENT_RESTART_TIMEOUT};
 use crate::printer;
 
 /// Lines of one container waiting to be printed. A blocked terminal stops the readers instead of filling the memory.

@@ -1,253 +1,201 @@
-//! Follows a stack until it reaches the desired state, and reports what prevents it.
+//! Shows the progress of a request, and turns its result into the outcome of the command.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::Result;
-use orch_api::client::{Client, Lines};
-use orch_api::control::{PlanView, Reachability, StackChange};
+use orch_api::change::{RequestEnd, RequestLine};
+use orch_api::client::Client;
+use orch_api::control::{ApplyResponse, Reachability, TaskView};
 use orch_api::node::LogQuery;
+use orch_api::request::Expectation;
 use orch_api::routes;
 use orch_spec::assignment::{Health, TaskState};
+use orch_spec::request::{Fault, Goal, RequestResult, Services};
 use tokio::time::Instant;
 
 use super::last_lines::{self, LAST_LINES_MAX, LastLines};
+use super::reconnect::Request;
 use crate::commands::ingress;
-use crate::connect::connect;
 use crate::exit::{Exit, Failure};
 use crate::printer;
-use crate::progress::{DesiredState, FailedResource, ObservedStack, ProgressWriter, Verdict, verdict};
+use crate::progress::{ObservedStack, ProgressWriter, task_step};
 use crate::settings::Settings;
 
-/// A container without a health check becomes ready after some uptime, without a change in the stack.
-const STACK_CHECK_INTERVAL: Duration = Duration::from_millis(100);
-
-/// A verdict checks every task. Larger stacks therefore get one for all changes that arrive together.
-const SMALL_STACK_TASKS: usize = 32;
-
-/// How long to wait for a lost agent: its supervisor restarts it within this time.
-pub(crate) const AGENT_RESTART_TIMEOUT: Duration = Duration::from_secs(30);
-pub(crate) const AGENT_POLL_INTERVAL: Duration = Duration::from_millis(50);
-
-fn now_ms() -> u64 {
-    let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
-    now.map_or(0, |d| u64::try_from(d.as_millis()).unwrap_or(u64::MAX))
-}
-
 /// What to wait for.
-pub(crate) struct Follow<'a> {
-    /// The stack.
-    pub stack: &'a str,
-    /// Only these services; `None` = all.
-    pub services: Option<BTreeSet<String>>,
-    /// The state to wait for.
-    pub desired: DesiredState,
+#[derive(Clone)]
+pub(crate) struct Follow {
+    /// The request.
+    pub expected: Expectation,
     /// Maximum time to wait.
     pub timeout: Option<Duration>,
-    /// Print the last log lines of failed containers.
-    pub show_logs: bool,
-    /// Wait for rolling updates that began at this log index or later; `None` = for none.
-    pub since: Option<u64>,
-    /// What the command changes: steps that were over before the stack was watched are printed first.
-    pub plan: Option<&'a PlanView>,
+    /// Print the steps of its plan that are over before the stack is watched.
+    pub shows_plan: bool,
 }
 
-/// Follows a stack until it reaches the desired state.
+impl Follow {
+    /// Waits for these services (`None` = all) without a limit. `applied` is the answer to the request that had this goal.
+    pub(crate) fn new(stack: &str, services: Option<BTreeSet<String>>, goal: Goal, applied: ApplyResponse) -> Self {
+        let (stack, services) = (stack.to_owned(), services.map_or(Services::All, Services::Named));
+        Self { expected: Expectation { stack, services, goal, applied }, timeout: None, shows_plan: false }
+    }
+
+    /// Waits for services that another request has changed at this log index; 0 = unknown.
+    pub(crate) fn since(stack: &str, services: BTreeSet<String>, index: u64) -> Self {
+        Self::new(stack, Some(services), Goal::Ready, ApplyResponse { index, ..ApplyResponse::default() })
+    }
+
+    /// With a limit in seconds.
+    pub(crate) fn within(self, seconds: Option<u64>) -> Self {
+        Self { timeout: seconds.map(Duration::from_secs), ..self }
+    }
+
+    /// See [`Self::shows_plan`].
+    pub(crate) fn showing_plan(self) -> Self {
+        Self { shows_plan: true, ..self }
+    }
+
+    fn includes(&self, service: &str) -> bool {
+        match &self.expected.services {
+            Services::Named(names) | Services::Present(names) => names.contains(service),
+            Services::All | Services::Orphans | Services::Tasks(_) => true,
+        }
+    }
+
+    /// Whether the command acts on a task. Those of `run` belong to their user.
+    fn touches(&self, task: &TaskView) -> bool {
+        !task.one_off && self.includes(&task.service)
+    }
+}
+
+/// Follows a request until it has reached its goal.
 ///
 /// # Errors
-/// A [`Failure`] with all failed resources; [`Exit::Deadline`] after the timeout.
-pub(crate) async fn follow(client: &Client, settings: &Settings, what: &Follow<'_>) -> Result<ObservedStack> {
+/// A [`Failure`] with all faults; [`Exit::Deadline`] after the timeout.
+pub(crate) async fn follow(client: &Client, settings: &Settings, what: &Follow) -> Result<ObservedStack> {
+    let Expectation { stack, goal, applied, .. } = &what.expected;
+    let shows_logs = matches!(goal, Goal::Started | Goal::Ready);
+    let since = Some(applied.index).filter(|index| *index > 0 && shows_logs);
+    let deadline = what.timeout.map(|timeout| Instant::now() + timeout);
+    let (mut observed, mut last_lines) = (ObservedStack::since(since), LastLines::new(client));
     let mut progress = ProgressWriter::of(settings);
-    let deadline = what.timeout.map(|t| Instant::now() + t);
-    let mut observed = ObservedStack::since(what.since);
-    let mut last_lines = LastLines::new(client);
-    if let Some(plan) = what.plan {
-        progress.show_begun(plan);
-        progress = progress.of_plan(plan);
+    if what.shows_plan {
+        progress.show_begun(&applied.plan);
+        progress = progress.of_plan(&applied.plan);
     }
-    let mut watch = Watch::open(settings, client, what.stack).await?;
-    let mut missing = Vec::new();
-    loop {
-        let change = {
-            let mut next = std::pin::pin!(watch.next());
-            loop {
-                // A stack can become ready without a change: a container without a health check needs only some uptime.
-                let check = Instant::now() + STACK_CHECK_INTERVAL;
-                let until = deadline.map_or(check, |d| d.min(check));
-                if let Ok(change) = tokio::time::timeout_at(until, &mut next).await {
-                    break change?;
-                }
-                if deadline.is_some_and(|d| d <= Instant::now()) {
-                    progress.finish();
-                    return Err(timed_out(what, missing).into());
-                }
-                if observed.is_known()
-                    && verdict(&observed, what.services.as_ref(), what.desired, now_ms()) == Verdict::Reached
-                {
-                    return reached(client, what, observed, progress).await;
-                }
+    let mut request = Request::new(settings, client, what.expected.clone());
+    let RequestEnd { result, reachability } = loop {
+        let line = tokio::select! {
+            biased;
+            line = request.next() => line?,
+            () = tokio::time::sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() && observed.is_known() => {
+                progress.finish();
+                return Err(timed_out(what, &observed).into());
             }
+        };
+        let change = match line {
+            RequestLine::Progress(change) => change,
+            RequestLine::End(end) => break end,
         };
         let is_first = !observed.is_known();
         let steps = observed.fold(change);
-        if is_first && let Some(plan) = what.plan {
-            observed.expect_services(plan);
-        }
-        let untouched = if is_first { untouched(&observed, what) } else { BTreeSet::new() };
+        let untouched = observed.tasks.values().filter(|task| is_first && !what.touches(task));
+        let untouched: BTreeSet<String> = untouched.map(|task| format!("container {}", task.container_name)).collect();
         for step in steps.iter().filter(|step| !(step.settled && untouched.contains(&step.resource))) {
             progress.show(step);
         }
-        let may_wait = observed.tasks.len() > SMALL_STACK_TASKS && !steps.iter().any(|step| step.failed);
-        if may_wait && watch.has_next() {
-            continue;
-        }
-        if what.show_logs {
+        // It looks at every task, so it takes all changes that have arrived together at once.
+        if shows_logs && (!request.has_next() || steps.iter().any(|step| step.failed)) {
             last_lines.update(&observed);
         }
-        match verdict(&observed, what.services.as_ref(), what.desired, now_ms()) {
-            Verdict::Waiting(list) => missing = list,
-            Verdict::Reached => return reached(client, what, observed, progress).await,
-            Verdict::Failed(failures) => {
-                progress.finish();
-                last_lines.print(&observed, what.stack, what.since.filter(|_| what.show_logs)).await;
-                return Err(report_failures(client, &observed, failures, what.show_logs).await.into());
-            }
+    };
+    progress.finish();
+    let Some(faults) = faults(result) else {
+        report_routes(client, what, reachability).await?;
+        return Ok(observed);
+    };
+    if shows_logs {
+        last_lines.update(&observed);
+        last_lines.print(&observed, stack, since).await;
+    }
+    for task in faults.iter().filter_map(|fault| observed.tasks.get(fault.task.as_ref()?)) {
+        print_output(client, task, shows_logs).await;
+    }
+    Err(failure(faults).into())
+}
+
+/// Why a request has not reached its goal; `None` = it has.
+pub(crate) fn faults(result: RequestResult) -> Option<Vec<Fault>> {
+    match result {
+        RequestResult::Reached { .. } => None,
+        RequestResult::Failed(faults) => Some(faults),
+        RequestResult::Superseded { initiator, fault, .. } => {
+            let sender = (!initiator.is_empty()).then(|| Fault::new(format!("that command came from {initiator}")));
+            Some([fault].into_iter().chain(sender).collect())
         }
     }
 }
 
-/// The containers that a command does not act on: those of other services, and those of `run`.
-fn untouched(observed: &ObservedStack, what: &Follow<'_>) -> BTreeSet<String> {
-    let is_other = |service: &String| what.services.as_ref().is_some_and(|services| !services.contains(service));
-    let others = observed.tasks.values().filter(|task| task.one_off || is_other(&task.service));
-    others.map(|task| format!("container {}", task.container_name)).collect()
-}
-
-/// The desired state is reached. Before this returns, every reachable node routes traffic to the started containers, so that they can be
-/// used by name and published port at once.
-async fn reached(
-    client: &Client,
-    what: &Follow<'_>,
-    observed: ObservedStack,
-    mut progress: ProgressWriter,
-) -> Result<ObservedStack> {
-    if matches!(what.desired, DesiredState::Started | DesiredState::Ready) {
-        // The desired state is reached even if the agent is lost now.
-        let answer = client.call(&routes::STACK_REACHABILITY, [what.stack], &()).await;
-        progress.finish();
-        let Reachability { behind, unpublished, mut routes, is_unserved } = answer.unwrap_or_default();
-        for hostname in behind {
-            printer::message(&format!("warning: node {hostname} has not applied the new service routes yet"));
-        }
-        unpublished.iter().for_each(|why| printer::message(&format!("warning: {why}")));
-        routes.retain(|route| what.services.as_ref().is_none_or(|services| services.contains(&route.service)));
-        if is_unserved && !routes.is_empty() {
-            let hint =
-                "the containers run; `orch ingress update --http-port 8080 --https-port 8443` chooses other ports";
-            return Err(Failure::new(Exit::Failed, ingress::problems(&routes).join("; ")).hint(hint).into());
-        }
-        ingress::report(client, what.stack, routes, what.desired == DesiredState::Ready).await;
-    } else {
-        progress.finish();
-    }
-    Ok(observed)
-}
-
-/// Changes of a stack, also across a restart of the agent, which continues the requested changes from its log.
-pub(crate) struct Watch<'a> {
-    settings: &'a Settings,
-    client: &'a Client,
-    stack: String,
-    changes: Option<Lines<StackChange>>,
-    /// When the connection to the agent was lost, until it is back.
-    lost: Option<Instant>,
-}
-
-impl<'a> Watch<'a> {
-    /// Watches a stack.
-    pub(crate) async fn open(settings: &'a Settings, client: &'a Client, stack: &str) -> Result<Self> {
-        let changes = Some(client.call(&routes::WATCH_STACK, [stack], &()).await?);
-        Ok(Self { settings, client, stack: stack.to_owned(), changes, lost: None })
-    }
-
-    /// Whether a further change has arrived already.
-    pub(crate) fn has_next(&self) -> bool {
-        self.changes.as_ref().is_some_and(Lines::has_next)
-    }
-
-    /// The next change; after a restart of the agent, the whole stack comes first. Cancellation loses nothing.
-    ///
-    /// # Errors
-    /// When no agent is back within [`AGENT_RESTART_TIMEOUT`], or it refuses the request.
-    pub(crate) async fn next(&mut self) -> Result<StackChange> {
-        loop {
-            let lost = match &mut self.changes {
-                Some(changes) => match changes.next().await {
-                    Ok(Some(change)) => {
-                        self.lost = None;
-                        return Ok(change);
-                    }
-                    Ok(None) => None,
-                    Err(e) => Some(e),
-                },
-                None => match self.client.call(&routes::WATCH_STACK, [&self.stack], &()).await {
-                    Ok(changes) => {
-                        self.changes = Some(changes);
-                        continue;
-                    }
-                    Err(e) => Some(e),
-                },
-            };
-            self.changes = None;
-            let since = *self.lost.get_or_insert_with(Instant::now);
-            if let Some(e) = lost
-                && (!e.is_unavailable() || since.elapsed() > AGENT_RESTART_TIMEOUT)
-            {
-                return Err(e.into());
-            }
-            tokio::time::sleep(AGENT_POLL_INTERVAL).await;
-            // Only a command restarts an auto-started agent. Errors may be temporary.
-            let _ = connect(self.settings);
-        }
-    }
-}
-
-fn timed_out(what: &Follow<'_>, missing: Vec<String>) -> Failure {
-    let seconds = what.timeout.map(|t| t.as_secs()).unwrap_or(0);
-    Failure::new(Exit::Deadline, format!("timed out after {seconds} s waiting for stack {}", what.stack))
-        .details(missing)
-}
-
-async fn report_failures(
-    client: &Client,
-    observed: &ObservedStack,
-    failures: Vec<FailedResource>,
-    show_logs: bool,
-) -> Failure {
-    let exit = failures.iter().find_map(|t| t.exit_code).map_or(Exit::Failed, Exit::Code);
-    for failure in &failures {
-        let Some(task) = observed.tasks.get(&failure.task) else { continue };
-        let probe = task.status.health_output.trim();
-        if !probe.is_empty() && (task.status.state, task.status.health) == (TaskState::Running, Health::Unhealthy) {
-            printer::message(&format!("--- last health check of {}", failure.container));
-            probe.lines().for_each(|line| printer::message(&printer::inert_line(line)));
-        }
-        if show_logs && !task.status.container.is_empty() {
-            let query = LogQuery { tail: Some(LAST_LINES_MAX as u64), ..LogQuery::default() };
-            let mut lines: Vec<String> = Vec::new();
-            if let Ok(mut log) = client.call(&routes::CONTAINER_LOGS, [&task.status.container], &query).await {
-                while let Ok(Some(line)) = log.next().await {
-                    lines.push(line.log);
-                }
-            }
-            last_lines::print(&failure.container, lines.iter());
-        }
-    }
-    let service =
-        |failure: &FailedResource| Some((observed.tasks.get(&failure.task)?.service.clone(), failure.text.clone()));
-    let services = failures.iter().filter_map(service).collect();
-    let service = failures.first().and_then(|failure| failure.service.clone());
-    let mut texts = failures.into_iter().map(|t| t.text);
+/// The failure of a command whose request has these faults.
+pub(crate) fn failure(faults: Vec<Fault>) -> Failure {
+    let exit = faults.iter().find_map(|fault| fault.exit_code).map_or(Exit::Failed, Exit::Code);
+    let of_tasks = faults.iter().filter(|fault| fault.task.is_some());
+    let services = of_tasks.filter_map(|fault| Some((fault.service.clone()?, fault.text.clone()))).collect();
+    let service = faults.first().and_then(|fault| fault.service.clone());
+    let mut texts = faults.into_iter().map(|fault| fault.text);
     let first = texts.next().unwrap_or_default();
     Failure { services, service, ..Failure::new(exit, first).details(texts.collect()) }
+}
+
+/// Says where started services answer, and which nodes do not route traffic to them.
+async fn report_routes(client: &Client, what: &Follow, reachability: Reachability) -> Result<(), Failure> {
+    let Reachability { behind, unpublished, mut routes, is_unserved } = reachability;
+    for hostname in behind {
+        printer::message(&format!("warning: node {hostname} has not applied the new service routes yet"));
+    }
+    printer::warnings(&unpublished);
+    routes.retain(|route| what.includes(&route.service));
+    if is_unserved && !routes.is_empty() {
+        let hint = "the containers run; `orch ingress update --http-port 8080 --https-port 8443` chooses other ports";
+        return Err(Failure::new(Exit::Failed, ingress::problems(&routes).join("; ")).hint(hint));
+    }
+    ingress::report(client, &what.expected.stack, routes, what.expected.goal == Goal::Ready).await;
+    Ok(())
+}
+
+/// Lists what is still in progress.
+fn timed_out(what: &Follow, observed: &ObservedStack) -> Failure {
+    let services = observed.services.keys().filter(|name| what.includes(name));
+    let updates = services.filter_map(|name| Some((name, observed.rolling_update(name)?)));
+    let updates =
+        updates.map(|(name, it)| format!("service {name}: {} of {} updated", it.done.min(it.total), it.total));
+    let is_job = |task: &TaskView| observed.services.get(&task.service).is_some_and(|service| service.job.is_some());
+    let tasks =
+        observed.tasks.values().filter(|task| what.touches(task) && observed.rolling_update(&task.service).is_none());
+    let tasks = tasks
+        .map(|task| (task, task_step(task)))
+        .filter(|(task, step)| !step.settled || is_job(task) && !task.has_finished());
+    let missing = updates.chain(tasks.map(|(task, step)| format!("{}: {}", task.container_name, step.word)));
+    let (seconds, stack) = (what.timeout.unwrap_or_default().as_secs(), &what.expected.stack);
+    Failure::new(Exit::Deadline, format!("timed out after {seconds} s waiting for stack {stack}"))
+        .details(missing.collect())
+}
+
+/// Prints the last health check and the last log lines of a failed task.
+async fn print_output(client: &Client, task: &TaskView, shows_logs: bool) {
+    let probe = task.status.health_output.trim();
+    if !probe.is_empty() && (task.status.state, task.status.health) == (TaskState::Running, Health::Unhealthy) {
+        printer::message(&format!("--- last health check of {}", task.container_name));
+        probe.lines().for_each(|line| printer::message(&printer::inert_line(line)));
+    }
+    if shows_logs && !task.status.container.is_empty() {
+        let query = LogQuery { tail: Some(LAST_LINES_MAX as u64), ..LogQuery::default() };
+        let mut lines: Vec<String> = Vec::new();
+        if let Ok(mut log) = client.call(&routes::CONTAINER_LOGS, [&task.status.container], &query).await {
+            while let Ok(Some(line)) = log.next().await {
+                lines.push(line.log);
+            }
+        }
+        last_lines::print(&task.container_name, lines.iter());
+    }
 }

@@ -14,18 +14,20 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow};
 use futures_util::future::{LocalBoxFuture, OptionFuture, join_all};
+use orch_api::change::ChangeRequest;
 use orch_api::client::{Client, ClientError};
-use orch_api::control::{ActRequest, Action, TaskView};
+use orch_api::control::TaskView;
 use orch_api::error::ErrorCode;
 use orch_api::node::ExecRequest;
 use orch_api::routes;
 use orch_api::stream::{Kind, read_frame};
 use orch_spec::assignment::{DesiredTask, TaskState};
 use orch_spec::model::{HookSpec, WatchAction};
+use orch_spec::request::{ActOptions, Action, Change, Effect, Services};
 use tokio::sync::mpsc;
 
 use super::apply;
-use super::follow::Watch as StackWatch;
+use super::reconnect::Watch as StackWatch;
 use crate::args::Watch;
 use crate::commands::build;
 use crate::connect::connect;
@@ -252,7 +254,7 @@ impl<'a> Watcher<'a> {
                 Err(error) => printer::message(&format!("warning: {}: {error}", task.container_name)),
             }
             if taken.restart && !restart_follows && task.status.state == TaskState::Running {
-                restart_tasks(self.client, &self.loaded.spec.name, &[], vec![task.id.clone()]).await;
+                restart(self.client, &self.loaded.spec.name, Services::Tasks([task.id.clone()].into())).await;
             }
         }
         count
@@ -312,7 +314,7 @@ impl Acts<'_> {
         let restarted: Vec<String> =
             work.iter().filter(|(_, work)| work.restart && !work.rebuild).map(|(service, _)| service.clone()).collect();
         if !restarted.is_empty() {
-            restart_tasks(self.client, &self.loaded.spec.name, &restarted, Vec::new()).await;
+            restart(self.client, &self.loaded.spec.name, Services::of(&restarted)).await;
             if self.settings.dialect.is_compose() {
                 let names: Vec<String> = restarted.iter().map(|name| format!("{name:?}")).collect();
                 printer::line(&format!("service(s) [{}] restarted", names.join(" ")));
@@ -371,20 +373,11 @@ impl Acts<'_> {
     }
 }
 
-async fn restart_tasks(client: &Client, stack: &str, services: &[String], tasks: Vec<String>) {
-    let request = ActRequest {
-        services: services.to_vec(),
-        tasks,
-        action: Action::Restart,
-        timeout: None,
-        signal: None,
-        no_deps: false,
-        remove_volumes: false,
-        stop: false,
-        implicit: false,
-    };
-    if let Err(error) = client.call(&routes::ACT_ON_STACK, [stack], &request).await {
-        printer::message(&format!("warning: cannot restart {}: {error}", services.join(", ")));
+async fn restart(client: &Client, stack: &str, selected: Services) {
+    let change = Change::new(selected.into(), Effect::Act(Action::Restart, ActOptions::default()));
+    // The next change of a file must not wait for the restart.
+    if let Err(error) = client.change(stack, &ChangeRequest { change, goal: None }).await {
+        printer::message(&format!("warning: cannot restart a container: {error}"));
     }
 }
 

@@ -17,7 +17,6 @@ use orch_spec::assignment::DesiredTask;
 use crate::commands::stack::follow::{Follow, follow};
 use crate::exit::{Exit, Failure};
 use crate::printer;
-use crate::progress::DesiredState;
 use crate::settings::Settings;
 use crate::units::size;
 
@@ -196,17 +195,8 @@ async fn wait_for_services(
     for task in tasks.into_iter().filter(|task| users.contains(&task.container_name) && runs(task)) {
         stacks.entry(task.stack).or_default().insert(task.service);
     }
-    for (stack, services) in &stacks {
-        let what = Follow {
-            stack,
-            services: Some(services.clone()),
-            desired: DesiredState::Ready,
-            timeout,
-            show_logs: true,
-            plan: None,
-            since: None,
-        };
-        follow(client, settings, &what).await?;
+    for (stack, services) in stacks {
+        follow(client, settings, &Follow { timeout, ..Follow::since(&stack, services, 0) }).await?;
     }
     Ok(())
 }

@@ -1,0 +1,46 @@
+//! The paths of the host that containers need. Running containers must not be replaced by ones that cannot start.
+
+use std::collections::BTreeSet;
+
+use orch_spec::model::{MountSource, ServiceSpec, StackSpec};
+
+use crate::error::{ErrorCode, ErrorDetail};
+
+/// The file name of Docker's socket. A bind never creates a folder of that name.
+const DOCKER_SOCKET: &str = "/docker.sock";
+
+/// The paths that the services of a stack need.
+pub fn required(spec: &StackSpec) -> Vec<String> {
+    Vec::from_iter(spec.services.values().flat_map(of_service).collect::<BTreeSet<_>>())
+}
+
+/// Refuses to replace the containers of these services if one of them needs a `missing` path.
+///
+/// # Errors
+/// For the first that does.
+pub fn check<'a>(
+    spec: &StackSpec,
+    missing: &[String],
+    replaced: impl IntoIterator<Item = &'a String>,
+) -> Result<(), ErrorDetail> {
+    let lacking =
+        |name: &'a String| Some((name, of_service(spec.services.get(name)?).find(|path| missing.contains(path))?));
+    let Some((service, path)) = replaced.into_iter().find_map(lacking) else { return Ok(()) };
+    let text = format!("service {service}: {path} does not exist on this host, so its containers stay as they are");
+    Err(ErrorDetail::new(ErrorCode::Failed, text).with_hint(match path.ends_with(DOCKER_SOCKET) {
+        true => "run `orch system docker-socket on`",
+        false => "create it, or correct the path in the stack file",
+    }))
+}
+
+/// The paths of the host without which a container of the service does not start.
+fn of_service(service: &ServiceSpec) -> impl Iterator<Item = String> {
+    let binds = service.volumes.iter().filter_map(|mount| match &mount.source {
+        MountSource::Bind { path, create_host_path, .. } if !create_host_path || path.ends_with(DOCKER_SOCKET) => {
+            Some(path.clone())
+        }
+        _ => None,
+    });
+    let devices = service.devices.iter().filter(|device| !device.is_cdi()).map(|device| device.source.clone());
+    binds.chain(devices).chain(service.use_api_socket.then(|| format!("/var/run{DOCKER_SOCKET}")))
+}

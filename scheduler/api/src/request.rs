@@ -1,0 +1,151 @@
+//! Sends a change of a stack, and waits for the result of a request.
+
+mod released;
+
+use orch_spec::request::{ActOptions, Action, Change, Effect, Goal, RequestResult, Services};
+
+use crate::change::{ChangeRequest, ChangeResponse, ProgressQuery, RequestEnd, RequestLine};
+use crate::client::{Client, ClientError, Lines, broken};
+use crate::control::ApplyResponse;
+use crate::routes;
+
+/// What a client waits for after a change.
+#[derive(Debug, Clone)]
+pub struct Expectation {
+    /// The stack.
+    pub stack: String,
+    /// What the change acts on. It counts only if the change has no record, whose plan says so.
+    pub services: Services,
+    /// The goal that was sent with the change.
+    pub goal: Goal,
+    /// The answer to the change.
+    pub applied: ApplyResponse,
+}
+
+/// The lines of one request.
+#[derive(Debug)]
+pub struct Tracking {
+    client: Client,
+    expected: Expectation,
+    query: ProgressQuery,
+    source: Source,
+}
+
+#[derive(Debug)]
+enum Source {
+    Unopened,
+    Record(Lines<RequestLine>),
+    Released(Box<released::Watch>),
+}
+
+impl Client {
+    /// Sends a change of a stack.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn change(&self, stack: &str, request: &ChangeRequest) -> Result<ChangeResponse, ClientError> {
+        match self.call(&routes::CHANGE_STACK, [stack], request).await {
+            Err(error) if released::lacks_route(&error) => released::change(self, stack, &request.change, false).await,
+            answer => answer,
+        }
+    }
+
+    /// Asks what a change would do.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn plan_change(&self, stack: &str, change: &Change) -> Result<ChangeResponse, ClientError> {
+        match self.call(&routes::PLAN_CHANGE, [stack], &ChangeRequest { change: change.clone(), goal: None }).await {
+            Err(error) if released::lacks_route(&error) => released::change(self, stack, change, true).await,
+            answer => answer,
+        }
+    }
+
+    /// Follows a request. `progress`: with the changes of its stack.
+    pub fn track(&self, expected: Expectation, progress: bool) -> Tracking {
+        Tracking { client: self.clone(), expected, query: ProgressQuery { progress }, source: Source::Unopened }
+    }
+
+    /// Acts on one task, and waits for the result.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn act_on_task(
+        &self,
+        (stack, task): (&str, &str),
+        action: Action,
+        options: ActOptions,
+    ) -> Result<RequestResult, ClientError> {
+        let (services, goal) = (Services::Tasks([task.to_owned()].into()), action.goal());
+        let effect = Effect::Act(action, ActOptions { no_deps: true, ..options });
+        let change = Change::new(services.clone().into(), effect);
+        let response = self.change(stack, &ChangeRequest { change, goal: Some(goal.clone()) }).await?;
+        let expected = Expectation { stack: stack.to_owned(), services, goal, applied: response.applied };
+        Ok(self.track(expected, false).end().await?.result)
+    }
+}
+
+impl Tracking {
+    /// Whether a further line has arrived already.
+    pub fn has_next(&self) -> bool {
+        match &self.source {
+            Source::Unopened => false,
+            Source::Record(lines) => lines.has_next(),
+            Source::Released(watch) => watch.has_next(),
+        }
+    }
+
+    /// The next line. Cancellation loses nothing. After an error it connects again, and the whole stack comes first.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn next(&mut self) -> Result<RequestLine, ClientError> {
+        loop {
+            match &mut self.source {
+                Source::Unopened => self.source = self.open().await?,
+                Source::Released(watch) => return watch.next(&self.client, &self.expected).await,
+                Source::Record(lines) => {
+                    let line = lines.next().await.and_then(|line| line.ok_or_else(ended_early));
+                    if line.is_err() {
+                        self.source = Source::Unopened;
+                    }
+                    return line;
+                }
+            }
+        }
+    }
+
+    /// Skips to the last line.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn end(mut self) -> Result<RequestEnd, ClientError> {
+        loop {
+            if let RequestLine::End(end) = self.next().await? {
+                return Ok(end);
+            }
+        }
+    }
+
+    async fn open(&mut self) -> Result<Source, ClientError> {
+        let Expectation { stack, services, goal, applied } = &mut self.expected;
+        if applied.request.is_none() {
+            let change = Change::new(
+                services.clone().into(),
+                Effect::Wait { since: Some(applied.index).filter(|index| *index > 0) },
+            );
+            let request = ChangeRequest { change, goal: Some(goal.clone()) };
+            match self.client.call(&routes::CHANGE_STACK, [stack], &request).await {
+                Err(error) if released::lacks_route(&error) => {}
+                answer => applied.request = answer?.applied.request,
+            }
+        }
+        let Some(id) = applied.request else { return Ok(Source::Released(Box::default())) };
+        Ok(Source::Record(self.client.call(&routes::REQUEST, [stack, &id.to_string()], &self.query).await?))
+    }
+}
+
+/// The error of a stream that has ended without its last line, because its agent has exited.
+fn ended_early() -> ClientError {
+    broken("waiting for a result", std::io::Error::from(std::io::ErrorKind::UnexpectedEof))
+}

@@ -1,0 +1,40 @@
+//! Requests to agents of orch 0.2.0 and older, and to clusters that still have such a manager.
+
+mod change;
+mod watch;
+
+pub(super) use self::change::change;
+pub(super) use self::watch::Watch;
+use crate::access::Access;
+use crate::client::{Client, ClientError};
+use crate::control::ApplyRequest;
+use crate::error::{ErrorCode, ErrorDetail, Reason};
+use crate::{host_paths, routes};
+
+/// Whether the agent, or one of the managers, does not know the route of a request.
+pub(super) fn lacks_route(error: &ClientError) -> bool {
+    // To another host, an agent does not reveal whether a route exists.
+    let is_hidden =
+        |detail: &ErrorDetail| detail.code == ErrorCode::Forbidden && detail.message.ends_with(Access::Socket.needs());
+    matches!(error, ClientError::Refused(detail) if detail.reason == Some(Reason::UnknownRoute) || is_hidden(detail))
+}
+
+impl Client {
+    /// Refuses an `up` that would replace containers by ones that lack a path of the host. Later agents refuse it themselves.
+    ///
+    /// # Errors
+    /// See [`host_paths::check`].
+    pub async fn check_paths_for_released_agent(&self, request: &ApplyRequest) -> Result<(), ClientError> {
+        let (spec, paths) = (&request.spec, host_paths::required(&request.spec));
+        if paths.is_empty() || !self.call(&routes::CLUSTER, [], &()).await.is_ok_and(|cluster| !cluster.open) {
+            return Ok(());
+        }
+        let missing = self.call(&routes::MISSING_PATHS, [], &paths).await.unwrap_or_default();
+        if missing.is_empty() {
+            return Ok(());
+        }
+        let plan = self.call(&routes::PLAN_STACK, [&spec.name], request).await?.plan;
+        let replaced = plan.operations.iter().filter(|operation| operation.action == "recreate");
+        Ok(host_paths::check(spec, &missing, replaced.map(|operation| &operation.service))?)
+    }
+}

@@ -1,0 +1,122 @@
+//! A change as its user means it: resolves the selection, checks the precondition, and plans the rest as `down` or an action.
+
+use std::collections::BTreeSet;
+
+use orch_spec::assignment::{DesiredTask, TaskId};
+use orch_spec::request::{ActOptions, Change, Deployed, DeployedService, Effect, Precondition, Selected, Services};
+
+use super::draft::Draft;
+use super::{Moment, Planned, Verb, act, down};
+use crate::command::{Act, Action};
+use crate::error::{Missing, Refusal, SpecFault, Unmet};
+use crate::operation::Targets;
+use crate::state::State;
+
+pub(crate) fn plan(state: &State, stack: &str, change: &Change, moment: Moment) -> Result<Planned, Refusal> {
+    if !state.tracks_requests() {
+        return Err(SpecFault::Options("a manager of an older version does not know this request".to_owned()).into());
+    }
+    let Change { selection, effect, precondition } = change;
+    let is_later = |since| {
+        let data = state.stacks.get(stack).filter(|it| it.removing.is_none()).map(|it| &it.data);
+        data.is_none_or(|data| data.expires_at.is_none() || data.expiring_since > since)
+    };
+    if precondition.expiring_since.is_some_and(is_later) {
+        return Err(Unmet::OtherStack(stack.to_owned()).into());
+    }
+    let selected = selection.resolve(effect, &deployed(state, stack))?;
+    let mut planned = match effect {
+        Effect::Down(_) if matches!(selection.services, Services::Tasks(_)) => {
+            return Err(SpecFault::Options("`down` takes services, not tasks".to_owned()).into());
+        }
+        Effect::Down(options) => down::plan_selected(state, stack, &selected, options, moment)?,
+        Effect::Act(action, options) => {
+            let request = action_on(stack, &selection.services, &selected, *action, options);
+            check_tasks(state, &request, precondition)?;
+            act::plan_selected(state, &request, selected.is_whole, moment)?
+        }
+        Effect::Wait { since } => {
+            let draft = Draft::new(state, stack, moment);
+            let targets = awaited(&draft, &selection.services, &selected)?;
+            draft.finish_with(Targets { since: *since, ..targets })
+        }
+    };
+    check_removals(&planned, precondition)?;
+    let answer = &mut planned.answer;
+    answer.warnings.extend(selected.warnings);
+    answer.notes.splice(0..0, selected.notes);
+    (answer.images, answer.is_whole) = (selected.images, selected.is_whole);
+    Ok(planned)
+}
+
+fn deployed<'s>(state: &'s State, name: &'s str) -> Deployed<'s> {
+    let stack = state.stacks.get(name);
+    let services = stack.into_iter().flat_map(|stack| &stack.services).map(|(name, service)| {
+        let spec = &state.revision(service.revision).spec;
+        let of_file = service.job(name).unwrap_or(name);
+        let (has_profiles, is_orphan) = (!spec.profiles.is_empty(), service.orphan);
+        (name.as_str(), DeployedService { of_file, image: &spec.image, has_profiles, is_orphan })
+    });
+    let volumes = state.volumes.values().filter(|volume| volume.stack == name);
+    Deployed {
+        name,
+        services: services.collect(),
+        with_tasks: stack.into_iter().flat_map(|stack| stack.tasks.keys()).map(String::as_str).collect(),
+        volumes: volumes.map(|volume| (volume.name.as_str(), volume.key.as_str())).collect(),
+    }
+}
+
+fn named_tasks(services: &Services) -> Vec<TaskId> {
+    match services {
+        Services::Tasks(ids) => ids.iter().map(|id| TaskId::from(id.as_str())).collect(),
+        Services::All | Services::Named(_) | Services::Present(_) | Services::Orphans => Vec::new(),
+    }
+}
+
+fn action_on(stack: &str, services: &Services, selected: &Selected, action: Action, options: &ActOptions) -> Act {
+    let ActOptions { timeout, signal, no_deps, remove_volumes, stop } = options.clone();
+    let (stack, tasks, implicit) = (stack.to_owned(), named_tasks(services), *services == Services::All);
+    let services = selected.services.iter().cloned().collect();
+    Act { stack, services, tasks, action, timeout, signal, no_deps, remove_volumes, stop, implicit }
+}
+
+/// Refuses an action that does not apply to a container that the user has named. Those of services are skipped instead.
+fn check_tasks(state: &State, request: &Act, precondition: &Precondition) -> Result<(), Unmet> {
+    let named = || request.tasks.iter().filter_map(|id| state.tasks.get(id));
+    for task in named() {
+        let name = task.container_name.clone();
+        match request.action {
+            Action::Remove if !act::applies_to(state, task, request) => return Err(Unmet::Running(name)),
+            Action::Pause | Action::Kill if !task.has_process() => return Err(Unmet::NotRunning(name)),
+            _ => {}
+        }
+    }
+    let of_services = request.services.iter().flat_map(|name| state.service_tasks(&request.stack, name));
+    let mut all = of_services.filter(|task| !task.one_off).chain(named()).filter(|_| precondition.is_not_paused);
+    all.find(|task| task.desired == DesiredTask::Paused)
+        .map_or(Ok(()), |it| Err(Unmet::Paused(it.container_name.clone())))
+}
+
+fn check_removals(planned: &Planned, precondition: &Precondition) -> Result<(), Unmet> {
+    let Some(shown) = &precondition.removals else { return Ok(()) };
+    let operations = planned.answer.plan.operations();
+    let mut removals = operations.into_iter().map(|(_, operation, _)| operation).filter(|it| it.verb == Verb::Remove);
+    let other = removals.find(|it| it.task.as_ref().is_some_and(|id| !shown.contains(id.as_str())));
+    other.map_or(Ok(()), |it| Err(Unmet::NotShown(it.name.clone())))
+}
+
+/// The targets of a request that changes nothing.
+fn awaited(draft: &Draft<'_>, services: &Services, selected: &Selected) -> Result<Targets, Refusal> {
+    let (state, name) = (draft.state, draft.stack.name.as_str());
+    let stack = state.stacks.get(name).ok_or_else(|| Missing::Stack(name.to_owned()))?;
+    draft.check_services(&selected.services)?;
+    let is_own = |name: &&String| *services != Services::All || stack.is_of_file(name);
+    let own: BTreeSet<String> = selected.services.iter().filter(is_own).cloned().collect();
+    let mut targets = Targets::of_services(name, own);
+    for id in named_tasks(services) {
+        let task =
+            state.tasks.get(&id).filter(|task| task.stack == name).ok_or_else(|| Missing::Task(id.to_string()))?;
+        targets.tasks.insert(id, task.container_name.clone());
+    }
+    Ok(targets)
+}

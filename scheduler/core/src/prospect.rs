@@ -1,0 +1,126 @@
+//! Whether a task will run: one answer from what users wish, what the gate allows and what its node reports.
+
+use orch_spec::assignment::{DesiredTask, TaskState};
+
+use crate::place::local_volumes;
+use crate::state::{Availability, NodeState, State, Task};
+
+/// What becomes of the run of a task that users have asked for last.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Prospect {
+    /// Its process exists.
+    Runs,
+    /// Its node is to start it, and has confirmed neither the start nor a stop.
+    MayRun,
+    /// It has exited or failed, and its node starts it again by its restart policy.
+    Retries,
+    /// It starts, or is known again, when something else has happened.
+    Waits(Awaited),
+    /// It has exited, with this code if that is known.
+    Finished(Option<i32>),
+    /// It does not start before a user acts.
+    Never(Cause),
+}
+
+/// What a task waits for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Awaited {
+    /// A node: its own, which is down, or one with room for it.
+    Node,
+    /// Other tasks of its job, which may take hours.
+    Turn,
+    /// Other tasks, a network or its data; see [`Task::waiting`].
+    Others,
+}
+
+/// Why a task does not start.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Cause {
+    /// A user has stopped it, removed it, or only created it.
+    Unwanted,
+    /// It waits for a task that has failed or does not start; see [`Task::blocked`].
+    Blocked,
+    /// Its node could not create or start it.
+    Failed,
+    /// Its data is on a node that takes no tasks; see [`Task::unplaced`].
+    ClosedNode,
+}
+
+impl Prospect {
+    /// Whether no process of it exists or will, until a user acts.
+    pub fn has_ended(self) -> bool {
+        match self {
+            Self::Finished(_) | Self::Never(_) => true,
+            Self::Runs | Self::MayRun | Self::Retries | Self::Waits(_) => false,
+        }
+    }
+}
+
+impl Task {
+    /// Whether a start was asked for that its node has not reported: its status is that of an earlier run.
+    pub fn awaits_restart(&self) -> bool {
+        self.desired == DesiredTask::Running && self.desired_generation > self.status.restart_generation
+    }
+}
+
+impl State {
+    /// Whether a task will run.
+    pub fn prospect(&self, task: &Task) -> Prospect {
+        let prospect = match task.desired {
+            DesiredTask::Running | DesiredTask::Paused => self.prospect_of_wanted(task),
+            DesiredTask::Created | DesiredTask::Stopped | DesiredTask::Removed => prospect_of_unwanted(task),
+        };
+        if self.is_on_down_node(task) && !prospect.has_ended() { Prospect::Waits(Awaited::Node) } else { prospect }
+    }
+
+    pub(crate) fn is_on_down_node(&self, task: &Task) -> bool {
+        task.node.as_ref().is_some_and(|node| self.node_state(node) == NodeState::Down)
+    }
+
+    fn prospect_of_wanted(&self, task: &Task) -> Prospect {
+        let status = &task.status;
+        match status.state {
+            _ if !task.blocked.is_empty() => Prospect::Never(Cause::Blocked),
+            _ if task.awaits_restart() => self.prospect_of_start(task),
+            TaskState::Pending | TaskState::Assigned | TaskState::Preparing | TaskState::Created => {
+                self.prospect_of_start(task)
+            }
+            TaskState::Starting | TaskState::Stopping => Prospect::MayRun,
+            TaskState::Running | TaskState::Paused => Prospect::Runs,
+            TaskState::Restarting => Prospect::Retries,
+            TaskState::Failed if status.again => Prospect::Retries,
+            TaskState::Failed => Prospect::Never(Cause::Failed),
+            TaskState::Exited | TaskState::Removed => Prospect::Finished(status.exit_code),
+        }
+    }
+
+    fn prospect_of_start(&self, task: &Task) -> Prospect {
+        match task.waiting.first() {
+            None => Prospect::MayRun,
+            Some(wait) if wait.is_turn() => Prospect::Waits(Awaited::Turn),
+            Some(_) if task.node.is_some() => Prospect::Waits(Awaited::Others),
+            Some(_) if self.needs_closed_node(task) => Prospect::Never(Cause::ClosedNode),
+            Some(_) => Prospect::Waits(Awaited::Node),
+        }
+    }
+
+    /// Whether only a node that a user has drained or paused has the task's data.
+    fn needs_closed_node(&self, task: &Task) -> bool {
+        let volumes = local_volumes(self, self.revision(task.revision)).filter_map(|name| self.volumes.get(name));
+        let mut homes = volumes.filter(|it| it.moving.is_none()).filter_map(|it| self.nodes.get(it.pinned.as_ref()?));
+        !task.unplaced.is_empty() && homes.any(|node| node.availability != Availability::Active)
+    }
+}
+
+fn prospect_of_unwanted(task: &Task) -> Prospect {
+    // Its stop may wait for its dependents, while its node still has the order to start it.
+    let is_starting =
+        task.assigned == Some(DesiredTask::Running) && task.assigned_generation > task.status.restart_generation;
+    match task.status.state {
+        _ if task.has_process() => Prospect::Runs,
+        _ if task.may_live() || is_starting => Prospect::MayRun,
+        TaskState::Exited => Prospect::Finished(task.status.exit_code),
+        TaskState::Failed => Prospect::Never(Cause::Failed),
+        _ => Prospect::Never(Cause::Unwanted),
+    }
+}

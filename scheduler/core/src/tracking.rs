@@ -1,0 +1,198 @@
+//! What became of a request.
+//!
+//! A client that watches a stack sees merged snapshots, and cannot know what happened between them. The state machine sees every entry. So it
+//! keeps a record of each request with a goal, judges it after each entry, and sets its result once.
+
+mod contrary;
+mod exit;
+mod judge;
+
+use orch_spec::assignment::{DesiredTask, Health, NodeReport, TaskState, TaskStatus};
+use orch_spec::request::{Goal, RequestResult};
+
+use self::judge::Verdict;
+use crate::command::{Command, Entry};
+use crate::operation::{Changes, Targets};
+use crate::prospect::Prospect;
+use crate::state::{OpenRequest, Progress, State, Task, Timer, TrackedRequest, Wish};
+use crate::{job, rules};
+
+/// How long a result is kept, milliseconds: a client may have to wait for its agent to restart.
+const RESULT_LIFETIME_MS: u64 = 600_000;
+/// Maximum number of records. It bounds their share of a snapshot, and the work for requests whose clients are gone.
+const MAX_TRACKED_REQUESTS: usize = 1024;
+
+/// A request beside the state that it is judged by.
+#[derive(Clone, Copy)]
+struct Subject<'s> {
+    state: &'s State,
+    /// Its log index.
+    id: u64,
+    goal: &'s Goal,
+    open: &'s OpenRequest,
+}
+
+impl<'s> Subject<'s> {
+    /// `now_ms`: the leader's clock.
+    fn judge(self, now_ms: u64) -> Verdict {
+        match self.goal {
+            Goal::Exited(rule) => exit::judge(self, rule),
+            _ => judge::judge(self, now_ms),
+        }
+    }
+
+    fn service(self, name: &str) -> Option<&'s crate::state::Service> {
+        self.state.stacks.get(&self.open.targets.stack)?.services.get(name)
+    }
+
+    fn service_tasks(self, name: &str) -> impl Iterator<Item = &'s Task> {
+        self.state.service_tasks(&self.open.targets.stack, name)
+    }
+
+    /// Whether a service has run to its end, so that its removal undoes nothing.
+    fn has_finished(self, name: &str) -> bool {
+        let has_exited = |task| matches!(self.state.prospect(task), Prospect::Finished(_));
+        self.service_tasks(name).filter(|task| task.is_replica()).all(has_exited)
+            && !self.service(name).is_some_and(|service| service.is_rolling())
+    }
+
+    /// Its tasks. Containers of `run` belong to their user, unless they are named or removed. Every node has its own task of a global
+    /// service, so nothing waits for that of a lost one.
+    fn tasks(self) -> impl Iterator<Item = &'s Task> {
+        let targets = &self.open.targets;
+        let of_services = targets.services.iter().flat_map(move |name| self.service_tasks(name));
+        let is_lost = move |task: &Task| {
+            self.state.is_on_down_node(task) && self.state.revision(task.revision).spec.deploy.mode.is_global()
+        };
+        let of_services =
+            of_services.filter(move |task| (!task.one_off || *self.goal == Goal::Removed) && !is_lost(task));
+        of_services.chain(targets.tasks.keys().filter_map(move |id| self.state.tasks.get(id)))
+    }
+}
+
+impl State {
+    /// Whether requests have records, and [`Command::Change`] is known to every manager.
+    pub fn tracks_requests(&self) -> bool {
+        self.follows(rules::REQUEST_RESULTS)
+    }
+
+    /// Begins the record of the entry that was just carried out. Returns its ID.
+    pub(crate) fn track(&mut self, goal: &Goal, targets: &Targets) -> u64 {
+        let mut open = OpenRequest { targets: targets.clone(), ..OpenRequest::default() };
+        let subject = Subject { state: self, id: self.index, goal, open: &open };
+        let restarted = subject.tasks().filter(|task| task.status.restarts > 0);
+        let restarts = restarted.map(|task| (task.id.clone(), task.status.restarts)).collect();
+        let is_rolling = |name: &&String| subject.service(name).is_some_and(|service| service.is_rolling());
+        let updates = targets.services.iter().filter(is_rolling).cloned().collect();
+        let wishes = targets.services.iter().filter_map(|name| Some((name.clone(), wish(subject, name)?))).collect();
+        (open.restarts, open.updates, open.wishes) = (restarts, updates, wishes);
+
+        self.make_room_for_request();
+        let (stack, goal, progress) = (targets.stack.clone(), goal.clone(), Progress::Open(Box::new(open)));
+        self.tracked.insert(self.index, TrackedRequest { stack, goal, progress });
+        self.index
+    }
+
+    fn make_room_for_request(&mut self) {
+        let now = self.time;
+        self.tracked.retain(|_, request| match request.progress {
+            Progress::Open(_) => true,
+            Progress::Ended { at, .. } => now < at.saturating_add(RESULT_LIFETIME_MS),
+        });
+        if self.tracked.len() >= MAX_TRACKED_REQUESTS {
+            let oldest = self.tracked.iter().min_by_key(|(id, request)| (request.result().is_none(), **id));
+            oldest.map(|(id, _)| *id).and_then(|id| self.tracked.remove(&id));
+        }
+    }
+
+    /// Judges the open requests that an entry may have ended.
+    pub(crate) fn judge_requests(&mut self, entry: &Entry, changes: &Changes) {
+        let mut tracked = std::mem::take(&mut self.tracked);
+        for (&id, request) in &mut tracked {
+            let Progress::Open(open) = &mut request.progress else { continue };
+            let subject = Subject { state: self, id, goal: &request.goal, open };
+            if is_unaffected(subject, &entry.command, changes) {
+                continue;
+            }
+            let (contrary, verdict) = (contrary::find(subject), subject.judge(entry.now_ms));
+            let fulfilled = Vec::from_iter(open.wishes.keys().filter(|name| subject.has_finished(name)).cloned());
+            fulfilled.iter().for_each(|name| drop(open.wishes.remove(name)));
+            let result = match contrary {
+                Some(fault) => {
+                    let initiator =
+                        entry.initiator.as_ref().filter(|_| !matches!(entry.command, Command::Report { .. }));
+                    let initiator = initiator.map(ToString::to_string).unwrap_or_default();
+                    RequestResult::Superseded { by: self.index, initiator, fault }
+                }
+                None => match verdict {
+                    Verdict::Ended(result) => result,
+                    Verdict::Waiting(awaited) => {
+                        (open.awaited, open.steady_since) = (awaited, None);
+                        continue;
+                    }
+                    Verdict::Steadying { ms } => {
+                        (open.awaited, open.steady_since) = (None, open.steady_since.or(Some(entry.now_ms)));
+                        self.set_timer(self.time.saturating_add(ms), Timer::Request);
+                        continue;
+                    }
+                    Verdict::Decided(code) => {
+                        (open.awaited, open.exit_code) = (None, Some(code));
+                        continue;
+                    }
+                },
+            };
+            request.progress = Progress::Ended { at: self.time, result };
+        }
+        self.tracked = tracked;
+    }
+
+    /// Open requests that should have a result. Always empty, unless an entry was wrongly taken not to affect one; for tests.
+    pub fn unjudged_requests(&self) -> Vec<u64> {
+        let has_result = |&(&id, request): &(&u64, &TrackedRequest)| {
+            let Progress::Open(open) = &request.progress else { return false };
+            let subject = Subject { state: self, id, goal: &request.goal, open };
+            // At time 0, no uptime suffices.
+            contrary::find(subject).is_some() || matches!(subject.judge(0), Verdict::Ended(_))
+        };
+        self.tracked.iter().filter(has_result).map(|(id, _)| *id).collect()
+    }
+}
+
+/// What a request has left a service as, if that has anything to create or run.
+fn wish(subject: Subject<'_>, name: &str) -> Option<Wish> {
+    let replicas = || subject.service_tasks(name).filter(|task| task.is_replica());
+    let is_wanted = |task: &Task| match subject.goal {
+        Goal::Created => task.status.container.is_empty() && !task.cleared,
+        _ => task.desired == DesiredTask::Running && task.status.state != TaskState::Exited || task.awaits_restart(),
+    };
+    let service = subject.service(name).filter(|_| replicas().any(is_wanted))?;
+    let revision = subject.state.revision(service.revision);
+    Some(Wish {
+        hash: revision.hash.clone(),
+        image_id: if revision.updates_itself { String::new() } else { service.image_id.clone() },
+        stopped_slots: replicas().filter(|task| task.is_kept_stopped()).map(|task| task.slot).collect(),
+    })
+}
+
+/// Whether a report cannot end a request. Judging looks at all of its tasks, and a large stack sends thousands of reports.
+fn is_unaffected(subject: Subject<'_>, command: &Command, changes: &Changes) -> bool {
+    let (state, stack) = (subject.state, &subject.open.targets.stack);
+    let Command::Report { report, .. } = command else { return false };
+    let NodeReport::Tasks(statuses) = report else { return false };
+    if !changes.stacks.contains(stack) {
+        return true;
+    }
+    let awaited = subject.open.awaited.as_ref().and_then(|id| state.tasks.get(id));
+    let is_of_awaited_job = |status: &TaskStatus| {
+        let pair = awaited.zip(state.tasks.get(&status.task)).filter(|_| *subject.goal == Goal::Ready);
+        pair.is_some_and(|(awaited, task)| awaited.service == task.service && job::is_task(state, task))
+    };
+    let is_progress = |status: &TaskStatus| {
+        matches!(subject.goal, Goal::Stopped | Goal::Removed)
+            || (status.state, status.exit_code) == (TaskState::Exited, Some(0)) && is_of_awaited_job(status)
+            || status.state <= TaskState::Running && status.health != Health::Unhealthy
+    };
+    awaited.is_some_and(|task| task.changed < state.index)
+        && state.stacks.get(stack).is_some_and(|stack| stack.changed < state.index)
+        && statuses.iter().all(is_progress)
+}

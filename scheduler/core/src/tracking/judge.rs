@@ -1,0 +1,258 @@
+//! Compares the tasks of a request with its goal.
+
+use std::collections::BTreeSet;
+
+use orch_spec::assignment::{Health, TaskId, TaskState};
+use orch_spec::request::{Fault, Goal, RequestResult};
+
+use super::Subject;
+use crate::prospect::{Awaited, Cause, Prospect};
+use crate::state::{NodeState, Rollout, RolloutState, Task, Volume};
+
+/// How long a container without a health check must be running to count as ready. Most programs that cannot work exit within this time.
+const READY_UPTIME_MS: u64 = 300;
+/// The same for a container that was restarted by its policy: many fail a second after each start.
+const READY_UPTIME_AFTER_RESTART_MS: u64 = 3_000;
+/// Restarts from which on a container is in a crash loop: three seconds of a container that exits at once. With fewer, it may still be
+/// waiting for another service, as many programs do by exiting and being restarted.
+const CRASH_LOOP_RESTARTS: u32 = 5;
+/// Docker's measure of a run that has succeeded, after which restarts are quick again.
+const GOOD_RUN_MS: u64 = 10_000;
+/// Faults in one result. Results are part of the state, and the first faults tell the reason.
+const MAX_FAULTS: usize = 100;
+
+/// How far a request is.
+pub(super) enum Verdict {
+    /// Something is missing, such as this task.
+    Waiting(Option<TaskId>),
+    /// Only uptime is missing.
+    Steadying {
+        ms: u64,
+    },
+    /// Its exit code is known, and containers are still starting.
+    Decided(i32),
+    Ended(RequestResult),
+}
+
+/// How far one task is.
+enum Judgement {
+    Good,
+    Steadying {
+        ms: u64,
+    },
+    Waiting,
+    /// It keeps crashing, which is a failure once nothing else is starting: it may need those.
+    Crashing(Fault),
+    Bad(Fault),
+}
+
+pub(super) fn judge(subject: Subject<'_>, now_ms: u64) -> Verdict {
+    let state = subject.state;
+    let (updating, mut faults) = judge_updates(subject);
+    let (mut awaited, mut uptime_ms, mut crashing) = (None, 0, Vec::new());
+    let has_failed_update = !faults.is_empty();
+    for task in subject.tasks().filter(|_| !has_failed_update) {
+        let prospect = state.prospect(task);
+        let judgement = match subject.goal {
+            _ if updating.contains(task.service.as_str()) => judge_in_update(subject, task, prospect),
+            Goal::Created | Goal::Started | Goal::Ready if task.is_retiring() && !task.remove_ended => {
+                Judgement::Waiting
+            }
+            Goal::Created => judge_creation(task, prospect),
+            Goal::Started | Goal::Ready if task.is_kept_stopped() => Judgement::Good,
+            Goal::Started => judge_start(task, prospect),
+            Goal::Ready if state.revision(task.revision).spec.deploy.mode.is_job() => judge_job(task, prospect),
+            Goal::Ready => judge_readiness(subject, task, prospect, now_ms),
+            Goal::Paused => good_if(task.status.state == TaskState::Paused || prospect.has_ended()),
+            Goal::Unpaused => good_if(task.status.state != TaskState::Paused),
+            Goal::Stopped | Goal::Exited(_) => good_if(prospect.has_ended()),
+            Goal::Removed => good_if(!task.is_retiring()),
+        };
+        match judgement {
+            Judgement::Good => {}
+            Judgement::Steadying { ms } => uptime_ms = uptime_ms.max(ms),
+            Judgement::Waiting => awaited = Some(task),
+            Judgement::Crashing(fault) => crashing.push(fault),
+            Judgement::Bad(fault) => faults.push(fault),
+        }
+    }
+    if faults.is_empty() {
+        if awaited.is_some() || !updating.is_empty() || is_removing(subject) {
+            return Verdict::Waiting(awaited.map(|task| task.id.clone()));
+        }
+        if uptime_ms > 0 {
+            return Verdict::Steadying { ms: uptime_ms };
+        }
+        faults.extend(crashing.into_iter().chain(late_jobs(subject)).chain(kept_volumes(subject)));
+    }
+    faults.truncate(MAX_FAULTS);
+    Verdict::Ended(if faults.is_empty() { RequestResult::REACHED } else { RequestResult::Failed(faults) })
+}
+
+fn good_if(is_good: bool) -> Judgement {
+    if is_good { Judgement::Good } else { Judgement::Waiting }
+}
+
+/// The services whose updates are in progress, and the updates that have failed.
+fn judge_updates<'s>(subject: Subject<'s>) -> (BTreeSet<&'s str>, Vec<Fault>) {
+    let (mut updating, mut faults) = (BTreeSet::new(), Vec::new());
+    let starts = matches!(subject.goal, Goal::Created | Goal::Started | Goal::Ready);
+    for name in subject.open.targets.services.iter().filter(|_| starts) {
+        let is_awaited = |rollout: &&Rollout| {
+            rollout.begun >= subject.open.targets.since.unwrap_or(subject.id) || subject.open.updates.contains(name)
+        };
+        let Some(rollout) = subject.service(name).and_then(|it| it.rollout.as_ref()).filter(is_awaited) else {
+            continue;
+        };
+        let why = if rollout.message.is_empty() { String::new() } else { format!(": {}", rollout.message) };
+        let text = match rollout.state {
+            RolloutState::Paused => format!("the update of service {name} is paused{why}"),
+            RolloutState::RollbackPaused => format!("the rollback of service {name} is paused{why}"),
+            RolloutState::RolledBack if !rollout.asked => format!("the update of service {name} was rolled back{why}"),
+            RolloutState::Completed | RolloutState::RolledBack => continue,
+            RolloutState::Updating | RolloutState::RollingBack => {
+                updating.insert(name.as_str());
+                continue;
+            }
+        };
+        faults.push(Fault::of_service(name, text));
+    }
+    (updating, faults)
+}
+
+/// An update handles the failures of its tasks. But it waits for a failed dependency until its deadline, and only an update of that
+/// dependency would end this sooner.
+fn judge_in_update(subject: Subject<'_>, task: &Task, prospect: Prospect) -> Judgement {
+    let is_new = task.is_replica() && subject.service(&task.service).is_some_and(|it| it.revision == task.revision);
+    let mut needed = subject.state.revision(task.revision).spec.depends_on.keys();
+    let is_stuck = is_new
+        && matches!(prospect, Prospect::Never(Cause::Blocked | Cause::ClosedNode))
+        && !needed.any(|name| subject.service(name).is_some_and(|it| it.is_rolling()));
+    start_fault(task, prospect).filter(|_| is_stuck).map_or(Judgement::Good, Judgement::Bad)
+}
+
+/// `create` wants a container, whatever became of an earlier start.
+fn judge_creation(task: &Task, prospect: Prospect) -> Judgement {
+    match prospect {
+        _ if !task.status.container.is_empty() => Judgement::Good,
+        Prospect::Finished(_) | Prospect::Waits(Awaited::Turn) => Judgement::Good,
+        _ => start_fault(task, prospect).map_or(Judgement::Waiting, Judgement::Bad),
+    }
+}
+
+fn judge_start(task: &Task, prospect: Prospect) -> Judgement {
+    if let Some(fault) = start_fault(task, prospect) {
+        return Judgement::Bad(fault);
+    }
+    match prospect {
+        Prospect::Runs | Prospect::Retries | Prospect::Finished(_) | Prospect::Waits(Awaited::Turn) => Judgement::Good,
+        Prospect::MayRun | Prospect::Waits(Awaited::Node | Awaited::Others) | Prospect::Never(_) => Judgement::Waiting,
+    }
+}
+
+/// A job is ready when it has completed. Its restart policy says how often it is tried.
+fn judge_job(task: &Task, prospect: Prospect) -> Judgement {
+    match prospect {
+        Prospect::Finished(code) => {
+            let attempt = task.status.restarts + 1;
+            judge_exit(task, code, &if attempt == 1 { String::new() } else { format!(" in attempt {attempt}") })
+        }
+        Prospect::Never(_) => start_fault(task, prospect).map_or(Judgement::Waiting, Judgement::Bad),
+        Prospect::Runs | Prospect::MayRun | Prospect::Retries | Prospect::Waits(_) => Judgement::Waiting,
+    }
+}
+
+fn judge_exit(task: &Task, code: Option<i32>, when: &str) -> Judgement {
+    let Some(code) = code.filter(|code| *code != 0) else { return Judgement::Good };
+    let why = if task.status.oom_killed { ", out of memory" } else { "" };
+    Judgement::Bad(fault(task, format!("container {} exited ({code}{why}){when}", task.container_name)))
+}
+
+fn judge_readiness(subject: Subject<'_>, task: &Task, prospect: Prospect, now_ms: u64) -> Judgement {
+    if let Some(fault) = start_fault(task, prospect) {
+        return Judgement::Bad(fault);
+    }
+    let (status, name) = (&task.status, &task.container_name);
+    let restarts = status.restarts.saturating_sub(subject.open.restarts.get(&task.id).copied().unwrap_or(0));
+    match (prospect, status.health) {
+        (Prospect::Runs, _) if status.state == TaskState::Paused => Judgement::Good,
+        (Prospect::Runs, Health::Healthy) => Judgement::Good,
+        (Prospect::Runs, Health::Unhealthy) => Judgement::Bad(fault(task, format!("container {name} is unhealthy"))),
+        (Prospect::Runs, Health::None) => {
+            let needed = if restarts == 0 { READY_UPTIME_MS } else { READY_UPTIME_AFTER_RESTART_MS };
+            let since = status.started_at.unwrap_or(0).min(subject.open.steady_since.unwrap_or(now_ms));
+            match needed.saturating_sub(now_ms.saturating_sub(since)) {
+                0 => Judgement::Good,
+                ms => Judgement::Steadying { ms },
+            }
+        }
+        (Prospect::Finished(code), _) => judge_exit(task, code, ""),
+        (Prospect::Retries, _) => {
+            // The loop may have begun before the request.
+            let run_ms = status.finished_at.zip(status.started_at).map(|(end, start)| end.saturating_sub(start));
+            let is_short = run_ms.is_some_and(|ms| ms < GOOD_RUN_MS);
+            let restarts = if is_short && restarts < CRASH_LOOP_RESTARTS { status.restarts } else { restarts };
+            if restarts < CRASH_LOOP_RESTARTS {
+                return Judgement::Waiting;
+            }
+            let code = status.exit_code.unwrap_or(0);
+            let text = format!("container {name} is in a crash loop: exited ({code}), restarted {restarts} times");
+            Judgement::Crashing(fault(task, text))
+        }
+        (Prospect::Runs, Health::Starting) | (Prospect::MayRun | Prospect::Waits(_) | Prospect::Never(_), _) => {
+            Judgement::Waiting
+        }
+    }
+}
+
+fn fault(task: &Task, text: String) -> Fault {
+    Fault { task: Some(task.id.to_string()), ..Fault::of_service(&task.service, text) }
+}
+
+/// Why a task has not started, if that is a failure.
+pub(super) fn start_fault(task: &Task, prospect: Prospect) -> Option<Fault> {
+    let (status, name) = (&task.status, &task.container_name);
+    let cannot_start = |cause: &String| Fault {
+        cause: cause.clone(),
+        ..fault(task, format!("container {name} cannot start: {cause}"))
+    };
+    match prospect {
+        Prospect::Never(Cause::Blocked) => Some(cannot_start(&task.blocked)),
+        Prospect::Never(Cause::ClosedNode) => Some(cannot_start(&task.unplaced)),
+        Prospect::Never(Cause::Failed) | Prospect::Retries if status.state == TaskState::Failed => Some(Fault {
+            cause: status.error.clone(),
+            reason: status.reason,
+            exit_code: status.error_code,
+            ..fault(task, format!("container {name}: {}", status.error))
+        }),
+        Prospect::Runs
+        | Prospect::MayRun
+        | Prospect::Retries
+        | Prospect::Waits(_)
+        | Prospect::Finished(_)
+        | Prospect::Never(Cause::Unwanted | Cause::Failed) => None,
+    }
+}
+
+/// A job that took too long has stopped tasks, which are no failures by themselves.
+fn late_jobs(subject: Subject<'_>) -> impl Iterator<Item = Fault> {
+    let services = subject.open.targets.services.iter().filter(move |_| *subject.goal == Goal::Ready);
+    let runs = services.filter_map(move |name| subject.service(name)?.run.as_ref());
+    runs.filter(|run| !run.error.is_empty()).map(|run| Fault::new(format!("job {} {}", run.job, run.error)))
+}
+
+fn volumes<'s>(subject: Subject<'s>) -> impl Iterator<Item = &'s Volume> {
+    subject.open.targets.volumes.iter().filter_map(move |name| subject.state.volumes.get(name))
+}
+
+/// Whether the stack or a volume of the request is still being removed. A node that is down removes its copy when it returns.
+fn is_removing(subject: Subject<'_>) -> bool {
+    let (state, targets) = (subject.state, &subject.open.targets);
+    let answers = |volume: &Volume| volume.nodes.iter().any(|node| state.node_state(node) != NodeState::Down);
+    targets.removes_stack && state.stacks.get(&targets.stack).is_some_and(|stack| stack.removing.is_some())
+        || volumes(subject).any(|volume| volume.removing && answers(volume))
+}
+
+fn kept_volumes(subject: Subject<'_>) -> impl Iterator<Item = Fault> {
+    volumes(subject).filter(|it| !it.error.is_empty()).map(|it| Fault::new(format!("volume {}: {}", it.name, it.error)))
+}

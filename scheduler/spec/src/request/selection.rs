@@ -1,0 +1,313 @@
+//! Which services, volumes and images a command acts on. The client states the names and what the file says; [`Selection::resolve`] compares
+//! that with the deployed stack.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::{DownOptions, Effect, Images};
+
+/// What a user has selected.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct Selection {
+    /// The names.
+    pub services: Services,
+    /// The stack file.
+    #[serde(default)]
+    pub file: FileView,
+    /// What `down` does to services that the file does not have.
+    #[serde(default)]
+    pub orphans: Orphans,
+}
+
+/// The names of a [`Selection`]. An empty list selects nothing.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum Services {
+    /// All, but those of profiles that are off.
+    All,
+    /// These services. One that neither the stack nor the file has is refused.
+    Named(BTreeSet<String>),
+    /// Those of these services that have containers. The others get a warning.
+    Present(BTreeSet<String>),
+    /// Those that the file does not have.
+    Orphans,
+    /// These tasks, by ID.
+    Tasks(BTreeSet<String>),
+}
+
+/// What a client has read of the stack file.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum FileView {
+    /// The stack is given by its name alone.
+    #[default]
+    None,
+    /// Its names are certain.
+    Valid(Outline),
+    /// This error may hide a service, a profile or a volume.
+    Invalid(String),
+}
+
+/// What a stack file names, with all profiles.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct Outline {
+    /// Its services.
+    pub services: BTreeMap<String, OutlinedService>,
+    /// The full names of its volumes that are not external.
+    pub volumes: BTreeSet<String>,
+    /// Those of them that no service mounts.
+    pub unused_volumes: BTreeSet<String>,
+    /// The keys of the volumes that a service of a profile that is off may mount.
+    pub inactive_volumes: BTreeSet<String>,
+    /// A wrong or missing value, because of which its profiles are not known.
+    pub error: Option<String>,
+}
+
+/// A service of an [`Outline`].
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct OutlinedService {
+    /// Its profiles are off.
+    pub is_inactive: bool,
+    /// It has a `build` section.
+    pub is_built: bool,
+    /// The image that the file names.
+    pub image: Option<String>,
+}
+
+/// See [`Selection::orphans`].
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum Orphans {
+    /// Unless services are named, they lose their containers and nothing else.
+    #[default]
+    RemoveContainers,
+    /// They are selected, too.
+    Remove,
+    /// They stay.
+    Keep,
+}
+
+/// What a selection needs to know of a deployed stack.
+#[derive(Debug, Default)]
+pub struct Deployed<'a> {
+    /// Its name.
+    pub name: &'a str,
+    /// Its services.
+    pub services: BTreeMap<&'a str, DeployedService<'a>>,
+    /// The services that have tasks. One that only `run` has used has no record.
+    pub with_tasks: BTreeSet<&'a str>,
+    /// The keys of its volumes, by full name.
+    pub volumes: BTreeMap<&'a str, &'a str>,
+}
+
+/// A service of a [`Deployed`] stack.
+#[derive(Debug, Default)]
+pub struct DeployedService<'a> {
+    /// The service of the file that it belongs to: its job if it is a run, else itself.
+    pub of_file: &'a str,
+    /// Its image.
+    pub image: &'a str,
+    /// It has profiles.
+    pub has_profiles: bool,
+    /// The last `up` did not have it.
+    pub is_orphan: bool,
+}
+
+/// A resolved [`Selection`].
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Selected {
+    /// The services to act on.
+    pub services: BTreeSet<String>,
+    /// Those of them that keep their anonymous volumes.
+    pub keep_volumes: BTreeSet<String>,
+    /// No service is left out.
+    pub is_whole: bool,
+    /// The named volumes to remove, unless something else needs them.
+    pub volumes: BTreeSet<String>,
+    /// The images to remove.
+    pub images: BTreeSet<String>,
+    /// Why something that the user may have meant is left out.
+    pub notes: Vec<String>,
+    /// Names that were ignored.
+    pub warnings: Vec<String>,
+}
+
+/// Why a selection is refused.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum SelectionFault {
+    /// An error in the file may hide a profile.
+    #[error("cannot tell which services the profiles select: {0}")]
+    Profiles(String),
+    /// An error in the file may hide which volumes are the stack's.
+    #[error("cannot tell which volumes are meant: {0}")]
+    Volumes(String),
+}
+
+impl SelectionFault {
+    /// The way out for [`Self::Profiles`].
+    pub const WITHOUT_FILE: &str = "`orch -p NAME …` without --profile and -f acts on all services of a stack";
+
+    /// What the user can do.
+    pub fn hint(&self) -> &'static str {
+        match self {
+            Self::Profiles(_) => Self::WITHOUT_FILE,
+            Self::Volumes(_) => "`orch config` shows the errors; `orch -p NAME …` needs no file",
+        }
+    }
+}
+
+impl Services {
+    /// These names of a command line, where none means all.
+    pub fn of(names: &[String]) -> Self {
+        if names.is_empty() { Self::All } else { Self::Named(names.iter().cloned().collect()) }
+    }
+}
+
+impl From<Services> for Selection {
+    fn from(services: Services) -> Self {
+        Self { services, file: FileView::None, orphans: Orphans::default() }
+    }
+}
+
+impl Selection {
+    /// Decides what an effect acts on. Names that nothing has stay in the result, for the planner to refuse.
+    ///
+    /// # Errors
+    /// When an error in the file leaves open what the user means.
+    pub fn resolve(&self, effect: &Effect, stack: &Deployed<'_>) -> Result<Selected, SelectionFault> {
+        self.check_file(effect, stack)?;
+        let outline = self.outline();
+        let in_file = |name: &str| outline.and_then(|outline| outline.services.get(name));
+        // A missing value may hide an `include` with services. The last `up` has read all of the file.
+        let lacks = |service: &DeployedService<'_>| outline.is_some() && in_file(service.of_file).is_none();
+        let is_complete = outline.is_some_and(|file| file.error.is_none() && !file.services.is_empty());
+        let is_orphan = |service: &DeployedService<'_>| lacks(service) && (is_complete || service.is_orphan);
+        let names = |is_wanted: &dyn Fn(&DeployedService<'_>) -> bool| -> BTreeSet<String> {
+            stack.services.iter().filter(|(_, it)| is_wanted(it)).map(|(name, _)| (*name).to_owned()).collect()
+        };
+        let is_inactive = |service: &DeployedService<'_>| in_file(service.of_file).is_some_and(|it| it.is_inactive);
+        let exists = |name: &str| stack.services.contains_key(name) || stack.with_tasks.contains(name);
+
+        let mut selected = Selected::default();
+        selected.services = match &self.services {
+            Services::All => {
+                let inactive: Vec<String> =
+                    names(&is_inactive).into_iter().filter(|it| in_file(it).is_some()).collect();
+                if !inactive.is_empty() {
+                    let list = inactive.join(", ");
+                    selected.notes.push(format!("the profile of {list} is off; `--profile '*'` includes all services"));
+                }
+                names(&|it| !is_inactive(it) && !is_orphan(it))
+            }
+            Services::Named(named) => named.iter().filter(|it| exists(it) || in_file(it).is_none()).cloned().collect(),
+            Services::Present(named) => {
+                let (present, absent) = named.iter().cloned().partition(|it| stack.with_tasks.contains(it.as_str()));
+                let absent: BTreeSet<String> = absent;
+                selected.warnings.extend(absent.iter().map(|name| format!("service {name} has no container")));
+                present
+            }
+            Services::Orphans => names(&|it| it.is_orphan || is_orphan(it)),
+            Services::Tasks(_) => BTreeSet::new(),
+        };
+        let is_all = self.services == Services::All;
+        if let Effect::Down(_) = effect {
+            match self.orphans {
+                Orphans::RemoveContainers if is_all => selected.keep_volumes = names(&lacks),
+                Orphans::Remove => selected.services.extend(names(&is_orphan)),
+                Orphans::RemoveContainers | Orphans::Keep => {}
+            }
+            selected.services.extend(selected.keep_volumes.iter().cloned());
+        }
+        selected.is_whole = is_all && selected.services.len() == stack.services.len();
+        if selected.is_whole {
+            selected.services.extend(stack.with_tasks.iter().map(|name| (*name).to_owned()));
+        }
+        if let Effect::Down(DownOptions { volumes, images, .. }) = effect {
+            if *volumes && is_all {
+                self.select_volumes(stack, &mut selected);
+            }
+            selected.images = images.map(|which| self.images(which, stack, &selected)).unwrap_or_default();
+        }
+        Ok(selected)
+    }
+
+    fn outline(&self) -> Option<&Outline> {
+        match &self.file {
+            FileView::Valid(outline) => Some(outline),
+            FileView::None | FileView::Invalid(_) => None,
+        }
+    }
+
+    fn check_file(&self, effect: &Effect, stack: &Deployed<'_>) -> Result<(), SelectionFault> {
+        let removes_volumes = match effect {
+            Effect::Down(options) => options.volumes,
+            Effect::Act(_, options) => options.remove_volumes,
+            Effect::Wait { .. } => false,
+        };
+        let needs_profiles = self.services == Services::All && stack.services.values().any(|it| it.has_profiles);
+        match &self.file {
+            FileView::Invalid(error) if removes_volumes => Err(SelectionFault::Volumes(error.clone())),
+            FileView::Invalid(error) | FileView::Valid(Outline { error: Some(error), .. }) if needs_profiles => {
+                Err(SelectionFault::Profiles(error.clone()))
+            }
+            FileView::None | FileView::Valid(_) | FileView::Invalid(_) => Ok(()),
+        }
+    }
+
+    fn select_volumes(&self, stack: &Deployed<'_>, selected: &mut Selected) {
+        for (&name, &key) in &stack.volumes {
+            let why = match self.outline() {
+                Some(file) if file.inactive_volumes.contains(key) => {
+                    " for another service; `--profile '*'` includes all".to_owned()
+                }
+                Some(file) if !file.volumes.contains(name) => {
+                    format!(": the file does not name it, or as external; `orch volume rm {name}` removes it")
+                }
+                Some(file) if file.unused_volumes.contains(name) => {
+                    ": no service mounts it; `--all-resources` includes it".to_owned()
+                }
+                _ => {
+                    selected.volumes.insert(name.to_owned());
+                    continue;
+                }
+            };
+            selected.notes.push(format!("volume {name} is kept{why}"));
+        }
+    }
+
+    fn images(&self, which: Images, stack: &Deployed<'_>, selected: &Selected) -> BTreeSet<String> {
+        let built_name = |service: &str| format!("{}-{service}", stack.name);
+        let is_built = |name: &str| match &self.file {
+            FileView::None => true,
+            FileView::Valid(file) => file.services.get(name).is_some_and(|it| it.is_built),
+            FileView::Invalid(_) => false,
+        };
+        let deployed = selected.services.difference(&selected.keep_volumes).filter_map(|name| {
+            let image = stack.services.get(name.as_str())?.image;
+            (which == Images::All || image == built_name(name) && is_built(name)).then(|| image.to_owned())
+        });
+        // Services without containers, for example after only `build`.
+        let of_file = self.outline().into_iter().flat_map(|file| &file.services).filter(|(name, service)| {
+            let is_selected = match &self.services {
+                Services::All => !service.is_inactive,
+                Services::Named(named) => named.contains(*name),
+                Services::Present(_) | Services::Orphans | Services::Tasks(_) => false,
+            };
+            is_selected && !stack.services.contains_key(name.as_str())
+        });
+        let others = of_file.filter_map(|(name, service)| match &service.image {
+            Some(image) => (which == Images::All).then(|| image.clone()),
+            None => service.is_built.then(|| built_name(name)),
+        });
+        deployed.chain(others).collect()
+    }
+}

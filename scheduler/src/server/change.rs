@@ -1,0 +1,129 @@
+//! Changes of a deployed stack, and the results of requests.
+
+use std::time::Duration;
+
+use axum::Json;
+use axum::body::Body as Stream;
+use axum::extract::{Path, Query, State as Inject};
+use axum::http::Response;
+use orch_api::change::{ChangeRequest, ChangeResponse, ProgressQuery, RequestEnd, RequestLine};
+use orch_api::error::{ErrorCode, ErrorDetail, Reason};
+use orch_core::{Answer, Command, State, TrackedRequest};
+use orch_spec::request::{Action, Effect, Goal, RequestResult};
+use tokio::sync::mpsc;
+
+use super::tail::StackTail;
+use super::{Asked, Body, DOWN_TIMEOUT, Injected, ROUTES_TIMEOUT, Refused, Reply, Server, response, stream};
+use crate::control::Control;
+use crate::request;
+
+/// How long a manager waits for the entry of a request that another one has answered.
+const ENTRY_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub(super) async fn change(
+    Inject(server): Injected,
+    Path(stack): Path<String>,
+    body: Body<ChangeRequest>,
+) -> Reply<ChangeResponse> {
+    let Json(ChangeRequest { change, goal }) = body?;
+    let control = &server.control;
+    require_support(control)?;
+    if let Effect::Down(_) = change.effect {
+        control.wait_until(DOWN_TIMEOUT, |state| state.check_not_restoring(&stack).is_ok()).await;
+    }
+    let starts = matches!(change.effect, Effect::Act(Action::Start, _));
+    let (index, answer) =
+        control.propose_with(Command::Change { stack: stack.clone(), change: Box::new(change) }, goal).await?;
+    if starts {
+        super::await_wakes(control, &stack, index).await;
+    }
+    Ok(Json(change_response(index, answer)))
+}
+
+pub(super) async fn plan(
+    Inject(server): Injected,
+    Path(stack): Path<String>,
+    body: Body<ChangeRequest>,
+) -> Reply<ChangeResponse> {
+    let (Json(request), initiator) = (body?, request::initiator());
+    require_support(&server.control)?;
+    let (index, answer) =
+        server.control.read(|state| (state.index, state.plan_change(initiator.as_ref(), &stack, &request.change)));
+    Ok(Json(change_response(index, answer?)))
+}
+
+/// The client takes the former routes after this refusal.
+fn require_support(control: &Control) -> Result<(), ErrorDetail> {
+    if control.read(State::tracks_requests) {
+        return Ok(());
+    }
+    let detail = ErrorDetail::new(ErrorCode::Conflict, "a manager of an older version does not know this route");
+    Err(detail.with_reason(Reason::UnknownRoute))
+}
+
+fn change_response(index: u64, mut answer: Answer) -> ChangeResponse {
+    // The answer to a repeated request has only its record.
+    let services = answer.targets.take().map(|it| Vec::from_iter(it.services)).or(answer.tracked.map(|_| Vec::new()));
+    let (notes, images) = (std::mem::take(&mut answer.notes), Vec::from_iter(std::mem::take(&mut answer.images)));
+    ChangeResponse { services, is_whole: answer.is_whole, notes, images, applied: response(index, answer) }
+}
+
+pub(super) async fn result(
+    Inject(server): Injected,
+    Path((stack, id)): Path<(String, String)>,
+    query: Asked<ProgressQuery>,
+) -> Result<Response<Stream>, Refused> {
+    let Query(ProgressQuery { progress }) = query?;
+    let id: u64 =
+        id.parse().map_err(|_| ErrorDetail::new(ErrorCode::Invalid, format!("`{id}` is not the ID of a request")))?;
+    server.control.wait_until(ENTRY_TIMEOUT, |state| state.index >= id).await;
+    if server.control.read(|state| find(state, &stack, id).is_none()) {
+        let text = format!("the result of request {id} of stack {stack} is not known any more");
+        return Err(ErrorDetail::new(ErrorCode::NotFound, text).with_hint("`orch ps -a` shows the containers").into());
+    }
+    let (sender, receiver) = mpsc::channel(stream::STREAM_QUEUE);
+    tokio::spawn(async move {
+        let mut applied = server.control.watch();
+        let mut tail = Some(StackTail::default()).filter(|_| progress);
+        loop {
+            applied.mark_unchanged();
+            let (changes, request) = server.control.read(|state| {
+                let changes = tail.as_mut().map(|tail| tail.next(state, &stack).0).unwrap_or_default();
+                (changes, find(state, &stack, id).map(|it| it.result().map(|result| (it.goal.clone(), result.clone()))))
+            });
+            if stream::send(&sender, changes.into_iter().map(RequestLine::Progress)).await.is_err() {
+                return;
+            }
+            match request {
+                Some(None) if stream::changed(&mut applied, &sender).await.is_ok() => {}
+                Some(Some((goal, result))) => {
+                    let end = finish(&server, &stack, &goal, result).await;
+                    let _ = stream::send(&sender, [RequestLine::End(end)]).await;
+                    return;
+                }
+                Some(None) | None => return,
+            }
+        }
+    });
+    Ok(stream::stream(receiver))
+}
+
+fn find<'s>(state: &'s State, stack: &str, id: u64) -> Option<&'s TrackedRequest> {
+    state.tracked.get(&id).filter(|request| request.stack == stack)
+}
+
+/// Waits for what a user does next: routes are applied after a start, and ports are free after a removal.
+async fn finish(server: &Server, stack: &str, goal: &Goal, result: RequestResult) -> RequestEnd {
+    let mut end = RequestEnd::from(result);
+    match (goal, &end.result) {
+        (Goal::Started | Goal::Ready, RequestResult::Reached { .. }) => {
+            end.reachability = super::reachability(&server.control, stack).await;
+        }
+        (Goal::Removed, RequestResult::Reached { .. }) => {
+            let ports = server.control.read(|state| state.mesh_changed);
+            server.control.wait_until(ROUTES_TIMEOUT, |state| state.has_applied_ports(ports)).await;
+        }
+        _ => {}
+    }
+    end
+}

@@ -1,0 +1,104 @@
+//! One host: requests to the plain API get the guards and the results of commands, and commands work with an agent that has neither.
+
+use nix::sys::signal::Signal;
+use orch_tests::host::Host;
+use orch_tests::http::{call_at_socket, lines_at_socket};
+use orch_tests::released;
+use orch_tests::wait::WAIT_TIMEOUT;
+use serde_json::{Value, json};
+
+const SHOP: &str = "
+name: shop
+services:
+  db: {image: busybox, init: true, command: [sleep, infinity], volumes: ['data:/data']}
+  tool: {image: busybox, profiles: [tools], command: [sh, -c, 'exit $${CODE:-0}'], environment: {CODE: '${CODE:-0}'}, volumes: ['cache:/cache']}
+volumes: {data: {}, cache: {}}
+";
+
+fn call(host: &Host, method: &str, path: &str, body: &Value) -> Value {
+    let socket = host.path("/run/orch/orch.sock");
+    let answer =
+        call_at_socket(&socket, [method, path], &[], &body.to_string(), WAIT_TIMEOUT).expect("the agent answers");
+    serde_json::from_str(&answer.body).expect("the answer is JSON")
+}
+
+/// Applies a version of a stack with `before_up`, and returns the result or the refusal.
+fn apply(host: &Host, version: &str, source: &Value) -> Value {
+    let db = json!({
+        "image": "busybox", "init": true, "command": ["sleep", "infinity"], "environment": {"VERSION": version},
+        "volumes": [{"source": source, "target": "/data"}],
+    });
+    let spec = json!({
+        "name": "shop", "services": {"db": db}, "volumes": {"data": {"name": "shop_data"}},
+        "extensions": {"x-snapshots": {"map": {"before_up": {"bool": true}}}},
+    });
+    let answer = call(host, "POST", "/v1/stacks/shop/apply", &json!({"spec": spec, "goal": "ready"}));
+    let Some(id) = answer["request"].as_u64() else { return answer["error"]["message"].clone() };
+    let (socket, path) = (host.path("/run/orch/orch.sock"), format!("/v1/stacks/shop/requests/{id}"));
+    let lines = lines_at_socket(&socket, &path, WAIT_TIMEOUT).expect("the agent answers");
+    let mut ends = lines.filter_map(|line| serde_json::from_str::<Value>(&line).ok()?.get("end").cloned());
+    ends.next().expect("the request ends")["result"].clone()
+}
+
+#[test]
+fn request_to_the_api_gets_the_snapshot_of_before_up_and_the_check_of_paths() {
+    let host = Host::with_busybox();
+    host.stack(SHOP);
+    let (volume, reached) =
+        (json!({"volume": {"name": "data", "nocopy": false, "labels": {}}}), json!({"reached": {"exit_code": null}}));
+    assert_eq!(apply(&host, "one", &volume), reached);
+    host.exec("db", "echo kept >/data/f");
+    let missing = json!({"bind": {"path": "/no/such/folder", "create_host_path": false}});
+    let refusal = "service db: /no/such/folder does not exist on this host, so its containers stay as they are";
+    assert_eq!(apply(&host, "two", &missing), refusal);
+    assert_eq!(apply(&host, "two", &volume), reached);
+    host.exec("db", "rm /data/f");
+    host.orch(&["undo"]).ok();
+    assert_eq!(host.exec("db", "echo $VERSION $(cat /data/f)"), "one kept");
+}
+
+#[test]
+fn commands_work_with_an_agent_of_the_latest_release() {
+    let Some(former) = released::binary(released::LATEST) else { return };
+    let host = Host::new();
+    host.set_program(Some(&former));
+    host.start_agent();
+    host.load("busybox");
+    host.set_program(None);
+    host.stack(SHOP);
+    let state = || host.container("db")["state"].clone();
+
+    host.orch(&["up", "--wait"]).ok();
+    for (command, expected) in [
+        (&["pause"][..], "paused"),
+        (&["unpause"], "running"),
+        (&["stop"], "exited"),
+        (&["start", "--wait"], "running"),
+        (&["container", "stop", "shop-db-1"], "exited"),
+        (&["container", "restart", "shop-db-1"], "running"),
+    ] {
+        host.orch(command).ok();
+        assert_eq!(state(), expected, "after {command:?}");
+    }
+    host.orch(&["stop", "--dry-run"]).ok().says(&["would stop container shop-db-1"]);
+    host.orch(&["rm", "-f", "bd"]).fails().says(&["no such service: bd"]);
+    host.stack(&SHOP.replace("db: {", "db: {devices: [/dev/nope], "));
+    host.orch(&["up", "-d"]).fails().says(&["its containers stay as they are"]);
+    host.stack(SHOP);
+    host.orch(&["container", "rm", "shop-db-1"]).fails().says(&["is running"]);
+    host.invoke(&["run", "--rm", "tool"]).env("CODE", "4").run().code(4);
+    host.invoke(&["up", "--exit-code-from", "tool", "tool"]).env("CODE", "3").run().code(3);
+    host.invoke(&["up", "--wait", "tool"]).env("CODE", "5").run().fails().says(&["exited (5)"]);
+
+    let attached = host.start(&["up", "--force-recreate"]);
+    attached.says("Started");
+    attached.signal(Signal::SIGINT);
+    attached.exits_within(WAIT_TIMEOUT).code(130);
+    assert_eq!(state(), "exited");
+
+    host.orch(&["down", "-v", "--dry-run"]).ok().says(&["would remove volume shop_data", "the profile of tool is off"]);
+    host.orch(&["down", "-v"]).ok();
+    assert_eq!(host.orch(&["-q", "volume", "ls"]).ok().lines(), ["shop_cache"]);
+    host.orch(&["--profile", "tools", "down", "-v"]).ok();
+    host.leaves_no_trace();
+}
