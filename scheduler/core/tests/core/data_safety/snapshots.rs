@@ -97,7 +97,11 @@ impl World {
                 let Some(node) = replica.map(|replica| replica.node.clone()) else { return };
                 if self.hosts.iter().any(|host| host.id == node && host.folders.is_empty()) {
                     let step = VolumeStep::Pin { node };
-                    self.apply(Command::PlaceVolume(PlaceVolume { volume: VOLUMES[0].to_owned(), step }));
+                    let is_restoring = state.restores.values().any(|it| it.kind == RestoreKind::Restore);
+                    let pin = Command::PlaceVolume(PlaceVolume { volume: VOLUMES[0].to_owned(), step });
+                    if self.apply(pin) && is_restoring {
+                        self.forget_restore();
+                    }
                 }
             }
             (9 | 10, _) => {
