@@ -83,12 +83,15 @@ impl State {
         request: &PlaceVolume,
         changes: &mut Changes,
     ) -> Result<(), Refusal> {
-        self.check_not_exchanged(&request.volume)?;
+        if !self.is_restore_stuck_at(&request.volume) {
+            self.check_not_exchanged(&request.volume)?;
+        }
         if let VolumeStep::Pin { node } = &request.step
             && self.pin_to_replica(moment, &request.volume, node, changes)?
         {
             return Ok(());
         }
+        self.check_not_exchanged(&request.volume)?;
         let Some(volume) = self.volumes.get(&request.volume) else {
             return Err(Missing::Volume(request.volume.clone()).into());
         };

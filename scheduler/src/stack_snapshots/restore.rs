@@ -164,6 +164,13 @@ impl Data {
                 return Err(ErrorDetail::new(ErrorCode::Failed, text)
                     .with_hint("`orch volume ls` names the ways to give it data"));
             }
+            let home = |it: &Exchange| state.volumes.get(&it.volume).and_then(|volume| volume.pinned.as_ref());
+            if let Some(left) =
+                exchanges.iter().find(|it| it.is_pinned() && home(it).is_some_and(|home| *home != it.node))
+            {
+                let text = format!("volume {} is not restored: it was pinned to its replica meanwhile", left.volume);
+                return Err(ErrorDetail::new(ErrorCode::Failed, text));
+            }
             Ok(state.snapshots.get(&job.id).filter(|it| it.is_listed()).map(snapshot_view::snapshot))
         })
     }

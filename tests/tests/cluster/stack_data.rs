@@ -154,6 +154,33 @@ fn node_of_a_replica_fetches_the_image_of_its_service() {
 }
 
 #[test]
+fn pin_to_the_replica_ends_a_restore_that_waits_for_a_lost_node() {
+    let hosts = Hosts::cluster(&["worker", "worker"]);
+    let ((old, new), host) = (replicated(&hosts, "5m"), hosts.host(1));
+    // It ignores the signal, so the restore waits for its end.
+    host.stack(&REPLICATED.replace("init: true", "stop_grace_period: 10m"));
+    host.up();
+    host.orch(&["snapshot", "create", "first"]).ok();
+    let container = host.container("db")["id"].clone();
+    std::thread::scope(|scope| {
+        let restore = scope.spawn(|| host.orch(&["snapshot", "restore", "first"]));
+        let is_replaced = |it: &Value| it["id"] != container;
+        until(WAIT_TIMEOUT, "the restore has begun", || host.ps().iter().any(is_replaced));
+        hosts.partition(&[old], &[1, new]);
+        until(FAILOVER_TIMEOUT, "the pin is accepted", || {
+            host.orch(&["volume", "pin", "shop_data", &format!("host{new}")]).code == 0
+        });
+        restore.join().expect("it ends").code(1).says(&["volume shop_data is not restored"]);
+    });
+    until(WAIT_TIMEOUT, "the service runs on the node of the replica", || runs_on(hosts.host(new)));
+    assert_eq!(exec(host, "db", "cat /data/rows"), "replicated");
+    hosts.heal();
+    until(FAILOVER_TIMEOUT, "the former data is a snapshot", || {
+        host.orch(&["snapshot", "ls"]).text().contains("failover-")
+    });
+}
+
+#[test]
 fn loss_beyond_the_limit_waits_for_a_person() {
     let hosts = Hosts::managers(3);
     let ((old, new), host) = (replicated(&hosts, "6s"), hosts.host(1));

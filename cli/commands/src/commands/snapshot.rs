@@ -186,7 +186,7 @@ pub(crate) async fn restore(settings: &Settings, name: Option<String>, data_only
     let run = async || {
         let Some(deadline) = deadline else { return Ok(selected.run(action.clone()).await) };
         tokio::time::timeout_at(deadline, selected.run(action.clone())).await.map_err(|_| {
-            let text = format!("timed out waiting for the restore of stack {stack}, which goes on");
+            let text = format!("--wait-timeout has passed; the restore of stack {stack} goes on");
             crate::exit::Failure::new(Exit::Deadline, text).hint("`orch ps -a` shows what it waits for")
         })
     };

@@ -249,6 +249,29 @@ impl State {
             && self.usable_replica(group).is_some()
     }
 
+    /// Whether a restore waits for a node that is down, and only for the volumes that fail over together with this one.
+    pub(crate) fn is_restore_stuck_at(&self, name: &str) -> bool {
+        let group = self.group(name);
+        let is_stuck = |it: &Exchange| self.node_state(&it.node) == NodeState::Down;
+        let is_of_group = |it: &Exchange| group.iter().any(|volume| volume.name == it.volume);
+        let mut restores = self.restores.values().filter(|it| it.kind == RestoreKind::Restore);
+        self.follows(rules::OWN_DATA)
+            && restores.any(|restoring| {
+                restoring.exchanges.iter().any(|it| it.volume == name)
+                    && restoring.exchanges.iter().all(|it| is_stuck(it) == is_of_group(it))
+            })
+    }
+
+    /// Lets restores go on without these volumes. What their node has becomes a snapshot of the failover.
+    fn leave_out_of_restores(&mut self, volumes: &BTreeSet<String>) {
+        for (id, restoring) in &mut self.restores {
+            let dropped = Vec::from_iter(restoring.exchanges.extract_if(.., |it| volumes.contains(&it.volume)));
+            if let Some(former) = self.snapshots.get_mut(id) {
+                former.parts.retain(|part| !dropped.iter().any(|it| it.key == part.key));
+            }
+        }
+    }
+
     /// `volume pin` to the node of the replica of a volume whose own data is out of reach. Returns whether it is that.
     pub(crate) fn pin_to_replica(
         &mut self,
@@ -270,6 +293,7 @@ impl State {
             let node = task.node.as_ref().map_or("", |node| self.hostname(node)).to_owned();
             return Err(Refusal::MayRun { node, container: task.container_name.clone() });
         }
+        self.leave_out_of_restores(&group.iter().map(|volume| volume.name.clone()).collect());
         self.fail_over(moment, name, changes);
         Ok(true)
     }

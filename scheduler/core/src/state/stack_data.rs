@@ -238,7 +238,7 @@ impl Exchange {
     }
 
     /// Whether the record of the volume names one node for its data.
-    pub(crate) fn is_pinned(&self) -> bool {
+    pub fn is_pinned(&self) -> bool {
         !self.key.contains([':', '@'])
     }
 }
