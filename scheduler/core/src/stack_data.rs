@@ -187,6 +187,7 @@ impl State {
             DataCommand::Import(snapshot) => {
                 let nodes = self.filling(&snapshot.id)?.nodes.clone();
                 let has_bound_repo = bound.is_some() && self.follows(rules::BOUND_REPOSITORIES);
+                let replaces = self.follows(rules::OWN_DATA) && matches!(self.pulled_already(snapshot), Ok(None));
                 self.list_snapshot(
                     moment,
                     StackSnapshot {
@@ -196,7 +197,7 @@ impl State {
                         has_bound_repo,
                         ..(**snapshot).clone()
                     },
-                    false,
+                    replaces,
                 )?;
             }
             DataCommand::Surveyed { node, missing, found } => self.record_survey(node, missing, found),

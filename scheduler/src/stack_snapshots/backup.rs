@@ -170,12 +170,21 @@ impl Repository<'_> {
 
     /// `snapshot pull`.
     pub(crate) async fn pull(&mut self, stack: &str, name: &str, dry_run: bool) -> Result<WorkResult, ErrorDetail> {
-        if let Ok(present) = self.data.read(|state| state.snapshot_named(stack, name).cloned()) {
+        let found = self.backups(Some(stack), Some(name), true, false).await;
+        let backup = match found.and_then(|mut found| found.pop().ok_or_else(|| self.unknown(stack, name))) {
+            Ok(backup) => backup,
+            Err(error) => {
+                let warnings = vec![format!("the snapshot here is not compared with a backup: {}", error.message)];
+                let present = self.data.read(|state| state.usable_snapshot(stack, name).cloned()).ok_or(error)?;
+                return Ok(WorkResult { warnings, ..result(&present, true) });
+            }
+        };
+        let mut snapshot = StackSnapshot { id: self.job.id.clone(), ..document::decode(&backup)? };
+        if let Some(present) =
+            self.data.read(|state| state.pulled_already(&snapshot).map(Option::<&_>::cloned)).map_err(refused)?
+        {
             return Ok(result(&present, true));
         }
-        let backup =
-            self.backups(Some(stack), Some(name), true, false).await?.pop().ok_or_else(|| self.unknown(stack, name))?;
-        let mut snapshot = StackSnapshot { id: self.job.id.clone(), ..document::decode(&backup)? };
         let own = self.data.own_node();
         self.data.control().wait_until(std::time::Duration::from_secs(5), |state| state.nodes.contains_key(own)).await;
         self.data.read(|state| state.place_pulled(&mut snapshot, own));
@@ -195,9 +204,9 @@ impl Repository<'_> {
             part.size = sizes.get(&part.key).map(|&(files, bytes)| CopiedFiles { files, bytes });
         }
         let pulled = result(&snapshot, false);
-        match self.data.propose(DataCommand::Import(Box::new(snapshot))).await {
+        match self.data.propose(DataCommand::Import(Box::new(snapshot.clone()))).await {
             // Another job has pulled it meanwhile.
-            Err(_) if self.data.read(|state| state.snapshot_named(stack, name).is_ok()) => {
+            Err(_) if self.data.read(|state| matches!(state.pulled_already(&snapshot), Ok(Some(_)))) => {
                 Ok(WorkResult { is_unchanged: true, ..pulled })
             }
             imported => imported.map(|_| pulled),

@@ -246,7 +246,7 @@ fn backup_of_a_lost_node_is_pulled_to_one_that_can_run_its_service() {
         |words: &[&str]| host.invoke(&[&["snapshot"], words].concat()).env("ORCH_PASSPHRASE", "word").run().ok();
     snapshot(&["create", "one"]);
     snapshot(&["push", "one", "--repo", "repo"]);
-    snapshot(&["rm", "one"]);
+    snapshot(&["pull", "one", "--repo", "repo"]).says(&["Exists"]);
     let lost = number(&volume(host, "shop_data")["node"]);
     hosts.partition(&[lost], &[1, 5 - lost]);
     until(WAIT_TIMEOUT, "the node is down", || hosts.states(1)[&format!("host{lost}")] == "down");

@@ -77,6 +77,9 @@ fn backup_is_enough_for_a_new_host_and_for_restic() {
     std::fs::remove_file(new.folder().join(damaged)).expect("the file exists");
     snapshot(&new, &["restore", "one"]).ok();
     assert_eq!(look(&new), before);
+    snapshot(&new, &["create", "--force", "one"]).ok();
+    snapshot(&new, &["pull", "one", "--repo", "repo"]).code(1).says(&["another snapshot one here"]);
+    snapshot(&new, &["pull", "one", "--repo", "absent"]).ok().says(&["Exists", "not compared"]);
     snapshot(&new, &["rm", "one", "--repo", "repo"]).ok();
     assert_eq!(snapshot(&new, &["ls", "-q", "--repo", "repo"]).ok().text(), "");
     for host in [host, new] {

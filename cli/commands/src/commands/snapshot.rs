@@ -137,15 +137,15 @@ pub(crate) async fn run(settings: &Settings, command: SnapshotCommand) -> Result
         }
         SnapshotCommand::Pull { repository, name } => {
             let selected = Selected::new(settings, Some(&name))?;
-            let result = match selected.find(&name).await {
-                Ok(present) => WorkResult { snapshots: vec![present], is_unchanged: true, ..WorkResult::default() },
-                Err(_) => {
-                    selected
-                        .run(SnapshotAction::Pull {
-                            name: selected.reference(&name),
-                            repository: repository::access(settings, &repository, false)?,
-                        })
-                        .await?
+            let result = match repository::access(settings, &repository, false) {
+                Ok(repository) => {
+                    selected.run(SnapshotAction::Pull { name: selected.reference(&name), repository }).await?
+                }
+                // One that is here needs no repository and no passphrase.
+                Err(error) => {
+                    let warnings = vec![format!("the snapshot here is not compared with a backup: {error}")];
+                    let snapshots = vec![selected.find(&name).await.map_err(|_| error)?];
+                    WorkResult { snapshots, warnings, is_unchanged: true, ..WorkResult::default() }
                 }
             };
             selected.report(&result, "Pulled", true);

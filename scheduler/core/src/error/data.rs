@@ -10,6 +10,8 @@ pub enum DataFault {
     Unknown { stack: String, name: String },
     #[error("stack {stack} has a snapshot {name} already")]
     Taken { stack: String, name: String },
+    #[error("stack {stack} has another snapshot {name} here than in the repository")]
+    Another { stack: String, name: String },
     #[error("{what} has changed meanwhile")]
     Changed { what: String },
     #[error("the volumes of stack {stack} are being restored on {nodes}")]
@@ -48,12 +50,13 @@ impl Hint for DataFault {
         Some(match self {
             Self::Unknown { .. } => "`orch snapshot ls` lists the snapshots".to_owned(),
             Self::Taken { .. } => "choose another name, or replace it with --force".to_owned(),
+            Self::Another { name, .. } => format!("`orch snapshot rm {name}` removes the one here"),
             Self::Changed { .. } => "nothing was changed; try again".to_owned(),
             Self::Restoring { .. } => {
                 "wait until that is over; a node that is lost for good needs `orch node rm --force`".to_owned()
             }
             Self::Node { .. } => {
-                "`orch node ls` shows the nodes; `orch snapshot rm` and `pull` fetch a backup to another one".to_owned()
+                "`orch node ls` shows the nodes; `orch snapshot pull` fetches a backup to another one".to_owned()
             }
             Self::OnNode { .. } => {
                 "`orch snapshot push` saves them, and `orch snapshot rm` or --force gives them up".to_owned()

@@ -1,12 +1,31 @@
-//! Chooses the nodes that fetch the volumes of a backup.
+//! Decides whether a backup is fetched, and by which nodes.
 
 use orch_spec::assignment::NodeId;
 use orch_spec::model::MountSource;
 
+use crate::error::{DataFault, Refusal};
 use crate::place::holds;
 use crate::state::{Availability, NodeState, SnapshotPart, StackSnapshot, State};
 
 impl State {
+    /// The snapshot here that makes the pull of a backup needless: it is the same one, and can be restored.
+    ///
+    /// # Errors
+    /// When another snapshot has its name.
+    pub fn pulled_already(&self, backup: &StackSnapshot) -> Result<Option<&StackSnapshot>, Refusal> {
+        let (stack, name) = (&backup.stack, &backup.name);
+        if self.snapshot_named(stack, name).is_ok_and(|present| present.created_at != backup.created_at) {
+            return Err(DataFault::Another { stack: stack.clone(), name: name.clone() }.into());
+        }
+        Ok(self.usable_snapshot(stack, name))
+    }
+
+    /// The snapshot of this name, if the nodes of all its volumes are up.
+    pub fn usable_snapshot(&self, stack: &str, name: &str) -> Option<&StackSnapshot> {
+        let present = self.snapshot_named(stack, name).ok()?;
+        present.parts.iter().all(|part| self.check_reachable(part).is_ok()).then_some(present)
+    }
+
     /// Gives each volume a node that can run its services: its former one, else the one that has the volume now, else `own`, else any.
     /// Volumes that were on one node stay together, because a service may mount several.
     pub fn place_pulled(&self, snapshot: &mut StackSnapshot, own: &NodeId) {
