@@ -251,6 +251,8 @@ pub fn plan(assignment: &Assignment, desired: &[&TaskAssignment], observed: &Obs
     // ones use.
     let leaving = strays.iter().filter_map(|(_, seen)| Some(seen.container.as_ref()?.name.as_str()));
     let leaving: BTreeSet<&str> = leaving.collect();
+    // They may also mount a volume that was removed meanwhile.
+    out.operations.retain(|operation| leaving.is_empty() || !matches!(operation, Operation::RemoveVolume(_)));
     for task in desired {
         let none = ObservedTask::default();
         let seen = observed.tasks.get(&task.id).unwrap_or(&none);

@@ -242,6 +242,17 @@ fn container_is_created_after_the_old_one_releases_its_name() {
 }
 
 #[test]
+fn volume_is_removed_after_the_containers_that_the_assignment_has_dropped() {
+    let mut host = Host::new(vec![task("db", DesiredTask::Running)]);
+    host.settle();
+    host.assignment.tasks.clear();
+    host.assignment.volumes.clear();
+    host.assignment.removed_volumes.push("s_data".to_owned());
+    let steps = host.settle();
+    assert!(steps.ends_with("remove container of db\nremove volume s_data\n"), "{steps}");
+}
+
+#[test]
 fn container_of_another_control_plane_is_kept() {
     let mut host = Host::new(vec![task("db", DesiredTask::Running)]);
     host.assignment.cluster = "old".into();
