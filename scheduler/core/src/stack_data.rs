@@ -315,7 +315,8 @@ impl State {
 
     /// Whether the stack is still as a snapshot has recorded it.
     pub fn is_as_recorded(&self, snapshot: &StackSnapshot) -> bool {
-        let is_same = |now: StackSnapshot| now.content == snapshot.content && now.parts == snapshot.parts;
+        let is_same =
+            |now: StackSnapshot| now.content.is_same_version(&snapshot.content) && now.parts == snapshot.parts;
         self.plan_snapshot(&snapshot.taker(), None, 0).is_ok_and(is_same)
     }
 
@@ -363,8 +364,8 @@ impl State {
         let mut all = self.undo_snapshots(&taker);
         // Retries of a failed upgrade must not push out the version before it.
         if let [oldest, next, later @ ..] = &all[..]
-            && oldest.content != next.content
-            && later.iter().chain([next]).all(|it| it.cause == Cause::Up && it.content == next.content)
+            && !oldest.content.is_same_version(&next.content)
+            && later.iter().chain([next]).all(|it| it.cause == Cause::Up && it.content.is_same_version(&next.content))
         {
             all.swap(0, 1);
         }

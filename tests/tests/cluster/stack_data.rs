@@ -181,6 +181,28 @@ fn pin_to_the_replica_ends_a_restore_that_waits_for_a_lost_node() {
 }
 
 #[test]
+fn completed_job_stays_completed_in_a_restore_and_a_move() {
+    let hosts = Hosts::cluster(&["worker"]);
+    hosts.load("busybox");
+    let host = hosts.host(1);
+    host.stack(
+        "name: shop
+services:
+  seed: {image: busybox, command: [sh, -c, 'echo seeded >>/data/rows'], volumes: ['data:/data'], deploy: {mode: replicated-job}}
+  db: {image: busybox, init: true, command: [sleep, infinity], volumes: ['data:/data']}
+volumes: {data: {}}",
+    );
+    host.up();
+    host.orch(&["snapshot", "create", "one"]).ok();
+    host.orch(&["snapshot", "restore", "one"]).ok();
+    let other = format!("host{}", 3 - number(&volume(host, "shop_data")["node"]));
+    host.orch(&["volume", "mv", "shop_data", &other]).ok();
+    host.up();
+    assert_eq!(exec(host, "db", "cat /data/rows"), "seeded");
+    host.orch(&["down", "-v"]).ok();
+}
+
+#[test]
 fn loss_beyond_the_limit_waits_for_a_person() {
     let hosts = Hosts::managers(3);
     let ((old, new), host) = (replicated(&hosts, "6s"), hosts.host(1));

@@ -354,3 +354,37 @@ fn restore_keeps_the_service_of_a_profile_that_is_scaled_to_zero() {
     host.orch(&["service", "ls"]).ok().prints(&["shop_extra"]);
     remove_all(host);
 }
+
+#[test]
+fn restore_repeats_only_the_jobs_whose_results_its_data_lacks() {
+    let host = Host::with_busybox();
+    host.stack(
+        "name: shop
+services:
+  migrate: {image: busybox, command: [sh, -c, 'echo ${STEP:-one} >>/data/log'], volumes: ['data:/data'], deploy: {mode: replicated-job}}
+  db:
+    image: busybox
+    init: true
+    command: [sleep, infinity]
+    volumes: ['data:/data']
+    depends_on: {migrate: {condition: service_completed_successfully}}
+volumes: {data: {}}",
+    );
+    let log = || host.exec("db", "echo $(cat /data/log)");
+    host.up();
+    host.orch(&["snapshot", "create", "first"]).ok();
+    host.invoke(&["up", "--wait", "--snapshot"]).env("STEP", "two").run().ok();
+    host.orch(&["undo"]).ok();
+    assert_eq!(log(), "one");
+    host.orch(&["up", "--wait"]).ok().says(&["up to date"]);
+    host.orch(&["undo"]).ok();
+    assert_eq!(log(), "one two");
+    host.orch(&["snapshot", "restore", "--data-only", "first"]).ok();
+    assert_eq!(log(), "one two");
+    host.orch(&["down", "-v"]).ok();
+    host.orch(&["snapshot", "restore", "first"]).ok();
+    assert_eq!(log(), "one");
+    host.orch(&["logs"]).ok();
+    host.orch(&["start", "--wait", "migrate"]).ok();
+    assert_eq!(log(), "one one");
+}

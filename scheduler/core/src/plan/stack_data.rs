@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use orch_spec::assignment::{TaskState, TaskStatus};
 use orch_spec::model::StackSpec;
 use orch_spec::snapshot::{self, Policy, When};
 
@@ -17,6 +18,8 @@ pub(crate) struct Restored<'r> {
     pub(crate) images: &'r BTreeMap<String, String>,
     /// The services whose containers are only created.
     pub(crate) unstarted: &'r BTreeSet<String>,
+    /// The jobs whose new tasks count as completed.
+    pub(crate) completed: BTreeSet<String>,
     /// The keys of the volumes that get data.
     pub(crate) keys: BTreeSet<&'r str>,
 }
@@ -48,6 +51,23 @@ pub(super) fn record_copy(draft: &mut Draft<'_>, spec: &StackSpec) -> Result<(),
     }
     draft.stack.data.copy.clone_from(&spec.copy);
     Ok(())
+}
+
+/// Gives the new tasks of completed jobs their results. They get no containers, like those whose volume has moved.
+pub(super) fn complete_jobs(draft: &mut Draft<'_>, restored: &Restored<'_>) {
+    let replicas = restored.completed.iter().flat_map(|name| draft.tasks_of(name)).filter(|task| task.is_replica());
+    for id in replicas.map(|task| task.id.clone()).collect::<Vec<_>>() {
+        let (now, task) = (draft.moment.now_ms, draft.task_mut(&id));
+        (task.released, task.cleared, task.assigned_generation) = (true, true, task.desired_generation);
+        task.status = TaskStatus {
+            task: id,
+            state: TaskState::Exited,
+            exit_code: Some(0),
+            restart_generation: task.desired_generation,
+            finished_at: Some(now),
+            ..TaskStatus::default()
+        };
+    }
 }
 
 /// Removes what a restore does not recreate, and records the volumes that it brings back, also external ones and those that no service mounts.

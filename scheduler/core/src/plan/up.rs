@@ -51,6 +51,7 @@ pub(crate) fn plan_up_or_restore(
     }
     bring_up(&mut draft, &spec, &request.images, &request.options, &selection)?;
     orphans(&mut draft, &spec, request.options.remove_orphans);
+    restored.into_iter().for_each(|restored| stack_data::complete_jobs(&mut draft, restored));
     stack_data::record_settings(&mut draft, &spec, &request.options, restored)?;
     task::check_ports(&mut draft)?;
     Ok(draft.finish_with(Targets::of_versions(&spec.name, selection.all)))

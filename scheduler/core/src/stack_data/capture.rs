@@ -9,6 +9,7 @@ use orch_spec::{replicate, snapshot};
 use orch_stamp::Claim;
 
 use crate::error::{DataFault, Refusal};
+use crate::prospect::Prospect;
 use crate::state::{
     Network, NodeState, Revision, SkipReason, SnapshotContent, SnapshotPart, Stack, State, Task, Volume,
 };
@@ -142,6 +143,21 @@ impl State {
             && !is_needed()
     }
 
+    /// Whether a job has completed, and snapshots have all that it mounts for writing.
+    fn is_completed_job(&self, stack: &Stack, name: &str, service: &crate::Service) -> bool {
+        let revision = self.revision(service.revision);
+        let tasks = || self.service_tasks(&stack.name, name).filter(|task| task.is_replica());
+        let has_completed =
+            |task: &Task| task.revision == service.revision && self.prospect(task) == Prospect::Finished(Some(0));
+        let mut volumes = revision.volumes.values().filter_map(|name| self.volumes.get(name));
+        self.follows(crate::rules::OWN_DATA)
+            && revision.spec.deploy.mode.is_job()
+            && tasks().next().is_some()
+            && tasks().all(has_completed)
+            && volumes.all(|volume| stack.skips(volume).is_none())
+            && super::writable_binds(&revision.spec).next().is_none()
+    }
+
     /// The stack as it is deployed.
     pub fn content_of(&self, stack: &Stack) -> SnapshotContent {
         let mut content = SnapshotContent { files: stack.files.clone(), ..SnapshotContent::default() };
@@ -174,6 +190,7 @@ impl State {
             }
             content.skipped.extend(super::writable_binds(&own).map(|path| (path.clone(), SkipReason::Bind)));
             content.failed_tools.extend(self.is_failed_tool(stack, name, revision).then(|| name.clone()));
+            content.completed_jobs.extend(self.is_completed_job(stack, name, service).then(|| name.clone()));
             content.replicas.insert(name.clone(), service.replicas);
             content.images.insert(name.clone(), service.image_id.clone());
             spec.services.insert(name.clone(), own);

@@ -58,6 +58,24 @@ impl Volume {
     }
 }
 
+/// The jobs that do not run again, because the data of a snapshot has what they do. A stack that is down may have lost what its snapshot
+/// has skipped.
+fn completed_jobs(
+    source: &SnapshotContent,
+    deployed: &SnapshotContent,
+    is_whole: bool,
+    is_revived: bool,
+) -> BTreeSet<String> {
+    let is_same = |name: &&String| {
+        is_whole
+            || source.spec.services.get(*name) == deployed.spec.services.get(*name)
+                && source.replicas.get(*name) == deployed.replicas.get(*name)
+                && source.images.get(*name) == deployed.images.get(*name)
+    };
+    let jobs = source.completed_jobs.iter().filter(|_| !is_revived || source.skipped.is_empty());
+    jobs.filter(is_same).cloned().collect()
+}
+
 impl State {
     /// Whether a volume is being exchanged.
     pub(crate) fn is_restoring(&self, volume: &str) -> bool {
@@ -167,7 +185,10 @@ impl State {
             newest.into_iter().try_for_each(|it| bound.check_policy(self, &it.content.spec))?;
         }
         let keys = source.parts.iter().map(|part| part.key.as_str()).collect();
-        let restored = content.as_ref().map(|it| Restored { images: &it.images, unstarted: &it.failed_tools, keys });
+        let restored = content.as_ref().map(|it| {
+            let completed = completed_jobs(&source.content, it, is_whole, is_revived);
+            Restored { images: &it.images, unstarted: &it.failed_tools, completed, keys }
+        });
         let Planned { mut answer, mut records } = plan::plan_up_or_restore(self, &request, restored.as_ref(), moment)?;
         let is_bound = if is_revived { newest.unwrap_or(source).has_bound_repo } else { bound.is_some() };
         self.record_who_chose_repo(&mut records, is_bound);

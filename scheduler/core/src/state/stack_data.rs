@@ -129,6 +129,9 @@ pub struct SnapshotContent {
     /// Services of profiles whose containers had failed.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub failed_tools: BTreeSet<String>,
+    /// Jobs that had completed, so that its data has what they did.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub completed_jobs: BTreeSet<String>,
     /// Image ids, by service.
     pub images: BTreeMap<String, String>,
     /// References by which a registry has these images, by id. Only backups have them.
@@ -137,6 +140,14 @@ pub struct SnapshotContent {
     pub essentials: BTreeMap<String, String>,
     /// The mounts that are not in the snapshot.
     pub skipped: BTreeMap<String, SkipReason>,
+}
+
+impl SnapshotContent {
+    /// Whether both are of one version of a stack, whatever its jobs and tools have done since.
+    pub(crate) fn is_same_version(&self, other: &Self) -> bool {
+        let version = |it: &Self| Self { failed_tools: BTreeSet::new(), completed_jobs: BTreeSet::new(), ..it.clone() };
+        version(self) == version(other)
+    }
 }
 
 /// Why a mount is not in a snapshot.
