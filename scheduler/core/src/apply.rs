@@ -202,7 +202,9 @@ impl State {
         };
         let is_new = admitted.records().stack.as_ref().is_some_and(|stack| !self.stacks.contains_key(&stack.name));
         let removed = admitted.records().removed_volumes.clone();
+        let left = admitted.records().removed_anonymous_volumes.clone();
         let Some(name) = self.copy_records(moment, admitted, action, changes) else { return };
+        changes.objects |= self.mark_anonymous_volumes(&name, &left);
         self.drop_revisions();
         removed.iter().for_each(|volume| self.begin_volume_removal(volume));
         changes.objects |= !removed.is_empty();

@@ -118,7 +118,12 @@ impl Assignments {
                 .collect(),
             removed_networks: leaving.into_iter().map(|network| network.name.clone()).collect(),
             volumes: kept.into_iter().map(|one| volume(state, one, node)).collect(),
-            removed_volumes: removed.into_iter().map(|volume| volume.name.clone()).collect(),
+            removed_volumes: removed
+                .into_iter()
+                .map(|volume| &volume.name)
+                .chain(state.unwanted_anonymous_volumes(node))
+                .cloned()
+                .collect(),
             tasks: tasks.into_iter().map(|(_, task)| task.clone()).collect(),
             lease_removed_at: state.nodes.get(node).map_or(0, |node| node.lease_removed_at),
         }

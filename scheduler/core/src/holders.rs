@@ -3,7 +3,7 @@
 //! The absence of holders permits a removal, and never causes one. Containers hold their volumes on their node; the state adds what a node
 //! cannot see, and sends that with the assignment.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use orch_spec::assignment::{Holder, NodeFacts, NodeId, TaskId};
 
@@ -25,7 +25,8 @@ impl State {
 
     /// By slot of a service, the node on which its anonymous volumes were used last.
     pub(crate) fn slot_homes<'s>(&'s self, stack: &'s str, service: &str) -> BTreeMap<u32, &'s NodeId> {
-        let mut own: Vec<_> = self.anonymous_volumes(stack).filter(|(.., it)| it.service == service).collect();
+        let mut own: Vec<_> =
+            self.anonymous_volumes(stack).filter(|(.., it)| it.service == service && !it.removing).collect();
         own.sort_by_key(|(.., it)| it.left_at);
         own.into_iter().map(|(node, _, it)| (it.slot, node)).collect()
     }
@@ -46,8 +47,10 @@ impl State {
         };
         let record = |path: &String| {
             let (stack, service) = (task.stack.clone(), task.service.clone());
-            let record = AnonymousVolume { stack, service, slot: task.slot, path: path.clone(), left_at: self.index };
-            (if self.bequeaths_volumes(task) { record.name_of_slot() } else { task.anonymous_volume(path) }, record)
+            let (slot, path, left_at) = (task.slot, path.clone(), self.index);
+            let record = AnonymousVolume { stack, service, slot, path, left_at, removing: false };
+            let is_bequeathed = !task.remove_volumes && self.bequeaths_volumes(task);
+            (if is_bequeathed { record.name_of_slot() } else { task.anonymous_volume(&record.path) }, record)
         };
         let (records, is_kept): (Vec<_>, _) = (paths.iter().map(record).collect(), !task.remove_volumes);
         let node = task.node.as_ref().and_then(|node| self.nodes.get_mut(node));
@@ -62,9 +65,28 @@ impl State {
         }
     }
 
-    /// Drops the records of a stack whose user has given up its data. What is left of it goes with the next prune.
-    pub(crate) fn forget_anonymous_volumes(&mut self, stack: &str) {
-        self.nodes.values_mut().for_each(|node| node.anonymous_volumes.retain(|_, volume| volume.stack != stack));
+    /// Marks the anonymous volumes that a plan of a stack removes. A new task ends an earlier removal in its slot that is still pending: its
+    /// container may write to the volume. Returns whether anything has changed.
+    pub(crate) fn mark_anonymous_volumes(&mut self, stack: &str, removed: &BTreeSet<(NodeId, String)>) -> bool {
+        let is_wanted = |it: &AnonymousVolume| self.slot_tasks(stack, &it.service, it.slot).any(Task::is_replica);
+        let changed = self.anonymous_volumes(stack).filter_map(|(node, name, it)| {
+            let key = (node.clone(), name.clone());
+            let removing = removed.contains(&key) || it.removing && !is_wanted(it);
+            (removing != it.removing).then_some((key, removing))
+        });
+        let changed: Vec<_> = changed.collect();
+        for ((node, name), removing) in &changed {
+            let volume = self.nodes.get_mut(node).and_then(|node| node.anonymous_volumes.get_mut(name));
+            volume.into_iter().for_each(|volume| volume.removing = *removing);
+        }
+        !changed.is_empty()
+    }
+
+    /// The anonymous volumes that a node is to remove now.
+    pub(crate) fn unwanted_anonymous_volumes(&self, node: &NodeId) -> impl Iterator<Item = &String> {
+        let is_free = |it: &AnonymousVolume| self.slot_tasks(&it.stack, &it.service, it.slot).next().is_none();
+        let own = self.nodes.get(node).into_iter().flat_map(|node| &node.anonymous_volumes);
+        own.filter(move |(_, it)| it.removing && is_free(it)).map(|(name, _)| name)
     }
 
     /// The deployed services, with their full names.

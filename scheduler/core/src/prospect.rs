@@ -119,6 +119,10 @@ fn prospect_of_unwanted(task: &Task) -> Prospect {
     match task.status.state {
         _ if task.has_process() => Prospect::Runs,
         _ if task.may_live() || is_starting => Prospect::MayRun,
+        // Its status is that of an earlier run.
+        TaskState::Exited if task.desired_generation > task.status.restart_generation => {
+            Prospect::Never(Cause::Unwanted)
+        }
         TaskState::Exited => Prospect::Finished(task.status.exit_code),
         TaskState::Failed => Prospect::Never(Cause::Failed),
         _ => Prospect::Never(Cause::Unwanted),

@@ -558,7 +558,6 @@ impl<'s> Settling<'s> {
         if !left {
             if removing.volumes {
                 self.state.remove_undo_snapshots(self.moment, name);
-                self.state.forget_anonymous_volumes(name);
             }
             self.state.keep_binds(name, !removing.volumes);
             self.finish_stack(name);

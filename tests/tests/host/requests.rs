@@ -4,7 +4,7 @@ use nix::sys::signal::Signal;
 use orch_tests::host::Host;
 use orch_tests::http::{call_at_socket, lines_at_socket};
 use orch_tests::released;
-use orch_tests::wait::WAIT_TIMEOUT;
+use orch_tests::wait::{WAIT_TIMEOUT, until};
 use serde_json::{Value, json};
 
 const SHOP: &str = "
@@ -100,5 +100,72 @@ fn commands_work_with_an_agent_of_the_latest_release() {
     host.orch(&["down", "-v"]).ok();
     assert_eq!(host.orch(&["-q", "volume", "ls"]).ok().lines(), ["shop_cache"]);
     host.orch(&["--profile", "tools", "down", "-v"]).ok();
+    host.leaves_no_trace();
+}
+
+/// `migrate` ends with the code in the file `code`, once that exists.
+const MIGRATED: &str = "
+name: shop
+services:
+  migrate: {image: busybox, volumes: ['.:/here'], command: [sh, -c, 'until [ -s /here/code ]; do sleep 0.1; done; exit $$(cat /here/code)']}
+  test:
+    image: busybox
+    volumes: ['.:/here']
+    command: [sh, -c, 'exit 3']
+    depends_on: {migrate: {condition: service_completed_successfully}}
+";
+
+#[test]
+fn command_of_run_is_given_up_when_its_dependency_fails() {
+    let host = Host::with_busybox();
+    host.stack(MIGRATED);
+    let start_run = |count| {
+        let run = host.start(&["run", "--rm", "test", "touch", "/here/ran"]);
+        let waits = |it: &Value| it["service"] == "test" && it["waiting_on"].to_string().contains("migrate");
+        until(WAIT_TIMEOUT, "it waits for the migration", || host.ps().into_iter().filter(waits).count() == count);
+        run
+    };
+    let interrupted = start_run(1);
+    interrupted.signal(Signal::SIGINT);
+    interrupted.exits_within(WAIT_TIMEOUT).code(130);
+    let (killed, attached) = (start_run(1), start_run(2));
+    killed.signal(Signal::SIGKILL);
+    host.write("code", "7");
+    attached.exits_within(WAIT_TIMEOUT).code(125).says(&["shop-migrate-1 exited (7)"]);
+
+    host.write("code", "0");
+    host.orch(&["up", "--exit-code-from", "test"]).code(3);
+    assert!(!host.folder().join("ran").exists());
+    host.write("code", "7");
+    host.orch(&["up", "--exit-code-from", "test"]).code(7);
+}
+
+#[test]
+fn stop_of_a_job_stops_its_runs() {
+    let host = Host::with_busybox();
+    host.stack(
+        "name: shop
+services: {nightly: {image: busybox, init: true, command: [sleep, infinity], deploy: {mode: replicated-job}, x-schedule: '@yearly'}}",
+    );
+    host.up();
+    host.orch(&["job", "run", "-d", "nightly"]).ok();
+    let states = || Vec::from_iter(host.ps().iter().map(|it| it["state"].clone()));
+    until(WAIT_TIMEOUT, "it runs", || states() == ["running"]);
+    host.orch(&["stop", "nightly"]).ok();
+    assert_eq!(states(), ["exited"]);
+}
+
+#[test]
+fn down_with_volumes_takes_the_anonymous_ones_of_former_containers() {
+    let host = Host::with_busybox();
+    host.stack(&SHOP.replace("data:/data", "/data"));
+    for earlier in [&["down"][..], &["rm", "-sf", "db"], &["up", "-d", "--force-recreate", "-V"]] {
+        host.up();
+        host.exec("db", "test ! -e /data/old && touch /data/old");
+        host.orch(earlier).ok();
+        host.orch(&["down", "-v", "--dry-run"]).ok().says(&["would remove volume"]);
+        host.orch(&["down", "-v"]).ok();
+        assert_eq!(host.orch(&["-q", "volume", "ls"]).ok().text(), "", "after {earlier:?}");
+    }
     host.leaves_no_trace();
 }

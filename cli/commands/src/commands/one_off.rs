@@ -186,10 +186,17 @@ pub(super) async fn run(settings: &Settings, args: Run) -> Result<Exit> {
     printer::warnings(&made.warnings);
     let mut terminate = signal(SignalKind::terminate())?;
     let one_off = OneOff { settings, client: &client, stack: &stack, made: &made };
-    let container = tokio::select! {
-        container = one_off.wait(goal) => container?,
-        _ = tokio::signal::ctrl_c() => return one_off.give_up(130).await,
-        _ = terminate.recv() => return one_off.give_up(143).await,
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut wait = async |goal, request| {
+        tokio::select! {
+            container = one_off.wait(goal, request) => container.map(Ok),
+            _ = interrupt.recv() => one_off.give_up(130).await.map(Err),
+            _ = terminate.recv() => one_off.give_up(143).await.map(Err),
+        }
+    };
+    let container = match wait(goal, made.request).await? {
+        Ok(container) => container,
+        Err(exit) => return Ok(exit),
     };
     if args.detach {
         printer::line(&made.container_name);
@@ -202,9 +209,14 @@ pub(super) async fn run(settings: &Settings, args: Run) -> Result<Exit> {
     client.call(&routes::SET_TASK_DESIRED, [&made.task], &start).await?;
     // With --rm, it may already be removed.
     if let Ok(view) = client.call(&routes::TASK, [&made.task], &()).await
-        && !view.blocked.is_empty()
+        && !(view.blocked.is_empty() && view.waiting_on.is_empty())
     {
-        return Err(one_off.not_started(&view.blocked, None).await?.into());
+        match wait(Goal::Started, None).await {
+            Ok(Ok(_)) => {}
+            Ok(Err(exit)) => return Ok(exit),
+            Err(error) if is_not_found(&error) => {}
+            Err(error) => return Err(error),
+        }
     }
     let options = SessionOptions { stdin, tty, signals: true, detach_keys: "ctrl-p,ctrl-q", hidden: &[] };
     let ended = session::run(connection, &options).await;
@@ -218,6 +230,10 @@ pub(super) async fn run(settings: &Settings, args: Run) -> Result<Exit> {
     Ok(ended?.exit())
 }
 
+fn is_not_found(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(ClientError::Refused(detail)) if detail.code == ErrorCode::NotFound)
+}
+
 /// The task that `run` has made.
 struct OneOff<'a> {
     settings: &'a Settings,
@@ -227,10 +243,10 @@ struct OneOff<'a> {
 }
 
 impl OneOff<'_> {
-    /// Waits for the goal of its request. Returns the ID of its container, if that still exists.
-    async fn wait(&self, goal: Goal) -> Result<String> {
-        let RunResponse { index, task: id, container_name, request, .. } = self.made;
-        let applied = ApplyResponse { index: *index, request: *request, ..ApplyResponse::default() };
+    /// Waits for a goal, by the record of a request if there is one. Returns the ID of its container, if that still exists.
+    async fn wait(&self, goal: Goal, request: Option<u64>) -> Result<String> {
+        let RunResponse { index, task: id, container_name, .. } = self.made;
+        let applied = ApplyResponse { index: *index, request, ..ApplyResponse::default() };
         let expected =
             Expectation { stack: self.stack.to_owned(), services: Services::Tasks([id.clone()].into()), goal, applied };
         let mut request = Request::new(self.settings, self.client, expected);

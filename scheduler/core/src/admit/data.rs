@@ -14,8 +14,9 @@ pub(super) fn check_expiry(effects: Effects<'_>) -> Result<(), DataFault> {
     let kept = || {
         let named = state.volumes.values().filter(|it| it.stack == *name).map(|it| it.name.clone());
         let slots: BTreeSet<_> = effects.new_tasks().map(|task| (&task.service, task.slot)).collect();
-        let is_adopted =
-            |name: &String, it: &AnonymousVolume| slots.contains(&(&it.service, it.slot)) && *name == it.name_of_slot();
+        let is_adopted = |name: &String, it: &AnonymousVolume| {
+            !it.removing && slots.contains(&(&it.service, it.slot)) && *name == it.name_of_slot()
+        };
         let anonymous = state.anonymous_volumes(name).filter(|(_, name, it)| is_adopted(name, it));
         named
             .chain(anonymous.map(|(_, name, it)| format!("{name} at {} of {}", it.path, it.service)))

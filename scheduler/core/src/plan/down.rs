@@ -29,6 +29,9 @@ pub(crate) fn plan(state: &State, request: &Down, moment: Moment) -> Result<Plan
     if is_whole && request.volumes {
         selected.volumes = own_volumes(state, &request.stack).map(|volume| volume.name.clone()).collect();
     }
+    let left = state.anonymous_volumes(&request.stack).map(|(.., it)| &it.service).filter(|_| request.volumes);
+    let is_meant = |name: &&String| if is_whole { !kept.contains(name) } else { selected.services.contains(*name) };
+    selected.left_volumes = left.filter(is_meant).cloned().collect();
     let options = DownOptions { volumes: request.volumes, images: None, timeout: request.timeout };
     check_exists(state, &request.stack, request.volumes)?;
     if stack.is_none() {
@@ -53,6 +56,7 @@ fn own_volumes<'s>(state: &'s State, stack: &'s str) -> impl Iterator<Item = &'s
 fn check_exists(state: &State, stack: &str, with_volumes: bool) -> Result<(), Missing> {
     let exists = state.stacks.contains_key(stack)
         || with_volumes && own_volumes(state, stack).next().is_some()
+        || with_volumes && state.anonymous_volumes(stack).any(|(.., it)| !it.removing)
         || state.networks.values().any(|network| network.stack == stack);
     if exists { Ok(()) } else { Err(Missing::Stack(stack.to_owned())) }
 }
@@ -105,6 +109,7 @@ pub(super) fn plan_selected(
         volumes = remove_volumes(&mut draft, &free, &downs, false);
         draft.records.removed_volumes.clone_from(&volumes);
     }
+    volumes.extend(remove_left_volumes(&mut draft, &selected.left_volumes));
     let targets = Targets { volumes, removes_stack: selected.is_whole, ..Targets::of_services(stack, services) };
     let mut planned = draft.finish_with(targets);
     planned.answer.notes = notes;
@@ -131,6 +136,25 @@ fn remove_tasks(
     }
     order_stops(draft, &downs);
     downs
+}
+
+/// Removes the anonymous volumes that former containers of these services have left. Returns their names.
+fn remove_left_volumes(draft: &mut Draft<'_>, services: &BTreeSet<String>) -> BTreeSet<String> {
+    let (state, stack) = (draft.state, draft.stack.name.clone());
+    // A stack with a time to live takes only its own data with it.
+    let since = draft.stack.data.expires_at.map_or(0, |_| draft.stack.data.expiring_since);
+    for (node, name, volume) in state.anonymous_volumes(&stack) {
+        if !services.contains(&volume.service) || volume.left_at < since {
+            continue;
+        }
+        draft.records.removed_anonymous_volumes.insert((node.clone(), name.clone()));
+        let mut tasks = state.slot_tasks(&stack, &volume.service, volume.slot);
+        if !tasks.any(|task| task.node.as_ref() == Some(node) && task.anonymous_volume(&volume.path) == *name) {
+            let cause = format!("left at {} by {}", volume.path, volume.service);
+            draft.object_operation(Verb::Remove, ResourceKind::Volume, name, cause);
+        }
+    }
+    draft.records.removed_anonymous_volumes.iter().map(|(_, name)| name.clone()).collect()
 }
 
 fn remove_networks(draft: &mut Draft<'_>, downs: &[(TaskId, OperationId)]) {

@@ -25,6 +25,8 @@ pub(crate) struct Records {
     pub(crate) restored_volumes: BTreeSet<String>,
     /// The volumes that go after their last task, while others of their stack stay.
     pub(crate) removed_volumes: BTreeSet<String>,
+    /// The anonymous volumes of former containers that go, with their nodes.
+    pub(crate) removed_anonymous_volumes: BTreeSet<(NodeId, String)>,
 }
 
 impl Records {

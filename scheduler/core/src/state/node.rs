@@ -239,6 +239,9 @@ pub struct AnonymousVolume {
     pub path: String,
     /// Index of the entry at which its last container went.
     pub left_at: u64,
+    /// A user has given it up. Its node removes it when its slot has no task.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub removing: bool,
 }
 
 impl AnonymousVolume {

@@ -30,6 +30,8 @@ pub(super) fn judge(subject: Subject<'_>, rule: &ExitRule) -> Verdict {
     }
     // The service that decides was stopped. It does not count as a success then.
     let deciding = subject.tasks().filter(|task| rule.from.as_ref() == Some(&task.service) && counts(subject, task));
+    let deciding =
+        deciding.filter(|task| !matches!(state.prospect(task), Prospect::Never(Cause::Unwanted | Cause::Blocked)));
     let exit_code = deciding.filter_map(|task| task.status.exit_code).find(|code| *code != 0);
     let has_failed = |task: &&Task| task.is_replica() && !task.is_kept_stopped();
     let fault = subject.tasks().filter(has_failed).find_map(|task| start_fault(task, state.prospect(task)));

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use orch_spec::assignment::{Health, TaskId, TaskState};
+use orch_spec::assignment::{DesiredTask, Health, TaskId, TaskState};
 use orch_spec::request::{Fault, Goal, RequestResult};
 
 use super::Subject;
 use crate::prospect::{Awaited, Cause, Prospect};
-use crate::state::{NodeState, Rollout, RolloutState, Task, Volume};
+use crate::state::{AnonymousVolume, NodeState, Rollout, RolloutState, Task, Volume};
 
 /// How long a container without a health check must be running to count as ready. Most programs that cannot work exit within this time.
 const READY_UPTIME_MS: u64 = 300;
@@ -175,6 +175,9 @@ fn judge_readiness(subject: Subject<'_>, task: &Task, prospect: Prospect, now_ms
     let (status, name) = (&task.status, &task.container_name);
     let restarts = status.restarts.saturating_sub(subject.open.restarts.get(&task.id).copied().unwrap_or(0));
     match (prospect, status.health) {
+        (Prospect::Runs, _) if task.desired == DesiredTask::Paused => {
+            Judgement::Bad(fault(task, format!("container {name} is paused")))
+        }
         (Prospect::Runs, _) if status.state == TaskState::Paused => Judgement::Good,
         (Prospect::Runs, Health::Healthy) => Judgement::Good,
         (Prospect::Runs, Health::Unhealthy) => Judgement::Bad(fault(task, format!("container {name} is unhealthy"))),
@@ -249,8 +252,12 @@ fn volumes<'s>(subject: Subject<'s>) -> impl Iterator<Item = &'s Volume> {
 fn is_removing(subject: Subject<'_>) -> bool {
     let (state, targets) = (subject.state, &subject.open.targets);
     let answers = |volume: &Volume| volume.nodes.iter().any(|node| state.node_state(node) != NodeState::Down);
+    let is_awaited = |(node, name, it): (_, _, &AnonymousVolume)| {
+        it.removing && targets.volumes.contains(name) && state.node_state(node) != NodeState::Down
+    };
     targets.removes_stack && state.stacks.get(&targets.stack).is_some_and(|stack| stack.removing.is_some())
         || volumes(subject).any(|volume| volume.removing && answers(volume))
+        || !targets.volumes.is_empty() && state.anonymous_volumes(&targets.stack).any(is_awaited)
 }
 
 fn kept_volumes(subject: Subject<'_>) -> impl Iterator<Item = Fault> {

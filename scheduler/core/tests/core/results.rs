@@ -279,6 +279,16 @@ fn request_does_not_wait_for_the_task_of_a_global_service_on_a_lost_node() {
 }
 
 #[test]
+fn paused_container_is_not_ready() {
+    let mut fleet = running_shop();
+    act(&mut fleet, Action::Pause, named("web"));
+    rest(&mut fleet);
+    let id = up(&mut fleet, SHOP, Goal::Ready);
+    rest(&mut fleet);
+    assert_eq!(result(&fleet, id), "container web-web-1 is paused");
+}
+
+#[test]
 fn service_without_a_container_gives_no_exit_code() {
     let mut fleet = Fleet::new(1);
     let rule = ExitRule { from: Some("test".to_owned()), ends_on: Exits::Failures, ..ExitRule::default() };

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{DownOptions, Effect, Images};
+use super::{Action, DownOptions, Effect, Images};
 
 /// What a user has selected.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -107,6 +107,8 @@ pub struct Deployed<'a> {
     pub with_tasks: BTreeSet<&'a str>,
     /// The keys of its volumes, by full name.
     pub volumes: BTreeMap<&'a str, &'a str>,
+    /// The services whose former containers have left anonymous volumes.
+    pub with_left_volumes: BTreeSet<&'a str>,
 }
 
 /// A service of a [`Deployed`] stack.
@@ -133,6 +135,8 @@ pub struct Selected {
     pub is_whole: bool,
     /// The named volumes to remove, unless something else needs them.
     pub volumes: BTreeSet<String>,
+    /// The services that lose the anonymous volumes of their former containers.
+    pub left_volumes: BTreeSet<String>,
     /// The images to remove.
     pub images: BTreeSet<String>,
     /// Why something that the user may have meant is left out.
@@ -218,6 +222,13 @@ impl Selection {
             Services::Orphans => names(&|it| it.is_orphan || is_orphan(it)),
             Services::Tasks(_) => BTreeSet::new(),
         };
+        // The runs of a job end with it. Only their own names start them again.
+        if matches!(self.services, Services::Named(_))
+            && matches!(effect, Effect::Act(action, _) if !matches!(action, Action::Start | Action::Restart))
+        {
+            let runs = names(&|it| selected.services.contains(it.of_file));
+            selected.services.extend(runs);
+        }
         let is_all = self.services == Services::All;
         if let Effect::Down(_) = effect {
             match self.orphans {
@@ -235,6 +246,13 @@ impl Selection {
             if *volumes && is_all {
                 self.select_volumes(stack, &mut selected);
             }
+            let is_meant = |name: &&&str| match &self.services {
+                Services::All => outline.is_none() || in_file(name).is_some_and(|it| !it.is_inactive),
+                Services::Named(named) | Services::Present(named) => named.contains(**name),
+                Services::Orphans | Services::Tasks(_) => false,
+            };
+            let left = stack.with_left_volumes.iter().filter(|_| *volumes).filter(is_meant);
+            selected.left_volumes = left.map(|name| (*name).to_owned()).collect();
             selected.images = images.map(|which| self.images(which, stack, &selected)).unwrap_or_default();
         }
         Ok(selected)

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::Result;
 use orch_api::change::{RequestEnd, RequestLine};
 use orch_api::client::Client;
-use orch_api::control::{ApplyResponse, Reachability, TaskView};
+use orch_api::control::{ApplyResponse, Reachability, StackChange, TaskView};
 use orch_api::node::LogQuery;
 use orch_api::request::Expectation;
 use orch_api::routes;
@@ -97,9 +97,9 @@ pub(crate) async fn follow(client: &Client, settings: &Settings, what: &Follow) 
             RequestLine::Progress(change) => change,
             RequestLine::End(end) => break end,
         };
-        let is_first = !observed.is_known();
+        let is_whole = matches!(change, StackChange::Stack { .. });
         let steps = observed.fold(change);
-        let untouched = observed.tasks.values().filter(|task| is_first && !what.touches(task));
+        let untouched = observed.tasks.values().filter(|task| is_whole && !what.touches(task));
         let untouched: BTreeSet<String> = untouched.map(|task| format!("container {}", task.container_name)).collect();
         for step in steps.iter().filter(|step| !(step.settled && untouched.contains(&step.resource))) {
             progress.show(step);

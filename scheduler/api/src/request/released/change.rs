@@ -116,6 +116,7 @@ fn deployed<'a>(name: &'a str, view: &'a StackView, volumes: &'a [VolumeView]) -
         services: services.collect(),
         with_tasks: view.tasks.iter().map(|task| task.service.as_str()).collect(),
         volumes: volumes.iter().map(|volume| (volume.name.as_str(), volume.key.as_str())).collect(),
+        ..Deployed::default()
     }
 }
 
