@@ -147,10 +147,11 @@ impl Journal {
         self.published.send_replace(entries.visible.unwrap_or(entries.last_number));
     }
 
-    /// The events after this number.
+    /// The events after this number, as far as followers may see them.
     pub(crate) fn after(&self, number: u64) -> Vec<ContainerEvent> {
         let entries = self.entries.lock();
-        entries.events.iter().filter(|event| event.number > number).cloned().collect()
+        let visible = number.saturating_add(1)..=entries.visible.unwrap_or(u64::MAX);
+        entries.events.iter().filter(|event| visible.contains(&event.number)).cloned().collect()
     }
 
     /// Changes with every published event.
@@ -166,6 +167,15 @@ pub(crate) fn now_ns() -> i64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn event_is_hidden_until_the_state_has_its_change() {
+        let journal = Journal::default();
+        let event =
+            Event { time: 1, container: ContainerId("a".repeat(64)), name: "web".to_owned(), kind: EventKind::Paused };
+        journal.announce(&event, None, || assert!(journal.after(0).is_empty()));
+        assert_eq!(journal.after(0).len(), 1);
+    }
 
     #[test]
     fn removal_event_has_the_labels_of_the_container() {

@@ -16,10 +16,8 @@ pub(super) async fn events(State(shared): State<Arc<Shared>>, Query(query): Quer
         async move {
             let mut after = after?;
             loop {
-                let published = *news.borrow_and_update();
-                let mut events = shared.journal.after(after);
-                // A follower may ask at once for the state that an event announces.
-                events.retain(|event| !query.follow || event.number <= published);
+                news.mark_unchanged();
+                let events = shared.journal.after(after);
                 after = events.last().map_or(after, |event| event.number);
                 if !query.follow {
                     return Some((Ok::<_, std::convert::Infallible>(lines(&events)), (None, news)));
