@@ -52,5 +52,5 @@ fn is_early(socket: &Path, event: &Value) -> Option<bool> {
     let started = clock.map(str::parse::<f64>).try_fold(0.0, |sum, part| Some(sum * 60.0 + part.ok()?))?;
     let age = (event["timeNano"].as_f64()? / 1e9 - started).rem_euclid(DAY_SECONDS);
     // A later run has started after the event. Times are cut to milliseconds.
-    Some(state["Running"] == true && (0.002..DAY_SECONDS / 2.0).contains(&age))
+    Some(state["Running"] == true && state["Restarting"] != true && (0.002..DAY_SECONDS / 2.0).contains(&age))
 }
