@@ -38,7 +38,7 @@ pub(super) fn check_moment(outcome: &Outcome, before: &Observation, after: &Obse
         // `--no-recreate` may keep a container without the check.
         if intent.has("--wait")
             && has_check
-            && !was(&|it| it.runs() && matches!(it.get("health"), "healthy" | "none") || it.get("state") == "paused")
+            && !was(&|it| it.runs() && matches!(it.get("health"), "healthy" | "none"))
             && !events().any(|it| it["attributes"]["health"] == "healthy")
         {
             return Err(format!("service {service} has never been healthy"));

@@ -18,10 +18,28 @@ pub(super) struct Model {
     written: usize,
     /// The markers that each store must have.
     stores: BTreeMap<Store, Markers>,
-    /// By snapshot: the markers when it was taken, and how many had been written.
-    snapshots: BTreeMap<String, (BTreeMap<Store, Markers>, usize)>,
+    snapshots: BTreeMap<String, Taken>,
     /// The jobs and tools that have ended, by stack.
     ended: BTreeSet<(String, String)>,
+}
+
+/// What was true when a snapshot was taken.
+#[derive(Debug)]
+struct Taken {
+    stores: BTreeMap<Store, Markers>,
+    /// How many markers had been written.
+    written: usize,
+    /// The job had completed, and the snapshot has skipped nothing.
+    is_seeded: bool,
+}
+
+fn is_seeded(snapshot: &Value, before: &Observation) -> bool {
+    let mut seeds = before.tasks.iter().filter(|it| it["stack"] == taker(snapshot) && it["service"] == "seed");
+    let has_completed = |it: &Value| {
+        it["one_off"] == false && it["up_to_date"] == true && it["again"] != true && it["status"]["exit_code"] == 0
+    };
+    let is_complete = snapshot["skipped"].as_array().is_none_or(Vec::is_empty);
+    is_complete && !before.is_updating() && seeds.next().is_some_and(has_completed) && seeds.next().is_none()
 }
 
 fn store_of(container: &Container, mount: Option<&Mount>) -> Store {
@@ -112,10 +130,11 @@ impl Model {
     /// Checks a step, and learns what it has given up.
     pub(super) fn check(&mut self, done: &Done, before: &Observation, after: &Observation) -> Result<(), Finding> {
         let known: BTreeSet<String> = before.snapshots.iter().map(snapshot_key).collect();
-        for key in after.snapshots.iter().map(snapshot_key).filter(|key| !known.contains(key)) {
+        for snapshot in after.snapshots.iter().filter(|it| !known.contains(&snapshot_key(it))) {
             // Beside another command, its content is not known. A pull brings back a known one.
             if done.outcomes.len() == 1 && done.outcomes[0].intent.command != "snapshot pull" && !done.has_lost_host {
-                self.snapshots.insert(key, (self.stores.clone(), self.written));
+                let (stores, written, is_seeded) = (self.stores.clone(), self.written, is_seeded(snapshot, before));
+                self.snapshots.insert(snapshot_key(snapshot), Taken { stores, written, is_seeded });
             }
         }
         self.check_data(done, before, after).map_err(|text| Invariant::DataStays.broken(text))?;
@@ -133,6 +152,7 @@ impl Model {
             if other.is_none_or(|other| goal::is_harmless(&other.intent, &outcome.intent)) && !before.is_updating() {
                 goal::check_end(outcome, after).map_err(blame(Invariant::SuccessIsTrue))?;
                 self.check_restore(outcome, before, after).map_err(blame(Invariant::SuccessIsTrue))?;
+                self.check_reset(outcome).map_err(blame(Invariant::SuccessIsTrue))?;
             }
         }
         let is_refused = !done.outcomes.is_empty() && done.outcomes.iter().all(|it| it.end == End::Refused);
@@ -206,6 +226,18 @@ impl Model {
             .map_or(Ok(()), |it| Err(format!("snapshot {} is gone", it["name"])))
     }
 
+    /// After `down -v`, no later container of the database can find old data in an anonymous volume.
+    fn check_reset(&self, outcome: &Outcome) -> Result<(), String> {
+        let intent = &outcome.intent;
+        let is_reset = intent.command == "down" && intent.has("-v") && intent.operands.is_empty();
+        let slot = format!("{}-db-1", intent.stack);
+        let stays = self.stores.keys().any(|it| it.kind == Kind::Anonymous && it.name == slot);
+        if is_reset && stays && outcome.end == End::Succeeded && !intent.has_feature("nmae") {
+            return Err(format!("the anonymous volume of {slot} still has its data"));
+        }
+        Ok(())
+    }
+
     /// A restore that has succeeded has brought back the data of its snapshot, and has left none that was written later.
     fn check_restore(&self, outcome: &Outcome, before: &Observation, after: &Observation) -> Result<(), String> {
         let intent = &outcome.intent;
@@ -215,7 +247,11 @@ impl Model {
         };
         let snapshot = before.snapshots.iter().filter(|it| taker(it) == intent.stack).rfind(is_meant);
         let known = snapshot.filter(|_| intent.is_restore()).and_then(|it| self.snapshots.get(&snapshot_key(it)));
-        let Some((stores, written)) = known else { return Ok(()) };
+        let Some(Taken { stores, written, is_seeded }) = known else { return Ok(()) };
+        let has_seeded = after.events_of(&intent.stack, "seed").any(|it| it["action"] == "start");
+        if *is_seeded && has_seeded && !intent.has("--data-only") {
+            return Err("the job has run again on data that has its result".to_owned());
+        }
         let views = views(after);
         let own: Vec<&View<'_>> =
             views.iter().filter(|it| it.store.stack == intent.stack && it.store.kind != Kind::Layer).collect();
