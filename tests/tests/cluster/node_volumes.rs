@@ -489,6 +489,10 @@ fn renewed_anonymous_volume_stays_the_current_one_and_is_named_when_it_is_left()
     availability("host2", "active");
     with("environment: {A: b}");
     host.orch(&["up", "-d", "--wait"]).ok().says(&["the anonymous volume at /d does not move"]);
+    host.down();
+    availability("host2", "pause");
+    availability("host1", "active");
+    host.orch(&["up", "-d", "--wait"]).ok().says(&["the anonymous volume at /d does not move"]);
 }
 
 #[test]

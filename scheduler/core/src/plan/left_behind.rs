@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use orch_spec::assignment::TaskId;
+use orch_spec::assignment::{NodeId, TaskId};
 use orch_spec::model::{MountSource, ServiceSpec};
 
 use super::draft::Draft;
 use crate::place::{NodeCheck, Obstacle};
 use crate::rules;
-use crate::state::{Revision, State};
+use crate::state::{Revision, State, Task};
 
 /// The paths of a service's anonymous volumes: those of its file, and those that its containers have from the image.
 fn paths<'s>(state: &'s State, stack: &str, name: &str, spec: &'s ServiceSpec) -> BTreeSet<&'s str> {
@@ -68,13 +68,44 @@ pub(super) fn by_replacement(draft: &mut Draft<'_>, id: &TaskId, new: &Revision)
         return;
     };
     let Some((home, node)) = task.node.as_ref().and_then(|home| state.nodes.get_key_value(home)) else { return };
-    let leaves = NodeCheck::with(state, task, new).obstacle(home, node, Some(task)).is_some_and(|obstacle| {
-        // The task itself frees these.
-        !matches!(obstacle, Obstacle::MaxReplicas(_) | Obstacle::Port(_))
-    });
+    let leaves = NodeCheck::with(state, task, new).obstacle(home, node, Some(task)).as_ref().is_some_and(is_lasting);
     if let Some(paths) = anonymous(draft, &task.service, &state.revision(task.revision).spec).filter(|_| leaves) {
         warn_of_move(draft, &task.service, &paths);
     }
+}
+
+/// For the new tasks of slots without containers: the node that has kept their anonymous volumes may not take them.
+pub(super) fn by_return(draft: &mut Draft<'_>) {
+    let (state, stack) = (draft.state, draft.stack.name.clone());
+    let may_leave = state.is_cluster() && draft.restored_images.is_none();
+    let kept = state.anonymous_volumes(&stack).filter(|(.., it)| may_leave && !it.removing);
+    let services: BTreeSet<&String> = kept.map(|(.., it)| &it.service).collect();
+    for service in services {
+        let (homes, tasks) = (state.slot_homes(&stack, service), draft.tasks_of(service));
+        let is_new =
+            |task: &&Task| task.is_replica() && !state.tasks.contains_key(&task.id) && !task.renew_anonymous_volumes;
+        let has_container = |slot| state.slot_tasks(&stack, service, slot).any(|it| !it.status.container.is_empty());
+        let new: Vec<&Task> = tasks.into_iter().filter(is_new).filter(|task| !has_container(task.slot)).collect();
+        let Some(check) = new.first().map(|task| NodeCheck::with(state, task, draft.revision(task.revision))) else {
+            continue;
+        };
+        let homes = new.iter().filter_map(|task| state.nodes.get_key_value(*homes.get(&task.slot)?));
+        let closed: BTreeSet<&NodeId> = homes
+            .filter(|(id, node)| check.obstacle(id, node, None).as_ref().is_some_and(is_lasting))
+            .map(|(id, _)| id)
+            .collect();
+        let left =
+            state.anonymous_volumes(&stack).filter(|(node, _, it)| it.service == *service && closed.contains(node));
+        let paths: BTreeSet<&str> = left.map(|(.., it)| it.path.as_str()).collect();
+        if !paths.is_empty() {
+            warn_of_move(draft, service, &Vec::from_iter(paths).join(", "));
+        }
+    }
+}
+
+/// Whether an obstacle stays when the former tasks of a service are gone.
+fn is_lasting(obstacle: &Obstacle) -> bool {
+    !matches!(obstacle, Obstacle::MaxReplicas(_) | Obstacle::Port(_))
 }
 
 fn warn_of_move(draft: &mut Draft<'_>, name: &str, paths: &str) {
