@@ -362,6 +362,9 @@ impl Generator {
             }
             11 | 13 => {
                 let typo = self.pick(TYPOS);
+                // A typo in `name` selects the stack of the folder, and only that of `blog` has the name of another.
+                self.folder = if typo == "nmae" { "blog" } else { self.folder };
+                self.draw_variables();
                 self.with_feature(typo, UP, "orch <down|down -v|down -v|rm -f -s -v|stop>");
             }
             12 if self.setup == Setup::Three => self.steps.push(Step::Lose),

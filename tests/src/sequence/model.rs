@@ -176,6 +176,14 @@ impl Model {
                 return Err(format!("container {} has lost the files of its image", view.store.container));
             }
         }
+        for container in after.containers.iter().filter(|it| it.get("stack").is_empty()) {
+            let mut volumes = container.view["volumes"].as_array().into_iter().flatten().filter_map(Value::as_str);
+            let is_new = before.container(container.get("name")).is_none();
+            let lost = volumes.find(|name| is_new && !after.volumes_on_disk.contains(*name));
+            if let Some(what) = lost.or(Some(container.get("image_id")).filter(|id| !after.images.contains(*id))) {
+                return Err(format!("container {} exists, and {what} was removed", container.get("name")));
+            }
+        }
         for (store, markers) in &mut self.stores {
             let volumes = markers.iter().filter_map(|marker| before.in_volumes.get(marker)).flatten();
             let volume = volumes.last().map_or("", String::as_str);

@@ -116,6 +116,8 @@ pub(super) struct Observation {
     pub(super) events: Vec<Value>,
     /// By service: which of `basic_auth` and `x-egress` it has.
     pub(super) protections: BTreeMap<String, BTreeSet<&'static str>>,
+    /// The IDs of the images of all hosts.
+    pub(super) images: BTreeSet<String>,
     /// The names of the folders.
     pub(super) volumes_on_disk: BTreeSet<String>,
     /// Marker → the volumes that have it.
@@ -151,6 +153,7 @@ impl Observation {
             self.protections.insert(id.to_owned(), found.collect());
         }
         for host in hosts {
+            self.images.extend(get(host, "/v1/images")?.iter().map(|it| text(it, "id").to_owned()));
             for volume in std::fs::read_dir(host.data().join("engine/volumes")).into_iter().flatten().flatten() {
                 let name = volume.file_name().to_string_lossy().into_owned();
                 for marker in markers_in(&volume.path().join("data")).into_iter().flatten() {

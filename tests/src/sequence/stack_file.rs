@@ -131,7 +131,11 @@ impl StackFile {
     pub(super) fn text(&self) -> String {
         let anonymous = Vec::from_iter(self.has("anonymous").then(|| "/anonymous".to_owned()));
         let (key, mut file) = (self.data_key(), json!({"services": {"db": self.database(&anonymous)}}));
-        file[if self.has("nmae") { "nmae" } else { "name" }] = json!(self.name);
+        match self.has("nmae") {
+            false => file["name"] = json!(self.name),
+            true if self.version.is_multiple_of(2) => file["name"] = json!([self.name]),
+            true => file["nmae"] = json!(self.name),
+        }
         file["volumes"][key] = json!({"driver_opts": self.driver_options()});
         if self.has("replicated") && !self.has("mounted") {
             file["volumes"][key]["x-replicate"] = json!("2s");
@@ -152,8 +156,9 @@ impl StackFile {
             let command = if self.has("crash") { json!(["false"]) } else { json!(["sleep", "0.1"]) };
             file["services"]["tool"] = self.service(&command, &[data]);
             file["services"]["admin"] = self.service(&json!(["sleep", "infinity"]), &["tools:/tools".to_owned()]);
-            file["services"]["tool"]["profiles"] = json!(["danger"]);
-            file["services"]["admin"][if self.has("profile") { "profile" } else { "profiles" }] = json!(["tools"]);
+            let profiles = if self.has("profile") { "profile" } else { "profiles" };
+            file["services"]["tool"][profiles] = json!(["danger"]);
+            file["services"]["admin"][profiles] = json!(["tools"]);
             file["volumes"]["tools"] = json!({});
         } else if self.has("shares") {
             file["volumes"]["shared"] = json!({"external": true, "name": "shop_data"});
