@@ -530,10 +530,11 @@ fn readiness(
     for task in state.service_tasks(stack, service).filter(|task| task.is_replica()) {
         let shows_readiness =
             state.follows(rules::READY) && state.revision(task.revision).spec.extensions.contains_key(ready::KEY);
+        let waits_for_user = task.is_kept_stopped() || task.desired == DesiredTask::Paused;
         match task_readiness(task, condition, shows_readiness) {
             Readiness::Ready => {}
             // Waiting for a task that never runs never ends.
-            Readiness::Waiting(why) if task.is_kept_stopped() && state.follows(rules::REQUEST_RESULTS) => {
+            Readiness::Waiting(why) if waits_for_user && state.follows(rules::REQUEST_RESULTS) => {
                 found = Readiness::Failed(format!("{DEPENDENCY_FAILURE}container {why}"));
                 break;
             }

@@ -10,6 +10,7 @@ use super::task::{self, Blueprint, Succession};
 use super::{Moment, Planned};
 use crate::dependency::{self, namespace_services};
 use crate::error::{Refusal, SpecFault};
+use crate::rules;
 use crate::state::{HandOver, State};
 
 /// A task that must be replaced on another node.
@@ -90,7 +91,11 @@ pub(crate) fn plan_slots(
                 succession,
                 bound: former.bound.clone(),
                 container_name: None,
-                desired: former.desired,
+                // A paused container would never become ready.
+                desired: match former.desired {
+                    DesiredTask::Paused if state.follows(rules::REQUEST_RESULTS) => DesiredTask::Running,
+                    desired => desired,
+                },
                 ungated: former.ungated,
                 // Two tasks that run at the same time must not share an anonymous volume.
                 renew_anonymous_volumes: succession == Succession::Beside
