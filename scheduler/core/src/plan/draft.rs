@@ -125,7 +125,6 @@ impl<'s> Draft<'s> {
         if self.state.follows(rules::AS_COMPOSE) {
             self.hold_dependents();
         }
-        super::left_behind::by_return(&mut self);
         self.finish_unattended()
     }
 

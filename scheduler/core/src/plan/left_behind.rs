@@ -75,31 +75,28 @@ pub(super) fn by_replacement(draft: &mut Draft<'_>, id: &TaskId, new: &Revision)
 }
 
 /// For the new tasks of slots without containers: the node that has kept their anonymous volumes may not take them.
-pub(super) fn by_return(draft: &mut Draft<'_>) {
+pub(super) fn by_return(draft: &mut Draft<'_>, service: &str) {
     let (state, stack) = (draft.state, draft.stack.name.clone());
-    let may_leave = state.is_cluster() && draft.restored_images.is_none();
-    let kept = state.anonymous_volumes(&stack).filter(|(.., it)| may_leave && !it.removing);
-    let services: BTreeSet<&String> = kept.map(|(.., it)| &it.service).collect();
-    for service in services {
-        let (homes, tasks) = (state.slot_homes(&stack, service), draft.tasks_of(service));
-        let is_new =
-            |task: &&Task| task.is_replica() && !state.tasks.contains_key(&task.id) && !task.renew_anonymous_volumes;
-        let has_container = |slot| state.slot_tasks(&stack, service, slot).any(|it| !it.status.container.is_empty());
-        let new: Vec<&Task> = tasks.into_iter().filter(is_new).filter(|task| !has_container(task.slot)).collect();
-        let Some(check) = new.first().map(|task| NodeCheck::with(state, task, draft.revision(task.revision))) else {
-            continue;
-        };
-        let homes = new.iter().filter_map(|task| state.nodes.get_key_value(*homes.get(&task.slot)?));
-        let closed: BTreeSet<&NodeId> = homes
-            .filter(|(id, node)| check.obstacle(id, node, None).as_ref().is_some_and(is_lasting))
-            .map(|(id, _)| id)
-            .collect();
-        let left =
-            state.anonymous_volumes(&stack).filter(|(node, _, it)| it.service == *service && closed.contains(node));
-        let paths: BTreeSet<&str> = left.map(|(.., it)| it.path.as_str()).collect();
-        if !paths.is_empty() {
-            warn_of_move(draft, service, &Vec::from_iter(paths).join(", "));
-        }
+    let homes = state.slot_homes(&stack, service);
+    if homes.is_empty() || !state.is_cluster() || draft.restored_images.is_some() {
+        return;
+    }
+    let has_container = |slot| state.slot_tasks(&stack, service, slot).any(|it| !it.status.container.is_empty());
+    let returns = |task: &&Task| {
+        let is_new = task.is_replica() && !state.tasks.contains_key(&task.id);
+        is_new && !task.renew_anonymous_volumes && !has_container(task.slot)
+    };
+    let new: Vec<&Task> = draft.tasks_of(service).into_iter().filter(returns).collect();
+    let Some(check) = new.first().map(|task| NodeCheck::with(state, task, draft.revision(task.revision))) else {
+        return;
+    };
+    let homes = new.iter().filter_map(|task| state.nodes.get_key_value(*homes.get(&task.slot)?));
+    let closed = homes.filter(|(id, node)| check.obstacle(id, node, None).as_ref().is_some_and(is_lasting));
+    let closed: BTreeSet<&NodeId> = closed.map(|(id, _)| id).collect();
+    let left = state.anonymous_volumes(&stack).filter(|(node, _, it)| it.service == service && closed.contains(node));
+    let paths: BTreeSet<&str> = left.map(|(.., it)| it.path.as_str()).collect();
+    if !paths.is_empty() {
+        warn_of_move(draft, service, &Vec::from_iter(paths).join(", "));
     }
 }
 

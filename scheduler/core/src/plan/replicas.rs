@@ -85,7 +85,9 @@ pub(crate) fn plan(draft: &mut Draft<'_>, desired: &DesiredService<'_>, cascade:
     }
     let kept: Vec<TaskId> = present.iter().filter(|(_, reason)| reason.is_none()).map(|(id, _)| id.clone()).collect();
     misplaced::report_relocations(draft, desired, &kept);
-    if is_global { global::add_missing(draft, desired) } else { scale_up(draft, desired, present.len()) }
+    if is_global { global::add_missing(draft, desired) } else { scale_up(draft, desired, present.len()) }?;
+    super::left_behind::by_return(draft, desired.service);
+    Ok(())
 }
 
 /// Whether the service is a job that has tasks only in its runs.
