@@ -83,7 +83,9 @@ impl State {
         let restarted = subject.tasks().filter(|task| task.status.restarts > 0);
         let restarts = restarted.map(|task| (task.id.clone(), task.status.restarts)).collect();
         let is_rolling = |name: &&String| subject.service(name).is_some_and(|service| service.is_rolling());
-        let updates = targets.services.iter().filter(is_rolling).cloned().collect();
+        // `start` and `restart` are about the containers that exist, whichever version they have.
+        let awaits_updates = targets.sets_versions || targets.since.is_some() || *goal == Goal::Ready;
+        let updates = targets.services.iter().filter(|_| awaits_updates).filter(is_rolling).cloned().collect();
         let wishes = targets.services.iter().filter_map(|name| Some((name.clone(), wish(subject, name)?))).collect();
         (open.restarts, open.updates, open.wishes) = (restarts, updates, wishes);
 

@@ -78,5 +78,6 @@ pub(crate) fn plan(state: &State, request: &Scale, moment: Moment) -> Result<Pla
         }
     }
     task::check_ports(&mut draft)?;
-    Ok(draft.finish_with(Targets::of_services(&request.stack, request.services.keys().cloned())))
+    let targets = Targets::of_services(&request.stack, request.services.keys().cloned());
+    Ok(draft.finish_with(Targets { since: Some(state.index), ..targets }))
 }
