@@ -308,6 +308,8 @@ impl State {
             "no other node is ready, has this version of orch, can run its services and is free of other copies"
         } else if now_ms.saturating_sub(taken) > replication.max_loss_ms {
             "none was completed within `max_loss`; the log of the leader names failures"
+        } else if !self.all_have_leases(&group) {
+            "a container without a lease mounts it: one of `run`, of another stack, or from before `x-replicate`"
         } else {
             return None;
         };
