@@ -436,6 +436,17 @@ fn unplaced_reason(state: &State, id: &TaskId) -> String {
     }
 }
 
+/// The node of a replica with anonymous volumes whose next version shares a new volume with this task. It would have to leave them.
+fn node_of_later_user<'s>(state: &'s State, task: &Task) -> Option<&'s NodeId> {
+    let stack = state.stacks.get(&task.stack).filter(|_| state.follows(crate::rules::ANONYMOUS_VOLUMES))?;
+    let own: BTreeSet<&String> = local_volumes(state, state.revision(task.revision)).collect();
+    let sharing = stack.services.iter().filter(|(name, service)| {
+        **name != task.service && local_volumes(state, state.revision(service.revision)).any(|it| own.contains(it))
+    });
+    let mut replicas = sharing.flat_map(|(name, _)| state.service_tasks(&task.stack, name));
+    replicas.find(|it| !it.one_off && !it.status.anonymous_volumes.is_empty())?.node.as_ref()
+}
+
 /// Selects nodes for the tasks of one group, as far as possible.
 fn decide(state: &State, tasks: &[TaskId], nonce: u64) -> BTreeMap<TaskId, NodeId> {
     let mut chosen = BTreeMap::new();
@@ -449,11 +460,12 @@ fn decide(state: &State, tasks: &[TaskId], nonce: u64) -> BTreeMap<TaskId, NodeI
     let together = local_volumes(state, check.revision).next().is_some() && check.volume_nodes.is_empty();
     let kept =
         if together && records.len() > 1 { BTreeMap::new() } else { state.slot_homes(&first.stack, &first.service) };
+    let shared = together.then(|| node_of_later_user(state, first)).flatten();
     // The node of the replaced task already has its image and anonymous volumes. So has that of the slot's last task before a `down`.
     let mut rest = Vec::new();
     for task in records {
         let replaced = replaced(state, task);
-        let former = || kept.get(&task.slot).copied();
+        let former = || kept.get(&task.slot).copied().or(shared);
         let place = replaced
             .and_then(|replaced| replaced.node.as_ref())
             .or_else(former)
