@@ -76,9 +76,12 @@ pub(super) fn by_replacement(draft: &mut Draft<'_>, id: &TaskId, new: &Revision)
 
 /// For the new tasks of slots without containers: the node that has kept their anonymous volumes may not take them.
 pub(super) fn by_return(draft: &mut Draft<'_>, service: &str) {
+    if !draft.state.is_cluster() || draft.restored_images.is_some() {
+        return;
+    }
     let (state, stack) = (draft.state, draft.stack.name.clone());
     let homes = state.slot_homes(&stack, service);
-    if homes.is_empty() || !state.is_cluster() || draft.restored_images.is_some() {
+    if homes.is_empty() {
         return;
     }
     let has_container = |slot| state.slot_tasks(&stack, service, slot).any(|it| !it.status.container.is_empty());
