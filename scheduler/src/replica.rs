@@ -646,6 +646,7 @@ impl Replica {
             leading.append(&mut held);
             held = std::mem::take(&mut leading);
         }
+        self.commit(committed);
         self.send(leading);
         self.hold(held, number, written);
         for state in read_states {
@@ -653,7 +654,6 @@ impl Replica {
                 self.out.reads.push((read, Ok(state.index)));
             }
         }
-        self.commit(committed);
     }
 
     /// Writes the log records of a `Ready`; returns whether there were any.
@@ -737,6 +737,14 @@ impl Replica {
             committed.push(Committed::of(entry, number));
         }
         self.release(committed);
+    }
+
+    /// The write that must be done before the other one of two voters may learn of this commit. A voter exits when it learns of its removal.
+    /// A leader that had forgotten the commit in a power cut would then ask for its vote for ever.
+    fn write_before_announcing(&mut self, commit: u64) -> Option<&mut Unwritten> {
+        let configures = |entry: &Committed| entry.index <= commit && matches!(entry.content, Content::Members(_));
+        let write = self.unwritten.iter_mut().rev().find(|write| write.applies.iter().any(configures))?;
+        (self.raw.raft.state == StateRole::Leader && self.members.voters().len() == 2).then_some(write)
     }
 
     /// Passes committed entries to the state machine.

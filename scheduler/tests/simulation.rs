@@ -87,6 +87,8 @@ const REGRESSIONS: &[(&str, u64)] = &[
     ("Safety+Moves+Versions", 5749),
     // In the rollback of a job with `max_concurrent`, old and new tasks waited for each other (O1).
     ("Safety+Nodes+Leases", 5014),
+    // The leader forgot in a power cut that the removal of the other voter was committed, and that one had exited (R14).
+    ("Safety+Nodes+Jobs", 9074),
 ];
 
 fn run(kind: Kind, seed: u64) -> Summary {

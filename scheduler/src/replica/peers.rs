@@ -99,6 +99,10 @@ impl Replica {
             if !wire::is_sendable(message.get_msg_type()) {
                 continue;
             }
+            if let Some(write) = self.write_before_announcing(message.commit) {
+                write.messages.push(message);
+                continue;
+            }
             if message.get_msg_type() == MessageType::MsgSnapshot {
                 self.uploads.insert(message.to, self.ticks);
             }
