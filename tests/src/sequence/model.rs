@@ -261,8 +261,8 @@ impl Model {
             return Err("the job has run again on data that has its result".to_owned());
         }
         let views = views(after);
-        let own: Vec<&View<'_>> =
-            views.iter().filter(|it| it.store.stack == intent.stack && it.store.kind != Kind::Layer).collect();
+        let is_own = |it: &&View<'_>| it.store.stack == intent.stack && it.container.get("stack") == intent.stack;
+        let own: Vec<&View<'_>> = views.iter().filter(is_own).filter(|it| it.store.kind != Kind::Layer).collect();
         let mut has_any = false;
         for view in &own {
             let (Some(then), Some(now)) = (stores.get(&view.store), markers_in(&view.folder)) else { continue };
