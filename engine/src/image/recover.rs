@@ -21,6 +21,9 @@ use super::refs::{Record, Refs, Stored};
 /// When the disk fails, and for a list that a later version has written.
 pub(super) fn open(root: &Path, blobs: &Blobs, layers: &Layers, disk: &Disk) -> io::Result<Refs> {
     let path = Refs::path(root);
+    // A crash may have left a list that was half written.
+    disk.remove_file(&path.with_extension("new")).ok();
+    disk.remove_file(&Refs::copy_path(root).with_extension("new")).ok();
     let reason = match Refs::read(&path)? {
         Stored::Whole(refs) => return Ok(refs),
         Stored::Missing if blobs.list()?.is_empty() && layers.list()?.is_empty() => {
