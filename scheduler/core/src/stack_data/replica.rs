@@ -62,9 +62,7 @@ impl State {
             }
             let group = self.group(&volume.name);
             seen.extend(group.iter().map(|volume| &volume.name));
-            let is_alike =
-                |it: &&Volume| it.replication.is_some() && it.pinned == volume.pinned && self.check_at_rest(it).is_ok();
-            if !group.iter().all(is_alike) {
+            if self.odd_volume(volume, &group).is_some() {
                 continue;
             }
             if self.may_fail_over(&group) {
@@ -73,6 +71,13 @@ impl State {
             due.extend(self.replication(&group).map(Due::Replicate));
         }
         due
+    }
+
+    /// The volume that keeps a group from being replicated, and from failing over.
+    fn odd_volume<'v>(&self, volume: &Volume, group: &[&'v Volume]) -> Option<&'v Volume> {
+        let is_alike =
+            |it: &Volume| it.replication.is_some() && it.pinned == volume.pinned && self.check_at_rest(it).is_ok();
+        group.iter().copied().find(|it| !is_alike(it))
     }
 
     /// Whether a node can take over these volumes.
@@ -262,12 +267,13 @@ impl State {
             })
     }
 
-    /// Lets restores go on without these volumes. What their node has becomes a snapshot of the failover.
+    /// Lets restores go on without these volumes. What their node has becomes a snapshot of the failover. The node may have exchanged them
+    /// already, and then their last writes are in the snapshot of the restore: that stays until a person removes it.
     fn leave_out_of_restores(&mut self, volumes: &BTreeSet<String>) {
         for (id, restoring) in &mut self.restores {
-            let dropped = Vec::from_iter(restoring.exchanges.extract_if(.., |it| volumes.contains(&it.volume)));
-            if let Some(former) = self.snapshots.get_mut(id) {
-                former.parts.retain(|part| !dropped.iter().any(|it| it.key == part.key));
+            let dropped = restoring.exchanges.extract_if(.., |it| volumes.contains(&it.volume)).count();
+            if let Some(former) = self.snapshots.get_mut(id).filter(|_| dropped > 0) {
+                former.cause = Cause::Failover;
             }
         }
     }
@@ -304,7 +310,10 @@ impl State {
         let from = volume.pinned.as_ref().filter(|node| self.node_state(node) == NodeState::Ready)?;
         let (group, taken) =
             (self.group(&volume.name), volume.replica.as_ref().map_or(volume.created_at, |it| it.taken_at));
-        let why = if !self.nodes.keys().any(|node| node != from && self.may_have_replica(&group, node)) {
+        let why = if let Some(odd) = self.odd_volume(volume, &group) {
+            let what = if odd.replication.is_none() { "has no `x-replicate`" } else { "is busy or on another node" };
+            &format!("a service mounts it together with volume {}, which {what}", odd.name)
+        } else if !self.nodes.keys().any(|node| node != from && self.may_have_replica(&group, node)) {
             "no other node is ready, has this version of orch, can run its services and is free of other copies"
         } else if now_ms.saturating_sub(taken) > replication.max_loss_ms {
             "none was completed within `max_loss`; the log of the leader names failures"
