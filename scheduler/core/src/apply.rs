@@ -29,7 +29,7 @@ impl State {
             self.advance_encryption(moment, &mut changes);
             let tracked = entry.goal.as_ref().zip(answer.targets.as_ref()).filter(|_| self.tracks_requests());
             answer.tracked = tracked.map(|(goal, targets)| self.track(goal, targets));
-            self.judge_requests(entry, &changes);
+            self.judge_requests(entry, &mut changes);
         }
         self.name_initiator(entry);
         if let (Some(request), Ok(answer)) = (entry.request, &result) {

@@ -285,10 +285,6 @@ fn evaluate_start(state: &State, task: &Task, cache: &mut Cache) -> Gate {
         gate.assigned = Some(task.assigned.unwrap_or(DesiredTask::Created));
         return gate;
     }
-    // The client of `run` has reported the failure, or has left. Its command must not run at some later `up`.
-    if task.one_off && !task.released && !task.blocked.is_empty() && state.follows(rules::REQUEST_RESULTS) {
-        return Gate { waiting: task.waiting.clone(), blocked: task.blocked.clone(), ..gate };
-    }
     if task.released {
         gate.assigned = Some(task.desired);
         if task.desired_generation == task.assigned_generation {

@@ -7,13 +7,14 @@ mod contrary;
 mod exit;
 mod judge;
 
-use orch_spec::assignment::{DesiredTask, Health, NodeReport, TaskState, TaskStatus};
+use orch_spec::assignment::{DesiredTask, Health, NodeReport, TaskId, TaskState, TaskStatus};
 use orch_spec::request::{Goal, RequestResult};
 
 use self::judge::Verdict;
 use crate::command::{Command, Entry};
-use crate::operation::{Changes, Targets};
+use crate::operation::{Changes, Moment, Targets};
 use crate::prospect::Prospect;
+use crate::settle::Settling;
 use crate::state::{OpenRequest, Progress, State, Task, Timer, TrackedRequest, Wish};
 use crate::{job, rules};
 
@@ -108,8 +109,9 @@ impl State {
     }
 
     /// Judges the open requests that an entry may have ended.
-    pub(crate) fn judge_requests(&mut self, entry: &Entry, changes: &Changes) {
+    pub(crate) fn judge_requests(&mut self, entry: &Entry, changes: &mut Changes) {
         let mut tracked = std::mem::take(&mut self.tracked);
+        let mut refused = Vec::new();
         for (&id, request) in &mut tracked {
             let Progress::Open(open) = &mut request.progress else { continue };
             let subject = Subject { state: self, id, goal: &request.goal, open };
@@ -143,9 +145,33 @@ impl State {
                     }
                 },
             };
+            if matches!(result, RequestResult::Failed(_)) {
+                let subject = Subject { state: self, id, goal: &request.goal, open };
+                refused.extend(subject.tasks().filter(|task| is_refused_act(task)).map(|task| task.id.clone()));
+            }
             request.progress = Progress::Ended { at: self.time, result };
         }
         self.tracked = tracked;
+        if !refused.is_empty() {
+            self.withdraw(&refused, entry, changes);
+            self.judge_requests(entry, changes);
+        }
+    }
+
+    /// Takes back acts whose requests have failed, so that they do not happen at some later time, when their dependencies recover.
+    fn withdraw(&mut self, refused: &[TaskId], entry: &Entry, changes: &mut Changes) {
+        for id in refused {
+            let Some(task) = self.tasks.get_mut(id) else { continue };
+            if task.released {
+                task.desired_generation = task.assigned_generation;
+            } else {
+                task.desired = DesiredTask::Created;
+            }
+            task.changed = self.index;
+        }
+        let mut settling = Settling::new(self, Moment { now_ms: entry.now_ms, nonce: entry.nonce }, changes);
+        refused.iter().for_each(|id| settling.mark_task(id));
+        settling.run();
     }
 
     /// Open requests that should have a result. Always empty, unless an entry was wrongly taken not to affect one; for tests.
@@ -158,6 +184,13 @@ impl State {
         };
         self.tracked.iter().filter(has_result).map(|(id, _)| *id).collect()
     }
+}
+
+/// Whether a dependency blocks something that is to happen once: the command of `run`, or the restart of a container that runs. That a
+/// service runs is no act but a state, and stays wanted.
+fn is_refused_act(task: &Task) -> bool {
+    let is_act = if task.released { task.has_process() } else { task.one_off };
+    is_act && task.desired == DesiredTask::Running && !task.blocked.is_empty()
 }
 
 /// What a request has left a service as, if that has anything to create or run.

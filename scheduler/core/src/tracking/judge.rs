@@ -7,7 +7,7 @@ use orch_spec::request::{Fault, Goal, RequestResult};
 
 use super::Subject;
 use crate::prospect::{Awaited, Cause, Prospect};
-use crate::state::{AnonymousVolume, NodeState, Rollout, RolloutState, Task, Volume};
+use crate::state::{AnonymousVolume, NodeState, Rollout, RolloutState, State, Task, Volume};
 
 /// How long a container without a health check must be running to count as ready. Most programs that cannot work exit within this time.
 const READY_UPTIME_MS: u64 = 300;
@@ -41,15 +41,15 @@ enum Judgement {
         ms: u64,
     },
     Waiting,
-    /// It keeps crashing, which is a failure once nothing else is starting: it may need those.
-    Crashing(Fault),
+    /// A failure once all other tasks are done. One that keeps crashing may need those.
+    BadAtLast(Fault),
     Bad(Fault),
 }
 
 pub(super) fn judge(subject: Subject<'_>, now_ms: u64) -> Verdict {
     let state = subject.state;
     let (updating, mut faults) = judge_updates(subject);
-    let (mut awaited, mut uptime_ms, mut crashing) = (None, 0, Vec::new());
+    let (mut awaited, mut uptime_ms, mut last_faults) = (None, 0, Vec::new());
     let has_failed_update = !faults.is_empty();
     for task in subject.tasks().filter(|_| !has_failed_update) {
         let prospect = state.prospect(task);
@@ -63,6 +63,9 @@ pub(super) fn judge(subject: Subject<'_>, now_ms: u64) -> Verdict {
             Goal::Started => judge_start(task, prospect),
             Goal::Ready if state.revision(task.revision).spec.deploy.mode.is_job() => judge_job(task, prospect),
             Goal::Ready => judge_readiness(subject, task, prospect, now_ms),
+            Goal::Stopped | Goal::Paused | Goal::Unpaused if state.is_on_down_node(task) && !prospect.has_ended() => {
+                out_of_reach(state, task)
+            }
             Goal::Paused => good_if(task.status.state == TaskState::Paused || prospect.has_ended()),
             Goal::Unpaused => good_if(task.status.state != TaskState::Paused),
             Goal::Stopped | Goal::Exited(_) => good_if(prospect.has_ended()),
@@ -72,7 +75,7 @@ pub(super) fn judge(subject: Subject<'_>, now_ms: u64) -> Verdict {
             Judgement::Good => {}
             Judgement::Steadying { ms } => uptime_ms = uptime_ms.max(ms),
             Judgement::Waiting => awaited = Some(task),
-            Judgement::Crashing(fault) => crashing.push(fault),
+            Judgement::BadAtLast(fault) => last_faults.push(fault),
             Judgement::Bad(fault) => faults.push(fault),
         }
     }
@@ -83,10 +86,18 @@ pub(super) fn judge(subject: Subject<'_>, now_ms: u64) -> Verdict {
         if uptime_ms > 0 {
             return Verdict::Steadying { ms: uptime_ms };
         }
-        faults.extend(crashing.into_iter().chain(late_jobs(subject)).chain(kept_volumes(subject)));
+        faults.extend(last_faults.into_iter().chain(late_jobs(subject)).chain(kept_volumes(subject)));
     }
     faults.truncate(MAX_FAULTS);
     Verdict::Ended(if faults.is_empty() { RequestResult::REACHED } else { RequestResult::Failed(faults) })
+}
+
+fn out_of_reach(state: &State, task: &Task) -> Judgement {
+    let (name, node) = (&task.container_name, task.node.as_ref().map_or("", |node| state.hostname(node)));
+    Judgement::BadAtLast(fault(
+        task,
+        format!("container {name} is on {node}, which is down; the node does this when it returns"),
+    ))
 }
 
 fn good_if(is_good: bool) -> Judgement {
@@ -200,7 +211,7 @@ fn judge_readiness(subject: Subject<'_>, task: &Task, prospect: Prospect, now_ms
             }
             let code = status.exit_code.unwrap_or(0);
             let text = format!("container {name} is in a crash loop: exited ({code}), restarted {restarts} times");
-            Judgement::Crashing(fault(task, text))
+            Judgement::BadAtLast(fault(task, text))
         }
         (Prospect::Runs, Health::Starting) | (Prospect::MayRun | Prospect::Waits(_) | Prospect::Never(_), _) => {
             Judgement::Waiting

@@ -279,6 +279,35 @@ fn request_does_not_wait_for_the_task_of_a_global_service_on_a_lost_node() {
 }
 
 #[test]
+fn restart_that_has_failed_does_not_happen_later() {
+    let mut fleet = running_shop();
+    let started = |fleet: &Fleet| fleet.tasks("web")[0].status.started_at;
+    let first_start = started(&fleet);
+    fleet.sick.insert("db".to_owned());
+    let id = act(&mut fleet, Action::Restart, Services::All);
+    rest(&mut fleet);
+    assert!(result(&fleet, id).ends_with("container web-db-1 is unhealthy"), "{}", result(&fleet, id));
+    fleet.sick.clear();
+    fleet.pass(600_000);
+    act(&mut fleet, Action::Restart, named("db"));
+    rest(&mut fleet);
+    assert!(fleet.tasks("db")[0].is_ready());
+    assert_eq!(started(&fleet), first_start);
+}
+
+#[test]
+fn stop_names_a_node_that_is_down_after_the_other_containers_have_stopped() {
+    let mut fleet = running_shop();
+    let node = fleet.tasks("db")[0].node.clone().expect("it runs");
+    fleet.hosts.get_mut(&node).expect("it has joined").linked = false;
+    fleet.observe(&node.0, orch_core::NodeState::Down);
+    let id = act(&mut fleet, Action::Stop, Services::All);
+    rest(&mut fleet);
+    let expected = format!("container web-db-1 is on host-{node}, which is down; the node does this when it returns");
+    assert_eq!((result(&fleet, id), fleet.running("web").len()), (expected, 0));
+}
+
+#[test]
 fn paused_container_is_not_ready() {
     let mut fleet = running_shop();
     act(&mut fleet, Action::Pause, named("web"));
