@@ -6,7 +6,7 @@ use axum::extract::rejection::QueryRejection;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use orch_api::error::{ErrorBody, ErrorCode, ErrorDetail, Reason};
-use orch_core::{Hint, Refusal};
+use orch_core::{Hint, Refusal, Unmet};
 
 use crate::error::ProposeError;
 
@@ -47,7 +47,11 @@ impl From<ErrorDetail> for Refused {
 
 impl From<Refusal> for Refused {
     fn from(refusal: Refusal) -> Self {
-        let reason = matches!(refusal, Refusal::Selection(_)).then_some(Reason::InvalidFile);
+        let reason = match refusal {
+            Refusal::Selection(_) => Some(Reason::InvalidFile),
+            Refusal::Unmet(Unmet::OtherStack(_)) => Some(Reason::OtherStack),
+            _ => None,
+        };
         let detail = ErrorDetail::new(refusal.code().into(), refusal.to_string()).with_reason(reason);
         Self(match refusal.hint() {
             Some(hint) => detail.with_hint(hint),

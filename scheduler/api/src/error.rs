@@ -57,6 +57,8 @@ pub enum Reason {
     UnknownRoute,
     /// The stack file has an error that leaves open what the request means.
     InvalidFile,
+    /// The stack that the client has made is gone.
+    OtherStack,
     /// A path in a container does not exist, or leads through a file.
     PathMissing,
     /// A path in a container is on a read-only file system.

@@ -10,7 +10,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use orch_api::client::{Client, ClientError};
 use orch_api::control::UpOptions;
-use orch_api::error::ErrorCode;
+use orch_api::error::{ErrorCode, Reason};
 use orch_api::routes;
 use orch_api::snapshot::RenewRequest;
 use orch_spec::request::{Change, DownOptions, Effect, Goal, Orphans, Selection, Services};
@@ -218,7 +218,9 @@ async fn remove(
     change.precondition.expiring_since = since.or(Some(u64::MAX));
     match change::make(client, stack, change, Goal::Removed).await {
         Ok((Some(what), _)) => follow(client, settings, &what).await.map(drop),
-        Err(ClientError::Refused(refusal)) if matches!(refusal.code, ErrorCode::NotFound | ErrorCode::Conflict) => {
+        Err(ClientError::Refused(refusal))
+            if refusal.code == ErrorCode::NotFound || refusal.reason == Some(Reason::OtherStack) =>
+        {
             printer::message(&format!(
                 "warning: stack {stack} was removed meanwhile; a later one of that name, and kept volumes, stay"
             ));
