@@ -48,11 +48,25 @@ pub(crate) async fn run(settings: &Settings, args: Down) -> Result<Exit> {
         Some(what) => drop(follow(&client, settings, &what).await?),
         None => {
             compose_project::refuse(&client, &stack).await?;
+            refuse_copy_of_copy(settings, &client, &stack).await?;
             nothing();
         }
     }
     remove_images(&client, &images).await;
     Ok(Exit::Done)
+}
+
+/// Refuses `-p` with the full name of a copy, where the environment selects that copy too: the user means the stack that `ls` shows.
+async fn refuse_copy_of_copy(settings: &Settings, client: &Client, stack: &str) -> Result<()> {
+    let Some(given) = settings.project_name.as_ref().filter(|given| *given != stack) else { return Ok(()) };
+    let is_doubled = stack.strip_prefix(given.as_str()).is_some_and(|copy| given.ends_with(copy));
+    if is_doubled && super::data::find(client, given).await?.is_some() {
+        let text = format!("no stack {stack}: a copy is selected, and its name is added to that after -p");
+        return Err(Failure::new(Exit::Failed, text)
+            .hint(format!("`orch -p {given} --copy '' down` removes {given}"))
+            .into());
+    }
+    Ok(())
 }
 
 fn print_plan(stack: &str, response: &ChangeResponse, with_volumes: bool) {
