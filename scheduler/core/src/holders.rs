@@ -3,12 +3,13 @@
 //! The absence of holders permits a removal, and never causes one. Containers hold their volumes on their node; the state adds what a node
 //! cannot see, and sends that with the assignment.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use orch_spec::assignment::{Holder, NodeFacts, NodeId, TaskId};
 
 use crate::rules;
-use crate::state::{AnonymousVolume, NodeState, Service, SnapshotPhase, State, Task};
+use crate::state::{AnonymousVolume, HandOver, NodeState, Service, SnapshotPhase, State, Task};
 
 impl State {
     /// The anonymous volumes that containers of a stack have left on the nodes, with their names.
@@ -28,13 +29,28 @@ impl State {
         let mut own: Vec<_> =
             self.anonymous_volumes(stack).filter(|(.., it)| it.service == service && !it.removing).collect();
         own.sort_by_key(|(.., it)| it.left_at);
-        own.into_iter().map(|(node, _, it)| (it.slot, node)).collect()
+        // A volume gets its record only when its container is gone.
+        let has_volumes = |task: &&Task| {
+            !(task.one_off || task.remove_volumes || task.is_passed_over || task.status.anonymous_volumes.is_empty())
+        };
+        let mounting = self.service_tasks(stack, service).filter(has_volumes);
+        let mounting = mounting.filter(|_| self.follows(rules::ANONYMOUS_VOLUMES));
+        let mounted = mounting.filter_map(|task| Some((task.slot, task.node.as_ref()?)));
+        own.into_iter().map(|(node, _, it)| (it.slot, node)).chain(mounted).collect()
+    }
+
+    /// The former task of a slot that still serves, because this one was started beside it and is not ready.
+    pub(crate) fn serving_predecessor(&self, task: &Task) -> Option<&Task> {
+        let serves = |it: &&Task| it.hand_over == Some(HandOver::Ready) && !it.lost && it.has_process();
+        let mut older = self.slot_tasks(&task.stack, &task.service, task.slot).filter(|it| it.sequence < task.sequence);
+        older.find(serves).filter(|_| !task.one_off && !task.is_ready() && self.follows(rules::ANONYMOUS_VOLUMES))
     }
 
     /// Whether a task that is removed without a replacement has anonymous volumes other than its slot's. They then take the place of those.
     pub(crate) fn bequeaths_volumes(&self, task: &Task) -> bool {
-        let mut slot = self.slot_tasks(&task.stack, &task.service, task.slot);
+        let mut slot = self.slot_tasks(&task.stack, &task.service, task.slot).filter(|it| !it.is_passed_over);
         !task.one_off
+            && !task.is_passed_over
             && (task.renew_anonymous_volumes || task.anonymous_volumes_of.is_some())
             && slot.all(|other| !other.is_replica() && other.sequence <= task.sequence)
     }
@@ -83,10 +99,11 @@ impl State {
     }
 
     /// The anonymous volumes that a node is to remove now.
-    pub(crate) fn unwanted_anonymous_volumes(&self, node: &NodeId) -> impl Iterator<Item = &String> {
+    pub(crate) fn unwanted_anonymous_volumes<'s>(&'s self, node: &'s NodeId) -> impl Iterator<Item = &'s String> {
         let is_free = |it: &AnonymousVolume| self.slot_tasks(&it.stack, &it.service, it.slot).next().is_none();
         let own = self.nodes.get(node).into_iter().flat_map(|node| &node.anonymous_volumes);
-        own.filter(move |(_, it)| it.removing && is_free(it)).map(|(name, _)| name)
+        let held = LazyCell::new(move || self.held_volumes(node));
+        own.filter(move |(name, it)| it.removing && is_free(it) && !held.contains_key(*name)).map(|(name, _)| name)
     }
 
     /// The deployed services, with their full names.

@@ -465,7 +465,8 @@ fn decide(state: &State, tasks: &[TaskId], nonce: u64) -> BTreeMap<TaskId, NodeI
     let mut rest = Vec::new();
     for task in records {
         let replaced = replaced(state, task);
-        let former = || kept.get(&task.slot).copied().or(shared);
+        let home = kept.get(&task.slot).copied().filter(|id| !state.is_faulty_for(id, task));
+        let former = || home.filter(|_| !task.renew_anonymous_volumes).or(shared);
         let place = replaced
             .and_then(|replaced| replaced.node.as_ref())
             .or_else(former)

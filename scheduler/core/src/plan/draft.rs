@@ -170,6 +170,12 @@ impl<'s> Draft<'s> {
 
     /// Holds no dependents, because no user would start them again.
     pub(crate) fn finish_unattended(mut self) -> Planned {
+        let removed = self.records.tasks.values().filter(|task| task.is_retiring());
+        let removed = removed.filter_map(|task| self.state.tasks.get(&task.id)).filter(|task| task.is_replica());
+        let passed_over = removed.filter(|task| self.state.serving_predecessor(task).is_some());
+        for id in passed_over.map(|task| task.id.clone()).collect::<Vec<_>>() {
+            self.task_mut(&id).is_passed_over = true;
+        }
         self.records.stack = Some(self.stack);
         self.plan.break_circles();
         let answer = Answer { plan: self.plan, warnings: self.warnings, ..Answer::default() };

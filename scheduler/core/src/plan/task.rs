@@ -117,7 +117,10 @@ pub(crate) fn add(draft: &mut Draft<'_>, blueprint: Blueprint<'_>) -> Result<Tas
         None => 0,
     };
     let continued = blueprint.former.as_ref().and_then(|former| draft.task(former));
-    let continued = continued.filter(|_| !blueprint.renew_anonymous_volumes && draft.state.follows_stamps());
+    // A task that is created beside the serving one must not share its volumes.
+    let serving = continued.filter(|_| !overlapping).and_then(|former| draft.state.serving_predecessor(former));
+    let continued =
+        serving.or(continued).filter(|_| !blueprint.renew_anonymous_volumes && draft.state.follows_stamps());
     let anonymous_volumes_of = continued.and_then(|former| {
         former.renew_anonymous_volumes.then(|| former.id.clone()).or(former.anonymous_volumes_of.clone())
     });

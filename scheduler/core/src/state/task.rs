@@ -79,6 +79,9 @@ pub struct Task {
     /// The earlier task of its slot whose new anonymous volumes it continues; `None` = it has those of the slot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub anonymous_volumes_of: Option<TaskId>,
+    /// It was started beside the former task of its slot, and removed before it took over. The slot keeps the anonymous volumes of that one.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_passed_over: bool,
 
     /// Its network.
     pub network: Option<TaskNetwork>,

@@ -6,6 +6,7 @@ use std::time::Duration;
 use orch_api::client::Client;
 use orch_api::placement::TaskMoveView;
 use orch_api::routes;
+use orch_spec::assignment::Holder;
 
 use crate::printer;
 
@@ -33,7 +34,9 @@ pub(crate) async fn warn(client: &Client, node: &str, containers: &BTreeSet<Stri
         return printer::message("warning: the present node does not answer; anonymous volumes stay there");
     };
     for volume in volumes.iter().filter(|volume| volume.anonymous) {
-        if let Some(user) = volume.used_by.iter().find(|user| containers.contains(*user)) {
+        let coming =
+            volume.held_by.iter().filter_map(|it| if let Holder::NewContainer(name) = it { Some(name) } else { None });
+        if let Some(user) = volume.used_by.iter().chain(coming).find(|user| containers.contains(*user)) {
             let name = &volume.name;
             printer::message(&format!(
                 "warning: the anonymous volume {name} of {user} does not move: the new container gets an empty one; \
