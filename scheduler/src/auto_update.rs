@@ -2,10 +2,10 @@
 //!
 //! The state machine decides what follows from an answer. A name moves only after a completed update, so no `up` finds a broken image.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use orch_api::clock::now_ms;
 use orch_api::error::{ErrorCode, ErrorDetail, Reason};
@@ -21,18 +21,9 @@ const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 const READ_INTERVAL: Duration = Duration::from_millis(250);
 /// After a name could not be moved.
 const RETRY_DELAY: Duration = Duration::from_secs(30);
-/// Updates of different services of a stack within this time count as one release: their pulls end at different times.
-const RELEASE_TIME: Duration = Duration::from_secs(300);
 
-/// The updates that share one snapshot.
-struct Release {
-    began: Instant,
-    snapshot: Option<u64>,
-    services: BTreeSet<String>,
-}
-
-/// The latest release of each stack, which is locked during its snapshot.
-type Releases = Arc<parking_lot::Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<Option<Release>>>>>>;
+/// Held from the snapshot of an update until its entry. The next update may belong to the same release, and then needs no snapshot.
+type Turn = Arc<tokio::sync::Mutex<()>>;
 
 /// An image's name with the secret of its login. Services with the same share one question.
 type Tag = (String, Option<Vec<u8>>);
@@ -72,7 +63,7 @@ pub async fn run(data: Data, source: impl ImageSource) {
 
 async fn lead(data: &Data, source: &impl ImageSource) {
     let (mut applied, mut checks, mut last) = (data.control().watch(), JoinSet::new(), None);
-    let releases = Releases::default();
+    let turn = Turn::default();
     let mut running: HashMap<tokio::task::Id, Tag> = HashMap::new();
     loop {
         applied.mark_unchanged();
@@ -81,7 +72,7 @@ async fn lead(data: &Data, source: &impl ImageSource) {
         last = next.map(|_| now);
         for (tag, services) in due {
             if running.values().all(|other| *other != tag) {
-                let check = check(data.clone(), source.clone(), releases.clone(), tag.clone(), services);
+                let check = check(data.clone(), source.clone(), turn.clone(), tag.clone(), services);
                 running.insert(checks.spawn(check).id(), tag);
             }
         }
@@ -94,7 +85,7 @@ async fn lead(data: &Data, source: &impl ImageSource) {
     }
 }
 
-async fn check(data: Data, source: impl ImageSource, releases: Releases, (name, login): Tag, services: Vec<Due>) {
+async fn check(data: Data, source: impl ImageSource, turn: Turn, (name, login): Tag, services: Vec<Due>) {
     let (logins, answer) =
         (login.as_deref().map_or(Ok(Vec::new()), crate::stored_login::read), tokio::sync::OnceCell::new());
     for due in services {
@@ -103,7 +94,7 @@ async fn check(data: Data, source: impl ImageSource, releases: Releases, (name, 
             let logins = logins.clone().map_err(|why| ErrorDetail::new(ErrorCode::Invalid, why))?;
             let Some(TaggedImage { digest, .. }) = unnamed else {
                 let digest = answer.get_or_init(|| source.resolve_tag(&name, logins.clone())).await.clone()?;
-                return due.update(&data, &source, &releases, digest, logins).await;
+                return due.update(&data, &source, &turn, digest, logins).await;
             };
             // Another leader may have pulled it.
             source.pull(due.image(digest), logins).await?;
@@ -141,7 +132,7 @@ impl Due {
         &self,
         data: &Data,
         source: &impl ImageSource,
-        releases: &Releases,
+        turn: &Turn,
         digest: String,
         logins: Vec<RegistryLogin>,
     ) -> Result<(), ErrorDetail> {
@@ -154,38 +145,19 @@ impl Due {
         if self.service.takes(&found) {
             // The tag may have returned to an image from before the present rules, which is not pulled again.
             source.verify(&self.revision.spec.image, &found.digest, logins).await?;
-            self.snapshot(data, releases).await?;
+            let (_turn, command) = (turn.lock().await, self.command(AutoUpdateStep::Found(found)));
+            data.snapshots_before(&command).await?;
+            return data.control().propose(command).await.map(drop).map_err(refused);
         }
         self.propose(data, AutoUpdateStep::Found(found)).await
     }
 
-    /// Takes the snapshot for `undo`, once for each release: a later one would hold half of it.
-    async fn snapshot(&self, data: &Data, releases: &Releases) -> Result<(), ErrorDetail> {
-        let newest = |state: &State| state.undo_snapshots(&self.stack).last().map(|it| it.named);
-        let latest = {
-            let mut releases = releases.lock();
-            releases.retain(|stack, _| data.control().read(|state| state.stacks.contains_key(stack)));
-            Arc::clone(releases.entry(self.stack.clone()).or_default())
-        };
-        let mut latest = latest.lock().await;
-        latest.take_if(|release| release.began.elapsed() >= RELEASE_TIME);
-        let snapshot = data.control().read(newest);
-        let release = latest.as_mut().filter(|release| snapshot.is_some() && release.snapshot == snapshot);
-        if !release.is_some_and(|release| release.services.insert(self.name.clone())) {
-            data.snapshot_before_update(&self.stack).await?;
-            let (snapshot, services) = (data.control().read(newest), [self.name.clone()].into());
-            *latest = Some(Release { began: Instant::now(), snapshot, services });
-        }
-        Ok(())
+    fn command(&self, step: AutoUpdateStep) -> Command {
+        let (stack, service, version) = (self.stack.clone(), self.name.clone(), self.service.version());
+        Command::AutoUpdate(AutoUpdateCommand { stack, service, version, step })
     }
 
     async fn propose(&self, data: &Data, step: AutoUpdateStep) -> Result<(), ErrorDetail> {
-        let command = AutoUpdateCommand {
-            stack: self.stack.clone(),
-            service: self.name.clone(),
-            version: self.service.version(),
-            step,
-        };
-        data.control().propose(Command::AutoUpdate(command)).await.map(drop).map_err(refused)
+        data.control().propose(self.command(step)).await.map(drop).map_err(refused)
     }
 }

@@ -158,6 +158,14 @@ impl Control {
         self.ask(|reply| Message::Propose { data, durable, reply, _permit: permit }).await?
     }
 
+    /// The stacks that need a snapshot before this command of the present request.
+    pub(crate) fn snapshots_before(&self, command: &Command) -> Vec<String> {
+        let (now_ms, time_ms, initiator, command) =
+            (now_ms(), Some(self.log_time()), request::initiator(), command.clone());
+        let entry = Entry { now_ms, time_ms, nonce: 0, request: None, initiator, goal: None, command };
+        self.read(|state| state.snapshots_before(&entry))
+    }
+
     /// Starts `work` whenever this manager becomes the leader, and drops it when that ends. Returns with it, or with the control plane.
     pub(crate) async fn while_leading<F: Future<Output = ()>>(&self, work: impl Fn() -> F) {
         let mut leadership = self.leadership();

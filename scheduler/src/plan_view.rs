@@ -4,7 +4,13 @@ use orch_api::control::{ApplyResponse, OperationView, PlanView};
 use orch_core::{Answer, Plan};
 
 pub(crate) fn response(index: u64, answer: Answer) -> ApplyResponse {
-    ApplyResponse { index, plan: plan(&answer.plan), warnings: answer.warnings, request: answer.tracked }
+    ApplyResponse {
+        index,
+        plan: plan(&answer.plan),
+        warnings: answer.warnings,
+        request: answer.tracked,
+        needs_snapshot: None,
+    }
 }
 
 pub(crate) fn plan(plan: &Plan) -> PlanView {

@@ -740,7 +740,7 @@ impl Replica {
     }
 
     /// The write that must be done before the other one of two voters may learn of this commit. A voter exits when it learns of its removal.
-    /// A leader that had forgotten the commit in a power cut would then ask for its vote for ever.
+    /// A leader that had forgotten the commit in a power cut would then ask for its vote indefinitely.
     fn write_before_announcing(&mut self, commit: u64) -> Option<&mut Unwritten> {
         let configures = |entry: &Committed| entry.index <= commit && matches!(entry.content, Content::Members(_));
         let write = self.unwritten.iter_mut().rev().find(|write| write.applies.iter().any(configures))?;

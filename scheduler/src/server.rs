@@ -11,6 +11,7 @@ mod ingress;
 mod node;
 mod object;
 mod placement;
+mod release;
 mod rules;
 mod service;
 pub mod snapshot;
@@ -105,6 +106,9 @@ pub fn routes(control: Control, images: Arc<dyn ImageResolver>, data: Option<Dat
         .serve(&routes::CHANGE_STACK, change::change)
         .serve(&routes::PLAN_CHANGE, change::plan)
         .serve(&routes::REQUEST, change::result)
+        .serve(&routes::RELEASES, release::list)
+        .serve(&routes::RELEASE, release::inspect)
+        .serve(&routes::ROLL_BACK_STACK, release::rollback)
         .serve(&routes::REMOVE_STACK, down)
         .serve(&routes::ACT_ON_STACK, act)
         .serve(&routes::SCALE_STACK, scale)
@@ -154,7 +158,10 @@ async fn propose(server: &Server, command: Command) -> Result<(u64, Answer), Ref
 
 async fn propose_with(server: &Server, command: Command, goal: Option<Goal>) -> Result<(u64, Answer), Refused> {
     encryption::check_managers(&server.control, &command).await?;
-    Ok(server.control.propose_with(command, goal).await?)
+    let warnings = before_up::take_snapshots(server, &command).await?;
+    let (index, mut answer) = server.control.propose_with(command, goal).await?;
+    answer.warnings.extend(warnings);
+    Ok((index, answer))
 }
 
 /// The services that a request changes: the selected ones and their dependencies.
@@ -189,6 +196,9 @@ async fn up_command(
     }
     wait_until_plannable(&server.control, name).await;
     let options = request.options;
+    if options.rollback {
+        server.control.read(release::require_support)?;
+    }
     stack_data::check(&server.control, &request.spec, options.ttl_ms.is_some(), options.share_binds).await?;
     ingress::check(&server.control, &request.spec).await?;
     let mut services = affected_services(server, &request.spec, &options.services, options.no_deps)?;
@@ -208,6 +218,8 @@ async fn plan_up(Inject(server): Injected, Path(name): Path<String>, body: Body<
     let (index, answer) = server.control.read(|state| (state.index, state.plan_up(initiator.as_ref(), &command)));
     let mut response = response(index, answer?);
     image::plan_pulls(&mut response.plan, &missing);
+    let needs_snapshot = || !server.control.snapshots_before(&Command::ApplyStack(command)).is_empty();
+    response.needs_snapshot = server.control.read(State::has_releases).then(needs_snapshot);
     Ok(Json(response))
 }
 
@@ -217,7 +229,6 @@ async fn apply(Inject(server): Injected, Path(name): Path<String>, body: Body<Ap
     let (command, missing) = up_command(&server, &name, request).await?;
     image::refuse_missing(&missing)?;
     before_up::check_paths(&server, &command).await?;
-    before_up::take_snapshot(&server, &command).await?;
     let shared =
         crate::shared_binds::shared_path(&server.control, &command.spec, true).filter(|_| !command.options.share_binds);
     let (index, mut answer) = propose_with(&server, Command::ApplyStack(command), goal).await?;

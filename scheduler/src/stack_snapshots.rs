@@ -22,7 +22,7 @@ use axum::Router;
 use orch_api::error::ErrorDetail;
 use orch_core::{Answer, Command, DataCommand, State};
 use parking_lot::Mutex;
-pub(crate) use restore::Source;
+pub(crate) use restore::{Source, Undone};
 use tokio::sync::Notify;
 
 use crate::control::Control;

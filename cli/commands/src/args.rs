@@ -13,6 +13,7 @@ mod listing;
 mod objects;
 mod options;
 mod registry;
+mod release;
 mod run;
 mod service;
 mod session;
@@ -44,6 +45,7 @@ pub(crate) use options::{AttachOptions, ExecOptions, InspectFormat, ListFormat, 
 pub(crate) use registry::{
     ImagePull, ImagePush, ImageSearch, Lock, Login, Logout, Outdated, StackPull, StackPush, TrustCommand,
 };
+pub(crate) use release::{ReleaseCommand, Rollback};
 pub(crate) use run::{ContainerRun, name_and_command};
 pub(crate) use service::{
     AvailabilityArg, NodeCommand, NodeUpdateArgs, RoleArg, ServiceCommand, ServiceUpdateArgs, TaskCommand,
@@ -245,7 +247,14 @@ pub(crate) enum Command {
         #[command(subcommand)]
         command: SnapshotCommand,
     },
-    /// Return to the state before the last `up --snapshot` or restore, with its data
+    /// Show the releases of the stack: each change of its services, with its result
+    Release {
+        #[command(subcommand)]
+        command: ReleaseCommand,
+    },
+    /// Return all services to a former release, and keep the data
+    Rollback(Rollback),
+    /// Return to the last ready release with its data, or take back the last restore
     Undo(Undo),
     /// Build and start the stack, run a command on this machine, and remove the stack with its volumes
     Ci(Ci),
@@ -383,6 +392,9 @@ pub(crate) struct Up {
     /// Timeout of --wait in seconds (exit code 124)
     #[arg(long, value_name = "SECONDS")]
     pub wait_timeout: Option<u64>,
+    /// Roll the whole stack back if this release fails or times out; implies --wait
+    #[arg(long, conflicts_with = "no_start")]
+    pub rollback: bool,
     /// Create containers without starting them
     #[arg(long)]
     pub no_start: bool,

@@ -29,6 +29,7 @@ mod object;
 mod one_off;
 mod port_text;
 mod prune;
+mod release;
 mod service;
 mod session;
 mod snapshot;
@@ -162,6 +163,8 @@ fn check_dry_run(command: &Command) -> Result<(), Failure> {
         | Command::Unpause(_)
         | Command::Rm(_)
         | Command::Snapshot { .. }
+        | Command::Release { .. }
+        | Command::Rollback(_)
         | Command::Undo(_)
         | Command::Ci(_) | Command::Env
         | Command::Plan(_)
@@ -183,7 +186,7 @@ fn check_dry_run(command: &Command) -> Result<(), Failure> {
         | Command::Cluster(ClusterCommand::Rebalance { .. } | ClusterCommand::Restore(_))
         | Command::Version { .. } => Ok(()),
         _ => Err(Failure::usage("this command does not support --dry-run; nothing was changed").hint(
-            "use it with up, create, down, start, stop, restart, kill, pause, unpause, rm, snapshot, undo, ci, node drain, cluster rebalance or cluster restore; \
+            "use it with up, create, down, start, stop, restart, kill, pause, unpause, rm, snapshot, rollback, undo, ci, node drain, cluster rebalance or cluster restore; \
              `orch plan` shows what `up` would change, also with `--scale`",
         )),
     }
@@ -273,6 +276,7 @@ fn changes_existing_stack(command: &Command) -> bool {
             | Exec(_)
             | Cp(_)
             | Undo(_)
+            | Command::Rollback(_)
             | Snapshot { .. }
     )
 }
@@ -306,6 +310,8 @@ async fn dispatch(command: Command, settings: &Settings) -> Result<Exit> {
     let settings = of_copy.as_ref().unwrap_or(settings);
     match command {
         Command::Snapshot { command } => snapshot::run(settings, command).await,
+        Command::Release { command } => release::run(settings, command).await,
+        Command::Rollback(args) => release::rollback(settings, args).await,
         Command::Undo(args) => snapshot::restore(settings, None, false, &args).await,
         Command::Ci(args) => ci::run(settings, args).await,
         Command::Env => environment::run(settings).await,

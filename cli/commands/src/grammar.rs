@@ -16,11 +16,11 @@ use crate::args::{Cli, ContainerCommand, Global, STACK_OPTIONS};
 use crate::flag_values;
 
 /// Commands that work on a stack file.
-const STACK_COMMANDS: [&str; 41] = [
+const STACK_COMMANDS: [&str; 43] = [
     "up", "down", "plan", "config", "ps", "logs", "exec", "run", "create", "start", "stop", "restart", "kill", "pause",
     "unpause", "rm", "attach", "port", "top", "stats", "events", "cp", "wait", "scale", "images", "graph", "ls",
     "pull", "push", "outdated", "volumes", "build", "watch", "commit", "export", "snapshot", "undo", "ci", "env",
-    "report", "lock",
+    "report", "lock", "release", "rollback",
 ];
 
 /// Stack commands that use one of the two letters for something else.

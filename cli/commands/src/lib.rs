@@ -15,6 +15,7 @@ mod dialect;
 mod docker_target;
 mod exit;
 mod flag_values;
+mod git;
 mod github;
 mod grammar;
 mod lock_file;

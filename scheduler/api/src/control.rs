@@ -79,6 +79,9 @@ pub struct ApplyResponse {
     /// The ID of its record, if it has a goal: `GET /v1/stacks/{name}/requests/{id}` waits for the result.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request: Option<u64>,
+    /// For `plan`: whether a snapshot is taken first. Absent if the managers are of a version without releases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub needs_snapshot: Option<bool>,
 }
 
 /// A plan as data; [`OperationView`]'s `Display` is its line for people.

@@ -33,6 +33,7 @@ pub mod plane;
 pub mod query;
 pub mod quorum;
 pub mod registry;
+pub mod release;
 pub mod request;
 pub mod route;
 pub mod router;

@@ -20,7 +20,7 @@ impl State {
         self.index = index;
         self.time = self.time.max(entry.time_ms.unwrap_or(entry.now_ms));
         let mut changes = Changes::default();
-        let moment = Moment { now_ms: entry.now_ms, nonce: entry.nonce };
+        let moment = entry.moment();
         if let Some(answer) = entry.request.and_then(|request| self.requests.answer(request)) {
             return Outcome { result: Ok(answer), changes };
         }
@@ -29,7 +29,11 @@ impl State {
             self.advance_encryption(moment, &mut changes);
             let tracked = entry.goal.as_ref().zip(answer.targets.as_ref()).filter(|_| self.tracks_requests());
             answer.tracked = tracked.map(|(goal, targets)| self.track(goal, targets));
+            self.record_releases(entry, answer, &changes);
             self.judge_requests(entry, &mut changes);
+            while self.judge_releases(entry, &mut changes) {
+                self.judge_requests(entry, &mut changes);
+            }
         }
         self.name_initiator(entry);
         if let (Some(request), Ok(answer)) = (entry.request, &result) {
@@ -93,8 +97,11 @@ impl State {
                 return Ok(Answer::default());
             }
             Command::Member(change) => {
-                let knew = self.follows(rules::RESTART_FAILED);
+                let (knew, had_releases) = (self.follows(rules::RESTART_FAILED), self.has_releases());
                 self.members.change(change)?;
+                if !had_releases && self.has_releases() {
+                    self.begin_releases(moment);
+                }
                 changes.objects = true;
                 if !knew && self.follows(rules::RESTART_FAILED) && self.is_cluster() {
                     self.keep_ended_tasks();
@@ -179,6 +186,12 @@ impl State {
                 let targets = Some(Targets::of_versions(stack, [service.clone()]));
                 return Ok(Answer { warnings, targets, ..Answer::default() });
             }
+            Command::RollbackStack { stack, release } => {
+                let (admitted, answer) =
+                    self.admit_rollback(moment, (stack, *release), Origin::Rollback, bound.as_ref())?;
+                self.execute(moment, command, admitted, changes);
+                return Ok(answer);
+            }
             Command::Tick => {
                 self.tick(moment, changes);
                 return Ok(Answer::default());
@@ -197,6 +210,7 @@ impl State {
             Command::RemoveStack(_) => Some("down"),
             Command::Change { change, .. } if matches!(change.effect, Effect::Down(_)) => Some("down"),
             Command::Scale(_) => Some("scale"),
+            Command::RollbackStack { .. } => Some("rollback"),
             Command::UpdateService(_) | Command::ChangeObject(_) => Some("update"),
             _ => None,
         };
@@ -426,7 +440,8 @@ impl State {
             let former = service.history.iter().chain(former).map(|former| former.revision);
             former.chain([service.revision])
         });
-        let remembered: BTreeSet<RevisionId> = remembered.collect();
+        let released = self.releases.values().flat_map(|it| &it.kept).flat_map(|it| it.services.values());
+        let remembered: BTreeSet<RevisionId> = remembered.chain(released.map(|it| it.revision)).collect();
         // Usually services refer to all of them, which avoids a scan of all tasks.
         if self.revisions.keys().all(|id| remembered.contains(id)) {
             return;

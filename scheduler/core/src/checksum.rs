@@ -109,6 +109,7 @@ impl State {
             trust,
             requests,
             tracked,
+            releases,
             events,
         } = self;
         let records = tasks.len() + networks.len() + volumes.len() + nodes.len();
@@ -132,6 +133,7 @@ impl State {
         sum.add_items(paused_schedules);
         sum.add_items(kept_binds);
         sum.add_items(tracked);
+        sum.add_items(releases);
         sum.add_items(secrets);
         sum.add_items(configs);
         sum.add_items(nodes);

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::data::{DataCommand, Naming, RestoreStack, RestoreTarget};
 use crate::error::Refusal;
-use crate::operation::{Answer, Changes};
+use crate::operation::{Answer, Changes, Moment};
 use crate::state::{
     Availability, BackupCommand, ClusterSettings, CopiedFiles, Initiator, MemberChange, NodeState, ObjectKind,
     ReportOrder, SecurityCommand,
@@ -41,6 +41,12 @@ pub struct Entry {
     pub goal: Option<Goal>,
     /// The command.
     pub command: Command,
+}
+
+impl Entry {
+    pub(crate) fn moment(&self) -> Moment {
+        Moment { now_ms: self.now_ms, nonce: self.nonce }
+    }
 }
 
 /// A change of the state.
@@ -164,6 +170,13 @@ pub enum Command {
         stack: String,
         /// The service.
         service: String,
+    },
+    /// Return all services of a stack to a former release.
+    RollbackStack {
+        /// The stack.
+        stack: String,
+        /// The number of the release; `None` = the last ready one before the present one.
+        release: Option<u64>,
     },
     /// Change the settings or certificates of the ingress.
     Ingress(crate::state::IngressCommand),

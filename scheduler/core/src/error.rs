@@ -2,10 +2,12 @@
 
 mod data;
 mod protection;
+mod release;
 mod unmet;
 
 pub use self::data::DataFault;
 pub use self::protection::ProtectionFault;
+pub use self::release::ReleaseFault;
 pub use self::unmet::Unmet;
 use std::net::IpAddr;
 
@@ -50,6 +52,9 @@ pub enum Refusal {
     /// A snapshot, a copy or a time to live is not possible.
     #[error(transparent)]
     Data(#[from] DataFault),
+    /// There is no way back.
+    #[error(transparent)]
+    Release(#[from] ReleaseFault),
     /// The client is bound to stacks.
     #[error(transparent)]
     Forbidden(#[from] Forbidden),
@@ -526,6 +531,7 @@ impl Hint for Refusal {
             Self::Clash(_) | Self::Volume(_) | Self::Unmet(_) => "conflict",
             Self::Security(fault) => fault.code(),
             Self::Data(fault) => fault.code(),
+            Self::Release(fault) => fault.code(),
             Self::Forbidden(_) => "forbidden",
             Self::Busy { .. } => "unavailable",
             Self::Superseded { .. } => "superseded",
@@ -545,6 +551,7 @@ impl Hint for Refusal {
             Self::Clash(clash) => clash.hint(),
             Self::Volume(fault) => fault.hint(),
             Self::Data(fault) => fault.hint(),
+            Self::Release(fault) => fault.hint(),
             Self::Security(fault) => fault.hint(),
             Self::Forbidden(_) => Some("the client is bound to stacks; ask an administrator of the cluster".to_owned()),
             Self::Busy { stack } => Some(format!("try again when `orch ls` no longer lists {stack}")),

@@ -126,7 +126,7 @@ fn evaluate_stop(state: &State, task: &Task, cache: &mut Cache) -> Gate {
         gate.gone = is_node_down;
         return gate;
     }
-    if let Some(wait) = missing_replacement(state, task) {
+    if let Some(wait) = missing_replacement(state, task).or_else(|| closed_gate(state, task, cache)) {
         gate.waiting.push(wait);
         return gate;
     }
@@ -178,7 +178,9 @@ enum StopDelay {
 
 fn stop_delay(state: &State, other: &Task, needed: &str) -> Option<StopDelay> {
     // The dependents of a task that is only being replaced keep running.
-    let is_stopping = matches!(other.desired, DesiredTask::Stopped | DesiredTask::Removed) && other.hand_over.is_none();
+    let is_stopping = matches!(other.desired, DesiredTask::Stopped | DesiredTask::Removed)
+        && other.hand_over.is_none()
+        && sparing_successor(state, other).is_none();
     let delay = if is_stopping && (other.may_live() || other.assigned.is_some_and(|assigned| assigned != other.desired))
     {
         StopDelay::Stopping
@@ -256,6 +258,32 @@ fn missing_replacement(state: &State, task: &Task) -> Option<Wait> {
         HandOver::Ready => (next.is_ready(), "be ready"),
     };
     (!is_done).then(|| Wait::successor(&next.container_name, event))
+}
+
+/// The task that an update has created in the place of a serving one, until that may start.
+fn sparing_successor<'s>(state: &'s State, task: &Task) -> Option<&'s Task> {
+    let serves = task.is_retiring()
+        && task.has_process()
+        && task.assigned == Some(DesiredTask::Running)
+        && task.draining.is_none();
+    let next = state.slot_tasks(&task.stack, &task.service, task.slot).rfind(|other| other.is_replica());
+    let is_due = task.hand_over_by.is_some_and(|deadline| deadline <= state.time) || state.is_on_down_node(task);
+    next.filter(|next| {
+        serves
+            && !is_due
+            && next.spares_former
+            && next.desired == DesiredTask::Running
+            && !next.released
+            && !next.ungated
+    })
+}
+
+/// The dependency that holds back the replacement of a serving task. A migration that fails then leaves the site up.
+fn closed_gate(state: &State, task: &Task, cache: &mut Cache) -> Option<Wait> {
+    let next = sparing_successor(state, task)?;
+    let mut gate = Gate::default();
+    check_conditions(state, next, cache, &mut gate);
+    (!gate.waiting.is_empty()).then(|| Wait::successor(&next.container_name, "get its dependencies"))
 }
 
 /// Whether a task's container is created and can be started at once.
@@ -464,9 +492,13 @@ fn check_dependencies(state: &State, task: &Task, cache: &mut Cache, gate: &mut 
             gate.waiting.push(Wait::namespace(name, "run"));
         }
     }
-    if task.ungated {
-        return;
+    if !task.ungated {
+        check_conditions(state, task, cache, gate);
     }
+}
+
+/// The conditions of `depends_on`.
+fn check_conditions(state: &State, task: &Task, cache: &mut Cache, gate: &mut Gate) {
     let spec = &state.revision(task.revision).spec;
     for (service, dependency) in &spec.depends_on {
         let verb = match dependency.condition {
@@ -527,11 +559,27 @@ fn readiness(
         let shows_readiness =
             state.follows(rules::READY) && state.revision(task.revision).spec.extensions.contains_key(ready::KEY);
         let waits_for_user = task.is_kept_stopped() || task.desired == DesiredTask::Paused;
-        match task_readiness(task, condition, shows_readiness) {
+        // Its exit code is that of the former version.
+        let is_outdated = condition == DependencyCondition::CompletedSuccessfully
+            && state.has_releases()
+            && state.stacks[stack]
+                .services
+                .get(service)
+                .is_some_and(|it| it.is_rolling() && task.generation < it.generation);
+        let own = || task_readiness(task, condition, shows_readiness);
+        match if is_outdated { Readiness::Waiting(format!("{} is being updated", task.container_name)) } else { own() }
+        {
             Readiness::Ready => {}
             // Waiting for a task that never runs never ends.
             Readiness::Waiting(why) if waits_for_user && state.follows(rules::REQUEST_RESULTS) => {
                 found = Readiness::Failed(format!("{DEPENDENCY_FAILURE}container {why}"));
+                break;
+            }
+            Readiness::Waiting(_) if state.needs_closed_node(task) && state.follows(rules::REQUEST_RESULTS) => {
+                found = Readiness::Failed(format!(
+                    "{DEPENDENCY_FAILURE}container {} has {}",
+                    task.container_name, task.unplaced
+                ));
                 break;
             }
             Readiness::Waiting(why) => {

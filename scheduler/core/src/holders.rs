@@ -9,7 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use orch_spec::assignment::{Holder, NodeFacts, NodeId, TaskId};
 
 use crate::rules;
-use crate::state::{AnonymousVolume, HandOver, NodeState, Service, SnapshotPhase, State, Task};
+use crate::state::{AnonymousVolume, Former, HandOver, NodeState, Service, SnapshotPhase, State, Task};
+
+/// The last ready releases of a deployed stack that keep their images.
+const RELEASES_WITH_IMAGES: usize = 3;
 
 impl State {
     /// The anonymous volumes that containers of a stack have left on the nodes, with their names.
@@ -123,6 +126,17 @@ impl State {
             {
                 let images = self.revision(revision).spec.further_images().chain([image]);
                 needed.extend(images.map(|image| (image.clone(), holder.clone())));
+            }
+        }
+        for (stack, releases) in self.releases.iter().filter(|(stack, _)| self.stacks.contains_key(*stack)) {
+            let ready = releases.kept.iter().rev().filter(|it| it.is_ready()).take(RELEASES_WITH_IMAGES);
+            // Those of a service that is gone go with `down --rmi`.
+            let is_deployed = |(name, _): &(&String, &Former)| self.stacks[stack].services.contains_key(*name);
+            for (name, version) in ready.flat_map(|it| &it.services).filter(is_deployed) {
+                let images = self.revision(version.revision).spec.further_images().chain([&version.image_id]);
+                let is_present = |image: &&String| **image == self.stacks[stack].services[name].image_id;
+                let held = images.filter(|image| !is_present(image));
+                needed.extend(held.map(|image| (image.clone(), Holder::Rollback(format!("{stack}_{name}")))));
             }
         }
         for snapshot in self.snapshots.values().filter(|snapshot| snapshot.phase != SnapshotPhase::Removing) {

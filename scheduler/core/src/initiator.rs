@@ -4,6 +4,15 @@ use crate::command::{Command, Entry};
 use crate::rules;
 use crate::state::State;
 
+/// Who has asked for an entry; `None` = no user.
+pub(crate) fn requester(entry: &Entry) -> Option<String> {
+    match &entry.command {
+        Command::Report { .. } => None,
+        Command::AutoUpdate(_) => Some(crate::auto_update::INITIATOR.to_owned()),
+        _ => entry.initiator.as_ref().map(ToString::to_string),
+    }
+}
+
 impl State {
     /// Names the initiator in the events of the last entry, and in the updates that it began. What a container does is reported by its
     /// node. The control plane itself has no name.
@@ -11,13 +20,13 @@ impl State {
         if !self.follows(rules::RIGHTS) {
             return;
         }
-        let (asked, node) = match &entry.command {
+        let asked = requester(entry);
+        let node = match &entry.command {
             Command::Report { node, .. } => {
                 let name = self.nodes.get(node).map_or(node.as_str(), |known| known.facts.hostname.as_str());
-                (None, format!("node:{name}"))
+                format!("node:{name}")
             }
-            Command::AutoUpdate(_) => (Some(crate::auto_update::INITIATOR.to_owned()), String::new()),
-            _ => (entry.initiator.as_ref().map(ToString::to_string), String::new()),
+            _ => String::new(),
         };
         let index = self.index;
         if let Some(asked) = &asked {

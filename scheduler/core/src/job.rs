@@ -24,6 +24,11 @@ pub(crate) fn has_ended(state: &State, task: &Task) -> bool {
     has_stopped(&task.status) && is_task(state, task)
 }
 
+/// Whether only a new task can run a task's command again: it belongs to a job that has ended, or has a result and no container.
+pub(crate) fn needs_successor(state: &State, task: &Task) -> bool {
+    has_ended(state, task) || task.cleared && state.has_releases()
+}
+
 /// Whether a container has exited or failed, and its node does not retry it.
 pub(crate) fn has_stopped(status: &TaskStatus) -> bool {
     matches!(status.state, TaskState::Exited | TaskState::Failed | TaskState::Removed) && !status.again

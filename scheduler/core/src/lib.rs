@@ -50,6 +50,7 @@ mod pre_start;
 mod pre_update;
 mod prospect;
 pub mod rebalance;
+mod release;
 mod relocate;
 mod report;
 mod restart;
@@ -78,11 +79,12 @@ pub use command::{
 };
 pub use command::{DataCommand, Naming, RestoreStack, RestoreTarget};
 pub use error::ProtectionFault;
-pub use error::{Clash, DataFault, Forbidden, Hint, Missing, Refusal, SpecFault, Unmet, VolumeFault};
+pub use error::{Clash, DataFault, Forbidden, Hint, Missing, Refusal, ReleaseFault, SpecFault, Unmet, VolumeFault};
 pub use ingress::ServedRoute;
 pub use operation::{Answer, Changes, Plan, Targets};
 pub use place::{Explanation, Obstacle};
 pub use prospect::{Awaited, Cause, Prospect};
+pub use release::Undo;
 pub use state::security;
 pub use state::{AcmeAccount, HostCertificate, Ingress, IngressCommand, IngressSettings, IssuedCertificate};
 pub use state::{
@@ -100,5 +102,5 @@ pub use state::{
     Exchange, Failover, PausedSchedule, Replica, RestoreKind, Restoring, SkipReason, SnapshotContent, SnapshotPart,
     SnapshotPhase, StackData, StackSnapshot,
 };
-pub use state::{OpenRequest, Progress, TrackedRequest, Wish};
+pub use state::{OpenRequest, Progress, Release, ReleaseOrigin, ReleaseResult, Releases, TrackedRequest, Wish};
 pub use trust::TrustCommand;

@@ -117,6 +117,11 @@ impl Plan {
         self.len() == 0
     }
 
+    /// Its operations, in no order.
+    pub(crate) fn unordered(&self) -> impl Iterator<Item = &Operation> {
+        self.graph.node_weights()
+    }
+
     pub(crate) fn add(&mut self, operation: Operation) -> OperationId {
         self.graph.add_node(operation)
     }

@@ -36,6 +36,7 @@ use std::collections::BTreeSet;
 use orch_spec::model::StackSpec;
 
 pub(crate) use auto_update::plan_auto_update;
+pub(crate) use diff::changed_keys;
 pub use diff::explain_changes;
 pub(crate) use draft::Records;
 pub(crate) use left_behind::has_anonymous_volumes;

@@ -105,7 +105,7 @@ impl State {
     }
 
     /// Whether only a node that a user has drained or paused has the task's data.
-    fn needs_closed_node(&self, task: &Task) -> bool {
+    pub(crate) fn needs_closed_node(&self, task: &Task) -> bool {
         let volumes = local_volumes(self, self.revision(task.revision)).filter_map(|name| self.volumes.get(name));
         let mut homes = volumes.filter(|it| it.moving.is_none()).filter_map(|it| self.nodes.get(it.pinned.as_ref()?));
         !task.unplaced.is_empty() && homes.any(|node| node.availability != Availability::Active)

@@ -91,7 +91,7 @@ impl Bound {
             .try_for_each(|(service, revision)| self.check_revision(state, service, state.revision(revision)))
     }
 
-    fn check_revision(&self, state: &State, service: &str, revision: &Revision) -> Result<(), Forbidden> {
+    pub(crate) fn check_revision(&self, state: &State, service: &str, revision: &Revision) -> Result<(), Forbidden> {
         self.check_service(service, &revision.spec, revision.sends_logs)?;
         for name in revision.volumes.values() {
             if state.volumes.get(name).is_some_and(|volume| is_of_host(&volume.driver_opts)) {
@@ -172,7 +172,7 @@ impl Bound {
                 self.check_present(state, &request.stack)
             }
             Command::RemoveStack(request) => self.check_present(state, &request.stack),
-            Command::Change { stack, .. } => self.check_present(state, stack),
+            Command::Change { stack, .. } | Command::RollbackStack { stack, .. } => self.check_present(state, stack),
             Command::Data(command) => self.check_data(state, command),
             Command::StartRun(request) => self.check_present(state, &request.stack),
             Command::Scale(request) => self.check_present(state, &request.stack),

@@ -123,6 +123,8 @@ pub(crate) const TYPED_REASONS: u32 = 27;
 /// Requests have records with results, and the planner resolves selections. A task is blocked by a dependency that a user keeps stopped.
 /// `restart` without names runs no completed job again.
 pub(crate) const REQUEST_RESULTS: u32 = 27;
+/// Stacks have releases, and can be rolled back. An update stops no container while the dependencies of its replacement hold that back.
+pub(crate) const RELEASES: u32 = 27;
 
 /// The newest rule of this version. The first release has none.
 pub const NEWEST: u32 = SCHEDULE_CLOCKS;

@@ -467,7 +467,9 @@ impl<'s> Settling<'s> {
         // Checked last, since it may scan all tasks of the service.
         let of_task =
             || self.state.service_tasks(&task.stack, &task.service).any(|other| other.revision == task.revision);
-        if !of_service && !of_history && !of_task() {
+        let of_release =
+            || self.state.releases.get(&task.stack).is_some_and(|it| it.remembers(&task.service, task.revision));
+        if !of_service && !of_history && !of_release() && !of_task() {
             self.state.revisions.remove(&task.revision);
         }
     }
@@ -559,6 +561,7 @@ impl<'s> Settling<'s> {
             if removing.volumes {
                 self.state.remove_undo_snapshots(self.moment, name);
             }
+            self.state.leave_releases(name, !removing.volumes);
             self.state.keep_binds(name, !removing.volumes);
             self.finish_stack(name);
         }

@@ -28,10 +28,7 @@ use crate::operation::{Answer, Changes, Moment};
 use crate::plan;
 use crate::rights::Bound;
 use crate::rules;
-use crate::state::{CopiedFiles, NodeState, PausedSchedule, RestoreKind, SnapshotPhase, StackSnapshot, State};
-
-/// Snapshots that `up` and restores have taken of one stack: enough to go back over a few attempts.
-const KEPT_FOR_UNDO: usize = 5;
+use crate::state::{CopiedFiles, NodeState, PausedSchedule, RestoreKind, SnapshotPhase, Stack, StackSnapshot, State};
 
 /// A step that the leader has to carry out.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -290,12 +287,13 @@ impl State {
     /// # Errors
     /// When the stack is unknown, the name is taken, or a volume cannot be reached.
     pub fn plan_snapshot(&self, stack: &str, naming: Option<&Naming>, now_ms: u64) -> Result<StackSnapshot, Refusal> {
-        let record = self.stacks.get(stack).ok_or_else(|| Missing::Stack(stack.to_owned()))?;
+        let down = naming.filter(|it| it.cause == Cause::Up).and_then(|_| self.stack_before_down(stack));
+        let record = self.stacks.get(stack).or(down.as_ref()).ok_or_else(|| Missing::Stack(stack.to_owned()))?;
         if record.removing.is_some() {
             return Err(Refusal::Busy { stack: stack.to_owned() });
         }
         self.check_not_restoring(stack)?;
-        let mut snapshot = self.new_snapshot(stack, naming.map(|it| it.cause), now_ms);
+        let mut snapshot = self.snapshot_of(Some(record), stack, naming.map(|it| it.cause), now_ms);
         snapshot.parts = self.parts_of(record);
         for part in &snapshot.parts {
             self.check_reachable(part)?;
@@ -317,12 +315,16 @@ impl State {
     pub fn is_as_recorded(&self, snapshot: &StackSnapshot) -> bool {
         let is_same =
             |now: StackSnapshot| now.content.is_same_version(&snapshot.content) && now.parts == snapshot.parts;
-        self.plan_snapshot(&snapshot.taker(), None, 0).is_ok_and(is_same)
+        let naming = Naming { cause: snapshot.cause, ..Naming::default() };
+        self.plan_snapshot(&snapshot.taker(), Some(&naming), 0).is_ok_and(is_same)
     }
 
     /// A record without volumes. With a cause it has a free name.
     fn new_snapshot(&self, taker: &str, cause: Option<Cause>, now_ms: u64) -> StackSnapshot {
-        let record = self.stacks.get(taker);
+        self.snapshot_of(self.stacks.get(taker), taker, cause, now_ms)
+    }
+
+    fn snapshot_of(&self, record: Option<&Stack>, taker: &str, cause: Option<Cause>, now_ms: u64) -> StackSnapshot {
         let copy = record.and_then(|record| record.data.copy.clone());
         let stack = copy.as_ref().map_or(taker, |copy| &copy.original).to_owned();
         StackSnapshot {
@@ -360,22 +362,15 @@ impl State {
         snapshot.phase = SnapshotPhase::Ready;
         let (taker, cause) = (snapshot.taker(), [("cause", snapshot.cause.as_str().to_owned())]);
         self.event(moment, "snapshot", "create", &snapshot.id, &snapshot.name, &taker, &cause);
-        self.snapshots.insert(snapshot.id.clone(), snapshot);
-        let mut all = self.undo_snapshots(&taker);
-        // Retries of a failed upgrade must not push out the version before it.
-        if let [oldest, next, later @ ..] = &all[..]
-            && !oldest.content.is_same_version(&next.content)
-            && later.iter().chain([next]).all(|it| it.cause == Cause::Up && it.content.is_same_version(&next.content))
-        {
-            all.swap(0, 1);
-        }
-        let old = all.into_iter().rev().skip(KEPT_FOR_UNDO).map(|it| it.id.clone());
-        old.collect::<Vec<_>>().iter().for_each(|id| self.remove_snapshot(moment, id));
+        let id = snapshot.id.clone();
+        self.snapshots.insert(id.clone(), snapshot);
+        self.list_for_undo(&id, &taker).iter().for_each(|id| self.remove_snapshot(moment, id));
         Ok(())
     }
 
     fn remove_snapshot(&mut self, moment: Moment, id: &str) {
         let Some(snapshot) = self.snapshots.remove(id) else { return };
+        self.forget_snapshot(id, &snapshot.taker());
         if snapshot.is_listed() {
             self.event(moment, "snapshot", "remove", id, &snapshot.name, &snapshot.taker(), &[]);
         }

@@ -12,6 +12,7 @@ mod job_run;
 mod member;
 mod network;
 mod node;
+mod release;
 mod replacement;
 mod replica;
 mod request;
@@ -48,6 +49,7 @@ pub use network::{
 };
 pub(crate) use network::{leave_network, volume_driver};
 pub use node::{AnonymousVolume, Availability, Node, NodeRole, NodeState, ReportOrder, Usage};
+pub use release::{Release, ReleaseOrigin, ReleaseResult, Releases};
 pub use replica::{Failover, Replica};
 pub use request::Requests;
 pub use revision::{Revision, RevisionId};
@@ -164,6 +166,9 @@ pub struct State {
     /// Requests that clients wait for, and recent results, by log index.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub tracked: BTreeMap<u64, TrackedRequest>,
+    /// The releases of each stack.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub releases: BTreeMap<String, Releases>,
     /// Recent events.
     pub events: EventRing,
 }

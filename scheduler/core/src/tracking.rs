@@ -12,7 +12,7 @@ use orch_spec::request::{Goal, RequestResult};
 
 use self::judge::Verdict;
 use crate::command::{Command, Entry};
-use crate::operation::{Changes, Moment, Targets};
+use crate::operation::{Changes, Targets};
 use crate::prospect::Prospect;
 use crate::settle::Settling;
 use crate::state::{OpenRequest, Progress, State, Task, Timer, TrackedRequest, Wish};
@@ -79,6 +79,14 @@ impl State {
 
     /// Begins the record of the entry that was just carried out. Returns its ID.
     pub(crate) fn track(&mut self, goal: &Goal, targets: &Targets) -> u64 {
+        let progress = Progress::Open(Box::new(self.open_request(goal, targets)));
+        self.make_room_for_request();
+        self.tracked.insert(self.index, TrackedRequest { stack: targets.stack.clone(), goal: goal.clone(), progress });
+        self.index
+    }
+
+    /// What the judge has to remember of the entry that was just carried out.
+    pub(crate) fn open_request(&self, goal: &Goal, targets: &Targets) -> OpenRequest {
         let mut open = OpenRequest { targets: targets.clone(), ..OpenRequest::default() };
         let subject = Subject { state: self, id: self.index, goal, open: &open };
         let restarted = subject.tasks().filter(|task| task.status.restarts > 0);
@@ -89,11 +97,7 @@ impl State {
         let updates = targets.services.iter().filter(|_| awaits_updates).filter(is_rolling).cloned().collect();
         let wishes = targets.services.iter().filter_map(|name| Some((name.clone(), wish(subject, name)?))).collect();
         (open.restarts, open.updates, open.wishes) = (restarts, updates, wishes);
-
-        self.make_room_for_request();
-        let (stack, goal, progress) = (targets.stack.clone(), goal.clone(), Progress::Open(Box::new(open)));
-        self.tracked.insert(self.index, TrackedRequest { stack, goal, progress });
-        self.index
+        open
     }
 
     fn make_room_for_request(&mut self) {
@@ -114,37 +118,7 @@ impl State {
         let mut refused = Vec::new();
         for (&id, request) in &mut tracked {
             let Progress::Open(open) = &mut request.progress else { continue };
-            let subject = Subject { state: self, id, goal: &request.goal, open };
-            if is_unaffected(subject, &entry.command, changes) {
-                continue;
-            }
-            let (contrary, verdict) = (contrary::find(subject), subject.judge(entry.now_ms));
-            let fulfilled = Vec::from_iter(open.wishes.keys().filter(|name| subject.has_finished(name)).cloned());
-            fulfilled.iter().for_each(|name| drop(open.wishes.remove(name)));
-            let result = match contrary {
-                Some(fault) => {
-                    let initiator =
-                        entry.initiator.as_ref().filter(|_| !matches!(entry.command, Command::Report { .. }));
-                    let initiator = initiator.map(ToString::to_string).unwrap_or_default();
-                    RequestResult::Superseded { by: self.index, initiator, fault }
-                }
-                None => match verdict {
-                    Verdict::Ended(result) => result,
-                    Verdict::Waiting(awaited) => {
-                        (open.awaited, open.steady_since) = (awaited, None);
-                        continue;
-                    }
-                    Verdict::Steadying { ms } => {
-                        (open.awaited, open.steady_since) = (None, open.steady_since.or(Some(entry.now_ms)));
-                        self.set_timer(self.time.saturating_add(ms), Timer::Request);
-                        continue;
-                    }
-                    Verdict::Decided(code) => {
-                        (open.awaited, open.exit_code) = (None, Some(code));
-                        continue;
-                    }
-                },
-            };
+            let Some(result) = self.judge_open(id, &request.goal, open, entry, changes) else { continue };
             if matches!(result, RequestResult::Failed(_)) {
                 let subject = Subject { state: self, id, goal: &request.goal, open };
                 refused.extend(subject.tasks().filter(|task| is_refused_act(task)).map(|task| task.id.clone()));
@@ -158,6 +132,38 @@ impl State {
         }
     }
 
+    /// The result of an open request, if an entry has ended it.
+    pub(crate) fn judge_open(
+        &mut self,
+        id: u64,
+        goal: &Goal,
+        open: &mut OpenRequest,
+        entry: &Entry,
+        changes: &Changes,
+    ) -> Option<RequestResult> {
+        let subject = Subject { state: self, id, goal, open };
+        if is_unaffected(subject, &entry.command, changes) {
+            return None;
+        }
+        let (contrary, verdict) = (contrary::find(subject), subject.judge(entry.now_ms));
+        let fulfilled = Vec::from_iter(open.wishes.keys().filter(|name| subject.has_finished(name)).cloned());
+        fulfilled.iter().for_each(|name| drop(open.wishes.remove(name)));
+        if let Some(fault) = contrary {
+            let initiator = crate::initiator::requester(entry).unwrap_or_default();
+            return Some(RequestResult::Superseded { by: self.index, initiator, fault });
+        }
+        match verdict {
+            Verdict::Ended(result) => return Some(result),
+            Verdict::Waiting(awaited) => (open.awaited, open.steady_since) = (awaited, None),
+            Verdict::Steadying { ms } => {
+                (open.awaited, open.steady_since) = (None, open.steady_since.or(Some(entry.now_ms)));
+                self.set_timer(self.time.saturating_add(ms), Timer::Request);
+            }
+            Verdict::Decided(code) => (open.awaited, open.exit_code) = (None, Some(code)),
+        }
+        None
+    }
+
     /// Takes back acts whose requests have failed, so that they do not happen at some later time, when their dependencies recover.
     fn withdraw(&mut self, refused: &[TaskId], entry: &Entry, changes: &mut Changes) {
         for id in refused {
@@ -169,7 +175,7 @@ impl State {
             }
             task.changed = self.index;
         }
-        let mut settling = Settling::new(self, Moment { now_ms: entry.now_ms, nonce: entry.nonce }, changes);
+        let mut settling = Settling::new(self, entry.moment(), changes);
         refused.iter().for_each(|id| settling.mark_task(id));
         settling.run();
     }

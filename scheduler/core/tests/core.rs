@@ -28,6 +28,8 @@ mod oracle;
 mod properties;
 #[path = "core/protection.rs"]
 mod protection;
+#[path = "core/releases.rs"]
+mod releases;
 #[path = "core/restart.rs"]
 mod restart;
 #[path = "core/results.rs"]

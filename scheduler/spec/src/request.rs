@@ -54,6 +54,18 @@ pub struct UpOptions {
     /// Do not warn of orphans.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub ignore_orphans: bool,
+    /// Take a snapshot first if anything changes.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub snapshot: bool,
+    /// Roll the stack back if the release fails.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub rollback: bool,
+    /// The release fails unless it is ready within this many milliseconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ready_within_ms: Option<u64>,
+    /// The commit of the project's checkout, for the release.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub source: Option<String>,
 }
 
 /// What `act` does to tasks that exist.

@@ -13,13 +13,13 @@ use orch_api::routes;
 use orch_api::snapshot::{
     RenewRequest, RepositoryAccess, SnapshotAction, SnapshotQuery, SnapshotRequest, SnapshotView, WorkResult, WorkView,
 };
-use orch_core::{DataCommand, Naming, RestoreTarget, State};
+use orch_core::{Command, DataCommand, Naming, RestoreTarget, State};
 use orch_spec::snapshot::{Cause, MAX_PAUSE_MS, NOW, is_folder};
 
 use super::{Asked, Body, Server, before_up, image, stack_data};
 use crate::refused::{MAX_JSON_BYTES, Reply};
 use crate::stack_snapshots::job::Job;
-use crate::stack_snapshots::{Data, Source, refused};
+use crate::stack_snapshots::{Data, Source, Undone, refused};
 use crate::{request, snapshot_view};
 
 /// How long a request waits for the state of a new leader, which tells what an earlier one has done for it.
@@ -146,9 +146,10 @@ impl Snapshots {
             }
             SnapshotAction::Restore { name, data_only } => {
                 let named = name.map(|name| self.resolve(stack, &name, None)).transpose()?;
+                let undone = data.control().read(|state| Undone::of(state, stack));
                 super::wait_until_plannable(data.control(), stack).await;
                 self.server.images.resolve(&[]).await;
-                let source = named.map_or(Source::Undo, |(stack, name)| Source::Named(stack, name));
+                let source = named.map_or(Source::Undo(undone), |(stack, name)| Source::Named(stack, name));
                 let target =
                     RestoreTarget::Stack { name: stack.to_owned(), data_only, equal_images: Default::default() };
                 data.restore(job, source, (target, Some(Goal::Ready)), dry_run).await
@@ -170,7 +171,7 @@ impl Snapshots {
                 before_up::check_paths(&self.server, &command).await?;
                 if !dry_run {
                     image::refuse_missing(&missing).map_err(refused)?;
-                    before_up::take_snapshot(&self.server, &command).await?;
+                    before_up::take_snapshots(&self.server, &Command::ApplyStack(command.clone())).await?;
                 }
                 data.restore(job, source, (RestoreTarget::Up(Box::new(command)), goal), dry_run).await
             }

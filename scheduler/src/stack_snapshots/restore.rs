@@ -27,10 +27,29 @@ const COLLECTION_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) enum Source {
     /// The snapshot of this original stack with this name.
     Named(String, String),
-    /// The newest snapshot that `up` or a restore of the target has taken.
-    Undo,
+    /// The snapshot of the target's last ready release.
+    Undo(Undone),
     /// This running stack.
     Running(String),
+}
+
+/// The last `undo` of a stack that had ended when a request arrived.
+#[derive(Debug)]
+pub(crate) struct Undone {
+    id: Option<String>,
+    is_another_in_progress: bool,
+}
+
+impl Undone {
+    pub(crate) fn of(state: &State, stack: &str) -> Self {
+        let id = state.releases.get(stack).and_then(|it| it.last_undo.clone());
+        Self { id, is_another_in_progress: state.is_undoing(stack) }
+    }
+
+    /// Whether another `undo` has overlapped with the request. That one is what its user wants, and a second one would redo.
+    fn is_repeated(&self, state: &State, stack: &str) -> bool {
+        self.is_another_in_progress || Self::of(state, stack).id != self.id
+    }
 }
 
 impl Source {
@@ -38,13 +57,7 @@ impl Source {
         match self {
             Self::Named(stack, name) => state.snapshot_named(stack, name).cloned().map_err(refused),
             Self::Running(stack) => state.plan_snapshot(stack, None, now_ms()).map_err(refused),
-            Self::Undo => state.undo_snapshots(target).pop().cloned().ok_or_else(|| {
-                ErrorDetail::new(
-                    ErrorCode::NotFound,
-                    format!("nothing to undo: neither `up` nor a restore has taken a snapshot of stack {target}"),
-                )
-                .with_hint("`orch up --snapshot` takes one; `orch snapshot restore NAME` returns to any other")
-            }),
+            Self::Undo(_) => state.undo(target).map(|undo| undo.snapshot.clone()).map_err(refused),
         }
     }
 }
@@ -66,6 +79,10 @@ impl Data {
     ) -> Result<WorkResult, ErrorDetail> {
         let (stack, id) = (target.stack().to_owned(), job.id.clone());
         let _turn = self.turn(job, &stack).await;
+        if matches!(&from, Source::Undo(undone) if self.read(|state| undone.is_repeated(state, &stack))) {
+            let warnings = vec![format!("an earlier `undo` of stack {stack} goes on; this one only waits for it")];
+            return Ok(WorkResult { warnings, applied: Some(ApplyResponse::default()), ..WorkResult::default() });
+        }
         let (mut source, mut plan) = self.read(|state| {
             let source = from.find(state, &stack)?;
             let plan = state.plan_restore(request::initiator().as_ref(), &source, &target).map_err(refused)?;

@@ -7,7 +7,7 @@ use orch_api::error::ErrorDetail;
 use orch_api::node::VolumeView;
 use orch_api::routes;
 use orch_api::snapshot::RepositoryAccess;
-use orch_core::{DataCommand, Naming, SnapshotPart, Stack, StackData, StackSnapshot, State};
+use orch_core::{Command, DataCommand, Naming, SnapshotPart, Stack, StackData, StackSnapshot, State};
 use orch_spec::snapshot::{Cause, Policy, When};
 
 use super::job::Job;
@@ -37,18 +37,17 @@ pub(super) fn next(state: &State, stack: &Stack) -> Option<u64> {
 }
 
 impl Data {
-    /// Takes the snapshot of `before_up` for an automatic update.
-    pub(crate) async fn snapshot_before_update(&self, stack: &str) -> Result<(), ErrorDetail> {
-        if self
-            .read(|state| state.stacks.get(stack)?.data.policy.as_ref().map(Policy::new))
-            .is_some_and(|it| it.before_up)
-        {
-            self.snapshot_for_undo(stack, None).await?;
+    /// Takes the snapshots for `undo` that a command needs.
+    pub(crate) async fn snapshots_before(&self, command: &Command) -> Result<(), ErrorDetail> {
+        let max_pause_ms =
+            if let Command::ApplyStack(up) = command { up.spec.snapshot_policy().max_pause_ms } else { None };
+        for stack in self.control().snapshots_before(command) {
+            self.snapshot_for_undo(&stack, max_pause_ms).await?;
         }
         Ok(())
     }
 
-    pub(crate) async fn snapshot_for_undo(&self, stack: &str, max_pause_ms: Option<u64>) -> Result<(), ErrorDetail> {
+    async fn snapshot_for_undo(&self, stack: &str, max_pause_ms: Option<u64>) -> Result<(), ErrorDetail> {
         let naming = Naming { cause: Cause::Up, ..Naming::default() };
         // Its entries are not those of the request: a repeated one may find the snapshot done, and must keep its own numbers.
         let creation = async { self.create(&self.fill().job, stack, naming, max_pause_ms, false).await.map(drop) };

@@ -15,7 +15,7 @@ use crate::random::SeededRandom;
 /// Steps of a sequence: enough to get far from a new host, and few enough to shrink.
 const LENGTH: usize = 40;
 
-const UP: &str = "orch up <-d|-d|--wait|--wait|--wait --snapshot>";
+const UP: &str = "orch up <-d|-d|--wait|--wait|--wait --snapshot|--rollback>";
 const STANDALONE: &str = "orch container <run -d|run -d|create> --name $solo --init <|--volume /anonymous|--volume $volume:/data> solo sleep infinity";
 const PRUNE: &str = "orch <image prune -f -a|volume prune -f -a|system prune -f -a --volumes>";
 const DOWN: &str = "orch <down|down|down -v>";
@@ -59,6 +59,8 @@ const SUBJECTS: &[(Setup, &[&str])] = &[
             "orch <|-p $stack> snapshot restore <|--data-only> $snapshot",
             "orch snapshot restore $snapshot",
             "orch undo",
+            "orch rollback <||1|2>",
+            "orch up --rollback <|--snapshot>",
             "orch up --wait --snapshot",
             "orch snapshot rm $snapshot",
             "orch snapshot <push|pull> $snapshot --repo %repository",
@@ -138,6 +140,7 @@ const SUBJECTS: &[(Setup, &[&str])] = &[
             r#"api POST /v1/stacks/$stack/snapshots {"action":{"restore":{<|"name":"$snapshot">}}} = -p $stack <undo|snapshot restore $snapshot>"#,
             r#"api POST /v1/services/$stack_web/update {"force":true} = service update $stack_web"#,
             "api POST /v1/services/$stack_$server/rollback = service rollback $stack_$server",
+            "api POST /v1/stacks/$stack/rollback {} = -p $stack rollback",
             "api POST /v1/services/$stack_seed/run = -p $stack job run seed",
             "api DELETE /v1/services/$stack_$service = service rm $stack_$service",
             r#"api POST /v1/tasks/%task:$container/desired {"desired":"<stopped|running|removed>"} = container <stop|start|rm -f> $container"#,
@@ -151,7 +154,7 @@ const SUBJECTS: &[(Setup, &[&str])] = &[
     (
         Setup::Cluster,
         &[
-            "alice <up -d|up --wait|down|down|down -v|ci -- true|undo|plan|stop|rm -f -s -v>",
+            "alice <up -d|up --wait|down|down|down -v|ci -- true|undo|rollback|plan|stop|rm -f -s -v>",
             "alice snapshot <create --force|restore|inspect> $snapshot",
             "alice volume <rm $volume|prune -f -a>",
             "alice service <inspect|rollback> $stack_web",
@@ -358,7 +361,7 @@ impl Generator {
             }
             9 | 10 => {
                 let fault = self.pick(FAULTS);
-                self.with_feature(fault, UP, "orch <undo|service rollback $stack_web|up --wait --snapshot>");
+                self.with_feature(fault, UP, "orch <undo|rollback|service rollback $stack_web|up --wait --snapshot>");
             }
             11 | 13 => {
                 let typo = self.pick(TYPOS);
@@ -373,7 +376,7 @@ impl Generator {
                 self.edit(protection);
                 self.edit("version");
                 self.add_template("orch up --wait --snapshot");
-                self.add_template("orch <undo|service rollback $stack_web|snapshot restore s1>");
+                self.add_template("orch <undo|rollback|service rollback $stack_web|snapshot restore s1>");
             }
             // A prune of cron comes whenever it comes.
             16 | 17 => {

@@ -52,8 +52,11 @@ pub(super) fn check_end(outcome: &Outcome, after: &Observation) -> Result<(), St
     let (intent, stack) = (&outcome.intent, outcome.intent.stack.as_str());
     let is_done = outcome.end == End::Succeeded;
     let operand = intent.operands.first().map_or("", String::as_str);
-    let servers =
-        || ["db", "web"].into_iter().filter(|it| intent.selects(it) && !(*it == "web" && intent.has_feature("no-web")));
+    let servers = || {
+        ["db", "web"].into_iter().filter(|it| {
+            (intent.command == "rollback" || intent.selects(it)) && !(*it == "web" && intent.has_feature("no-web"))
+        })
+    };
     let mut selected = servers().flat_map(|service| after.replicas(stack, service));
     // The web service of a failed version exits by itself.
     let has_started = |it: &Container| it.runs() || it.view["exit_code"] == 1;
@@ -62,6 +65,7 @@ pub(super) fn check_end(outcome: &Outcome, after: &Observation) -> Result<(), St
         "up" if is_done && !intent.has("--exit-code-from") => {
             started_by(intent).all(|service| after.replicas(stack, service).any(has_started))
         }
+        "rollback" if is_done => selected.all(|it| it.runs()),
         "start" | "restart" if is_done => selected.all(has_started),
         "stop" | "kill" => selected.all(|it| !it.runs()),
         "down" => selected.next().is_none(),

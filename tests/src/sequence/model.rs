@@ -249,11 +249,16 @@ impl Model {
     /// A restore that has succeeded has brought back the data of its snapshot, and has left none that was written later.
     fn check_restore(&self, outcome: &Outcome, before: &Observation, after: &Observation) -> Result<(), String> {
         let intent = &outcome.intent;
+        let is_restored =
+            |name: &&Value| after.events.iter().any(|it| it["action"] == "restore" && it["name"] == **name);
         let is_meant = |it: &&Value| match intent.operands.first() {
             Some(name) => it["name"] == *name,
-            None => matches!(text(it, "cause"), "up" | "restore"),
+            None => is_restored(&&it["name"]),
         };
         let snapshot = before.snapshots.iter().filter(|it| taker(it) == intent.stack).rfind(is_meant);
+        if let Some(snapshot) = snapshot.filter(|_| intent.command == "undo") {
+            check_undo(snapshot, before.releases.get(&intent.stack).map_or(&[], Vec::as_slice))?;
+        }
         let known = snapshot.filter(|_| intent.is_restore()).and_then(|it| self.snapshots.get(&snapshot_key(it)));
         let Some(Taken { stores, written, is_seeded }) = known else { return Ok(()) };
         let has_seeded = after.events_of(&intent.stack, "seed").any(|it| it["action"] == "start");
@@ -307,6 +312,19 @@ impl Model {
             .for_each(|it| _ = self.ended.remove(&key(it)));
         Ok(())
     }
+}
+
+/// `undo` returns to the moment at which the last ready release was left, or takes back a later step. `releases`: the present one first.
+fn check_undo(snapshot: &Value, releases: &[Value]) -> Result<(), String> {
+    let Some(present) = releases.first() else { return Ok(()) };
+    let is_later = releases.iter().all(|it| it["snapshot"] != snapshot["name"])
+        && text(snapshot, "created_at") > text(present, "created_at");
+    let is_redo = snapshot["cause"] == "restore" && present["snapshot"] == snapshot["name"];
+    let left = releases.windows(2).find(|pair| pair[1]["result"] == "ready").map_or(present, |pair| &pair[0]);
+    if is_later || is_redo || left["snapshot"] == snapshot["name"] {
+        return Ok(());
+    }
+    Err(format!("it has restored {}, and release {} has left the last ready one", snapshot["name"], left["number"]))
 }
 
 fn check_protections(done: &Done, before: &Observation, after: &Observation) -> Result<(), String> {

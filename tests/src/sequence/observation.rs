@@ -114,6 +114,8 @@ pub(super) struct Observation {
     pub(super) volumes: Vec<Value>,
     pub(super) snapshots: Vec<Value>,
     pub(super) events: Vec<Value>,
+    /// By stack, the present one first.
+    pub(super) releases: BTreeMap<String, Vec<Value>>,
     /// By service: which of `basic_auth` and `x-egress` it has.
     pub(super) protections: BTreeMap<String, BTreeSet<&'static str>>,
     /// The IDs of the images of all hosts.
@@ -151,6 +153,12 @@ impl Observation {
             let spec: String = get(&hosts[0], &format!("/v1/services/{id}"))?.iter().map(Value::to_string).collect();
             let found = ["basic_auth", "x-egress"].into_iter().filter(|key| spec.contains(key));
             self.protections.insert(id.to_owned(), found.collect());
+        }
+        for stack in self.stacks.iter().map(|it| text(it, "name")) {
+            // A released executable has none.
+            let list = get(&hosts[0], &format!("/v1/stacks/{stack}/releases")).unwrap_or_default();
+            self.releases
+                .extend(list.iter().filter_map(|it| Some((stack.to_owned(), it["releases"].as_array()?.clone()))));
         }
         for host in hosts {
             self.images.extend(get(host, "/v1/images")?.iter().map(|it| text(it, "id").to_owned()));

@@ -60,7 +60,7 @@ fn releases(intent: &Intent, store: &Store) -> bool {
         "down" | "rm" | "service rm" | "job rm" => is_of_stack(intent, store) || store.kind == Kind::Named,
         "scale" | "service scale" | "service update" => is_of_stack(intent, store) && store.service == "web",
         // These remove surplus replicas, orphans and the containers of `run`.
-        "up" | "create" | "undo" | "snapshot restore" => {
+        "up" | "create" | "rollback" | "undo" | "snapshot restore" => {
             is_of_stack(intent, store) && store.kind != Kind::Layer && store.name != format!("{}-db-1", store.stack)
         }
         _ => false,
@@ -85,7 +85,9 @@ impl Case<'_> {
         let store = self.store;
         match intent.command.as_str() {
             "up" | "create" | "run" | "scale" | "down" | "undo" | "snapshot restore" => is_of_stack(intent, store),
-            "service update" | "service rollback" | "service scale" | "service rm" => is_of_stack(intent, store),
+            "rollback" | "service update" | "service rollback" | "service scale" | "service rm" => {
+                is_of_stack(intent, store)
+            }
             "rm" => is_of_stack(intent, store) && (intent.has("-s") || self.is_stopped() || self.other.is_some()),
             "volume mv" | "volume pin" | "node drain" | "node update" | "cluster rebalance" | "secret update" => {
                 !store.stack.is_empty()
@@ -183,7 +185,7 @@ pub(super) fn may_run(intent: &Intent, stack: &str, service: &str) -> bool {
     match intent.command.as_str() {
         // Without its file, a command knows no profiles.
         "start" | "restart" => is_own && (is_named || service == "seed" || intent.file.is_none()),
-        "undo" | "snapshot restore" => is_own && service == "seed",
+        "rollback" | "undo" | "snapshot restore" => is_own && service == "seed",
         _ => is_own && (is_named || intent.applies_file() && service == "seed"),
     }
 }

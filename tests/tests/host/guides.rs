@@ -28,6 +28,18 @@ fn getting_started_runs_as_shown() {
 }
 
 #[test]
+fn guide_of_releases_runs_as_shown() {
+    let host = Host::with_busybox();
+    guide::run(&host, "docs/guides/releases.md");
+    host.leaves_no_trace();
+}
+
+#[test]
+fn guide_of_migrations_runs_as_shown() {
+    guide::run(&Host::with_busybox(), "docs/guides/migration.md");
+}
+
+#[test]
 fn guide_keeps_folder_and_variables_between_commands() {
     let page = "```console\n$ mkdir a && cd a\n$ word=b\n```\n```yaml\n# b.yaml\nc\n```\n\
                 ```console\n$ cat ../a/$word.yaml >&2\n# b.yaml\nc\n```";

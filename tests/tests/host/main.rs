@@ -39,6 +39,7 @@ mod objects;
 mod ready;
 mod refusal;
 mod released;
+mod releases;
 mod removals;
 mod replacing;
 mod requests;

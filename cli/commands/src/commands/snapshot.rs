@@ -14,6 +14,7 @@ use orch_api::snapshot::{SnapshotAction, SnapshotQuery, SnapshotView, WorkResult
 
 use super::snapshot_work::{self, amount, explain_old_agent, show};
 use super::stack::follow::{Follow, follow};
+use super::stack::way_back;
 use super::transfer::pull::pull;
 use crate::args::{SnapshotCommand, Undo};
 use crate::cells::ago;
@@ -180,6 +181,22 @@ fn print_list(settings: &Settings, format: &Format, snapshots: &[SnapshotView], 
 /// `snapshot restore`; without a name `undo`.
 pub(crate) async fn restore(settings: &Settings, name: Option<String>, data_only: bool, wait: &Undo) -> Result<Exit> {
     let selected = Selected::new(settings, name.as_deref())?;
+    if name.is_none()
+        && let Some(undo) = way_back::releases(&selected.client, &selected.stack).await.undo
+    {
+        printer::message(&way_back::describe(&undo));
+    }
+    tokio::select! {
+        exit = restore_selected(&selected, name, data_only, wait) => exit,
+        Ok(()) = tokio::signal::ctrl_c() => {
+            let text = format!("interrupted; the restore of stack {} goes on", selected.stack);
+            Err(crate::exit::Failure::new(Exit::Code(130), text).hint("`orch ps -a` and `orch release ls` show how far it is").into())
+        }
+    }
+}
+
+async fn restore_selected(selected: &Selected<'_>, name: Option<String>, data_only: bool, wait: &Undo) -> Result<Exit> {
+    let settings = selected.settings;
     let deadline = wait.wait_timeout.map(|seconds| tokio::time::Instant::now() + Duration::from_secs(seconds));
     let (client, stack) = (&selected.client, &selected.stack);
     let action = SnapshotAction::Restore { name: name.map(|name| selected.reference(&name)), data_only };

@@ -23,3 +23,4 @@ pub(crate) mod reconnect;
 pub(super) mod report;
 pub(super) mod up;
 pub(super) mod watch;
+pub(crate) mod way_back;

@@ -9,6 +9,7 @@ use crate::control::{
 use crate::job::JobRunResponse;
 use crate::placement::TaskMoveRequest;
 use crate::query::{ClusterEventQuery, ServiceQuery, TaskQuery};
+use crate::release::{ReleaseDetail, ReleaseList, RollbackRequest};
 use crate::route::{Json, Lines, Query};
 use crate::service::{ServiceDetail, ServiceUpdate, TaskExplanation};
 use crate::snapshot::{RenewRequest, SnapshotQuery, SnapshotRequest, SnapshotView, WorkView};
@@ -34,6 +35,12 @@ routes! {
     /// Waits for the result of a request with a goal. Results are kept for ten minutes.
     REQUEST: GET "/v1/stacks/{name}/requests/{id}", Query<ProgressQuery> => Lines<RequestLine>,
         Read, Stack, ControlPlane;
+    /// The releases of a stack, also of one that is down.
+    RELEASES: GET "/v1/stacks/{name}/releases", () => ReleaseList, Read, Stack, ControlPlane;
+    /// One release with its services.
+    RELEASE: GET "/v1/stacks/{name}/releases/{number}", () => ReleaseDetail, Read, Stack, ControlPlane;
+    /// Returns all services to a former release.
+    ROLL_BACK_STACK: POST "/v1/stacks/{name}/rollback", Json<RollbackRequest> => ApplyResponse, Deploy, Stack, ControlPlane;
     /// Removes the stack.
     REMOVE_STACK: POST "/v1/stacks/{name}/down", Json<DownRequest> => ApplyResponse, Deploy, Stack, ControlPlane;
     /// Starts, stops, restarts, pauses, kills or removes tasks of a stack.

@@ -139,7 +139,7 @@ fn start(draft: &mut Draft<'_>, request: &Act, mut tasks: Vec<TaskId>) -> Result
         let is_asked = named.contains(&id) || draft.state.follows(rules::START_EXITED) && !spec.deploy.mode.is_job();
         let repeat = || (is_asked && replicas::stays_exited(task)).then(|| "it had exited (0)".to_owned());
         if let Some(cause) = replicas::start_cause(task, replicas::completes(spec)).or_else(repeat) {
-            if job::has_ended(draft.state, task) {
+            if job::needs_successor(draft.state, task) {
                 replicas::rerun(draft, &id, request.no_deps, &cause)?;
                 continue;
             }
@@ -186,9 +186,9 @@ fn restart(draft: &mut Draft<'_>, request: &Act, mut tasks: Vec<TaskId>) -> Resu
     for id in in_order(draft, tasks)? {
         let Some(task) = draft.task(&id) else { continue };
         let ungated = request.no_deps || needs_stopped_task(draft, task, &restarted);
-        if !task.is_retiring() && job::has_ended(draft.state, task) {
+        if !task.is_retiring() && job::needs_successor(draft.state, task) {
             // As with `start`, it runs again only when it is named.
-            if named.contains(&id) {
+            if named.contains(&id) || !job::is_task(draft.state, task) {
                 replicas::rerun(draft, &id, ungated, "")?;
             }
             continue;
@@ -357,7 +357,7 @@ pub(crate) fn plan_desired(state: &State, request: &SetTaskDesired, moment: Mome
             let is_done = replicas::completes(&draft.revision(task.revision).spec);
             if let Some(cause) = replicas::start_cause(task, is_done) {
                 let ungated = task.ungated;
-                if job::has_ended(state, task) {
+                if job::needs_successor(state, task) {
                     replicas::rerun(&mut draft, id, ungated, &cause)?;
                     return Ok(draft.finish());
                 }

@@ -1,5 +1,7 @@
 //! Describes the differences between two specifications.
 
+use std::collections::BTreeSet;
+
 use orch_spec::model::ServiceSpec;
 use serde_json::Value;
 
@@ -14,12 +16,26 @@ const MAX_REASONS: usize = 4;
 
 /// The differences that require a new container, each as a phrase: `environment FOO changed (a → b)`.
 pub fn explain_changes(old: &Revision, new: &Revision) -> Vec<String> {
+    compare(old, new).into_iter().map(|(key, change)| format!("{key} {change}")).collect()
+}
+
+/// All keys that differ in their effect, without their values: `environment FOO`.
+pub(crate) fn changed_keys(old: &Revision, new: &Revision) -> BTreeSet<String> {
+    let is_changed = |key: &&&str| old.spec.extensions.get(**key) != new.spec.extensions.get(**key);
+    let settings = orch_spec::model::LIVE_KEYS.iter().filter(is_changed).copied().chain(changed_settings(old, new));
+    compare(old, new).into_iter().map(|(key, _)| key).chain(settings.map(str::to_owned)).collect()
+}
+
+/// Keys, each with what has happened to it.
+type Reasons = Vec<(String, String)>;
+
+fn compare(old: &Revision, new: &Revision) -> Reasons {
     let mut reasons = Vec::new();
     if old.hash != new.hash {
         compare_specs(&old.spec, &new.spec, &mut reasons);
         compare_files(old, new, &mut reasons);
         if reasons.is_empty() {
-            reasons.push("its configuration changed".to_owned());
+            reasons.push(("its configuration".to_owned(), "changed".to_owned()));
         }
     }
     compare_names("network", &old.networks, &new.networks, &mut reasons);
@@ -73,16 +89,16 @@ fn reduced(spec: &ServiceSpec) -> Value {
     serde_json::to_value(&spec).unwrap_or(Value::Null)
 }
 
-fn compare_specs(old: &ServiceSpec, new: &ServiceSpec, reasons: &mut Vec<String>) {
+fn compare_specs(old: &ServiceSpec, new: &ServiceSpec, reasons: &mut Reasons) {
     let (old, new) = (reduced(old), reduced(new));
     let (Value::Object(old), Value::Object(new)) = (&old, &new) else { return };
-    let keys: std::collections::BTreeSet<&String> = old.keys().chain(new.keys()).collect();
+    let keys: BTreeSet<&String> = old.keys().chain(new.keys()).collect();
     for key in keys {
         let (old, new) = (old.get(key).unwrap_or(&Value::Null), new.get(key).unwrap_or(&Value::Null));
         // One level of names is easier to read than a whole map: `environment FOO changed`.
         match (old, new) {
             (Value::Object(old), Value::Object(new)) if !is_variant(old) && !is_variant(new) => {
-                let names: std::collections::BTreeSet<&String> = old.keys().chain(new.keys()).collect();
+                let names: BTreeSet<&String> = old.keys().chain(new.keys()).collect();
                 for name in names {
                     compare_value(&format!("{key} {name}"), old.get(name), new.get(name), reasons);
                 }
@@ -97,23 +113,24 @@ fn is_variant(map: &serde_json::Map<String, Value>) -> bool {
     map.len() == 1 && map.values().all(|value| value.is_object())
 }
 
-fn compare_value(what: &str, old: Option<&Value>, new: Option<&Value>, reasons: &mut Vec<String>) {
+fn compare_value(what: &str, old: Option<&Value>, new: Option<&Value>, reasons: &mut Reasons) {
     if old == new || (is_nothing(old) && is_nothing(new) && !what.starts_with("environment ")) {
         return;
     }
-    reasons.push(match (old, new) {
+    let change = match (old, new) {
         // Whole structures are hard to read, and the file shows them.
-        (old, new) if [old, new].into_iter().flatten().any(is_structure) => format!("{what} changed"),
-        (None, Some(new)) => format!("{what} added ({})", show(new)),
-        (Some(old), None) => format!("{what} removed (was {})", show(old)),
-        (old, new) if is_nothing(old) => format!("{what} set ({})", new.map_or_else(String::new, show)),
-        (old, new) if is_nothing(new) => format!("{what} unset (was {})", old.map_or_else(String::new, show)),
+        (old, new) if [old, new].into_iter().flatten().any(is_structure) => "changed".to_owned(),
+        (None, Some(new)) => format!("added ({})", show(new)),
+        (Some(old), None) => format!("removed (was {})", show(old)),
+        (old, new) if is_nothing(old) => format!("set ({})", new.map_or_else(String::new, show)),
+        (old, new) if is_nothing(new) => format!("unset (was {})", old.map_or_else(String::new, show)),
         (Some(old), Some(new)) => {
             let (old, new) = show_both(old, new);
-            format!("{what} changed ({old} → {new})")
+            format!("changed ({old} → {new})")
         }
         (None, None) => return,
-    });
+    };
+    reasons.push((what.to_owned(), change));
 }
 
 fn is_nothing(value: Option<&Value>) -> bool {
@@ -168,16 +185,16 @@ fn cut(text: &str, from: usize) -> String {
     format!("{before}{}…", rest[..MAX_VALUE_LENGTH - 1].iter().collect::<String>())
 }
 
-fn compare_files(old: &Revision, new: &Revision, reasons: &mut Vec<String>) {
+fn compare_files(old: &Revision, new: &Revision, reasons: &mut Reasons) {
     for file in &new.files {
         match old.files.iter().find(|former| former.target == file.target) {
             // No digest: readers of the plan could use it to guess passwords.
             Some(former) if file.secret != former.secret || former.digest != file.digest && file.secret => {
-                reasons.push(format!("secret {} changed", file.target));
+                reasons.push((format!("secret {}", file.target), "changed".to_owned()));
             }
             Some(former) if former.digest != file.digest => {
                 let (former, now) = (short(&former.digest), short(&file.digest));
-                reasons.push(format!("config {} changed ({former} → {now})", file.target));
+                reasons.push((format!("config {}", file.target), format!("changed ({former} → {now})")));
             }
             _ => {}
         }
@@ -193,13 +210,13 @@ fn compare_names<V: PartialEq + std::fmt::Display>(
     kind: &str,
     old: &std::collections::BTreeMap<String, V>,
     new: &std::collections::BTreeMap<String, V>,
-    reasons: &mut Vec<String>,
+    reasons: &mut Reasons,
 ) {
     for (key, new) in new {
         if let Some(old) = old.get(key)
             && old != new
         {
-            reasons.push(format!("{kind} {key} changed ({old} → {new})"));
+            reasons.push((format!("{kind} {key}"), format!("changed ({old} → {new})")));
         }
     }
 }

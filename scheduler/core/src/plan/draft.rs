@@ -72,8 +72,12 @@ pub(crate) struct Draft<'s> {
     pub(crate) timeout: Option<i64>,
     /// Whether containers may be recreated because of a rule that is new, although their file is unchanged.
     pub(crate) recreates: bool,
-    /// For a restore, which replaces all containers at once: image ids by service.
+    /// For a restore or a rollback: image ids by service.
     pub(crate) restored_images: Option<BTreeMap<String, String>>,
+    /// It is a restore, and so replaces all containers at once.
+    pub(crate) replaces_data: bool,
+    /// The services whose new tasks count as completed.
+    pub(crate) completed: BTreeSet<String>,
     /// The services that a restore does not start.
     pub(crate) unstarted: BTreeSet<String>,
     /// No user watches this update, so it is monitored on a single host, too.
@@ -114,6 +118,8 @@ impl<'s> Draft<'s> {
             timeout: None,
             recreates: false,
             restored_images: None,
+            replaces_data: false,
+            completed: BTreeSet::new(),
             unstarted: BTreeSet::new(),
             is_automatic: false,
             ignores_orphans: false,

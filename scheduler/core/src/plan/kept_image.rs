@@ -1,7 +1,7 @@
-//! Keeps `up` from taking an automatic update back, or repeating one that has failed.
+//! Keeps `up` from taking an automatic update back, and from repeating a failed change without a word.
 
 use super::draft::Draft;
-use crate::state::Revision;
+use crate::state::{Releases, Revision};
 
 /// The image that an `up` or a restore deploys, where it has found the one with the id `named`.
 pub(super) fn choose_image(
@@ -29,4 +29,14 @@ pub(super) fn choose_image(
         return present;
     }
     if updates.replaced.as_ref() == Some(&named) { present } else { named }
+}
+
+/// Warns if an `up` deploys an image that a rollback has taken back.
+pub(super) fn warn_of_repetition(draft: &mut Draft<'_>, name: &str, image_id: &str) {
+    let releases = draft.state.releases.get(&draft.stack.name).filter(|_| draft.restored_images.is_none());
+    let mut taken_back = releases.into_iter().flat_map(Releases::taken_back_images);
+    if let Some((.., release)) = taken_back.find(|(service, image, _)| *service == name && *image == image_id) {
+        let number = release.number;
+        draft.warn(format!("service {name} repeats release {number}, which was taken back: it gets that image again"));
+    }
 }

@@ -76,7 +76,7 @@ pub(super) fn by_replacement(draft: &mut Draft<'_>, id: &TaskId, new: &Revision)
 
 /// For the new tasks of slots without containers: the node that has kept their anonymous volumes may not take them.
 pub(super) fn by_return(draft: &mut Draft<'_>, service: &str) {
-    if !draft.state.is_cluster() || draft.restored_images.is_some() {
+    if !draft.state.is_cluster() || draft.replaces_data {
         return;
     }
     let (state, stack) = (draft.state, draft.stack.name.clone());

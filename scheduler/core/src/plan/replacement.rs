@@ -102,6 +102,7 @@ pub(crate) fn plan_slots(
                     || record.generation > 0 && record.renewing_generation == record.generation,
             },
         )?;
+        draft.task_mut(&id).spares_former = state.has_releases();
         made.push((*slot, id));
     }
     task::check_ports(&mut draft)?;

@@ -40,6 +40,7 @@ pub(crate) fn plan(draft: &mut Draft<'_>, desired: &DesiredService<'_>, cascade:
     let revision = draft.revision(desired.revision).clone();
     let mut present: Vec<(TaskId, Option<RecreateReason>)> = Vec::new();
     let mut changes = Changes::new();
+    keep_serving_tasks(draft, desired, &revision);
     for id in draft.replicas_of(desired.service) {
         let reason = recreate_reason(draft, &id, desired, &revision, cascade, &mut changes);
         present.push((id, reason));
@@ -90,6 +91,52 @@ pub(crate) fn plan(draft: &mut Draft<'_>, desired: &DesiredService<'_>, cascade:
     Ok(())
 }
 
+/// Calls off the replacement of tasks that still serve and have the wanted version, as after a migration that has failed.
+fn keep_serving_tasks(draft: &mut Draft<'_>, desired: &DesiredService<'_>, wanted: &Revision) {
+    let state = draft.state;
+    let is_unfinished =
+        |service: &Service| service.rollout.as_ref().is_some_and(|it| it.state != RolloutState::Completed);
+    if !state.has_releases()
+        || desired.force
+        || desired.keep
+        || !desired.start
+        || !before(draft, desired.service).is_some_and(is_unfinished)
+    {
+        return;
+    }
+    let is_wanted = |task: &&Task| {
+        task.image_id == desired.image_id && diff::explain_changes(state.revision(task.revision), wanted).is_empty()
+    };
+    let stack = draft.stack.name.clone();
+    for next in
+        state.service_tasks(&stack, desired.service).filter(|it| it.is_replica() && !it.is_ready() && !is_wanted(it))
+    {
+        let serves = |it: &&Task| {
+            it.is_retiring()
+                && !it.lost
+                && it.assigned == Some(DesiredTask::Running)
+                && it.draining.is_none()
+                && it.has_process()
+        };
+        let Some(former) = state.slot_tasks(&next.stack, &next.service, next.slot).filter(serves).rfind(is_wanted)
+        else {
+            continue;
+        };
+        draft.retire(&next.id);
+        draft.task_operation(
+            Verb::Remove,
+            &next.id,
+            format!("{} has the wanted version, and still runs", former.container_name),
+        );
+        let Some(service) = draft.stack.services.get_mut(desired.service) else { return };
+        let generation = service.generation;
+        service.rollout = None;
+        let former = draft.task_mut(&former.id);
+        (former.desired, former.hand_over, former.hand_over_by, former.generation) =
+            (DesiredTask::Running, None, None, generation);
+    }
+}
+
 /// Whether the service is a job that has tasks only in its runs.
 fn runs_only_as_scheduled(draft: &Draft<'_>, desired: &DesiredService<'_>) -> bool {
     let is_run =
@@ -106,15 +153,19 @@ fn remove_own_tasks(draft: &mut Draft<'_>, desired: &DesiredService<'_>) -> Resu
     Ok(())
 }
 
-/// Whether changes are rolled out: always in a cluster, and elsewhere if the file has an `update_config` or steps that must succeed before
-/// the old tasks stop. Otherwise all tasks are replaced at once, as in Compose; so are tasks whose namespaces other containers join.
+/// Whether changes are rolled out: always in a cluster, and elsewhere if the file has an `update_config`, or steps or dependencies of a
+/// site that must succeed before the old tasks stop. Otherwise all tasks are replaced at once, as in Compose; so are tasks whose namespaces other containers join.
 fn uses_rollout(draft: &Draft<'_>, desired: &DesiredService<'_>, spec: &ServiceSpec) -> bool {
     (draft.state.is_cluster()
         || tries_image(draft, desired)
         || spec.deploy.update_config.is_some()
+        || draft.state.has_releases()
+            && !spec.depends_on.is_empty()
+            && spec.extensions.contains_key(orch_spec::ingress::KEY)
         || draft.state.follows(rules::STEPS_BEFORE_ANY_UPDATE) && has_shared_steps(spec))
         && desired.start
-        && draft.restored_images.is_none()
+        && !draft.replaces_data
+        && !draft.completed.contains(desired.service)
         && !spec.deploy.mode.is_job()
         && !replacement::has_joined_containers(draft, desired.service)
 }
@@ -213,7 +264,8 @@ fn begin_rollout(
     }
     if rules.order == orch_spec::model::UpdateOrder::StartFirst {
         let spec = draft.revision(desired.revision).spec.clone();
-        if draft.is_automatic && super::has_anonymous_volumes(draft.state, &draft.stack.name, desired.service, &spec) {
+        let is_unwatched = draft.is_automatic || draft.restored_images.is_some();
+        if is_unwatched && super::has_anonymous_volumes(draft.state, &draft.stack.name, desired.service, &spec) {
             rules.order = orch_spec::model::UpdateOrder::StopFirst;
         } else {
             super::left_behind::by_start_first(draft, desired.service, &spec);
@@ -285,6 +337,21 @@ fn recreate_reason(
     };
     if let Some(network) = task.networks().find(replaced) {
         return RecreateReason::at_once(format!("network {network} is recreated"));
+    }
+    let is_completed = draft.completed.contains(desired.service);
+    if is_completed && !(stays_exited(task) && task.status.exit_code == Some(0)) {
+        return RecreateReason::at_once("it had completed in that release".to_owned());
+    }
+    if task.cleared
+        && desired.start
+        && !is_completed
+        && !job::is_job(draft.state, &new.spec)
+        && draft.state.has_releases()
+    {
+        let is_done = !desired.again && (desired.awaited || completes(&new.spec));
+        if let Some(cause) = start_cause(task, is_done) {
+            return RecreateReason::at_once(cause);
+        }
     }
     // A task of a job runs once: another attempt is a new task.
     if desired.start
@@ -408,7 +475,9 @@ fn keep(
     }
     let Some(task) = draft.task(id) else { return };
     let spec = &draft.revision(task.revision).spec;
-    let is_done = if desired.again { spec.deploy.mode.is_job() } else { desired.awaited || completes(spec) };
+    let is_completed = draft.completed.contains(desired.service);
+    let is_done =
+        is_completed || if desired.again { spec.deploy.mode.is_job() } else { desired.awaited || completes(spec) };
     let ungates = desired.start
         && desired.ungated
         && !spec.depends_on.is_empty()
@@ -426,7 +495,9 @@ fn keep(
     } else if let Some(cause) = follows
         && task.desired == DesiredTask::Running
         && task.released
+        && !is_completed
         && !(job::is_job(draft.state, spec) && job::has_stopped(&task.status))
+        && !(task.cleared && draft.state.has_releases())
     {
         draft.task_mut(id).ungated |= ungates;
         let operation = restart(draft, id, cause);

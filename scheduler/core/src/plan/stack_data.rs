@@ -12,7 +12,7 @@ use crate::command::UpOptions;
 use crate::error::{DataFault, Missing, Refusal};
 use crate::state::Volume;
 
-/// What a restore adds to an `up`.
+/// What a restore or a rollback adds to an `up`.
 pub(crate) struct Restored<'r> {
     /// Image ids by service: two services may have had different images of one name.
     pub(crate) images: &'r BTreeMap<String, String>,
@@ -22,6 +22,8 @@ pub(crate) struct Restored<'r> {
     pub(crate) completed: BTreeSet<String>,
     /// The keys of the volumes that get data.
     pub(crate) keys: BTreeSet<&'r str>,
+    /// It is a restore, and so replaces all containers at once.
+    pub(crate) replaces_data: bool,
 }
 
 /// Refuses to take a copy for an original, or the reverse.
@@ -56,6 +58,7 @@ pub(super) fn record_copy(draft: &mut Draft<'_>, spec: &StackSpec) -> Result<(),
 /// Gives the new tasks of completed jobs their results. They get no containers, like those whose volume has moved.
 pub(super) fn complete_jobs(draft: &mut Draft<'_>, restored: &Restored<'_>) {
     let replicas = restored.completed.iter().flat_map(|name| draft.tasks_of(name)).filter(|task| task.is_replica());
+    let replicas = replicas.filter(|task| !draft.state.tasks.contains_key(&task.id));
     for id in replicas.map(|task| task.id.clone()).collect::<Vec<_>>() {
         let (now, task) = (draft.moment.now_ms, draft.task_mut(&id));
         (task.released, task.cleared, task.assigned_generation) = (true, true, task.desired_generation);
@@ -76,6 +79,10 @@ pub(super) fn begin_restore(draft: &mut Draft<'_>, spec: &StackSpec, restored: &
     (draft.restored_images, draft.unstarted) = (Some(restored.images.clone()), restored.unstarted.clone());
     for name in restored.unstarted {
         draft.warn(format!("service {name} had failed, and is not started; `orch start {name}` runs it"));
+    }
+    (draft.completed, draft.replaces_data) = (restored.completed.clone(), restored.replaces_data);
+    if !restored.replaces_data {
+        return;
     }
     let runs: Vec<String> =
         draft.stack.services.iter().filter(|(name, it)| it.job(name).is_some()).map(|(name, _)| name.clone()).collect();

@@ -244,6 +244,7 @@ pub(crate) fn bring_up(
         let image_id = restored.or(images.get(&service.image)).cloned().unwrap_or_default();
         let image_id =
             super::kept_image::choose_image(draft, name, &revision, image_id, is_chosen && options.force_recreate);
+        super::kept_image::warn_of_repetition(draft, name, &image_id);
         let revision_id = enter(draft, name, revision, replica_count(options, name, service), &image_id);
         let revision = draft.revision(revision_id).clone();
         publish::ensure(draft, name, &revision)?;

@@ -158,6 +158,25 @@ impl State {
             && super::writable_binds(&revision.spec).next().is_none()
     }
 
+    /// The networks of a service, by key. A release remembers those that `down` has removed.
+    fn networks_of_service<'s>(
+        &'s self,
+        stack: &'s Stack,
+        revision: &'s Revision,
+    ) -> impl Iterator<Item = (String, NetworkSpec)> {
+        let own =
+            revision.networks.iter().filter(|_| revision.spec.network_mode == orch_spec::model::NetworkMode::Stack);
+        own.filter_map(|(key, name)| {
+            let released = || self.releases.get(&stack.name)?.present()?.networks.get(key).cloned();
+            Some((key.clone(), self.networks.get(name).map(|it| network_spec(stack, it)).or_else(released)?))
+        })
+    }
+
+    /// The networks of all services of a stack.
+    pub(crate) fn networks_of(&self, stack: &Stack) -> BTreeMap<String, NetworkSpec> {
+        self.file_services(stack).flat_map(|(.., revision)| self.networks_of_service(stack, revision)).collect()
+    }
+
     /// The stack as it is deployed.
     pub fn content_of(&self, stack: &Stack) -> SnapshotContent {
         let mut content = SnapshotContent { files: stack.files.clone(), ..SnapshotContent::default() };
@@ -175,11 +194,7 @@ impl State {
                     .get(needed)
                     .is_some_and(|it| !self.is_finished_tool(stack, needed, self.revision(it.revision)))
             });
-            let networks =
-                revision.networks.iter().filter(|_| own.network_mode == orch_spec::model::NetworkMode::Stack);
-            spec.networks.extend(
-                networks.filter_map(|(key, name)| Some((key.clone(), network_spec(stack, self.networks.get(name)?)))),
-            );
+            spec.networks.extend(self.networks_of_service(stack, revision));
             // One file per grant, secrets first.
             let granted = own.secrets.iter().chain(&own.configs).map(|grant| &grant.source).zip(&revision.files);
             for (key, file) in granted.chain(&revision.unmounted_secrets) {
@@ -228,7 +243,7 @@ impl State {
     }
 
     /// The volumes that a snapshot of a stack has, by key.
-    pub(super) fn parts_of(&self, stack: &Stack) -> Vec<SnapshotPart> {
+    pub(crate) fn parts_of(&self, stack: &Stack) -> Vec<SnapshotPart> {
         let mut parts = BTreeMap::new();
         for (key, volume) in self.volumes_of(stack).into_iter().filter(|(_, volume)| stack.skips(volume).is_none()) {
             for node in volume.places().filter(|node| !self.is_out_of_reach(stack, volume, node)) {

@@ -186,8 +186,11 @@ impl State {
         }
         let keys = source.parts.iter().map(|part| part.key.as_str()).collect();
         let restored = content.as_ref().map(|it| {
-            let completed = completed_jobs(&source.content, it, is_whole, is_revived);
-            Restored { images: &it.images, unstarted: &it.failed_tools, completed, keys }
+            let mut completed = completed_jobs(&source.content, it, is_whole, is_revived);
+            completed.extend(
+                self.completed_at(source).filter(|_| is_whole && it.skipped.is_empty()).into_iter().flatten().cloned(),
+            );
+            Restored { images: &it.images, unstarted: &it.failed_tools, completed, keys, replaces_data: true }
         });
         let Planned { mut answer, mut records } = plan::plan_up_or_restore(self, &request, restored.as_ref(), moment)?;
         let is_bound = if is_revived { newest.unwrap_or(source).has_bound_repo } else { bound.is_some() };

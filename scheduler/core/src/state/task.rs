@@ -105,6 +105,9 @@ pub struct Task {
     /// The old task of its slot that it replaces: it may be created beside that one, but starts only after its removal.
     #[serde(default)]
     pub takes_over: Option<TaskId>,
+    /// An update has created it. The former task of its slot serves until its dependencies let it start.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub spares_former: bool,
     /// It is being replaced: it is removed only when the next task of its slot has reached this point.
     #[serde(default)]
     pub hand_over: Option<HandOver>,

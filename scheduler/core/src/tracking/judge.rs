@@ -116,10 +116,15 @@ fn judge_updates<'s>(subject: Subject<'s>) -> (BTreeSet<&'s str>, Vec<Fault>) {
             continue;
         };
         let why = if rollout.message.is_empty() { String::new() } else { format!(": {}", rollout.message) };
+        // A request for the former version has found that rollback in progress.
+        let is_wanted =
+            subject.open.accepts_rollbacks || subject.open.targets.sets_versions && rollout.begun < subject.id;
         let text = match rollout.state {
             RolloutState::Paused => format!("the update of service {name} is paused{why}"),
             RolloutState::RollbackPaused => format!("the rollback of service {name} is paused{why}"),
-            RolloutState::RolledBack if !rollout.asked => format!("the update of service {name} was rolled back{why}"),
+            RolloutState::RolledBack if !rollout.asked && !is_wanted => {
+                format!("the update of service {name} was rolled back{why}")
+            }
             RolloutState::Completed | RolloutState::RolledBack => continue,
             RolloutState::Updating | RolloutState::RollingBack => {
                 updating.insert(name.as_str());
@@ -136,9 +141,12 @@ fn judge_updates<'s>(subject: Subject<'s>) -> (BTreeSet<&'s str>, Vec<Fault>) {
 fn judge_in_update(subject: Subject<'_>, task: &Task, prospect: Prospect) -> Judgement {
     let is_new = task.is_replica() && subject.service(&task.service).is_some_and(|it| it.revision == task.revision);
     let mut needed = subject.state.revision(task.revision).spec.depends_on.keys();
-    let is_stuck = is_new
-        && matches!(prospect, Prospect::Never(Cause::Blocked | Cause::ClosedNode))
-        && !needed.any(|name| subject.service(name).is_some_and(|it| it.is_rolling()));
+    let may_recover = |name: &String| {
+        subject.service(name).is_some_and(|it| it.is_rolling())
+            && !subject.service_tasks(name).any(|it| subject.state.needs_closed_node(it))
+    };
+    let is_stuck =
+        is_new && matches!(prospect, Prospect::Never(Cause::Blocked | Cause::ClosedNode)) && !needed.any(may_recover);
     start_fault(task, prospect).filter(|_| is_stuck).map_or(Judgement::Good, Judgement::Bad)
 }
 

@@ -207,7 +207,8 @@ impl Draw<'_> {
                 })
             }
             Command::UpdateService(_) => Command::RollbackService { stack, service },
-            Command::RollbackService { .. } => Command::Ingress(IngressCommand::Renew("a.test".to_owned())),
+            Command::RollbackService { .. } => Command::RollbackStack { stack, release: coin.then_some(1) },
+            Command::RollbackStack { .. } => Command::Ingress(IngressCommand::Renew("a.test".to_owned())),
             Command::Ingress(_) => {
                 let id = format!("sha256:{}", self.fleet.log.len());
                 let step = AutoUpdateStep::Found(TaggedImage { digest: id.clone(), id });
@@ -290,6 +291,7 @@ fn guards_hold_whichever_command_makes_a_change() {
                         it,
                         Command::ApplyStack(_)
                             | Command::RollbackService { .. }
+                            | Command::RollbackStack { .. }
                             | Command::Data(_)
                             | Command::CreateObject(_)
                     )

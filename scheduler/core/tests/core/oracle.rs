@@ -174,6 +174,9 @@ fn old_tasks_are_removed(state: &State) {
         let on_a_node = task.node.as_ref().is_some_and(|node| state.nodes.contains_key(node));
         assert!(has_container && on_a_node, "T9: {} is gone but still in the state: {task:?}", task.container_name);
     }
+    for version in state.releases.values().flat_map(|it| &it.kept).flat_map(|it| it.services.values()) {
+        assert!(state.revisions.contains_key(&version.revision), "T7: a revision of a release is missing");
+    }
     for (name, service) in state.stacks.values().flat_map(|stack| &stack.services) {
         assert!(
             service.history.len() <= EXPECTED_HISTORY,

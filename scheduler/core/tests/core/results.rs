@@ -377,6 +377,7 @@ fn every_request_ends_and_only_with_a_goal_that_holds() {
                 6 => (change(services, Effect::Down(DownOptions::default())), Goal::Removed),
                 7 => (Command::Scale(scale), start),
                 8 => (Command::RollbackService { stack: "web".to_owned(), service: "web".to_owned() }, Goal::Ready),
+                9 => (Command::RollbackStack { stack: "web".to_owned(), release: None }, Goal::Ready),
                 _ => (Command::Tick, start),
             };
             let answer = fleet.apply_with(command, Some(goal.clone())).result.unwrap_or_default();

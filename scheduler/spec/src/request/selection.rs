@@ -107,6 +107,8 @@ pub struct Deployed<'a> {
     pub with_tasks: BTreeSet<&'a str>,
     /// The keys of its volumes, by full name.
     pub volumes: BTreeMap<&'a str, &'a str>,
+    /// It is a copy of another stack.
+    pub is_copy: bool,
     /// The services whose former containers have left anonymous volumes.
     pub with_left_volumes: BTreeSet<&'a str>,
 }
@@ -253,6 +255,8 @@ impl Selection {
             };
             let left = stack.with_left_volumes.iter().filter(|_| *volumes).filter(is_meant);
             selected.left_volumes = left.map(|name| (*name).to_owned()).collect();
+            // The images that a copy has built have its name, so no other stack uses them.
+            let images = images.or((stack.is_copy && *volumes && selected.is_whole).then_some(Images::Local));
             selected.images = images.map(|which| self.images(which, stack, &selected)).unwrap_or_default();
         }
         Ok(selected)

@@ -7,7 +7,7 @@ use orch_api::build::{BuildEvent, BuildRequest};
 use orch_api::client::Client;
 use orch_api::routes;
 
-use super::{Builds, StackBuilds};
+use super::{BuildWhen, Builds, StackBuilds};
 use crate::build::request::BuildOptions;
 use crate::printer;
 use crate::settings::{Progress, Settings};
@@ -35,6 +35,29 @@ impl StackBuilds<'_> {
                 names.join(", ")
             )),
         }
+    }
+
+    /// The services whose images a rollback has taken back, and whose sources may have changed since. Building them again is what their user
+    /// means: the name still stands for the image that has failed.
+    pub(in super::super) async fn taken_back(&self, settings: &Settings, client: &Client) -> BTreeSet<String> {
+        let mut found = BTreeSet::new();
+        if self.when != BuildWhen::Missing || self.built().next().is_none() {
+            return found;
+        }
+        let releases = client.call(&routes::RELEASES, [&self.loaded.spec.name], &()).await.unwrap_or_default();
+        for (name, service) in self.built().filter(|_| !releases.taken_back_images.is_empty()) {
+            let ids = super::ids(client, std::slice::from_ref(&service.image)).await.unwrap_or_default();
+            // Only a build compares the files of this host with the image of another one.
+            if !ids.is_disjoint(&releases.taken_back_images)
+                && (settings.remote.is_some() || self.is_stale(client, name).await)
+            {
+                printer::message(&format!(
+                    "the image of {name} was taken back: building it again from the present sources"
+                ));
+                found.insert(name.clone());
+            }
+        }
+        found
     }
 
     /// False also when that is unknown: it is only a hint.

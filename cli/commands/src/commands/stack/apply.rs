@@ -1,6 +1,7 @@
 //! Applies a stack file: the request, the images that it needs, and the wait for its services.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use anyhow::Result;
 use orch_api::client::Client;
@@ -34,12 +35,15 @@ pub(crate) fn options(loaded: &Loaded, common: &UpCommon, services: &[String]) -
         renew_anonymous_volumes: common.renew_anon_volumes,
         remove_orphans: common.remove_orphans || loaded.is_set("COMPOSE_REMOVE_ORPHANS"),
         all_resources: loaded.all_resources,
-        no_start: false,
         scale: scales(&common.scale)?,
         timeout: common.timeout,
-        ttl_ms: None,
         share_binds: common.share_binds,
         ignore_orphans: loaded.is_set("COMPOSE_IGNORE_ORPHANS"),
+        source: loaded
+            .files
+            .first()
+            .and_then(|file| crate::git::commit(Path::new(file).parent().filter(|it| it.is_absolute())?)),
+        ..UpOptions::default()
     })
 }
 

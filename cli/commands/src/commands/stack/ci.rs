@@ -217,7 +217,11 @@ async fn remove(
     let mut change = Change::new(Selection { orphans: Orphans::Remove, ..Services::All.into() }, effect);
     change.precondition.expiring_since = since.or(Some(u64::MAX));
     match change::make(client, stack, change, Goal::Removed).await {
-        Ok((Some(what), _)) => follow(client, settings, &what).await.map(drop),
+        Ok((Some(what), images)) => {
+            follow(client, settings, &what).await?;
+            super::down::remove_images(client, &images).await;
+            Ok(())
+        }
         Err(ClientError::Refused(refusal))
             if refusal.code == ErrorCode::NotFound || refusal.reason == Some(Reason::OtherStack) =>
         {

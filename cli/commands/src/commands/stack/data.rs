@@ -1,9 +1,10 @@
 //! The part of `up` that concerns data: `--snapshot`, `--from` and `--ttl`.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
 use orch_api::client::{Client, ClientError};
-use orch_api::control::{ApplyRequest, ApplyResponse, StackView};
+use orch_api::control::{ApplyRequest, ApplyResponse, StackSummary, StackView};
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::query::ImageQuery;
 use orch_api::routes;
@@ -46,14 +47,14 @@ pub(crate) async fn apply(
         check_anonymous_volumes(client, request).await?;
     }
     // `run`, `create`, `scale` and `watch` apply the changes of the file, too.
-    let recreates = async || {
-        let plan = client.call(&routes::PLAN_STACK, [stack], request).await?.plan;
-        Ok::<_, ClientError>(plan.operations.iter().any(|operation| operation.action == "recreate"))
-    };
-    if data.snapshot || request.spec.snapshot_policy().before_up && recreates().await? {
+    if data.snapshot || request.spec.snapshot_policy().before_up {
         take_snapshot(settings, client, request).await?;
     }
     let Some(from) = &data.from else { return client.call(&routes::APPLY_STACK, [stack], request).await };
+    let from = &of_main_checkout(client, request)
+        .await
+        .filter(|_| !from.contains('/'))
+        .map_or(from.clone(), |main| format!("{main}/{from}"));
     let result = snapshot_work::run(
         settings,
         client,
@@ -90,25 +91,31 @@ pub(crate) async fn apply(
     Ok(result.applied.unwrap_or_default())
 }
 
-/// Takes the snapshot for `undo`, if the request is about to change an existing stack.
+/// The stack of the main checkout, for a copy in a git worktree whose folder gives it an original that does not exist.
+async fn of_main_checkout(client: &Client, request: &ApplyRequest) -> Option<String> {
+    let (copy, file) = (request.spec.copy.as_ref()?, crate::git::in_main_checkout(Path::new(request.files.first()?))?);
+    let stacks = client.call(&routes::STACKS, [], &()).await.ok()?;
+    let is_main = |it: &&StackSummary| it.copy.is_none() && it.files.first().is_some_and(|own| Path::new(own) == file);
+    stacks.iter().find(is_main).filter(|_| stacks.iter().all(|it| it.name != copy.original)).map(|it| it.name.clone())
+}
+
+/// Takes the snapshot for `undo`, if the planner wants one. The leader would take it too, but could not show its progress.
 pub(super) async fn take_snapshot(
     settings: &Settings,
     client: &Client,
     request: &ApplyRequest,
 ) -> Result<(), ClientError> {
     let stack = &request.spec.name;
-    let plan = client.call(&routes::PLAN_STACK, [stack], request).await?.plan;
+    let ApplyResponse { plan, needs_snapshot, .. } = client.call(&routes::PLAN_STACK, [stack], request).await?;
     // Without its images the request is refused, and sent again after the pull.
-    let lacks_images = plan.operations.iter().any(|operation| operation.action == "pull") && !settings.dry_run;
-    if lacks_images || plan.operations.is_empty() && plan.settings.is_empty() {
+    if plan.operations.iter().any(|operation| operation.action == "pull") && !settings.dry_run {
         return Ok(());
     }
-    if find(client, stack).await?.is_none() {
-        if client.call(&routes::VOLUMES, [], &()).await?.iter().any(|volume| volume.stack == *stack) {
-            printer::message(&format!(
-                "warning: no snapshot of the volumes is taken: stack {stack} is down, so there is no version to return to"
-            ));
-        }
+    let is_needed = match needs_snapshot {
+        Some(is_needed) => is_needed,
+        None => !(plan.operations.is_empty() && plan.settings.is_empty()) && is_deployed(client, stack).await?,
+    };
+    if !is_needed {
         return Ok(());
     }
     let mounts = request.spec.services.values().flat_map(|service| &service.volumes).filter(|mount| !mount.read_only);
@@ -139,6 +146,17 @@ pub(super) async fn take_snapshot(
         printer::message("To return to the former version and its data: orch undo");
     }
     Ok(())
+}
+
+/// Whether managers of a version without releases can take a snapshot of a stack. Warns if they cannot, and it has volumes.
+async fn is_deployed(client: &Client, stack: &str) -> Result<bool, ClientError> {
+    let exists = find(client, stack).await?.is_some();
+    if !exists && client.call(&routes::VOLUMES, [], &()).await?.iter().any(|volume| volume.stack == stack) {
+        printer::message(&format!(
+            "warning: no snapshot of the volumes is taken: stack {stack} is down, so there is no version to return to"
+        ));
+    }
+    Ok(exists)
 }
 
 /// Refuses a time to live for a stack that would take over the anonymous volumes of an earlier one. Only the nodes know those.

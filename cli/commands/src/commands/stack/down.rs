@@ -78,7 +78,7 @@ fn print_plan(stack: &str, response: &ChangeResponse, with_volumes: bool) {
     response.images.iter().for_each(|name| printer::message(&format!("would remove image {name}")));
 }
 
-async fn remove_images(client: &Client, images: &[String]) {
+pub(super) async fn remove_images(client: &Client, images: &[String]) {
     for image in images {
         let query = ImageRemovalQuery { name: image.clone(), force: false };
         match client.call(&routes::REMOVE_IMAGE, [], &query).await {

@@ -90,7 +90,7 @@ pub(crate) async fn follow(client: &Client, settings: &Settings, what: &Follow) 
             line = request.next() => line?,
             () = tokio::time::sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() && observed.is_known() => {
                 progress.finish();
-                return Err(timed_out(what, &observed).into());
+                return Err(with_way_back(client, what, timed_out(what, &observed)).await.into());
             }
         };
         let change = match line {
@@ -121,7 +121,16 @@ pub(crate) async fn follow(client: &Client, settings: &Settings, what: &Follow) 
     for task in faults.iter().filter_map(|fault| observed.tasks.get(fault.task.as_ref()?)) {
         print_output(client, task, shows_logs).await;
     }
-    Err(failure(faults).into())
+    Err(with_way_back(client, what, failure(faults)).await.into())
+}
+
+/// Adds the way back to the failure of a start.
+async fn with_way_back(client: &Client, what: &Follow, failure: Failure) -> Failure {
+    let starts = matches!(what.expected.goal, Goal::Started | Goal::Ready);
+    match if starts { super::way_back::hint(client, &what.expected.stack).await } else { None } {
+        Some(hint) => failure.hint(hint),
+        None => failure,
+    }
 }
 
 /// Why a request has not reached its goal; `None` = it has.

@@ -6,6 +6,8 @@ use std::time::Duration;
 use anyhow::Result;
 use orch_api::client::{Client, ClientError};
 use orch_api::control::{ApplyRequest, ApplyResponse, Goal, PlanView, ScaleRequest, UpOptions};
+use orch_api::error::ErrorCode;
+use orch_api::release::{ReleaseState, ReleaseView};
 use orch_api::routes;
 use orch_spec::assignment::{DesiredTask, Health, TaskState};
 use orch_spec::model::DependencyCondition;
@@ -14,7 +16,7 @@ use super::act::start_goal;
 use super::apply::{apply, apply_request, apply_with_data, images, options, scales};
 use super::follow::{Follow, follow};
 use super::watch::Watcher;
-use super::{as_compose, attached, data, host_check};
+use super::{as_compose, attached, data, host_check, way_back};
 use crate::args::{Create, Plan, Scale, Up, UpCommon};
 use crate::commands::transfer::provision::Images;
 use crate::commands::transfer::pull::chosen;
@@ -132,13 +134,29 @@ async fn needs_file(settings: &Settings, client: &Client, stack: &str, services:
 
 /// `up`.
 pub(crate) async fn up(settings: &Settings, mut args: Up) -> Result<Exit> {
+    args.wait |= args.rollback;
     check(&args)?;
     let settings = &settings.reporting_to_github();
     let loaded = stack_file::load(settings, &args.services)?;
     let client = connect(settings)?;
+    if args.rollback {
+        // An agent of an older version would ignore the option.
+        let answer =
+            client.call(&routes::RELEASES, [&loaded.spec.name], &()).await.map_err(way_back::explain_old_agent);
+        answer
+            .err()
+            .filter(|it| !matches!(it, ClientError::Refused(it) if it.code == ErrorCode::NotFound))
+            .map_or(Ok(()), Err)?;
+    }
+    let options = UpOptions {
+        no_start: args.no_start,
+        ttl_ms: args.data.ttl,
+        snapshot: args.data.snapshot,
+        rollback: args.rollback,
+        ready_within_ms: args.wait_timeout.filter(|_| args.rollback).map(|seconds| seconds.saturating_mul(1000)),
+        ..options(&loaded, &args.common, &args.services)?
+    };
     args.data.snapshot |= loaded.spec.snapshot_policy().before_up;
-    let options =
-        UpOptions { no_start: args.no_start, ttl_ms: args.data.ttl, ..options(&loaded, &args.common, &args.services)? };
     let is_attached = !args.detach && !args.wait && !args.no_start;
     let goal = match () {
         () if args.no_start => Goal::Created,
@@ -188,7 +206,10 @@ pub(crate) async fn up(settings: &Settings, mut args: Up) -> Result<Exit> {
     let shown = Some(started.clone()).filter(|_| services.is_some() || !loaded.spec.inactive_services.is_empty());
     let what = Follow::new(&loaded.spec.name, shown, goal, response).within(args.wait_timeout).showing_plan();
     let Some(before) = before else {
-        let observed = follow_and_report(&client, settings, &loaded, &what).await?;
+        let observed = match follow_and_report(&client, settings, &loaded, &what).await {
+            Err(error) if args.rollback => return await_rollback(&client, settings, &what, error).await,
+            observed => observed?,
+        };
         if !args.no_start && !args.common.no_deps {
             warn_of_optional_dependencies(&loaded, services.as_ref(), &observed);
         }
@@ -200,6 +221,50 @@ pub(crate) async fn up(settings: &Settings, mut args: Up) -> Result<Exit> {
         exit = attached => exit,
         never = watcher.run(false) => match never? {},
     }
+}
+
+/// How long after its client's timeout a release may get its own, and how often that is checked.
+const DEADLINE_LAG: Duration = Duration::from_secs(5);
+const DEADLINE_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Reports the failure of `up --rollback`, and follows the rollback that the leader begins.
+async fn await_rollback(
+    client: &Client,
+    settings: &Settings,
+    failed: &Follow,
+    mut error: anyhow::Error,
+) -> Result<Exit> {
+    let (stack, index, begun) = (&failed.expected.stack, failed.expected.applied.index, std::time::Instant::now());
+    let is_open = |it: &ReleaseView| it.index <= index && it.result == ReleaseState::Deploying;
+    let mut releases = way_back::releases(client, stack).await.releases;
+    while releases.first().is_some_and(is_open) && begun.elapsed() < DEADLINE_LAG {
+        tokio::time::sleep(DEADLINE_POLL_INTERVAL).await;
+        releases = way_back::releases(client, stack).await.releases;
+    }
+    let (Some(back), Some(own)) =
+        (releases.first().filter(|it| it.index >= index && it.origin == "rollback"), releases.get(1))
+    else {
+        printer::message(
+            "warning: nothing is rolled back; `orch release ls` shows the releases, `orch events` the reason",
+        );
+        return Err(error);
+    };
+    if let Some(failure) = error.downcast_mut::<Failure>() {
+        failure.hint.clear();
+        // Its request may have been superseded by the rollback.
+        if let Some(why) = own.error.as_ref().filter(|_| failure.exit != Exit::Deadline) {
+            failure.message.clone_from(why);
+        }
+    }
+    let exit = settings.report(&error);
+    let target = back.returns_to.map_or("the last ready release".to_owned(), |number| format!("release {number}"));
+    printer::message(&format!("release {} has failed: rolling back to {target}", own.number));
+    let applied = ApplyResponse { index: back.index, ..ApplyResponse::default() };
+    follow(client, settings, &Follow { timeout: failed.timeout, ..Follow::new(stack, None, Goal::Ready, applied) })
+        .await?;
+    let undo = own.snapshot.as_ref().map(|_| "; `orch undo` takes back its data, too").unwrap_or_default();
+    printer::message(&format!("stack {stack} is back at {target}{undo}"));
+    Ok(exit)
 }
 
 /// An `up` ends at its first failure. Services that fail within this time get their annotations, too.

@@ -152,7 +152,10 @@ impl<'a> Images<'a> {
 
     /// Builds and pulls the images that policies and options ask for, whether they are missing or not.
     async fn refresh(&self, settings: &Settings, client: &Client) -> Result<()> {
-        let first = self.builds.as_ref().map(StackBuilds::first).unwrap_or_default();
+        let mut first = self.builds.as_ref().map(StackBuilds::first).unwrap_or_default();
+        if let Some(builds) = &self.builds {
+            first.extend(builds.taken_back(settings, client).await);
+        }
         if let Some(builds) = self.builds.as_ref().filter(|_| !first.is_empty()) {
             builds.build(settings, client, &first).await?;
         }

@@ -9,7 +9,8 @@ use orch_api::route::Rule;
 use orch_api::routes;
 
 /// The changes that are relayed. None of them runs anything that is not deployed already.
-const CHANGES: [&Rule; 7] = [
+const CHANGES: [&Rule; 8] = [
+    routes::ROLL_BACK_STACK.rule,
     routes::START_CONTAINER.rule,
     routes::STOP_CONTAINER.rule,
     routes::RESTART_CONTAINER.rule,

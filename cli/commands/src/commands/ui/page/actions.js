@@ -38,6 +38,9 @@ const button = (verb, ...question) => !state.session.read_only
 export const restartButton = task => button('Restart', task.container_name, 'The other replicas keep running.',
   () => post(url`/v1/stacks/${task.stack}/act`, { action: 'restart', tasks: [task.id], no_deps: true }));
 
+export const rollbackButton = (stack, release) => button('Roll back', `${stack} to release ${release}`,
+  'All its services return to that version. Data stays as it is.', () => post(url`/v1/stacks/${stack}/rollback`, { release }));
+
 export function serviceButtons({ id, stack, name, job, mode, desired, tasks }, hasHistory) {
   const subject = `${stack}/${name}`;
   if (job) return button('Run', subject, 'A new run of the job starts now.', () => post(url`/v1/services/${id}/run`));

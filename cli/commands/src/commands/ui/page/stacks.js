@@ -1,6 +1,7 @@
 // The views of all stacks, and of one.
 
-import { optional, url } from './api.js';
+import { rollbackButton } from './actions.js';
+import { get, optional, url } from './api.js';
 import { usageCells, usageTiles } from './charts.js';
 import { h } from './dom.js';
 import { plural } from './format.js';
@@ -52,9 +53,20 @@ export const stacksView = {
   },
 };
 
+const RESULT_TONES = { deploying: 'busy', ready: 'good', failed: 'bad', superseded: 'idle' };
+
+// Managers of an older version have none.
+const readReleases = stack => get(url`/v1/stacks/${stack}/releases`).then(({ releases }) => releases, () => []);
+
+const releasesCard = (stack, releases) => card('Releases', table('releases', ['Release', 'When', 'By', 'Result', 'Source', 'Changes', 'Action'],
+  releases.map(({ number, created_at, initiator, result, error, source, changes }, place) => [
+    number, String(number), time(created_at), initiator, h('span', { title: error ?? '' }, badge({ tone: RESULT_TONES[result], text: result })),
+    source ?? '', changes.join('; '), place > 0 && result === 'ready' && rollbackButton(stack, number),
+  ]), 'No releases.'));
+
 export const stackView = name => ({
-  read: () => Promise.all([readDependencies(servicesOf(name)), optional(url`/v1/snapshots?stack=${name}`, [])]),
-  draw([dependencies, snapshots] = []) {
+  read: () => Promise.all([readDependencies(servicesOf(name)), optional(url`/v1/snapshots?stack=${name}`, []), readReleases(name)]),
+  draw([dependencies, snapshots, releases] = []) {
     const stack = state.stacks.find(stack => stack.name === name);
     if (!stack) return card('', h('p.empty', `There is no stack ${name}.`));
     const [services, routes] = [servicesOf(name), state.routes.filter(route => route.stack === name)];
@@ -62,6 +74,7 @@ export const stackView = name => ({
       stackCard(filtered(stack)),
       services.length > 0 && card('Dependencies', graph(services, dependencies)),
       routes.length > 0 && routesCard(routes),
+      releases?.length > 0 && releasesCard(name, releases),
       snapshots?.length > 0 && snapshotsCard(snapshots),
     ];
   },

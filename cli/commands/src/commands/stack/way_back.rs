@@ -1,0 +1,56 @@
+//! What commands say about releases: where `rollback` and `undo` would go.
+
+use orch_api::client::{Client, ClientError};
+use orch_api::error::{ErrorCode, ErrorDetail, Reason};
+use orch_api::release::{ReleaseList, ReleaseState, UndoView};
+use orch_api::routes;
+
+use crate::cells::{ago, milliseconds};
+
+/// The releases of a stack; none if its agent is of an older version.
+pub(crate) async fn releases(client: &Client, stack: &str) -> ReleaseList {
+    client.call(&routes::RELEASES, [stack], &()).await.unwrap_or_default()
+}
+
+/// Says why an agent does not know a route of releases.
+pub(crate) fn explain_old_agent(error: ClientError) -> ClientError {
+    match error {
+        ClientError::Refused(refusal) if refusal.reason == Some(Reason::UnknownRoute) => {
+            let detail =
+                ErrorDetail::new(ErrorCode::Conflict, "the agent is of an older version, which has no releases");
+            detail.with_hint("upgrade it; `orch service rollback` and `orch undo` work with it").into()
+        }
+        other => other,
+    }
+}
+
+/// The way back from a present release that is not ready.
+pub(super) async fn hint(client: &Client, stack: &str) -> Option<String> {
+    let ReleaseList { releases, rollback, undo, .. } = releases(client, stack).await;
+    let present = releases.first().filter(|it| it.result != ReleaseState::Ready && it.returns_to.is_none())?;
+    let ready = rollback?;
+    let with_data = undo.filter(|undo| undo.release == Some(ready) && !undo.is_redo);
+    let with_data =
+        with_data.map(|undo| format!("`orch undo` returns to release {ready} with its data of {}; ", age(&undo)));
+    let word = if present.result == ReleaseState::Failed { "has failed" } else { "is not ready" };
+    Some(format!(
+        "release {} {word}: {}`orch rollback` returns to release {ready} and keeps the present data",
+        present.number,
+        with_data.unwrap_or_default()
+    ))
+}
+
+fn age(undo: &UndoView) -> String {
+    ago(milliseconds(&undo.created_at)).to_lowercase()
+}
+
+/// What an `undo` is about to do.
+pub(crate) fn describe(undo: &UndoView) -> String {
+    let version = undo.release.map_or("the version".to_owned(), |number| format!("release {number}"));
+    let redo = if undo.is_redo { "this is a redo: it takes back the last `undo` or restore, and " } else { "`undo` " };
+    format!(
+        "{redo}returns to {version} with the data of snapshot {}, taken {}; the present data is kept in a new snapshot restore-…",
+        undo.snapshot,
+        age(undo)
+    )
+}

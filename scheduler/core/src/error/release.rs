@@ -1,0 +1,49 @@
+//! Why `rollback` or `undo` has no way back.
+
+use super::Hint;
+
+/// See the module.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum ReleaseFault {
+    #[error("stack {stack} has no release {number}")]
+    Unknown { stack: String, number: u64 },
+    #[error("stack {stack} has no earlier release that was ready")]
+    NoneReady { stack: String },
+    #[error("volume {volume} of release {number} was removed")]
+    VolumeGone { number: u64, volume: String },
+    #[error("nothing to undo: neither `up` nor a restore has taken a snapshot of stack {stack}")]
+    NothingToUndo { stack: String },
+    #[error("nothing to undo: release {number} has no snapshot of the data from before it")]
+    NoSnapshot { number: u64, older: Option<String> },
+    #[error("snapshot {name} waits for a node that has some of its data")]
+    Incomplete { name: String },
+}
+
+impl Hint for ReleaseFault {
+    fn code(&self) -> &'static str {
+        match self {
+            Self::VolumeGone { .. } | Self::Incomplete { .. } => "conflict",
+            _ => "not_found",
+        }
+    }
+
+    fn hint(&self) -> Option<String> {
+        let rollback = "`orch rollback` returns to the former version and keeps the data";
+        Some(match self {
+            Self::Unknown { .. } => "`orch release ls` lists the releases that are kept".to_owned(),
+            Self::NoneReady { .. } => {
+                "`orch release ls` lists the releases; `orch rollback N` returns to any".to_owned()
+            }
+            Self::VolumeGone { .. } => "`orch snapshot ls` lists the snapshots, which may have its data".to_owned(),
+            Self::NothingToUndo { .. } => {
+                "`orch up --snapshot` takes one; `orch snapshot restore NAME` returns to any other".to_owned()
+            }
+            Self::NoSnapshot { older: None, .. } => format!("{rollback}; `orch up --snapshot` takes a snapshot first"),
+            Self::NoSnapshot { older: Some(name), .. } => {
+                format!("{rollback}; `orch snapshot restore {name}` returns to the last snapshot, with its data")
+            }
+            Self::Incomplete { .. } => "`orch node ls` shows the nodes".to_owned(),
+        })
+    }
+}

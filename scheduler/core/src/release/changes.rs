@@ -1,0 +1,49 @@
+//! What differs between two versions of a stack. Only keys are named: values may be passwords.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::plan::changed_keys;
+use crate::state::{Former, State};
+
+/// The changes that a release names. The others are counted.
+const MAX_CHANGES: usize = 20;
+
+/// The keys that differ, by service.
+pub(super) type Differences = BTreeMap<String, BTreeSet<String>>;
+
+impl State {
+    /// A service that is missing counts only if it is among the `removed`: `down` and an `up` of other services change no version.
+    pub(super) fn differences(
+        &self,
+        former: &BTreeMap<String, Former>,
+        present: &BTreeMap<String, Former>,
+        removed: &BTreeSet<String>,
+    ) -> Differences {
+        let keys = |old: &Former, new: &Former| {
+            let mut keys = BTreeSet::new();
+            if old.revision != new.revision {
+                keys = changed_keys(self.revision(old.revision), self.revision(new.revision));
+            }
+            let has_other_image = old.image_id != new.image_id && !old.image_id.is_empty() && !new.image_id.is_empty();
+            keys.extend(has_other_image.then(|| "image".to_owned()));
+            keys
+        };
+        let changed = present.iter().map(|(name, new)| {
+            (name.clone(), former.get(name).map_or_else(|| ["new".to_owned()].into(), |old| keys(old, new)))
+        });
+        let gone = removed.iter().filter(|name| former.contains_key(*name) && !present.contains_key(*name));
+        let gone = gone.map(|name| (name.clone(), ["removed".to_owned()].into()));
+        changed.filter(|(_, keys)| !keys.is_empty()).chain(gone).collect()
+    }
+}
+
+/// A phrase for each key: `migrate, web: image`.
+pub(super) fn describe(differences: &Differences) -> Vec<String> {
+    let mut services: BTreeMap<&String, Vec<&str>> = BTreeMap::new();
+    for (name, keys) in differences {
+        keys.iter().for_each(|key| services.entry(key).or_default().push(name));
+    }
+    let more = services.len().checked_sub(MAX_CHANGES).filter(|more| *more > 0);
+    let phrases = services.into_iter().take(MAX_CHANGES).map(|(key, names)| format!("{}: {key}", names.join(", ")));
+    phrases.chain(more.map(|more| format!("and {more} more"))).collect()
+}

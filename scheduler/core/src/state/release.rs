@@ -1,0 +1,149 @@
+//! The releases of stacks.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use orch_spec::model::NetworkSpec;
+use serde::{Deserialize, Serialize};
+
+use super::revision::RevisionId;
+use super::rollout::Former;
+use super::stack_data::StackData;
+use super::tracked::OpenRequest;
+
+/// The releases of one stack. They outlive its `down`.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Releases {
+    /// Those that are kept, the present one last.
+    pub kept: Vec<Release>,
+    /// How many it has had.
+    pub count: u64,
+    /// The ID of a snapshot that was taken for the next change, and the log's time of its end.
+    pub fresh_snapshot: Option<(String, u64)>,
+    /// The ID of the snapshot from before a later change that made no release: a restore of data alone, or `up --snapshot` of the same file.
+    pub later_snapshot: Option<String>,
+    /// The ID of the last restore that was an `undo`.
+    pub last_undo: Option<String>,
+    /// What the stack had beside its services at its last `down`.
+    pub data: StackData,
+    /// `down -v` has removed its data, and no release has followed.
+    pub is_reset: bool,
+}
+
+/// One accepted change of a stack's specification or images.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Release {
+    /// From 1, for each stack.
+    pub number: u64,
+    /// The log index of its entry.
+    pub index: u64,
+    /// Milliseconds since the epoch.
+    pub created_at: u64,
+    /// See [`Event::initiator`](super::Event::initiator).
+    pub initiator: String,
+    /// What has made it.
+    pub origin: ReleaseOrigin,
+    /// The commit of the project's checkout.
+    pub source: Option<String>,
+    /// The ID of the snapshot of the data from before it.
+    pub snapshot: Option<String>,
+    /// The keys that it has changed, without their values.
+    pub changes: Vec<String>,
+    /// How it has ended.
+    pub result: ReleaseResult,
+    /// The version of each service.
+    pub services: BTreeMap<String, Former>,
+    /// Their networks, by key.
+    pub networks: BTreeMap<String, NetworkSpec>,
+    /// The services that it has changed, and those that its predecessors have changed without becoming ready.
+    pub unproved: BTreeSet<String>,
+    /// The services that had run to completion at its end.
+    pub completed: BTreeSet<String>,
+    /// The former release whose version it has brought back.
+    pub returns_to: Option<u64>,
+    /// A rollback or a restore has gone back over it.
+    pub is_taken_back: bool,
+    /// The stack is rolled back if it fails.
+    pub rolls_back: bool,
+    /// It fails unless it is ready by this time of the log.
+    pub deadline: Option<u64>,
+}
+
+/// What has made a [`Release`].
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ReleaseOrigin {
+    /// A stack file.
+    #[default]
+    Up,
+    /// `service update`.
+    ServiceUpdate,
+    /// A new content of a secret or config.
+    SecretUpdate,
+    /// `x-auto-update`.
+    AutoUpdate,
+    /// A user's rollback of the stack or a service, or that of `up --rollback`.
+    Rollback,
+    /// The `failure_action` of an update.
+    FailureAction,
+    /// `snapshot restore` or `undo`.
+    Restore,
+}
+
+/// How a [`Release`] has ended.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ReleaseResult {
+    /// It has not.
+    Deploying(Box<OpenRequest>),
+    /// Every service was ready.
+    Ready,
+    /// With the first reason.
+    Failed(String),
+    /// Another command came before its result.
+    #[default]
+    Superseded,
+}
+
+impl Release {
+    /// Whether every service was ready.
+    pub fn is_ready(&self) -> bool {
+        self.result == ReleaseResult::Ready
+    }
+
+    /// Whether it has no result yet.
+    pub fn is_deploying(&self) -> bool {
+        matches!(self.result, ReleaseResult::Deploying(_))
+    }
+}
+
+impl Releases {
+    /// The last one.
+    pub fn present(&self) -> Option<&Release> {
+        self.kept.last()
+    }
+
+    /// Whether a rollback can bring back this specification of a service.
+    pub fn remembers(&self, service: &str, revision: RevisionId) -> bool {
+        self.kept.iter().any(|release| release.services.get(service).is_some_and(|it| it.revision == revision))
+    }
+
+    /// The last ready one before the present one, and the one that followed it.
+    pub fn last_ready(&self) -> Option<(&Release, &Release)> {
+        self.kept.windows(2).rfind(|pair| pair[0].is_ready()).map(|pair| (&pair[0], &pair[1]))
+    }
+
+    /// The images that were new in a release which was taken back, and that the present one does not have: service, image ID, release.
+    pub fn taken_back_images(&self) -> impl Iterator<Item = (&String, &String, &Release)> {
+        let taken_back = self.kept.iter().enumerate().rev().filter(|(_, release)| release.is_taken_back);
+        taken_back.flat_map(move |(place, release)| {
+            let others = move || self.kept[..place].last().into_iter().chain(self.present());
+            release.services.iter().filter_map(move |(name, version)| {
+                let has_it =
+                    |other: &Release| other.services.get(name).is_some_and(|it| it.image_id == version.image_id);
+                (!version.image_id.is_empty() && !others().any(has_it)).then_some((name, &version.image_id, release))
+            })
+        })
+    }
+}

@@ -1,0 +1,237 @@
+//! Releases: what makes one, its result, and the ways back.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use orch_core::{
+    Answer, Command, DataCommand, Down, Entry, MemberChange, Naming, Refusal, ReleaseResult, Scale, UpOptions, rules,
+};
+use orch_spec::assignment::TaskId;
+use orch_spec::snapshot::Cause;
+
+use crate::fleet::Fleet;
+use crate::world::stack;
+
+/// A site behind a migration. The image `broken` exits with an error.
+fn site(migration: &str, web: &str) -> String {
+    format!(
+        "services:
+  db: {{image: db, volumes: ['data:/d']}}
+  migrate: {{image: '{migration}', restart: 'no', depends_on: [db]}}
+  web: {{image: '{web}', depends_on: {{migrate: {{condition: service_completed_successfully}}}}}}
+volumes: {{data: {{}}}}"
+    )
+}
+
+fn fleet() -> Fleet {
+    let mut fleet = Fleet::new(2);
+    fleet.broken.insert("broken".to_owned(), 1);
+    fleet.ends.insert("migrate".to_owned(), 0);
+    fleet
+}
+
+fn command(fleet: &Fleet, text: &str, options: UpOptions) -> Command {
+    Command::ApplyStack(fleet.request(&Arc::new(stack("web", text)), options))
+}
+
+fn send(fleet: &mut Fleet, command: Command) -> Result<Answer, Refusal> {
+    let result = fleet.apply(command).result;
+    fleet.settle();
+    fleet.pass(30_000);
+    result
+}
+
+fn up(fleet: &mut Fleet, text: &str) -> Answer {
+    send(fleet, command(fleet, text, UpOptions::default())).expect("it is accepted")
+}
+
+fn roll_back(fleet: &mut Fleet, release: Option<u64>) -> Result<Answer, Refusal> {
+    send(fleet, Command::RollbackStack { stack: "web".to_owned(), release })
+}
+
+fn down(fleet: &mut Fleet, volumes: bool) {
+    send(fleet, Command::RemoveStack(Down { stack: "web".to_owned(), volumes, ..Down::default() })).expect("it exists");
+}
+
+/// Takes a snapshot as the leader does before a release.
+fn snapshot(fleet: &mut Fleet, name: &str) {
+    let (id, naming) = (name.to_owned(), Naming { name: Some(name.to_owned()), cause: Cause::Up, force: false });
+    let begin = DataCommand::Begin { id: id.clone(), stack: "web".to_owned(), naming: Some(naming) };
+    let complete = DataCommand::Complete {
+        id,
+        paused_ms: 0,
+        sizes: [("data".to_owned(), Default::default())].into(),
+        force: false,
+    };
+    for step in [begin, complete] {
+        fleet.apply(Command::Data(step)).result.expect("it is taken");
+    }
+}
+
+fn results(fleet: &Fleet) -> String {
+    let word = |result: &ReleaseResult| match result {
+        ReleaseResult::Deploying(_) => "deploying",
+        ReleaseResult::Ready => "ready",
+        ReleaseResult::Failed(_) => "failed",
+        ReleaseResult::Superseded => "superseded",
+    };
+    let kept = fleet.state.releases.get("web").into_iter().flat_map(|it| &it.kept);
+    Vec::from_iter(kept.map(|it| format!("{} {}", it.number, word(&it.result)))).join(", ")
+}
+
+/// The tasks of a service whose containers run, with their images.
+fn running(fleet: &Fleet, service: &str) -> Vec<(TaskId, String)> {
+    let tasks = fleet.tasks(service).into_iter().filter(|task| task.has_process());
+    tasks.map(|task| (task.id.clone(), fleet.state.revision(task.revision).spec.image.clone())).collect()
+}
+
+fn undo(fleet: &Fleet) -> String {
+    fleet
+        .state
+        .undo("web")
+        .map_or_else(|refusal| refusal.to_string(), |undo| format!("{} {:?}", undo.snapshot.name, undo.release))
+}
+
+#[test]
+fn only_another_specification_or_image_makes_a_release() {
+    let (mut fleet, first) = (fleet(), site("m:1", "web:1"));
+    up(&mut fleet, &first);
+    up(&mut fleet, &first);
+    let scale = Scale { stack: "web".to_owned(), services: [("web".to_owned(), 2)].into(), ..Scale::default() };
+    send(&mut fleet, Command::Scale(scale)).expect("it is accepted");
+    up(&mut fleet, &first.replace("'web:1',", "'web:1', deploy: {replicas: 3},"));
+    down(&mut fleet, false);
+    up(&mut fleet, &first);
+    assert_eq!(results(&fleet), "1 ready");
+    up(&mut fleet, &site("m:2", "web:2").replace("image: db,", "image: db, environment: {PASSWORD: hunter2},"));
+    assert_eq!(results(&fleet), "1 ready, 2 ready");
+    assert_eq!(fleet.state.releases["web"].kept[1].changes, ["db: environment PASSWORD", "migrate, web: image"]);
+    down(&mut fleet, true);
+    assert!(fleet.state.releases.is_empty() && fleet.state.revisions.is_empty());
+    fleet.replay();
+}
+
+#[test]
+fn failed_migration_leaves_the_former_container_serving_also_through_the_rollback() {
+    for web in ["web:2'", "web:2', container_name: 'site'"] {
+        let mut fleet = fleet();
+        let name = &web["web:2'".len()..];
+        let file = |migration, web| site(migration, web).replace(&format!("{web}'"), &format!("{web}'{name}"));
+        up(&mut fleet, &file("m:1", "web:1"));
+        let serving = running(&fleet, "web");
+        up(&mut fleet, &file("broken", "web:2"));
+        fleet.pass(3_600_000);
+        assert_eq!((results(&fleet).as_str(), &running(&fleet, "web")), ("1 ready, 2 failed", &serving));
+        fleet.ends.clear();
+        roll_back(&mut fleet, None).expect("release 1 was ready");
+        assert_eq!((results(&fleet).as_str(), &running(&fleet, "web")), ("1 ready, 2 failed, 3 ready", &serving));
+        assert!(fleet.tasks("migrate").iter().all(|task| task.status.started_at.is_none()), "it has run again");
+        fleet.ends.insert("migrate".to_owned(), 0);
+        up(&mut fleet, &file("m:1", "web:1"));
+        assert!(fleet.tasks("migrate").iter().all(|task| task.status.started_at.is_some()), "`up` runs it");
+        up(&mut fleet, &file("m:3", "web:3"));
+        assert_eq!(running(&fleet, "web")[0].1, "web:3");
+    }
+}
+
+#[test]
+fn rollback_finds_the_last_ready_release_after_any_number_of_attempts() {
+    let mut fleet = fleet();
+    up(&mut fleet, &site("m:1", "web:1"));
+    assert_eq!(roll_back(&mut fleet, None).unwrap_err().to_string(), "stack web has no earlier release that was ready");
+    for attempt in 0..25 {
+        snapshot(&mut fleet, &format!("s{attempt}"));
+        up(
+            &mut fleet,
+            &site("m:1", "broken").replace("'broken',", &format!("'broken', labels: {{try: '{attempt}'}},")),
+        );
+    }
+    assert_eq!((fleet.state.releases["web"].kept.len(), undo(&fleet).as_str()), (22, "s0 Some(1)"));
+    assert_eq!(fleet.state.undo_snapshots("web").len(), 6);
+    assert_eq!(roll_back(&mut fleet, Some(3)).unwrap_err().to_string(), "stack web has no release 3");
+    roll_back(&mut fleet, None).expect("release 1 is kept");
+    assert_eq!(running(&fleet, "web")[0].1, "web:1");
+    let warnings = up(&mut fleet, &site("m:1", "broken")).warnings;
+    assert!(warnings.iter().any(|it| it.starts_with("service web repeats release 2")), "{warnings:?}");
+}
+
+#[test]
+fn undo_refuses_a_step_without_a_snapshot() {
+    let mut fleet = fleet();
+    up(&mut fleet, &site("m:1", "web:1"));
+    snapshot(&mut fleet, "january");
+    up(&mut fleet, &site("m:1", "web:2"));
+    assert_eq!(undo(&fleet), "january Some(1)");
+    up(&mut fleet, &site("m:1", "web:3"));
+    assert_eq!(undo(&fleet), "nothing to undo: release 3 has no snapshot of the data from before it");
+}
+
+#[test]
+fn release_that_asks_for_it_is_rolled_back_when_it_fails_or_is_late() {
+    let stuck =
+        site("m:2", "web:2").replace("'web:2',", "'web:2', deploy: {placement: {constraints: [node.labels.a==b]}},");
+    let own_action =
+        site("m:2", "broken").replace("'broken',", "'broken', deploy: {update_config: {failure_action: rollback}},");
+    for bad in [site("m:2", "broken"), site("broken", "web:2"), stuck, own_action] {
+        let mut fleet = fleet();
+        up(&mut fleet, &site("m:1", "web:1"));
+        let command =
+            command(&fleet, &bad, UpOptions { rollback: true, ready_within_ms: Some(20_000), ..UpOptions::default() });
+        send(&mut fleet, command).expect("it is accepted");
+        assert_eq!(results(&fleet), "1 ready, 2 failed, 3 ready", "{bad}");
+        let images =
+            fleet.state.stacks["web"].services.values().map(|it| fleet.state.revision(it.revision).spec.image.as_str());
+        assert_eq!(BTreeSet::from_iter(images), ["db", "m:1", "web:1"].into());
+        fleet.replay();
+    }
+}
+
+#[test]
+fn failed_release_is_ready_after_a_retry_that_succeeds_and_a_created_one_after_its_start() {
+    let mut fleet = fleet();
+    up(&mut fleet, &site("broken", "web:1"));
+    assert_eq!(results(&fleet), "1 failed");
+    fleet.broken.clear();
+    up(&mut fleet, &site("broken", "web:1"));
+    assert_eq!(results(&fleet), "1 ready");
+    let create = command(&fleet, &site("m:2", "web:2"), UpOptions { no_start: true, ..UpOptions::default() });
+    send(&mut fleet, create).expect("it is accepted");
+    assert_eq!(results(&fleet), "1 ready, 2 deploying");
+    up(&mut fleet, &site("m:2", "web:2"));
+    assert_eq!(results(&fleet), "1 ready, 2 ready");
+}
+
+#[test]
+fn every_release_of_a_stack_with_before_up_needs_a_snapshot() {
+    let mut fleet = fleet();
+    let file = |web| site("m:1", web) + "\nx-snapshots: {before_up: true}";
+    let is_due = |fleet: &Fleet, command: Command| {
+        let entry =
+            Entry { now_ms: fleet.clock, time_ms: None, nonce: 0, request: None, initiator: None, goal: None, command };
+        fleet.state.snapshots_before(&entry) == ["web"]
+    };
+    let up_is_due = |fleet: &Fleet, web| is_due(fleet, command(fleet, &file(web), UpOptions::default()));
+    assert!(!up_is_due(&fleet, "web:1"), "there is no data yet");
+    up(&mut fleet, &file("web:1"));
+    up(&mut fleet, &file("web:2"));
+    assert!(!up_is_due(&fleet, "web:2") && up_is_due(&fleet, "web:3"));
+    assert!(is_due(&fleet, Command::RollbackStack { stack: "web".to_owned(), release: None }));
+    assert!(is_due(&fleet, Command::RollbackService { stack: "web".to_owned(), service: "web".to_owned() }));
+    down(&mut fleet, false);
+    assert!(!up_is_due(&fleet, "web:2") && up_is_due(&fleet, "web:3"));
+    snapshot(&mut fleet, "down");
+    assert!(!up_is_due(&fleet, "web:3"), "its client has taken it");
+    assert_eq!(fleet.state.snapshots["down"].content.spec.services["web"].image, "web:2");
+}
+
+#[test]
+fn stack_of_an_older_version_begins_with_release_one_and_keeps_its_undo() {
+    let mut fleet = Fleet::with_rules(1, 26);
+    fleet.ends.insert("migrate".to_owned(), 0);
+    up(&mut fleet, &site("m:1", "web:1"));
+    snapshot(&mut fleet, "old");
+    up(&mut fleet, &site("m:1", "web:2"));
+    assert_eq!(results(&fleet), "");
+    send(&mut fleet, Command::Member(MemberChange::Rules { newest: rules::NEWEST })).expect("it is accepted");
+    assert_eq!((results(&fleet).as_str(), undo(&fleet).as_str()), ("1 ready", "old None"));
+}

@@ -1,0 +1,129 @@
+//! The routes of releases.
+
+use axum::Json;
+use axum::extract::{Path, State as Inject};
+use orch_api::control::{ApplyResponse, Goal};
+use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_api::release::{ReleaseDetail, ReleaseList, ReleaseState, ReleaseView, RollbackRequest, UndoView};
+use orch_core::{Command, Release, ReleaseOrigin, ReleaseResult, State, Undo};
+use orch_spec::snapshot::Cause;
+
+use super::placement::unknown_to_a_manager;
+use super::{Body, Injected, Refused, Reply, Server, not_found, propose_with, response};
+use crate::request;
+use crate::snapshot_view::time;
+
+pub(super) fn require_support(state: &State) -> Result<(), Refused> {
+    if state.has_releases() { Ok(()) } else { Err(unknown_to_a_manager("releases")) }
+}
+
+fn view(state: &State, release: &Release) -> ReleaseView {
+    let (result, error) = match &release.result {
+        ReleaseResult::Deploying(_) => (ReleaseState::Deploying, None),
+        ReleaseResult::Ready => (ReleaseState::Ready, None),
+        ReleaseResult::Failed(why) => (ReleaseState::Failed, Some(why.clone())),
+        ReleaseResult::Superseded => (ReleaseState::Superseded, None),
+    };
+    let origin = match release.origin {
+        ReleaseOrigin::Up => "up",
+        ReleaseOrigin::ServiceUpdate => "service-update",
+        ReleaseOrigin::SecretUpdate => "secret-update",
+        ReleaseOrigin::AutoUpdate => "auto-update",
+        ReleaseOrigin::Rollback | ReleaseOrigin::FailureAction => "rollback",
+        ReleaseOrigin::Restore => "restore",
+    };
+    let snapshot = release.snapshot.as_ref().and_then(|id| state.snapshots.get(id)).filter(|it| it.is_listed());
+    ReleaseView {
+        number: release.number,
+        index: release.index,
+        result,
+        error,
+        origin: origin.to_owned(),
+        created_at: time(release.created_at),
+        initiator: release.initiator.clone(),
+        source: release.source.clone(),
+        snapshot: snapshot.map(|it| it.name.clone()),
+        returns_to: release.returns_to,
+        changes: release.changes.clone(),
+    }
+}
+
+pub(super) async fn list(Inject(server): Injected, Path(stack): Path<String>) -> Reply<ReleaseList> {
+    server.control.read(|state| {
+        require_support(state)?;
+        let Some(own) = state.releases.get(&stack) else {
+            return state.stacks.get(&stack).map(|_| Json::default()).ok_or_else(|| not_found("stack", &stack));
+        };
+        let undo = |Undo { snapshot, release }| UndoView {
+            snapshot: snapshot.name.clone(),
+            created_at: time(snapshot.created_at),
+            release,
+            is_redo: snapshot.cause == Cause::Restore,
+        };
+        Ok(Json(ReleaseList {
+            releases: own.kept.iter().rev().map(|release| view(state, release)).collect(),
+            rollback: own.last_ready().map(|(ready, _)| ready.number),
+            undo: state.undo(&stack).ok().filter(|_| !state.is_undoing(&stack)).map(undo),
+            taken_back_images: own.taken_back_images().map(|(_, image, _)| image.clone()).collect(),
+        }))
+    })
+}
+
+pub(super) async fn inspect(
+    Inject(server): Injected,
+    Path((stack, number)): Path<(String, String)>,
+) -> Reply<ReleaseDetail> {
+    let invalid = |_| ErrorDetail::new(ErrorCode::Invalid, format!("`{number}` is not the number of a release"));
+    let number = number.parse().map_err(invalid)?;
+    server.control.read(|state| {
+        require_support(state)?;
+        let release = state.rollback_target(&stack, Some(number))?;
+        let versions = || release.services.iter();
+        let spec = |id| state.revision(id).spec.without_log_credentials();
+        Ok(Json(ReleaseDetail {
+            release: view(state, release),
+            images: versions().map(|(name, it)| (name.clone(), it.image_id.clone())).collect(),
+            services: versions().map(|(name, it)| (name.clone(), spec(it.revision))).collect(),
+        }))
+    })
+}
+
+pub(super) async fn rollback(
+    Inject(server): Injected,
+    Path(stack): Path<String>,
+    body: Body<RollbackRequest>,
+) -> Reply<ApplyResponse> {
+    let (Json(RollbackRequest { release, dry_run }), initiator) = (body?, request::initiator());
+    server.control.read(require_support)?;
+    super::wait_until_plannable(&server.control, &stack).await;
+    let (index, planned, number, content) = server.control.read(|state| {
+        let planned = state.plan_rollback(initiator.as_ref(), &stack, release)?;
+        let target = state.rollback_target(&stack, release)?;
+        Ok::<_, Refused>((state.index, planned, target.number, state.content_of_release(&stack, target)))
+    })?;
+    crate::shared_binds::check_binds(&server.control, &content.spec)?;
+    check_images(&server, number, &content).await?;
+    if dry_run {
+        return Ok(Json(response(index, planned)));
+    }
+    // By its number: another release may have become ready since these checks.
+    let command = Command::RollbackStack { stack, release: Some(number) };
+    let (index, answer) = propose_with(&server, command, Some(Goal::Ready)).await?;
+    Ok(Json(response(index, answer)))
+}
+
+/// Refuses a release whose images are gone. Their names may mean others by now.
+async fn check_images(server: &Server, number: u64, content: &orch_core::SnapshotContent) -> Result<(), ErrorDetail> {
+    let is_used = |(service, id): &(&String, &String)| !id.is_empty() && content.replicas.get(*service) != Some(&0);
+    let used = || content.images.iter().filter(is_used);
+    let found = server.images.resolve(&Vec::from_iter(used().map(|(_, id)| id.clone()))).await;
+    let missing = used().filter(|(_, id)| found.get(*id).is_none_or(Option::is_none));
+    let missing: Vec<String> =
+        missing.map(|(service, id)| format!("{} ({id})", content.spec.services[service].image)).collect();
+    if missing.is_empty() {
+        return Ok(());
+    }
+    let text = format!("no node has the images of release {number}: {}", missing.join(", "));
+    Err(ErrorDetail::new(ErrorCode::Conflict, text)
+        .with_hint("pull or load exactly these, or deploy that version with `orch up`"))
+}

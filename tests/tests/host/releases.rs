@@ -1,0 +1,121 @@
+//! One host: releases of built images and of git checkouts, and `undo` after the habits of Compose's users.
+
+use nix::sys::signal::Signal;
+use orch_tests::host::Host;
+use serde_json::json;
+
+const SHOP: &str = "
+name: shop
+x-snapshots: {before_up: true}
+services:
+  db: {image: busybox, init: true, command: [sleep, infinity], environment: {V: '${V:-1}'}, volumes: ['data:/data']}
+volumes: {data: {}}
+";
+const BUILT: &str = "
+services:
+  db: {image: busybox, init: true, command: [sleep, infinity], volumes: ['data:/data']}
+  migrate: {build: ., command: [sh, /migrate], volumes: ['data:/data']}
+volumes: {data: {}}
+";
+const GIT: &str = "git -c user.name=a -c user.email=a@a.test";
+
+fn up(host: &Host, version: &str) {
+    host.invoke(&["up", "--wait"]).env("V", version).run().ok();
+}
+
+fn seen(host: &Host) -> String {
+    host.exec("db", "echo $V $(cat /data/f)")
+}
+
+#[test]
+fn undo_after_down_and_up_returns_to_the_version_and_the_data_before_the_down() {
+    let host = Host::with_busybox();
+    host.stack(SHOP);
+    up(&host, "1");
+    up(&host, "2");
+    host.exec("db", "echo june >/data/f");
+    host.orch(&["down"]).ok();
+    up(&host, "3");
+    host.exec("db", "echo migrated >/data/f");
+    host.orch(&["undo"]).ok().says(&["returns to release 2"]);
+    assert_eq!(seen(&host), "2 june");
+    host.orch(&["undo"]).ok().says(&["this is a redo"]);
+    assert_eq!(seen(&host), "3 migrated");
+    let listed = host.orch(&["release", "ls", "--format", "json"]).ok().json_lines();
+    let brief =
+        Vec::from_iter(listed.iter().map(|it| json!([it["origin"], it["returns_to"], it["snapshot"].is_string()])));
+    let expected = json!([
+        ["restore", 3, true],
+        ["restore", 2, true],
+        ["up", null, true],
+        ["up", null, true],
+        ["up", null, false]
+    ]);
+    assert_eq!(json!(brief), expected);
+}
+
+#[test]
+fn undo_that_repeats_an_interrupted_one_joins_it() {
+    let host = Host::with_busybox();
+    // The container ends only when the test lets it.
+    host.stack(&SHOP.replace(
+        "command: [sleep, infinity]",
+        "stop_grace_period: 5m, command: [sh, -c, 'trap : TERM; until rm /end; do sleep 0.05; done 2>&-']",
+    ));
+    up(&host, "1");
+    host.exec("db", "echo good >/data/f; touch /end");
+    up(&host, "2");
+    let pid = host.container("db")["pid"].clone();
+    host.exec("db", "echo bad >/data/f");
+    let first = host.start(&["undo"]);
+    first.says("stopping containers");
+    first.signal(Signal::SIGINT);
+    first.exits_within(orch_tests::wait::WAIT_TIMEOUT).code(130).says(&["goes on"]);
+    let second = host.start(&["undo"]);
+    second.says("data of shop");
+    std::fs::write(host.path(format!("/proc/{pid}/root/end")), "").expect("the container still runs");
+    second.exits_within(orch_tests::wait::WAIT_TIMEOUT).ok().says(&["only waits for it"]);
+    assert_eq!(seen(&host), "1 good");
+}
+
+#[test]
+fn up_after_undo_builds_the_repaired_migration_or_says_what_it_repeats() {
+    let host = Host::with_busybox();
+    host.stack(BUILT);
+    host.write("Dockerfile", "FROM busybox\nCOPY migrate /migrate\n");
+    host.write("migrate", "true");
+    host.up();
+    host.exec("db", "echo orders >/data/f");
+    host.write("migrate", "rm -f /data/f");
+    host.orch(&["up", "--wait", "--build", "--snapshot"]).ok();
+    host.orch(&["undo"]).ok();
+    host.orch(&["up", "--wait"]).ok().says(&["service migrate repeats release 2"]);
+    host.orch(&["undo"]).ok();
+    host.write("migrate", ": repaired");
+    host.orch(&["up", "--wait"]).ok().says(&["the image of migrate was taken back"]);
+    assert_eq!(seen(&host), "orders");
+}
+
+#[test]
+fn release_names_its_commit_and_a_copy_in_a_worktree_finds_the_main_checkout() {
+    let host = Host::with_busybox();
+    host.write("notes/stack.yaml", BUILT);
+    host.write("notes/Dockerfile", "FROM busybox\nRUN echo true >/migrate\n");
+    let sh = |script: &str| host.bash(script).run().ok().text().to_owned();
+    let commit = sh(&format!(
+        "cd notes; git init -q; git add .; {GIT} commit -qm a; git worktree add -q ../fix; git rev-parse --short=7 HEAD"
+    ));
+    let orch = |folder: &str, line: &str| {
+        let words: Vec<&str> = line.split(' ').collect();
+        host.invoke(&words).folder(&host.folder().join(folder)).run().ok().text().to_owned()
+    };
+    let has_image = || host.images().iter().any(|name| name.starts_with("fix-try-migrate"));
+    orch("notes", "up --wait");
+    orch("notes", "exec -T db touch /data/orders");
+    assert_eq!(orch("notes", "release inspect --format {{.source}} 1"), commit);
+    orch("fix", "--copy try up --wait --from now");
+    assert_eq!(orch("fix", "--copy try exec -T db ls /data"), "orders");
+    assert!(has_image());
+    orch("fix", "--copy try down -v");
+    assert!(!has_image());
+}
