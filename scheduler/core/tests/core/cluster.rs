@@ -528,8 +528,8 @@ fn names_virtual_addresses_and_ports_route_to_ready_tasks() {
     let text = "services: {x: {image: x, ports: [{target: 80, published: 8080, mode: host}]}}";
     let refusal = fleet.up(&Arc::new(stack("other", text))).expect_err("it would fail on every node");
     assert_eq!(refusal.to_string(), "port 8080/tcp of service x is already published by service app of stack web");
-    // Removing the stack leaves nothing behind.
-    let _ = fleet.apply(Command::RemoveStack(Down { stack: "web".to_owned(), ..Down::default() }));
+    // Removing the stack with its data leaves nothing behind.
+    let _ = fleet.apply(Command::RemoveStack(Down { stack: "web".to_owned(), volumes: true, ..Down::default() }));
     fleet.settle();
     assert!(fleet.state.networks.is_empty() && fleet.state.tasks.is_empty() && fleet.state.revisions.is_empty());
 }

@@ -363,7 +363,9 @@ proptest! {
         world.agent();
         let state = &world.state;
         prop_assert!(state.tasks.is_empty() && state.stacks.is_empty() && state.networks.is_empty() && state.volumes.is_empty());
-        prop_assert!(state.revisions.is_empty() && state.successors.is_empty(), "something is left: {:?}", state.successors);
+        let released = state.releases.values().flat_map(|it| &it.kept).flat_map(|it| it.services.values());
+        let released: BTreeSet<_> = released.map(|it| &it.revision).collect();
+        prop_assert!(state.revisions.keys().eq(released) && state.successors.is_empty(), "something is left: {:?}", state.successors);
     }
 }
 
