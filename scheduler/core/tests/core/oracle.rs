@@ -245,7 +245,9 @@ fn tasks_move_forward(before: &State, state: &State) {
         let Some(former) = before.tasks.get(&task.id) else { continue };
         assert!(former.node.is_none() || former.node == task.node, "{} changed its node", task.container_name);
         let back = former.desired == DesiredTask::Removed && task.desired != DesiredTask::Removed;
-        assert!(!back || former.hand_over.is_some(), "{} returned after its removal was decided", task.container_name);
+        let mut slot = before.slot_tasks(&task.stack, &task.service, task.slot);
+        let was_spared = former.hand_over.is_some() || slot.any(|next| next.spares_former && !next.released);
+        assert!(!back || was_spared, "{} returned after its removal was decided", task.container_name);
         assert!(former.assigned.is_none() || task.assigned.is_some(), "{} is no longer assigned", task.container_name);
         assert!(task.assigned.is_none() || task.node.is_some(), "{} is assigned to no node", task.container_name);
     }
