@@ -89,6 +89,8 @@ const REGRESSIONS: &[(&str, u64)] = &[
     ("Safety+Nodes+Leases", 5014),
     // The leader forgot in a power cut that the removal of the other voter was committed, and that one had exited (R14).
     ("Safety+Nodes+Jobs", 9074),
+    // A bug of the oracle: it expected the limit of a job before its rule was in force (O8).
+    ("Safety+Nodes+Jobs", 9136),
 ];
 
 fn run(kind: Kind, seed: u64) -> Summary {

@@ -57,6 +57,9 @@ fn has_ended(state: &State, task: &Task) -> bool {
         && is_of_job(state, task)
 }
 
+/// From this rule on, `max_concurrent` takes effect.
+const RULE_OF_JOBS: u32 = 11;
+
 /// O8: a job has no more completed tasks than the file asks for, and starts no task while as many run as may run at the same time.
 fn jobs_respect_their_limits(before: &State, state: &State) {
     let services = state.stacks.values().flat_map(|stack| stack.services.keys().map(move |name| (stack, name)));
@@ -76,7 +79,9 @@ fn jobs_respect_their_limits(before: &State, state: &State) {
         };
         let running: Vec<&Task> =
             tasks().filter(|task| task.released && !has_ended(state, task) && is_up(task)).collect();
-        let starts = |task: &&&Task| before.tasks.get(&task.id).is_none_or(|former| !former.released);
+        let starts = |task: &&&Task| {
+            state.members.rules >= RULE_OF_JOBS && before.tasks.get(&task.id).is_none_or(|former| !former.released)
+        };
         for task in running.iter().filter(starts) {
             // Tasks of former specifications have their own limit. One with a higher limit may start later in the same entry.
             let limit =
