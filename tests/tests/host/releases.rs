@@ -55,6 +55,23 @@ fn undo_after_down_and_up_returns_to_the_version_and_the_data_before_the_down() 
 }
 
 #[test]
+fn undo_finds_the_good_version_after_a_retry_and_does_not_redo_a_failed_one() {
+    let host = Host::with_busybox();
+    host.stack(
+        &SHOP
+            .replace("[sleep, infinity]", "[sh, -c, 'test $$V = 1 && exec sleep infinity; echo bad >/data/f; exit 1']"),
+    );
+    up(&host, "1");
+    host.exec("db", "echo orders >/data/f");
+    for version in ["2", "2", "3"] {
+        host.invoke(&["up", "--wait"]).env("V", version).run().fails().says(&["`orch undo` returns to release 1"]);
+    }
+    host.orch(&["undo"]).ok();
+    host.orch(&["undo"]).fails().says(&["release 3 is undone already", "orch snapshot restore restore-"]);
+    assert_eq!(seen(&host), "1 orders");
+}
+
+#[test]
 fn undo_that_repeats_an_interrupted_one_joins_it() {
     let host = Host::with_busybox();
     // The container ends only when the test lets it.

@@ -16,6 +16,8 @@ pub enum ReleaseFault {
     NothingToUndo { stack: String },
     #[error("nothing to undo: release {number} has no snapshot of the data from before it")]
     NoSnapshot { number: u64, older: Option<String> },
+    #[error("release {number} is undone already; it had failed, so `undo` does not redo it")]
+    FailedRedo { number: u64, snapshot: String },
     #[error("snapshot {name} waits for a node that has some of its data")]
     Incomplete { name: String },
 }
@@ -23,7 +25,7 @@ pub enum ReleaseFault {
 impl Hint for ReleaseFault {
     fn code(&self) -> &'static str {
         match self {
-            Self::VolumeGone { .. } | Self::Incomplete { .. } => "conflict",
+            Self::VolumeGone { .. } | Self::FailedRedo { .. } | Self::Incomplete { .. } => "conflict",
             _ => "not_found",
         }
     }
@@ -42,6 +44,9 @@ impl Hint for ReleaseFault {
             Self::NoSnapshot { older: None, .. } => format!("{rollback}; `orch up --snapshot` takes a snapshot first"),
             Self::NoSnapshot { older: Some(name), .. } => {
                 format!("{rollback}; `orch snapshot restore {name}` returns to the last snapshot, with its data")
+            }
+            Self::FailedRedo { snapshot, .. } => {
+                format!("`orch snapshot restore {snapshot}` returns to it, with its data")
             }
             Self::Incomplete { .. } => "`orch node ls` shows the nodes".to_owned(),
         })

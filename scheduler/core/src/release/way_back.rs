@@ -11,7 +11,9 @@ use crate::error::{Missing, Refusal, ReleaseFault};
 use crate::operation::{Answer, Changes, Moment};
 use crate::plan::{self, Restored};
 use crate::rights::Bound;
-use crate::state::{Initiator, Release, Releases, Service, SnapshotContent, Stack, StackSnapshot, State};
+use crate::state::{
+    Initiator, Release, ReleaseResult, Releases, Service, SnapshotContent, Stack, StackSnapshot, State,
+};
 
 /// What `undo` returns to.
 #[derive(Debug, Clone, Copy)]
@@ -55,6 +57,12 @@ impl State {
             return listed(snapshot, release);
         }
         let is_restore = recorded(&present.snapshot).is_some_and(|it| it.cause == Cause::Restore);
+        if let ([.., undone, _], Some(snapshot)) = (&releases.kept[..], recorded(&present.snapshot))
+            && releases.last_undo == present.snapshot
+            && matches!(undone.result, ReleaseResult::Failed(_))
+        {
+            return Err(ReleaseFault::FailedRedo { number: undone.number, snapshot: snapshot.name.clone() }.into());
+        }
         let step = releases.last_ready().filter(|_| !is_restore).map_or(present, |(_, next)| next);
         if let Some(snapshot) = recorded(&step.snapshot) {
             return listed(snapshot, Some(step.number - 1).filter(|number| *number > 0));

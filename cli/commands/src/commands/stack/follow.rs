@@ -127,7 +127,11 @@ pub(crate) async fn follow(client: &Client, settings: &Settings, what: &Follow) 
 /// Adds the way back to the failure of a start.
 async fn with_way_back(client: &Client, what: &Follow, failure: Failure) -> Failure {
     let starts = matches!(what.expected.goal, Goal::Started | Goal::Ready);
-    match if starts { super::way_back::hint(client, &what.expected.stack).await } else { None } {
+    match if starts {
+        super::way_back::hint(client, &what.expected.stack, what.expected.applied.index).await
+    } else {
+        None
+    } {
         Some(hint) => failure.hint(hint),
         None => failure,
     }

@@ -24,18 +24,20 @@ pub(crate) fn explain_old_agent(error: ClientError) -> ClientError {
     }
 }
 
-/// The way back from a present release that is not ready.
-pub(super) async fn hint(client: &Client, stack: &str) -> Option<String> {
+/// The way back from the release of the request with this log index, unless that is ready; 0 = the present one.
+pub(super) async fn hint(client: &Client, stack: &str, index: u64) -> Option<String> {
     let ReleaseList { releases, rollback, undo, .. } = releases(client, stack).await;
-    let present = releases.first().filter(|it| it.result != ReleaseState::Ready && it.returns_to.is_none())?;
-    let ready = rollback?;
-    let with_data = undo.filter(|undo| undo.release == Some(ready) && !undo.is_redo);
+    let own =
+        releases.iter().find(|it| it.index <= index || index == 0).filter(|it| it.result != ReleaseState::Ready)?;
+    // It is the way back itself.
+    let ready = rollback.filter(|ready| own.returns_to != Some(*ready) && *ready < own.number)?;
+    let with_data = undo.filter(|undo| undo.release == Some(ready));
     let with_data =
         with_data.map(|undo| format!("`orch undo` returns to release {ready} with its data of {}; ", age(&undo)));
-    let word = if present.result == ReleaseState::Failed { "has failed" } else { "is not ready" };
+    let word = if own.result == ReleaseState::Failed { "has failed" } else { "is not ready" };
     Some(format!(
         "release {} {word}: {}`orch rollback` returns to release {ready} and keeps the present data",
-        present.number,
+        own.number,
         with_data.unwrap_or_default()
     ))
 }
