@@ -11,7 +11,7 @@ use crate::state::{ReleaseOrigin, Releases, StackData, StackSnapshot, State};
 
 /// How long after its end a snapshot counts as that of the next change, milliseconds.
 const FRESH_SNAPSHOT_MS: u64 = 30_000;
-/// Snapshots that releases and restores have taken of one stack, beside those that a way back needs.
+/// Snapshots that releases and restores have taken of one stack: those that a way back needs, and then the newest.
 const KEPT_FOR_UNDO: usize = 5;
 
 impl Releases {
@@ -109,8 +109,8 @@ impl State {
         {
             all.swap(0, 1);
         }
-        let old = all.into_iter().rev().skip(KEPT_FOR_UNDO);
-        old.map(|it| &it.id).filter(|id| !needed.contains(id)).cloned().collect()
+        all.sort_by_key(|it| needed.contains(&it.id));
+        all.into_iter().rev().skip(KEPT_FOR_UNDO).map(|it| it.id.clone()).collect()
     }
 
     /// The snapshot of the last ready release, and that from before a series of restores, as long as one of the series is kept.

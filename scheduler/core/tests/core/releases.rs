@@ -147,7 +147,7 @@ fn rollback_finds_the_last_ready_release_after_any_number_of_attempts() {
         );
     }
     assert_eq!((fleet.state.releases["web"].kept.len(), undo(&fleet).as_str()), (22, "s0 Some(1)"));
-    assert_eq!(fleet.state.undo_snapshots("web").len(), 6);
+    assert_eq!(fleet.state.undo_snapshots("web").len(), 5);
     assert_eq!(roll_back(&mut fleet, Some(3)).unwrap_err().to_string(), "stack web has no release 3");
     roll_back(&mut fleet, None).expect("release 1 is kept");
     assert_eq!(running(&fleet, "web")[0].1, "web:1");
