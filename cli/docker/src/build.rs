@@ -150,7 +150,7 @@ impl Log {
                 let message = message.replacen("` exited with code ", "' returned a non-zero code: ", 1);
                 vec![Refusal { message, ..refusal }.in_stream()]
             }
-            BuildEvent::Pull(_) | BuildEvent::Step { .. } | BuildEvent::Changed => Vec::new(),
+            BuildEvent::Pull(_) | BuildEvent::Step { .. } | BuildEvent::Changed | BuildEvent::Unchanged => Vec::new(),
         }
     }
 }

@@ -207,8 +207,8 @@ fn build(
         }),
     };
     if !request.compare.is_empty() {
-        if builder.has_changed_sources(&build, &host, cancel, &request.compare)? == Some(true) {
-            let _ = events.blocking_send(line(&BuildEvent::Changed));
+        if let Some(has_changed) = builder.has_changed_sources(&build, &host, cancel, &request.compare)? {
+            let _ = events.blocking_send(line(if has_changed { &BuildEvent::Changed } else { &BuildEvent::Unchanged }));
         }
         return Ok(Built { id: None, size: 0, cached: 0 });
     }

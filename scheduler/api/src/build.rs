@@ -212,6 +212,8 @@ pub enum BuildEvent {
     Warning(BuildProblem),
     /// Other sources were found than those of the image in [`BuildRequest::compare`].
     Changed,
+    /// They are the same. Neither event comes if that is unknown.
+    Unchanged,
     /// The image is there.
     Done {
         /// `sha256:…` of its configuration.

@@ -108,6 +108,8 @@ pub struct UndoView {
     pub release: Option<u64>,
     /// It takes back a restore or another `undo`.
     pub is_redo: bool,
+    /// Other snapshots that its user may mean, by the number of the release before which each was taken.
+    pub others: BTreeMap<u64, String>,
 }
 
 /// Returns all services of a stack to a former release. Data stays.

@@ -27,9 +27,9 @@ impl State {
         let mut result = self.dispatch(moment, entry, &mut changes);
         if let Ok(answer) = &mut result {
             self.advance_encryption(moment, &mut changes);
+            self.record_releases(entry, answer, &changes);
             let tracked = entry.goal.as_ref().zip(answer.targets.as_ref()).filter(|_| self.tracks_requests());
             answer.tracked = tracked.map(|(goal, targets)| self.track(goal, targets));
-            self.record_releases(entry, answer, &changes);
             self.judge_requests(entry, &mut changes);
             while self.judge_releases(entry, &mut changes) {
                 self.judge_requests(entry, &mut changes);
@@ -271,6 +271,7 @@ impl State {
         changes: &mut Changes,
     ) -> Option<String> {
         let mut records = admitted.into_records();
+        records.stack.iter().for_each(|stack| self.note_completed(&stack.name));
         let (index, known) = (self.index, self.task_sequence);
         // Only new specifications can change dependencies; records of existing tasks cannot.
         let may_change_needs = action.is_some() || !records.revisions.is_empty();

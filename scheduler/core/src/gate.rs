@@ -604,6 +604,9 @@ fn task_readiness(task: &Task, condition: DependencyCondition, shows_readiness: 
     if !task.blocked.is_empty() && !task.released {
         return Readiness::Failed(task.blocked.clone());
     }
+    if task.cleared && !task.released && task.desired == DesiredTask::Running && task.status.started_at.is_none() {
+        return waiting("waits for its dependencies");
+    }
     if task.awaits_restart() {
         return waiting("is restarting");
     }

@@ -10,14 +10,15 @@ mod way_back;
 use std::collections::{BTreeMap, BTreeSet};
 
 use orch_spec::assignment::DesiredTask;
+use orch_spec::model::DependencyCondition;
 use orch_spec::request::{Action, Effect, Goal, RequestResult};
 
 pub use self::way_back::Undo;
-use crate::command::{Command, DataCommand, Entry, RestoreStack, RestoreTarget, UpOptions};
-use crate::operation::{Answer, Changes, Moment, Targets, Verb};
+use crate::command::{ApplyStack, Command, DataCommand, Entry, RestoreStack, RestoreTarget, UpOptions};
+use crate::operation::{Answer, Changes, Moment, Targets};
 use crate::prospect::Prospect;
 use crate::rules;
-use crate::state::{Former, Release, ReleaseOrigin, ReleaseResult, Releases, Stack, State, Task, Timer};
+use crate::state::{Former, Release, ReleaseOrigin, ReleaseResult, Releases, Service, Stack, State, Task, Timer};
 
 /// Releases that a stack keeps, beside those that `rollback` and `undo` need.
 const KEPT_RELEASES: usize = 20;
@@ -25,6 +26,8 @@ const KEPT_RELEASES: usize = 20;
 const KEPT_DOWN_STACKS: usize = 100;
 /// Automatic updates of different services within this time are one release, milliseconds: their pulls end at different times.
 const AUTO_UPDATE_SPAN_MS: u64 = 300_000;
+/// A container that has run longer counts as a server, unless its file says otherwise; milliseconds.
+const LONGEST_ONE_SHOT_MS: u64 = 600_000;
 /// A commit has at most 64 digits, and a mark for changes.
 const MAX_SOURCE_CHARACTERS: usize = 65;
 
@@ -36,23 +39,33 @@ struct Occasion<'e> {
     is_attempt: bool,
     options: Option<&'e UpOptions>,
     restore: Option<&'e RestoreStack>,
-    /// The services that it names, and those whose containers it removes.
+    /// The services that it names.
     requested: BTreeSet<String>,
-    removed: BTreeSet<String>,
+    /// The services that the stack is to have, if it states them all.
+    file: Option<BTreeSet<&'e String>>,
+    /// It gives the whole stack a former version.
+    is_whole: bool,
 }
 
 impl<'e> Occasion<'e> {
     fn new(command: &'e Command, answer: &Answer) -> Self {
         let by = |origin| Self { origin, is_attempt: true, ..Self::default() };
+        let up = |request: &'e ApplyStack| {
+            let file = request.spec.services.keys().chain(&request.spec.inactive_services).collect();
+            Self { options: Some(&request.options), file: Some(file), ..by(ReleaseOrigin::Up) }
+        };
         let starts = |action: &Action| matches!(action, Action::Start | Action::Restart);
         let mut occasion = match command {
-            Command::ApplyStack(request) => Self { options: Some(&request.options), ..by(ReleaseOrigin::Up) },
+            Command::ApplyStack(request) => up(request),
             Command::Data(DataCommand::Restore(restore)) => match &restore.target {
-                RestoreTarget::Up(request) => Self { options: Some(&request.options), ..by(ReleaseOrigin::Up) },
-                RestoreTarget::Stack { .. } => Self { restore: Some(restore), ..by(ReleaseOrigin::Restore) },
+                RestoreTarget::Up(request) => up(request),
+                RestoreTarget::Stack { .. } => {
+                    Self { restore: Some(restore), is_whole: true, ..by(ReleaseOrigin::Restore) }
+                }
             },
             Command::UpdateService(_) => by(ReleaseOrigin::ServiceUpdate),
-            Command::RollbackService { .. } | Command::RollbackStack { .. } => by(ReleaseOrigin::Rollback),
+            Command::RollbackService { .. } => by(ReleaseOrigin::Rollback),
+            Command::RollbackStack { .. } => Self { is_whole: true, ..by(ReleaseOrigin::Rollback) },
             Command::Act(act) if starts(&act.action) => return by(ReleaseOrigin::Up),
             Command::Change { change, .. } if matches!(&change.effect, Effect::Act(it, _) if starts(it)) => {
                 return by(ReleaseOrigin::Up);
@@ -63,22 +76,35 @@ impl<'e> Occasion<'e> {
             _ => return Self { is_attempt: false, ..by(ReleaseOrigin::FailureAction) },
         };
         occasion.requested.extend(answer.targets.iter().flat_map(|targets| targets.services.clone()));
-        let removals = answer.plan.unordered().filter(|operation| operation.verb == Verb::Remove);
-        occasion.removed.extend(removals.map(|operation| operation.service.clone()));
         occasion
+    }
+
+    /// The versions of the stack's services after it. Those that a `down` has removed stay until a file or a way back drops them.
+    fn versions(&self, stack: &Stack, former: &BTreeMap<String, Former>) -> BTreeMap<String, Former> {
+        let stays = |name: &&String| !self.is_whole && self.file.as_ref().is_none_or(|file| file.contains(name));
+        let down = former.iter().filter(|(name, _)| stays(name)).map(|(name, it)| (name.clone(), it.clone()));
+        let deployed = stack.services.iter().filter(|(name, _)| stack.is_of_file(name));
+        down.chain(deployed.map(|(name, service)| (name.clone(), service.version()))).collect()
     }
 }
 
-/// The versions of a stack's services. The runs of jobs have none.
-fn versions(stack: &Stack) -> BTreeMap<String, Former> {
-    let own = stack.services.iter().filter(|(name, service)| service.job(name).is_none());
-    own.map(|(name, service)| (name.clone(), service.version())).collect()
-}
-
 impl Releases {
+    fn push(&mut self, mut release: Release) {
+        if let Some(former) = self.kept.last_mut().filter(|former| !former.is_ready()) {
+            release.unproved.clone_from(&former.unproved);
+            if former.is_deploying() {
+                former.result = ReleaseResult::Superseded;
+            }
+        }
+        (self.count, self.later_snapshot, self.is_reset) = (self.count + 1, None, false);
+        self.kept.push(Release { number: self.count, ..release });
+        self.make_room();
+    }
+
     /// Drops the oldest ones, but none that a way back needs, now or after the next release.
     fn make_room(&mut self) {
-        let needed = self.last_ready().map(|(ready, next)| [ready.number, next.number]).unwrap_or_default();
+        let steps = self.last_ready().into_iter().chain(self.first_attempt());
+        let needed = Vec::from_iter(steps.flat_map(|(ready, next)| [ready.number, next.number]));
         let first = self.kept.iter().rev().nth(KEPT_RELEASES - 1).map_or(0, |release| release.number);
         self.kept.retain(|release| release.number >= first || needed.contains(&release.number));
     }
@@ -104,7 +130,13 @@ impl State {
     /// Gives each stack of an older version its present state as its first release.
     pub(crate) fn begin_releases(&mut self, moment: Moment) {
         for name in Vec::from_iter(self.stacks.keys().cloned()) {
-            self.record_release(moment, &name, &Occasion::default(), "");
+            let own = self.stacks[&name]
+                .services
+                .iter()
+                .filter(|(_, it)| self.revision(it.revision).spec.profiles.is_empty());
+            let occasion = Occasion { requested: own.map(|(name, _)| name.clone()).collect(), ..Occasion::default() };
+            // An entry that changes the rules has no time.
+            self.record_release(Moment { now_ms: self.changed_at(), ..moment }, &name, &occasion, "");
             let newest = self.undo_snapshots(&name).pop().map(|snapshot| snapshot.id.clone());
             let Some(releases) = self.releases.get_mut(&name) else { continue };
             releases.later_snapshot = newest;
@@ -115,7 +147,7 @@ impl State {
     }
 
     /// Records the releases that an entry has made.
-    pub(crate) fn record_releases(&mut self, entry: &Entry, answer: &Answer, changes: &Changes) {
+    pub(crate) fn record_releases(&mut self, entry: &Entry, answer: &mut Answer, changes: &Changes) {
         let (occasion, moment) = (Occasion::new(&entry.command, answer), entry.moment());
         for name in &changes.stacks {
             let is_named = occasion.is_attempt && answer.targets.as_ref().is_some_and(|it| it.stack == *name);
@@ -123,21 +155,29 @@ impl State {
                 self.record_release(moment, name, &occasion, &crate::initiator::requester(entry).unwrap_or_default());
             }
         }
+        // A command must not succeed, and its release be rolled back later.
+        if let Some(targets) = answer.targets.as_mut().filter(|_| occasion.options.is_some_and(|it| it.rollback))
+            && let Some(ReleaseResult::Deploying(open)) =
+                self.releases.get(&targets.stack).and_then(|it| Some(&it.present()?.result))
+        {
+            targets.services.extend(open.targets.services.iter().cloned());
+        }
     }
 
     fn record_release(&mut self, moment: Moment, name: &str, occasion: &Occasion<'_>, initiator: &str) {
         let Some(stack) = self.stacks.get(name).filter(|stack| stack.removing.is_none()) else { return };
-        let (services, networks) = (versions(stack), self.networks_of(stack));
-        let has_release = self.releases.get(name).is_some_and(|it| it.present().is_some() && !it.is_reset);
-        if !has_release && (services.is_empty() || occasion.origin == ReleaseOrigin::FailureAction) {
+        let present = self.releases.get(name).filter(|it| !it.is_reset).and_then(Releases::present);
+        let (former, mut networks) = present.map(|it| (it.services.clone(), it.networks.clone())).unwrap_or_default();
+        let services = occasion.versions(stack, &former);
+        if present.is_none() && (services.is_empty() || occasion.origin == ReleaseOrigin::FailureAction) {
             return;
         }
+        networks.extend(self.networks_of(stack));
+        networks.retain(|key, _| services.values().any(|it| self.revision(it.revision).networks.contains_key(key)));
         let undo = occasion.restore.filter(|it| self.undo(name).is_ok_and(|undo| undo.snapshot.id == it.source));
         let mut releases = self.releases.remove(name).unwrap_or_default();
         releases.last_undo = undo.map(|restore| restore.id.clone()).or(releases.last_undo);
-        let former =
-            releases.present().filter(|_| !releases.is_reset).map(|it| it.services.clone()).unwrap_or_default();
-        let differences = self.differences(&former, &services, &occasion.removed);
+        let differences = self.differences(&former, &services);
         let changed: BTreeSet<String> = differences.keys().cloned().collect();
         let is_release = !changed.is_empty() && !self.fail_by_action(&mut releases, name, occasion);
         let takes_snapshot = is_release || occasion.options.is_some() || occasion.origin == ReleaseOrigin::Restore;
@@ -154,21 +194,23 @@ impl State {
                 snapshot,
                 ..Release::default()
             };
-            self.push_release(&mut releases, release, &services);
+            releases.push(release);
         } else if snapshot.is_some()
             && !is_release
             && (occasion.restore.is_some() || releases.present().is_some_and(Release::is_ready))
         {
             releases.later_snapshot = snapshot;
         }
+        let returns_to = is_release.then(|| self.note_return(&mut releases, &services)).flatten();
         if let Some(present) = releases.kept.last_mut().filter(|_| is_release || changed.is_empty()) {
-            present.networks.extend(networks);
-            // Services that a `down` has removed stay a part of it.
-            present.services.retain(|name, _| !is_release || services.contains_key(name));
-            present.services.extend(services);
+            (present.services, present.networks) = (services, networks);
+            present.returns_to = returns_to.or(present.returns_to);
             present.changes.extend(changes::describe(&differences));
             present.unproved.extend(changed);
-            if is_release || occasion.is_attempt && !present.is_ready() {
+            if is_release && occasion.origin == ReleaseOrigin::FailureAction && returns_to.is_none() {
+                // No user has chosen this mixture of versions, so no way back leads to it.
+                present.result = ReleaseResult::Failed("only some services were rolled back".to_owned());
+            } else if is_release || occasion.is_attempt && !present.is_ready() {
                 self.open_release(name, present, occasion);
             }
         }
@@ -193,38 +235,34 @@ impl State {
         present.rolls_back
     }
 
-    fn push_release(&self, releases: &mut Releases, mut release: Release, services: &BTreeMap<String, Former>) {
-        if let Some(former) = releases.kept.last_mut().filter(|former| !former.is_ready()) {
-            release.unproved.clone_from(&former.unproved);
-            if former.is_deploying() {
-                former.result = ReleaseResult::Superseded;
-            }
+    /// The former release whose version the present one brings back, if it is a way back. Marks those in between.
+    fn note_return(&self, releases: &mut Releases, services: &BTreeMap<String, Former>) -> Option<u64> {
+        let (present, former) = releases.kept.split_last_mut()?;
+        if !matches!(present.origin, ReleaseOrigin::Rollback | ReleaseOrigin::FailureAction | ReleaseOrigin::Restore) {
+            return None;
         }
-        if matches!(release.origin, ReleaseOrigin::Rollback | ReleaseOrigin::FailureAction | ReleaseOrigin::Restore) {
-            let is_same = |it: &Release| self.differences(&it.services, services, &BTreeSet::new()).is_empty();
-            let same = releases.kept.iter().rposition(is_same);
-            let first = same.map_or(releases.kept.len().saturating_sub(1), |place| place + 1);
-            releases.kept[first..].iter_mut().for_each(|it| it.is_taken_back = true);
-            release.returns_to = same.map(|place| releases.kept[place].number);
-        }
-        (releases.count, releases.later_snapshot, releases.is_reset) = (releases.count + 1, None, false);
-        releases.kept.push(Release { number: releases.count, ..release });
-        releases.make_room();
+        let same = former.iter().rposition(|it| self.differences(&it.services, services).is_empty());
+        let first = same.map_or(former.len().saturating_sub(1), |place| place + 1);
+        former[first..].iter_mut().for_each(|it| it.is_taken_back = true);
+        same.map(|place| &mut former[place]).map(|same| {
+            same.is_taken_back = false;
+            same.number
+        })
     }
 
-    /// Begins to judge a release. A service of a profile counts only for a request that names it.
+    /// Begins to judge a release by the services that its request names, and by those that have yet to prove themselves. A service that is
+    /// broken for other reasons does not make every release a bad one.
     fn open_release(&mut self, name: &str, release: &mut Release, occasion: &Occasion<'_>) {
         let stack = &self.stacks[name];
         let counts = |(name, version): &(&String, &Former)| {
-            let is_asked =
-                occasion.requested.contains(*name) || release.unproved.contains(*name) && release.index == self.index;
-            stack.is_of_file(name) && (is_asked || self.revision(version.revision).spec.profiles.is_empty())
+            let is_tool = !self.revision(version.revision).spec.profiles.is_empty()
+                && (release.index < self.index || release.number == 1);
+            stack.is_of_file(name)
+                && (occasion.requested.contains(*name) || release.unproved.contains(*name) && !is_tool)
         };
         let services = release.services.iter().filter(counts).map(|(name, _)| name.clone());
         let targets = Targets { since: Some(release.index), ..Targets::of_versions(name, services) };
-        let mut open = self.open_request(&Goal::Ready, &targets);
-        open.accepts_rollbacks = matches!(release.origin, ReleaseOrigin::Rollback | ReleaseOrigin::FailureAction);
-        release.result = ReleaseResult::Deploying(Box::new(open));
+        release.result = ReleaseResult::Deploying(Box::new(self.open_request(&Goal::Ready, &targets)));
         if let Some(options) = occasion.options {
             release.rolls_back = options.rollback;
             release.deadline = options.ready_within_ms.map(|ms| self.time.saturating_add(ms));
@@ -239,7 +277,7 @@ impl State {
         for name in Vec::from_iter(self.releases.iter().filter(|(_, it)| is_open(it)).map(|(name, _)| name.clone())) {
             let Some(mut release) = self.releases.get_mut(&name).and_then(|it| it.kept.pop()) else { continue };
             if let Some(result) = self.judge_release(&name, &mut release, entry, changes) {
-                (release.result, release.completed) = (result, self.completed_services(&name));
+                release.result = result;
                 changes.stacks.insert(name.clone());
             }
             let goes_back = release.rolls_back && matches!(release.result, ReleaseResult::Failed(_));
@@ -291,15 +329,35 @@ impl State {
         })
     }
 
-    /// The services whose containers have all ended by themselves, with success.
-    fn completed_services(&self, stack: &str) -> BTreeSet<String> {
-        let has_completed =
-            |task: &Task| task.desired == DesiredTask::Running && self.prospect(task) == Prospect::Finished(Some(0));
-        let is_completed = |name: &&String| {
-            let mut tasks = self.service_tasks(stack, name).filter(|task| task.is_replica()).peekable();
-            tasks.peek().is_some() && tasks.all(has_completed)
+    /// Before a change of a stack: notes the one-shots of its present release that have completed.
+    pub(crate) fn note_completed(&mut self, name: &str) {
+        let is_completed = |(service, record): &(&String, &Service)| {
+            let has_completed = |task: &Task| {
+                (task.desired, task.revision) == (DesiredTask::Running, record.revision)
+                    && self.prospect(task) == Prospect::Finished(Some(0))
+            };
+            let mut tasks = self.service_tasks(name, service).filter(|task| task.is_replica()).peekable();
+            tasks.peek().is_some() && tasks.all(|task| has_completed(task) && self.is_one_shot(task))
         };
-        self.stacks.get(stack).into_iter().flat_map(|it| it.services.keys()).filter(is_completed).cloned().collect()
+        let services = self.stacks.get(name).into_iter().flat_map(|stack| &stack.services);
+        let completed = Vec::from_iter(services.filter(is_completed).map(|(service, _)| service.clone()));
+        if let Some(present) = self.releases.get_mut(name).and_then(|it| it.kept.last_mut()) {
+            present.completed.extend(completed.into_iter().filter(|service| present.services.contains_key(service)));
+        }
+    }
+
+    /// Whether a task that has exited was meant to. A server exits with success, too, when its host shuts down, and a rollback must start it.
+    fn is_one_shot(&self, task: &Task) -> bool {
+        let (revision, stack) = (self.revision(task.revision), &self.stacks[&task.stack]);
+        let dependents =
+            stack.dependents.get(&task.service).into_iter().flatten().filter_map(|name| stack.services.get(name));
+        let mut conditions = dependents.filter_map(|it| self.revision(it.revision).spec.depends_on.get(&task.service));
+        let is_awaited = conditions.any(|it| it.condition == DependencyCondition::CompletedSuccessfully);
+        let serves =
+            !revision.spec.ports.is_empty() || !revision.routes.is_empty() || revision.spec.healthcheck.is_some();
+        let run_ms =
+            task.status.finished_at.zip(task.status.started_at).map_or(0, |(end, start)| end.saturating_sub(start));
+        revision.spec.deploy.mode.is_job() || is_awaited || !serves && run_ms < LONGEST_ONE_SHOT_MS
     }
 
     /// Keeps what a way back needs of a stack that goes. Without its volumes, only releases with a snapshot are of use.

@@ -54,7 +54,12 @@ pub(super) async fn list(Inject(server): Injected, Path(stack): Path<String>) ->
         let Some(own) = state.releases.get(&stack) else {
             return state.stacks.get(&stack).map(|_| Json::default()).ok_or_else(|| not_found("stack", &stack));
         };
+        let first = own.first_attempt().map(|(_, next)| next);
+        let attempts =
+            first.into_iter().chain(own.kept.iter().rfind(|it| it.snapshot.is_some() && it.returns_to.is_none()));
+        let others = Vec::from_iter(attempts.filter_map(|it| Some((it.number, view(state, it).snapshot?))));
         let undo = |Undo { snapshot, release }| UndoView {
+            others: others.into_iter().filter(|(_, name)| *name != snapshot.name).collect(),
             snapshot: snapshot.name.clone(),
             created_at: time(snapshot.created_at),
             release,

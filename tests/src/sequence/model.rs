@@ -320,8 +320,22 @@ fn check_undo(snapshot: &Value, releases: &[Value]) -> Result<(), String> {
     let is_later = releases.iter().all(|it| it["snapshot"] != snapshot["name"])
         && text(snapshot, "created_at") > text(present, "created_at");
     let is_redo = snapshot["cause"] == "restore" && present["snapshot"] == snapshot["name"];
-    let left = releases.windows(2).find(|pair| pair[1]["result"] == "ready").map_or(present, |pair| &pair[0]);
-    if is_later || is_redo || left["snapshot"] == snapshot["name"] {
+    // A way back has left those between it and its target.
+    let is_taken_back =
+        |place: usize| releases[..place].iter().any(|it| it["origin"] == "rollback" || it["origin"] == "restore");
+    let mut ready = (1..releases.len()).filter(|place| releases[*place]["result"] == "ready").peekable();
+    let first = ready.peek().copied();
+    let mut meant = ready
+        .filter(|place| Some(*place) == first || first.is_some_and(is_taken_back))
+        .map(|place| &releases[place - 1]);
+    let left = meant
+        .find(|it| it["snapshot"] == snapshot["name"])
+        .unwrap_or(first.map_or(present, |place| &releases[place - 1]));
+    if is_later
+        || is_redo
+        || first.is_some_and(is_taken_back) && present["snapshot"] == snapshot["name"]
+        || left["snapshot"] == snapshot["name"]
+    {
         return Ok(());
     }
     Err(format!("it has restored {}, and release {} has left the last ready one", snapshot["name"], left["number"]))

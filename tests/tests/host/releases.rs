@@ -77,7 +77,7 @@ fn undo_that_repeats_an_interrupted_one_joins_it() {
     // The container ends only when the test lets it.
     host.stack(&SHOP.replace(
         "command: [sleep, infinity]",
-        "stop_grace_period: 5m, command: [sh, -c, 'trap : TERM; until rm /end; do sleep 0.05; done 2>&-']",
+        "stop_grace_period: 5m, command: [sh, -c, 'trap T=1 TERM; until [ $$T ] && rm /end; do sleep 0.05; done 2>&-']",
     ));
     up(&host, "1");
     host.exec("db", "echo good >/data/f; touch /end");
@@ -111,6 +111,26 @@ fn up_after_undo_builds_the_repaired_migration_or_says_what_it_repeats() {
     host.write("migrate", ": repaired");
     host.orch(&["up", "--wait"]).ok().says(&["the image of migrate was taken back"]);
     assert_eq!(seen(&host), "orders");
+}
+
+#[test]
+fn run_runs_a_migration_once_and_rollback_keeps_the_mounts_of_a_data_container() {
+    let host = Host::with_busybox();
+    host.stack(
+        "services:
+  store: {image: busybox, command: 'true', volumes: ['data:/data'], environment: {V: '${V:-1}'}}
+  migrate: {image: busybox, command: [sh, -c, 'printf m >>/data/f'], volumes: ['data:/data'], environment: {V: '${V:-1}'}}
+  db:
+    {image: busybox, init: true, command: [sleep, infinity], volumes_from: [store], environment: {V: '${V:-1}'},
+     depends_on: {migrate: {condition: service_completed_successfully}}}
+volumes: {data: {}}",
+    );
+    up(&host, "1");
+    host.orch(&["run", "--rm", "db", "true"]).ok();
+    assert_eq!(seen(&host), "1 mm");
+    up(&host, "2");
+    host.orch(&["rollback"]).ok();
+    assert_eq!(seen(&host), "1 mmm");
 }
 
 #[test]

@@ -184,7 +184,7 @@ pub(crate) async fn restore(settings: &Settings, name: Option<String>, data_only
     if name.is_none()
         && let Some(undo) = way_back::releases(&selected.client, &selected.stack).await.undo
     {
-        printer::message(&way_back::describe(&undo));
+        way_back::describe(&undo).lines().for_each(printer::message);
     }
     tokio::select! {
         exit = restore_selected(&selected, name, data_only, wait) => exit,

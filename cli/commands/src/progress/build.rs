@@ -77,7 +77,7 @@ impl BuildState {
                     StepState::Failed => None,
                 }
             }
-            BuildEvent::Output { .. } | BuildEvent::Warning(_) | BuildEvent::Changed => None,
+            BuildEvent::Output { .. } | BuildEvent::Warning(_) | BuildEvent::Changed | BuildEvent::Unchanged => None,
             BuildEvent::Done { id, size: bytes, cached } => {
                 // `--check` builds nothing.
                 if id.is_empty() {

@@ -177,7 +177,7 @@ impl Steps {
             }
             BuildEvent::Warning(problem) => Some(with_vertex(&self.job, self.warning(problem))),
             BuildEvent::Pull(event) => self.pull(event),
-            BuildEvent::Changed | BuildEvent::Done { .. } | BuildEvent::Failed { .. } => None,
+            BuildEvent::Changed | BuildEvent::Unchanged | BuildEvent::Done { .. } | BuildEvent::Failed { .. } => None,
         }
     }
 

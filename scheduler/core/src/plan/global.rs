@@ -13,7 +13,7 @@ use super::task::{self, Blueprint};
 use crate::error::{Refusal, SpecFault};
 use crate::job;
 use crate::place;
-use crate::state::{Availability, Task};
+use crate::state::{Availability, State, Task};
 
 /// The node of a task, current or required.
 fn home(task: &Task) -> Option<&NodeId> {
@@ -78,4 +78,10 @@ pub(super) fn add_missing(draft: &mut Draft<'_>, desired: &DesiredService<'_>) -
         record.replicas = count;
     }
     Ok(())
+}
+
+/// The only node of the task that replaces `former`. One of a service that becomes global stays where it is.
+pub(super) fn bound(state: &State, spec: &ServiceSpec, former: &Task) -> Option<NodeId> {
+    let is_global = spec.deploy.mode.is_global() && state.is_cluster() && state.has_releases();
+    former.bound.clone().or(former.node.clone().filter(|_| is_global))
 }

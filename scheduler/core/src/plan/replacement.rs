@@ -89,7 +89,7 @@ pub(crate) fn plan_slots(
                 generation: record.generation,
                 former: Some(former.id.clone()),
                 succession,
-                bound: former.bound.clone(),
+                bound: super::global::bound(state, &spec, &former),
                 container_name: None,
                 // A paused container would never become ready.
                 desired: match former.desired {
@@ -145,7 +145,9 @@ pub(crate) fn plan_relocations(
             ungated: former.ungated,
             renew_anonymous_volumes: former.renew_anonymous_volumes,
         };
-        task::add(&mut draft, blueprint)?;
+        let id = task::add(&mut draft, blueprint)?;
+        // A drain must not stop the container that still serves in its place.
+        draft.task_mut(&id).spares_former = former.spares_former && !former.released && one.by.is_some();
     }
     for (service, nodes) in missing {
         add_global(&mut draft, service, nodes)?;

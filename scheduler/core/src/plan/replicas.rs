@@ -63,7 +63,10 @@ pub(crate) fn plan(draft: &mut Draft<'_>, desired: &DesiredService<'_>, cascade:
     let follows = restart_cause(&revision.spec, cascade);
     let mut rolled = Vec::new();
     let are_all_stopped = skip_rollout_of_stopped(draft, desired, &mut present);
-    let uses_rollout = !are_all_stopped && uses_rollout(draft, desired, &revision.spec);
+    let updates_gently = !are_all_stopped && updates_gently(draft, desired, &revision.spec);
+    // Tasks whose namespaces other containers join cannot be replaced one by one.
+    let uses_rollout = updates_gently && !replacement::has_joined_containers(draft, desired.service);
+    let spares_former = updates_gently && draft.state.has_releases();
     let is_rolling_already = is_rolling_already(draft, desired);
     if !uses_rollout && present.iter().any(|(_, reason)| reason.is_some()) {
         record_former(draft, desired);
@@ -74,7 +77,8 @@ pub(crate) fn plan(draft: &mut Draft<'_>, desired: &DesiredService<'_>, cascade:
             Some(reason) if !reason.at_once && is_rolling_already && is_out_of_date(draft, id, desired) => {}
             Some(reason) if !reason.at_once && uses_rollout => rolled.push((id.clone(), reason.text.clone())),
             Some(reason) => {
-                recreate(draft, desired, id, &reason.text)?;
+                let new = recreate(draft, desired, id, &reason.text)?;
+                draft.task_mut(&new).spares_former = !reason.at_once && spares_former;
                 cascade.recreated.insert(desired.service.to_owned());
             }
             None if is_rolling_already && is_out_of_date(draft, id, desired) => {}
@@ -94,14 +98,7 @@ pub(crate) fn plan(draft: &mut Draft<'_>, desired: &DesiredService<'_>, cascade:
 /// Calls off the replacement of tasks that still serve and have the wanted version, as after a migration that has failed.
 fn keep_serving_tasks(draft: &mut Draft<'_>, desired: &DesiredService<'_>, wanted: &Revision) {
     let state = draft.state;
-    let is_unfinished =
-        |service: &Service| service.rollout.as_ref().is_some_and(|it| it.state != RolloutState::Completed);
-    if !state.has_releases()
-        || desired.force
-        || desired.keep
-        || !desired.start
-        || !before(draft, desired.service).is_some_and(is_unfinished)
-    {
+    if !state.has_releases() || desired.force || desired.keep || !desired.start {
         return;
     }
     let is_wanted = |task: &&Task| {
@@ -154,8 +151,8 @@ fn remove_own_tasks(draft: &mut Draft<'_>, desired: &DesiredService<'_>) -> Resu
 }
 
 /// Whether changes are rolled out: always in a cluster, and elsewhere if the file has an `update_config`, or steps or dependencies of a
-/// site that must succeed before the old tasks stop. Otherwise all tasks are replaced at once, as in Compose; so are tasks whose namespaces other containers join.
-fn uses_rollout(draft: &Draft<'_>, desired: &DesiredService<'_>, spec: &ServiceSpec) -> bool {
+/// site that must succeed before the old tasks stop. Otherwise all tasks are replaced at once, as in Compose.
+fn updates_gently(draft: &Draft<'_>, desired: &DesiredService<'_>, spec: &ServiceSpec) -> bool {
     (draft.state.is_cluster()
         || tries_image(draft, desired)
         || spec.deploy.update_config.is_some()
@@ -167,7 +164,6 @@ fn uses_rollout(draft: &Draft<'_>, desired: &DesiredService<'_>, spec: &ServiceS
         && !draft.replaces_data
         && !draft.completed.contains(desired.service)
         && !spec.deploy.mode.is_job()
-        && !replacement::has_joined_containers(draft, desired.service)
 }
 
 /// Whether a `pre_start` step runs once for the service.
@@ -442,14 +438,21 @@ fn scale_down(
     present.retain(|(id, _)| !surplus_tasks.contains(id));
 }
 
-fn recreate(draft: &mut Draft<'_>, desired: &DesiredService<'_>, former: &TaskId, reason: &str) -> Result<(), Refusal> {
-    let (slot, bound) = draft.task(former).map_or((1, None), |task| (task.slot, task.bound.clone()));
+fn recreate(
+    draft: &mut Draft<'_>,
+    desired: &DesiredService<'_>,
+    former: &TaskId,
+    reason: &str,
+) -> Result<TaskId, Refusal> {
+    let spec = &draft.revision(desired.revision).spec;
+    let (slot, bound) =
+        draft.task(former).map_or((1, None), |task| (task.slot, global::bound(draft.state, spec, task)));
     draft.retire(former);
     let blueprint = Blueprint { bound, ..desired.blueprint(draft, slot, Some(former.clone())) };
     let id = task::add(draft, blueprint)?;
     let operation = draft.task_operation(Verb::Recreate, &id, reason);
     order_task(draft, &id, operation);
-    Ok(())
+    Ok(id)
 }
 
 /// Whether a start or a restart of the task is asked for, which its dependencies can still hold back.
@@ -556,7 +559,7 @@ pub(crate) fn rerun(draft: &mut Draft<'_>, id: &TaskId, ungated: bool, cause: &s
         awaited: false,
         again: false,
     };
-    recreate(draft, &desired, id, cause)
+    recreate(draft, &desired, id, cause).map(drop)
 }
 
 /// Whether exit code 0 means completed, because no restart policy applies.

@@ -10,7 +10,7 @@ use super::Verb;
 use super::draft::Draft;
 use crate::command::UpOptions;
 use crate::error::{DataFault, Missing, Refusal};
-use crate::state::Volume;
+use crate::state::{Task, Volume};
 
 /// What a restore or a rollback adds to an `up`.
 pub(crate) struct Restored<'r> {
@@ -55,13 +55,14 @@ pub(super) fn record_copy(draft: &mut Draft<'_>, spec: &StackSpec) -> Result<(),
     Ok(())
 }
 
-/// Gives the new tasks of completed jobs their results. They get no containers, like those whose volume has moved.
-pub(super) fn complete_jobs(draft: &mut Draft<'_>, restored: &Restored<'_>) {
-    let replicas = restored.completed.iter().flat_map(|name| draft.tasks_of(name)).filter(|task| task.is_replica());
+/// Gives the new tasks of completed jobs their results. They get no containers, like those whose volume has moved. They
+/// still pass the gate, so their dependents start after their dependencies.
+pub(super) fn complete_jobs(draft: &mut Draft<'_>) {
+    let replicas = draft.completed.iter().flat_map(|name| draft.tasks_of(name)).filter(|task| task.is_replica());
     let replicas = replicas.filter(|task| !draft.state.tasks.contains_key(&task.id));
     for id in replicas.map(|task| task.id.clone()).collect::<Vec<_>>() {
         let (now, task) = (draft.moment.now_ms, draft.task_mut(&id));
-        (task.released, task.cleared, task.assigned_generation) = (true, true, task.desired_generation);
+        (task.cleared, task.assigned_generation) = (true, task.desired_generation);
         task.status = TaskStatus {
             task: id,
             state: TaskState::Exited,
@@ -77,10 +78,14 @@ pub(super) fn complete_jobs(draft: &mut Draft<'_>, restored: &Restored<'_>) {
 pub(super) fn begin_restore(draft: &mut Draft<'_>, spec: &StackSpec, restored: &Restored<'_>) {
     let state = draft.state;
     (draft.restored_images, draft.unstarted) = (Some(restored.images.clone()), restored.unstarted.clone());
-    for name in restored.unstarted {
+    let has_failed = |name: &&String| !state.service_tasks(&spec.name, name).any(Task::is_kept_stopped);
+    for name in restored.unstarted.iter().filter(has_failed) {
         draft.warn(format!("service {name} had failed, and is not started; `orch start {name}` runs it"));
     }
-    (draft.completed, draft.replaces_data) = (restored.completed.clone(), restored.replaces_data);
+    // Others need a container of it for their mounts. It runs again, as with each `up`.
+    let sources = BTreeSet::from_iter(spec.services.values().flat_map(|it| &it.volumes_from).map(|from| &from.source));
+    draft.completed = restored.completed.iter().filter(|name| !sources.contains(name)).cloned().collect();
+    draft.replaces_data = restored.replaces_data;
     if !restored.replaces_data {
         return;
     }

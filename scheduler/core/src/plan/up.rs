@@ -51,7 +51,7 @@ pub(crate) fn plan_up_or_restore(
     }
     bring_up(&mut draft, &spec, &request.images, &request.options, &selection)?;
     orphans(&mut draft, &spec, request.options.remove_orphans);
-    restored.into_iter().for_each(|restored| stack_data::complete_jobs(&mut draft, restored));
+    stack_data::complete_jobs(&mut draft);
     stack_data::record_settings(&mut draft, &spec, &request.options, restored)?;
     task::check_ports(&mut draft)?;
     Ok(draft.finish_with(Targets::of_versions(&spec.name, selection.all)))
@@ -262,7 +262,9 @@ pub(crate) fn bring_up(
                     && service.depends_on.keys().all(|it| selection.all.contains(it))),
             renew_anonymous_volumes: options.renew_anonymous_volumes,
             awaited: awaited.contains(name.as_str()),
-            again: draft.state.follows(rules::START_EXITED),
+            // The client of `run` has just run the migrations that its command needs.
+            again: draft.state.follows(rules::START_EXITED)
+                && (selection.is_of_up || !awaited.contains(name.as_str()) || !draft.state.has_releases()),
         };
         replicas::plan(draft, &desired, &mut cascade)?;
     }

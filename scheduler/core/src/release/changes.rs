@@ -12,12 +12,10 @@ const MAX_CHANGES: usize = 20;
 pub(super) type Differences = BTreeMap<String, BTreeSet<String>>;
 
 impl State {
-    /// A service that is missing counts only if it is among the `removed`: `down` and an `up` of other services change no version.
     pub(super) fn differences(
         &self,
         former: &BTreeMap<String, Former>,
         present: &BTreeMap<String, Former>,
-        removed: &BTreeSet<String>,
     ) -> Differences {
         let keys = |old: &Former, new: &Former| {
             let mut keys = BTreeSet::new();
@@ -31,7 +29,7 @@ impl State {
         let changed = present.iter().map(|(name, new)| {
             (name.clone(), former.get(name).map_or_else(|| ["new".to_owned()].into(), |old| keys(old, new)))
         });
-        let gone = removed.iter().filter(|name| former.contains_key(*name) && !present.contains_key(*name));
+        let gone = former.keys().filter(|name| !present.contains_key(*name));
         let gone = gone.map(|name| (name.clone(), ["removed".to_owned()].into()));
         changed.filter(|(_, keys)| !keys.is_empty()).chain(gone).collect()
     }

@@ -113,12 +113,14 @@ impl State {
         all.into_iter().rev().skip(KEPT_FOR_UNDO).map(|it| it.id.clone()).collect()
     }
 
-    /// The snapshot of the last ready release, and that from before a series of restores, as long as one of the series is kept.
+    /// The snapshots of the last ready release, and that from before a series of restores, as long as one of the series is kept.
     fn needed_snapshots<'s>(&'s self, stack: &str, all: &[&'s StackSnapshot]) -> BTreeSet<&'s String> {
-        let left = self.releases.get(stack).and_then(Releases::last_ready).and_then(|(_, next)| next.snapshot.as_ref());
+        let steps =
+            self.releases.get(stack).into_iter().flat_map(|it| it.last_ready().into_iter().chain(it.first_attempt()));
+        let left = steps.filter_map(|(_, next)| next.snapshot.as_ref());
         let oldest_kept = all.get(..=all.len().saturating_sub(KEPT_FOR_UNDO)).unwrap_or_default();
         let series = oldest_kept.iter().rev().take_while(|it| it.cause == Cause::Restore);
-        left.into_iter().chain(series.last().map(|it| &it.id)).collect()
+        left.chain(series.last().map(|it| &it.id)).collect()
     }
 
     /// Takes a snapshot that goes out of the releases.

@@ -12,7 +12,7 @@ use crate::operation::{Answer, Changes, Moment};
 use crate::plan::{self, Restored};
 use crate::rights::Bound;
 use crate::state::{
-    Initiator, Release, ReleaseResult, Releases, Service, SnapshotContent, Stack, StackSnapshot, State,
+    Former, Initiator, Release, ReleaseResult, Releases, Service, SnapshotContent, Stack, StackSnapshot, State, Task,
 };
 
 /// What `undo` returns to.
@@ -82,8 +82,12 @@ impl State {
     fn stack_in(&self, name: &str, release: Option<&Release>) -> Stack {
         let present = self.stacks.get(name);
         let services = release.iter().flat_map(|it| &it.services).map(|(name, version)| {
-            let replicas = present.and_then(|it| it.services.get(name)).map(|it| it.replicas);
-            let replicas = replicas.unwrap_or_else(|| self.revision(version.revision).spec.replicas());
+            let spec = &self.revision(version.revision).spec;
+            let is_comparable = |it: &&Service| !self.revision(it.revision).spec.deploy.mode.is_global();
+            let replicas = present
+                .and_then(|it| it.services.get(name))
+                .filter(is_comparable)
+                .map_or(spec.replicas(), |it| it.replicas);
             let (revision, image_id) = (version.revision, version.image_id.clone());
             (name.clone(), Service { revision, image_id, replicas, ..Service::default() })
         });
@@ -145,21 +149,44 @@ impl State {
         }
         let mut content = self.content_of_release(name, release);
         // Services of profiles are not a part of every `up`, so those that the release lacks or that have ended stay as they are.
+        // So do orphans.
         let deployed = self.stacks.get(name).into_iter().flat_map(|it| &it.services);
-        let tools = deployed.filter(|(_, it)| !self.revision(it.revision).spec.profiles.is_empty());
+        let tools = deployed.filter(|(_, it)| it.orphan || !self.revision(it.revision).spec.profiles.is_empty());
         let tools =
             tools.map(|(name, _)| name.clone()).filter(|name| !content.spec.services.contains_key(name)).collect();
         Arc::make_mut(&mut content.spec).inactive_services = tools;
+        let stopped = release.services.keys().filter(|service| self.stays_stopped(name, service, release));
+        let unstarted = stopped.cloned().chain(content.failed_tools).collect();
         let options = UpOptions { remove_orphans: true, scale: content.replicas, ..UpOptions::default() };
         let request = ApplyStack { spec: content.spec, files: content.files, options, images: BTreeMap::new() };
         let restored = Restored {
             images: &content.images,
-            unstarted: &content.failed_tools,
+            unstarted: &unstarted,
             completed: release.completed.clone(),
             keys: BTreeSet::new(),
             replaces_data: false,
         };
         admit(self, origin, bound, plan::plan_up_or_restore(self, &request, Some(&restored), moment)?)
+    }
+
+    /// Whether a user has stopped a service, and a rollback has no reason to start it: it is a tool, or it stays as it is beside others that run.
+    fn stays_stopped(&self, stack: &str, service: &String, release: &Release) -> bool {
+        let (Some(record), Some(version)) = (self.stacks.get(stack), release.services.get(service)) else {
+            return false;
+        };
+        let mut own = self.service_tasks(stack, service).filter(|task| task.is_replica()).peekable();
+        let is_stopped = own.peek().is_some() && own.all(Task::is_kept_stopped);
+        let is_same = || {
+            let one = |version: Former| [(service.clone(), version)].into();
+            record
+                .services
+                .get(service)
+                .is_some_and(|it| self.differences(&one(it.version()), &one(version.clone())).is_empty())
+        };
+        let is_needed =
+            release.services.values().any(|it| self.revision(it.revision).spec.depends_on.contains_key(service));
+        let is_tool = !self.revision(version.revision).spec.profiles.is_empty();
+        is_stopped && !is_needed && (is_tool || is_same() && !self.stack_tasks(stack).all(Task::is_kept_stopped))
     }
 
     /// Rolls a stack back for `up --rollback`. A refusal becomes an event.

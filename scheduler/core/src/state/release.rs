@@ -58,7 +58,7 @@ pub struct Release {
     pub networks: BTreeMap<String, NetworkSpec>,
     /// The services that it has changed, and those that its predecessors have changed without becoming ready.
     pub unproved: BTreeSet<String>,
-    /// The services that had run to completion at its end.
+    /// The services that have run to completion in it.
     pub completed: BTreeSet<String>,
     /// The former release whose version it has brought back.
     pub returns_to: Option<u64>,
@@ -129,9 +129,22 @@ impl Releases {
         self.kept.iter().any(|release| release.services.get(service).is_some_and(|it| it.revision == revision))
     }
 
-    /// The last ready one before the present one, and the one that followed it.
+    /// The last ready one before the present one that was not taken back, and the one that followed it.
     pub fn last_ready(&self) -> Option<(&Release, &Release)> {
-        self.kept.windows(2).rfind(|pair| pair[0].is_ready()).map(|pair| (&pair[0], &pair[1]))
+        self.steps().rfind(|(left, _)| left.is_ready() && !left.is_taken_back)
+    }
+
+    /// The same for the release that the last ready one has only been rolled back to. An attempt in between may have damaged the data.
+    pub fn first_attempt(&self) -> Option<(&Release, &Release)> {
+        let former = |(left, _): &(&Release, _)| {
+            let number = left.returns_to.filter(|_| left.origin != ReleaseOrigin::Restore)?;
+            self.steps().find(|(left, _)| left.number == number)
+        };
+        std::iter::successors(self.last_ready(), former).skip(1).last()
+    }
+
+    fn steps(&self) -> impl DoubleEndedIterator<Item = (&Release, &Release)> {
+        self.kept.windows(2).map(|pair| (&pair[0], &pair[1]))
     }
 
     /// The images that were new in a release which was taken back, and that the present one does not have: service, image ID, release.

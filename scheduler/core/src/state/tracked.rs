@@ -50,8 +50,6 @@ pub struct OpenRequest {
     pub awaited: Option<TaskId>,
     /// Since when only uptime is missing, by the leader's clock. It bounds the wait if the clock of a node is ahead.
     pub steady_since: Option<u64>,
-    /// It has reached its goal also if an update was rolled back: that is its own work.
-    pub accepts_rollbacks: bool,
     /// The exit code that has decided.
     pub exit_code: Option<i32>,
 }

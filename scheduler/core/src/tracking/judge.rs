@@ -116,9 +116,10 @@ fn judge_updates<'s>(subject: Subject<'s>) -> (BTreeSet<&'s str>, Vec<Fault>) {
             continue;
         };
         let why = if rollout.message.is_empty() { String::new() } else { format!(": {}", rollout.message) };
-        // A request for the former version has found that rollback in progress.
-        let is_wanted =
-            subject.open.accepts_rollbacks || subject.open.targets.sets_versions && rollout.begun < subject.id;
+        // The rollback is the work that it waits for, or a request for the former version has found it in progress.
+        let targets = &subject.open.targets;
+        let is_wanted = targets.since == Some(rollout.begun)
+            || targets.sets_versions && rollout.begun < targets.since.unwrap_or(subject.id);
         let text = match rollout.state {
             RolloutState::Paused => format!("the update of service {name} is paused{why}"),
             RolloutState::RollbackPaused => format!("the rollback of service {name} is paused{why}"),

@@ -156,6 +156,76 @@ fn rollback_finds_the_last_ready_release_after_any_number_of_attempts() {
 }
 
 #[test]
+fn way_back_skips_what_a_rollback_has_left_and_keeps_the_data_from_before_the_first_attempt() {
+    let mut fleet = fleet();
+    up(&mut fleet, &site("m:1", "web:1"));
+    snapshot(&mut fleet, "good");
+    up(&mut fleet, &site("destroys", "web:2"));
+    roll_back(&mut fleet, None).expect("release 1 was ready");
+    assert_eq!(undo(&fleet), "good Some(1)");
+    assert!(roll_back(&mut fleet, None).expect("it is repeated").plan.is_empty());
+    for attempt in 0..12 {
+        snapshot(&mut fleet, &format!("s{attempt}"));
+        let retry = command(&fleet, &site("broken", "web:2"), UpOptions { rollback: true, ..UpOptions::default() });
+        send(&mut fleet, retry).expect("it is accepted");
+    }
+    assert!(fleet.state.snapshots.get("good").is_some_and(|it| it.is_listed()));
+}
+
+#[test]
+fn mixture_that_a_failure_action_leaves_is_no_way_back() {
+    let mut fleet = fleet();
+    let file = |migration, web: &str| {
+        site(migration, web)
+            .replace("depends_on: {m", "deploy: {update_config: {failure_action: rollback}}, depends_on: {m")
+    };
+    up(&mut fleet, &file("m:1", "web:1"));
+    up(&mut fleet, &file("m:2", "broken"));
+    up(&mut fleet, &file("m:2", "broken"));
+    assert_eq!(fleet.state.rollback_target("web", None).map(|it| it.number), Ok(1));
+}
+
+#[test]
+fn release_keeps_services_that_are_only_down_and_drops_orphans() {
+    let mut fleet = fleet();
+    let with_worker = site("m:1", "web:1").replace("volumes: {data", "  worker: {image: worker}\nvolumes: {data");
+    up(&mut fleet, &with_worker);
+    down(&mut fleet, false);
+    let db = UpOptions { services: vec!["db".to_owned()], ..UpOptions::default() };
+    let only_db = command(&fleet, &with_worker.replace("image: db", "image: 'db:2'"), db);
+    send(&mut fleet, only_db).expect("it is accepted");
+    up(&mut fleet, &site("m:1", "web:1"));
+    let services =
+        |release: usize| Vec::from_iter(fleet.state.releases["web"].kept[release].services.keys().cloned()).join(" ");
+    assert_eq!([services(1), services(2)], ["db migrate web worker", "db migrate web"]);
+}
+
+#[test]
+fn completed_migration_still_orders_the_start_in_a_rollback() {
+    let mut fleet = fleet();
+    let file = |db, web| {
+        site(web, web)
+            .replace("image: db,", &format!("image: '{db}', healthcheck: {{test: [CMD, ok]}},"))
+            .replace("[db]", "{db: {condition: service_healthy}}")
+    };
+    up(&mut fleet, &file("db:1", "v1"));
+    up(&mut fleet, &file("db:2", "v2"));
+    fleet.sick.insert("db".to_owned());
+    roll_back(&mut fleet, None).expect("release 1 was ready");
+    assert_eq!((results(&fleet).as_str(), running(&fleet, "web")[0].1.as_str()), ("1 ready, 2 ready, 3 failed", "v2"));
+}
+
+#[test]
+fn replicas_that_become_global_keep_their_node() {
+    let mut fleet = Fleet::new(1);
+    up(&mut fleet, "services: {web: {image: web, deploy: {replicas: 3}}}");
+    up(&mut fleet, "services: {web: {image: web, deploy: {mode: global}}}");
+    assert_eq!((results(&fleet).as_str(), running(&fleet, "web").len()), ("1 ready, 2 ready", 1));
+    roll_back(&mut fleet, None).expect("release 1 was ready");
+    assert_eq!(running(&fleet, "web").len(), 3);
+}
+
+#[test]
 fn undo_refuses_a_step_without_a_snapshot() {
     let mut fleet = fleet();
     up(&mut fleet, &site("m:1", "web:1"));

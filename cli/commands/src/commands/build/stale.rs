@@ -23,8 +23,12 @@ impl StackBuilds<'_> {
         let services: BTreeSet<String> =
             self.built().map(|(name, _)| name.clone()).filter(|name| !first.contains(name)).collect();
         let stale = join_all(services.iter().map(|name| self.is_stale(client, name))).await;
-        let names: Vec<&str> =
-            services.iter().zip(stale).filter(|(_, is_stale)| *is_stale).map(|(name, _)| name.as_str()).collect();
+        let names: Vec<&str> = services
+            .iter()
+            .zip(stale)
+            .filter(|(_, is_stale)| *is_stale == Some(true))
+            .map(|(name, _)| name.as_str())
+            .collect();
         match names.as_slice() {
             [] => {}
             [name] => printer::message(&format!(
@@ -49,7 +53,7 @@ impl StackBuilds<'_> {
             let ids = super::ids(client, std::slice::from_ref(&service.image)).await.unwrap_or_default();
             // Only a build compares the files of this host with the image of another one.
             if !ids.is_disjoint(&releases.taken_back_images)
-                && (settings.remote.is_some() || self.is_stale(client, name).await)
+                && (settings.remote.is_some() || self.is_stale(client, name).await != Some(false))
             {
                 printer::message(&format!(
                     "the image of {name} was taken back: building it again from the present sources"
@@ -60,20 +64,20 @@ impl StackBuilds<'_> {
         found
     }
 
-    /// False also when that is unknown: it is only a hint.
-    async fn is_stale(&self, client: &Client, service: &str) -> bool {
-        let Some(spec) = self.loaded.spec.services.get(service) else { return false };
-        let builds = Builds::plan(self.loaded, &BTreeSet::from([service.to_owned()]), &BuildOptions::default());
-        let Ok(mut builds) = builds else { return false };
-        let Some(request) = builds.requests.remove(service) else { return false };
+    /// `None` = that is unknown.
+    async fn is_stale(&self, client: &Client, service: &str) -> Option<bool> {
+        let spec = self.loaded.spec.services.get(service)?;
+        let mut builds =
+            Builds::plan(self.loaded, &BTreeSet::from([service.to_owned()]), &BuildOptions::default()).ok()?;
         // An agent that cannot compare only checks the Dockerfile.
-        let request = BuildRequest { check: true, pull: false, compare: spec.image.clone(), ..request };
-        let Ok(mut events) = client.call(&routes::BUILD, [], &super::sources::with_folder_paths(&request)).await else {
-            return false;
-        };
-        let mut is_stale = false;
+        let request =
+            BuildRequest { check: true, pull: false, compare: spec.image.clone(), ..builds.requests.remove(service)? };
+        let mut events = client.call(&routes::BUILD, [], &super::sources::with_folder_paths(&request)).await.ok()?;
+        let mut is_stale = None;
         while let Ok(Some(event)) = events.next().await {
-            is_stale |= event == BuildEvent::Changed;
+            is_stale = is_stale
+                .or(matches!(event, BuildEvent::Changed | BuildEvent::Unchanged)
+                    .then_some(event == BuildEvent::Changed));
         }
         is_stale
     }

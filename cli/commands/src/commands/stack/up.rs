@@ -262,7 +262,8 @@ async fn await_rollback(
     let applied = ApplyResponse { index: back.index, ..ApplyResponse::default() };
     follow(client, settings, &Follow { timeout: failed.timeout, ..Follow::new(stack, None, Goal::Ready, applied) })
         .await?;
-    let undo = own.snapshot.as_ref().map(|_| "; `orch undo` takes back its data, too").unwrap_or_default();
+    let undo =
+        own.snapshot.as_ref().map(|_| "; `orch undo` returns to the data from before this attempt").unwrap_or_default();
     printer::message(&format!("stack {stack} is back at {target}{undo}"));
     Ok(exit)
 }

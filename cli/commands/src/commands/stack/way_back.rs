@@ -50,9 +50,15 @@ fn age(undo: &UndoView) -> String {
 pub(crate) fn describe(undo: &UndoView) -> String {
     let version = undo.release.map_or("the version".to_owned(), |number| format!("release {number}"));
     let redo = if undo.is_redo { "this is a redo: it takes back the last `undo` or restore, and " } else { "`undo` " };
-    format!(
+    let said = format!(
         "{redo}returns to {version} with the data of snapshot {}, taken {}; the present data is kept in a new snapshot restore-…",
         undo.snapshot,
         age(undo)
+    );
+    let other =
+        |(number, name)| format!("note: for the data from before release {number}, use `orch snapshot restore {name}`");
+    Vec::from_iter([said].into_iter().chain(undo.others.iter().map(other))).join(
+        "
+",
     )
 }
