@@ -232,7 +232,13 @@ fn tasks_are_created_for_a_reason(before: &State, state: &State, command: &Comma
         let fails = |other: &Task| state.tasks.get(&other.id).is_some_and(|other| other.failures.len() == 5);
         let fails = before.slot_tasks(&task.stack, &task.service, task.slot).any(fails);
         let is_guest = task.namespace_parents().next().is_some();
-        let cause = rolls(before) || rolls(state) || fails || is_guest || former.any(|other| !stays(&other));
+        let releases = |state: &State| state.releases.get(&task.stack).map(|it| it.count);
+        let cause = releases(before) != releases(state)
+            || rolls(before)
+            || rolls(state)
+            || fails
+            || is_guest
+            || former.any(|other| !stays(&other));
         assert!(cause, "O7: {} is recreated because a container exited", task.container_name);
     }
 }
