@@ -246,6 +246,8 @@ impl State {
         former[first..].iter_mut().for_each(|it| it.is_taken_back = true);
         same.map(|place| &mut former[place]).map(|same| {
             same.is_taken_back = false;
+            present.first_of_version =
+                same.first_of_version.or(Some(same.number)).filter(|_| present.origin != ReleaseOrigin::Restore);
             same.number
         })
     }

@@ -147,7 +147,6 @@ pub(super) async fn run(settings: &Settings, args: Run) -> Result<Exit> {
     super::stack::existing_volumes::check(&client, &loaded.spec).await?;
     super::stack::apply::record_external_volumes(&client, &loaded.spec).await;
     let dependencies: Vec<String> = service.depends_on.keys().cloned().collect();
-    let mut said = Vec::new();
     if !args.no_deps && !dependencies.is_empty() {
         let options = UpOptions { services: dependencies.clone(), ignore_orphans: true, ..UpOptions::default() };
         let request = ApplyRequest { spec: loaded.spec.clone(), files: loaded.files.clone(), options, goal: None };
@@ -157,7 +156,6 @@ pub(super) async fn run(settings: &Settings, args: Run) -> Result<Exit> {
             })
             .await?;
         printer::warnings(&applied.warnings);
-        said = applied.warnings.clone();
         let what = Follow::new(&stack, Some(dependencies.into_iter().collect()), Goal::Ready, applied);
         follow::follow(&client, settings, &what).await?;
     }
@@ -186,7 +184,7 @@ pub(super) async fn run(settings: &Settings, args: Run) -> Result<Exit> {
     super::versions::require_agent_for(&client, &loaded.spec).await?;
     let made: RunResponse =
         images.provide(settings, &client, async || client.call(&routes::RUN_ONE_OFF, [&stack], &request).await).await?;
-    printer::warnings(&Vec::from_iter(made.warnings.iter().filter(|it| !said.contains(it)).cloned()));
+    printer::warnings(&made.warnings);
     let mut terminate = signal(SignalKind::terminate())?;
     let one_off = OneOff { settings, client: &client, stack: &stack, made: &made };
     let mut interrupt = signal(SignalKind::interrupt())?;

@@ -62,6 +62,8 @@ pub struct Release {
     pub completed: BTreeSet<String>,
     /// The former release whose version it has brought back.
     pub returns_to: Option<u64>,
+    /// For a rollback: the release from which its version has come back by rollbacks alone.
+    pub first_of_version: Option<u64>,
     /// A rollback or a restore has gone back over it.
     pub is_taken_back: bool,
     /// The stack is rolled back if it fails.
@@ -136,11 +138,8 @@ impl Releases {
 
     /// The same for the release that the last ready one has only been rolled back to. An attempt in between may have damaged the data.
     pub fn first_attempt(&self) -> Option<(&Release, &Release)> {
-        let former = |(left, _): &(&Release, _)| {
-            let number = left.returns_to.filter(|_| left.origin != ReleaseOrigin::Restore)?;
-            self.steps().find(|(left, _)| left.number == number)
-        };
-        std::iter::successors(self.last_ready(), former).skip(1).last()
+        let number = self.last_ready()?.0.first_of_version?;
+        self.steps().find(|(left, _)| left.number == number)
     }
 
     fn steps(&self) -> impl DoubleEndedIterator<Item = (&Release, &Release)> {
