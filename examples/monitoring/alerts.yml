@@ -71,6 +71,12 @@ groups:
         labels: {severity: warning}
         annotations: {summary: "A scheduled snapshot of {{ $labels.stack }} or its backup has failed"}
 
+      - alert: OrchBackupAtRisk
+        expr: orch_stack_backup_error == 1 or orch_stack_backup_missing_mounts > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations: {summary: "The backups of {{ $labels.stack }} are late or incomplete; `orch ls` says why"}
+
       - alert: OrchReplicasMissing
         expr: orch_service_tasks_running < orch_service_tasks_desired unless orch_service_is_job == 1
         for: 5m

@@ -115,6 +115,32 @@ fn requests(out: &mut Exposition) {
     }
 }
 
+/// The status that `ls` shows.
+fn stack_backups(state: &State, out: &mut Exposition) {
+    type Value = fn(&orch_api::control::BackupView) -> Option<f64>;
+    let metrics: [(&str, &str, Value); 3] = [
+        ("orch_stack_backup_age_seconds", "Age of the newest complete backup of a stack.", |it| {
+            it.age_seconds.map(|age| age as f64)
+        }),
+        ("orch_stack_backup_missing_mounts", "Writable mounts that this backup lacks.", |it| {
+            Some(it.missing.len() as f64)
+        }),
+        (
+            "orch_stack_backup_error",
+            "Whether the schedule of a stack has failed, is late, or waits for an `up`.",
+            |it| Some(flag(it.error.is_some())),
+        ),
+    ];
+    let stacks = state.stacks.values();
+    let all: Vec<_> = stacks.filter_map(|it| Some((&it.name, crate::snapshot_view::backup(state, it)?))).collect();
+    for (name, help, value) in metrics {
+        let mut metric = out.metric(name, Kind::Gauge, help);
+        for (stack, value) in all.iter().filter_map(|(stack, backup)| Some((stack, value(backup)?))) {
+            metric.sample(&Labels::new(&[("stack", stack)]), value);
+        }
+    }
+}
+
 /// The states of each service's tasks, and the restarts of the tasks that have any.
 fn tasks(state: &State, out: &mut Exposition) {
     let mut counts: BTreeMap<(&str, &str, &str), u32> = BTreeMap::new();
@@ -156,6 +182,7 @@ fn cluster(state: &State, out: &mut Exposition) {
     for stack in state.stacks.values().filter(|stack| stack.data.scheduled().is_some()) {
         failed.sample(&Labels::new(&[("stack", &stack.name)]), flag(stack.data.snapshot_error.is_some()));
     }
+    stack_backups(state, out);
     let services =
         state.stacks.iter().flat_map(|(stack, record)| record.services.keys().map(move |name| (stack, name)));
     let rows: Vec<(Labels, ServiceView)> = services

@@ -1,8 +1,8 @@
 //! Snapshots and volume replicas as the API shows them.
 
-use orch_api::control::{FailoverView, ReplicaView};
+use orch_api::control::{BackupView, FailoverView, ReplicaView};
 use orch_api::snapshot::{SkippedMount, SnapshotView, SnapshotVolume};
-use orch_core::{Failover, Replica, SkipReason, SnapshotPart, StackSnapshot, State};
+use orch_core::{Failover, Replica, SkipReason, SnapshotPart, Stack, StackSnapshot, State};
 
 /// Milliseconds since the epoch in RFC 3339.
 pub(crate) fn time(ms: u64) -> String {
@@ -45,7 +45,33 @@ pub(crate) fn snapshot(snapshot: &StackSnapshot) -> SnapshotView {
         volumes,
         images: snapshot.content.images.clone(),
         skipped: snapshot.content.skipped.iter().map(skipped).collect(),
+        other_data: false,
+        out_of_reach: false,
     }
+}
+
+/// A snapshot or a backup in a listing.
+pub(crate) fn listed(state: &State, it: &StackSnapshot) -> SnapshotView {
+    let out_of_reach = it.is_listed() && it.parts.iter().any(|part| state.check_reachable(part).is_err());
+    SnapshotView { other_data: state.has_data_of(it) == Some(false), out_of_reach, ..snapshot(it) }
+}
+
+pub(crate) fn backup(state: &State, stack: &Stack) -> Option<BackupView> {
+    let now = orch_api::clock::now_ms();
+    let status = state.backup_status(stack, now)?;
+    Some(BackupView {
+        repo: status.repo,
+        age_seconds: status.newest.as_ref().map(|it| now.saturating_sub(it.created_at) / 1000),
+        name: status.newest.map(|it| it.name),
+        missing: status.missing,
+        error: status.error,
+        problems: status.problems,
+    })
+}
+
+/// What is wrong with the backups of a stack, for the answer to a change of it.
+pub(crate) fn backup_problems(state: &State, stack: &str) -> Vec<String> {
+    state.stacks.get(stack).and_then(|stack| backup(state, stack)).map(|it| it.problems).unwrap_or_default()
 }
 
 pub(crate) fn replica(state: &State, replica: &Replica) -> ReplicaView {

@@ -19,6 +19,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::Router;
+pub(crate) use backup::Repository;
 use orch_api::error::ErrorDetail;
 use orch_core::{Answer, Command, DataCommand, State};
 use parking_lot::Mutex;
@@ -42,6 +43,8 @@ struct Inner {
     jobs: Mutex<BTreeMap<String, Arc<job::Job>>>,
     /// By stack: its snapshots and restores take turns.
     turns: Mutex<BTreeMap<String, std::sync::Weak<tokio::sync::Mutex<()>>>>,
+    /// By repository: freeing space waits for the pushes and pulls of this cluster, which have no lock there between their steps.
+    repositories: Mutex<BTreeMap<String, std::sync::Weak<tokio::sync::RwLock<()>>>>,
     /// Why a due step of a restore keeps failing, by the id of the restore.
     obstacles: Mutex<BTreeMap<String, String>>,
     job_ended: Notify,
@@ -50,8 +53,8 @@ struct Inner {
 impl Data {
     /// Starts the work that needs no request. It runs until the control plane stops.
     pub fn start(leader: Leader, own_node: Router) -> Self {
-        let (jobs, turns, obstacles, job_ended) = Default::default();
-        let data = Self(Arc::new(Inner { leader, own_node, jobs, turns, obstacles, job_ended }));
+        let (jobs, turns, repositories, obstacles, job_ended) = Default::default();
+        let data = Self(Arc::new(Inner { leader, own_node, jobs, turns, repositories, obstacles, job_ended }));
         tokio::spawn(due::run(data.clone()));
         data
     }

@@ -44,7 +44,11 @@ pub fn main() -> ExitCode {
 }
 
 fn detail(error: Error) -> ErrorDetail {
-    let code = if matches!(error, Error::Missing { .. }) { ErrorCode::NotFound } else { ErrorCode::Failed };
+    let code = match error {
+        Error::Missing { .. } => ErrorCode::NotFound,
+        Error::Interrupted { .. } => ErrorCode::Conflict,
+        _ => ErrorCode::Failed,
+    };
     ErrorDetail::new(code, chain(&error)).with_hint(error.hint().unwrap_or_default())
 }
 
@@ -120,6 +124,7 @@ fn run(job: RepositoryJob, progress: orch_volume_backup::Progress<'_>) -> Result
                 answer.damage.extend((!is_complete).then(|| format!("the backup {} has lost blocks", backup.name)));
             }
         }
+        RepositoryAction::Store { .. } if folders.is_empty() => repository.check_writable().map_err(detail)?,
         RepositoryAction::Store { stack } => {
             for (key, (folder, index)) in &folders {
                 let index = Index::read(index);

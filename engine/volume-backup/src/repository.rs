@@ -157,6 +157,17 @@ impl Repository {
         }
     }
 
+    /// Writes a lock, and removes it again.
+    ///
+    /// # Errors
+    /// When this host or its keys cannot write to the repository.
+    pub fn check_writable(&self) -> Result<(), Error> {
+        match Lock::take(&self.vault, Sharing::Shared, Duration::ZERO) {
+            Ok(_) | Err(Error::Locked { .. }) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
     /// Stores the files of `folder`, which must not change meanwhile. Several hosts may do that at once.
     ///
     /// `versions` gets the path of each regular file, relative to `folder`. A file is not read if its version, size and

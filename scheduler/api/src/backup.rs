@@ -42,6 +42,9 @@ pub struct Restored {
     /// Stacks that have lost their time to live: their volumes may have newer data.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lasting: Vec<String>,
+    /// For each stack with a schedule of snapshots, what that does not do until an `up` confirms it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub held_schedules: Vec<String>,
 }
 
 /// A volume on another node.

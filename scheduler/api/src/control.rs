@@ -302,6 +302,28 @@ pub struct StackSummary {
     pub expires_at: Option<String>,
     /// Why its last scheduled snapshot has failed.
     pub snapshot_error: Option<String>,
+    /// Whether its data is in a backup; only for a stack with a schedule.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup: Option<BackupView>,
+}
+
+/// Whether the data of a stack is in a backup.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct BackupView {
+    /// The repository of the schedule. Without one, the scheduled snapshots count in place of backups.
+    pub repo: Option<String>,
+    /// The name of the newest complete backup.
+    pub name: Option<String>,
+    /// Its age.
+    pub age_seconds: Option<u64>,
+    /// The writable mounts that are neither in it nor have `x-snapshot: false`: paths of the host, and names of volumes.
+    pub missing: Vec<String>,
+    /// Why the schedule does not protect the data now: it has failed, is late, or waits for an `up`.
+    pub error: Option<String>,
+    /// All that is wrong, a sentence each.
+    pub problems: Vec<String>,
 }
 
 /// A stack with all that belongs to it.

@@ -53,6 +53,8 @@ words! {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Reason {
+    /// The request means the stack's own repository, and there is none that its client may use.
+    NoRepository,
     /// The agent does not have the route.
     UnknownRoute,
     /// The stack file has an error that leaves open what the request means.

@@ -32,6 +32,12 @@ pub struct SnapshotView {
     pub images: BTreeMap<String, String>,
     /// The mounts that it lacks.
     pub skipped: Vec<SkippedMount>,
+    /// The present volumes do not descend from it, so `keep` does not remove it. Only listings say so.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub other_data: bool,
+    /// A node with its files is down or removed. Only listings say so.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub out_of_reach: bool,
 }
 
 /// A volume in a snapshot.
@@ -72,7 +78,7 @@ pub struct SnapshotQuery {
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct RepositoryAccess {
-    /// An absolute path on the nodes, or `s3:https://HOST/BUCKET/PREFIX`.
+    /// An absolute path on the nodes, or `s3:https://HOST/BUCKET/PREFIX`; empty = that of the stack's `x-snapshots`, with its keys.
     pub repo: String,
     /// Its passphrase.
     pub passphrase: String,
@@ -144,8 +150,13 @@ pub enum SnapshotAction {
         #[serde(default)]
         force: bool,
     },
-    /// Fetch one from a repository.
-    Pull { name: String, repository: RepositoryAccess },
+    /// Fetch one from a repository; `latest` = the newest of the stack's data. `strict`: fail if the repository lacks it, also if it is here.
+    Pull {
+        name: String,
+        repository: RepositoryAccess,
+        #[serde(default)]
+        strict: bool,
+    },
     /// List those of a stack in a repository; without a stack, all.
     List { stack: Option<String>, repository: RepositoryAccess },
 }

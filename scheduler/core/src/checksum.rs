@@ -104,6 +104,7 @@ impl State {
             snapshots,
             restores,
             paused_schedules,
+            stack_backups,
             kept_binds,
             ingress,
             trust,
@@ -131,6 +132,7 @@ impl State {
         sum.add_items(snapshots);
         sum.add_items(restores);
         sum.add_items(paused_schedules);
+        sum.add_items(stack_backups);
         sum.add_items(kept_binds);
         sum.add_items(tracked);
         sum.add_items(releases);

@@ -97,10 +97,10 @@ pub use state::{
     VolumeMoveEnd, Wait, state_word,
 };
 pub use state::{AutoUpdateCommand, AutoUpdateStep, AutoUpdates, TaggedImage};
-pub use state::{Encryption, EncryptionCommand, KeyStep};
 pub use state::{
-    Exchange, Failover, PausedSchedule, Replica, RestoreKind, Restoring, SkipReason, SnapshotContent, SnapshotPart,
-    SnapshotPhase, StackData, StackSnapshot,
+    BackupRecord, Exchange, Failover, KnownBackup, PausedSchedule, Replica, RestoreKind, Restoring, ScheduleHold,
+    SkipReason, SnapshotContent, SnapshotPart, SnapshotPhase, StackData, StackSnapshot,
 };
+pub use state::{Encryption, EncryptionCommand, KeyStep};
 pub use state::{OpenRequest, Progress, Release, ReleaseOrigin, ReleaseResult, Releases, TrackedRequest, Wish};
 pub use trust::TrustCommand;

@@ -404,9 +404,7 @@ pub(crate) fn place(state: &mut State, nonce: u64) -> Vec<Vec<TaskId>> {
 fn unplaced_reason(state: &State, id: &TaskId) -> String {
     let Some(task) = state.tasks.get(id).filter(|_| state.is_cluster()) else { return String::new() };
     let volumes = || local_volumes(state, state.revision(task.revision)).filter_map(|name| state.volumes.get(name));
-    if let Some(problem) =
-        volumes().find_map(|volume| state.volume_problem(volume).or_else(|| state.volume_absence(volume)))
-    {
+    if let Some(problem) = volumes().find_map(|volume| state.volume_trouble(volume, None)) {
         return problem;
     }
     let mut homes = volumes().filter_map(|volume| match state.home(volume) {

@@ -6,10 +6,13 @@
 
 mod binds;
 mod capture;
+mod latest;
 mod lineage;
 mod pull;
 mod replica;
 mod restore;
+mod schedule;
+mod status;
 mod survey;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,6 +23,7 @@ use orch_spec::assignment::NodeId;
 use orch_spec::snapshot::Cause;
 pub use replica::ReplicaGroup;
 pub use restore::RestorePlan;
+pub use status::BackupStatus;
 
 use crate::admit::{Origin, admit};
 use crate::command::{Command, DataCommand, Down, Naming};
@@ -28,7 +32,7 @@ use crate::operation::{Answer, Changes, Moment};
 use crate::plan;
 use crate::rights::Bound;
 use crate::rules;
-use crate::state::{CopiedFiles, NodeState, PausedSchedule, RestoreKind, SnapshotPhase, Stack, StackSnapshot, State};
+use crate::state::{CopiedFiles, NodeState, RestoreKind, SnapshotPhase, Stack, StackSnapshot, State};
 
 /// A step that the leader has to carry out.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -226,22 +230,9 @@ impl State {
                 }
             }
             DataCommand::Scheduled { stack, at, repository, error } => {
-                if let Some(data) =
-                    self.stacks.get_mut(stack).map(|it| &mut it.data).filter(|it| it.scheduled().is_some())
-                {
-                    self.paused_schedules.remove(stack);
-                    data.scheduled_until = data.scheduled_until.max(*at);
-                    data.repository = data.repository.take().or(repository.clone());
-                    data.snapshot_error.clone_from(error);
-                    let repo = data.scheduled().and_then(|policy| policy.repo);
-                    let own = self.snapshots.values_mut().filter(|it| it.stack == *stack && it.repository.is_none());
-                    own.filter(|it| it.content.spec.snapshot_policy().repo == repo)
-                        .for_each(|it| it.repository.clone_from(&data.repository));
-                }
-                if let Some(error) = error {
-                    self.event(moment, "snapshot", "fail", stack, stack, stack, &[("reason", error.clone())]);
-                }
+                self.record_scheduled_run(moment, stack, (*at, repository), error)
             }
+            DataCommand::BackedUp { stack, repo, newest } => self.record_backup(stack, repo, newest.as_ref()),
             DataCommand::Renew { stack, ttl_ms, since } => {
                 let record = self
                     .stacks
@@ -256,18 +247,6 @@ impl State {
         // Snapshots in progress hold volumes.
         changes.objects = true;
         Ok(Answer::default())
-    }
-
-    /// Keeps the clock of a stack that is being removed. Otherwise each `down` and `up` would take a snapshot, and push out an older one.
-    pub(crate) fn pause_schedule(&mut self, stack: &str) {
-        let data = self.stacks.get(stack).map(|it| &it.data).filter(|it| it.scheduled().is_some());
-        if self.follows(rules::SCHEDULE_CLOCKS)
-            && let Some(crate::StackData { policy: Some(policy), scheduled_until, snapshot_error, .. }) = data
-        {
-            let paused =
-                PausedSchedule { policy: policy.clone(), until: *scheduled_until, error: snapshot_error.clone() };
-            self.paused_schedules.insert(stack.to_owned(), paused);
-        }
     }
 
     fn expire(&mut self, moment: Moment, stack: &str, at: u64, changes: &mut Changes) -> Result<(), Refusal> {
@@ -412,16 +391,6 @@ impl State {
             snapshot.name = self.free_name(&snapshot.stack, &snapshot.cause.default_name(snapshot.created_at));
         }
         let _ = self.list_snapshot(moment, snapshot, false);
-    }
-}
-
-impl crate::StackData {
-    /// Its `x-snapshots`, if that has a schedule. The data of a stack with a time to live is not worth a backup.
-    pub fn scheduled(&self) -> Option<orch_spec::snapshot::Policy> {
-        self.policy
-            .as_ref()
-            .map(orch_spec::snapshot::Policy::new)
-            .filter(|policy| policy.schedule.is_some() && self.expires_at.is_none())
     }
 }
 

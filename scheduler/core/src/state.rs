@@ -58,8 +58,8 @@ pub use rollout::{Former, Rollout, RolloutRules, RolloutState, SlotReplacement};
 pub use security::{Security, SecurityCommand, SecurityFault};
 pub use stack::{MeshPort, Removing, Service, Stack};
 pub use stack_data::{
-    Exchange, PausedSchedule, RestoreKind, Restoring, SkipReason, SnapshotContent, SnapshotPart, SnapshotPhase,
-    StackData, StackSnapshot,
+    BackupRecord, Exchange, KnownBackup, PausedSchedule, RestoreKind, Restoring, ScheduleHold, SkipReason,
+    SnapshotContent, SnapshotPart, SnapshotPhase, StackData, StackSnapshot,
 };
 pub use task::{Draining, HandOver, Serving, Task, state_word};
 pub(crate) use task::{holder_of, reservation_holder, vip_holder};
@@ -151,6 +151,9 @@ pub struct State {
     /// The schedules of stacks that were removed, by stack, until they run again.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub paused_schedules: BTreeMap<String, PausedSchedule>,
+    /// What is known of the backups of stacks, by stack.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub stack_backups: BTreeMap<String, BackupRecord>,
     /// The folders of the host that stacks have written to which are down, by stack.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub kept_binds: BTreeMap<String, BTreeSet<String>>,

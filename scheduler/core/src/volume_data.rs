@@ -242,6 +242,15 @@ impl State {
 
     /// Why the tasks of a volume wait for a person, with the ways out; `None` = they do not.
     pub fn volume_problem(&self, volume: &Volume) -> Option<String> {
+        self.volume_problem_at(volume, None)
+    }
+
+    /// Why the tasks of a volume wait for a person or for its node. With `now_ms` it tells the age of the newest backup, too.
+    pub fn volume_trouble(&self, volume: &Volume, now_ms: Option<u64>) -> Option<String> {
+        self.volume_problem_at(volume, now_ms).or_else(|| self.volume_absence(volume, now_ms))
+    }
+
+    fn volume_problem_at(&self, volume: &Volume, now_ms: Option<u64>) -> Option<String> {
         let name = &volume.name;
         let host = |node: &NodeId| self.hostname(node).to_owned();
         let has_unplaced = || volume.users.iter().any(|id| self.unplaced.contains(id));
@@ -279,6 +288,7 @@ impl State {
         let uses = |(node, _): (&NodeId, _)| format!("`orch volume pin {name} {0}` uses the copy on {0}", host(node));
         let mut ways: Vec<String> =
             self.replica_way_out(volume).into_iter().chain(self.stamps(name).map(uses)).collect();
+        ways.extend(self.backup_way_out(volume, now_ms));
         ways.push(format!("`orch volume import {name} FILE` fills it from an archive"));
         let is_taken = volume.pinned.as_ref().is_some_and(|own| self.stamps(name).any(|(node, _)| node == own));
         let place = if is_taken { "NODE" } else { &place };
@@ -287,13 +297,14 @@ impl State {
     }
 
     /// Why the tasks of a volume wait for its node, with the ways out; `None` = they do not.
-    pub fn volume_absence(&self, volume: &Volume) -> Option<String> {
+    fn volume_absence(&self, volume: &Volume, now_ms: Option<u64>) -> Option<String> {
         let node = volume.pinned.as_ref().filter(|node| self.node_state(node) == NodeState::Down)?;
         let (name, node) = (&volume.name, self.hostname(node));
-        let replica = self.replica_way_out(volume).map(|way| format!("or {way}, ")).unwrap_or_default();
+        let ways = self.replica_way_out(volume).into_iter().chain(self.backup_way_out(volume, now_ms));
+        let ways: String = ways.map(|way| format!("or {way}, ")).collect();
         (!volume.users.is_empty() && !volume.removing).then(|| {
             format!(
-                "volume {name} is on {node}, which is down: bring it back, {replica}or `orch volume import --node NODE {name} FILE` \
+                "volume {name} is on {node}, which is down: bring it back, {ways}or `orch volume import --node NODE {name} FILE` \
                  and `orch volume pin {name} NODE` use an archive, or `orch volume pin --empty {name} NODE` starts with an empty one"
             )
         })

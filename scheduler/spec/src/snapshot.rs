@@ -1,5 +1,6 @@
 //! Snapshots of a stack's data: their names and causes, and the keys `x-snapshots` and `x-snapshot`.
 
+mod mounts;
 mod retention;
 
 use jiff::Timestamp;
@@ -18,6 +19,8 @@ pub const KEY: &str = "x-snapshots";
 pub const VOLUME_KEY: &str = "x-snapshot";
 /// In place of a name: the running original.
 pub const NOW: &str = "now";
+/// In place of a name: the newest backup of the stack's data.
+pub const LATEST: &str = "latest";
 /// The longest pause unless one is named, milliseconds: most clients of a database wait that long.
 pub const DEFAULT_MAX_PAUSE_MS: u64 = 10_000;
 /// The longest pause that can be named, milliseconds.
@@ -66,6 +69,11 @@ fn timestamp(time: u64) -> Timestamp {
     i64::try_from(time).ok().and_then(|time| Timestamp::from_millisecond(time).ok()).unwrap_or_default()
 }
 
+/// A time in milliseconds since the epoch, for messages.
+pub fn time_text(time: u64) -> String {
+    timestamp(time).strftime("%F %T UTC").to_string()
+}
+
 /// Checks the name of a snapshot.
 ///
 /// # Errors
@@ -92,6 +100,16 @@ pub enum When {
     At(Box<Schedule>),
 }
 
+impl When {
+    /// The time that follows another one, in milliseconds since the epoch.
+    pub fn after(&self, time: u64) -> Option<u64> {
+        match self {
+            Self::Every(interval) => Some(time.saturating_add(*interval)),
+            Self::At(schedule) => schedule.next(time),
+        }
+    }
+}
+
 /// The value of `x-snapshots`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Policy {
@@ -109,6 +127,8 @@ pub struct Policy {
     pub passphrase: Option<String>,
     /// The key of the secret with the `AWS_` variables.
     pub credentials: Option<String>,
+    /// The sources of the bind mounts that have `x-snapshot: false`. The loader lists them here, because a mount keeps no such key.
+    pub exclude: Vec<String>,
 }
 
 /// A time in milliseconds.
@@ -155,6 +175,7 @@ impl Policy {
             "repo" => self.repo = text()?,
             "passphrase" => self.passphrase = text()?,
             "credentials" => self.credentials = text()?,
+            "exclude" => self.exclude = texts(value).ok_or("write a list of paths")?,
             _ => {
                 let keys = "`before_up`, `schedule`, `keep`, `max_pause`, `repo`, `passphrase` and `credentials`";
                 return Err(format!("the keys are {keys}"));
@@ -169,6 +190,11 @@ impl Policy {
     }
 }
 
+fn texts(value: &Data) -> Option<Vec<String>> {
+    let Data::List(items) = value else { return None };
+    items.iter().map(|item| if let Data::Text(text) = item { Some(text.clone()) } else { None }).collect()
+}
+
 /// A variable makes a text of it.
 fn boolean(value: &Data) -> Option<bool> {
     match value {
@@ -181,6 +207,11 @@ fn boolean(value: &Data) -> Option<bool> {
 /// Whether a repository is a folder, and not at a server.
 pub fn is_folder(repo: &str) -> bool {
     repo.split_once(':').is_none_or(|(scheme, _)| !scheme.bytes().all(|letter| letter.is_ascii_alphanumeric()))
+}
+
+/// Whether two texts name one repository.
+pub fn same_repo(one: &str, other: &str) -> bool {
+    std::path::Path::new(one) == std::path::Path::new(other)
 }
 
 impl StackSpec {
@@ -210,6 +241,7 @@ pub(crate) fn check(report: &mut Report, tree: &mut Node, folder: &str) {
             report.add(error(format!("volume `{key}`: `{VOLUME_KEY}` is `true` or `false`"), node));
         }
     }
+    mounts::list_excluded(report, tree, folder);
     let Some(node) = tree.some(KEY) else { return };
     if node.as_map().is_none() {
         return report

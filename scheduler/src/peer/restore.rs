@@ -66,6 +66,7 @@ pub async fn restore(
         Restored { cluster: state.cluster.clone(), changed_at: state.changed_at(), ..Restored::default() };
     restored.lasting =
         state.stacks.values().filter(|it| it.data.expires_at.is_some()).map(|it| it.name.clone()).collect();
+    restored.held_schedules = state.hold_schedules(control.read(|former| former.cluster != restored.cluster));
     state.skip_schedules(millis(clock::now()));
     let part = Staging::begin(&host.data_dir).map_err(|e| failed("prepare the restored files", &e))?;
     let node = if state.security.is_open() {

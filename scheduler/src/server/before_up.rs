@@ -26,6 +26,19 @@ pub(super) async fn check_paths(server: &Server, command: &ApplyStack) -> Result
     if missing.is_empty() { Ok(()) } else { host_paths::check(&command.spec, &missing, &replaced(server, command)) }
 }
 
+/// Refuses to give a schedule a repository that it could not use.
+pub(super) async fn try_repository(server: &Server, command: &ApplyStack) -> Result<(), ErrorDetail> {
+    let initiator = request::initiator();
+    // The entry says why a request is refused. One that lacks the rights must not reach the repository.
+    let new = |state: &orch_core::State| {
+        state.new_repository(command).filter(|_| state.plan_up(initiator.as_ref(), command).is_ok())
+    };
+    match (&server.data, server.control.read(new)) {
+        (Some(data), Some((settings, nodes))) => data.try_repository(&command.spec.name, &settings, &nodes).await,
+        _ => Ok(()),
+    }
+}
+
 /// Takes the snapshots that a command needs, unless its client has just done so. Returns warnings.
 pub(super) async fn take_snapshots(server: &Server, command: &Command) -> Result<Vec<String>, ErrorDetail> {
     let Some(data) = &server.data else { return Ok(Vec::new()) };

@@ -7,7 +7,7 @@ use axum::Json;
 use axum::Router;
 use axum::extract::{DefaultBodyLimit, Path, Query, State as Inject};
 use orch_api::control::{Goal, ImageResolver, IndexResponse};
-use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_api::error::{ErrorCode, ErrorDetail, Reason};
 use orch_api::router::Serve;
 use orch_api::routes;
 use orch_api::snapshot::{
@@ -19,7 +19,7 @@ use orch_spec::snapshot::{Cause, MAX_PAUSE_MS, NOW, is_folder};
 use super::{Asked, Body, Server, before_up, image, stack_data};
 use crate::refused::{MAX_JSON_BYTES, Reply};
 use crate::stack_snapshots::job::Job;
-use crate::stack_snapshots::{Data, Source, Undone, refused};
+use crate::stack_snapshots::{Data, Repository, Source, Undone, refused};
 use crate::{request, snapshot_view};
 
 /// How long a request waits for the state of a new leader, which tells what an earlier one has done for it.
@@ -50,7 +50,7 @@ async fn list(Inject(own): Injected, query: Asked<SnapshotQuery>) -> Reply<Vec<S
         state
             .listed_snapshots(stack.as_deref().map(|stack| state.original_of(stack)))
             .into_iter()
-            .map(snapshot_view::snapshot)
+            .map(|it| snapshot_view::listed(state, it))
             .collect()
     })))
 }
@@ -102,9 +102,30 @@ impl Snapshots {
         self.server.control.read(|state| {
             let (stack, name) = reference.split_once('/').unwrap_or((stack, reference));
             let original = state.original_of(stack);
-            let reaches_host = repository.is_some_and(|access| is_folder(&access.repo));
+            let reaches_host = repository.is_some_and(|access| !access.repo.is_empty() && is_folder(&access.repo));
             state.check_data_access(request::initiator().as_ref(), original, reaches_host).map_err(refused)?;
             Ok((original.to_owned(), name.to_owned()))
+        })
+    }
+
+    /// The repository of a request for an original stack.
+    fn repository<'r>(
+        &'r self,
+        job: &'r Job,
+        stack: &str,
+        access: RepositoryAccess,
+    ) -> Result<Repository<'r>, ErrorDetail> {
+        let control = self.data.control();
+        let is_bound = control.read(|state| state.is_bound(request::initiator().as_ref())).map_err(refused)?;
+        if !access.repo.is_empty() {
+            return Ok(self.data.repository(job, access, is_bound));
+        }
+        // The backups in the repository of others have secrets that a bound client may not read.
+        let own = control.read(|state| state.settings_of(stack)).filter(|it| it.has_bound_repo || !is_bound);
+        own.and_then(|settings| self.data.own_repository(job, &settings)).ok_or_else(|| {
+            ErrorDetail::new(ErrorCode::Invalid, format!("stack {stack} has no repository with a passphrase"))
+                .with_hint("name one with --repo")
+                .with_reason(Reason::NoRepository)
         })
     }
 
@@ -133,7 +154,8 @@ impl Snapshots {
                     .map(|name| self.resolve(stack, name, repository.as_ref()))
                     .collect::<Result<_, _>>()?;
                 if let Some(access) = repository {
-                    return data.repository(job, access).remove(&names, dry_run).await;
+                    let of = names.first().map_or("", |(stack, _)| stack);
+                    return self.repository(job, of, access)?.remove(&names, dry_run).await;
                 }
                 let found: Vec<_> = names.iter().map(|name| self.find(name)).collect::<Result<_, _>>()?;
                 if !dry_run {
@@ -171,25 +193,23 @@ impl Snapshots {
                 before_up::check_paths(&self.server, &command).await?;
                 if !dry_run {
                     image::refuse_missing(&missing).map_err(refused)?;
+                    before_up::try_repository(&self.server, &command).await?;
                     before_up::take_snapshots(&self.server, &Command::ApplyStack(command.clone())).await?;
                 }
                 data.restore(job, source, (RestoreTarget::Up(Box::new(command)), goal), dry_run).await
             }
             SnapshotAction::Push { name, repository, force } => {
                 let snapshot = self.find(&self.resolve(stack, &name, Some(&repository))?)?;
-                let mut repository = data.repository(job, repository);
-                repository.is_bound =
-                    data.control().read(|state| state.is_bound(request::initiator().as_ref())).map_err(refused)?;
-                repository.push(snapshot, force, dry_run).await
+                self.repository(job, &snapshot.stack, repository)?.push(snapshot, force, dry_run).await
             }
-            SnapshotAction::Pull { name, repository } => {
+            SnapshotAction::Pull { name, repository, strict } => {
                 let (stack, name) = self.resolve(stack, &name, Some(&repository))?;
-                data.repository(job, repository).pull(&stack, &name, dry_run).await
+                self.repository(job, &stack, repository)?.pull(&stack, &name, strict, dry_run).await
             }
             SnapshotAction::List { stack: wanted, repository } => {
                 // No client is bound to a stack without a name.
                 let (original, _) = self.resolve(wanted.as_deref().unwrap_or_default(), "", Some(&repository))?;
-                data.repository(job, repository).list(wanted.map(|_| original).as_deref()).await
+                self.repository(job, &original, repository)?.list(wanted.map(|_| original).as_deref()).await
             }
         }
     }

@@ -49,6 +49,7 @@ pub(crate) fn summary(state: &State, name: &str) -> Option<StackSummary> {
         address: stack.data.copy.as_ref().map(|copy| copy.address()),
         expires_at: stack.data.expires_at.map(snapshot_view::time),
         snapshot_error: stack.data.snapshot_error.clone(),
+        backup: snapshot_view::backup(state, stack),
     })
 }
 
@@ -359,7 +360,7 @@ pub(crate) fn volume(state: &State, volume: &Volume) -> VolumeView {
         created_at: volume.created_at,
         node: volume.pinned.as_ref().map(|node| node.0.clone()).unwrap_or_default(),
         hostname: node.map(|node| node.facts.hostname.clone()).unwrap_or_default(),
-        problem: state.volume_problem(volume).or_else(|| state.volume_absence(volume)).unwrap_or_default(),
+        problem: state.volume_trouble(volume, Some(orch_api::clock::now_ms())).unwrap_or_default(),
         declared: false,
         held_by: Vec::new(),
         moving_to: volume.moving.as_ref().map(|moving| moving.to.0.clone()).unwrap_or_default(),

@@ -1,18 +1,26 @@
 //! Snapshots in a repository. Each node stores or fetches its own volumes; the leader's node lists, commits and removes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::snapshot::step::{RepositoryAction, RepositoryAnswer, RepositoryJob, Sizes, Step, StoredBackup};
 use orch_api::snapshot::{RepositoryAccess, WorkResult};
-use orch_core::{CopiedFiles, DataCommand, StackSnapshot};
+use orch_core::{CopiedFiles, DataCommand, KnownBackup, StackData, StackSnapshot};
 use orch_spec::assignment::NodeId;
+use orch_spec::snapshot::{Cause, LATEST, Policy, same_repo};
+use tokio::sync::RwLock;
 
-use super::job::Job;
+use super::job::{Job, shared_lock};
 use super::{Data, document, refused};
 use crate::snapshot_view;
+
+/// How long freeing space waits for this cluster's other work in the repository. After that, the repository's locks decide.
+const OTHER_WORK_TIMEOUT: Duration = Duration::from_secs(30);
+/// How often volumes are sent when another cluster or restic frees their blocks before the backup is written.
+const MAX_PUSH_ATTEMPTS: usize = 3;
 
 /// A repository during a job.
 pub(crate) struct Repository<'r> {
@@ -22,7 +30,7 @@ pub(crate) struct Repository<'r> {
     /// Its id, once known: all nodes must reach the same one.
     pub(super) id: Option<String>,
     /// A client that is bound to stacks can read it.
-    pub(crate) is_bound: bool,
+    is_bound: bool,
     /// Why the last listing lacks backups.
     damage: Vec<String>,
 }
@@ -32,8 +40,39 @@ fn result(snapshot: &StackSnapshot, is_unchanged: bool) -> WorkResult {
 }
 
 impl Data {
-    pub(crate) fn repository<'r>(&'r self, job: &'r Job, access: RepositoryAccess) -> Repository<'r> {
-        Repository { data: self, job, access, id: None, is_bound: false, damage: Vec::new() }
+    pub(crate) fn repository<'r>(&'r self, job: &'r Job, access: RepositoryAccess, is_bound: bool) -> Repository<'r> {
+        Repository { data: self, job, access, id: None, is_bound, damage: Vec::new() }
+    }
+
+    /// The repository of a stack's `x-snapshots`, with the keys in its secrets; `None` = it names no repository, or no passphrase.
+    pub(crate) fn own_repository<'r>(&'r self, job: &'r Job, settings: &StackData) -> Option<Repository<'r>> {
+        let (repo, [passphrase, credentials]) = (Policy::new(settings.policy.as_ref()?).repo?, settings.keys());
+        let passphrase = Some(RepositoryAccess::passphrase_in(passphrase?)).filter(|it| !it.is_empty())?;
+        let credentials = RepositoryAccess::credentials_in(credentials.unwrap_or_default());
+        Some(self.repository(job, RepositoryAccess { repo, passphrase, credentials }, settings.has_bound_repo))
+    }
+
+    /// Opens or creates the repository of a schedule, and lets each of these nodes write to it.
+    pub(crate) async fn try_repository(
+        &self,
+        stack: &str,
+        settings: &StackData,
+        nodes: &BTreeSet<NodeId>,
+    ) -> Result<(), ErrorDetail> {
+        let job = Job::default();
+        let tried = async {
+            let no_passphrase = || ErrorDetail::new(ErrorCode::Invalid, "its passphrase is empty");
+            let mut repository = self.own_repository(&job, settings).ok_or_else(no_passphrase)?;
+            repository.id.clone_from(&settings.repository);
+            repository.backups(Some(stack), None, false, true).await?;
+            let write =
+                |node| repository.on(node, RepositoryAction::Store { stack: stack.to_owned() }, "", Sizes::new());
+            try_join_all(nodes.iter().map(write).collect::<Vec<_>>()).await.map_err(|it| repository.explain_spread(it))
+        };
+        tried.await.map(drop).map_err(|error: ErrorDetail| {
+            let message = format!("the schedule of stack {stack} cannot use its repository: {}", error.message);
+            ErrorDetail { code: ErrorCode::Failed, message, ..error }
+        })
     }
 }
 
@@ -78,16 +117,78 @@ impl Repository<'_> {
             let size = part.size.unwrap_or_default();
             nodes.entry(&part.node).or_default().insert(part.key.clone(), (size.files, size.bytes));
         }
-        let is_spread =
-            nodes.keys().any(|node| *node != self.data.own_node()) && orch_spec::snapshot::is_folder(&self.access.repo);
         let calls: Vec<_> =
             nodes.into_iter().map(|(node, sizes)| self.on(node, action.clone(), &snapshot.id, sizes)).collect();
-        try_join_all(calls).await.map_err(|error| match is_spread {
-            true => {
-                error.with_hint("in a cluster, a folder must be the same on the leader and on the nodes of the volumes")
-            }
+        try_join_all(calls).await.map_err(|error| self.explain_spread(error))
+    }
+
+    fn explain_spread(&self, error: ErrorDetail) -> ErrorDetail {
+        match self.data.read(|state| state.nodes.len() > 1) && orch_spec::snapshot::is_folder(&self.access.repo) {
+            true => error
+                .with_hint("in a cluster, a folder must be the same on the managers and on the nodes of the volumes"),
             false => error,
-        })
+        }
+    }
+
+    /// Shared by pushes and pulls, and exclusive for freeing space.
+    pub(super) fn turns(&self) -> Arc<RwLock<()>> {
+        shared_lock(&self.data.0.repositories, self.access.repo.trim_end_matches('/'))
+    }
+
+    /// Lets the cluster know the newest backup of a stack here.
+    async fn record(&self, stack: &str, newest: Option<&StackSnapshot>) -> Result<(), ErrorDetail> {
+        if !self.data.read(orch_core::State::records_backups) {
+            return Ok(());
+        }
+        let (stack, repo, newest) = (stack.to_owned(), self.access.repo.clone(), newest.map(KnownBackup::of));
+        self.data.propose(DataCommand::BackedUp { stack, repo, newest }).await.map(drop)
+    }
+
+    /// The same, unless it knows a newer one.
+    async fn record_if_newer(&self, backup: &StackSnapshot) -> Result<(), ErrorDetail> {
+        let known = self.data.read(|state| state.known_backup(&backup.stack, &self.access.repo).cloned());
+        let is_older = known.is_some_and(|it| it.created_at > backup.created_at && it.name != backup.name);
+        if is_older || backup.copy.is_some() { Ok(()) } else { self.record(&backup.stack, Some(backup)).await }
+    }
+
+    /// The backup with a name or `latest`: its ID, and its snapshot. For `trusts_present` see [`orch_core::State::latest_backup`].
+    pub(super) async fn find(
+        &mut self,
+        stack: &str,
+        name: &str,
+        trusts_present: bool,
+    ) -> Result<(String, StackSnapshot), ErrorDetail> {
+        let mut all = self.backups(Some(stack), Some(name).filter(|name| *name != LATEST), true, false).await?;
+        let own = self.data.read(|state| state.cluster.clone());
+        let time = if all.iter().any(|it| it.name == name) {
+            // Two clusters can write one name at the same moment.
+            all.iter().filter(|it| it.name == name).max_by_key(|it| it.cluster == own).map(|it| it.time)
+        } else {
+            // The newest backup may be one of those that cannot be read.
+            let decoded = all.iter().map(|it| Ok((it.cluster.clone(), document::decode(it)?)));
+            let decoded: Vec<_> = decoded.collect::<Result<_, ErrorDetail>>()?;
+            let latest = self.data.read(|state| state.latest_backup(stack, &decoded, trusts_present));
+            let latest = latest.map_err(refused)?;
+            all.retain(|it| latest.is_some_and(|latest| latest.name == it.name));
+            latest.map(|it| it.created_at)
+        };
+        let backup = all.iter().rfind(|it| Some(it.time) == time).ok_or_else(|| self.unknown(stack, name))?;
+        let is_foreign = backup.cluster != own && self.data.read(orch_core::State::records_backups);
+        Ok((backup.id.clone(), StackSnapshot { id: self.job.id.clone(), is_foreign, ..document::decode(backup)? }))
+    }
+
+    /// Fills the folder of the job from the backup with this ID, and notes the sizes in its snapshot.
+    pub(super) async fn fetch(&self, backup: String, snapshot: &mut StackSnapshot) -> Result<(), ErrorDetail> {
+        let (id, stack) = (snapshot.id.clone(), snapshot.stack.clone());
+        let nodes = snapshot.parts.iter().map(|part| part.node.clone()).collect();
+        self.data.propose(DataCommand::Reserve { id, stack, nodes }).await?;
+        self.job.begin("fetching volumes");
+        let fetched = self.on_nodes(snapshot, RepositoryAction::Fetch { backup }).await?;
+        let sizes: Sizes = fetched.into_iter().flat_map(|it| it.sizes).collect();
+        for part in &mut snapshot.parts {
+            part.size = sizes.get(&part.key).map(|&(files, bytes)| CopiedFiles { files, bytes });
+        }
+        Ok(())
     }
 
     pub(super) async fn backups(
@@ -107,7 +208,7 @@ impl Repository<'_> {
         let mut result = WorkResult { warnings: self.damage.clone(), ..WorkResult::default() };
         for backup in &backups {
             match document::decode(backup) {
-                Ok(snapshot) => result.snapshots.push(snapshot_view::snapshot(&snapshot)),
+                Ok(snapshot) => result.snapshots.push(self.data.read(|state| snapshot_view::listed(state, &snapshot))),
                 Err(error) => result.warnings.push(error.message),
             }
         }
@@ -124,13 +225,11 @@ impl Repository<'_> {
         let (stack, name) = (snapshot.stack.clone(), snapshot.name.clone());
         let scheduled = self.data.read(|state| {
             let data = &state.stacks.get(&stack)?.data;
-            data.scheduled()?
-                .repo
-                .filter(|repo| std::path::Path::new(repo) == std::path::Path::new(&self.access.repo))
-                .and(data.repository.clone())
+            data.scheduled()?.repo.filter(|repo| same_repo(repo, &self.access.repo)).and(data.repository.clone())
         });
         self.id = self.id.take().or(scheduled);
-        let present = match self.backups(Some(&stack), Some(&name), false, !dry_run).await {
+        let _turn = self.turns().read_owned().await;
+        let mut present = match self.backups(Some(&stack), Some(&name), false, !dry_run).await {
             Err(error) if self.id.is_some() && matches!(error.code, ErrorCode::NotFound | ErrorCode::Conflict) => {
                 let way_out = "To use another repository there, run `up` once without `schedule`";
                 return Err(ErrorDetail::new(
@@ -141,9 +240,19 @@ impl Repository<'_> {
             Err(error) if dry_run && error.code == ErrorCode::NotFound => Vec::new(),
             present => present?,
         };
+        let cluster = self.data.read(|state| state.cluster.clone());
+        // Another cluster with the same schedule must not keep this backup out.
+        let is_of_other = |it: &StoredBackup| it.cluster != cluster && it.time != snapshot.created_at;
+        if snapshot.cause == Cause::Schedule && !force && !present.is_empty() && present.iter().all(is_of_other) {
+            snapshot.name = format!("{name}-{:.6}", cluster.to_lowercase());
+            present = self.backups(Some(&stack), Some(&snapshot.name), false, false).await?;
+        }
         if let Some(same) = present.iter().find(|backup| backup.time == snapshot.created_at && !force) {
             self.here("checking the backup", RepositoryAction::Verify { backup: same.id.clone() }).await?;
             if self.damage.is_empty() {
+                if !dry_run {
+                    self.record_if_newer(&snapshot).await?;
+                }
                 return Ok(result(&snapshot, true));
             }
         } else if !present.is_empty() && !force {
@@ -158,50 +267,63 @@ impl Repository<'_> {
             let withheld = self.data.read(|state| state.withhold_secrets(&mut snapshot));
             warnings.extend(withheld.iter().map(|it| format!("the backup lacks {it}, which this client may not read")));
         }
-        self.job.begin("sending volumes");
-        let stored = self.on_nodes(&snapshot, RepositoryAction::Store { stack }).await?;
         self.data.describe_images(Arc::make_mut(&mut snapshot.content)).await?;
-        let backup = document::encode(&snapshot, self.data.read(|state| state.cluster.clone()));
-        let (volumes, replaces) =
-            (stored.into_iter().flat_map(|it| it.volumes).collect(), present.into_iter().map(|it| it.id).collect());
-        self.here("writing the snapshot", RepositoryAction::Commit { backup, volumes, replaces }).await?;
+        for attempt in 1.. {
+            self.job.begin("sending volumes");
+            let stored = self.on_nodes(&snapshot, RepositoryAction::Store { stack: stack.clone() }).await?;
+            let commit = RepositoryAction::Commit {
+                backup: document::encode(&snapshot, cluster.clone()),
+                volumes: stored.into_iter().flat_map(|it| it.volumes).collect(),
+                replaces: present.iter().map(|it| it.id.clone()).collect(),
+            };
+            match self.here("writing the snapshot", commit).await {
+                Ok(_) => break,
+                Err(error) if error.code == ErrorCode::Conflict && attempt < MAX_PUSH_ATTEMPTS => {}
+                Err(error) => return Err(error),
+            }
+        }
+        self.record_if_newer(&snapshot).await?;
         Ok(WorkResult { warnings, ..result(&snapshot, false) })
     }
 
     /// `snapshot pull`.
-    pub(crate) async fn pull(&mut self, stack: &str, name: &str, dry_run: bool) -> Result<WorkResult, ErrorDetail> {
-        let found = self.backups(Some(stack), Some(name), true, false).await;
-        let backup = match found.and_then(|mut found| found.pop().ok_or_else(|| self.unknown(stack, name))) {
-            Ok(backup) => backup,
+    pub(crate) async fn pull(
+        &mut self,
+        stack: &str,
+        name: &str,
+        strict: bool,
+        dry_run: bool,
+    ) -> Result<WorkResult, ErrorDetail> {
+        let _turn = self.turns().read_owned().await;
+        let (backup, mut snapshot) = match self.find(stack, name, false).await {
+            Ok(found) => found,
+            Err(error) if strict => return Err(error),
             Err(error) => {
                 let warnings = vec![format!("the snapshot here is not compared with a backup: {}", error.message)];
                 let present = self.data.read(|state| state.usable_snapshot(stack, name).cloned()).ok_or(error)?;
                 return Ok(WorkResult { warnings, ..result(&present, true) });
             }
         };
-        let mut snapshot = StackSnapshot { id: self.job.id.clone(), ..document::decode(&backup)? };
+        // `latest` may stand for an older backup than the user expects.
+        let warnings = if name == LATEST { self.damage.clone() } else { Vec::new() };
+        let result = |snapshot: &StackSnapshot, is_unchanged| WorkResult {
+            warnings: warnings.clone(),
+            ..result(snapshot, is_unchanged)
+        };
         if let Some(present) =
             self.data.read(|state| state.pulled_already(&snapshot).map(Option::<&_>::cloned)).map_err(refused)?
         {
             return Ok(result(&present, true));
         }
         let own = self.data.own_node();
-        self.data.control().wait_until(std::time::Duration::from_secs(5), |state| state.nodes.contains_key(own)).await;
+        self.data.control().wait_until(Duration::from_secs(5), |state| state.nodes.contains_key(own)).await;
         self.data.read(|state| state.place_pulled(&mut snapshot, own));
         if dry_run {
             return Ok(result(&snapshot, false));
         }
-        let nodes = snapshot.parts.iter().map(|part| part.node.clone()).collect();
-        self.data.propose(DataCommand::Reserve { id: snapshot.id.clone(), stack: stack.to_owned(), nodes }).await?;
-        self.job.begin("fetching volumes");
-        let sizes: Sizes = self
-            .on_nodes(&snapshot, RepositoryAction::Fetch { backup: backup.id })
-            .await?
-            .into_iter()
-            .flat_map(|it| it.sizes)
-            .collect();
-        for part in &mut snapshot.parts {
-            part.size = sizes.get(&part.key).map(|&(files, bytes)| CopiedFiles { files, bytes });
+        self.fetch(backup, &mut snapshot).await?;
+        if self.data.read(|state| state.has_data_of(&snapshot) != Some(false)) {
+            self.record_if_newer(&snapshot).await?;
         }
         let pulled = result(&snapshot, false);
         match self.data.propose(DataCommand::Import(Box::new(snapshot.clone()))).await {
@@ -235,13 +357,29 @@ impl Repository<'_> {
         };
         let snapshots = backups.iter().map(named).collect();
         if !dry_run {
-            self.remove_backups(backups).await?;
+            let is_known = |it: &&StoredBackup| {
+                self.data.read(|state| {
+                    state.known_backup(&it.stack, &self.access.repo).is_some_and(|known| known.name == it.name)
+                })
+            };
+            let stacks: BTreeSet<String> = backups.iter().filter(is_known).map(|it| it.stack.clone()).collect();
+            let removed = self.remove_backups(backups).await;
+            // They may be gone although their space is not freed.
+            for stack in stacks {
+                let left = self.backups(Some(&stack), None, true, false).await?;
+                let mut left = left.iter().filter_map(|it| document::decode(it).ok());
+                let newest =
+                    left.rfind(|it| it.copy.is_none() && self.data.read(|state| state.has_data_of(it) != Some(false)));
+                self.record(&stack, newest.as_ref()).await?;
+            }
+            removed?;
         }
         Ok(WorkResult { snapshots, ..WorkResult::default() })
     }
 
     pub(super) async fn remove_backups(&mut self, backups: Vec<StoredBackup>) -> Result<(), ErrorDetail> {
         let backups = backups.into_iter().map(|backup| backup.id).collect();
+        let _turn = tokio::time::timeout(OTHER_WORK_TIMEOUT, self.turns().write_owned()).await;
         self.here("freeing space", RepositoryAction::Remove { backups }).await.map(drop)
     }
 }

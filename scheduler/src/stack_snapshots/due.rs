@@ -13,7 +13,7 @@ use orch_stamp::LocalCopy;
 use tokio::time::{Instant, sleep};
 
 use super::job::Job;
-use super::{Data, schedule, survey};
+use super::{Data, survey};
 use crate::peer::link::AbortOnDrop;
 
 /// Shortest time between two reads of what is due, however often the state changes.
@@ -33,8 +33,8 @@ enum Work {
     Step(Due),
     /// Remove this stack, whose time to live has ended at this time.
     Expire(String, u64),
-    /// Run the schedule of this stack for this time.
-    Schedule(String, u64),
+    /// Run the schedule of this stack, whose last run has ended with this clock and this time of a failure.
+    Schedule(String, (u64, Option<u64>)),
     /// Survey this node once, while it has these snapshots.
     Survey(NodeId, BTreeSet<String>),
 }
@@ -47,10 +47,10 @@ fn due(state: &State, now: u64, expiry_from: u64) -> (BTreeSet<Work>, Option<u64
     for stack in state.stacks.values() {
         let expires_at = stack.data.expires_at.filter(|_| stack.removing.is_none());
         let expiry = expires_at.map(|at| (at.max(expiry_from), Work::Expire(stack.name.clone(), at)));
-        for (at, timed) in expiry
-            .into_iter()
-            .chain(schedule::next(state, stack).map(|at| (at, Work::Schedule(stack.name.clone(), at))))
-        {
+        let retry = state.next_retry(stack);
+        let run = state.next_snapshot(stack).into_iter().chain(retry).min();
+        let run = run.map(|at| (at, Work::Schedule(stack.name.clone(), (stack.data.scheduled_until, retry))));
+        for (at, timed) in expiry.into_iter().chain(run) {
             if at <= now {
                 work.insert(timed);
             } else {
@@ -128,11 +128,7 @@ impl Data {
     async fn attempt(&self, work: &Work) -> Result<(), ErrorDetail> {
         let job = &Job::default();
         let command = match work.clone() {
-            Work::Schedule(stack, at) => {
-                let is_due = self
-                    .read(|state| state.stacks.get(&stack).and_then(|stack| schedule::next(state, stack)) == Some(at));
-                return if is_due { self.run_schedule(&stack).await } else { Ok(()) };
-            }
+            Work::Schedule(stack, _) => return self.run_schedule(&stack).await,
             Work::Step(Due::Replicate(group)) => {
                 self.replicate(&group).await;
                 return Ok(());
@@ -187,7 +183,8 @@ impl Data {
                 Ok(former) => kept.extend(former.map(|former| (exchange.key, size(former)))),
                 // The node has lost its disk. The record of the volume then says that its data is missing.
                 Err(error) if error.code == ErrorCode::NotFound => {
-                    tracing::error!(volume = exchange.volume, error = error.message, "cannot restore a volume")
+                    tracing::error!(volume = exchange.volume, error = error.message, "cannot restore a volume");
+                    self.note_unfilled(id, format!("volume {} is not restored: {}", exchange.volume, error.message));
                 }
                 Err(error) => return Err(error),
             }

@@ -66,7 +66,8 @@ impl Data {
                 equal.insert(id.clone(), other);
             } else {
                 names.push(format!("{name} ({id})"));
-                digests.extend(content.digests.get(id).cloned());
+                // The tag may still name the same layers.
+                digests.push(content.digests.get(id).unwrap_or(name).clone());
             }
         }
         if names.is_empty() {

@@ -1,7 +1,7 @@
 //! Work that outlives its request: its progress, and its result for the client that asks again.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use orch_api::error::{ErrorCode, ErrorDetail};
@@ -29,6 +29,8 @@ pub(crate) struct Job {
     pub(crate) id: String,
     stack: String,
     step: Mutex<(String, Amounts)>,
+    /// Why a volume of its restore has got no data.
+    pub(super) unfilled: Mutex<Option<String>>,
     result: watch::Sender<Option<Result<WorkResult, ErrorDetail>>>,
 }
 
@@ -120,13 +122,20 @@ impl Data {
     /// Waits until no other snapshot or restore of a stack runs.
     pub(super) async fn turn(&self, job: &Job, stack: &str) -> OwnedMutexGuard<()> {
         job.begin("waiting for other work on the stack");
-        let turn = {
-            let mut turns = self.0.turns.lock();
-            turns.retain(|_, turn| turn.strong_count() > 0);
-            let turn = turns.get(stack).and_then(std::sync::Weak::upgrade).unwrap_or_default();
-            turns.insert(stack.to_owned(), Arc::downgrade(&turn));
-            turn
-        };
-        turn.lock_owned().await
+        shared_lock(&self.0.turns, stack).lock_owned().await
     }
+
+    /// Notes that a restore could not give a volume its data.
+    pub(super) fn note_unfilled(&self, id: &str, why: String) {
+        self.0.jobs.lock().get(id).into_iter().for_each(|job| *job.unfilled.lock() = Some(why.clone()));
+    }
+}
+
+/// The lock with this key. It exists as long as someone has it.
+pub(super) fn shared_lock<L: Default>(locks: &Mutex<BTreeMap<String, Weak<L>>>, key: &str) -> Arc<L> {
+    let mut locks = locks.lock();
+    locks.retain(|_, lock| lock.strong_count() > 0);
+    let lock = locks.get(key).and_then(Weak::upgrade).unwrap_or_default();
+    locks.insert(key.to_owned(), Arc::downgrade(&lock));
+    lock
 }

@@ -68,6 +68,20 @@ fn by_node(exchanges: &[Exchange]) -> BTreeMap<&NodeId, Vec<&Exchange>> {
     nodes
 }
 
+/// Fails a restore that has left a lost volume of the stack without data.
+fn check_has_data(state: &State, stack: &str, filled: &BTreeMap<String, String>) -> Result<(), ErrorDetail> {
+    let tasks = state.stack_tasks(stack).filter(|task| task.is_replica() && !task.is_retiring());
+    let mounted = tasks.flat_map(|task| state.revision(task.revision).volumes.values());
+    let mut others = mounted.filter(|name| !filled.values().any(|it| it == *name));
+    let Some(why) = others.find_map(|name| state.volume_trouble(state.volumes.get(name)?, Some(now_ms()))) else {
+        return Ok(());
+    };
+    Err(ErrorDetail::new(
+        ErrorCode::Failed,
+        format!("the snapshot is restored, but lacks a volume that is lost; {why}"),
+    ))
+}
+
 impl Data {
     /// `snapshot restore`, `undo` and `up --from`.
     pub(crate) async fn restore(
@@ -98,7 +112,7 @@ impl Data {
         self.check_volumes(job, None, replaced, &mut plan.exchanges).await?;
         let filled: BTreeMap<_, _> = plan.exchanges.iter().map(|it| (it.key.clone(), it.volume.clone())).collect();
         let mut result = WorkResult { filled, ..WorkResult::default() };
-        let (index, answer) = if dry_run {
+        let (index, mut answer) = if dry_run {
             (self.read(|state| state.index), plan.answer)
         } else {
             let mut copied: BTreeSet<String> = plan.exchanges.iter().map(|it| it.key.clone()).collect();
@@ -117,6 +131,10 @@ impl Data {
         };
         if !dry_run {
             result.replaced = self.await_exchange(job).await?;
+            if replaced.is_some() {
+                self.read(|state| check_has_data(state, &stack, &result.filled))?;
+            }
+            answer.warnings.extend(self.read(|state| snapshot_view::backup_problems(state, &stack)));
         }
         result.applied = Some(crate::plan_view::response(index, answer));
         std::sync::Arc::make_mut(&mut source.content)
@@ -175,6 +193,9 @@ impl Data {
                 .any(|due| matches!(due, orch_core::stack_data::Due::Collect { id, .. } if *id == job.id))
         };
         self.control().wait_until(COLLECTION_TIMEOUT, |state| !is_due(state)).await;
+        if let Some(why) = job.unfilled.lock().clone() {
+            return Err(ErrorDetail::new(ErrorCode::Failed, why).with_hint("restore it again"));
+        }
         self.read(|state| {
             if let Some(lost) = exchanges.iter().find(|it| !state.nodes.contains_key(&it.node)) {
                 let text = format!("volume {} is not restored: its node was removed meanwhile", lost.volume);

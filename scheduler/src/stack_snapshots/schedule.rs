@@ -1,40 +1,18 @@
 //! The schedule of `x-snapshots`: takes a snapshot, sends it to the repository, and removes those that `keep` does not name.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use axum::body::to_bytes;
-use orch_api::error::ErrorDetail;
+use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::node::VolumeView;
 use orch_api::routes;
-use orch_api::snapshot::RepositoryAccess;
-use orch_core::{Command, DataCommand, Naming, SnapshotPart, Stack, StackData, StackSnapshot, State};
-use orch_spec::snapshot::{Cause, Policy, When};
+use orch_core::{Command, DataCommand, Naming, SnapshotPart, StackData, StackSnapshot};
+use orch_spec::snapshot::{Cause, Policy};
 
 use super::job::Job;
 use super::{Data, document};
 use crate::refused::MAX_JSON_BYTES;
 use crate::request;
-
-/// When the next snapshot of a stack is due, milliseconds since the epoch. One that was missed is made up for, once.
-pub(super) fn next(state: &State, stack: &Stack) -> Option<u64> {
-    let until = stack.data.scheduled_until;
-    let is_ready = || {
-        let mut tasks = state.stack_tasks(&stack.name).filter(|task| task.is_replica());
-        tasks.all(|task| task.is_ready() || task.desired != orch_spec::assignment::DesiredTask::Running)
-    };
-    let is_at_rest = stack.removing.is_none() && state.check_not_restoring(&stack.name).is_ok();
-    let when = stack.data.scheduled().filter(|_| is_at_rest)?.schedule?;
-    let after = |time: u64| match &when {
-        When::Every(interval) => Some(time.saturating_add(*interval)),
-        When::At(schedule) => schedule.next(time),
-    };
-    match after(until)? {
-        _ if until == 0 => is_ready().then_some(0),
-        // This time passed while the stack was down. Its volumes are complete only once it is ready.
-        missed if missed < stack.created_at && !is_ready() => after(stack.created_at),
-        at => Some(at),
-    }
-}
 
 impl Data {
     /// Takes the snapshots for `undo` that a command needs.
@@ -54,14 +32,20 @@ impl Data {
         request::within(request::Number::new(), request::initiator(), creation).await
     }
 
-    /// One run of the schedule.
+    /// Runs the schedule of a stack, or repeats its failed run, if that is due.
     pub(super) async fn run_schedule(&self, stack: &str) -> Result<(), ErrorDetail> {
-        let Some(settings) = self.read(|state| state.stacks.get(stack).map(|it| it.data.clone())) else {
-            return Ok(());
-        };
-        let (filling, at, mut repository) = (self.fill(), orch_api::clock::now_ms(), settings.repository.clone());
+        let now = orch_api::clock::now_ms();
+        let due = self.read(|state| {
+            let record = state.stacks.get(stack)?;
+            let is_new = state.next_snapshot(record).is_some_and(|at| at <= now);
+            // A repetition leaves the clock alone.
+            let at = if is_new { now } else { record.data.scheduled_until };
+            (is_new || state.next_retry(record)? <= now).then(|| (record.data.clone(), at))
+        });
+        let Some((settings, at)) = due else { return Ok(()) };
+        let (filling, mut repository) = (self.fill(), settings.repository.clone());
         let error =
-            self.back_up(&filling.job, stack, &settings, &mut repository).await.err().map(|error| error.message);
+            self.back_up(&filling.job, (stack, at), &settings, &mut repository).await.err().map(|error| error.message);
         if let Some(error) = &error {
             tracing::warn!(stack, error, "a scheduled snapshot has failed");
         }
@@ -74,36 +58,39 @@ impl Data {
     async fn back_up(
         &self,
         job: &Job,
-        stack: &str,
+        (stack, at): (&str, u64),
         settings: &StackData,
         known: &mut Option<String>,
     ) -> Result<(), ErrorDetail> {
-        let Policy { keep, repo, passphrase, credentials, .. } = settings.scheduled().unwrap_or_default();
-        self.create(job, stack, Naming { cause: Cause::Schedule, ..Naming::default() }, None, false).await?;
-        let snapshot = self.record(&job.id)?;
+        let Policy { keep, repo, .. } = settings.scheduled().unwrap_or_default();
         let mut older: Vec<StackSnapshot> = self.read(|state| {
             let own = state.listed_snapshots(Some(stack)).into_iter();
-            own.filter(|it| it.cause == Cause::Schedule && !it.is_imported && it.id != job.id).cloned().collect()
+            own.filter(|it| it.cause == Cause::Schedule && !it.is_imported).cloned().collect()
         });
+        // A repetition sends the snapshot of the failed run. With new ones, an outage of the repository would use up `keep`.
+        let snapshot = match older.pop_if(|it| at == settings.scheduled_until && it.created_at >= at) {
+            Some(taken) => taken,
+            None => {
+                self.create(job, stack, Naming { cause: Cause::Schedule, ..Naming::default() }, None, false).await?;
+                self.record(&job.id)?
+            }
+        };
+        let expired = |times: Vec<u64>| if settings.hold.is_none() { keep.expired(times) } else { BTreeSet::new() };
         let mut created = BTreeMap::new();
         for part in &snapshot.parts {
             created.extend(self.creation_time(part).await.map(|at| (part.key.clone(), at)));
         }
         // After `down -v` by mistake, snapshots of the empty volumes must not push out those of the lost data.
         let is_ancestor = |earlier: &StackSnapshot| snapshot.descends_from(earlier, &created);
-        let expired =
-            keep.expired(older.iter().filter(|it| is_ancestor(it)).chain([&snapshot]).map(|it| it.created_at));
-        let ids = older.extract_if(.., |it| expired.contains(&it.created_at)).map(|it| it.id).collect();
+        let old =
+            expired(older.iter().filter(|it| is_ancestor(it)).chain([&snapshot]).map(|it| it.created_at).collect());
+        let ids = older.extract_if(.., |it| old.contains(&it.created_at)).map(|it| it.id).collect();
         self.propose(DataCommand::Remove { ids }).await?;
-        let Some(repo) = repo else { return Ok(()) };
-        let secret =
-            |key: Option<String>| key.and_then(|key| settings.secrets.get(&key)?.content.clone()).unwrap_or_default().0;
-        let (passphrase, credentials) = (
-            RepositoryAccess::passphrase_in(&secret(passphrase)),
-            RepositoryAccess::credentials_in(&secret(credentials)),
-        );
-        let mut repository = self.repository(job, RepositoryAccess { repo, passphrase, credentials });
-        repository.is_bound = settings.has_bound_repo;
+        if repo.is_none() {
+            return Ok(());
+        }
+        let no_passphrase = || ErrorDetail::new(ErrorCode::Failed, "the passphrase of the repository is empty");
+        let mut repository = self.own_repository(job, settings).ok_or_else(no_passphrase)?;
         repository.push(snapshot.clone(), false, false).await?;
         known.clone_from(&repository.id);
         let mut backups = repository.backups(Some(stack), None, true, false).await?;
@@ -118,9 +105,11 @@ impl Data {
         // A laptop or a new host with the same stack file must not push out the backups of the real data.
         let cluster = self.read(|state| state.cluster.clone());
         backups.retain(|backup| backup.cause == Cause::Schedule.as_str() && backup.cluster == cluster);
-        backups.retain(|backup| document::decode(backup).is_ok_and(|it| it.name == snapshot.name || is_ancestor(&it)));
-        let expired = keep.expired(backups.iter().map(|backup| backup.time));
-        backups.retain(|backup| expired.contains(&backup.time) && backup.name != snapshot.name);
+        backups.retain(|backup| {
+            document::decode(backup).is_ok_and(|it| it.created_at == snapshot.created_at || is_ancestor(&it))
+        });
+        let old = expired(backups.iter().map(|backup| backup.time).collect());
+        backups.retain(|backup| old.contains(&backup.time) && backup.time != snapshot.created_at);
         if backups.is_empty() { Ok(()) } else { repository.remove_backups(backups).await }
     }
 

@@ -278,6 +278,31 @@ fn backup_of_a_lost_node_is_pulled_to_one_that_can_run_its_service() {
 }
 
 #[test]
+fn one_command_brings_back_the_data_of_a_lost_node() {
+    let hosts = Hosts::cluster(&["worker", "worker"]);
+    hosts.load("busybox");
+    let host = hosts.host(1);
+    host.write("word", "correct");
+    let policy = "x-snapshots: {repo: repo, passphrase: word}\nsecrets: {word: {file: word}}";
+    host.stack(&format!("{policy}{}", REPLICATED.replace("x-replicate", "x-unused")));
+    host.up();
+    exec(host, "db", "echo saved >/data/rows");
+    for verb in ["create", "push"] {
+        host.orch(&["snapshot", verb, "night"]).ok();
+    }
+    let lost = number(&volume(host, "shop_data")["node"]);
+    hosts.partition(&[lost], &[1, 5 - lost]);
+    until(WAIT_TIMEOUT, "the way out is named", || {
+        let listed = host.orch(&["volume", "ls"]).transcript();
+        listed.contains("`orch -p shop snapshot restore latest` returns to the backup night")
+            && listed.contains(" ago)")
+    });
+    host.orch(&["snapshot", "ls"]).ok().prints(&["out of reach"]);
+    host.orch(&["snapshot", "restore", "latest"]).ok();
+    assert_eq!(exec(host, "db", "cat /data/rows"), "saved");
+}
+
+#[test]
 fn snapshot_on_a_former_node_neither_splits_its_service_nor_leaves_unnoticed() {
     let hosts = Hosts::cluster(&["worker"]);
     hosts.load("busybox");

@@ -4,6 +4,7 @@ use orch_tests::host::Host;
 use orch_tests::machine::Place;
 use orch_tests::output::Output;
 use orch_tests::wait::{WAIT_TIMEOUT, eventually, until};
+use serde_json::{Value, json};
 
 const SHOP: &str = "
 name: shop
@@ -136,7 +137,10 @@ fn schedule_removes_only_what_its_own_keep_gives_up() {
     set(&host, "schedule: 1h, keep: 1");
     until(WAIT_TIMEOUT, "the first snapshot", || list(&host, &[]).len() == 1);
     host.orch(&["snapshot", "create", "old"]).ok();
-    set(&host, "schedule: 2h, keep: 9, repo: password");
+    // `up` tries a new repository, so this one breaks afterwards.
+    set(&host, "schedule: '@yearly', keep: 9, repo: broken");
+    host.write("broken/config", "damaged");
+    set(&host, "schedule: 2h, keep: 9, repo: broken");
     until(WAIT_TIMEOUT, "the backup fails", || host.orch(&["ls"]).transcript().contains("has failed"));
     assert_eq!(list(&host, &[]).len(), 2);
     host.orch(&["snapshot", "restore", "old"]).ok();
@@ -248,8 +252,97 @@ fn keep_follows_the_data_that_a_restore_brings_back() {
     host.down();
     let replaced = Vec::from_iter(scheduled(&host, &[]).into_iter().filter(|name| !lost.contains(name)));
     snapshot(&host, &["pull", "lost", "--repo", "repo"]).ok();
-    snapshot(&host, &["restore", "lost"]).ok();
+    snapshot(&host, &["restore", "lost"]).ok().says(&["removes no old snapshots"]);
+    let restored = scheduled(&host, &[]).len();
+    until(WAIT_TIMEOUT, "snapshots add up", || scheduled(&host, &[]).len() >= restored + 2);
+    host.orch(&["up", "-d"]).ok().says(&["confirm the schedule"]);
     until(WAIT_TIMEOUT, "the restored data expires", || !scheduled(&host, &[]).iter().any(|it| lost.contains(it)));
     is_thinned_out_beside(&host, &[], &replaced);
     host.orch(&["down", "-v", "-t", "0"]).ok();
+}
+
+/// The field `backup` of the only stack.
+fn status(host: &Host) -> Value {
+    host.orch(&["ls", "--format", "json"]).ok().json()["backup"].clone()
+}
+
+fn read(host: &Host, file: &str) -> String {
+    host.orch(&["-p", "shop", "exec", "-T", "db", "cat", file]).ok().text().to_owned()
+}
+
+#[test]
+fn schedule_begins_beside_an_unhealthy_service_and_says_what_it_lacks() {
+    let host = Host::with_busybox();
+    host.write("password", "correct");
+    let side = "  side: {image: busybox, init: true, command: [sleep, infinity], volumes: ['./files:/files'],
+    healthcheck: {test: 'false', interval: 100ms, retries: 1}}\nvolumes:";
+    let stack = |repo: &str| {
+        let shop = SHOP.replace("\nvolumes:", &format!("\n{side}"));
+        host.stack(&format!("x-snapshots: {{schedule: 24h, repo: {repo}, passphrase: password}}{shop}"));
+    };
+    stack("password");
+    host.orch(&["up", "-d"]).code(1).says(&["cannot use its repository"]);
+    assert_eq!(host.orch(&["ls", "-aq"]).ok().text(), "");
+    stack("repo");
+    let files = host.folder().join("files").display().to_string();
+    let warning = format!("not in the backups of shop: {files} (bind mount)");
+    host.orch(&["up", "-d"]).ok().says(&[&warning]);
+    until(WAIT_TIMEOUT, "the first backup", || status(&host)["age_seconds"].is_u64());
+    let backup = status(&host);
+    assert_eq!((&backup["missing"], &backup["error"]), (&json!([files]), &Value::Null));
+    assert_eq!(json!(scheduled(&host, &["--repo", "repo"])), json!([backup["name"]]));
+    host.orch(&["ls"]).ok().says(&[&warning]);
+    snapshot(&host, &["rm", "--repo", "repo", backup["name"].as_str().expect("it has a name")]).ok();
+    assert_eq!(status(&host)["age_seconds"], Value::Null);
+    host.orch(&["down", "-v", "-t", "0"]).ok();
+}
+
+#[test]
+fn latest_is_never_the_backup_of_an_empty_volume_by_surprise() {
+    let host = Host::with_busybox();
+    host.invoke(&["secret", "create", "word", "-"]).stdin("correct").run().ok();
+    let shop = SHOP.replace("{file: ./password}", "{external: true, name: word}");
+    host.stack(&format!("x-snapshots: {{repo: repo, passphrase: password}}{shop}"));
+    let back_up = |name: &str| ["create", "push", "rm"].map(|verb| host.orch(&["snapshot", verb, name]).ok());
+    host.up();
+    host.exec("db", "echo orders >/data/f");
+    back_up("full");
+    host.orch(&["down", "-v", "-t", "0"]).ok();
+    host.up();
+    back_up("empty");
+    host.orch(&["snapshot", "restore", "latest"]).code(1).says(&["full (of former volumes", "empty (of the present"]);
+    let listed = snapshot(&host, &["ls", "--repo", "repo", "--format", "json"]).ok().json_lines();
+    assert_eq!(listed.iter().map(|it| it["other_data"] == true).collect::<Vec<_>>(), [true, false]);
+    host.orch(&["snapshot", "restore", "full"]).ok();
+    host.exec("db", "echo damaged >/data/f");
+    snapshot(&host, &["restore", "full", "--repo", "absent"]).code(1);
+    assert_eq!(read(&host, "/data/f"), "damaged");
+    host.orch(&["snapshot", "restore", "latest"]).ok().says(&["backup full"]);
+    assert_eq!(read(&host, "/data/f"), "orders");
+    host.orch(&["down", "-v", "-t", "0"]).ok();
+}
+
+#[test]
+fn host_that_restores_a_backup_sends_none_before_an_up() {
+    let [host, drill] = [(); 2].map(|()| Host::with_busybox());
+    let repo = host.folder().join("repo").display().to_string();
+    for host in [&host, &drill] {
+        host.write("password", "correct");
+        host.stack(&format!("x-snapshots: {{schedule: 24h, repo: {repo}, passphrase: password}}{SHOP}"));
+    }
+    host.up();
+    until(WAIT_TIMEOUT, "the first backup", || status(&host)["name"].is_string());
+    let sent = scheduled(&host, &["--repo", &repo]);
+    for _ in 0..2 {
+        drill.orch(&["snapshot", "restore", "latest"]).ok().says(&["makes no backups", "`orch up` confirms it"]);
+        drill.orch(&["snapshot", "create"]).ok();
+        drill.down();
+    }
+    assert_eq!(scheduled(&host, &["--repo", &repo]), sent);
+    drill.up();
+    until(WAIT_TIMEOUT, "its own backup", || scheduled(&drill, &["--repo", &repo]).len() == 2);
+    assert_eq!(status(&drill)["problems"], json!([]));
+    for host in [host, drill] {
+        host.orch(&["down", "-v", "-t", "0"]).ok();
+    }
 }

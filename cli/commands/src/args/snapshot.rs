@@ -55,7 +55,9 @@ pub(crate) enum SnapshotCommand {
         data_only: bool,
         #[command(flatten)]
         wait: Undo,
-        /// NAME or STACK/NAME
+        #[command(flatten)]
+        repository: RepositoryOptions,
+        /// NAME or STACK/NAME; `latest` = the newest backup of the stack's data. A backup is fetched first
         name: String,
     },
     /// Send a snapshot to a repository: encrypted, and only the blocks that it lacks
@@ -72,14 +74,14 @@ pub(crate) enum SnapshotCommand {
     Pull {
         #[command(flatten)]
         repository: RepositoryOptions,
-        /// NAME or STACK/NAME
+        /// NAME, STACK/NAME or `latest`
         name: String,
     },
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct RepositoryOptions {
-    /// A folder on the node, or s3:https://HOST/BUCKET/PREFIX; for push and pull default: `repo` of the stack file
+    /// A folder on the node, or s3:https://HOST/BUCKET/PREFIX; default, except for ls and rm: `repo` of the stack's x-snapshots
     #[arg(long, value_name = "REPOSITORY")]
     pub repo: Option<String>,
     /// File with the passphrase of the repository; default: $ORCH_PASSPHRASE, else that of the stack file, else it is asked for

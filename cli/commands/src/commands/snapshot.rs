@@ -7,16 +7,17 @@ use std::time::Duration;
 use anyhow::Result;
 use orch_api::client::{Client, ClientError};
 use orch_api::control::Goal;
-use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_api::error::{ErrorCode, ErrorDetail, Reason};
 use orch_api::registry::{PullImage, PullWhen};
 use orch_api::routes;
-use orch_api::snapshot::{SnapshotAction, SnapshotQuery, SnapshotView, WorkResult};
+use orch_api::snapshot::{RepositoryAccess, SnapshotAction, SnapshotQuery, SnapshotView, WorkResult};
+use orch_spec::snapshot::LATEST;
 
 use super::snapshot_work::{self, amount, explain_old_agent, show};
 use super::stack::follow::{Follow, follow};
 use super::stack::way_back;
 use super::transfer::pull::pull;
-use crate::args::{SnapshotCommand, Undo};
+use crate::args::{RepositoryOptions, SnapshotCommand, Undo};
 use crate::cells::ago;
 use crate::connect::connect;
 use crate::exit::Exit;
@@ -51,6 +52,48 @@ impl<'s> Selected<'s> {
 
     async fn run(&self, action: SnapshotAction) -> Result<WorkResult, ClientError> {
         snapshot_work::run(self.settings, &self.client, &self.stack, action).await
+    }
+
+    /// Runs an action in the repository of the options or of the stack file, else in that of the deployed stack. The outer error says why
+    /// there is none.
+    async fn run_in(
+        &self,
+        options: &RepositoryOptions,
+        may_be_new: bool,
+        action: impl Fn(RepositoryAccess) -> SnapshotAction,
+    ) -> Result<Result<WorkResult, ClientError>> {
+        let error = match repository::access(self.settings, options, may_be_new) {
+            Ok(access) => return Ok(self.run(action(access)).await),
+            Err(error) if options.repo.is_some() || options.passphrase_file.is_some() => return Err(error),
+            Err(error) => error,
+        };
+        match self.run(action(RepositoryAccess::default())).await {
+            Err(ClientError::Refused(refusal)) if refusal.reason == Some(Reason::NoRepository) => Err(error),
+            result => Ok(result),
+        }
+    }
+
+    /// Pulls what a restore needs. Returns the name to restore; `None` = a dry run cannot go on without the pull.
+    async fn fetch(&self, name: String, options: &RepositoryOptions) -> Result<Option<String>> {
+        let is_named = options.repo.is_some() || options.passphrase_file.is_some();
+        if !is_named && self.find(&name).await.is_ok_and(|it| !it.out_of_reach) {
+            return Ok(Some(name));
+        }
+        let pull = |repository| SnapshotAction::Pull { name: self.reference(&name), repository, strict: true };
+        let result = match self.run_in(options, false, pull).await {
+            // The restore says why it lacks this snapshot.
+            Err(_) if !is_named && name.rsplit('/').next() != Some(LATEST) => return Ok(Some(name)),
+            result => result??,
+        };
+        let Some(pulled) = result.snapshots.first() else { return Ok(Some(name)) };
+        let age = ago(crate::cells::milliseconds(&pulled.created_at));
+        printer::message(&format!("backup {} of stack {} was taken {age}", pulled.name, pulled.stack));
+        self.report(&result, "Pulled", true);
+        if self.settings.dry_run && !result.is_unchanged {
+            self.report(&result, "Restored", true);
+            return Ok(None);
+        }
+        Ok(Some(format!("{}/{}", pulled.stack, pulled.name)))
     }
 
     async fn find(&self, name: &str) -> Result<SnapshotView, ClientError> {
@@ -124,29 +167,28 @@ pub(crate) async fn run(settings: &Settings, command: SnapshotCommand) -> Result
             );
             selected.report(&selected.run(SnapshotAction::Remove { names, repository }).await?, "Removed", false);
         }
-        SnapshotCommand::Restore { data_only, wait, name } => {
+        SnapshotCommand::Restore { data_only, wait, repository, name } => {
+            let Some(name) = Selected::new(settings, Some(&name))?.fetch(name, &repository).await? else {
+                return Ok(Exit::Done);
+            };
             return restore(settings, Some(name), data_only, &wait).await;
         }
         SnapshotCommand::Push { force, repository, name } => {
             let selected = Selected::new(settings, Some(&name))?;
-            let action = SnapshotAction::Push {
-                name: selected.reference(&name),
-                repository: repository::access(settings, &repository, true)?,
-                force,
-            };
-            selected.report(&selected.run(action).await?, "Pushed", true);
+            let push = |repository| SnapshotAction::Push { name: selected.reference(&name), repository, force };
+            selected.report(&selected.run_in(&repository, true, push).await??, "Pushed", true);
         }
         SnapshotCommand::Pull { repository, name } => {
             let selected = Selected::new(settings, Some(&name))?;
-            let result = match repository::access(settings, &repository, false) {
-                Ok(repository) => {
-                    selected.run(SnapshotAction::Pull { name: selected.reference(&name), repository }).await?
-                }
+            let pull = |repository| SnapshotAction::Pull { name: selected.reference(&name), repository, strict: false };
+            let result = match selected.run_in(&repository, false, pull).await {
+                Ok(result) => result?,
                 // One that is here needs no repository and no passphrase.
                 Err(error) => {
-                    let warnings = vec![format!("the snapshot here is not compared with a backup: {error}")];
-                    let snapshots = vec![selected.find(&name).await.map_err(|_| error)?];
-                    WorkResult { snapshots, warnings, is_unchanged: true, ..WorkResult::default() }
+                    let warning = format!("the snapshot here is not compared with a backup: {error}");
+                    let snapshot = selected.find(&name).await.ok().filter(|it| !it.out_of_reach).ok_or(error)?;
+                    printer::warnings(&[warning]);
+                    WorkResult { snapshots: vec![snapshot], is_unchanged: true, ..WorkResult::default() }
                 }
             };
             selected.report(&result, "Pulled", true);
@@ -159,6 +201,7 @@ fn print_list(settings: &Settings, format: &Format, snapshots: &[SnapshotView], 
     let name = |it: &SnapshotView| if all { format!("{}/{}", it.stack, it.name) } else { it.name.clone() };
     let cells = |it: &SnapshotView| {
         let created = ago(crate::cells::milliseconds(&it.created_at));
+        let notes = [(it.other_data, "other data"), (it.out_of_reach, "out of reach")].into_iter();
         vec![
             name(it),
             it.copy.clone().unwrap_or_default(),
@@ -166,13 +209,14 @@ fn print_list(settings: &Settings, format: &Format, snapshots: &[SnapshotView], 
             created,
             it.volumes.len().to_string(),
             size(it.bytes),
+            notes.filter_map(|(is_so, note)| is_so.then_some(note)).collect::<Vec<_>>().join(", "),
         ]
     };
     printer::listing(
         format,
         settings.quiet,
         snapshots,
-        &["NAME", "COPY", "CAUSE", "CREATED", "VOLUMES", "SIZE"],
+        &["NAME", "COPY", "CAUSE", "CREATED", "VOLUMES", "SIZE", "NOTE"],
         cells,
         name,
     )

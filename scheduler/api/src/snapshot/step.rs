@@ -99,7 +99,7 @@ pub enum RepositoryAction {
     List { stack: Option<String>, name: Option<String>, with_documents: bool, may_create: bool },
     /// Name the backup with this id as damaged if it lacks a pack.
     Verify { backup: String },
-    /// Store the files of the volumes.
+    /// Store the files of the volumes. Without any, it only shows that the node can write to the repository.
     Store { stack: String },
     /// Make a backup of stored volumes, in place of those with the ids `replaces`.
     Commit { backup: StoredBackup, volumes: Vec<Value>, replaces: Vec<String> },

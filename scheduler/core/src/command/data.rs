@@ -7,7 +7,7 @@ use orch_spec::snapshot::Cause;
 use serde::{Deserialize, Serialize};
 
 use super::ApplyStack;
-use crate::state::{CopiedFiles, Replica, StackSnapshot};
+use crate::state::{CopiedFiles, KnownBackup, Replica, StackSnapshot};
 
 /// See [`Command::Data`](super::Command::Data). `id` is that of a [`StackSnapshot`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -42,6 +42,8 @@ pub enum DataCommand {
     FailOver { volume: String },
     /// The schedule of a stack has run for the time `at`, with the repository of this id, or has failed.
     Scheduled { stack: String, at: u64, repository: Option<String>, error: Option<String> },
+    /// The newest backup of a stack in a repository is this one, or there is none.
+    BackedUp { stack: String, repo: String, newest: Option<KnownBackup> },
     /// Set the time to live of a stack that has one, unless it was created after the entry `since`.
     Renew { stack: String, ttl_ms: u64, since: Option<u64> },
     /// Remove a stack with its volumes, if its time to live still ends `at` this time.

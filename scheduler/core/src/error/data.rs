@@ -34,6 +34,8 @@ pub enum DataFault {
     Hidden { volume: String },
     #[error("no volume would get data: the snapshot has {has}, and stack {stack} has {wants}")]
     NoTarget { has: String, stack: String, wants: String },
+    #[error("the repository has backups of different data of stack {stack}; the newest of each are {newest}")]
+    Lineages { stack: String, newest: String },
     #[error("node {node} has the files of the snapshots {names}")]
     OnNode { node: String, names: String },
 }
@@ -56,13 +58,15 @@ impl Hint for DataFault {
                 "wait until that is over; a node that is lost for good needs `orch node rm --force`".to_owned()
             }
             Self::Node { .. } => {
-                "`orch node ls` shows the nodes; `orch snapshot pull` fetches a backup to another one".to_owned()
+                "`orch node ls` shows the nodes; `orch snapshot restore latest` brings the newest backup to another one"
+                    .to_owned()
             }
             Self::OnNode { .. } => {
                 "`orch snapshot push` saves them, and `orch snapshot rm` or --force gives them up".to_owned()
             }
             Self::Hidden { .. } => "remove the options to keep its data, or give the volume another `name`".to_owned(),
             Self::NoTarget { .. } => "give the volume its former key in the stack file".to_owned(),
+            Self::Lineages { .. } => "name one of them in place of `latest`".to_owned(),
             Self::Volume { .. } => return None,
             Self::NoSpecification { .. } => "`orch up --from NAME` starts the stack with that data".to_owned(),
             Self::IsCopy { original, copy, .. } => format!("select it with `-p {original} --copy {copy}`"),

@@ -178,10 +178,13 @@ pub(super) fn record_settings(
     let newest = restored.and_then(|_| draft.state.newest_snapshot(&spec.name));
     let is_partial = !options.services.is_empty() && !spec.extensions.contains_key(snapshot::KEY);
     if (restored.is_some() || is_partial) && exists {
-        Ok(())
-    } else {
-        record_policy(draft, newest.map_or(spec, |it| &it.content.spec), exists)
+        return Ok(());
     }
+    record_policy(draft, newest.map_or(spec, |it| &it.content.spec), exists)?;
+    if restored.is_some() {
+        draft.state.hold_restored_schedule(&mut draft.stack, false);
+    }
+    Ok(())
 }
 
 fn record_policy(draft: &mut Draft<'_>, spec: &StackSpec, exists: bool) -> Result<(), Refusal> {
@@ -195,6 +198,11 @@ fn record_policy(draft: &mut Draft<'_>, spec: &StackSpec, exists: bool) -> Resul
         let start = if matches!(policy.schedule, Some(When::At(_))) { draft.moment.now_ms } else { 0 };
         data.scheduled_until = paused.map_or(start, |it| it.until);
     }
+    let is_changed = former.schedule != policy.schedule || former.repo != policy.repo;
+    if is_changed && draft.state.records_backups() {
+        data.scheduled_since = if policy.schedule.is_some() { draft.moment.now_ms } else { 0 };
+    }
+    let is_confirmed = data.hold.take().is_some();
     if former.repo != policy.repo || policy.schedule.is_none() {
         (data.repository, data.snapshot_error) = (None, None);
     }
@@ -226,6 +234,8 @@ fn record_policy(draft: &mut Draft<'_>, spec: &StackSpec, exists: bool) -> Resul
     }
     if exists && former != policy {
         draft.plan.settings.push(format!("change {}", snapshot::KEY));
+    } else if is_confirmed {
+        draft.plan.settings.push(format!("confirm the schedule of {}", snapshot::KEY));
     }
     Ok(())
 }

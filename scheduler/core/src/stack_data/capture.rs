@@ -72,7 +72,7 @@ fn volume_spec(stack: &Stack, volume: &Volume) -> VolumeSpec {
 
 impl State {
     /// The services of a stack that its file has, or had: orphans first, so that the keys of the others count.
-    fn file_services<'s>(
+    pub(super) fn file_services<'s>(
         &'s self,
         stack: &'s Stack,
     ) -> impl Iterator<Item = (&'s String, &'s crate::Service, &'s Revision)> {

@@ -2,13 +2,35 @@
 
 use std::collections::BTreeMap;
 
-use crate::state::{SnapshotPart, StackSnapshot};
+use crate::state::{SnapshotPart, StackSnapshot, State, Volume};
 use crate::volume_data::lineage;
 
 impl SnapshotPart {
     /// The first ID of its data, which moves, failovers and restores pass on.
     pub fn origin(&self) -> Option<&str> {
         self.restored.as_deref().or(self.data.as_deref().map(|id| lineage(id).0))
+    }
+}
+
+impl Volume {
+    /// [`SnapshotPart::origin`] of the data that it has, or has lost.
+    pub(super) fn origin(&self) -> Option<&str> {
+        let first = lineage(&self.data.as_ref()?.id).0;
+        Some(self.restored.as_ref().filter(|(its, _)| its == first).map_or(first, |(_, origin)| origin))
+    }
+}
+
+impl State {
+    /// Whether the named volumes of a snapshot descend from it; `None` = none of them exists.
+    pub fn has_data_of(&self, snapshot: &StackSnapshot) -> Option<bool> {
+        let verdicts = snapshot.parts.iter().filter_map(|part| {
+            let volume = self.volumes.get(&part.name)?;
+            Some(match part.origin() {
+                Some(origin) => volume.origin()? == origin,
+                None => volume.created_at <= snapshot.created_at,
+            })
+        });
+        verdicts.reduce(|all, one| all && one)
     }
 }
 

@@ -195,6 +195,9 @@ impl State {
         let Planned { mut answer, mut records } = plan::plan_up_or_restore(self, &request, restored.as_ref(), moment)?;
         let is_bound = if is_revived { newest.unwrap_or(source).has_bound_repo } else { bound.is_some() };
         self.record_who_chose_repo(&mut records, is_bound);
+        if let Some(stack) = records.stack.as_mut().filter(|_| is_revived && newest.unwrap_or(source).is_foreign) {
+            self.hold_restored_schedule(stack, true);
+        }
         if source.content.spec.services.is_empty() && matches!(target, RestoreTarget::Stack { data_only: false, .. }) {
             answer.warnings.push("only the data is restored: the snapshot has no specification".to_owned());
         }
@@ -459,6 +462,7 @@ impl State {
                 copy: source.copy.clone(),
                 content: source.content.clone(),
                 has_bound_repo: source.has_bound_repo,
+                is_foreign: source.is_foreign,
                 named: 0,
                 ..kept
             };

@@ -38,6 +38,49 @@ pub struct StackData {
     pub has_bound_repo: bool,
     /// Why the last run of the schedule has failed.
     pub snapshot_error: Option<String>,
+    /// When an `up` has last changed the schedule or its repository, milliseconds since the epoch; 0 = not known.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub scheduled_since: u64,
+    /// A restore has brought the schedule back, and no `up` has confirmed it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hold: Option<ScheduleHold>,
+}
+
+fn is_zero(number: &u64) -> bool {
+    *number == 0
+}
+
+/// What a schedule that a restore has brought back does not do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ScheduleHold {
+    /// Its `keep` may be an older and smaller one.
+    Removals,
+    /// It comes from another cluster, which may still send its backups to that repository.
+    Everything,
+}
+
+/// What the cluster knows of the backups of a stack. It outlives the stack, as they do.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BackupRecord {
+    /// The newest backup, by repository.
+    pub newest: BTreeMap<String, KnownBackup>,
+    /// How many runs of the schedule have failed in a row.
+    pub failures: u32,
+    /// When the last of them has ended, milliseconds since the epoch.
+    pub failed_at: u64,
+}
+
+/// A backup in a repository.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KnownBackup {
+    /// [`StackSnapshot::name`].
+    pub name: String,
+    /// [`StackSnapshot::created_at`].
+    pub created_at: u64,
+    /// [`SnapshotPart::origin`], by [`SnapshotPart::name`].
+    pub data: BTreeMap<String, Option<String>>,
 }
 
 impl StackData {
@@ -56,6 +99,9 @@ pub struct PausedSchedule {
     /// [`StackData::snapshot_error`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
+    /// [`StackData::hold`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hold: Option<ScheduleHold>,
 }
 
 /// A folder on some nodes with the files of volumes. It is recorded before it is made, and until it is gone.
@@ -88,6 +134,9 @@ pub struct StackSnapshot {
     pub nodes: BTreeSet<NodeId>,
     /// It comes from a repository, or from a label on a worker's disk. Only a person restores or removes it.
     pub is_imported: bool,
+    /// Another cluster has sent it to the repository that it comes from.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_foreign: bool,
     /// The record comes from a backup of the cluster.
     pub may_be_gone: bool,
     /// [`StackData::repository`], for the next `up` after a `down`.

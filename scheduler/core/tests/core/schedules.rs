@@ -1,9 +1,12 @@
-//! The clock of the schedule of `x-snapshots`.
+//! The schedule of `x-snapshots`: its clock, its holds, and the status of its backups.
+
+use std::sync::Arc;
 
 use orch_core::rules::NEWEST;
-use orch_core::{Command, DataCommand, Down};
+use orch_core::{Command, DataCommand, Down, KnownBackup, ScheduleHold, StackSnapshot};
+use orch_spec::model::ContentBytes;
 
-use crate::cluster::up;
+use crate::cluster::{file, up};
 use crate::fleet::Fleet;
 
 /// The clock and the error after a failed run at time 7, a `down`, and an `up` with this schedule.
@@ -30,4 +33,105 @@ fn schedule_keeps_its_clock_through_down_and_up() {
     assert_eq!([false, true].map(|volumes| clock_after_restart(NEWEST, volumes, "24h")), [(7, true); 2]);
     assert_eq!(clock_after_restart(NEWEST, false, "1h"), (0, false), "another schedule begins with a snapshot");
     assert_eq!(clock_after_restart(26, false, "24h"), (0, false), "entries of 0.2.0 replay as before");
+}
+
+const MINUTE_MS: u64 = 60_000;
+
+/// A stack with an hourly backup, and these mounts.
+fn backed_up(mounts: &str) -> String {
+    format!(
+        "x-snapshots: {{schedule: 1h, repo: /repo, passphrase: word}}
+services: {{db: {{image: db, volumes: [{mounts}]}}}}
+volumes: {{data: {{}}, new: {{}}, cache: {{x-snapshot: false}}, share: {{driver_opts: {{type: nfs, device: ':/a'}}}}}}
+secrets: {{word: {{external: true}}}}"
+    )
+}
+
+fn deploy(fleet: &mut Fleet, mounts: &str) {
+    let mut spec = file(&backed_up(mounts));
+    Arc::make_mut(&mut spec).secrets.values_mut().for_each(|it| it.content = Some(ContentBytes(b"word".to_vec())));
+    fleet.up(&spec).expect("it can be brought up");
+    fleet.settle();
+}
+
+fn change(fleet: &mut Fleet, command: DataCommand) {
+    fleet.apply(Command::Data(command)).result.expect("the stack exists");
+}
+
+fn end_run(fleet: &mut Fleet, error: Option<&str>) {
+    let (at, error) = (fleet.clock, error.map(str::to_owned));
+    change(fleet, DataCommand::Scheduled { stack: "web".to_owned(), at, repository: None, error });
+}
+
+fn send_backup(fleet: &mut Fleet) {
+    let snapshot = fleet.state.plan_snapshot("web", None, fleet.clock).expect("the stack exists");
+    let newest = Some(KnownBackup::of(&StackSnapshot { name: "night".to_owned(), ..snapshot }));
+    change(fleet, DataCommand::BackedUp { stack: "web".to_owned(), repo: "/repo".to_owned(), newest });
+}
+
+fn problems(fleet: &Fleet, minutes: u64) -> Vec<String> {
+    let status = fleet.state.backup_status(&fleet.state.stacks["web"], fleet.clock + minutes * MINUTE_MS);
+    status.expect("it has a schedule").problems
+}
+
+#[test]
+fn failed_run_is_repeated_after_minutes() {
+    let mut fleet = Fleet::new(1);
+    deploy(&mut fleet, "'data:/data'");
+    let delays = [Some("full"); 6].into_iter().chain([None]).map(|error| {
+        end_run(&mut fleet, error);
+        fleet.state.next_retry(&fleet.state.stacks["web"]).map(|at| (at - fleet.clock).div_ceil(MINUTE_MS))
+    });
+    assert_eq!(delays.collect::<Vec<_>>(), [Some(1), Some(2), Some(4), Some(8), Some(15), Some(15), None]);
+}
+
+#[test]
+fn first_snapshot_waits_at_most_a_minute_for_the_start() {
+    let mut fleet = Fleet::new(1);
+    fleet.up(&file("x-snapshots: {schedule: 24h}\nservices: {db: {image: db}}")).expect("it can be brought up");
+    let next = |fleet: &Fleet| fleet.state.next_snapshot(&fleet.state.stacks["web"]);
+    assert_eq!(next(&fleet), Some(fleet.state.stacks["web"].created_at + MINUTE_MS));
+    fleet.settle();
+    assert_eq!(next(&fleet), Some(0));
+}
+
+#[test]
+fn status_names_what_the_newest_backup_lacks() {
+    let mut fleet = Fleet::new(1);
+    let mounts = "'data:/data', 'cache:/cache', 'share:/share', '/pg:/pg', '/etc/db:/etc/db:ro', '/run/a.sock:/a.sock', \
+                  {type: bind, source: /logs, target: /logs, x-snapshot: false}";
+    deploy(&mut fleet, mounts);
+    send_backup(&mut fleet);
+    deploy(&mut fleet, &format!("{mounts}, 'new:/new'"));
+    assert_eq!(
+        problems(&fleet, 0),
+        [
+            "not in the backups of web: /pg (bind mount)",
+            "not in the backups of web: web_new (the next one will have it)",
+            "not in the backups of web: web_share (volume with driver_opts)",
+        ]
+    );
+}
+
+#[test]
+fn backup_is_late_after_two_intervals() {
+    let mut fleet = Fleet::new(1);
+    deploy(&mut fleet, "'data:/data'");
+    assert_eq!(problems(&fleet, 121), ["the schedule of web is late: there is no backup"]);
+    send_backup(&mut fleet);
+    assert_eq!(problems(&fleet, 119), [""; 0]);
+    assert_eq!(problems(&fleet, 180), ["the schedule of web is late: its newest backup is 3 hours old"]);
+}
+
+#[test]
+fn schedule_of_a_restored_cluster_waits_for_an_up() {
+    for (is_elsewhere, hold) in [(false, ScheduleHold::Removals), (true, ScheduleHold::Everything)] {
+        let mut fleet = Fleet::new(1);
+        deploy(&mut fleet, "'data:/data'");
+        assert_eq!(fleet.state.hold_schedules(is_elsewhere), problems(&fleet, 0));
+        let stack = &fleet.state.stacks["web"];
+        assert_eq!((stack.data.hold, fleet.state.next_snapshot(stack).is_none()), (Some(hold), is_elsewhere));
+        deploy(&mut fleet, "'data:/data'");
+        assert_eq!(fleet.state.stacks["web"].data.hold, None);
+    }
 }

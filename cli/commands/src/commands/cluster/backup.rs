@@ -289,6 +289,7 @@ fn decrypt(args: &ClusterRestore) -> Result<(Vec<u8>, Backup)> {
 fn report(restored: &Restored) {
     let changed = timestamp(Some(restored.changed_at));
     printer::message(&format!("restored cluster {} as it was at {changed}", restored.cluster));
+    printer::warnings(&restored.held_schedules);
     for stack in &restored.lasting {
         printer::message(&format!(
             "warning: stack {stack} no longer has a time to live; `orch -p {stack} down -v` removes it"

@@ -285,7 +285,9 @@ pub(crate) async fn ls(settings: &Settings, args: Ls) -> Result<Exit> {
         r.stack.name.clone()
     })?;
     for stack in rows.iter().map(|row| &row.stack).filter(|_| matches!(format, Format::Table) && !settings.quiet) {
-        if let Some(error) = &stack.snapshot_error {
+        if let Some(backup) = &stack.backup {
+            printer::warnings(&backup.problems);
+        } else if let Some(error) = &stack.snapshot_error {
             printer::message(&format!("warning: the last scheduled snapshot of {} has failed: {error}", stack.name));
         }
     }

@@ -6,7 +6,7 @@ import { usageCells, usageTiles } from './charts.js';
 import { h } from './dom.js';
 import { plural } from './format.js';
 import { graph, readDependencies } from './graph.js';
-import { routesCard, snapshotFailure, snapshotsCard } from './lists.js';
+import { backupProblems, routesCard, snapshotsCard } from './lists.js';
 import { badge, card, empty, serviceAddress, siteLink, squares, stackLink, table, tile, time } from './parts.js';
 import { state } from './state.js';
 import { byTrouble, isTrouble } from './status.js';
@@ -29,13 +29,14 @@ function serviceRow(service) {
 function filtered(stack) {
   const matches = ({ name, image, summary }) => state.matches(`${stack.name}/${name} ${image} ${summary.text}`);
   const services = servicesOf(stack.name).filter(matches).sort(byTrouble);
-  return { ...stack, services, summary: stack.snapshot_error ? { tone: 'bad' } : services[0]?.summary ?? { tone: 'idle' } };
+  return { ...stack, services, summary: stack.backup?.problems.length ? { tone: 'bad' } : services[0]?.summary ?? { tone: 'idle' } };
 }
 
 const stackCard = stack => h('section.card.stack', { key: stack.name },
   h('h2', stackLink(stack.name), h('small.dim', stack.removing ? 'being removed' : plural(stack.services.length, 'service'),
-    stack.copy && ', a copy', stack.expires_at && [', expires ', time(stack.expires_at)])),
-  snapshotFailure(stack),
+    stack.copy && ', a copy', stack.expires_at && [', expires ', time(stack.expires_at)],
+    stack.backup?.name && [stack.backup.repo ? ', backup ' : ', snapshot ', time(Date.now() - stack.backup.age_seconds * 1000)])),
+  backupProblems(stack),
   table('services', ['Service', 'Ready', 'State', 'Processor', 'Memory', 'Address'], stack.services.map(serviceRow), 'No services.'));
 
 export const stacksView = {

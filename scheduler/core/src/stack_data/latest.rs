@@ -1,0 +1,144 @@
+//! Chooses the backup that `latest` stands for: the newest one of the stack's present or lost data.
+//!
+//! A repository may have backups of several lineages under one stack: of volumes that were recreated, of a lost host, of a laptop.
+//! The newest of all may be that of an empty volume, so a person chooses whenever more than one lineage can be meant.
+
+use orch_spec::snapshot::time_text;
+
+use crate::error::{DataFault, Refusal};
+use crate::state::{StackSnapshot, State};
+
+/// The backups of one lineage that one cluster has sent, the oldest first.
+struct Series<'b> {
+    cluster: &'b str,
+    backups: Vec<&'b StackSnapshot>,
+}
+
+impl<'b> Series<'b> {
+    fn first(&self) -> &'b StackSnapshot {
+        self.backups[0]
+    }
+
+    fn last(&self) -> &'b StackSnapshot {
+        self.backups[self.backups.len() - 1]
+    }
+}
+
+/// Whether two backups have the same data; `None` = they have no volume with a data ID in common.
+fn is_same_data(one: &StackSnapshot, other: &StackSnapshot) -> Option<bool> {
+    let verdicts = one
+        .parts
+        .iter()
+        .filter_map(|part| Some(part.origin()? == other.parts.iter().find(|it| it.name == part.name)?.origin()?));
+    verdicts.reduce(|all, one| all && one)
+}
+
+impl State {
+    /// The backup of a stack that `latest` stands for. Each comes with the ID of the cluster that has sent it, the oldest first.
+    /// `trusts_present`: the data that the stack has now is the one that is meant.
+    ///
+    /// # Errors
+    /// When several lineages fit. It names the newest backup of each.
+    pub fn latest_backup<'b>(
+        &self,
+        stack: &str,
+        backups: &'b [(String, StackSnapshot)],
+        trusts_present: bool,
+    ) -> Result<Option<&'b StackSnapshot>, Refusal> {
+        let mut all: Vec<Series<'b>> = Vec::new();
+        // Those of a stack copy have other volumes.
+        for (cluster, backup) in backups.iter().filter(|(_, it)| it.taker() == stack) {
+            let continues =
+                |it: &&mut Series<'b>| it.cluster == cluster && is_same_data(it.last(), backup) != Some(false);
+            match all.iter_mut().rfind(continues) {
+                Some(series) => series.backups.push(backup),
+                None => all.push(Series { cluster, backups: vec![backup] }),
+            }
+        }
+        // A new host continues the data of a lost one. If both have sent it at the same time, one is a drill.
+        let is_continued = |series: &Series<'_>| {
+            all.iter().any(|next| {
+                next.first().created_at > series.last().created_at
+                    && is_same_data(series.last(), next.first()) == Some(true)
+                    && (next.cluster == self.cluster || series.cluster != self.cluster)
+            })
+        };
+        let mut fitting: Vec<&Series<'b>> = all.iter().filter(|it| !is_continued(it)).collect();
+        let is_present = |it: &Series<'_>| self.has_data_of(it.last()) == Some(true);
+        if let Some(own) =
+            fitting.iter().copied().filter(|it| is_present(it)).max_by_key(|it| it.cluster == self.cluster)
+        {
+            // Otherwise the volumes may be empty ones, which have taken the place of the data that came before them.
+            let mut volumes = own.last().parts.iter().filter_map(|part| self.volumes.get(&part.name));
+            let is_meant =
+                trusts_present || volumes.any(|it| it.restored.is_some() || self.volume_trouble(it, None).is_some());
+            fitting.retain(|it| {
+                std::ptr::eq(*it, own) || !is_meant && !is_present(it) && it.first().created_at < own.first().created_at
+            });
+        }
+        if fitting.len() < 2 {
+            return Ok(fitting.pop().map(Series::last));
+        }
+        let describe = |series: &&Series<'_>| {
+            let whose = match () {
+                () if is_present(series) => "the present volumes",
+                () if series.cluster == self.cluster => "former volumes",
+                () => "another host or cluster",
+            };
+            format!("{} (of {whose}, {})", series.last().name, time_text(series.last().created_at))
+        };
+        let newest = fitting.iter().map(describe).collect::<Vec<_>>().join(", ");
+        Err(DataFault::Lineages { stack: stack.to_owned(), newest }.into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use orch_stamp::{Claim, Expected};
+
+    use super::*;
+    use crate::state::{SnapshotPart, Volume};
+
+    /// A backup is `CLUSTER/DATA`, and is named by its place from 0. `present` is the data of the volume: `DATA`, or `DATA lost`.
+    fn latest(backups: &str, present: &str) -> String {
+        let mut state = State { cluster: "own".to_owned(), ..State::default() };
+        if let Some(id) = present.split_whitespace().next() {
+            let (data, pinned) = (Some(Expected::new(id.to_owned(), Claim::Confirmed)), Some("node".into()));
+            let volume = Volume { data, pinned: pinned.filter(|_| !present.ends_with("lost")), ..Volume::default() };
+            state.volumes.insert(String::new(), volume);
+        }
+        let backup = |(text, created_at): (&str, u64)| {
+            let (cluster, data) = text.split_once('/').expect("it has both");
+            let data = Some(data.to_owned()).filter(|it| !it.is_empty());
+            let parts = vec![SnapshotPart { data, ..SnapshotPart::default() }];
+            let name = created_at.to_string();
+            (cluster.to_owned(), StackSnapshot { name, stack: "shop".into(), created_at, parts, ..Default::default() })
+        };
+        let backups: Vec<_> = backups.split_whitespace().zip(0..).map(backup).collect();
+        match state.latest_backup("shop", &backups, false) {
+            Ok(found) => found.map_or("none".to_owned(), |it| it.name.clone()),
+            Err(refusal) => format!("one of {}", refusal.to_string().matches("UTC").count()),
+        }
+    }
+
+    #[test]
+    fn latest_is_the_newest_backup_of_the_data_that_is_meant() {
+        for (case, backups, present, chosen) in [
+            ("empty repository", "", "a", "none"),
+            ("one lineage", "own/a own/a", "a", "1"),
+            ("new host", "lost/a lost/a", "", "1"),
+            ("new host with an empty volume", "lost/a", "b", "0"),
+            ("that volume has a backup", "lost/a own/b", "b", "one of 2"),
+            ("`down -v` and `up`", "own/a own/b", "b", "one of 2"),
+            ("lost node", "own/a own/b own/b", "b lost", "2"),
+            ("a laptop has the same stack", "own/a laptop/b", "a", "0"),
+            ("a new host cannot tell that", "lost/a laptop/b", "", "one of 2"),
+            ("a drill sends backups", "own/a drill/a own/a drill/a", "a", "2"),
+            ("a new host cannot tell that either", "lost/a drill/a lost/a drill/a", "", "one of 2"),
+            ("the second host is lost, too", "first/a second/a", "", "1"),
+            ("backups of 0.2.0 come first", "lost/ lost/ lost/a", "", "2"),
+        ] {
+            assert_eq!(latest(backups, present), chosen, "{case}");
+        }
+    }
+}

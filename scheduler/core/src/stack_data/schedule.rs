@@ -1,0 +1,208 @@
+//! When the schedule of `x-snapshots` runs, and what holds it back.
+
+use std::collections::BTreeSet;
+
+use orch_spec::assignment::{DesiredTask, Health, NodeId, TaskState};
+use orch_spec::model::{MountSource, ServiceSpec};
+use orch_spec::snapshot::{Policy, When};
+
+use crate::command::ApplyStack;
+use crate::operation::Moment;
+use crate::place::holds;
+use crate::plan;
+use crate::rules;
+use crate::state::{
+    Availability, Node, NodeRole, NodeState, PausedSchedule, ScheduleHold, Stack, StackData, StackSnapshot, State, Task,
+};
+
+/// How long a snapshot that is due waits for a stack that starts, milliseconds. Most databases create their files in this time.
+const START_LIMIT_MS: u64 = 60_000;
+/// When a failed run is repeated, milliseconds. The delay doubles with each failure in a row.
+const FIRST_RETRY_DELAY_MS: u64 = 60_000;
+/// So a repository that is back gets its backup within a quarter of an hour.
+const MAX_RETRY_DELAY_MS: u64 = 15 * 60_000;
+
+impl StackData {
+    /// Its `x-snapshots`, if that has a schedule. The data of a stack with a time to live is not worth a backup.
+    pub fn scheduled(&self) -> Option<Policy> {
+        self.policy.as_ref().map(Policy::new).filter(|policy| policy.schedule.is_some() && self.expires_at.is_none())
+    }
+
+    /// The contents of the secrets with the passphrase and the credentials of its repository.
+    pub fn keys(&self) -> [Option<&[u8]>; 2] {
+        let policy = self.policy.as_ref().map(Policy::new).unwrap_or_default();
+        [policy.passphrase, policy.credentials].map(|key| Some(&*self.secrets.get(&key?)?.content.as_ref()?.0))
+    }
+}
+
+impl Stack {
+    /// Since when it has run with its schedule, milliseconds since the epoch.
+    pub(super) fn scheduled_since(&self) -> u64 {
+        self.created_at.max(self.data.scheduled_since)
+    }
+}
+
+impl State {
+    /// When the next snapshot of a stack is due, milliseconds since the epoch. One that was missed is made up for, once.
+    pub fn next_snapshot(&self, stack: &Stack) -> Option<u64> {
+        let (when, until) = (self.running_schedule(stack)?.schedule?, stack.data.scheduled_until);
+        let due = if until == 0 { 0 } else { when.after(until)? };
+        let has_started = |task: &Task| {
+            task.is_ready()
+                || task.desired != DesiredTask::Running
+                || task.status.health == Health::Unhealthy
+                || task.status.state == TaskState::Exited
+        };
+        // The volumes of a stack that starts are not complete yet.
+        let since = stack.scheduled_since();
+        if due < since && !self.stack_tasks(&stack.name).filter(|task| task.is_replica()).all(has_started) {
+            return Some(when.after(since)?.min(since.saturating_add(START_LIMIT_MS)));
+        }
+        Some(due)
+    }
+
+    /// When the last run of a stack's schedule is repeated, if it has failed; milliseconds since the epoch.
+    pub fn next_retry(&self, stack: &Stack) -> Option<u64> {
+        let record = self.running_schedule(stack).and(self.stack_backups.get(&stack.name))?;
+        let delay = FIRST_RETRY_DELAY_MS << record.failures.checked_sub(1)?.min(8);
+        Some(record.failed_at.max(stack.created_at).saturating_add(delay.min(MAX_RETRY_DELAY_MS)))
+    }
+
+    /// The `x-snapshots` of a stack whose schedule may run now.
+    pub(super) fn running_schedule(&self, stack: &Stack) -> Option<Policy> {
+        let is_at_rest = stack.removing.is_none() && self.check_not_restoring(&stack.name).is_ok();
+        stack.data.scheduled().filter(|_| is_at_rest && stack.data.hold != Some(ScheduleHold::Everything))
+    }
+
+    /// Records the end of a run for the time `at`.
+    pub(super) fn record_scheduled_run(
+        &mut self,
+        moment: Moment,
+        stack: &str,
+        (at, repository): (u64, &Option<String>),
+        error: &Option<String>,
+    ) {
+        let counts_failures = self.records_backups();
+        if let Some(data) = self.stacks.get_mut(stack).map(|it| &mut it.data).filter(|it| it.scheduled().is_some()) {
+            self.paused_schedules.remove(stack);
+            data.scheduled_until = data.scheduled_until.max(at);
+            data.repository = data.repository.take().or(repository.clone());
+            data.snapshot_error.clone_from(error);
+            let repo = data.scheduled().and_then(|policy| policy.repo);
+            let own = self.snapshots.values_mut().filter(|it| it.stack == *stack && it.repository.is_none());
+            own.filter(|it| it.content.spec.snapshot_policy().repo == repo)
+                .for_each(|it| it.repository.clone_from(&data.repository));
+            if counts_failures {
+                let record = self.stack_backups.entry(stack.to_owned()).or_default();
+                (record.failures, record.failed_at) =
+                    if error.is_some() { (record.failures.saturating_add(1), moment.now_ms) } else { (0, 0) };
+            }
+        }
+        if let Some(error) = error {
+            self.event(moment, "snapshot", "fail", stack, stack, stack, &[("reason", error.clone())]);
+        }
+    }
+
+    /// Keeps the clock of a stack that is being removed. Otherwise each `down` and `up` would take a snapshot, and push out an older one.
+    pub(crate) fn pause_schedule(&mut self, stack: &str) {
+        let data = self.stacks.get(stack).map(|it| &it.data).filter(|it| it.scheduled().is_some());
+        if self.follows(rules::SCHEDULE_CLOCKS)
+            && let Some(StackData { policy: Some(policy), scheduled_until, snapshot_error, hold, .. }) = data
+        {
+            let (policy, until, error) = (policy.clone(), *scheduled_until, snapshot_error.clone());
+            self.paused_schedules.insert(stack.to_owned(), PausedSchedule { policy, until, error, hold: *hold });
+        }
+    }
+
+    /// Holds back the schedule of a stack that a restore or a rollback creates. `is_foreign`: it comes from the backup of another cluster.
+    pub(crate) fn hold_restored_schedule(&self, stack: &mut Stack, is_foreign: bool) {
+        let former = self.paused_schedules.get(&stack.name).and_then(|it| it.hold);
+        let hold = hold(&stack.data, is_foreign).filter(|_| self.records_backups());
+        stack.data.hold = hold.map(|hold| former.unwrap_or(hold).max(hold));
+    }
+
+    /// Holds back all schedules of a state that comes from a backup. `is_elsewhere`: this host was no node of that cluster.
+    /// Returns a warning for each of those stacks.
+    pub fn hold_schedules(&mut self, is_elsewhere: bool) -> Vec<String> {
+        for paused in self.paused_schedules.values_mut().filter(|_| is_elsewhere) {
+            paused.hold = Policy::new(&paused.policy).repo.map(|_| ScheduleHold::Everything);
+        }
+        let held = self.stacks.values_mut().filter_map(|stack| {
+            stack.data.hold = hold(&stack.data, is_elsewhere).max(stack.data.hold);
+            Some(stack.data.hold?.describe(&stack.name))
+        });
+        held.collect()
+    }
+
+    /// The settings of a stack after an `up` that gives its schedule another repository or other keys, and the nodes that will use them.
+    /// `None` also for a request that the planner refuses.
+    pub fn new_repository(&self, request: &ApplyStack) -> Option<(StackData, BTreeSet<NodeId>)> {
+        let name = &request.spec.name;
+        let repo = request.spec.snapshot_policy().repo?;
+        let data = plan::plan_up(self, request, Moment::default()).ok()?.records.stack?.data;
+        data.scheduled()?;
+        let is_known = |former: &StackData| {
+            former.scheduled().is_some_and(|it| it.repo.as_ref() == Some(&repo))
+                && former.keys() == data.keys()
+                && former.hold != Some(ScheduleHold::Everything)
+        };
+        if self.settings_of(name).is_some_and(|former| is_known(&former)) {
+            return None;
+        }
+        let needs = |id: &NodeId, node: &Node| {
+            let may_have_data = |service: &ServiceSpec| {
+                let homes = service.volumes.iter().filter_map(|mount| match &mount.source {
+                    MountSource::Volume { name: Some(key), .. } => {
+                        self.volumes.get(&request.spec.volumes.get(key)?.name)?.pinned.as_ref()
+                    }
+                    _ => None,
+                });
+                let homes: Vec<_> = homes.collect();
+                let fits = node.availability == Availability::Active
+                    && service.deploy.placement.constraints.iter().all(|it| holds(it, id, node));
+                let has_volumes = service.volumes.iter().any(|it| matches!(it.source, MountSource::Volume { .. }));
+                homes.contains(&id) || homes.is_empty() && has_volumes && fits
+            };
+            node.role == NodeRole::Manager || request.spec.services.values().any(may_have_data)
+        };
+        let nodes = self.nodes.iter().filter(|(id, node)| node.state == NodeState::Ready && needs(id, node));
+        Some((data, nodes.map(|(id, _)| id.clone()).collect()))
+    }
+
+    /// The `x-snapshots` of a stack with their secrets. For a stack that is down they come from its newest snapshot.
+    pub fn settings_of(&self, stack: &str) -> Option<StackData> {
+        let remembered = || {
+            let StackSnapshot { content, repository, has_bound_repo, .. } = self.newest_snapshot(stack)?;
+            Some(StackData {
+                policy: content.spec.extensions.get(orch_spec::snapshot::KEY).cloned(),
+                secrets: content.spec.secrets.clone(),
+                repository: repository.clone(),
+                has_bound_repo: *has_bound_repo,
+                ..StackData::default()
+            })
+        };
+        self.stacks.get(stack).map(|it| it.data.clone()).or_else(remembered)
+    }
+}
+
+/// The hold of a schedule that a restore has brought back.
+fn hold(data: &StackData, is_elsewhere: bool) -> Option<ScheduleHold> {
+    let sends = data.scheduled()?.repo.is_some();
+    Some(if is_elsewhere && sends { ScheduleHold::Everything } else { ScheduleHold::Removals })
+}
+
+impl ScheduleHold {
+    /// What it means for a stack, and how it ends.
+    pub(super) fn describe(self, stack: &str) -> String {
+        let effect = match self {
+            Self::Removals => "it removes no old snapshots or backups",
+            Self::Everything => "it makes no backups, because the original may still run elsewhere,",
+        };
+        format!("a restore has brought back the schedule of {stack}: {effect} until `orch up` confirms it")
+    }
+}
+
+/// When a backup that should have followed this time is late by a whole interval.
+pub(super) fn late_after(when: &When, time: u64) -> Option<u64> {
+    when.after(when.after(time)?)
+}

@@ -1,0 +1,161 @@
+//! Whether the data of a stack is in a backup. `up`, `ls`, the metrics and the web UI all show this one value.
+
+use std::collections::BTreeMap;
+
+use orch_spec::model::MountSource;
+use orch_spec::snapshot::{Cause, Policy, same_repo};
+
+use super::schedule::late_after;
+use crate::rules;
+use crate::state::{KnownBackup, SkipReason, Stack, StackSnapshot, State, Volume};
+
+/// The repositories whose newest backup a stack remembers: its own, and a few that people have pushed to.
+const KNOWN_REPOSITORIES: usize = 4;
+
+/// See the module.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct BackupStatus {
+    /// The repository of the schedule; `None` = its snapshots stay on their nodes, and count in place of backups.
+    pub repo: Option<String>,
+    /// The newest complete backup.
+    pub newest: Option<KnownBackup>,
+    /// The writable mounts that it lacks: paths of the host, and names of volumes.
+    pub missing: Vec<String>,
+    /// Why the schedule does not protect the data now.
+    pub error: Option<String>,
+    /// All that is wrong, a sentence each.
+    pub problems: Vec<String>,
+}
+
+impl KnownBackup {
+    /// What a cluster remembers of a snapshot that a repository has.
+    pub fn of(snapshot: &StackSnapshot) -> Self {
+        let data = snapshot.parts.iter().map(|part| (part.name.clone(), part.origin().map(str::to_owned))).collect();
+        Self { name: snapshot.name.clone(), created_at: snapshot.created_at, data }
+    }
+}
+
+/// Whether a path of the host may hold data. Stacks also mount devices and sockets.
+fn may_be_data(path: &str) -> bool {
+    let is_below = |top: &&str| std::path::Path::new(path).starts_with(top);
+    !["/dev", "/proc", "/sys", "/etc/localtime"].iter().any(is_below) && !path.ends_with(".sock")
+}
+
+impl State {
+    /// Whether all managers record backups, and hold back the schedules that restores bring.
+    pub fn records_backups(&self) -> bool {
+        self.follows(rules::BACKUP_RECORDS)
+    }
+
+    /// The status of a stack with a schedule at a time, milliseconds since the epoch.
+    pub fn backup_status(&self, stack: &Stack, now_ms: u64) -> Option<BackupStatus> {
+        let (policy, name, data) = (stack.data.scheduled()?, &stack.name, &stack.data);
+        let newest = self.newest_scheduled(stack, &policy);
+        let missing = self.missing_mounts(stack, &policy, newest.as_ref());
+        let noun = if policy.repo.is_some() { "backup" } else { "snapshot" };
+        let since = newest.as_ref().map_or(stack.scheduled_since(), |it| it.created_at);
+        let is_late = late_after(policy.schedule.as_ref()?, since).is_some_and(|late| now_ms > late);
+        let is_empty = newest.as_ref().is_some_and(|it| it.data.is_empty()) && !missing.is_empty();
+        let errors = [
+            data.snapshot_error.as_ref().map(|why| format!("the last scheduled snapshot of {name} has failed: {why}")),
+            data.hold.map(|hold| hold.describe(name)),
+            is_empty.then(|| format!("the newest {noun} of {name} has no data")),
+            is_late.then(|| match &newest {
+                Some(it) => format!("the schedule of {name} is late: its newest {noun} is {} old", age(it, now_ms)),
+                None => format!("the schedule of {name} is late: there is no {noun}"),
+            }),
+        ];
+        let mut problems: Vec<String> = errors.into_iter().flatten().collect();
+        let error = problems.first().cloned();
+        problems.extend(missing.iter().map(|(source, why)| format!("not in the {noun}s of {name}: {source} ({why})")));
+        Some(BackupStatus { repo: policy.repo, newest, missing: missing.into_keys().collect(), error, problems })
+    }
+
+    fn newest_scheduled(&self, stack: &Stack, policy: &Policy) -> Option<KnownBackup> {
+        let mut own = self.listed_snapshots(Some(&stack.name)).into_iter();
+        let taken = own.rfind(|it| it.cause == Cause::Schedule && !it.is_imported).map(KnownBackup::of);
+        match (&policy.repo, self.stack_backups.get(&stack.name)) {
+            (None, _) => taken,
+            (Some(repo), Some(_)) => self.known_backup(&stack.name, repo).cloned(),
+            // The last run was one of 0.2.0, which has recorded only its success.
+            (Some(_), None) => taken.filter(|_| stack.data.repository.is_some() && stack.data.snapshot_error.is_none()),
+        }
+    }
+
+    /// The newest backup of a stack that this cluster has seen in a repository.
+    pub fn known_backup(&self, stack: &str, repo: &str) -> Option<&KnownBackup> {
+        self.stack_backups.get(stack)?.newest.iter().find(|(its, _)| same_repo(its, repo)).map(|(_, backup)| backup)
+    }
+
+    /// The writable mounts that are neither in a backup nor left out on purpose, each with the reason.
+    fn missing_mounts(
+        &self,
+        stack: &Stack,
+        policy: &Policy,
+        newest: Option<&KnownBackup>,
+    ) -> BTreeMap<String, &'static str> {
+        let lacks = |name: &str| newest.filter(|it| !it.data.contains_key(name)).map(|_| "the next one will have it");
+        let mut missing = BTreeMap::new();
+        for (_, _, revision) in self.file_services(stack) {
+            for mount in revision.spec.volumes.iter().filter(|mount| !mount.read_only) {
+                match &mount.source {
+                    MountSource::Bind { path, .. } if may_be_data(path) && !policy.exclude.contains(path) => {
+                        missing.insert(path.clone(), "bind mount");
+                    }
+                    MountSource::Volume { name: Some(key), .. } => {
+                        let Some(volume) = revision.volumes.get(key).and_then(|it| self.volumes.get(it)) else {
+                            continue;
+                        };
+                        let why = match stack.skips(volume) {
+                            _ if volume.driver_opts.get("type").is_some_and(|kind| kind == "tmpfs") => None,
+                            Some(SkipReason::Excluded) => None,
+                            Some(_) => Some("volume with driver_opts"),
+                            // One that no container has mounted yet has no files.
+                            None => lacks(&volume.name).filter(|_| !volume.nodes.is_empty()),
+                        };
+                        missing.extend(why.map(|why| (volume.name.clone(), why)));
+                    }
+                    _ => {}
+                }
+            }
+        }
+        missing
+    }
+
+    /// Records the newest backup of a stack in a repository.
+    pub(super) fn record_backup(&mut self, stack: &str, repo: &str, backup: Option<&KnownBackup>) {
+        let own = self.settings_of(stack).and_then(|data| Policy::new(data.policy.as_ref()?).repo).unwrap_or_default();
+        let known = &mut self.stack_backups.entry(stack.to_owned()).or_default().newest;
+        known.retain(|its, _| !same_repo(its, repo));
+        known.extend(backup.map(|backup| (repo.to_owned(), backup.clone())));
+        let oldest = known.iter().filter(|(its, _)| !same_repo(its, &own)).min_by_key(|(_, it)| it.created_at);
+        if let Some(repo) = oldest.map(|(repo, _)| repo.clone()).filter(|_| known.len() > KNOWN_REPOSITORIES) {
+            known.remove(&repo);
+        }
+    }
+
+    /// The way to give a lost volume the data of its newest backup. With `now_ms` it tells the age, too.
+    pub(crate) fn backup_way_out(&self, volume: &Volume, now_ms: Option<u64>) -> Option<String> {
+        let origin = volume.origin();
+        let all = self.stack_backups.iter().flat_map(|(stack, record)| record.newest.iter().map(move |it| (stack, it)));
+        let (stack, (repo, backup)) = all
+            .filter(|(_, (_, it))| {
+                it.data.get(&volume.name).is_some_and(|its| its.is_none() || its.as_deref() == origin)
+            })
+            .max_by_key(|(_, (_, it))| it.created_at)?;
+        let own = self.settings_of(stack).and_then(|data| Policy::new(data.policy.as_ref()?).repo);
+        let option =
+            if own.is_some_and(|own| same_repo(&own, repo)) { String::new() } else { format!(" --repo {repo}") };
+        let age = now_ms.map(|now| format!(", {} ago", age(backup, now))).unwrap_or_default();
+        let (name, time) = (&backup.name, orch_spec::snapshot::time_text(backup.created_at));
+        Some(format!("`orch -p {stack} snapshot restore latest{option}` returns to the backup {name} ({time}{age})"))
+    }
+}
+
+/// The age of a backup, in its largest unit of which it has two.
+fn age(backup: &KnownBackup, now_ms: u64) -> String {
+    let seconds = now_ms.saturating_sub(backup.created_at) / 1000;
+    let larger = [(86_400, "days"), (3600, "hours"), (60, "minutes")].into_iter().find(|(unit, _)| seconds >= 2 * unit);
+    let (unit, name) = larger.unwrap_or((1, if seconds == 1 { "second" } else { "seconds" }));
+    format!("{} {name}", seconds / unit)
+}
