@@ -8,6 +8,7 @@
 mod attributes;
 mod blocks;
 mod delta;
+pub mod folder;
 mod manifest;
 mod mirror;
 mod replica;
@@ -60,6 +61,9 @@ pub enum SnapshotError {
     /// A container cannot be paused.
     #[error("cannot pause container {container}: {why}")]
     Pause { container: String, why: String },
+    /// A folder of the host cannot be copied or replaced.
+    #[error("the included folder {} cannot be used: {why}", path.display())]
+    Folder { path: PathBuf, why: String },
     /// The caller has given up.
     #[error("cancelled")]
     Cancelled,

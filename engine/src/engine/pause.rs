@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -39,9 +40,12 @@ impl HeldVolumes {
     }
 }
 
-/// Whether a container can write to a volume.
+/// Whether a container can write to a volume, or to a folder of the host.
 pub(crate) fn writes_to(config: &ContainerConfig, volume: &str) -> bool {
-    let is_it = |kind: &MountKind| matches!(kind, MountKind::Volume { name, .. } if name == volume);
+    let is_it = |kind: &MountKind| match kind {
+        MountKind::Bind { source, .. } => source.starts_with(volume) || Path::new(volume).starts_with(source),
+        _ => matches!(kind, MountKind::Volume { name, .. } if name == volume),
+    };
     config.mounts.iter().any(|mount| !mount.read_only && is_it(&mount.kind))
 }
 

@@ -1,12 +1,14 @@
 //! The parts of snapshots and restores that concern containers.
 
+use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use super::pause::{Pause, writes_to};
 use super::{Container, Engine, Inner};
-use crate::config::ContainerId;
-use crate::snapshot::{Size, SnapshotError, SnapshotStore, Take};
+use crate::config::{ContainerId, MountKind};
+use crate::snapshot::{Size, SnapshotError, SnapshotStore, Take, folder};
 use crate::volume::{Restore, VolumeError, VolumeInfo};
 
 impl Engine {
@@ -26,8 +28,72 @@ impl Engine {
         frozen: impl FnOnce(Instant) -> Result<(), SnapshotError>,
     ) -> Result<Duration, SnapshotError> {
         take.copy_rest(|volumes, round| {
-            Pause::run(self, volumes, longest, |until| frozen(until).and_then(|()| round(until)))
+            let bound = self.volumes_within(volumes)?;
+            let volumes: Vec<&str> = volumes.iter().copied().chain(bound.iter().map(String::as_str)).collect();
+            Pause::run(self, &volumes, longest, |until| frozen(until).and_then(|()| round(until)))
         })
+    }
+
+    /// The volumes with `o: bind` that lie in the folders among these names.
+    fn volumes_within(&self, names: &[&str]) -> Result<Vec<String>, VolumeError> {
+        let folders: Vec<_> = names.iter().filter(|name| folder::is_path(name)).collect();
+        let all = if folders.is_empty() { Vec::new() } else { self.volumes().list()? };
+        let is_within = |volume: &VolumeInfo| {
+            volume
+                .file_system
+                .as_ref()
+                .is_some_and(|own| folders.iter().any(|it| Path::new(&own.device).starts_with(it)))
+        };
+        Ok(all.into_iter().filter(is_within).map(|volume| volume.name).collect())
+    }
+
+    /// Checks that the content of a folder of the host can be exchanged, once the containers with labels that `is_own` accepts have stopped.
+    ///
+    /// # Errors
+    /// Another container runs with it; it is no folder, has a mount in it, or does not fit into a snapshot.
+    pub fn check_folder(
+        &self,
+        path: &str,
+        is_own: impl Fn(&BTreeMap<String, String>) -> bool,
+    ) -> Result<(), SnapshotError> {
+        self.check_folder_is_idle(path, is_own)?;
+        self.snapshots().check_folder(path.as_ref())?;
+        self.snapshots().check_room_for(path.as_ref())
+    }
+
+    /// A container that mounts a folder above it, such as a file manager, does not count.
+    fn check_folder_is_idle(
+        &self,
+        path: &str,
+        is_own: impl Fn(&BTreeMap<String, String>) -> bool,
+    ) -> Result<(), SnapshotError> {
+        let volumes = self.volumes_within(&[path])?;
+        let is_it = |kind: &MountKind| match kind {
+            MountKind::Bind { source, .. } => source.starts_with(path),
+            _ => matches!(kind, MountKind::Volume { name, .. } if volumes.contains(name)),
+        };
+        let writer = self.inner.all().into_iter().find(|container| {
+            let config = container.config();
+            let writes = config.mounts.iter().any(|mount| !mount.read_only && is_it(&mount.kind));
+            writes && !is_own(&config.labels) && container.state().phase.is_alive()
+        });
+        let busy = |name| SnapshotError::Folder { path: path.into(), why: format!("container {name} writes to it") };
+        writer.map_or(Ok(()), |writer| Err(busy(writer.name())))
+    }
+
+    /// [`Self::restore_volume`] for a folder of the host. With `keeps_files`, one that has files stays as it is.
+    ///
+    /// # Errors
+    /// `Missing`, `Folder`, a failing disk.
+    pub fn restore_folder(
+        &self,
+        id: &str,
+        key: &str,
+        path: &str,
+        keeps_files: bool,
+    ) -> Result<Option<Size>, SnapshotError> {
+        self.check_folder_is_idle(path, |_| false)?;
+        self.snapshots().exchange_folder(id, key, path.as_ref(), keeps_files)
     }
 
     /// A number that is odd while a snapshot has frozen a container, and grows with each pause.

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use super::mirror::{self, Index, Mirror, Source};
-use super::{Progress, Size, SnapshotError, SnapshotStore, Turn};
+use super::{Progress, Size, SnapshotError, SnapshotStore, Turn, folder};
 use crate::holds::{Hold, Holder};
 use crate::volume::{VolumeError, VolumeStore};
 
@@ -17,7 +17,7 @@ const SHORT_ROUND: Duration = Duration::from_millis(5);
 pub struct Part {
     /// Its name in the snapshot.
     pub key: String,
-    /// The name of the volume.
+    /// The name of the volume, or the path of a folder of the host.
     pub volume: String,
     /// A volume that does not exist is left out.
     pub is_optional: bool,
@@ -62,6 +62,10 @@ impl SnapshotStore {
         let (mut parts, mut mirrors) = (Vec::new(), Vec::new());
         for part in wanted {
             let source = match volumes.inspect(&part.volume) {
+                _ if folder::is_path(&part.volume) => match self.resolve_folder(part.volume.as_ref())? {
+                    Some(folder) => folder,
+                    None => continue,
+                },
                 Err(VolumeError::NotFound { .. }) if part.is_optional => continue,
                 Ok(volume) if volume.file_system.is_some() && part.is_optional => continue,
                 volume => volume?.data,

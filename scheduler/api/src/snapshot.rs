@@ -46,7 +46,7 @@ pub struct SnapshotView {
 pub struct SnapshotVolume {
     /// Its key in the file; `KEY@HOST` for one of a global service; `SERVICE.SLOT:PATH` for an anonymous one.
     pub key: String,
-    /// The name of the volume.
+    /// The name of the volume, or the path of an included folder.
     pub name: String,
     /// Host name of the node that has it.
     pub node: String,

@@ -112,6 +112,9 @@ impl Bound {
         if policy.repo.as_deref().is_some_and(orch_spec::snapshot::is_folder) {
             return Err(self.setting(of(), "a folder as x-snapshots.repo"));
         }
+        if !policy.include.is_empty() && state.records_backups() {
+            return Err(self.setting(of(), "x-snapshots.include"));
+        }
         let present = state.stacks.get(&spec.name).map(|stack| &stack.data);
         let is_unchanged = |key: &str| {
             let is_same = |data: &crate::StackData| {

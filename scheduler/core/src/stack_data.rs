@@ -6,6 +6,7 @@
 
 mod binds;
 mod capture;
+mod folders;
 mod latest;
 mod lineage;
 mod pull;
@@ -180,9 +181,12 @@ impl State {
                 let (id, stack, nodes) = (id.clone(), stack.clone(), nodes.clone());
                 self.snapshots.entry(id.clone()).or_insert(StackSnapshot { id, stack, nodes, ..Default::default() });
             }
-            DataCommand::Complete { id, paused_ms, sizes, force } => {
+            DataCommand::Complete { id, paused_ms, sizes, folder_ids, force } => {
                 let mut snapshot = StackSnapshot { paused_ms: *paused_ms, ..self.filling(id)?.clone() };
-                snapshot.parts.iter_mut().for_each(|part| part.size = sizes.get(&part.key).copied());
+                for part in &mut snapshot.parts {
+                    part.size = sizes.get(&part.key).copied();
+                    part.data = folder_ids.get(&part.key).cloned().or(part.data.take());
+                }
                 self.list_snapshot(moment, snapshot, *force)?;
             }
             DataCommand::Import(snapshot) => {

@@ -60,6 +60,9 @@ pub fn is_copy_address(address: IpAddr) -> bool {
 pub(crate) fn rewrite(report: &mut Report, tree: &mut Node, copy: &CopyOf) {
     let stack = copy.stack();
     let (containers, images) = (container_names(tree, copy), image_names(tree, copy));
+    if let Some(included) = tree.get_mut(crate::snapshot::KEY).and_then(|policy| remove(policy, "include")) {
+        crate::snapshot::replace_included(tree, &included);
+    }
     let written = written_volumes(tree);
     crate::ingress::file::rewrite_for_copy(tree, &copy.name);
     if let Some(snapshots) = tree.get_mut(crate::snapshot::KEY) {

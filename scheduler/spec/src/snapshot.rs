@@ -3,7 +3,10 @@
 mod mounts;
 mod retention;
 
+use std::collections::BTreeMap;
+
 use jiff::Timestamp;
+pub(crate) use mounts::replace_included;
 pub use retention::Keep;
 use serde::{Deserialize, Serialize};
 
@@ -127,6 +130,8 @@ pub struct Policy {
     pub passphrase: Option<String>,
     /// The key of the secret with the `AWS_` variables.
     pub credentials: Option<String>,
+    /// The folders of the host that snapshots have, by their keys there. The loader makes this of a list.
+    pub include: BTreeMap<String, String>,
     /// The sources of the bind mounts that have `x-snapshot: false`. The loader lists them here, because a mount keeps no such key.
     pub exclude: Vec<String>,
 }
@@ -175,9 +180,11 @@ impl Policy {
             "repo" => self.repo = text()?,
             "passphrase" => self.passphrase = text()?,
             "credentials" => self.credentials = text()?,
+            "include" => self.include = mounts::folders(value).ok_or("write a list of bind mounts and volumes")?,
             "exclude" => self.exclude = texts(value).ok_or("write a list of paths")?,
             _ => {
-                let keys = "`before_up`, `schedule`, `keep`, `max_pause`, `repo`, `passphrase` and `credentials`";
+                let keys =
+                    "`before_up`, `schedule`, `keep`, `max_pause`, `include`, `repo`, `passphrase` and `credentials`";
                 return Err(format!("the keys are {keys}"));
             }
         }
@@ -222,6 +229,11 @@ impl StackSpec {
 }
 
 impl VolumeSpec {
+    /// The folder of the host that it stands for, with `o: bind`.
+    pub fn bound_folder(options: &BTreeMap<String, String>) -> Option<&String> {
+        options.get("device").filter(|_| options.get("o").is_some_and(|it| mounts::is_bind(it)))
+    }
+
     /// Whether snapshots leave it out.
     pub fn is_excluded(&self) -> bool {
         self.extensions.get(VOLUME_KEY).and_then(boolean) == Some(false)
@@ -242,6 +254,7 @@ pub(crate) fn check(report: &mut Report, tree: &mut Node, folder: &str) {
         }
     }
     mounts::list_excluded(report, tree, folder);
+    mounts::resolve_included(report, tree, folder);
     let Some(node) = tree.some(KEY) else { return };
     if node.as_map().is_none() {
         return report

@@ -190,8 +190,12 @@ impl Data {
             }
         }
         let is_reported = |state: &State| {
-            let mut exchanges =
-                state.restores.get(id).into_iter().flat_map(|it| &it.exchanges).filter(|it| !it.is_anonymous());
+            let mut exchanges = state
+                .restores
+                .get(id)
+                .into_iter()
+                .flat_map(|it| &it.exchanges)
+                .filter(|it| !it.is_anonymous() && !it.is_folder());
             exchanges.all(|it| state.local_copy(&it.node, &it.volume) != Some(&LocalCopy::Missing))
         };
         self.control().wait_until(REPORT_TIMEOUT, is_reported).await;

@@ -77,7 +77,7 @@ impl Data {
         };
         let expired = |times: Vec<u64>| if settings.hold.is_none() { keep.expired(times) } else { BTreeSet::new() };
         let mut created = BTreeMap::new();
-        for part in &snapshot.parts {
+        for part in snapshot.parts.iter().filter(|part| !part.is_folder()) {
             created.extend(self.creation_time(part).await.map(|at| (part.key.clone(), at)));
         }
         // After `down -v` by mistake, snapshots of the empty volumes must not push out those of the lost data.

@@ -36,8 +36,10 @@ impl Data {
         } else {
             let _turn = self.turn(job, stack).await;
             let force = naming.force;
-            let (_, sizes, paused_ms) = self.take(job, stack, Some(naming), max_pause_ms).await?;
-            self.propose(DataCommand::Complete { id: job.id.clone(), paused_ms, sizes, force }).await?;
+            let (taken, sizes, paused_ms) = self.take(job, stack, Some(naming), max_pause_ms).await?;
+            let folders = taken.parts.into_iter().filter(|part| part.is_folder());
+            let folder_ids = folders.filter_map(|part| Some((part.key, part.data?))).collect();
+            self.propose(DataCommand::Complete { id: job.id.clone(), paused_ms, sizes, folder_ids, force }).await?;
             self.record(&job.id)?
         };
         Ok(WorkResult { snapshots: vec![snapshot_view::snapshot(&snapshot)], ..WorkResult::default() })
@@ -58,7 +60,7 @@ impl Data {
         // Containers write to the files of `up --from now`, so those are shared with no snapshot.
         let shares_files = naming.is_some();
         self.propose(DataCommand::Begin { id: job.id.clone(), stack: stack.to_owned(), naming }).await?;
-        let snapshot = self.record(&job.id)?;
+        let mut snapshot = self.record(&job.id)?;
         let max_pause_ms =
             max_pause_ms.or(snapshot.content.spec.snapshot_policy().max_pause_ms).unwrap_or(DEFAULT_MAX_PAUSE_MS);
         let mut volumes: BTreeMap<NodeId, Vec<TakenVolume>> = BTreeMap::new();
@@ -82,6 +84,9 @@ impl Data {
             .flat_map(|it| &it.sizes)
             .map(|(key, &(files, bytes))| (key.clone(), CopiedFiles { files, bytes }));
         let (sizes, paused_ms) = (sizes.collect(), taken.iter().map(|it| it.paused_ms).max().unwrap_or(0));
+        for part in snapshot.parts.iter_mut().filter(|part| part.is_folder()) {
+            part.data = taken.iter().find_map(|it| it.folder_ids.get(&part.key)).cloned();
+        }
         Ok((snapshot, sizes, paused_ms))
     }
 

@@ -346,3 +346,46 @@ fn host_that_restores_a_backup_sends_none_before_an_up() {
         host.orch(&["down", "-v", "-t", "0"]).ok();
     }
 }
+
+#[test]
+fn included_folders_are_in_backups_and_copies_get_volumes() {
+    let host = Host::with_busybox();
+    let (top, sh) = (host.folder().display().to_string(), |script: String| host.sh(Place::Host, &script));
+    // One folder is on the file system of the snapshots, and one is not.
+    sh(format!("cd {top}; mkdir disk outside; echo kept >outside/f; mount -t tmpfs none disk"));
+    let stack = |include: &str| {
+        host.stack(&format!(
+            "name: shop
+x-snapshots: {{include: [{include}]}}
+services: {{db: {{image: busybox, init: true, command: [sleep, infinity], volumes: ['./photos:/a', 'files:/b']}}}}
+volumes: {{files: {{driver_opts: {{type: none, o: bind, device: {top}/disk}}}}}}"
+        ));
+    };
+    stack("./photo");
+    host.orch(&["config"]).code(2).says(&["`./photo` is neither"]);
+    stack("./photos, files");
+    host.up();
+    host.exec("db", "for top in /a /b; do mkdir $top/dir; echo cat >$top/dir/f; done");
+    for step in [&["create", "one"][..], &["push", "one", "--repo", "repo"], &["rm", "one"]] {
+        assert!(!snapshot(&host, step).ok().transcript().contains("warning"));
+    }
+    host.exec(
+        "db",
+        &format!("for top in /a /b; do rm -r $top/dir; ln -s {top}/outside $top/dir; echo dog >$top/g; done"),
+    );
+    let look = || sh(format!("cd {top}; stat -c %i photos disk; grep -r . photos disk outside | sort"));
+    let (damaged, inodes) = (look(), sh(format!("cd {top}; stat -c %i photos disk")));
+    snapshot(&host, &["restore", "one", "--repo", "repo"]).ok();
+    let restored = format!("{}\ndisk/dir/f:cat\noutside/f:kept\nphotos/dir/f:cat", inodes.trim());
+    assert_eq!(look().trim(), restored);
+
+    host.orch(&["up", "-d", "--wait", "--copy", "fix", "--from", "now"]).ok();
+    let script = "cat /a/dir/f /b/dir/f; echo bird | tee /a/dir/f >/b/dir/f";
+    assert_eq!(host.orch(&["--copy", "fix", "exec", "-T", "db", "sh", "-c", script]).ok().lines(), ["cat", "cat"]);
+    host.orch(&["--copy", "fix", "down", "-v", "-t", "0"]).ok();
+    assert_eq!(look().trim(), restored);
+    host.orch(&["undo"]).ok();
+    assert_eq!(look(), damaged);
+    host.orch(&["down", "-v", "-t", "0"]).ok();
+    sh(format!("umount {top}/disk"));
+}

@@ -14,7 +14,7 @@ use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::router::Serve;
 use orch_api::routes;
 use orch_api::snapshot::step::{ChangesQuery, Step, StepReport, Taken, TakenVolume};
-use orch_engine::snapshot::{Part, Progress, SnapshotError};
+use orch_engine::snapshot::{Part, Progress, SnapshotError, folder};
 use orch_engine::volume::{Restore, VolumeError};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -103,6 +103,9 @@ impl Steps {
             Step::Copy { from, to, keys } => {
                 store.copy(&from, &to, &keys, progress).map(|()| Value::Null).map_err(|error| tidy(&to, error))
             }
+            Step::Exchange { id, key, volume, keeps_files, .. } if folder::is_path(&volume) => {
+                engine.restore_folder(&id, &key, &volume, keeps_files).map(sized)
+            }
             Step::Exchange { id, key, volume, labels, is_anonymous, keeps_files } => {
                 let restore = Restore { volume, labels, is_anonymous, keeps_files };
                 engine.restore_volume(&id, &key, &restore).map(sized).inspect(|_| self.observe(&restore.volume))
@@ -145,12 +148,25 @@ impl Steps {
         let paused = engine.pause_for(&mut take, Duration::from_millis(max_pause_ms), |until| wait(Some(until)))?;
         let sizes: BTreeMap<_, _> =
             take.finish()?.into_iter().map(|(key, size)| (key, (size.files, size.bytes))).collect();
-        Ok(Taken { sizes, paused_ms: u64::try_from(paused.as_millis()).unwrap_or(u64::MAX) })
+        let folders = parts.iter().filter(|part| folder::is_path(&part.volume));
+        let folder_ids = folders.filter_map(|part| Some((part.key.clone(), folder::data_id(&part.volume)?))).collect();
+        Ok(Taken { sizes, folder_ids, paused_ms: u64::try_from(paused.as_millis()).unwrap_or(u64::MAX) })
     }
 
     fn check(&self, id: Option<&str>, stack: Option<&str>, volumes: Vec<String>) -> Result<Vec<String>, SnapshotError> {
         let (engine, mut filled) = (&self.shared.engine, Vec::new());
         for name in volumes {
+            if folder::is_path(&name) {
+                let is_own = |labels: &BTreeMap<String, String>| {
+                    stack.is_some() && labels.get(label::STACK).map(String::as_str) == stack
+                };
+                let has_files = folder::has_files(&name);
+                if stack.is_some() || !has_files {
+                    engine.check_folder(&name, is_own)?;
+                }
+                filled.extend(has_files.then_some(name));
+                continue;
+            }
             let volume = match engine.volumes().inspect(&name) {
                 Err(VolumeError::NotFound { .. }) => continue,
                 volume => volume?,

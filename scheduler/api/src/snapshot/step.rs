@@ -14,6 +14,7 @@ use crate::error::ErrorDetail;
 pub type Sizes = BTreeMap<String, (u64, u64)>;
 
 /// One step on a node. It ends when the caller disconnects. `id` names the folder of a snapshot.
+/// An absolute path in place of the name of a volume means that folder of the host.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Step {
@@ -61,6 +62,9 @@ pub struct TakenVolume {
 pub struct Taken {
     pub sizes: Sizes,
     pub paused_ms: u64,
+    /// The data IDs of the folders of the host among them, by key.
+    #[serde(default)]
+    pub folder_ids: BTreeMap<String, String>,
 }
 
 /// One line of the answer to a [`Step`]. There is one at least each second.

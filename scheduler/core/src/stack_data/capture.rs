@@ -154,8 +154,8 @@ impl State {
             && revision.spec.deploy.mode.is_job()
             && tasks().next().is_some()
             && tasks().all(has_completed)
-            && volumes.all(|volume| stack.skips(volume).is_none())
-            && super::writable_binds(&revision.spec).next().is_none()
+            && volumes.all(|volume| stack.skips(volume).is_none() || self.folder_of(stack, volume).is_some())
+            && super::writable_binds(&revision.spec).all(|path| self.folder_with(stack, path).is_some())
     }
 
     /// The networks of a service, by key. A release remembers those that `down` has removed.
@@ -183,6 +183,8 @@ impl State {
         let mut spec = StackSpec { name: stack.name.clone(), copy: stack.data.copy.clone(), ..StackSpec::default() };
         spec.extensions.extend(stack.data.policy.clone().map(|policy| (snapshot::KEY.to_owned(), policy)));
         spec.secrets.clone_from(&stack.data.secrets);
+        let folders = self.folder_parts(stack);
+        let has_folder = |folder: Option<String>| folders.iter().any(|part| Some(&part.name) == folder.as_ref());
         for (name, service, revision) in
             self.file_services(stack).filter(|(name, _, it)| !self.is_finished_tool(stack, name, it))
         {
@@ -203,7 +205,8 @@ impl State {
                     FileObjectSpec { name, external: file.external, content: bytes, ..FileObjectSpec::default() };
                 if file.secret { &mut spec.secrets } else { &mut spec.configs }.insert(key.clone(), object);
             }
-            content.skipped.extend(super::writable_binds(&own).map(|path| (path.clone(), SkipReason::Bind)));
+            let binds = super::writable_binds(&own).filter(|path| !has_folder(self.folder_with(stack, path)));
+            content.skipped.extend(binds.map(|path| (path.clone(), SkipReason::Bind)));
             content.failed_tools.extend(self.is_failed_tool(stack, name, revision).then(|| name.clone()));
             content.completed_jobs.extend(self.is_completed_job(stack, name, service).then(|| name.clone()));
             content.replicas.insert(name.clone(), service.replicas);
@@ -212,7 +215,8 @@ impl State {
         }
         for (key, volume) in self.volumes_of(stack) {
             spec.volumes.insert(key.clone(), volume_spec(stack, volume));
-            content.skipped.extend(stack.skips(volume).map(|reason| (volume.name.clone(), reason)));
+            let reason = stack.skips(volume).filter(|_| !has_folder(self.folder_of(stack, volume)));
+            content.skipped.extend(reason.map(|reason| (volume.name.clone(), reason)));
             for node in volume.places().filter(|node| self.is_out_of_reach(stack, volume, node)) {
                 content.skipped.insert(format!("{}@{}", volume.name, self.hostname(node)), SkipReason::Unreachable);
             }
@@ -280,7 +284,11 @@ impl State {
                     .or_insert((name.clone(), node));
             }
         }
-        parts.into_iter().map(|(key, (name, node))| self.part(key, &name, node)).collect()
+        parts
+            .into_iter()
+            .map(|(key, (name, node))| self.part(key, &name, node))
+            .chain(self.folder_parts(stack))
+            .collect()
     }
 
     /// Refuses a part whose node cannot answer.

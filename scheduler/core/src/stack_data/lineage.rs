@@ -21,9 +21,15 @@ impl Volume {
 }
 
 impl State {
-    /// Whether the named volumes of a snapshot descend from it; `None` = none of them exists.
+    /// Whether the named volumes and folders of a snapshot descend from it; `None` = none of them exists.
     pub fn has_data_of(&self, snapshot: &StackSnapshot) -> Option<bool> {
         let verdicts = snapshot.parts.iter().filter_map(|part| {
+            if part.is_folder() {
+                // The state knows a folder only from the last snapshot that was taken of it.
+                let taken = self.listed_snapshots(Some(&snapshot.stack)).into_iter().rev();
+                let mut parts = taken.filter(|it| !it.is_imported).flat_map(|it| &it.parts);
+                return Some(parts.find(|it| it.key == part.key && it.data.is_some())?.origin() == part.origin());
+            }
             let volume = self.volumes.get(&part.name)?;
             Some(match part.origin() {
                 Some(origin) => volume.origin()? == origin,
@@ -60,6 +66,7 @@ impl StackSnapshot {
         let content = &self.content;
         match part.anonymous() {
             Some((service, slot, _)) => content.replicas.get(service).is_some_and(|count| slot <= *count),
+            None if part.is_folder() => content.spec.snapshot_policy().include.values().any(|it| *it == part.name),
             None => content.spec.volumes.values().any(|it| it.name == part.name && !it.is_excluded()),
         }
     }

@@ -31,7 +31,10 @@ impl State {
     pub fn place_pulled(&self, snapshot: &mut StackSnapshot, own: &NodeId) {
         let (former, spec) = (snapshot.parts.clone(), &snapshot.content.spec);
         let constraints = |part: &SnapshotPart| {
-            let is_it = |source: &MountSource| matches!(source, MountSource::Volume { name: Some(key), .. } if *key == part.key);
+            let is_it = |source: &MountSource| match source {
+                MountSource::Bind { path, .. } => part.is_folder() && super::folders::is_within(path, &part.name),
+                _ => matches!(source, MountSource::Volume { name: Some(key), .. } if *key == part.key),
+            };
             let users = spec.services.iter().filter(|(name, service)| {
                 part.anonymous().is_some_and(|(of, ..)| of == *name)
                     || service.volumes.iter().any(|it| is_it(&it.source))

@@ -211,6 +211,9 @@ impl State {
             let found = match part.anonymous() {
                 _ if is_fill && !is_copied => continue,
                 Some(slot) => self.anonymous_target(&mut records, part, slot, is_fill),
+                None if let Some(folder) = self.folder_target(&mut records, part, is_whole, is_fill)? => {
+                    Some((folder, part.node.clone()))
+                }
                 None => {
                     let key = part.key.split('@').next().unwrap_or_default();
                     let by_name = || request.spec.volumes.values().find(|it| it.name == part.name);
@@ -280,6 +283,7 @@ impl State {
     fn check_has_target(&self, source: &StackSnapshot, spec: &StackSpec, gives_nothing: bool) -> Result<(), DataFault> {
         let is_known = |part: &SnapshotPart| match part.anonymous() {
             Some((service, ..)) => spec.services.contains_key(service),
+            None if spec.snapshot_policy().include.contains_key(&part.key) => true,
             None => {
                 spec.volumes.iter().any(|(key, it)| it.name == part.name || part.key.split('@').next() == Some(key))
             }
@@ -347,7 +351,8 @@ impl State {
             let revision = records.revisions.get(&task.revision).unwrap_or_else(|| self.revision(task.revision));
             let is_slot =
                 part.anonymous().is_some_and(|(service, slot, _)| (service, slot) == (&*task.service, task.slot));
-            if !is_slot && !revision.volumes.values().any(|name| name == volume) {
+            let has_folder = volume.starts_with('/') && self.writes_to_folder(Some(records), revision, volume);
+            if !is_slot && !has_folder && !revision.volumes.values().any(|name| name == volume) {
                 continue;
             }
             let obstacle =

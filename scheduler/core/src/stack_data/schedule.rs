@@ -6,6 +6,7 @@ use orch_spec::assignment::{DesiredTask, Health, NodeId, TaskState};
 use orch_spec::model::{MountSource, ServiceSpec};
 use orch_spec::snapshot::{Policy, When};
 
+use super::folders::is_within;
 use crate::command::ApplyStack;
 use crate::operation::Moment;
 use crate::place::holds;
@@ -138,7 +139,7 @@ impl State {
     /// `None` also for a request that the planner refuses.
     pub fn new_repository(&self, request: &ApplyStack) -> Option<(StackData, BTreeSet<NodeId>)> {
         let name = &request.spec.name;
-        let repo = request.spec.snapshot_policy().repo?;
+        let Policy { repo: Some(repo), include, .. } = request.spec.snapshot_policy() else { return None };
         let data = plan::plan_up(self, request, Moment::default()).ok()?.records.stack?.data;
         data.scheduled()?;
         let is_known = |former: &StackData| {
@@ -160,7 +161,8 @@ impl State {
                 let homes: Vec<_> = homes.collect();
                 let fits = node.availability == Availability::Active
                     && service.deploy.placement.constraints.iter().all(|it| holds(it, id, node));
-                let has_volumes = service.volumes.iter().any(|it| matches!(it.source, MountSource::Volume { .. }));
+                let has_volumes = service.volumes.iter().any(|it| matches!(it.source, MountSource::Volume { .. }))
+                    || super::writable_binds(service).any(|path| include.values().any(|it| is_within(path, it)));
                 homes.contains(&id) || homes.is_empty() && has_volumes && fits
             };
             node.role == NodeRole::Manager || request.spec.services.values().any(may_have_data)

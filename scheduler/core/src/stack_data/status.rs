@@ -100,7 +100,8 @@ impl State {
             for mount in revision.spec.volumes.iter().filter(|mount| !mount.read_only) {
                 match &mount.source {
                     MountSource::Bind { path, .. } if may_be_data(path) && !policy.exclude.contains(path) => {
-                        missing.insert(path.clone(), "bind mount");
+                        let why = self.folder_with(stack, path).map_or(Some("bind mount"), |folder| lacks(&folder));
+                        missing.extend(why.map(|why| (path.clone(), why)));
                     }
                     MountSource::Volume { name: Some(key), .. } => {
                         let Some(volume) = revision.volumes.get(key).and_then(|it| self.volumes.get(it)) else {
@@ -109,7 +110,9 @@ impl State {
                         let why = match stack.skips(volume) {
                             _ if volume.driver_opts.get("type").is_some_and(|kind| kind == "tmpfs") => None,
                             Some(SkipReason::Excluded) => None,
-                            Some(_) => Some("volume with driver_opts"),
+                            Some(_) => {
+                                self.folder_of(stack, volume).map_or(Some("volume with driver_opts"), |it| lacks(&it))
+                            }
                             // One that no container has mounted yet has no files.
                             None => lacks(&volume.name).filter(|_| !volume.nodes.is_empty()),
                         };

@@ -218,7 +218,7 @@ pub enum SkipReason {
 pub struct SnapshotPart {
     /// Its key in the file; `KEY@HOST` for one of the volumes of a global service; `SERVICE.SLOT:PATH` for an anonymous one.
     pub key: String,
-    /// The name of the volume that it was taken from.
+    /// The name of the volume that it was taken from, or the path of an included folder.
     pub name: String,
     /// The node that has it.
     pub node: NodeId,
@@ -283,6 +283,11 @@ impl StackSnapshot {
 }
 
 impl SnapshotPart {
+    /// Whether it is a folder of the host.
+    pub fn is_folder(&self) -> bool {
+        self.name.starts_with('/')
+    }
+
     /// Service, slot and path of an anonymous volume.
     pub fn anonymous(&self) -> Option<(&str, u32, &str)> {
         let (task, path) = self.key.split_once(':')?;
@@ -292,6 +297,11 @@ impl SnapshotPart {
 }
 
 impl Exchange {
+    /// Whether a folder of the host gets the files.
+    pub fn is_folder(&self) -> bool {
+        self.volume.starts_with('/')
+    }
+
     /// Whether the volume is an anonymous one.
     pub fn is_anonymous(&self) -> bool {
         self.key.contains(':')
@@ -299,6 +309,6 @@ impl Exchange {
 
     /// Whether the record of the volume names one node for its data.
     pub fn is_pinned(&self) -> bool {
-        !self.key.contains([':', '@'])
+        !self.key.contains([':', '@']) && !self.is_folder()
     }
 }

@@ -75,9 +75,13 @@ impl Draw<'_> {
                     target,
                 }))
             }
-            (_, Some(it)) => {
-                DataCommand::Complete { id: it.id.clone(), paused_ms: 0, sizes: BTreeMap::new(), force: false }
-            }
+            (_, Some(it)) => DataCommand::Complete {
+                id: it.id.clone(),
+                paused_ms: 0,
+                sizes: BTreeMap::new(),
+                folder_ids: BTreeMap::new(),
+                force: false,
+            },
             _ if source.is_empty() || self.coin() => DataCommand::Begin { id, stack, naming: Some(Naming::default()) },
             _ => DataCommand::Reserve { id, stack, nodes: BTreeSet::new() },
         }

@@ -58,6 +58,7 @@ fn snapshot(fleet: &mut Fleet, name: &str) {
     let (id, naming) = (name.to_owned(), Naming { name: Some(name.to_owned()), cause: Cause::Up, force: false });
     let begin = DataCommand::Begin { id: id.clone(), stack: "web".to_owned(), naming: Some(naming) };
     let complete = DataCommand::Complete {
+        folder_ids: std::collections::BTreeMap::new(),
         id,
         paused_ms: 0,
         sizes: [("data".to_owned(), Default::default())].into(),

@@ -1,6 +1,10 @@
 //! The folders of the host in `x-snapshots`.
 
-use super::{KEY, VOLUME_KEY, boolean};
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use super::{KEY, VOLUME_KEY, boolean, is_folder, texts};
+use crate::model::Data;
 use crate::node::{Node, Value};
 use crate::problem::{Problem, Report};
 use crate::{bind, code, paths};
@@ -30,5 +34,117 @@ pub(super) fn list_excluded(report: &mut Report, tree: &mut Node, folder: &str) 
     if let Some(policy) = tree.get_mut(KEY).filter(|policy| policy.as_map().is_some() && !sources.is_empty()) {
         let items = sources.into_iter().map(|source| Node::text(source, policy.span)).collect();
         policy.put("exclude", Node::new(Value::List(items), policy.span));
+    }
+}
+
+/// Whether the `o` of a volume's options makes it a folder of the host.
+pub(super) fn is_bind(options: &str) -> bool {
+    options.split(',').any(|word| matches!(word.trim(), "bind" | "rbind"))
+}
+
+/// The key of a folder in snapshots. It comes from the path within the project, so a copy in another checkout has the same.
+fn key_of(path: &str, project: &str) -> String {
+    let inner = Path::new(path).strip_prefix(project).unwrap_or(Path::new(path)).to_string_lossy().into_owned();
+    let words = inner.split(|letter: char| !letter.is_ascii_alphanumeric() && !"._".contains(letter));
+    ["folder"].into_iter().chain(words.filter(|word| !word.is_empty())).collect::<Vec<_>>().join("-")
+}
+
+/// The value of `include`: the loader's mapping, or a list of absolute paths.
+pub(super) fn folders(value: &Data) -> Option<BTreeMap<String, String>> {
+    let Data::Map(map) = value else {
+        return Some(texts(value)?.into_iter().map(|path| (key_of(&path, ""), path)).collect());
+    };
+    let is_plain = |key: &str| !key.contains([':', '@', '/']);
+    let entry = |(key, path): (&String, &Data)| match path {
+        Data::Text(path) if is_plain(key) => Some((key.clone(), path.clone())),
+        _ => None,
+    };
+    map.iter().map(entry).collect()
+}
+
+/// The key and the path of an entry of `include`, or what is wrong with it. `key`: the one that a mapping gives it.
+fn resolve(tree: &Node, text: &str, key: Option<&str>, project: &str) -> Result<(String, String), String> {
+    let name = key.unwrap_or(text);
+    if let Some(volume) = tree.get("volumes").and_then(|all| all.get(name)) {
+        let option = |key: &str| volume.get("driver_opts")?.get(key)?.as_text();
+        let device = option("device").filter(|_| option("o").is_some_and(is_bind));
+        let wrong =
+            || format!("volume `{name}` has no `o: bind`; volumes without `driver_opts` are in snapshots anyway");
+        return Ok((name.to_owned(), paths::join(project, device.ok_or_else(wrong)?)));
+    }
+    let writable =
+        binds(tree).filter(|(_, mount)| mount.get("read_only").and_then(|it| boolean(&bind::data(it))) != Some(true));
+    let mut sources = writable.map(|(source, _)| paths::join(project, source));
+    let is_it = |source: &String| match text.strip_prefix("~/") {
+        Some(rest) => Path::new(source).ends_with(rest),
+        None => *source == paths::join(project, text),
+    };
+    let path =
+        sources.find(is_it).ok_or(format!("`{text}` is neither the source of a writable bind mount nor a volume"))?;
+    let key = key.map_or_else(|| key_of(&path, project), str::to_owned);
+    if tree.get("volumes").and_then(|all| all.get(&key)).is_some() {
+        return Err(format!("`{text}` would be called `{key}` in snapshots, like a volume"));
+    }
+    Ok((key, path))
+}
+
+/// Checks `include`, and makes it a mapping from keys to absolute paths.
+pub(super) fn resolve_included(report: &mut Report, tree: &mut Node, project: &str) {
+    let Some((policy, include)) = tree.get(KEY).and_then(|policy| Some((policy, policy.some("include")?))) else {
+        return;
+    };
+    if folders(&bind::data(include)).is_none() {
+        return;
+    }
+    let repo = policy.get("repo").and_then(Node::as_text).filter(|repo| !repo.is_empty() && is_folder(repo));
+    let (mut resolved, repo) = (Node::map(include.span), repo.map(|repo| paths::join(project, repo)));
+    let listed = include.items().iter().map(|item| (None, item));
+    for (key, item) in listed.chain(include.entries().map(|(key, entry)| (Some(&**key), &entry.node))) {
+        let text = item.as_text().unwrap_or_default();
+        let found = resolve(tree, text, key, project).and_then(|(key, path)| {
+            let overlaps = |other: &str| Path::new(other).starts_with(&path) || Path::new(&path).starts_with(other);
+            let mut others = resolved.entries().filter_map(|(its, entry)| Some((its, entry.node.as_text()?)));
+            match others.find(|(its, other)| ***its == *key || overlaps(other)) {
+                Some((_, other)) if overlaps(other) => {
+                    Err(format!("`{text}` overlaps {other}; list only the outer folder"))
+                }
+                Some((_, other)) => Err(format!("`{text}` and {other} would both be called `{key}` in snapshots")),
+                None if repo.as_deref().is_some_and(overlaps) => Err(format!("`{text}` overlaps the repository")),
+                None => Ok((key, path)),
+            }
+        });
+        match found {
+            Ok((key, path)) => resolved.put(&key, Node::text(path, item.span)),
+            Err(why) => {
+                report.add(Problem::error(code::BAD_VALUE, format!("`{KEY}.include`: {why}")).at(item.span, ""))
+            }
+        }
+    }
+    tree.get_mut(KEY).into_iter().for_each(|policy| policy.put("include", resolved.clone()));
+}
+
+/// Gives a stack copy volumes in place of these included folders, by key.
+pub(crate) fn replace_included(tree: &mut Node, included: &Node) {
+    for (key, folder) in included.entries().filter_map(|(key, entry)| Some((key, entry.node.as_text()?))) {
+        let services = tree.get_mut("services").and_then(Node::as_map_mut).into_iter().flatten();
+        let mounts = services.filter_map(|(_, service)| service.node.get_mut("volumes")?.as_list_mut()).flatten();
+        for mount in mounts.filter(|mount| mount.get("type").and_then(Node::as_text) == Some("bind")) {
+            let source = mount.get("source").and_then(Node::as_text).unwrap_or_default();
+            let Ok(below) = Path::new(source).strip_prefix(folder) else { continue };
+            let (span, mut options) = (mount.span, Node::map(mount.span));
+            options.put("nocopy", Node::new(Value::Bool(true), span));
+            if let Some(below) = below.to_str().filter(|below| !below.is_empty()) {
+                options.put("subpath", Node::text(below, span));
+            }
+            mount.as_map_mut().map(|map| map.shift_remove("bind"));
+            mount.put("type", Node::text("volume", span));
+            mount.put("source", Node::text(&**key, span));
+            mount.put("volume", options);
+        }
+        let mut volumes = tree.some("volumes").cloned().unwrap_or_else(|| Node::map(included.span));
+        if volumes.get(key).is_none() {
+            volumes.put(key, Node::map(included.span));
+        }
+        tree.put("volumes", volumes);
     }
 }

@@ -160,7 +160,13 @@ impl World {
                 self.fleet.state.is_as_recorded(&snapshot).then_some(Job::Complete(sizes))
             }
             Job::Complete(sizes) => {
-                if self.change_data(DataCommand::Complete { id: id.to_owned(), paused_ms: 1, sizes, force: false }) {
+                if self.change_data(DataCommand::Complete {
+                    id: id.to_owned(),
+                    paused_ms: 1,
+                    sizes,
+                    folder_ids: BTreeMap::new(),
+                    force: false,
+                }) {
                     self.count("snapshot");
                 }
                 None

@@ -1,0 +1,177 @@
+//! Folders of the host in snapshots. A restore exchanges their content: users and mounts refer to the folder itself.
+//!
+//! Containers have written that content, so it is reached by descriptors, and no link in it is followed.
+
+use std::io;
+use std::os::fd::OwnedFd;
+use std::path::{Path, PathBuf};
+
+use nix::errno::Errno;
+use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
+
+use super::attributes::Attributes;
+use super::mirror::{self, Index, Mirror, Source};
+use super::{DATA_DIRECTORY, Progress, Size, SnapshotError, SnapshotStore, Turn, folder_name, open_folder, space};
+use crate::container::directory::make;
+use crate::copy::tree::names;
+use crate::io_error::IoError;
+use crate::mount_table::mount_points;
+
+/// Beside `data`: what the folder had, until the exchange is over.
+const FORMER_DIRECTORY: &str = "former";
+
+/// Whether the name of a volume in a snapshot is the path of a folder.
+pub fn is_path(name: &str) -> bool {
+    name.starts_with('/')
+}
+
+/// Whether a folder exists and has something in it.
+pub fn has_files(folder: &str) -> bool {
+    std::fs::read_dir(folder).is_ok_and(|mut files| files.next().is_some())
+}
+
+/// What tells a folder from a later one at its path, such as the empty one that a container creates after a loss.
+pub fn data_id(folder: &str) -> Option<String> {
+    let found = statx(CWD, folder, AtFlags::empty(), StatxFlags::INO | StatxFlags::BTIME).ok()?;
+    Some(format!("{:x}.{:x}.{:x}", found.stx_ino, found.stx_btime.tv_sec, found.stx_btime.tv_nsec))
+}
+
+fn refused(folder: &Path, why: impl Into<String>) -> SnapshotError {
+    SnapshotError::Folder { path: folder.to_owned(), why: why.into() }
+}
+
+impl SnapshotStore {
+    /// The path of a folder without links; `None` = it is missing.
+    pub(super) fn resolve_folder(&self, folder: &Path) -> Result<Option<PathBuf>, SnapshotError> {
+        let real = match folder.canonicalize() {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            real => real.map_err(IoError::on("open", folder))?,
+        };
+        let own = self.root.parent().and_then(|engine| engine.canonicalize().ok()).unwrap_or(self.root.clone());
+        match () {
+            () if !real.is_dir() => Err(refused(folder, "it is no folder")),
+            () if own.starts_with(&real) || real.starts_with(&own) => {
+                Err(refused(folder, "it overlaps orch's data directory"))
+            }
+            () => Ok(Some(real)),
+        }
+    }
+
+    /// Refuses a folder whose content cannot be set aside.
+    pub(crate) fn check_folder(&self, folder: &Path) -> Result<(), SnapshotError> {
+        let Some(real) = self.resolve_folder(folder)? else { return Ok(()) };
+        let mounts = mount_points(&real).map_err(IoError::on("look for mounts in", folder))?;
+        match mounts.iter().find(|below| !below.as_os_str().is_empty()) {
+            Some(below) => Err(refused(folder, format!("{} is a mount point in it", below.display()))),
+            None => Ok(()),
+        }
+    }
+
+    /// Refuses a folder on another file system whose content does not fit into a snapshot.
+    pub(crate) fn check_room_for(&self, folder: &Path) -> Result<(), SnapshotError> {
+        let (engine, device) =
+            (self.root.parent().unwrap_or(&self.root), |path| nix::sys::stat::stat(path).map(|it| it.st_dev));
+        if device(folder).is_err() || device(folder) == device(engine) {
+            return Ok(());
+        }
+        let (size, _) = mirror::measure(&open_folder(folder)?, None).map_err(IoError::on("read", folder))?;
+        space::check(engine, space::needed(size, false))
+    }
+
+    /// Exchanges the content of a folder with that of `key` in a snapshot. After a crash, a second call goes on where the first has
+    /// stopped. Returns the size of what the snapshot has then.
+    pub(crate) fn exchange_folder(
+        &self,
+        id: &str,
+        key: &str,
+        folder: &Path,
+        keeps_files: bool,
+    ) -> Result<Option<Size>, SnapshotError> {
+        let turn = self.turn(id);
+        let (data, former) = (turn.place(key).join(DATA_DIRECTORY), turn.place(key).join(FORMER_DIRECTORY));
+        let step = |name: &str| format!("{}.{name}", folder_name(key));
+        if !turn.folder.join(step("filled")).exists() {
+            if !data.is_dir() {
+                return Err(SnapshotError::Missing { key: key.to_owned() });
+            }
+            if keeps_files && !former.exists() && has_files(&folder.to_string_lossy()) {
+                return Ok(None);
+            }
+            self.check_folder(folder)?;
+            std::fs::create_dir_all(folder).map_err(IoError::on("create", folder))?;
+            make(&former, 0o700).map_err(IoError::on("create", &former))?;
+            move_content(&turn, (folder, &former), &step("emptied"))?;
+            move_content(&turn, (&data, folder), &step("filled"))?;
+        }
+        if former.exists() {
+            // It replaces the empty folder.
+            std::fs::rename(&former, &data).map_err(IoError::on("move", &former))?;
+        }
+        self.kept(turn, key)
+    }
+}
+
+/// Moves all that is in one folder to another, and gives that its attributes. Does nothing once the snapshot has the mark `done`.
+fn move_content(turn: &Turn<'_>, (from, to): (&Path, &Path), done: &str) -> Result<(), SnapshotError> {
+    let (copied, is_marked) = (format!("{done}.copied"), |mark: &str| turn.folder.join(mark).exists());
+    if is_marked(done) {
+        return Ok(());
+    }
+    let (source, target, failed) = (open_folder(from)?, open_folder(to)?, || IoError::on("move the files of", from));
+    let sync = |folder: &OwnedFd| nix::unistd::syncfs(folder).map_err(|errno| failed()(errno.into()));
+    let remove_from = |folder| names(&source)?.iter().try_for_each(|name| mirror::remove(folder, name));
+    if !is_marked(&copied) {
+        let (attributes, all) = (Attributes::read(&source).map_err(failed())?, names(&source).map_err(failed())?);
+        match all.iter().try_for_each(|name| nix::fcntl::renameat(&source, &**name, &target, &**name)) {
+            Ok(()) => attributes.write(&target).map_err(failed())?,
+            Err(Errno::EXDEV) => {
+                // What an interrupted copy has left.
+                remove_from(&target).map_err(failed())?;
+                Mirror::new(from, to, Index::default(), None)?.round(Source::AtRest, &Progress::default())?;
+                sync(&target)?;
+                turn.mark(&copied)?;
+            }
+            Err(errno) => return Err(failed()(errno.into()).into()),
+        }
+    }
+    if is_marked(&copied) {
+        remove_from(&source).map_err(failed())?;
+    }
+    sync(&source)?;
+    Ok(turn.mark(done)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn interrupted_exchange_goes_on_and_loses_nothing() -> Result<(), Box<dyn std::error::Error>> {
+        // How many of the four moves were done before the crash.
+        for moved in 0..=4 {
+            let top = tempfile::tempdir()?;
+            let (folder, engine) = (top.path().join("photos"), top.path().join("engine"));
+            [&folder, &engine].into_iter().try_for_each(std::fs::create_dir)?;
+            let store = SnapshotStore::new(engine.join("snapshots"), engine, std::sync::mpsc::sync_channel(1).0);
+            let data = store.create("id", "key", Size::default())?;
+            let former = data.with_file_name(FORMER_DIRECTORY);
+            std::fs::create_dir(&former)?;
+            let moves =
+                [(&folder, &former, "a"), (&folder, &former, "b"), (&data, &folder, "b"), (&data, &folder, "c")];
+            for (from, _, name) in moves {
+                std::fs::write(from.join(name), if *from == folder { "former" } else { "restored" })?;
+            }
+            moves[..moved].iter().try_for_each(|(from, to, name)| std::fs::rename(from.join(name), to.join(name)))?;
+            if moved > 2 {
+                store.turn("id").mark("key.emptied")?;
+            }
+            for _ in 0..2 {
+                assert_eq!(store.exchange_folder("id", "key", &folder, false)?.map(|size| size.files), Some(2));
+                let read =
+                    |top: &Path| ["a", "b", "c"].map(|it| std::fs::read_to_string(top.join(it)).unwrap_or_default());
+                assert_eq!([read(&folder), read(&data)], [["", "restored", "restored"], ["former", "former", ""]]);
+            }
+        }
+        Ok(())
+    }
+}
