@@ -118,7 +118,12 @@ fn requests(out: &mut Exposition) {
 /// The status that `ls` shows.
 fn stack_backups(state: &State, out: &mut Exposition) {
     type Value = fn(&orch_api::control::BackupView) -> Option<f64>;
-    let metrics: [(&str, &str, Value); 3] = [
+    let metrics: [(&str, &str, Value); 4] = [
+        (
+            "orch_stack_backup_verified_time_seconds",
+            "When a backup has last passed a verification, seconds since 1970.",
+            |it| Some(it.verified_at.as_ref()?.parse::<jiff::Timestamp>().ok()?.as_second() as f64),
+        ),
         ("orch_stack_backup_age_seconds", "Age of the newest complete backup of a stack.", |it| {
             it.age_seconds.map(|age| age as f64)
         }),

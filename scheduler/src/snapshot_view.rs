@@ -64,6 +64,7 @@ pub(crate) fn backup(state: &State, stack: &Stack) -> Option<BackupView> {
         age_seconds: status.newest.as_ref().map(|it| now.saturating_sub(it.created_at) / 1000),
         name: status.newest.map(|it| it.name),
         missing: status.missing,
+        verified_at: status.verified_at.map(time),
         error: status.error,
         problems: status.problems,
     })

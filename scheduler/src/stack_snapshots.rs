@@ -14,6 +14,7 @@ mod restore;
 mod schedule;
 mod survey;
 mod take;
+mod verify;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,6 +26,7 @@ use orch_core::{Answer, Command, DataCommand, State};
 use parking_lot::Mutex;
 pub(crate) use restore::{Source, Undone};
 use tokio::sync::Notify;
+pub(crate) use verify::Verification;
 
 use crate::control::Control;
 use crate::peer::forward::Leader;

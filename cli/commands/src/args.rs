@@ -51,7 +51,7 @@ pub(crate) use service::{
     AvailabilityArg, NodeCommand, NodeUpdateArgs, RoleArg, ServiceCommand, ServiceUpdateArgs, TaskCommand,
 };
 pub(crate) use session::{Attach, Exec, Run};
-pub(crate) use snapshot::{Ci, RepositoryOptions, SnapshotCommand, Undo, UpData};
+pub(crate) use snapshot::{Ci, RepositoryOptions, SnapshotCommand, Undo, UpData, Verify};
 pub(crate) use ui::Ui;
 
 /// Run stacks of containers on one host or a cluster

@@ -320,7 +320,9 @@ pub struct BackupView {
     pub age_seconds: Option<u64>,
     /// The writable mounts that are neither in it nor have `x-snapshot: false`: paths of the host, and names of volumes.
     pub missing: Vec<String>,
-    /// Why the schedule does not protect the data now: it has failed, is late, or waits for an `up`.
+    /// When a backup has last passed a verification; RFC 3339.
+    pub verified_at: Option<String>,
+    /// Why the schedule does not protect the data now: it or its verification has failed, it is late, or it waits for an `up`.
     pub error: Option<String>,
     /// All that is wrong, a sentence each.
     pub problems: Vec<String>,

@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::control::{ApplyRequest, ApplyResponse};
 
+/// The time to live of the stack copy of a verification: several renewals may fail while managers elect a leader.
+pub const VERIFY_TTL_MS: u64 = 15_000;
+
 /// A snapshot.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
@@ -157,6 +160,17 @@ pub enum SnapshotAction {
         #[serde(default)]
         strict: bool,
     },
+    /// Start a sealed stack copy on a backup, wait until it is ready, and remove it. With `keep` it stays for [`VERIFY_TTL_MS`], and the
+    /// client renews that until it sends `EndVerify`.
+    Verify {
+        name: String,
+        repository: RepositoryAccess,
+        timeout_ms: Option<u64>,
+        #[serde(default)]
+        keep: bool,
+    },
+    /// Remove the copy that `Verify` has kept. `passed`: the client's own check has succeeded on the backup from this `repo`.
+    EndVerify { copy: String, repo: String, passed: bool },
     /// List those of a stack in a repository; without a stack, all.
     List { stack: Option<String>, repository: RepositoryAccess },
 }
@@ -194,6 +208,9 @@ pub struct WorkResult {
     pub filled: BTreeMap<String, String>,
     /// The changes of the stack.
     pub applied: Option<ApplyResponse>,
+    /// The stack copy that a verification has kept.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub copy: Option<String>,
 }
 
 /// Renews a time to live.

@@ -135,7 +135,9 @@ impl Bound {
                 self.require_stack(state.original_of(stack))?;
                 self.check_present(state, stack)
             }
-            DataCommand::Reserve { stack, .. } | DataCommand::BackedUp { stack, .. } => self.require_stack(stack),
+            DataCommand::Reserve { stack, .. }
+            | DataCommand::BackedUp { stack, .. }
+            | DataCommand::Verified { stack, .. } => self.require_stack(stack),
             DataCommand::Renew { stack, .. } => self.check_present(state, stack),
             DataCommand::Complete { id, .. } => of_snapshot(id),
             DataCommand::Import(snapshot) => of_snapshot(&snapshot.id).and(self.require_stack(&snapshot.stack)),

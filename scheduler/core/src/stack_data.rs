@@ -189,6 +189,10 @@ impl State {
                 }
                 self.list_snapshot(moment, snapshot, *force)?;
             }
+            DataCommand::Import(snapshot) if snapshot.name.is_empty() && self.records_backups() => {
+                let StackSnapshot { nodes, phase, .. } = self.filling(&snapshot.id)?.clone();
+                self.snapshots.insert(snapshot.id.clone(), StackSnapshot { nodes, phase, ..(**snapshot).clone() });
+            }
             DataCommand::Import(snapshot) => {
                 let nodes = self.filling(&snapshot.id)?.nodes.clone();
                 let has_bound_repo = bound.is_some() && self.follows(rules::BOUND_REPOSITORIES);
@@ -237,6 +241,9 @@ impl State {
                 self.record_scheduled_run(moment, stack, (*at, repository), error)
             }
             DataCommand::BackedUp { stack, repo, newest } => self.record_backup(stack, repo, newest.as_ref()),
+            DataCommand::Verified { stack, is_scheduled, error } => {
+                self.record_verification(moment, stack, *is_scheduled, error);
+            }
             DataCommand::Renew { stack, ttl_ms, since } => {
                 let record = self
                     .stacks

@@ -3,9 +3,12 @@
 //! [`rewrite`] changes everything in the merged tree that only one stack can have. It runs before the typed model is made, so `config`
 //! shows the result.
 
+mod sealed;
+
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
+pub use sealed::{HostPath, seal};
 use sha2::{Digest, Sha256};
 
 use crate::code;
@@ -67,6 +70,7 @@ pub(crate) fn rewrite(report: &mut Report, tree: &mut Node, copy: &CopyOf) {
     crate::ingress::file::rewrite_for_copy(tree, &copy.name);
     if let Some(snapshots) = tree.get_mut(crate::snapshot::KEY) {
         remove(snapshots, "schedule");
+        remove(snapshots, "verify");
     }
     for (key, volume) in entries(tree, "volumes") {
         remove(volume, crate::replicate::KEY);

@@ -104,6 +104,17 @@ pub enum When {
 }
 
 impl When {
+    fn parse(value: &Data) -> Result<Self, String> {
+        match milliseconds(value) {
+            Some(ms) if ms < MIN_INTERVAL_MS => Err("the shortest interval is `5s`".to_owned()),
+            Some(ms) => Ok(Self::Every(ms)),
+            None if value.get("overlap").is_some() => Err("`overlap` is a key of jobs".to_owned()),
+            None => Ok(Self::At(
+                Schedule::parse(value).map_err(|why| format!("{why}; or write a time, such as `1h`"))?.into(),
+            )),
+        }
+    }
+
     /// The time that follows another one, in milliseconds since the epoch.
     pub fn after(&self, time: u64) -> Option<u64> {
         match self {
@@ -120,7 +131,9 @@ pub struct Policy {
     pub before_up: bool,
     /// When snapshots are taken without a command.
     pub schedule: Option<When>,
-    /// Which of those stay.
+    /// When the newest backup is verified without a command.
+    pub verify: Option<When>,
+    /// Which scheduled snapshots stay.
     pub keep: Keep,
     /// The longest pause, milliseconds.
     pub max_pause_ms: Option<u64>,
@@ -161,17 +174,9 @@ impl Policy {
         };
         match key {
             "before_up" => self.before_up = boolean(value).ok_or("write `true` or `false`")?,
-            "schedule" if text() == Ok(None) => {}
-            "schedule" => {
-                self.schedule = Some(match milliseconds(value) {
-                    Some(ms) if ms < MIN_INTERVAL_MS => return Err("the shortest interval is `5s`".to_owned()),
-                    Some(ms) => When::Every(ms),
-                    None if value.get("overlap").is_some() => return Err("`overlap` is a key of jobs".to_owned()),
-                    None => When::At(
-                        Schedule::parse(value).map_err(|why| format!("{why}; or write a time, such as `1h`"))?.into(),
-                    ),
-                });
-            }
+            "schedule" | "verify" if text() == Ok(None) => {}
+            "schedule" => self.schedule = Some(When::parse(value)?),
+            "verify" => self.verify = Some(When::parse(value)?),
             "keep" => self.keep = Keep::parse(value)?,
             "max_pause" => {
                 let time = milliseconds(value).filter(|ms| (1..=MAX_PAUSE_MS).contains(ms));
@@ -183,8 +188,7 @@ impl Policy {
             "include" => self.include = mounts::folders(value).ok_or("write a list of bind mounts and volumes")?,
             "exclude" => self.exclude = texts(value).ok_or("write a list of paths")?,
             _ => {
-                let keys =
-                    "`before_up`, `schedule`, `keep`, `max_pause`, `include`, `repo`, `passphrase` and `credentials`";
+                let keys = "`before_up`, `schedule`, `keep`, `max_pause`, `include`, `verify`, `repo`, `passphrase` and `credentials`";
                 return Err(format!("the keys are {keys}"));
             }
         }
@@ -272,6 +276,12 @@ pub(crate) fn check(report: &mut Report, tree: &mut Node, folder: &str) {
             // The value may be the passphrase itself.
             report.add(error(format!("`{KEY}.{key}` must be the name of a secret of this file"), at));
         }
+    }
+    if let Some(at) =
+        node.get("verify").filter(|_| policy.verify.is_some() && (policy.schedule.is_none() || policy.repo.is_none()))
+    {
+        let text = format!("`{KEY}.verify` has no effect without `schedule` and `repo`");
+        report.add(Problem::warning(code::NOT_CARRIED_OUT, text).at(at.span, ""));
     }
     let Some((repo, at)) = policy.repo.as_ref().zip(node.get("repo")) else { return };
     let needs =

@@ -19,7 +19,7 @@ use orch_spec::snapshot::{Cause, MAX_PAUSE_MS, NOW, is_folder};
 use super::{Asked, Body, Server, before_up, image, stack_data};
 use crate::refused::{MAX_JSON_BYTES, Reply};
 use crate::stack_snapshots::job::Job;
-use crate::stack_snapshots::{Data, Repository, Source, Undone, refused};
+use crate::stack_snapshots::{Data, Repository, Source, Undone, Verification, refused};
 use crate::{request, snapshot_view};
 
 /// How long a request waits for the state of a new leader, which tells what an earlier one has done for it.
@@ -205,6 +205,16 @@ impl Snapshots {
             SnapshotAction::Pull { name, repository, strict } => {
                 let (stack, name) = self.resolve(stack, &name, Some(&repository))?;
                 self.repository(job, &stack, repository)?.pull(&stack, &name, strict, dry_run).await
+            }
+            SnapshotAction::Verify { name, repository, timeout_ms, keep } => {
+                let (stack, name) = self.resolve(stack, &name, Some(&repository))?;
+                let how = Verification { timeout: timeout_ms.map(Duration::from_millis), keep, dry_run };
+                data.verify(job, self.repository(job, &stack, repository)?, (&stack, &name), how).await
+            }
+            SnapshotAction::EndVerify { .. } if dry_run => Ok(WorkResult::default()),
+            SnapshotAction::EndVerify { copy, repo, passed } => {
+                let (stack, _) = self.resolve(&copy, "", None)?;
+                data.end_verification(job, (&stack, &copy), passed.then_some(&*repo)).await
             }
             SnapshotAction::List { stack: wanted, repository } => {
                 // No client is bound to a stack without a name.

@@ -24,8 +24,9 @@ pub(super) async fn check(
     if has_ttl || is_replicated || spec.copy.is_some() || spec.snapshot_policy().schedule.is_some() {
         require_support(control).await?;
     }
-    if !spec.snapshot_policy().include.is_empty() {
-        super::rules::require(control, State::records_backups, "no `x-snapshots.include`").await?;
+    if !spec.snapshot_policy().include.is_empty() || spec.snapshot_policy().verify.is_some() {
+        super::rules::require(control, State::records_backups, "neither `include` nor `verify` of `x-snapshots`")
+            .await?;
     }
     if share_binds { Ok(()) } else { check_binds(control, spec) }
 }

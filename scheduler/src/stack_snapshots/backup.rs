@@ -26,7 +26,7 @@ const MAX_PUSH_ATTEMPTS: usize = 3;
 pub(crate) struct Repository<'r> {
     data: &'r Data,
     job: &'r Job,
-    access: RepositoryAccess,
+    pub(super) access: RepositoryAccess,
     /// Its id, once known: all nodes must reach the same one.
     pub(super) id: Option<String>,
     /// A client that is bound to stacks can read it.

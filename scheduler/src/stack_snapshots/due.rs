@@ -35,6 +35,8 @@ enum Work {
     Expire(String, u64),
     /// Run the schedule of this stack, whose last run has ended with this clock and this time of a failure.
     Schedule(String, (u64, Option<u64>)),
+    /// Verify the newest backup of this stack, for this time.
+    Verify(String, u64),
     /// Survey this node once, while it has these snapshots.
     Survey(NodeId, BTreeSet<String>),
 }
@@ -50,7 +52,8 @@ fn due(state: &State, now: u64, expiry_from: u64) -> (BTreeSet<Work>, Option<u64
         let retry = state.next_retry(stack);
         let run = state.next_snapshot(stack).into_iter().chain(retry).min();
         let run = run.map(|at| (at, Work::Schedule(stack.name.clone(), (stack.data.scheduled_until, retry))));
-        for (at, timed) in expiry.into_iter().chain(run) {
+        let verification = state.next_verification(stack).map(|at| (at, Work::Verify(stack.name.clone(), at)));
+        for (at, timed) in [expiry, run, verification].into_iter().flatten() {
             if at <= now {
                 work.insert(timed);
             } else {
@@ -133,6 +136,7 @@ impl Data {
                 self.replicate(&group).await;
                 return Ok(());
             }
+            Work::Verify(stack, _) => self.verify_by_schedule(stack).await,
             Work::Survey(node, _) => return self.survey(job, &node).await,
             Work::Expire(stack, at) => DataCommand::Expire { stack, at },
             Work::Step(Due::Abandon { id }) => DataCommand::Abandon { id },

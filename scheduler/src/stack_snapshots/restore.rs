@@ -177,10 +177,15 @@ impl Data {
     ///
     /// # Errors
     /// When a volume has not got its data.
-    async fn await_exchange(&self, job: &Job) -> Result<Option<orch_api::snapshot::SnapshotView>, ErrorDetail> {
+    pub(super) async fn await_exchange(
+        &self,
+        job: &Job,
+    ) -> Result<Option<orch_api::snapshot::SnapshotView>, ErrorDetail> {
         let exchanges =
             self.read(|state| state.restores.get(&job.id).map(|it| it.exchanges.clone())).unwrap_or_default();
-        job.begin("stopping containers");
+        let is_fill =
+            self.read(|state| state.restores.get(&job.id).is_none_or(|it| it.kind == orch_core::RestoreKind::Fill));
+        job.begin(if is_fill { "filling volumes" } else { "stopping containers" });
         while !self.control().wait_until(OBSTACLE_INTERVAL, |state| !state.restores.contains_key(&job.id)).await {
             if let Some(why) = self.0.obstacles.lock().get(&job.id) {
                 job.begin(format!("waiting: {why}"));

@@ -389,3 +389,82 @@ volumes: {{files: {{driver_opts: {{type: none, o: bind, device: {top}/disk}}}}}}
     host.orch(&["down", "-v", "-t", "0"]).ok();
     sh(format!("umount {top}/disk"));
 }
+
+/// `db` is healthy only on good data.
+const CHECKED: &str = "
+name: shop
+services:
+  db:
+    image: busybox
+    init: true
+    container_name: database
+    command: [httpd, -f, -p, '80', -h, /data]
+    ports: ['8080:80']
+    volumes: ['data:/data', './photos:/photos', './logs:/logs', './password:/config']
+    healthcheck: {test: 'test ! -e /data/damaged', interval: 100ms, retries: 1}
+  web: {image: busybox, init: true, command: [sleep, infinity], depends_on: {db: {condition: service_healthy}}}
+volumes: {data: {}}
+secrets: {password: {file: ./password}}
+";
+
+fn stacks(host: &Host) -> String {
+    host.orch(&["ls", "-aq"]).ok().text().to_owned()
+}
+
+#[test]
+fn verify_starts_a_sealed_copy_on_the_backup_and_removes_it() {
+    let host = Host::with_busybox();
+    host.write("password", "correct");
+    host.stack(&format!(
+        "x-snapshots: {{schedule: '@yearly', repo: repo, passphrase: password, include: [./photos]}}{CHECKED}"
+    ));
+    host.up();
+    let back_up = |name: &str| ["create", "push", "rm"].map(|verb| host.orch(&["snapshot", verb, name]).ok());
+    host.exec("db", "echo orders >/data/f; echo cat >/photos/f");
+    back_up("good");
+    host.exec("db", "echo later >/data/f");
+    let check = |service: &str, script: &str| host.orch(&["snapshot", "verify", "--", service, "sh", "-c", script]);
+    check("db", "exit 3").code(3);
+    assert_eq!(status(&host)["verified_at"], Value::Null);
+    let script = "cat /data/f /photos/f; echo copy | tee /data/f /photos/f /logs/f /config >/dev/null; true";
+    assert_eq!(check("db", script).ok().lines(), ["orders", "cat"]);
+    assert_eq!(host.exec("db", "cat /data/f /photos/f /config; ls /logs"), "later\ncat\ncorrect");
+    assert!(status(&host)["verified_at"].is_string());
+    // The first address of a network is that of the host, where the original publishes its port.
+    let fetch =
+        "for at in database $(hostname -i | sed 's/[0-9]*$/1/'):8080; do wget -qO- -T 2 $at/f || echo refused; done";
+    assert_eq!(host.exec("web", fetch), "later\nlater");
+    assert_eq!(check("web", fetch).ok().lines(), ["orders", "refused"]);
+
+    host.exec("db", "touch /data/damaged");
+    back_up("bad");
+    host.orch(&["snapshot", "verify"]).code(1).says(&["does not get ready on backup bad", "unhealthy"]);
+    host.orch(&["snapshot", "verify", "good"]).ok().says(&["Verified"]);
+    host.orch(&["snapshot", "verify", "other"]).code(1).says(&["no snapshot other"]);
+    assert_eq!(stacks(&host), "shop");
+    assert_eq!(host.orch(&["volume", "ls", "-q"]).ok().text(), "shop_data");
+    assert_eq!(snapshot(&host, &["ls", "-q"]).ok().text(), "");
+    host.orch(&["down", "-v", "-t", "0"]).ok();
+    host.leaves_no_trace();
+}
+
+#[test]
+fn schedule_verifies_the_newest_backup_and_reports_a_bad_one() {
+    let host = Host::with_busybox();
+    host.write("password", "correct");
+    host.stack(&format!(
+        "x-snapshots: {{schedule: 5s, verify: 5s, keep: 1, repo: repo, passphrase: password}}{CHECKED}"
+    ));
+    host.up();
+    let status = || host.orch(&["ls", "--format", "json"]).ok().json_lines()[0]["backup"].clone();
+    until(WAIT_TIMEOUT, "a backup is verified", || status()["verified_at"].is_string());
+    host.exec("db", "touch /data/damaged");
+    until(WAIT_TIMEOUT, "the failure is shown", || {
+        status()["error"].as_str().is_some_and(|it| it.contains("verification"))
+    });
+    until(WAIT_TIMEOUT, "the next copy exists", || stacks(&host).contains("shop-verify-"));
+    host.kill_agent();
+    host.start_agent();
+    host.orch(&["down", "-v", "-t", "0"]).ok();
+    until(WAIT_TIMEOUT, "the copy is gone", || stacks(&host).is_empty());
+}

@@ -70,6 +70,8 @@ pub(crate) enum SnapshotCommand {
         /// NAME or STACK/NAME
         name: String,
     },
+    /// Prove a backup: start a temporary copy of the stack on it, without ports, routes or a way out
+    Verify(Verify),
     /// Fetch a snapshot from a repository, unless it is here
     Pull {
         #[command(flatten)]
@@ -77,6 +79,21 @@ pub(crate) enum SnapshotCommand {
         /// NAME, STACK/NAME or `latest`
         name: String,
     },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Verify {
+    #[command(flatten)]
+    pub repository: RepositoryOptions,
+    /// Seconds to wait until all services of the copy are running and healthy; default: 600
+    #[arg(long, value_name = "SECONDS")]
+    pub wait_timeout: Option<u64>,
+    /// NAME, STACK/NAME or `latest`
+    #[arg(default_value = orch_spec::snapshot::LATEST)]
+    pub name: String,
+    /// A service and a command that checks the data in it; its exit code is that of orch
+    #[arg(last = true, num_args = 2.., value_names = ["SERVICE", "COMMAND"])]
+    pub check: Vec<String>,
 }
 
 #[derive(Debug, Args)]

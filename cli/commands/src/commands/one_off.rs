@@ -34,7 +34,7 @@ use crate::{notation, printer, stack_file};
 
 const REMOVAL_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
 
-async fn replica(
+pub(super) async fn replica(
     settings: &Settings,
     client: &Client,
     stack: &str,

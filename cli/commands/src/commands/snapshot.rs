@@ -1,6 +1,7 @@
 //! `snapshot` and `undo`.
 
 mod repository;
+mod verify;
 
 use std::time::Duration;
 
@@ -96,6 +97,26 @@ impl<'s> Selected<'s> {
         Ok(Some(format!("{}/{}", pulled.stack, pulled.name)))
     }
 
+    /// Runs work, and once more after it has pulled the images that the work lacks.
+    async fn with_images(&self, run: impl AsyncFn() -> Result<Result<WorkResult, ClientError>>) -> Result<WorkResult> {
+        let settings = self.settings;
+        let missing = match run().await? {
+            Err(ClientError::Refused(missing))
+                if missing.code == ErrorCode::ImageMissing && !missing.subjects.is_empty() && !settings.dry_run =>
+            {
+                missing.subjects
+            }
+            result => return Ok(result?),
+        };
+        let image = |name| PullImage { name, platform: String::new(), when: PullWhen::Always };
+        let pulled = pull(settings, &self.client, missing.into_iter().map(image).collect(), false).await;
+        // The second refusal names what is still missing.
+        if let Err(error) = pulled.and_then(|it| it.check(settings)) {
+            settings.report(&error);
+        }
+        Ok(run().await??)
+    }
+
     async fn find(&self, name: &str) -> Result<SnapshotView, ClientError> {
         let (stack, name) = name.split_once('/').unwrap_or((&self.original, name));
         let missing = || {
@@ -173,6 +194,7 @@ pub(crate) async fn run(settings: &Settings, command: SnapshotCommand) -> Result
             };
             return restore(settings, Some(name), data_only, &wait).await;
         }
+        SnapshotCommand::Verify(args) => return verify::run(settings, args).await,
         SnapshotCommand::Push { force, repository, name } => {
             let selected = Selected::new(settings, Some(&name))?;
             let push = |repository| SnapshotAction::Push { name: selected.reference(&name), repository, force };
@@ -248,26 +270,10 @@ async fn restore_selected(selected: &Selected<'_>, name: Option<String>, data_on
         let Some(deadline) = deadline else { return Ok(selected.run(action.clone()).await) };
         tokio::time::timeout_at(deadline, selected.run(action.clone())).await.map_err(|_| {
             let text = format!("--wait-timeout has passed; the restore of stack {stack} goes on");
-            crate::exit::Failure::new(Exit::Deadline, text).hint("`orch ps -a` shows what it waits for")
+            crate::exit::Failure::new(Exit::Deadline, text).hint("`orch ps -a` shows what it waits for").into()
         })
     };
-    let result = match run().await? {
-        Err(ClientError::Refused(missing))
-            if missing.code == ErrorCode::ImageMissing && !missing.subjects.is_empty() && !settings.dry_run =>
-        {
-            let image =
-                |name: &String| PullImage { name: name.clone(), platform: String::new(), when: PullWhen::Always };
-            // The second refusal names what is still missing.
-            if let Err(error) = pull(settings, client, missing.subjects.iter().map(image).collect(), false)
-                .await
-                .and_then(|it| it.check(settings))
-            {
-                settings.report(&error);
-            }
-            run().await??
-        }
-        result => result?,
-    };
+    let result = selected.with_images(run).await?;
     let applied = result.applied.clone().unwrap_or_default();
     if let Some(replaced) = &result.replaced {
         show(settings, &format!("snapshot {}", replaced.name), "Created (the data that is replaced)");

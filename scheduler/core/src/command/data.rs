@@ -28,7 +28,7 @@ pub enum DataCommand {
         folder_ids: BTreeMap<String, String>,
         force: bool,
     },
-    /// A reserved folder has the files of this snapshot from a repository.
+    /// A reserved folder has the files of this snapshot from a repository. One without a name is not listed: it fills a stack copy.
     Import(Box<StackSnapshot>),
     /// A node lacks the folders of these records, and has these labels without one.
     Surveyed { node: NodeId, missing: BTreeSet<String>, found: Vec<StackSnapshot> },
@@ -52,6 +52,8 @@ pub enum DataCommand {
     Scheduled { stack: String, at: u64, repository: Option<String>, error: Option<String> },
     /// The newest backup of a stack in a repository is this one, or there is none.
     BackedUp { stack: String, repo: String, newest: Option<KnownBackup> },
+    /// A verification of a backup in the stack's repository has ended.
+    Verified { stack: String, is_scheduled: bool, error: Option<String> },
     /// Set the time to live of a stack that has one, unless it was created after the entry `since`.
     Renew { stack: String, ttl_ms: u64, since: Option<u64> },
     /// Remove a stack with its volumes, if its time to live still ends `at` this time.

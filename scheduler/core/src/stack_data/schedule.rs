@@ -69,6 +69,36 @@ impl State {
         Some(record.failed_at.max(stack.created_at).saturating_add(delay.min(MAX_RETRY_DELAY_MS)))
     }
 
+    /// When the newest backup of a stack is verified next, milliseconds since the epoch. An interval begins with the first backup.
+    pub fn next_verification(&self, stack: &Stack) -> Option<u64> {
+        let policy = self.running_schedule(stack)?;
+        let (when, _) = (policy.verify?, self.known_backup(&stack.name, &policy.repo?)?);
+        match self.stack_backups.get(&stack.name)?.verified_until {
+            0 if matches!(when, When::Every(_)) => Some(0),
+            0 => when.after(stack.scheduled_since()),
+            until => when.after(until),
+        }
+    }
+
+    /// Records the end of a verification.
+    pub(super) fn record_verification(
+        &mut self,
+        moment: Moment,
+        stack: &str,
+        is_scheduled: bool,
+        error: &Option<String>,
+    ) {
+        let record = self.stack_backups.entry(stack.to_owned()).or_default();
+        record.verify_error.clone_from(error);
+        if is_scheduled {
+            record.verified_until = moment.now_ms;
+        }
+        match error {
+            None => record.verified_at = Some(moment.now_ms),
+            Some(error) => self.event(moment, "snapshot", "fail", stack, stack, stack, &[("reason", error.clone())]),
+        }
+    }
+
     /// The `x-snapshots` of a stack whose schedule may run now.
     pub(super) fn running_schedule(&self, stack: &Stack) -> Option<Policy> {
         let is_at_rest = stack.removing.is_none() && self.check_not_restoring(&stack.name).is_ok();

@@ -21,6 +21,8 @@ pub struct BackupStatus {
     pub newest: Option<KnownBackup>,
     /// The writable mounts that it lacks: paths of the host, and names of volumes.
     pub missing: Vec<String>,
+    /// When a backup has last passed a verification, milliseconds since the epoch.
+    pub verified_at: Option<u64>,
     /// Why the schedule does not protect the data now.
     pub error: Option<String>,
     /// All that is wrong, a sentence each.
@@ -56,8 +58,11 @@ impl State {
         let since = newest.as_ref().map_or(stack.scheduled_since(), |it| it.created_at);
         let is_late = late_after(policy.schedule.as_ref()?, since).is_some_and(|late| now_ms > late);
         let is_empty = newest.as_ref().is_some_and(|it| it.data.is_empty()) && !missing.is_empty();
+        let record = self.stack_backups.get(name);
+        let verify_error = record.and_then(|it| it.verify_error.as_ref()).filter(|_| policy.verify.is_some());
         let errors = [
             data.snapshot_error.as_ref().map(|why| format!("the last scheduled snapshot of {name} has failed: {why}")),
+            verify_error.map(|why| format!("the last verification of a backup of {name} has failed: {why}")),
             data.hold.map(|hold| hold.describe(name)),
             is_empty.then(|| format!("the newest {noun} of {name} has no data")),
             is_late.then(|| match &newest {
@@ -68,7 +73,14 @@ impl State {
         let mut problems: Vec<String> = errors.into_iter().flatten().collect();
         let error = problems.first().cloned();
         problems.extend(missing.iter().map(|(source, why)| format!("not in the {noun}s of {name}: {source} ({why})")));
-        Some(BackupStatus { repo: policy.repo, newest, missing: missing.into_keys().collect(), error, problems })
+        Some(BackupStatus {
+            repo: policy.repo,
+            newest,
+            verified_at: record.and_then(|it| it.verified_at),
+            missing: missing.into_keys().collect(),
+            error,
+            problems,
+        })
     }
 
     fn newest_scheduled(&self, stack: &Stack, policy: &Policy) -> Option<KnownBackup> {

@@ -70,6 +70,12 @@ pub struct BackupRecord {
     pub failures: u32,
     /// When the last of them has ended, milliseconds since the epoch.
     pub failed_at: u64,
+    /// When a backup in the stack's repository has last passed a verification, milliseconds since the epoch.
+    pub verified_at: Option<u64>,
+    /// When the last verification by schedule has ended, milliseconds since the epoch.
+    pub verified_until: u64,
+    /// Why that has failed, until one succeeds.
+    pub verify_error: Option<String>,
 }
 
 /// A backup in a repository.

@@ -150,7 +150,8 @@ async fn wait_for_predecessor(client: &Client, stack: &str) -> Result<()> {
     Ok(())
 }
 
-async fn renew(client: Client, stack: String, renewal: RenewRequest) {
+/// Renews a time to live until it is aborted.
+pub(crate) async fn renew(client: Client, stack: String, renewal: RenewRequest) {
     loop {
         // The next attempt may succeed; a stack that is gone shows in the command's own failure.
         let _ = tokio::time::timeout(RENEWAL_INTERVAL * 2, client.call(&routes::RENEW_STACK, [&stack], &renewal)).await;

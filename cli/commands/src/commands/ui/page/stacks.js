@@ -35,7 +35,8 @@ function filtered(stack) {
 const stackCard = stack => h('section.card.stack', { key: stack.name },
   h('h2', stackLink(stack.name), h('small.dim', stack.removing ? 'being removed' : plural(stack.services.length, 'service'),
     stack.copy && ', a copy', stack.expires_at && [', expires ', time(stack.expires_at)],
-    stack.backup?.name && [stack.backup.repo ? ', backup ' : ', snapshot ', time(Date.now() - stack.backup.age_seconds * 1000)])),
+    stack.backup?.name && [stack.backup.repo ? ', backup ' : ', snapshot ', time(Date.now() - stack.backup.age_seconds * 1000)],
+    stack.backup?.verified_at && [', verified ', time(stack.backup.verified_at)])),
   backupProblems(stack),
   table('services', ['Service', 'Ready', 'State', 'Processor', 'Memory', 'Address'], stack.services.map(serviceRow), 'No services.'));
 

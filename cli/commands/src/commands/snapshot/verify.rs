@@ -1,0 +1,51 @@
+//! `snapshot verify`. The leader starts and removes the stack copy; this process only runs the user's check in it.
+
+use std::cell::RefCell;
+
+use anyhow::Result;
+use orch_api::snapshot::{RenewRequest, RepositoryAccess, SnapshotAction, VERIFY_TTL_MS};
+
+use super::Selected;
+use crate::args::{ExecOptions, Verify};
+use crate::commands::one_off::{exec_in, exec_request, replica};
+use crate::commands::snapshot_work::warn_of_skipped;
+use crate::commands::stack::ci::renew;
+use crate::exit::Exit;
+use crate::printer;
+use crate::settings::Settings;
+
+pub(super) async fn run(settings: &Settings, args: Verify) -> Result<Exit> {
+    let (selected, repo) = (Selected::new(settings, Some(&args.name))?, RefCell::new(String::new()));
+    let verify = |repository: RepositoryAccess| {
+        repo.replace(repository.repo.clone());
+        let timeout_ms = args.wait_timeout.map(|seconds| seconds.saturating_mul(1000));
+        SnapshotAction::Verify {
+            name: selected.reference(&args.name),
+            repository,
+            timeout_ms,
+            keep: !args.check.is_empty(),
+        }
+    };
+    let result = selected.with_images(async || selected.run_in(&args.repository, false, verify).await).await?;
+    result.snapshots.iter().for_each(warn_of_skipped);
+    if let (Some(copy), [service, command @ ..]) = (&result.copy, &args.check[..]) {
+        let client = &selected.client;
+        let renewal = RenewRequest { ttl_ms: VERIFY_TTL_MS, since: None };
+        let renewing = tokio::spawn(renew(client.clone(), copy.clone(), renewal));
+        let check = async {
+            let task = replica(settings, client, copy, service, None).await?;
+            exec_in(client, &task.status.container, &exec_request(&ExecOptions::default(), command, false, false)).await
+        };
+        let exit = check.await;
+        renewing.abort();
+        let passed = exit.as_ref().is_ok_and(|exit| exit.code() == 0);
+        selected.run(SnapshotAction::EndVerify { copy: copy.clone(), repo: repo.take(), passed }).await?;
+        if !passed {
+            return exit.inspect(|exit| {
+                printer::message(&format!("the backup is not verified: the check has exited with {}", exit.code()))
+            });
+        }
+    }
+    selected.report(&result, "Verified", true);
+    Ok(Exit::Done)
+}

@@ -1,0 +1,211 @@
+//! Proves a backup by starting the application on it, in a [sealed](orch_spec::copy::seal) stack copy.
+//!
+//! The copy has a short time to live, which this work renews. So it goes even if the agent or the command is killed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use orch_api::control::Goal;
+use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_api::snapshot::{VERIFY_TTL_MS, WorkResult};
+use orch_core::{ApplyStack, Command, DataCommand, RestoreStack, RestoreTarget, StackSnapshot, State, UpOptions};
+use orch_spec::copy::{CopyOf, HostPath, seal};
+use orch_spec::request::RequestResult;
+use orch_spec::snapshot::{LATEST, Policy, same_repo};
+
+use super::job::Job;
+use super::{Data, Repository, refused};
+use crate::{request, snapshot_view};
+
+/// The names of these copies begin so.
+const NAME_PREFIX: &str = "verify-";
+/// How long the services may take to get ready, unless the request says otherwise: a large database replays its log for minutes.
+const READY_TIMEOUT: Duration = Duration::from_secs(600);
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(2);
+/// How long to wait until the copy is gone. Its containers are killed, so only a node that is down takes longer.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How a backup is verified.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Verification {
+    pub(crate) timeout: Option<Duration>,
+    /// The copy stays for the client, once it is ready.
+    pub(crate) keep: bool,
+    pub(crate) dry_run: bool,
+}
+
+/// What a path is on this host. Other nodes are taken to have the same.
+fn look(path: &str) -> HostPath {
+    let is_for_channels = ["/run", "/var/run"].contains(&path)
+        || ["/dev", "/proc", "/sys"].iter().any(|top| Path::new(path).starts_with(top));
+    match std::fs::metadata(path) {
+        Ok(found) if found.is_file() => HostPath::File,
+        Ok(found) if !found.is_dir() => HostPath::Channel,
+        _ if is_for_channels || path.ends_with(".sock") => HostPath::Channel,
+        _ => HostPath::Folder,
+    }
+}
+
+fn failed(text: String) -> ErrorDetail {
+    ErrorDetail::new(ErrorCode::Failed, text)
+}
+
+impl Data {
+    /// `snapshot verify`.
+    pub(crate) async fn verify(
+        &self,
+        job: &Job,
+        mut repository: Repository<'_>,
+        (stack, name): (&str, &str),
+        how: Verification,
+    ) -> Result<WorkResult, ErrorDetail> {
+        if !self.read(State::records_backups) {
+            return Err(ErrorDetail::new(ErrorCode::Conflict, "a manager of an older version cannot verify backups"));
+        }
+        let turn = repository.turns().read_owned().await;
+        let (backup, mut snapshot) = repository.find(stack, name, true).await?;
+        let copy = CopyOf { original: stack.to_owned(), name: format!("{NAME_PREFIX}{:.8}", job.id) };
+        let mut result = WorkResult { snapshots: vec![snapshot_view::snapshot(&snapshot)], ..WorkResult::default() };
+        let target = self.sealed_copy(&mut snapshot, &copy, &mut result.warnings).await?;
+        let plan = self.read(|state| state.plan_restore(request::initiator().as_ref(), &snapshot, &target));
+        let copied: BTreeSet<String> = plan.map_err(refused)?.exchanges.into_iter().map(|it| it.key).collect();
+        let unused = snapshot.parts.iter().filter(|part| !copied.contains(&part.key));
+        result.warnings.extend(unused.map(|part| format!("volume {} is read, but no service starts on it", part.key)));
+        if how.dry_run {
+            return Ok(result);
+        }
+        let name = std::mem::take(&mut snapshot.name);
+        repository.fetch(backup, &mut snapshot).await?;
+        drop(turn);
+        self.propose(DataCommand::Import(Box::new(snapshot))).await?;
+        let restore = RestoreStack { source: job.id.clone(), id: job.id.clone(), copied, target };
+        let command = Command::Data(DataCommand::Restore(Box::new(restore)));
+        let (_, answer) = self.control().propose_with(command, Some(Goal::Ready)).await.map_err(refused)?;
+        let copy = copy.stack();
+        let started = tokio::select! {
+            started = self.await_ready(job, &copy, answer.tracked, how.timeout.unwrap_or(READY_TIMEOUT)) => started,
+            never = self.keep_alive(&copy) => never,
+        };
+        if started.is_ok() && how.keep {
+            return Ok(WorkResult { copy: Some(copy), ..result });
+        }
+        let repo = Some(&*repository.access.repo).filter(|_| started.is_ok());
+        result.warnings.extend(self.end_verification(job, (stack, &copy), repo).await?.warnings);
+        started.map(|()| result).map_err(|error| ErrorDetail {
+            message: format!("the stack does not get ready on backup {name}: {}", error.message),
+            ..error.with_hint("the copy reaches nothing outside; `orch snapshot pull` and `orch up --copy NAME --from` make one that stays")
+        })
+    }
+
+    /// The `up` of the copy. Gives the volumes of the snapshot their nodes.
+    async fn sealed_copy(
+        &self,
+        snapshot: &mut StackSnapshot,
+        copy: &CopyOf,
+        warnings: &mut Vec<String>,
+    ) -> Result<RestoreTarget, ErrorDetail> {
+        let own = self.own_node();
+        self.control().wait_until(Duration::from_secs(5), |state| state.nodes.contains_key(own)).await;
+        self.read(|state| state.place_pulled(snapshot, own));
+        let content = &snapshot.content;
+        let mut spec = (*content.spec).clone();
+        warnings.extend(seal(&mut spec, copy, &(&content.completed_jobs | &content.failed_tools), look));
+        let mut scale = content.replicas.clone();
+        scale.retain(|service, _| spec.services.contains_key(service));
+        let used = spec.services.iter().filter(|(name, _)| scale.get(*name) != Some(&0));
+        let needed: BTreeMap<String, String> = used
+            .filter_map(|(name, service)| Some((content.images.get(name)?.clone(), service.image.clone())))
+            .filter(|(id, _)| !id.is_empty())
+            .collect();
+        let equal = self.equal_images(content, &needed).await?;
+        let images = spec.services.iter().filter_map(|(name, service)| {
+            let id = content.images.get(name)?;
+            Some((service.image.clone(), equal.get(id).unwrap_or(id).clone()))
+        });
+        let (images, options) =
+            (images.collect(), UpOptions { scale, ttl_ms: Some(VERIFY_TTL_MS), ..UpOptions::default() });
+        Ok(RestoreTarget::Up(Box::new(ApplyStack { spec: Arc::new(spec), files: Vec::new(), options, images })))
+    }
+
+    async fn keep_alive(&self, copy: &str) -> ! {
+        loop {
+            tokio::time::sleep(RENEWAL_INTERVAL).await;
+            // The next attempt may succeed. A copy that is gone fails its request.
+            let _ =
+                self.propose(DataCommand::Renew { stack: copy.to_owned(), ttl_ms: VERIFY_TTL_MS, since: None }).await;
+        }
+    }
+
+    async fn await_ready(
+        &self,
+        job: &Job,
+        copy: &str,
+        request: Option<u64>,
+        timeout: Duration,
+    ) -> Result<(), ErrorDetail> {
+        let result = |state: &State| state.tracked.get(&request?)?.result().cloned();
+        let ready = async {
+            self.await_exchange(job).await?;
+            job.begin("starting the copy");
+            Ok::<_, ErrorDetail>(self.control().wait_until(timeout, |state| result(state).is_some()).await)
+        };
+        tokio::time::timeout(timeout, ready).await.unwrap_or(Ok(false))?;
+        self.read(|state| match result(state) {
+            Some(RequestResult::Reached { .. }) => Ok(()),
+            Some(RequestResult::Failed(faults)) => {
+                Err(failed(faults.into_iter().map(|it| it.text).collect::<Vec<_>>().join("; ")))
+            }
+            Some(RequestResult::Superseded { .. }) => Err(failed(format!("another command has changed stack {copy}"))),
+            None => {
+                let late: BTreeSet<&str> =
+                    state.stack_tasks(copy).filter(|it| !it.is_ready()).map(|it| &*it.service).collect();
+                Err(failed(format!(
+                    "after {} s it still waits for {}",
+                    timeout.as_secs(),
+                    Vec::from_iter(late).join(", ")
+                )))
+            }
+        })
+    }
+
+    /// Removes the copy. `passed` is the repository of a backup that has passed; empty = the stack's own.
+    pub(crate) async fn end_verification(
+        &self,
+        job: &Job,
+        (stack, copy): (&str, &str),
+        passed: Option<&str>,
+    ) -> Result<WorkResult, ErrorDetail> {
+        let is_it = |it: &CopyOf| it.original == stack && it.name.starts_with(NAME_PREFIX);
+        if !self.read(|state| state.stacks.get(copy).and_then(|it| it.data.copy.as_ref()).is_some_and(is_it)) {
+            return Err(failed(format!("the stack copy {copy} of the verification is gone")));
+        }
+        job.begin("removing the copy");
+        // It fails if the copy is being removed already.
+        let _ = self.propose(DataCommand::Renew { stack: copy.to_owned(), ttl_ms: 0, since: None }).await;
+        let own = self.read(|state| Policy::new(state.stacks.get(stack)?.data.policy.as_ref()?).repo);
+        if passed.zip(own).is_some_and(|(repo, own)| repo.is_empty() || same_repo(repo, &own)) {
+            self.propose(DataCommand::Verified { stack: stack.to_owned(), is_scheduled: false, error: None }).await?;
+        }
+        let is_gone =
+            |state: &State| !state.stacks.contains_key(copy) && state.volumes.values().all(|it| it.stack != copy);
+        let is_gone = self.control().wait_until(REMOVAL_TIMEOUT, is_gone).await;
+        let warnings = Vec::from_iter((!is_gone).then(|| format!("stack {copy} is still being removed")));
+        Ok(WorkResult { warnings, ..WorkResult::default() })
+    }
+
+    /// One run of `x-snapshots.verify`. Returns the entry that records it.
+    pub(super) async fn verify_by_schedule(&self, stack: String) -> DataCommand {
+        let (filling, settings) = (self.fill(), self.read(|state| state.settings_of(&stack)).unwrap_or_default());
+        let verified = match self.own_repository(&filling.job, &settings) {
+            Some(repository) => self.verify(&filling.job, repository, (&stack, LATEST), Verification::default()).await,
+            None => Err(failed("the passphrase of the repository is empty".to_owned())),
+        };
+        let error = verified.err().map(|error| error.message);
+        if let Some(error) = &error {
+            tracing::warn!(stack, error, "a scheduled verification has failed");
+        }
+        DataCommand::Verified { stack, is_scheduled: true, error }
+    }
+}
