@@ -65,7 +65,8 @@ fn access(RepositoryAccess { repo, passphrase, mut credentials }: RepositoryAcce
                 access_key_id,
                 secret_access_key,
                 session_token: take("AWS_SESSION_TOKEN"),
-                region: take("AWS_DEFAULT_REGION"),
+                region: take("AWS_DEFAULT_REGION").or(take("AWS_REGION")),
+                certificates: take(RepositoryAccess::CERTIFICATES),
             }
         });
     Ok(Access { location, passphrase, credentials })

@@ -9,7 +9,10 @@ use std::sync::Arc;
 
 use reqwest::{Client, ClientBuilder, Url, redirect};
 pub use resolver::SystemResolver;
-use rustls::{ClientConfig, RootCertStore};
+use rustls::pki_types::CertificateDer;
+use rustls::{ClientConfig, ConfigBuilder, RootCertStore, WantsVerifier};
+
+use crate::verifier::{Authorities, Verifier};
 
 /// The roots of the host, else Mozilla's.
 pub fn host_roots() -> RootCertStore {
@@ -29,11 +32,29 @@ pub fn client(server: &Url, mut roots: RootCertStore) -> ClientBuilder {
         // For a proxy with TLS.
         roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned());
     }
-    let tls = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+    with_tls(server, tls().with_root_certificates(roots).with_no_client_auth())
+}
+
+/// [`client`] that trusts these certificates beside those of the host. The server may also present one of them all itself.
+pub fn client_trusting(server: &Url, mut trusted: Vec<CertificateDer<'static>>) -> ClientBuilder {
+    if server.scheme() != "https" {
+        return client(server, RootCertStore::empty());
+    }
+    let mut roots = host_roots();
+    roots.add_parsable_certificates(trusted.iter().cloned());
+    trusted.extend(rustls_native_certs::load_native_certs().certs);
+    let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms;
+    let verifier = Arc::new(Verifier { authorities: Some(Authorities::new(roots, &trusted)), algorithms });
+    with_tls(server, tls().dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth())
+}
+
+fn tls() -> ConfigBuilder<ClientConfig, WantsVerifier> {
+    ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
         .with_safe_default_protocol_versions()
         .expect("ring has the cipher suites of TLS 1.2 and 1.3")
-        .with_root_certificates(roots)
-        .with_no_client_auth();
+}
+
+fn with_tls(server: &Url, tls: ClientConfig) -> ClientBuilder {
     let builder = Client::builder()
         .tls_backend_preconfigured(tls)
         .dns_resolver(Arc::new(SystemResolver))

@@ -13,9 +13,6 @@ use crate::key::KeyFile;
 use crate::storage::{Kind, Name, Storage};
 use crate::vault::MAX_SMALL_FILE_BYTES;
 
-/// An irreducible polynomial of degree 53. Only restic uses it, to cut the files of its own backups.
-const CHUNKER_POLYNOMIAL: &str = "3da3358b4dc173";
-
 /// As many as restic tries. Each costs a run of scrypt.
 const MAX_KEYS: usize = 20;
 
@@ -99,7 +96,8 @@ pub(crate) fn create(storage: &Storage, passphrase: &str) -> Result<(Config, Cip
         return Err(Error::Refused { reason: "the passphrase of a new repository must not be empty".to_owned() });
     }
     let (mut key, cipher) = KeyFile::generate(passphrase);
-    let config = Config { version: 2, id: Id(random()).to_string(), chunker_polynomial: CHUNKER_POLYNOMIAL.to_owned() };
+    let config =
+        Config { version: 2, id: Id(random()).to_string(), chunker_polynomial: format!("{:x}", chunker_polynomial()) };
     let sealed = cipher.seal(&json::encode(&config));
     storage.create()?;
     let mut seen_at = HashMap::new();
@@ -123,4 +121,34 @@ pub(crate) fn create(storage: &Storage, passphrase: &str) -> Result<(Config, Cip
         std::thread::sleep(Duration::from_millis(random::<1>()[0].into()));
     }
     open(storage, passphrase, true)
+}
+
+/// A random irreducible polynomial of degree 53 over GF(2). Only restic uses it, to cut the files of its own backups; with a known one, the
+/// sizes of their blocks would betray known files.
+fn chunker_polynomial() -> u64 {
+    let candidates = std::iter::repeat_with(|| u64::from_le_bytes(random()) >> 11 | 1 << 53 | 1);
+    candidates.into_iter().find(|it| is_irreducible(*it)).expect("the candidates never end")
+}
+
+/// Rabin's test for the prime degree 53: the polynomial has no root, and divides x^(2^53) - x.
+fn is_irreducible(polynomial: u64) -> bool {
+    let square = |value: u64| {
+        (0..53).rev().fold(0, |product: u64, bit| {
+            let shifted = if product >> 52 == 1 { product << 1 ^ polynomial } else { product << 1 };
+            if value >> bit & 1 == 1 { shifted ^ value } else { shifted }
+        })
+    };
+    polynomial & 1 == 1 && polynomial.count_ones() % 2 == 1 && (0..53).fold(0b10, |power, _| square(power)) == 0b10
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_repository_gets_its_own_irreducible_polynomial() {
+        // That of restic's tests, and (x^2 + x + 1)(x^51 + x + 1).
+        assert!(is_irreducible(0x3d_a335_8b4d_c173) && !is_irreducible(0b111 << 51 | 0b1001));
+        assert_ne!(chunker_polynomial(), chunker_polynomial());
+    }
 }

@@ -93,8 +93,10 @@ pub struct Credentials {
     pub secret_access_key: String,
     /// `AWS_SESSION_TOKEN`.
     pub session_token: Option<String>,
-    /// `AWS_DEFAULT_REGION`. Without it, the region in the name of an Amazon host, or `us-east-1`.
+    /// `AWS_DEFAULT_REGION`. Without it, the region in the name of an Amazon host, or `us-east-1`. A server that names another one is believed.
     pub region: Option<String>,
+    /// Certificates in PEM that are trusted beside the host's: a private CA, or that of the server itself.
+    pub certificates: Option<String>,
 }
 
 impl fmt::Debug for Credentials {
@@ -125,14 +127,17 @@ impl fmt::Debug for Access {
 pub struct Timeouts {
     /// For the locks of other processes.
     pub lock: Duration,
-    /// For a sign of life from the S3 server. A request fails at the second such silence.
+    /// For a sign of life from the S3 server. A request fails at the second such silence, or when `outage` is over.
     pub silence: Duration,
+    /// For the return of an S3 server that has answered before.
+    pub outage: Duration,
 }
 
 impl Default for Timeouts {
     fn default() -> Self {
-        // A usual push or removal ends within two minutes. A dead server is reported within 30 s.
-        Self { lock: Duration::from_secs(120), silence: Duration::from_secs(14) }
+        // A usual push or removal ends within two minutes. A dead server is reported within 30 s. An upload of hours should
+        // survive the restart of a server or a router.
+        Self { lock: Duration::from_secs(120), silence: Duration::from_secs(14), outage: Duration::from_secs(600) }
     }
 }
 

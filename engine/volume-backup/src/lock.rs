@@ -108,10 +108,12 @@ impl LockFile {
         }
         match (&self.process, &own.process) {
             _ if self.hostname != own.hostname => false,
+            // restic in a container with the host's name records a pid of another namespace.
+            (None, _) => false,
             (Some(other), Some(own)) if other.boot != own.boot => uptime().is_some_and(|uptime| self.age() > uptime),
             (Some(other), Some(own)) if other.namespace != own.namespace => false,
-            (other, _) => match status(self.pid) {
-                Some((has_ended, start)) => has_ended || other.as_ref().is_some_and(|other| other.start != start),
+            (Some(other), _) => match status(self.pid) {
+                Some((has_ended, start)) => has_ended || other.start != start,
                 // `/proc` may hide the processes of other users.
                 None => Pid::from_raw(self.pid.max(0))
                     .is_none_or(|pid| test_kill_process(pid) == Err(rustix::io::Errno::SRCH)),

@@ -98,7 +98,7 @@ impl Storage {
         let backend: Box<dyn Backend> = match &access.location {
             Location::Folder(path) => Box::new(folder::Folder::new(path)),
             Location::S3 { endpoint, bucket, prefix } => {
-                let bucket = s3::S3::new(endpoint, bucket, prefix, access.credentials.as_ref(), timeouts.silence);
+                let bucket = s3::S3::new(endpoint, bucket, prefix, access.credentials.as_ref(), timeouts);
                 Box::new(bucket.map_err(|source| Error::Storage { action: "use", file: location.clone(), source })?)
             }
         };

@@ -85,7 +85,8 @@ pub struct RepositoryAccess {
     pub repo: String,
     /// Its passphrase.
     pub passphrase: String,
-    /// `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY`, `AWS_SESSION_TOKEN` and `AWS_DEFAULT_REGION`.
+    /// `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY`, `AWS_SESSION_TOKEN`, `AWS_DEFAULT_REGION` or `AWS_REGION`, and `CERTIFICATES`
+    /// with the PEM of a private CA.
     #[serde(default)]
     pub credentials: BTreeMap<String, String>,
 }
@@ -97,16 +98,24 @@ impl std::fmt::Debug for RepositoryAccess {
 }
 
 impl RepositoryAccess {
+    /// The key of the trusted certificates in `credentials`.
+    pub const CERTIFICATES: &str = "CERTIFICATES";
+
     /// The passphrase in a file or a secret: as for restic, without the white space around it and a byte order mark.
     pub fn passphrase_in(content: &[u8]) -> String {
         String::from_utf8_lossy(content).trim_start_matches('\u{feff}').trim().to_owned()
     }
 
-    /// The credentials in a secret: lines of `NAME=value`.
+    /// The credentials in a secret: lines of `NAME=value`, and after them any trusted certificates in PEM.
     pub fn credentials_in(content: &[u8]) -> BTreeMap<String, String> {
         let text = Self::passphrase_in(content);
+        let (text, pem) = text.split_at(text.find("-----BEGIN").unwrap_or(text.len()));
+        let certificates = (!pem.is_empty()).then(|| (Self::CERTIFICATES.to_owned(), pem.to_owned()));
         let lines = text.lines().filter_map(|line| line.trim().trim_start_matches("export ").split_once('='));
-        lines.map(|(name, value)| (name.trim().to_owned(), value.trim().trim_matches(['"', '\'']).to_owned())).collect()
+        lines
+            .map(|(name, value)| (name.trim().to_owned(), value.trim().trim_matches(['"', '\'']).to_owned()))
+            .chain(certificates)
+            .collect()
     }
 }
 

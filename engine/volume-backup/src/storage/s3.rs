@@ -7,13 +7,16 @@ use std::io::{self, ErrorKind};
 use std::ops::ControlFlow;
 use std::time::Duration;
 
+use base64::prelude::{BASE64_STANDARD, Engine};
+use md5::{Digest, Md5};
+use parking_lot::Mutex;
 use reqwest::{Method, Url};
 use rusty_s3::{Bucket, S3Action, UrlStyle};
 
 use self::connection::{Connection, Request, text_of};
 use super::{Backend, Kind, MAX_FILES, Name, too_many_files};
 use crate::id::Id;
-use crate::location::Credentials;
+use crate::location::{Credentials, Timeouts};
 
 /// How long a signature is valid. Each attempt has its own, so this only has to cover a wrong clock.
 const SIGNATURE_LIFETIME: Duration = Duration::from_secs(900);
@@ -26,7 +29,9 @@ const DEFAULT_REGION: &str = "us-east-1";
 
 pub(super) struct S3 {
     connection: Connection,
-    bucket: Bucket,
+    endpoint: Url,
+    /// With the region that requests are signed for.
+    bucket: Mutex<Bucket>,
     keys: Option<rusty_s3::Credentials>,
     /// Empty, or with `/` at its end.
     prefix: String,
@@ -38,7 +43,7 @@ impl S3 {
         bucket: &str,
         prefix: &str,
         credentials: Option<&Credentials>,
-        silence: Duration,
+        timeouts: Timeouts,
     ) -> io::Result<Self> {
         let endpoint = Url::parse(endpoint).map_err(io::Error::other)?;
         let region = credentials.and_then(|keys| keys.region.as_deref()).filter(|region| !region.is_empty());
@@ -51,10 +56,30 @@ impl S3 {
             }
         });
         Ok(Self {
-            connection: Connection::new(&endpoint, silence)?,
-            bucket: Bucket::new(endpoint, UrlStyle::Path, bucket.to_owned(), region).map_err(io::Error::other)?,
+            connection: Connection::new(&endpoint, credentials.and_then(|it| it.certificates.as_deref()), timeouts)?,
+            bucket: Bucket::new(endpoint.clone(), UrlStyle::Path, bucket.to_owned(), region)
+                .map_err(io::Error::other)?
+                .into(),
+            endpoint,
             keys,
             prefix: if prefix.is_empty() { String::new() } else { format!("{prefix}/") },
+        })
+    }
+
+    fn bucket(&self) -> Bucket {
+        self.bucket.lock().clone()
+    }
+
+    /// Sends a request, and once more if the server names another region than the one that it was signed for.
+    fn send(&self, request: &Request<'_>) -> io::Result<Vec<u8>> {
+        let signed = self.bucket();
+        self.connection.send(request).or_else(|error| {
+            let Some(region) = self.connection.named_region().filter(|region| region != signed.region()) else {
+                return Err(error);
+            };
+            *self.bucket.lock() = Bucket::new(self.endpoint.clone(), UrlStyle::Path, signed.name().to_owned(), region)
+                .map_err(io::Error::other)?;
+            self.connection.send(request)
         })
     }
 
@@ -67,7 +92,8 @@ impl S3 {
         let (mut token, mut tokens, mut count) = (None::<String>, HashSet::new(), 0);
         loop {
             let sign = || {
-                let mut action = self.bucket.get_object(self.keys.as_ref(), "");
+                let bucket = self.bucket();
+                let mut action = bucket.get_object(self.keys.as_ref(), "");
                 action.query_mut().insert("list-type", "2");
                 action.query_mut().insert("prefix", format!("{}{folder}", self.prefix));
                 if let Some(token) = &token {
@@ -75,7 +101,7 @@ impl S3 {
                 }
                 action.sign(SIGNATURE_LIFETIME)
             };
-            let page = match self.connection.send(&Request::new(Method::GET, &sign, MAX_PAGE_BYTES)) {
+            let page = match self.send(&Request::new(Method::GET, &sign, MAX_PAGE_BYTES)) {
                 // An empty list of locks or snapshots is a reason to remove data, so it must be the server's word.
                 Err(error) if error.kind() == ErrorKind::NotFound && folder.is_empty() && token.is_none() => {
                     return Ok(());
@@ -113,15 +139,15 @@ impl Backend for S3 {
         // Keys that are limited to one bucket may not create it, even if it exists.
         match (self.list(Kind::Key), &self.keys) {
             (Err(error), Some(keys)) if error.kind() == ErrorKind::NotFound => {
-                let sign = || self.bucket.create_bucket(keys).sign(SIGNATURE_LIFETIME);
+                let sign = || self.bucket().create_bucket(keys).sign(SIGNATURE_LIFETIME);
                 let mut request = Request::new(Method::PUT, &sign, MAX_PAGE_BYTES);
-                if self.bucket.region() != DEFAULT_REGION {
-                    let constraint = format!("<LocationConstraint>{}</LocationConstraint>", self.bucket.region());
+                if self.bucket().region() != DEFAULT_REGION {
+                    let constraint = format!("<LocationConstraint>{}</LocationConstraint>", self.bucket().region());
                     request.body =
                         format!("<CreateBucketConfiguration>{constraint}</CreateBucketConfiguration>").into();
                 }
                 // Another creator may have been faster.
-                self.connection.send(&request).map(drop).or_else(|error| self.list(Kind::Key).map(drop).or(Err(error)))
+                self.send(&request).map(drop).or_else(|error| self.list(Kind::Key).map(drop).or(Err(error)))
             }
             (listed, _) => listed.map(drop),
         }
@@ -151,18 +177,18 @@ impl Backend for S3 {
 
     fn read(&self, name: Name, limit: usize) -> io::Result<Vec<u8>> {
         let key = self.key(name);
-        let sign = || self.bucket.get_object(self.keys.as_ref(), &key).sign(SIGNATURE_LIFETIME);
-        self.connection.send(&Request::new(Method::GET, &sign, limit))
+        let sign = || self.bucket().get_object(self.keys.as_ref(), &key).sign(SIGNATURE_LIFETIME);
+        self.send(&Request::new(Method::GET, &sign, limit))
     }
 
     fn read_range(&self, name: Name, offset: u64, length: usize) -> io::Result<Vec<u8>> {
         let key = self.key(name);
-        let sign = || self.bucket.get_object(self.keys.as_ref(), &key).sign(SIGNATURE_LIFETIME);
+        let sign = || self.bucket().get_object(self.keys.as_ref(), &key).sign(SIGNATURE_LIFETIME);
         let mut request = Request::new(Method::GET, &sign, length);
-        request.header = Some(("range", format!("bytes={offset}-{}", (offset + length as u64).saturating_sub(1))));
+        request.headers.push(("range", format!("bytes={offset}-{}", (offset + length as u64).saturating_sub(1))));
         // The length tells whether the server knows ranges: rclone sends one with the status of a whole object.
         let no_ranges = || io::Error::other("the server does not support requests for a range");
-        match self.connection.send(&request) {
+        match self.send(&request) {
             Ok(content) if content.len() < length => Err(ErrorKind::UnexpectedEof.into()),
             Ok(content) => Ok(content),
             Err(error) if error.kind() == ErrorKind::FileTooLarge => Err(no_ranges()),
@@ -172,24 +198,32 @@ impl Backend for S3 {
 
     fn write(&self, name: Name, content: Vec<u8>) -> io::Result<()> {
         let key = self.key(name);
-        let sign = || self.bucket.put_object(self.keys.as_ref(), &key).sign(SIGNATURE_LIFETIME);
+        // The server detects a damaged upload by it, and a bucket with Object Lock takes none without it.
+        let checksum = BASE64_STANDARD.encode(Md5::digest(&content));
+        let sign = || {
+            let bucket = self.bucket();
+            let mut action = bucket.put_object(self.keys.as_ref(), &key);
+            action.headers_mut().insert("content-md5", &*checksum);
+            action.sign(SIGNATURE_LIFETIME)
+        };
         let mut request = Request::new(Method::PUT, &sign, MAX_PAGE_BYTES);
         request.body = content.into();
+        request.headers.push(("content-md5", checksum.clone()));
         if name == Name::Config {
-            request.header = Some(("if-none-match", "*".to_owned()));
-            match self.connection.send(&request) {
+            request.headers.push(("if-none-match", "*".to_owned()));
+            match self.send(&request) {
                 Err(error) if error.kind() == ErrorKind::AlreadyExists => return Ok(()),
-                Err(error) if error.kind() == ErrorKind::Unsupported => request.header = None,
+                Err(error) if error.kind() == ErrorKind::Unsupported => drop(request.headers.pop()),
                 other => return other.map(drop),
             }
         }
-        self.connection.send(&request).map(drop)
+        self.send(&request).map(drop)
     }
 
     fn remove(&self, name: Name) -> io::Result<()> {
         let key = self.key(name);
-        let sign = || self.bucket.delete_object(self.keys.as_ref(), &key).sign(SIGNATURE_LIFETIME);
-        match self.connection.send(&Request::new(Method::DELETE, &sign, MAX_PAGE_BYTES)) {
+        let sign = || self.bucket().delete_object(self.keys.as_ref(), &key).sign(SIGNATURE_LIFETIME);
+        match self.send(&Request::new(Method::DELETE, &sign, MAX_PAGE_BYTES)) {
             Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
             _ => Ok(()),
         }

@@ -52,7 +52,7 @@ fn push_fails_when_its_lock_is_removed() -> Result<()> {
 }
 
 #[test]
-fn lock_of_restic_counts_until_it_is_killed() -> Result<()> {
+fn lock_of_restic_counts_even_without_its_process() -> Result<()> {
     let site = Site::new()?;
     let mut repository = Repository::open_or_create_with(&site.access, NO_WAIT)?;
     let mut command = site.restic_command();
@@ -63,6 +63,8 @@ fn lock_of_restic_counts_until_it_is_killed() -> Result<()> {
     restic.kill()?;
     restic.wait()?;
     assert!(blocked.unwrap_err().to_string().contains(&format!("process {}", restic.id())));
+    assert!(matches!(repository.remove(&[]), Err(Error::Locked { .. })));
+    site.restic(&["unlock"])?;
     Ok(repository.remove(&[])?)
 }
 

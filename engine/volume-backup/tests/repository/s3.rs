@@ -42,6 +42,7 @@ fn start() -> Result<(Site, Proxy, Server)> {
         secret_access_key: SECRET.to_owned(),
         session_token: None,
         region: None,
+        certificates: None,
     });
     Ok((site, proxy, server))
 }
@@ -97,7 +98,7 @@ fn silence_fails_a_request_and_a_slow_answer_does_not() -> Result<()> {
     let (site, proxy, _server) = start()?;
     let folder = site.volume(&[(1, MIB)])?;
     let backup = push(&mut site.open()?, "first", &folder)?;
-    let timeouts = Timeouts { silence: Duration::from_millis(1500), ..Timeouts::default() };
+    let timeouts = Timeouts { silence: Duration::from_millis(1500), outage: Duration::ZERO, ..Timeouts::default() };
     let mut repository = Repository::open_with(&site.access, timeouts)?;
     let pack = site.files("data")?.pop().unwrap().file_name().unwrap().to_string_lossy().into_owned();
     let mut faults = vec![Fault::Slow(Duration::from_millis(400)), Fault::Silence];
@@ -139,6 +140,32 @@ fn refusals_are_explained_without_secrets() -> Result<()> {
     let shown = format!("{error:?} {:?}", site.access.credentials);
     assert!(shown.contains("SignatureDoesNotMatch") && !shown.contains(SECRET) && !shown.contains("X-Amz"), "{shown}");
     site.check().map(drop)
+}
+
+#[test]
+fn push_outlasts_an_outage_and_its_uploads_have_signed_checksums() -> Result<()> {
+    let (site, proxy, _server) = start()?;
+    let (folder, mut repository) = (site.volume(&[(1, 1000)])?, site.open()?);
+    // One more than a server gets that has never answered.
+    let (mut refusals, (sender, heads)) = (0..8, mpsc::channel());
+    proxy.plan(move |head| match head.starts_with("PUT") && sender.send(head.to_owned()).is_ok() {
+        true if refusals.next().is_some() => answer(503, "SlowDown"),
+        _ => Fault::None,
+    });
+    let backup = push(&mut repository, "first", &folder)?;
+    assert!(
+        heads.try_iter().all(|head| head.contains("SignedHeaders=content-md5") && head.contains("\ncontent-md5: "))
+    );
+    site.expect(&mut repository, &backup, &folder).map(drop)
+}
+
+#[test]
+fn region_that_the_server_names_is_used() -> Result<()> {
+    let (site, proxy, _server) = start()?;
+    let refusal = Fault::Answer(400, "x-amz-bucket-region: garage\r\n".to_owned(), "AuthorizationHeaderMalformed");
+    proxy.plan(move |head| if head.contains("%2Fgarage%2F") { Fault::None } else { refusal.clone() });
+    push(&mut site.open()?, "first", &site.volume(&[(1, 1000)])?)?;
+    Ok(())
 }
 
 #[test]

@@ -17,7 +17,8 @@ pub(crate) const PASSPHRASE: &str = "open sesame";
 pub(crate) const MIB: usize = 1 << 20;
 
 /// For tests that expect to meet a lock.
-pub(crate) const NO_WAIT: Timeouts = Timeouts { lock: Duration::ZERO, silence: Duration::from_secs(14) };
+pub(crate) const NO_WAIT: Timeouts =
+    Timeouts { lock: Duration::ZERO, silence: Duration::from_secs(14), outage: Duration::ZERO };
 
 pub(crate) struct Site {
     top: TempDir,

@@ -14,8 +14,10 @@ use crate::{printer, stack_file, terminal};
 
 const PASSPHRASE_VARIABLE: &str = "ORCH_PASSPHRASE";
 /// The variables of S3; the first two are required.
-const CREDENTIAL_VARIABLES: [&str; 4] =
-    ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN", "AWS_DEFAULT_REGION"];
+const CREDENTIAL_VARIABLES: [&str; 5] =
+    ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN", "AWS_DEFAULT_REGION", "AWS_REGION"];
+/// Names a file with trusted certificates, as for Amazon's own tools.
+const CA_VARIABLE: &str = "AWS_CA_BUNDLE";
 
 /// The repository that `--repo` names, if any.
 pub(super) fn named(settings: &Settings, options: &RepositoryOptions) -> Result<Option<RepositoryAccess>> {
@@ -73,6 +75,10 @@ pub(super) fn access(settings: &Settings, options: &RepositoryOptions, may_be_ne
                     CREDENTIAL_VARIABLES[0], CREDENTIAL_VARIABLES[1]
                 ))
             })?;
+    }
+    if let Some(file) = variable(CA_VARIABLE).filter(|_| !is_folder(&repo)) {
+        let pem = std::fs::read_to_string(&file).with_context(|| format!("read {CA_VARIABLE} {file}"))?;
+        credentials.insert(RepositoryAccess::CERTIFICATES.to_owned(), pem);
     }
     let passphrase = match given {
         Some(given) => Some(given),

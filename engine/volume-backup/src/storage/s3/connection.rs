@@ -8,15 +8,19 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use reqwest::{Body, Client, Method, StatusCode, Url};
-use rustls::RootCertStore;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
 use tokio::runtime::Runtime;
 use tokio::time::{timeout, timeout_at};
 
 use crate::cipher::random;
+use crate::location::Timeouts;
 
 /// With delays that double, the attempts span about 10 s: enough for a server's restart.
 const MAX_ATTEMPTS: u32 = 8;
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(100);
+/// During an outage, and whatever `Retry-After` asks for.
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
 
 /// The wait for a server that has just failed a request. Releasing a lock must not double the time to the error.
 const FAILED_SERVER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -33,7 +37,7 @@ const MAX_ERROR_BYTES: usize = 64 << 10;
 pub(super) struct Request<'a> {
     method: Method,
     sign: &'a dyn Fn() -> Url,
-    pub(super) header: Option<(&'static str, String)>,
+    pub(super) headers: Vec<(&'static str, String)>,
     pub(super) body: Bytes,
     /// The most bytes of the answer.
     limit: usize,
@@ -41,66 +45,87 @@ pub(super) struct Request<'a> {
 
 impl<'a> Request<'a> {
     pub(super) fn new(method: Method, sign: &'a dyn Fn() -> Url, limit: usize) -> Self {
-        Self { method, sign, header: None, body: Bytes::new(), limit }
+        Self { method, sign, headers: Vec::new(), body: Bytes::new(), limit }
     }
 }
 
 /// A failed attempt.
 enum Failure {
     Final(io::Error),
-    Transient(io::Error),
+    /// With the time of `Retry-After`, or zero.
+    Transient(io::Error, Duration),
     Silent,
 }
 
 pub(super) struct Connection {
     client: Client,
     runtime: Runtime,
-    silence: Duration,
+    timeouts: Timeouts,
     failed_at: Mutex<Option<Instant>>,
+    /// A request has succeeded, so address and keys are right, and a failure is an outage.
+    has_answered: AtomicBool,
+    /// The region of the bucket, if a refusal has named it.
+    region: Mutex<Option<String>>,
 }
 
 impl Connection {
-    pub(super) fn new(endpoint: &Url, silence: Duration) -> io::Result<Self> {
-        let builder = orch_https::client(endpoint, RootCertStore::empty());
+    pub(super) fn new(endpoint: &Url, certificates: Option<&str>, timeouts: Timeouts) -> io::Result<Self> {
+        let trusted: Result<Vec<_>, _> =
+            CertificateDer::pem_slice_iter(certificates.unwrap_or_default().as_bytes()).collect();
+        let trusted = trusted.ok().filter(|all| all.is_empty() == certificates.is_none());
+        let trusted = trusted.ok_or_else(|| io::Error::other("the trusted certificates are not valid PEM"))?;
+        let builder = orch_https::client_trusting(endpoint, trusted);
         // One thread moves the bytes of all connections; the callers' threads hash and encrypt.
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
         let client = builder.build().map_err(|error| io::Error::other(deepest(error)))?;
-        Ok(Self { client, runtime, silence, failed_at: Mutex::default() })
+        let (failed_at, has_answered, region) = Default::default();
+        Ok(Self { client, runtime, timeouts, failed_at, has_answered, region })
+    }
+
+    /// The region that the server has named for the bucket.
+    pub(super) fn named_region(&self) -> Option<String> {
+        self.region.lock().clone()
     }
 
     /// The body of a successful answer. All requests of a repository can be repeated.
     pub(super) fn send(&self, request: &Request<'_>) -> io::Result<Vec<u8>> {
         let failed_at = || self.failed_at.lock();
-        let (mut attempts, mut silences) = (0, 0);
+        let (began, mut attempts, mut silences) = (Instant::now(), 0, 0);
         loop {
             let has_failed = failed_at().is_some_and(|at| at.elapsed() < FAILED_SERVER_PERIOD);
-            let silence = if has_failed { FAILED_SERVER_TIMEOUT.min(self.silence) } else { self.silence };
-            let error = match self.runtime.block_on(self.attempt(request, silence)) {
-                Ok(answer) => return Ok(answer),
+            let silence =
+                if has_failed { FAILED_SERVER_TIMEOUT.min(self.timeouts.silence) } else { self.timeouts.silence };
+            let (error, asked) = match self.runtime.block_on(self.attempt(request, silence)) {
+                Ok(answer) => {
+                    self.has_answered.store(true, Ordering::Relaxed);
+                    return Ok(answer);
+                }
                 Err(Failure::Final(error)) => return Err(error),
-                Err(Failure::Transient(error)) => error,
+                Err(Failure::Transient(error, asked)) => (error, asked),
                 Err(Failure::Silent) => {
                     silences += 1;
-                    io::Error::new(ErrorKind::TimedOut, "the server does not answer")
+                    (io::Error::new(ErrorKind::TimedOut, "the server does not answer"), Duration::ZERO)
                 }
             };
             attempts += 1;
             if has_failed {
                 return Err(error);
             }
-            if attempts == MAX_ATTEMPTS || silences == 2 {
+            let may_return = self.has_answered.load(Ordering::Relaxed) && began.elapsed() < self.timeouts.outage;
+            if (attempts >= MAX_ATTEMPTS || silences >= 2) && !may_return {
                 *failed_at() = Some(Instant::now());
                 return Err(error);
             }
             // Parallel transfers that failed together must not return together.
             let share = 0.5 + f64::from(random::<1>()[0]) / 512.0;
-            std::thread::sleep((FIRST_RETRY_DELAY * (1 << (attempts - 1))).mul_f64(share));
+            let delay = (FIRST_RETRY_DELAY * (1 << (attempts - 1).min(MAX_ATTEMPTS))).mul_f64(share);
+            std::thread::sleep(delay.max(asked).min(MAX_RETRY_DELAY));
         }
     }
 
     async fn attempt(&self, request: &Request<'_>, silence: Duration) -> Result<Vec<u8>, Failure> {
         let mut builder = self.client.request(request.method.clone(), (request.sign)());
-        if let Some((name, value)) = &request.header {
+        for (name, value) in &request.headers {
             builder = builder.header(*name, value);
         }
         let has_moved = Arc::new(AtomicBool::new(false));
@@ -139,8 +164,20 @@ impl Connection {
         if status.is_success() {
             return Ok(body);
         }
-        let region = response.headers().get("x-amz-bucket-region").and_then(|region| region.to_str().ok());
-        Err(refusal(status, &body, region))
+        let header = |name| response.headers().get(name)?.to_str().ok();
+        let document = str::from_utf8(&body).ok().and_then(|text| roxmltree::Document::parse(text).ok());
+        let field = |name: &str| text_of(document.as_ref()?.root_element(), name);
+        let is_name = |region: &&str| {
+            region.len() <= 40 && region.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_.".contains(&it))
+        };
+        let region = header("x-amz-bucket-region").or(field("Region")).filter(is_name);
+        let region = region.filter(|region| !region.is_empty() && matches!(status.as_u16(), 300..=400));
+        if let Some(region) = region {
+            *self.region.lock() = Some(region.to_owned());
+        }
+        let asked =
+            header("retry-after").and_then(|seconds| seconds.parse().ok()).map_or(Duration::ZERO, Duration::from_secs);
+        Err(refusal(status, (field("Code"), field("Message")), region, asked))
     }
 }
 
@@ -149,26 +186,32 @@ pub(super) fn text_of<'a>(element: roxmltree::Node<'a, '_>, name: &str) -> Optio
     element.children().find(|child| child.has_tag_name(name))?.text()
 }
 
-fn refusal(status: StatusCode, body: &[u8], region: Option<&str>) -> Failure {
-    let document = str::from_utf8(body).ok().and_then(|text| roxmltree::Document::parse(text).ok());
-    let field = |name| text_of(document.as_ref()?.root_element(), name);
+fn refusal(
+    status: StatusCode,
+    (code, text): (Option<&str>, Option<&str>),
+    region: Option<&str>,
+    asked: Duration,
+) -> Failure {
     let mut message = format!("the server answers {status}");
-    for part in [field("Code"), field("Message")].into_iter().flatten() {
+    for part in [code, text].into_iter().flatten() {
         message.push_str(": ");
         message.extend(part.chars().filter(|sign| !sign.is_control()).take(200));
     }
-    if let Some(region) = region.or(field("Region")).filter(|_| matches!(status.as_u16(), 300..=400)) {
-        message.push_str(&format!("; the bucket is in the region {:.40}", region.escape_debug().to_string()));
+    if let Some(region) = region {
+        message.push_str(&format!("; the bucket is in the region {region}"));
     }
     if status.is_redirection() {
-        message.push_str("; redirects are not followed: name the bucket's own host");
+        let region = region.unwrap_or("REGION");
+        message.push_str(&format!(
+            "; redirects are not followed. At Amazon, write s3:https://s3.{region}.amazonaws.com/BUCKET"
+        ));
     }
     let error = |kind| io::Error::new(kind, message);
-    match (status.as_u16(), field("Code").unwrap_or_default()) {
+    match (status.as_u16(), code.unwrap_or_default()) {
         (507, _) | (_, "QuotaExceeded" | "XMinioStorageFull") => Failure::Final(error(ErrorKind::StorageFull)),
         (501, _) => Failure::Final(error(ErrorKind::Unsupported)),
         (408 | 429 | 500.., _) | (_, "RequestTimeout" | "IncompleteBody" | "ConditionalRequestConflict") => {
-            Failure::Transient(error(ErrorKind::Other))
+            Failure::Transient(error(ErrorKind::Other), asked)
         }
         (401 | 403, _) => Failure::Final(error(ErrorKind::PermissionDenied)),
         (404, _) => Failure::Final(error(ErrorKind::NotFound)),
@@ -183,10 +226,12 @@ fn broken(error: reqwest::Error) -> Failure {
     let reason = deepest(error);
     // rustls's error is boxed in several layers that hide its type.
     if reason.contains("certificate") || reason.contains("corrupt message") {
-        return Failure::Final(io::Error::other(format!("TLS fails: {reason}")));
+        return Failure::Final(io::Error::other(format!(
+            "TLS fails: {reason}; AWS_CA_BUNDLE names a file with a private CA"
+        )));
     }
     let what = if is_connect { "no connection to the server" } else { "the connection broke" };
-    Failure::Transient(io::Error::new(ErrorKind::NotConnected, format!("{what}: {reason}")))
+    Failure::Transient(io::Error::new(ErrorKind::NotConnected, format!("{what}: {reason}")), Duration::ZERO)
 }
 
 fn deepest(error: reqwest::Error) -> String {
