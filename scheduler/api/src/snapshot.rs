@@ -147,11 +147,14 @@ pub enum SnapshotAction {
     },
     /// Remove snapshots, here or in a repository.
     Remove { names: Vec<String>, repository: Option<RepositoryAccess> },
-    /// Return to one; without a name to the newest that `up` or a restore has taken.
+    /// Return to one; without a name to the newest that `up` or a restore has taken. `rebuilt` names images that may stand in for
+    /// lost ones, although they differ.
     Restore {
         name: Option<String>,
         #[serde(default)]
         data_only: bool,
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        rebuilt: Vec<String>,
     },
     /// Apply a stack file, and fill the volumes that it creates; `now` = from the running original.
     Up { from: String, request: Box<ApplyRequest> },

@@ -166,7 +166,7 @@ impl Snapshots {
                     ..WorkResult::default()
                 })
             }
-            SnapshotAction::Restore { name, data_only } => {
+            SnapshotAction::Restore { name, data_only, rebuilt } => {
                 let named = name.map(|name| self.resolve(stack, &name, None)).transpose()?;
                 let undone = data.control().read(|state| Undone::of(state, stack));
                 super::wait_until_plannable(data.control(), stack).await;
@@ -174,7 +174,7 @@ impl Snapshots {
                 let source = named.map_or(Source::Undo(undone), |(stack, name)| Source::Named(stack, name));
                 let target =
                     RestoreTarget::Stack { name: stack.to_owned(), data_only, equal_images: Default::default() };
-                data.restore(job, source, (target, Some(Goal::Ready)), dry_run).await
+                data.restore(job, source, (target, Some(Goal::Ready)), &rebuilt, dry_run).await
             }
             SnapshotAction::Up { from, request } => {
                 let original = request.spec.copy.as_ref().map(|copy| copy.original.clone());
@@ -196,7 +196,7 @@ impl Snapshots {
                     before_up::try_repository(&self.server, &command).await?;
                     before_up::take_snapshots(&self.server, &Command::ApplyStack(command.clone())).await?;
                 }
-                data.restore(job, source, (RestoreTarget::Up(Box::new(command)), goal), dry_run).await
+                data.restore(job, source, (RestoreTarget::Up(Box::new(command)), goal), &[], dry_run).await
             }
             SnapshotAction::Push { name, repository, force } => {
                 let snapshot = self.find(&self.resolve(stack, &name, Some(&repository))?)?;

@@ -51,17 +51,21 @@ impl Data {
     }
 
     /// Takes ids with names. For each that no node has, returns the id of the same image, imported or built at another time.
+    /// For a name in `rebuilt`, any image will do.
     /// Without one it fails, and the command pulls the references that the error names.
     pub(super) async fn equal_images(
         &self,
         content: &SnapshotContent,
         needed: &BTreeMap<String, String>,
+        rebuilt: &[String],
     ) -> Result<BTreeMap<String, String>, ErrorDetail> {
         let (present, mut equal, mut names, mut digests) =
             (self.images().await?, BTreeMap::new(), Vec::new(), Vec::new());
         for (id, name) in needed.iter().filter(|(id, _)| !present.iter().any(|image| image.id == **id)) {
-            if let Some((other, _)) =
-                self.essentials(name).await.filter(|(_, its)| content.essentials.get(id) == Some(its))
+            if let Some((other, _)) = self
+                .essentials(name)
+                .await
+                .filter(|(_, its)| content.essentials.get(id) == Some(its) || rebuilt.contains(name))
             {
                 equal.insert(id.clone(), other);
             } else {

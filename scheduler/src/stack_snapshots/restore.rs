@@ -89,6 +89,7 @@ impl Data {
         job: &Job,
         from: Source,
         (mut target, goal): (RestoreTarget, Option<Goal>),
+        rebuilt: &[String],
         dry_run: bool,
     ) -> Result<WorkResult, ErrorDetail> {
         let (stack, id) = (target.stack().to_owned(), job.id.clone());
@@ -106,7 +107,7 @@ impl Data {
             crate::shared_binds::check_binds(self.control(), &source.content.spec)?;
         }
         if let RestoreTarget::Stack { equal_images, .. } = &mut target {
-            *equal_images = self.equal_images(&source.content, &plan.images).await?;
+            *equal_images = self.equal_images(&source.content, &plan.images, rebuilt).await?;
         }
         let replaced = matches!(target, RestoreTarget::Stack { .. }).then_some(&stack);
         self.check_volumes(job, None, replaced, &mut plan.exchanges).await?;

@@ -119,7 +119,7 @@ impl Data {
             .filter_map(|(name, service)| Some((content.images.get(name)?.clone(), service.image.clone())))
             .filter(|(id, _)| !id.is_empty())
             .collect();
-        let equal = self.equal_images(content, &needed).await?;
+        let equal = self.equal_images(content, &needed, &[]).await?;
         let images = spec.services.iter().filter_map(|(name, service)| {
             let id = content.images.get(name)?;
             Some((service.image.clone(), equal.get(id).unwrap_or(id).clone()))

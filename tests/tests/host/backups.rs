@@ -431,8 +431,7 @@ fn verify_starts_a_sealed_copy_on_the_backup_and_removes_it() {
     assert_eq!(host.exec("db", "cat /data/f /photos/f /config; ls /logs"), "later\ncat\ncorrect");
     assert!(status(&host)["verified_at"].is_string());
     // The first address of a network is that of the host, where the original publishes its port.
-    let fetch =
-        "for at in database $(hostname -i | sed 's/[0-9]*$/1/'):8080; do wget -qO- -T 2 $at/f || echo refused; done";
+    let fetch = "for at in database $(hostname -i | sed 's/[0-9]*$/1/'):8080; do wget -qO- $at/f || echo refused; done";
     assert_eq!(host.exec("web", fetch), "later\nlater");
     assert_eq!(check("web", fetch).ok().lines(), ["orders", "refused"]);
 
@@ -467,4 +466,23 @@ fn schedule_verifies_the_newest_backup_and_reports_a_bad_one() {
     host.start_agent();
     host.orch(&["down", "-v", "-t", "0"]).ok();
     until(WAIT_TIMEOUT, "the copy is gone", || stacks(&host).is_empty());
+}
+
+#[test]
+fn restore_of_a_backup_builds_a_lost_image_again() {
+    let host = Host::with_busybox();
+    let version = |text: &str| host.write("app/Dockerfile", &format!("FROM busybox\nENV VERSION={text}\n"));
+    version("one");
+    host.write("password", "");
+    host.stack(&SHOP.replace("image: busybox", "build: app"));
+    host.up();
+    host.exec("db", "echo orders >/data/f");
+    for step in [&["create", "one"][..], &["push", "one", "--repo", "repo"], &["rm", "one"]] {
+        snapshot(&host, step).ok();
+    }
+    host.orch(&["down", "-v", "-t", "0", "--rmi", "local"]).ok();
+    version("two");
+    snapshot(&host, &["restore", "latest", "--repo", "repo"]).ok().says(&["the present sources stand in"]);
+    assert_eq!(host.exec("db", "cat /data/f; echo $VERSION"), "orders\ntwo");
+    host.orch(&["down", "-v", "-t", "0"]).ok();
 }

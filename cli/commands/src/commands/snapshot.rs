@@ -3,6 +3,7 @@
 mod repository;
 mod verify;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -14,11 +15,13 @@ use orch_api::routes;
 use orch_api::snapshot::{RepositoryAccess, SnapshotAction, SnapshotQuery, SnapshotView, WorkResult};
 use orch_spec::snapshot::LATEST;
 
+use super::build::StackBuilds;
 use super::snapshot_work::{self, amount, explain_old_agent, show};
 use super::stack::follow::{Follow, follow};
 use super::stack::way_back;
 use super::transfer::pull::pull;
-use crate::args::{RepositoryOptions, SnapshotCommand, Undo};
+use super::transfer::upload::send_missing;
+use crate::args::{Building, RepositoryOptions, SnapshotCommand, Undo};
 use crate::cells::ago;
 use crate::connect::connect;
 use crate::exit::Exit;
@@ -26,6 +29,13 @@ use crate::printer::{self, Format};
 use crate::settings::Settings;
 use crate::stack_file;
 use crate::units::size;
+
+/// The snapshot of a restore.
+pub(crate) struct Wanted {
+    name: String,
+    /// The command has found it in a repository.
+    is_backup: bool,
+}
 
 /// The stack of a command.
 struct Selected<'s> {
@@ -74,19 +84,20 @@ impl<'s> Selected<'s> {
         }
     }
 
-    /// Pulls what a restore needs. Returns the name to restore; `None` = a dry run cannot go on without the pull.
-    async fn fetch(&self, name: String, options: &RepositoryOptions) -> Result<Option<String>> {
+    /// Pulls what a restore needs. `None` = a dry run cannot go on without the pull.
+    async fn fetch(&self, name: String, options: &RepositoryOptions) -> Result<Option<Wanted>> {
+        let local = || Ok(Some(Wanted { name: name.clone(), is_backup: false }));
         let is_named = options.repo.is_some() || options.passphrase_file.is_some();
         if !is_named && self.find(&name).await.is_ok_and(|it| !it.out_of_reach) {
-            return Ok(Some(name));
+            return local();
         }
         let pull = |repository| SnapshotAction::Pull { name: self.reference(&name), repository, strict: true };
         let result = match self.run_in(options, false, pull).await {
             // The restore says why it lacks this snapshot.
-            Err(_) if !is_named && name.rsplit('/').next() != Some(LATEST) => return Ok(Some(name)),
+            Err(_) if !is_named && name.rsplit('/').next() != Some(LATEST) => return local(),
             result => result??,
         };
-        let Some(pulled) = result.snapshots.first() else { return Ok(Some(name)) };
+        let Some(pulled) = result.snapshots.first() else { return local() };
         let age = ago(crate::cells::milliseconds(&pulled.created_at));
         printer::message(&format!("backup {} of stack {} was taken {age}", pulled.name, pulled.stack));
         self.report(&result, "Pulled", true);
@@ -94,27 +105,62 @@ impl<'s> Selected<'s> {
             self.report(&result, "Restored", true);
             return Ok(None);
         }
-        Ok(Some(format!("{}/{}", pulled.stack, pulled.name)))
+        Ok(Some(Wanted { name: format!("{}/{}", pulled.stack, pulled.name), is_backup: true }))
     }
 
-    /// Runs work, and once more after it has pulled the images that the work lacks.
-    async fn with_images(&self, run: impl AsyncFn() -> Result<Result<WorkResult, ClientError>>) -> Result<WorkResult> {
-        let settings = self.settings;
-        let missing = match run().await? {
-            Err(ClientError::Refused(missing))
-                if missing.code == ErrorCode::ImageMissing && !missing.subjects.is_empty() && !settings.dry_run =>
-            {
-                missing.subjects
+    /// Runs work, and once more after it has provided the images that the work lacks. With `may_build` those of the stack file are built
+    /// again, and the work gets their names.
+    async fn with_images(
+        &self,
+        may_build: bool,
+        run: impl AsyncFn(Vec<String>) -> Result<Result<WorkResult, ClientError>>,
+    ) -> Result<WorkResult> {
+        let (settings, client) = (self.settings, &self.client);
+        let lacking = |result: &Result<WorkResult, ClientError>| match result {
+            Err(ClientError::Refused(it)) if it.code == ErrorCode::ImageMissing && !settings.dry_run => {
+                Some(it.subjects.clone()).filter(|references| !references.is_empty())
             }
-            result => return Ok(result?),
+            _ => None,
         };
-        let image = |name| PullImage { name, platform: String::new(), when: PullWhen::Always };
-        let pulled = pull(settings, &self.client, missing.into_iter().map(image).collect(), false).await;
-        // The second refusal names what is still missing.
-        if let Err(error) = pulled.and_then(|it| it.check(settings)) {
-            settings.report(&error);
+        let result = run(Vec::new()).await?;
+        let Some(missing) = lacking(&result) else { return Ok(result?) };
+        // A tag that exists here stays as it is.
+        let when = |name: &str| if name.contains('@') { PullWhen::Always } else { PullWhen::Missing };
+        let image = |name: String| PullImage { when: when(&name), name, platform: String::new() };
+        let images = send_missing(settings, client, &missing).await?.into_iter().map(image).collect();
+        let pulled = pull(settings, client, images, false).await.and_then(|it| it.check(settings));
+        let result = run(Vec::new()).await?;
+        let Some(missing) = lacking(&result) else { return Ok(result?) };
+        let rebuilt = if may_build { self.build_again(&missing).await? } else { Vec::new() };
+        if rebuilt.is_empty() {
+            // The refusal names what is still missing.
+            pulled.err().into_iter().for_each(|error| _ = settings.report(&error));
+            return Ok(result?);
         }
-        Ok(run().await??)
+        printer::warnings(&[format!(
+            "the backup's {} is lost; the present sources stand in for it",
+            rebuilt.join(", ")
+        )]);
+        Ok(run(rebuilt).await??)
+    }
+
+    /// Builds the images of the stack file that these references are versions of. Returns their names.
+    async fn build_again(&self, references: &[String]) -> Result<Vec<String>> {
+        let is_it = |name: &str| {
+            let untagged = name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).map_or(name, |(it, _)| it);
+            references.iter().any(|it| it == name || it.split_once('@').is_some_and(|(it, _)| it == untagged))
+        };
+        if stack_file::name_if_any(self.settings)?.is_none() {
+            return Ok(Vec::new());
+        }
+        let Ok(file) = stack_file::load_images(self.settings, &[]) else { return Ok(Vec::new()) };
+        let built = file.buildable().into_iter().filter(|(_, service)| is_it(&service.image));
+        let (services, images): (BTreeSet<_>, Vec<_>) =
+            built.map(|(name, it)| (name.clone(), it.image.clone())).unzip();
+        if !services.is_empty() {
+            StackBuilds::new(&file, None, &Building::default()).build(self.settings, &self.client, &services).await?;
+        }
+        Ok(images)
     }
 
     async fn find(&self, name: &str) -> Result<SnapshotView, ClientError> {
@@ -189,10 +235,17 @@ pub(crate) async fn run(settings: &Settings, command: SnapshotCommand) -> Result
             selected.report(&selected.run(SnapshotAction::Remove { names, repository }).await?, "Removed", false);
         }
         SnapshotCommand::Restore { data_only, wait, repository, name } => {
-            let Some(name) = Selected::new(settings, Some(&name))?.fetch(name, &repository).await? else {
-                return Ok(Exit::Done);
-            };
-            return restore(settings, Some(name), data_only, &wait).await;
+            let (selected, began) = (Selected::new(settings, Some(&name))?, tokio::time::Instant::now());
+            let limit = wait.wait_timeout.map_or(Duration::MAX, Duration::from_secs);
+            let fetched = tokio::time::timeout(limit, selected.fetch(name, &repository)).await.map_err(|_| {
+                crate::exit::Failure::new(
+                    Exit::Deadline,
+                    "--wait-timeout has passed; the pull goes on, and nothing is restored",
+                )
+            });
+            let Some(name) = fetched?? else { return Ok(Exit::Done) };
+            let wait_timeout = wait.wait_timeout.map(|seconds| seconds.saturating_sub(began.elapsed().as_secs()));
+            return restore(settings, Some(name), data_only, &Undo { wait_timeout }).await;
         }
         SnapshotCommand::Verify(args) => return verify::run(settings, args).await,
         SnapshotCommand::Push { force, repository, name } => {
@@ -245,8 +298,8 @@ fn print_list(settings: &Settings, format: &Format, snapshots: &[SnapshotView], 
 }
 
 /// `snapshot restore`; without a name `undo`.
-pub(crate) async fn restore(settings: &Settings, name: Option<String>, data_only: bool, wait: &Undo) -> Result<Exit> {
-    let selected = Selected::new(settings, name.as_deref())?;
+pub(crate) async fn restore(settings: &Settings, name: Option<Wanted>, data_only: bool, wait: &Undo) -> Result<Exit> {
+    let selected = Selected::new(settings, name.as_ref().map(|it| &*it.name))?;
     if name.is_none()
         && let Some(undo) = way_back::releases(&selected.client, &selected.stack).await.undo
     {
@@ -261,19 +314,22 @@ pub(crate) async fn restore(settings: &Settings, name: Option<String>, data_only
     }
 }
 
-async fn restore_selected(selected: &Selected<'_>, name: Option<String>, data_only: bool, wait: &Undo) -> Result<Exit> {
+async fn restore_selected(selected: &Selected<'_>, name: Option<Wanted>, data_only: bool, wait: &Undo) -> Result<Exit> {
     let settings = selected.settings;
     let deadline = wait.wait_timeout.map(|seconds| tokio::time::Instant::now() + Duration::from_secs(seconds));
     let (client, stack) = (&selected.client, &selected.stack);
-    let action = SnapshotAction::Restore { name: name.map(|name| selected.reference(&name)), data_only };
-    let run = async || {
-        let Some(deadline) = deadline else { return Ok(selected.run(action.clone()).await) };
-        tokio::time::timeout_at(deadline, selected.run(action.clone())).await.map_err(|_| {
+    // Otherwise the present sources may be the very version that the user wants to leave.
+    let is_backup = name.as_ref().is_some_and(|name| name.is_backup);
+    let name = name.map(|it| selected.reference(&it.name));
+    let run = async |rebuilt| {
+        let action = SnapshotAction::Restore { name: name.clone(), data_only, rebuilt };
+        let Some(deadline) = deadline else { return Ok(selected.run(action).await) };
+        tokio::time::timeout_at(deadline, selected.run(action)).await.map_err(|_| {
             let text = format!("--wait-timeout has passed; the restore of stack {stack} goes on");
             crate::exit::Failure::new(Exit::Deadline, text).hint("`orch ps -a` shows what it waits for").into()
         })
     };
-    let result = selected.with_images(run).await?;
+    let result = selected.with_images(is_backup, run).await?;
     let applied = result.applied.clone().unwrap_or_default();
     if let Some(replaced) = &result.replaced {
         show(settings, &format!("snapshot {}", replaced.name), "Created (the data that is replaced)");

@@ -8,6 +8,9 @@ use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::routes;
 use orch_spec::model::{LIVE_KEYS, StackSpec};
 
+/// The newest rule that 0.2.0 knows.
+const RULES_OF_0_2: u32 = 26;
+
 /// Names the version of each node, and the managers for whose upgrade new behaviour waits. Empty on a worker, which does not know them.
 pub(super) fn lines(view: &ClusterView) -> Vec<String> {
     // The newest first. Two builds of one version may know different rules.
@@ -63,6 +66,16 @@ pub(super) async fn require_agent_with(client: &Client, what: &str) -> Result<()
 /// The same, if a stack asks for one of them.
 pub(super) async fn require_agent_for(client: &Client, spec: &StackSpec) -> Result<(), ClientError> {
     let mut networks = spec.networks.values().map(|it| (it.driver.as_deref().unwrap_or_default(), &it.driver_opts));
+    let policy = spec.snapshot_policy();
+    if !policy.include.is_empty() || policy.verify.is_some() {
+        let view = client.call(&routes::CLUSTER, [], &()).await?;
+        if view.versions.iter().any(|it| it.node == view.node && it.rules <= RULES_OF_0_2) {
+            let text = "the agent runs an older orch without `include` and `verify` of `x-snapshots`";
+            return Err(ErrorDetail::new(ErrorCode::Conflict, text)
+                .with_hint("upgrade or restart the agent first")
+                .into());
+        }
+    }
     let is_used = |key: &&str| spec.services.values().any(|it| it.extensions.contains_key(*key));
     if let Some(key) = LIVE_KEYS.into_iter().chain([orch_spec::egress::KEY]).find(is_used) {
         require_agent_with(client, key).await?;

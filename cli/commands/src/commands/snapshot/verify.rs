@@ -26,7 +26,7 @@ pub(super) async fn run(settings: &Settings, args: Verify) -> Result<Exit> {
             keep: !args.check.is_empty(),
         }
     };
-    let result = selected.with_images(async || selected.run_in(&args.repository, false, verify).await).await?;
+    let result = selected.with_images(false, async |_| selected.run_in(&args.repository, false, verify).await).await?;
     result.snapshots.iter().for_each(warn_of_skipped);
     if let (Some(copy), [service, command @ ..]) = (&result.copy, &args.check[..]) {
         let client = &selected.client;
