@@ -31,6 +31,8 @@ pub const LEFT_OUT: &[(&str, &[&str])] = &[
             "outdated",
             "graph",
             "snapshot ls",
+            "release ls",
+            "release inspect",
             "env",
             "report",
             "completion",
