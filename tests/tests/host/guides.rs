@@ -40,6 +40,19 @@ fn guide_of_migrations_runs_as_shown() {
 }
 
 #[test]
+fn guides_of_backups_and_of_a_lost_host_run_as_shown() {
+    let [lost, new] = [(); 2].map(|()| Host::with_busybox());
+    guide::run(&lost, "docs/guides/backups.md");
+    lost.bash(&format!("cp -r backups passphrase {}", new.folder().display())).run().ok();
+    guide::run(&new, "docs/guides/lost-host.md");
+}
+
+#[test]
+fn guide_of_ci_runs_as_shown() {
+    guide::run(&Host::with_busybox(), "docs/guides/ci.md");
+}
+
+#[test]
 fn guide_keeps_folder_and_variables_between_commands() {
     let page = "```console\n$ mkdir a && cd a\n$ word=b\n```\n```yaml\n# b.yaml\nc\n```\n\
                 ```console\n$ cat ../a/$word.yaml >&2\n# b.yaml\nc\n```";
