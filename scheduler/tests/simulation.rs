@@ -156,8 +156,14 @@ fn require_coverage(total: &Summary) {
 
 #[test]
 fn acknowledged_changes_are_applied_exactly_once_under_any_fault() {
-    let total = sweep(Kind::SAFETY, 0, SEEDS);
+    let mut total = sweep(Kind::SAFETY, 0, SEEDS);
     require_coverage(&total);
+    // About one seed in a hundred damages a snapshot, and each change of the product moves it.
+    for first in (SEEDS..5 * SEEDS).step_by(40) {
+        if total.damaged_snapshots == 0 {
+            total += sweep(Kind::SAFETY, first, 40);
+        }
+    }
     assert!(total.damaged > total.damaged_snapshots, "no seed has damaged a log");
     assert!(total.damaged_snapshots > 0, "no seed has damaged a snapshot");
 }
