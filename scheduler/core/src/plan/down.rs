@@ -52,11 +52,12 @@ fn own_volumes<'s>(state: &'s State, stack: &'s str) -> impl Iterator<Item = &'s
     state.volumes.values().filter(move |volume| volume.stack == stack)
 }
 
-/// An earlier `down` may have kept volumes, and networks with other users.
+/// An earlier `down` may have kept volumes, releases with their secrets, and networks with other users.
 fn check_exists(state: &State, stack: &str, with_volumes: bool) -> Result<(), Missing> {
     let exists = state.stacks.contains_key(stack)
         || with_volumes && own_volumes(state, stack).next().is_some()
         || with_volumes && state.anonymous_volumes(stack).any(|(.., it)| !it.removing)
+        || with_volumes && state.releases.get(stack).is_some_and(|it| it.kept.iter().any(|it| it.snapshot.is_none()))
         || state.networks.values().any(|network| network.stack == stack);
     if exists { Ok(()) } else { Err(Missing::Stack(stack.to_owned())) }
 }
