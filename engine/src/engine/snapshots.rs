@@ -61,6 +61,27 @@ impl Engine {
         self.snapshots().check_room_for(path.as_ref())
     }
 
+    /// Checks that a folder of the host has the files that containers write to the paths below it.
+    ///
+    /// # Errors
+    /// One of those paths leaves it by a link.
+    pub fn check_folder_covers(&self, path: &str) -> Result<(), SnapshotError> {
+        let Ok(real) = Path::new(path).canonicalize() else { return Ok(()) };
+        for container in self.inner.all() {
+            for mount in container.config().mounts.iter().filter(|mount| !mount.read_only) {
+                if let MountKind::Bind { source, .. } = &mount.kind
+                    && source.starts_with(path)
+                    && let Some(outside) = source.canonicalize().ok().filter(|it| !it.starts_with(&real))
+                {
+                    let (source, outside) = (source.display(), outside.display());
+                    let why = format!("the mount of {source} leads to {outside}; mount and include that path instead");
+                    return Err(SnapshotError::Folder { path: path.into(), why });
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// A container that mounts a folder above it, such as a file manager, does not count.
     fn check_folder_is_idle(
         &self,

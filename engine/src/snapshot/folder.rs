@@ -7,7 +7,7 @@ use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
-use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
+use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
 
 use super::attributes::Attributes;
 use super::mirror::{self, Index, Mirror, Source};
@@ -36,6 +36,11 @@ pub fn data_id(folder: &str) -> Option<String> {
     Some(format!("{:x}.{:x}.{:x}", found.stx_ino, found.stx_btime.tv_sec, found.stx_btime.tv_nsec))
 }
 
+fn cannot_move(path: &Path) -> bool {
+    let found = statx(CWD, path, AtFlags::SYMLINK_NOFOLLOW, StatxFlags::empty());
+    found.is_ok_and(|it| it.stx_attributes.intersects(StatxAttributes::IMMUTABLE | StatxAttributes::APPEND))
+}
+
 fn refused(folder: &Path, why: impl Into<String>) -> SnapshotError {
     SnapshotError::Folder { path: folder.to_owned(), why: why.into() }
 }
@@ -44,7 +49,12 @@ impl SnapshotStore {
     /// The path of a folder without links; `None` = it is missing.
     pub(super) fn resolve_folder(&self, folder: &Path) -> Result<Option<PathBuf>, SnapshotError> {
         let real = match folder.canonicalize() {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                return match folder.ancestors().find(|it| it.is_symlink() && !it.exists()) {
+                    Some(link) => Err(refused(folder, format!("the target of the link {} is missing", link.display()))),
+                    None => Ok(None),
+                };
+            }
             real => real.map_err(IoError::on("open", folder))?,
         };
         let own = self.root.parent().and_then(|engine| engine.canonicalize().ok()).unwrap_or(self.root.clone());
@@ -60,6 +70,10 @@ impl SnapshotStore {
     /// Refuses a folder whose content cannot be set aside.
     pub(crate) fn check_folder(&self, folder: &Path) -> Result<(), SnapshotError> {
         let Some(real) = self.resolve_folder(folder)? else { return Ok(()) };
+        let entries = std::fs::read_dir(&real).map_err(IoError::on("read", folder))?.flatten().map(|it| it.path());
+        if let Some(fixed) = entries.chain([real.clone()]).find(|it| cannot_move(it)) {
+            return Err(refused(folder, format!("{} is immutable or append-only; see `chattr`", fixed.display())));
+        }
         let mounts = mount_points(&real).map_err(IoError::on("look for mounts in", folder))?;
         match mounts.iter().find(|below| !below.as_os_str().is_empty()) {
             Some(below) => Err(refused(folder, format!("{} is a mount point in it", below.display()))),

@@ -181,8 +181,8 @@ pub enum SnapshotAction {
         #[serde(default)]
         keep: bool,
     },
-    /// Remove the copy that `Verify` has kept. `passed`: the client's own check has succeeded on the backup from this `repo`.
-    EndVerify { copy: String, repo: String, passed: bool },
+    /// Remove the copy that `Verify` has kept. `passed`: the client's own check has succeeded on the backup `name` from this `repo`.
+    EndVerify { copy: String, repo: String, name: String, passed: bool },
     /// List those of a stack in a repository; without a stack, all.
     List { stack: Option<String>, repository: RepositoryAccess },
 }

@@ -98,8 +98,8 @@ pub use state::{
 };
 pub use state::{AutoUpdateCommand, AutoUpdateStep, AutoUpdates, TaggedImage};
 pub use state::{
-    BackupRecord, Exchange, Failover, KnownBackup, PausedSchedule, Replica, RestoreKind, Restoring, ScheduleHold,
-    SkipReason, SnapshotContent, SnapshotPart, SnapshotPhase, StackData, StackSnapshot,
+    BackupRecord, Exchange, Failover, KnownBackup, KnownFolder, PausedSchedule, Replica, RestoreKind, Restoring,
+    ScheduleHold, SkipReason, SnapshotContent, SnapshotPart, SnapshotPhase, StackData, StackSnapshot,
 };
 pub use state::{Encryption, EncryptionCommand, KeyStep};
 pub use state::{OpenRequest, Progress, Release, ReleaseOrigin, ReleaseResult, Releases, TrackedRequest, Wish};

@@ -185,9 +185,10 @@ impl State {
                 let mut snapshot = StackSnapshot { paused_ms: *paused_ms, ..self.filling(id)?.clone() };
                 for part in &mut snapshot.parts {
                     part.size = sizes.get(&part.key).copied();
-                    part.data = folder_ids.get(&part.key).cloned().or(part.data.take());
                 }
+                let (folders, stack) = (Self::identify_folders(&mut snapshot, folder_ids)?, snapshot.stack.clone());
                 self.list_snapshot(moment, snapshot, *force)?;
+                self.remember_folders(&stack, folders);
             }
             DataCommand::Import(snapshot) if snapshot.name.is_empty() && self.records_backups() => {
                 let StackSnapshot { nodes, phase, .. } = self.filling(&snapshot.id)?.clone();
@@ -227,7 +228,10 @@ impl State {
                 }
             }
             DataCommand::Restore(request) => return self.restore(moment, request, bound, changes),
-            DataCommand::Exchanged { id, kept } => self.finish_restore(moment, id, kept, changes),
+            DataCommand::Exchanged { id, kept, folder_ids } => {
+                self.record_restored_folders(id, kept, folder_ids);
+                self.finish_restore(moment, id, kept, changes);
+            }
             DataCommand::Collected { id, key, size } => self.record_part(moment, id, key, *size),
             DataCommand::Replicated { replica, from, volumes } => {
                 self.record_replica(replica, from, volumes, changes)?
@@ -241,8 +245,8 @@ impl State {
                 self.record_scheduled_run(moment, stack, (*at, repository), error)
             }
             DataCommand::BackedUp { stack, repo, newest } => self.record_backup(stack, repo, newest.as_ref()),
-            DataCommand::Verified { stack, is_scheduled, error } => {
-                self.record_verification(moment, stack, *is_scheduled, error);
+            DataCommand::Verified { stack, by_hand, error } => {
+                self.record_verification(moment, stack, by_hand.as_deref(), error);
             }
             DataCommand::Renew { stack, ttl_ms, since } => {
                 let record = self

@@ -58,7 +58,7 @@ pub use rollout::{Former, Rollout, RolloutRules, RolloutState, SlotReplacement};
 pub use security::{Security, SecurityCommand, SecurityFault};
 pub use stack::{MeshPort, Removing, Service, Stack};
 pub use stack_data::{
-    BackupRecord, Exchange, KnownBackup, PausedSchedule, RestoreKind, Restoring, ScheduleHold, SkipReason,
+    BackupRecord, Exchange, KnownBackup, KnownFolder, PausedSchedule, RestoreKind, Restoring, ScheduleHold, SkipReason,
     SnapshotContent, SnapshotPart, SnapshotPhase, StackData, StackSnapshot,
 };
 pub use task::{Draining, HandOver, Serving, Task, state_word};

@@ -1,9 +1,10 @@
 //! What the leader does before an `up` replaces containers, whichever client has sent it.
 
-use orch_api::error::ErrorDetail;
+use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::host_paths;
 use orch_core::plan::Verb;
 use orch_core::{ApplyStack, Command};
+use orch_spec::snapshot::Policy;
 
 use super::Server;
 use crate::request;
@@ -21,9 +22,31 @@ fn replaced(server: &Server, command: &ApplyStack) -> Vec<String> {
 pub(super) async fn check_paths(server: &Server, command: &ApplyStack) -> Result<(), ErrorDetail> {
     let paths = host_paths::required(&command.spec);
     let is_alone = || !server.control.read(|state| state.security.is_open());
+    if is_alone() {
+        check_included_folders(server, command)?;
+    }
     let Some(data) = server.data.as_ref().filter(|_| !paths.is_empty() && is_alone()) else { return Ok(()) };
     let missing = data.missing_paths(paths).await;
     if missing.is_empty() { Ok(()) } else { host_paths::check(&command.spec, &missing, &replaced(server, command)) }
+}
+
+/// Refuses to exchange an included folder for an empty one, as a checkout at another path would after a restore.
+fn check_included_folders(server: &Server, command: &ApplyStack) -> Result<(), ErrorDetail> {
+    let included = command.spec.snapshot_policy().include;
+    let former = |state: &orch_core::State| Some(Policy::new(&state.settings_of(&command.spec.name)?.policy?).include);
+    let former = if included.is_empty() { None } else { server.control.read(former) }.unwrap_or_default();
+    // A checkout has files such as `.gitkeep`.
+    let has_data = |path: &str| {
+        let mut entries = std::fs::read_dir(path).into_iter().flatten().flatten();
+        entries.any(|it| !it.file_name().as_encoded_bytes().starts_with(b"."))
+    };
+    let mut moved = included.iter().filter_map(|(key, new)| Some((former.get(key)?, new)));
+    let Some((old, new)) = moved.find(|(old, new)| has_data(old) && !has_data(new)) else { return Ok(()) };
+    let text = format!(
+        "the files of stack {} are in {old}, and this stack file would mount the empty {new}",
+        command.spec.name
+    );
+    Err(ErrorDetail::new(ErrorCode::Conflict, text).with_hint(format!("stop the stack, and move them to {new}")))
 }
 
 /// Refuses to give a schedule a repository that it could not use.

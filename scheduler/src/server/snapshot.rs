@@ -212,9 +212,9 @@ impl Snapshots {
                 data.verify(job, self.repository(job, &stack, repository)?, (&stack, &name), how).await
             }
             SnapshotAction::EndVerify { .. } if dry_run => Ok(WorkResult::default()),
-            SnapshotAction::EndVerify { copy, repo, passed } => {
+            SnapshotAction::EndVerify { copy, repo, name, passed } => {
                 let (stack, _) = self.resolve(&copy, "", None)?;
-                data.end_verification(job, (&stack, &copy), passed.then_some(&*repo)).await
+                data.end_verification(job, (&stack, &copy), passed.then_some((&*repo, &*name))).await
             }
             SnapshotAction::List { stack: wanted, repository } => {
                 // No client is bound to a stack without a name.

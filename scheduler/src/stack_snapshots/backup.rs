@@ -1,6 +1,7 @@
 //! Snapshots in a repository. Each node stores or fetches its own volumes; the leader's node lists, commits and removes.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,7 +9,7 @@ use futures_util::future::try_join_all;
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::snapshot::step::{RepositoryAction, RepositoryAnswer, RepositoryJob, Sizes, Step, StoredBackup};
 use orch_api::snapshot::{RepositoryAccess, WorkResult};
-use orch_core::{CopiedFiles, DataCommand, KnownBackup, StackData, StackSnapshot};
+use orch_core::{CopiedFiles, DataCommand, KnownBackup, SnapshotPart, StackData, StackSnapshot};
 use orch_spec::assignment::NodeId;
 use orch_spec::snapshot::{Cause, LATEST, Policy, same_repo};
 use tokio::sync::RwLock;
@@ -32,7 +33,7 @@ pub(crate) struct Repository<'r> {
     /// A client that is bound to stacks can read it.
     is_bound: bool,
     /// Why the last listing lacks backups.
-    damage: Vec<String>,
+    pub(super) damage: Vec<String>,
 }
 
 fn result(snapshot: &StackSnapshot, is_unchanged: bool) -> WorkResult {
@@ -77,13 +78,13 @@ impl Data {
 }
 
 impl Repository<'_> {
-    fn unknown(&self, stack: &str, name: &str) -> ErrorDetail {
+    pub(super) fn unknown(&self, stack: &str, name: &str) -> ErrorDetail {
         if !self.damage.is_empty() {
             let text = format!("no snapshot {name} of stack {stack} can be read: {}", self.damage.join("; "));
             return ErrorDetail::new(ErrorCode::Failed, text).with_hint("`restic check --read-data` lists all damage");
         }
         ErrorDetail::new(ErrorCode::NotFound, format!("{} has no snapshot {name} of stack {stack}", self.access.repo))
-            .with_hint("`orch snapshot ls --all --repo` lists its snapshots")
+            .with_hint(format!("`orch snapshot ls --all --repo {}` lists its snapshots", self.access.repo))
     }
 
     async fn on(
@@ -223,6 +224,12 @@ impl Repository<'_> {
         dry_run: bool,
     ) -> Result<WorkResult, ErrorDetail> {
         let (stack, name) = (snapshot.stack.clone(), snapshot.name.clone());
+        let has_repo = |it: &&SnapshotPart| it.is_folder() && Path::new(&self.access.repo).starts_with(&it.name);
+        if let Some(folder) = snapshot.parts.iter().find(has_repo) {
+            let text =
+                format!("the repository is in the included folder {}, so a restore would remove it", folder.name);
+            return Err(ErrorDetail::new(ErrorCode::Invalid, text));
+        }
         let scheduled = self.data.read(|state| {
             let data = &state.stacks.get(&stack)?.data;
             data.scheduled()?.repo.filter(|repo| same_repo(repo, &self.access.repo)).and(data.repository.clone())

@@ -128,6 +128,17 @@ fn size((files, bytes): (u64, u64)) -> CopiedFiles {
 }
 
 impl Data {
+    /// The data IDs of the folders of the host that a restore has exchanged, by key.
+    async fn folder_ids(&self, job: &Job, id: &str, kept: &Sizes) -> Result<BTreeMap<String, String>, ErrorDetail> {
+        let exchanges = self.read(|state| state.restores.get(id).map(|it| it.exchanges.clone())).unwrap_or_default();
+        let mut ids = BTreeMap::new();
+        for exchange in exchanges.into_iter().filter(|it| it.is_folder() && kept.contains_key(&it.key)) {
+            let step = Step::FolderIds { paths: [(exchange.key, exchange.volume)].into() };
+            ids.append(&mut self.step(job, &exchange.node, &step).await?);
+        }
+        Ok(ids)
+    }
+
     async fn attempt(&self, work: &Work) -> Result<(), ErrorDetail> {
         let job = &Job::default();
         let command = match work.clone() {
@@ -141,7 +152,10 @@ impl Data {
             Work::Expire(stack, at) => DataCommand::Expire { stack, at },
             Work::Step(Due::Abandon { id }) => DataCommand::Abandon { id },
             Work::Step(Due::FailOver { volume }) => DataCommand::FailOver { volume },
-            Work::Step(Due::Exchange { id }) => DataCommand::Exchanged { kept: self.exchange(job, &id).await?, id },
+            Work::Step(Due::Exchange { id }) => {
+                let kept = self.exchange(job, &id).await?;
+                DataCommand::Exchanged { folder_ids: self.folder_ids(job, &id, &kept).await?, kept, id }
+            }
             Work::Step(Due::Collect { id, key }) => {
                 DataCommand::Collected { size: self.collect(job, &id, &key).await?, id, key }
             }

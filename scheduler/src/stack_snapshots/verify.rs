@@ -2,15 +2,17 @@
 //!
 //! The copy has a short time to live, which this work renews. So it goes even if the agent or the command is killed.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::os::unix::fs::FileTypeExt;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use orch_api::control::Goal;
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::snapshot::{VERIFY_TTL_MS, WorkResult};
-use orch_core::{ApplyStack, Command, DataCommand, RestoreStack, RestoreTarget, StackSnapshot, State, UpOptions};
+use orch_core::{ApplyStack, Command, DataCommand, RestoreStack, RestoreTarget, StackSnapshot, State, Task, UpOptions};
+use orch_spec::assignment::{Health, TaskState};
 use orch_spec::copy::{CopyOf, HostPath, seal};
 use orch_spec::request::RequestResult;
 use orch_spec::snapshot::{LATEST, Policy, same_repo};
@@ -26,6 +28,10 @@ const READY_TIMEOUT: Duration = Duration::from_secs(600);
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(2);
 /// How long to wait until the copy is gone. Its containers are killed, so only a node that is down takes longer.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a service without a health check must keep running. It counts as ready before it has read its data.
+const WATCH_TIME: Duration = Duration::from_secs(5);
+/// How many entries of a mounted folder are searched for sockets. Programs keep those near the top.
+const SEARCHED_ENTRIES: usize = 10_000;
 
 /// How a backup is verified.
 #[derive(Debug, Clone, Copy, Default)]
@@ -44,8 +50,26 @@ fn look(path: &str) -> HostPath {
         Ok(found) if found.is_file() => HostPath::File,
         Ok(found) if !found.is_dir() => HostPath::Channel,
         _ if is_for_channels || path.ends_with(".sock") => HostPath::Channel,
+        _ if ["/run", "/var/run"].iter().any(|top| Path::new(path).starts_with(top)) => HostPath::FolderWithChannel,
+        _ if has_channel(path) => HostPath::FolderWithChannel,
         _ => HostPath::Folder,
     }
+}
+
+/// Whether a socket or a FIFO is among the topmost entries of a tree.
+fn has_channel(top: &str) -> bool {
+    let (mut folders, mut left) = (VecDeque::from([PathBuf::from(top)]), SEARCHED_ENTRIES);
+    while let Some(folder) = folders.pop_front().filter(|_| left > 0) {
+        for entry in std::fs::read_dir(folder).into_iter().flatten().flatten().take(left) {
+            left -= 1;
+            match entry.file_type() {
+                Ok(kind) if kind.is_socket() || kind.is_fifo() => return true,
+                Ok(kind) if kind.is_dir() => folders.push_back(entry.path()),
+                _ => {}
+            }
+        }
+    }
+    false
 }
 
 fn failed(text: String) -> ErrorDetail {
@@ -66,8 +90,15 @@ impl Data {
         }
         let turn = repository.turns().read_owned().await;
         let (backup, mut snapshot) = repository.find(stack, name, true).await?;
+        let known = self.read(|state| state.known_backup(stack, &repository.access.repo).cloned());
+        if let Some(newer) = known.filter(|it| name == LATEST && it.created_at > snapshot.created_at)
+            && !repository.damage.is_empty()
+        {
+            return Err(repository.unknown(stack, &newer.name));
+        }
         let copy = CopyOf { original: stack.to_owned(), name: format!("{NAME_PREFIX}{:.8}", job.id) };
         let mut result = WorkResult { snapshots: vec![snapshot_view::snapshot(&snapshot)], ..WorkResult::default() };
+        result.warnings.clone_from(&repository.damage);
         let target = self.sealed_copy(&mut snapshot, &copy, &mut result.warnings).await?;
         let plan = self.read(|state| state.plan_restore(request::initiator().as_ref(), &snapshot, &target));
         let copied: BTreeSet<String> = plan.map_err(refused)?.exchanges.into_iter().map(|it| it.key).collect();
@@ -84,15 +115,19 @@ impl Data {
         let command = Command::Data(DataCommand::Restore(Box::new(restore)));
         let (_, answer) = self.control().propose_with(command, Some(Goal::Ready)).await.map_err(refused)?;
         let copy = copy.stack();
+        let start = async {
+            self.await_ready(job, &copy, answer.tracked, how.timeout.unwrap_or(READY_TIMEOUT)).await?;
+            self.watch_unchecked(job, &copy).await
+        };
         let started = tokio::select! {
-            started = self.await_ready(job, &copy, answer.tracked, how.timeout.unwrap_or(READY_TIMEOUT)) => started,
+            started = start => started,
             never = self.keep_alive(&copy) => never,
         };
         if started.is_ok() && how.keep {
             return Ok(WorkResult { copy: Some(copy), ..result });
         }
-        let repo = Some(&*repository.access.repo).filter(|_| started.is_ok());
-        result.warnings.extend(self.end_verification(job, (stack, &copy), repo).await?.warnings);
+        let passed = Some((&*repository.access.repo, &*name)).filter(|_| started.is_ok());
+        result.warnings.extend(self.end_verification(job, (stack, &copy), passed).await?.warnings);
         started.map(|()| result).map_err(|error| ErrorDetail {
             message: format!("the stack does not get ready on backup {name}: {}", error.message),
             ..error.with_hint("the copy reaches nothing outside; `orch snapshot pull` and `orch up --copy NAME --from` make one that stays")
@@ -170,12 +205,36 @@ impl Data {
         })
     }
 
-    /// Removes the copy. `passed` is the repository of a backup that has passed; empty = the stack's own.
+    /// Fails if a service without a health check exits with an error soon after its start.
+    async fn watch_unchecked(&self, job: &Job, copy: &str) -> Result<(), ErrorDetail> {
+        let is_unchecked = |it: &Task| it.status.health == Health::None && it.status.state == TaskState::Running;
+        let watched: BTreeMap<_, _> = self.read(|state| {
+            let tasks = state.stack_tasks(copy).filter(|it| is_unchecked(it));
+            tasks.map(|it| (it.id.clone(), (it.service.clone(), it.status.restarts))).collect()
+        });
+        let crashed = |state: &State| {
+            let mut all = watched.iter();
+            let found = all.find(|(id, (_, restarts))| {
+                let status = state.tasks.get(*id).map(|it| &it.status);
+                status.is_none_or(|it| {
+                    it.restarts > *restarts || it.state == TaskState::Exited && it.exit_code != Some(0)
+                })
+            });
+            found.map(|(_, (service, _))| failed(format!("service {service} has exited soon after its start")))
+        };
+        if !watched.is_empty() {
+            job.begin("watching the services that have no health check");
+            self.control().wait_until(WATCH_TIME, |state| crashed(state).is_some()).await;
+        }
+        self.read(crashed).map_or(Ok(()), Err)
+    }
+
+    /// Removes the copy. `passed` has the repository and the name of a backup that has passed; an empty repository is the stack's own.
     pub(crate) async fn end_verification(
         &self,
         job: &Job,
         (stack, copy): (&str, &str),
-        passed: Option<&str>,
+        passed: Option<(&str, &str)>,
     ) -> Result<WorkResult, ErrorDetail> {
         let is_it = |it: &CopyOf| it.original == stack && it.name.starts_with(NAME_PREFIX);
         if !self.read(|state| state.stacks.get(copy).and_then(|it| it.data.copy.as_ref()).is_some_and(is_it)) {
@@ -185,8 +244,11 @@ impl Data {
         // It fails if the copy is being removed already.
         let _ = self.propose(DataCommand::Renew { stack: copy.to_owned(), ttl_ms: 0, since: None }).await;
         let own = self.read(|state| Policy::new(state.stacks.get(stack)?.data.policy.as_ref()?).repo);
-        if passed.zip(own).is_some_and(|(repo, own)| repo.is_empty() || same_repo(repo, &own)) {
-            self.propose(DataCommand::Verified { stack: stack.to_owned(), is_scheduled: false, error: None }).await?;
+        if let Some(((repo, name), own)) = passed.zip(own)
+            && (repo.is_empty() || same_repo(repo, &own))
+        {
+            let (stack, by_hand) = (stack.to_owned(), Some(name.to_owned()));
+            self.propose(DataCommand::Verified { stack, by_hand, error: None }).await?;
         }
         let is_gone =
             |state: &State| !state.stacks.contains_key(copy) && state.volumes.values().all(|it| it.stack != copy);
@@ -206,6 +268,6 @@ impl Data {
         if let Some(error) = &error {
             tracing::warn!(stack, error, "a scheduled verification has failed");
         }
-        DataCommand::Verified { stack, is_scheduled: true, error }
+        DataCommand::Verified { stack, by_hand: None, error }
     }
 }

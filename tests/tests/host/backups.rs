@@ -486,3 +486,139 @@ fn restore_of_a_backup_builds_a_lost_image_again() {
     assert_eq!(host.exec("db", "cat /data/f; echo $VERSION"), "orders\ntwo");
     host.orch(&["down", "-v", "-t", "0"]).ok();
 }
+
+/// A stack that includes `./photos`, with more of `x-snapshots`, and more services.
+fn gallery(policy: &str, services: &str) -> String {
+    format!(
+        "name: shop
+x-snapshots: {{include: [./photos], repo: repo, passphrase: password, {policy}}}
+secrets: {{password: {{file: ./password}}}}
+services:
+  db: {{image: busybox, init: true, command: [sleep, infinity], volumes: ['./photos:/data']}}
+{services}"
+    )
+}
+
+fn host_with_gallery(policy: &str, services: &str) -> Host {
+    let host = Host::with_busybox();
+    host.write("password", "correct");
+    host.write("photos/f", "cat");
+    host.stack(&gallery(policy, services));
+    host
+}
+
+fn back_up(host: &Host, name: &str) {
+    for verb in ["create", "push", "rm"] {
+        host.orch(&["snapshot", verb, name]).ok();
+    }
+}
+
+#[test]
+fn folder_continues_the_data_that_a_restore_has_put_there() {
+    let host = host_with_gallery("", "");
+    let other_data = || -> Vec<Value> {
+        let listed = snapshot(&host, &["ls", "--repo", "repo", "--format", "json"]).ok().json_lines();
+        listed.iter().filter(|it| it["other_data"] == true).map(|it| it["name"].clone()).collect()
+    };
+    host.up();
+    back_up(&host, "first");
+    host.down();
+    host.bash("rm -r photos").run().ok();
+    host.orch(&["snapshot", "restore", "first"]).ok();
+    back_up(&host, "second");
+    assert_eq!(other_data(), Vec::<Value>::new());
+    host.orch(&["snapshot", "restore", "latest"]).ok().says(&["backup second"]);
+
+    host.orch(&["up", "-d", "--wait", "--copy", "test"]).ok();
+    host.orch(&["--copy", "test", "snapshot", "create", "of-test"]).ok();
+    host.orch(&["--copy", "test", "down", "-v", "-t", "0"]).ok();
+    host.orch(&["snapshot", "restore", "of-test"]).ok();
+    assert_eq!(other_data(), ["first", "second"]);
+    host.orch(&["undo"]).ok();
+    assert_eq!((other_data(), read(&host, "/data/f")), (Vec::new(), "cat".to_owned()));
+    host.orch(&["down", "-v", "-t", "0"]).ok();
+}
+
+#[test]
+fn schedule_fails_while_an_included_folder_is_gone() {
+    let host = host_with_gallery("schedule: 5s", "");
+    host.up();
+    until(WAIT_TIMEOUT, "the first backup", || status(&host)["name"].is_string());
+    host.bash("mv photos elsewhere").run().ok();
+    until(WAIT_TIMEOUT, "the loss is shown", || {
+        status(&host)["error"].as_str().is_some_and(|it| it.contains("is gone"))
+    });
+    host.orch(&["snapshot", "restore", "latest"]).ok();
+    assert_eq!(read(&host, "/data/f"), "cat");
+    host.orch(&["down", "-v", "-t", "0"]).ok();
+}
+
+#[test]
+fn included_folder_that_would_lose_files_is_refused_before_anything_stops() {
+    let host = host_with_gallery("", "");
+    host.up();
+    host.orch(&["snapshot", "create", "one"]).ok();
+    snapshot(&host, &["push", "one", "--repo", "photos/repo"]).says(&["a restore would remove it"]);
+    host.write("other/stack.yaml", &gallery("", ""));
+    host.write("other/password", "correct");
+    host.write("other/photos/.gitkeep", "");
+    host.orch(&["-f", "other/stack.yaml", "up", "-d"]).code(1).says(&["would mount the empty"]);
+    host.bash("mv photos disk; ln -s lost photos").run().ok();
+    host.orch(&["snapshot", "restore", "one"]).code(1).says(&["the target of the link"]);
+    assert_eq!(read(&host, "/data/f"), "cat");
+
+    host.bash("rm photos; mv disk photos; mkdir big; ln -s ../big photos/sub").run().ok();
+    let side =
+        |mount: &str| format!("  side: {{image: busybox, init: true, command: [sleep, infinity], volumes: [{mount}]}}");
+    host.stack(&gallery("", &side("'./photos/sub:/sub'")));
+    host.up();
+    host.orch(&["snapshot", "create"]).code(1).says(&["mount and include that path instead"]);
+    host.orch(&["down", "-v", "-t", "0"]).ok();
+    host.stack(&gallery("", &side("{type: bind, source: ./photos/tmp, target: /tmp, x-snapshot: false}")));
+    host.orch(&["config"]).code(2).says(&["whose mount says"]);
+    host.stack(&gallery("", "").replace("./photos", ".").replace("repo: repo", "repo: /repo"));
+    host.orch(&["config"]).code(2).says(&["has the stack file"]);
+}
+
+#[test]
+fn verify_reaches_no_socket_of_the_original_and_has_all_included_files() {
+    let host = host_with_gallery("", "");
+    let services = format!(
+        "  writer: {{image: busybox, init: true, command: [sleep, infinity], volumes: ['./talk:/talk']}}
+  reader:
+    image: busybox
+    init: true
+    command: [sleep, infinity]
+    volumes: ['./talk:/talk:ro', './foreign:/foreign:ro', 'inner:/inner']
+volumes: {{inner: {{driver_opts: {{type: none, o: bind, device: {}/photos/inner}}}}}}",
+        host.folder().display()
+    );
+    host.stack(&gallery("", &services));
+    host.bash("mkdir -p talk foreign/run photos/inner; mkfifo talk/s foreign/run/s; echo dog >photos/inner/f")
+        .run()
+        .ok();
+    host.up();
+    back_up(&host, "one");
+    let script = "find /talk /foreign -type p 2>/dev/null; cat /inner/f";
+    assert_eq!(host.exec("reader", script).lines().count(), 3);
+    assert_eq!(host.orch(&["snapshot", "verify", "--", "reader", "sh", "-c", script]).ok().lines(), ["dog"]);
+    host.orch(&["up", "-d", "--wait", "--copy", "fix", "--from", "now", "--share-binds"]).ok();
+    assert_eq!(host.orch(&["--copy", "fix", "exec", "-T", "reader", "cat", "/inner/f"]).ok().text(), "dog");
+    host.orch(&["--copy", "fix", "down", "-v", "-t", "0"]).ok();
+    host.orch(&["down", "-v", "-t", "0"]).ok();
+}
+
+#[test]
+fn verify_fails_on_a_crash_after_the_start_and_on_a_damaged_newest_backup() {
+    let app = "  app: {image: busybox, init: true, volumes: ['./photos:/data'],
+    command: [sh, -c, 'test -e /data/bad || exec sleep infinity; sleep 2; exit 1']}";
+    let host = host_with_gallery("", app);
+    host.up();
+    back_up(&host, "good");
+    host.bash("ls repo/data/*/* >packs; head -c 100000 /dev/urandom >photos/bad").run().ok();
+    back_up(&host, "bad");
+    host.orch(&["snapshot", "verify"]).code(1).says(&["backup bad", "app"]);
+    host.bash("ls repo/data/*/* | grep -vFf packs | xargs truncate -s 10").run().ok();
+    host.orch(&["snapshot", "verify"]).code(1).says(&["no snapshot bad of stack shop can be read"]);
+    host.orch(&["down", "-v", "-t", "0"]).ok();
+}

@@ -74,6 +74,11 @@ async fn step(State(steps): State<Arc<Steps>>, Json(step): Json<Step>) -> Respon
     Response::new(Body::from_stream(lines))
 }
 
+/// The data IDs of those of these folders that exist, by key.
+fn folder_ids(paths: BTreeMap<String, String>) -> BTreeMap<String, String> {
+    paths.into_iter().filter_map(|(key, path)| Some((key, folder::data_id(&path)?))).collect()
+}
+
 impl Steps {
     fn run(&self, step: Step, progress: &Progress, reports: &Sender<StepReport>) -> Result<Value, ErrorDetail> {
         let (engine, store) = (&self.shared.engine, self.shared.engine.snapshots());
@@ -110,6 +115,7 @@ impl Steps {
                 let restore = Restore { volume, labels, is_anonymous, keeps_files };
                 engine.restore_volume(&id, &key, &restore).map(sized).inspect(|_| self.observe(&restore.volume))
             }
+            Step::FolderIds { paths } => Ok(json!(folder_ids(paths))),
             Step::Collect { id, key, volume, data } => {
                 engine.collect_volume(&id, &key, &volume, data.as_deref()).map(sized).inspect(|_| self.observe(&volume))
             }
@@ -143,13 +149,14 @@ impl Steps {
         let part = |TakenVolume { key, volume, is_optional }| Part { key, volume, is_optional };
         let parts: Vec<Part> = volumes.into_iter().map(part).collect();
         let engine = &self.shared.engine;
+        let folders = || parts.iter().filter(|part| folder::is_path(&part.volume));
+        folders().try_for_each(|part| engine.check_folder_covers(&part.volume))?;
         let mut take = engine.snapshots().begin(engine.volumes(), id, &parts, base, progress)?;
         wait(None)?;
         let paused = engine.pause_for(&mut take, Duration::from_millis(max_pause_ms), |until| wait(Some(until)))?;
         let sizes: BTreeMap<_, _> =
             take.finish()?.into_iter().map(|(key, size)| (key, (size.files, size.bytes))).collect();
-        let folders = parts.iter().filter(|part| folder::is_path(&part.volume));
-        let folder_ids = folders.filter_map(|part| Some((part.key.clone(), folder::data_id(&part.volume)?))).collect();
+        let folder_ids = folder_ids(folders().map(|part| (part.key.clone(), part.volume.clone())).collect());
         Ok(Taken { sizes, folder_ids, paused_ms: u64::try_from(paused.as_millis()).unwrap_or(u64::MAX) })
     }
 

@@ -36,6 +36,8 @@ pub enum Step {
         is_anonymous: bool,
         keeps_files: bool,
     },
+    /// The answer has the data IDs of those of these folders of the host that exist, by key.
+    FolderIds { paths: BTreeMap<String, String> },
     /// Move a volume into a snapshot, if it has the data with this id. The answer is its size, if any.
     Collect { id: String, key: String, volume: String, data: Option<String> },
     /// Write labels into the folders of these ids. The answer has all folders with their labels.

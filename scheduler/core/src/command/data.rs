@@ -41,7 +41,13 @@ pub enum DataCommand {
     /// Replace the containers of a stack, and hold the new ones until their volumes are exchanged.
     Restore(Box<RestoreStack>),
     /// The nodes have exchanged all volumes of a restore; `kept` has the sizes of the former data, by key.
-    Exchanged { id: String, kept: BTreeMap<String, CopiedFiles> },
+    /// `folder_ids` as in `Complete`.
+    Exchanged {
+        id: String,
+        kept: BTreeMap<String, CopiedFiles>,
+        #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+        folder_ids: BTreeMap<String, String>,
+    },
     /// A node has moved a volume into a snapshot; `None` = it did not have it.
     Collected { id: String, key: String, size: Option<CopiedFiles> },
     /// A replica has the data that these volumes, with these ids of their data, had on the node `from`.
@@ -52,8 +58,8 @@ pub enum DataCommand {
     Scheduled { stack: String, at: u64, repository: Option<String>, error: Option<String> },
     /// The newest backup of a stack in a repository is this one, or there is none.
     BackedUp { stack: String, repo: String, newest: Option<KnownBackup> },
-    /// A verification of a backup in the stack's repository has ended.
-    Verified { stack: String, is_scheduled: bool, error: Option<String> },
+    /// A verification of a backup in the stack's repository has ended. `by_hand` names the backup, unless the schedule has chosen it.
+    Verified { stack: String, by_hand: Option<String>, error: Option<String> },
     /// Set the time to live of a stack that has one, unless it was created after the entry `since`.
     Renew { stack: String, ttl_ms: u64, since: Option<u64> },
     /// Remove a stack with its volumes, if its time to live still ends `at` this time.

@@ -3,12 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use orch_spec::assignment::NodeId;
 use orch_spec::model::{MountSource, MountSpec, VolumeSpec};
-use orch_spec::snapshot::Policy;
+use orch_spec::snapshot::{Cause, Policy};
 
+use super::Sizes;
 use crate::error::DataFault;
 use crate::plan::Records;
-use crate::state::{Revision, SnapshotPart, Stack, State, Volume};
+use crate::state::{KnownFolder, Revision, SnapshotPart, Stack, StackSnapshot, State, Volume};
+
+/// By path and node.
+type Folders = BTreeMap<String, BTreeMap<NodeId, KnownFolder>>;
 
 /// Whether a path is a folder, or in it.
 pub(super) fn is_within(path: &str, folder: &str) -> bool {
@@ -20,6 +25,88 @@ impl State {
     pub(super) fn included(&self, stack: &Stack) -> BTreeMap<String, String> {
         let policy = stack.data.policy.as_ref().filter(|_| self.records_backups() && stack.data.copy.is_none());
         policy.map(|policy| Policy::new(policy).include).unwrap_or_default()
+    }
+
+    /// The folder at a path on each node, as a stack has last found it.
+    pub(super) fn known_folders(
+        &self,
+        stack: &str,
+        path: &str,
+    ) -> impl Iterator<Item = (&NodeId, &KnownFolder)> + use<'_> {
+        self.stack_backups.get(stack).and_then(|it| it.folders.get(path)).into_iter().flatten()
+    }
+
+    /// [`Self::part`] for a volume or a folder of a stack.
+    pub(super) fn part_of(&self, stack: &str, key: String, name: &str, node: &NodeId) -> SnapshotPart {
+        let part = self.part(key, name, node);
+        match self.known_folders(stack, name).find(|(its, _)| *its == node) {
+            Some((_, it)) => SnapshotPart { data: Some(it.id.clone()), restored: it.restored.clone(), ..part },
+            None => part,
+        }
+    }
+
+    /// Gives the folders of a new snapshot the IDs that their nodes have found, by key. Returns what is known of them then.
+    ///
+    /// # Errors
+    /// When a folder is gone that a schedule has saved before: the newest backup would lack it.
+    pub(super) fn identify_folders(
+        snapshot: &mut StackSnapshot,
+        ids: &BTreeMap<String, String>,
+    ) -> Result<Folders, DataFault> {
+        let is_gone = |it: &&SnapshotPart| it.is_folder() && it.data.is_some() && !ids.contains_key(&it.key);
+        if let Some(part) = snapshot.parts.iter().find(is_gone).filter(|_| snapshot.cause == Cause::Schedule) {
+            let why = "the folder is gone; `orch snapshot restore` brings it back".to_owned();
+            return Err(DataFault::Volume { volume: part.name.clone(), why });
+        }
+        let mut found = Folders::new();
+        for part in snapshot.parts.iter_mut().filter(|part| part.is_folder()) {
+            let Some(id) = ids.get(&part.key) else { continue };
+            if part.data.as_ref() != Some(id) {
+                (part.data, part.restored) = (Some(id.clone()), None);
+            }
+            let known = KnownFolder { id: id.clone(), restored: part.restored.clone() };
+            found.entry(part.name.clone()).or_default().insert(part.node.clone(), known);
+        }
+        Ok(found)
+    }
+
+    /// The folders that a restore has filled continue the data of its snapshot.
+    pub(super) fn record_restored_folders(&mut self, id: &str, kept: &Sizes, ids: &BTreeMap<String, String>) {
+        let Some(restoring) = self.restores.get(id) else { return };
+        let mut filled = Folders::new();
+        for exchange in restoring.exchanges.iter().filter(|it| kept.contains_key(&it.key)) {
+            let Some(id) = ids.get(&exchange.key) else { continue };
+            let known = KnownFolder { id: id.clone(), restored: exchange.origin.clone() };
+            filled.entry(exchange.volume.clone()).or_default().insert(exchange.node.clone(), known);
+        }
+        self.remember_folders(&restoring.stack.clone(), filled);
+    }
+
+    pub(super) fn remember_folders(&mut self, stack: &str, folders: Folders) {
+        if !folders.is_empty() {
+            self.stack_backups.entry(stack.to_owned()).or_default().folders.extend(folders);
+        }
+    }
+
+    /// A warning for each service that may move to a node where its included folder is empty.
+    pub(super) fn loose_folders(&self, stack: &Stack) -> Vec<String> {
+        let is_held = |it: &Revision| {
+            let has_home = |name| self.volumes.get(name).is_some_and(|volume| volume.pinned.is_some());
+            it.spec.deploy.mode.is_global()
+                || !it.spec.deploy.placement.constraints.is_empty()
+                || it.volumes.values().any(has_home)
+        };
+        let folders = self.included(stack);
+        let loose = self.file_services(stack).filter(|(.., it)| self.nodes.len() > 1 && !is_held(it));
+        let warnings = loose.filter_map(|(name, _, revision)| {
+            let folder = folders.values().find(|folder| self.writes_to_folder(None, revision, folder))?;
+            Some(format!(
+                "service {name} of {} may move to a node without the files of {folder}, and back up an empty folder; \
+                 give it a placement constraint, or a volume instead",
+                stack.name
+            ))
+        });
+        warnings.collect()
     }
 
     /// The included folder that has the files of a path.
@@ -58,7 +145,7 @@ impl State {
             nodes.extend(self.nodes.keys().filter(|_| !self.is_cluster()));
             for node in &nodes {
                 let key = if nodes.len() == 1 { key.clone() } else { format!("{key}@{}", self.hostname(node)) };
-                parts.push(self.part(key, &folder, node));
+                parts.push(self.part_of(&stack.name, key, &folder, node));
             }
         }
         parts

@@ -6,7 +6,7 @@
 use orch_spec::snapshot::time_text;
 
 use crate::error::{DataFault, Refusal};
-use crate::state::{StackSnapshot, State};
+use crate::state::{SnapshotPart, StackSnapshot, State};
 
 /// The backups of one lineage that one cluster has sent, the oldest first.
 struct Series<'b> {
@@ -69,11 +69,20 @@ impl State {
             fitting.iter().copied().filter(|it| is_present(it)).max_by_key(|it| it.cluster == self.cluster)
         {
             // Otherwise the volumes may be empty ones, which have taken the place of the data that came before them.
-            let mut volumes = own.last().parts.iter().filter_map(|part| self.volumes.get(&part.name));
-            let is_meant =
-                trusts_present || volumes.any(|it| it.restored.is_some() || self.volume_trouble(it, None).is_some());
+            let is_meant = |part: &SnapshotPart| match self.volumes.get(&part.name) {
+                Some(it) => it.restored.is_some() || self.volume_trouble(it, None).is_some(),
+                None => self.known_folders(stack, &part.name).any(|(_, it)| it.restored.is_some()),
+            };
+            // Only the parts in which two lineages differ tell which is meant.
+            let is_given_up = |other: &Series<'_>| {
+                let differs = |part: &&SnapshotPart| {
+                    !other.last().parts.iter().any(|it| it.name == part.name && it.origin() == part.origin())
+                };
+                trusts_present || own.last().parts.iter().filter(differs).any(is_meant)
+            };
             fitting.retain(|it| {
-                std::ptr::eq(*it, own) || !is_meant && !is_present(it) && it.first().created_at < own.first().created_at
+                std::ptr::eq(*it, own)
+                    || !is_given_up(it) && !is_present(it) && it.first().created_at < own.first().created_at
             });
         }
         if fitting.len() < 2 {
@@ -97,7 +106,7 @@ mod tests {
     use orch_stamp::{Claim, Expected};
 
     use super::*;
-    use crate::state::{SnapshotPart, Volume};
+    use crate::state::Volume;
 
     /// A backup is `CLUSTER/DATA`, and is named by its place from 0. `present` is the data of the volume: `DATA`, or `DATA lost`.
     fn latest(backups: &str, present: &str) -> String {

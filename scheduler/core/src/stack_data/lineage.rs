@@ -25,10 +25,9 @@ impl State {
     pub fn has_data_of(&self, snapshot: &StackSnapshot) -> Option<bool> {
         let verdicts = snapshot.parts.iter().filter_map(|part| {
             if part.is_folder() {
-                // The state knows a folder only from the last snapshot that was taken of it.
-                let taken = self.listed_snapshots(Some(&snapshot.stack)).into_iter().rev();
-                let mut parts = taken.filter(|it| !it.is_imported).flat_map(|it| &it.parts);
-                return Some(parts.find(|it| it.key == part.key && it.data.is_some())?.origin() == part.origin());
+                let known = self.known_folders(&snapshot.stack, &part.name);
+                let verdicts = known.map(|(_, it)| Some(&**it.restored.as_ref().unwrap_or(&it.id)) == part.origin());
+                return verdicts.reduce(|any, one| any || one);
             }
             let volume = self.volumes.get(&part.name)?;
             Some(match part.origin() {

@@ -254,7 +254,7 @@ impl State {
             if !is_copied {
                 return Err(DataFault::Changed { what: format!("stack {}", request.spec.name) }.into());
             }
-            former.extend((!is_fill).then(|| self.part(part.key.clone(), &volume, &present)));
+            former.extend((!is_fill).then(|| self.part_of(&request.spec.name, part.key.clone(), &volume, &present)));
             let origin = part.origin().filter(|_| self.follows(rules::DATA_ORIGINS)).map(str::to_owned);
             exchanges.push(Exchange { key: part.key.clone(), volume, node: part.node.clone(), origin });
         }

@@ -73,6 +73,7 @@ impl State {
         let mut problems: Vec<String> = errors.into_iter().flatten().collect();
         let error = problems.first().cloned();
         problems.extend(missing.iter().map(|(source, why)| format!("not in the {noun}s of {name}: {source} ({why})")));
+        problems.extend(self.loose_folders(stack));
         Some(BackupStatus {
             repo: policy.repo,
             newest,
@@ -107,6 +108,10 @@ impl State {
         newest: Option<&KnownBackup>,
     ) -> BTreeMap<String, &'static str> {
         let lacks = |name: &str| newest.filter(|it| !it.data.contains_key(name)).map(|_| "the next one will have it");
+        let is_recreated = |volume: &Volume| {
+            let saved = newest.and_then(|it| it.data.get(&volume.name)?.as_deref());
+            saved.zip(volume.origin()).is_some_and(|(saved, present)| saved != present)
+        };
         let mut missing = BTreeMap::new();
         for (_, _, revision) in self.file_services(stack) {
             for mount in revision.spec.volumes.iter().filter(|mount| !mount.read_only) {
@@ -125,6 +130,7 @@ impl State {
                             Some(_) => {
                                 self.folder_of(stack, volume).map_or(Some("volume with driver_opts"), |it| lacks(&it))
                             }
+                            None if is_recreated(volume) => Some("it was recreated; the next one will have it"),
                             // One that no container has mounted yet has no files.
                             None => lacks(&volume.name).filter(|_| !volume.nodes.is_empty()),
                         };

@@ -76,6 +76,18 @@ pub struct BackupRecord {
     pub verified_until: u64,
     /// Why that has failed, until one succeeds.
     pub verify_error: Option<String>,
+    /// Its included folders as the last snapshot or restore has found them, by path and node.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub folders: BTreeMap<String, BTreeMap<NodeId, KnownFolder>>,
+}
+
+/// Whose data a folder of the host has.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KnownFolder {
+    /// Tells it from a later folder at its path.
+    pub id: String,
+    /// [`SnapshotPart::origin`] of the data that a restore has put there.
+    pub restored: Option<String>,
 }
 
 /// A backup in a repository.

@@ -135,3 +135,28 @@ fn schedule_of_a_restored_cluster_waits_for_an_up() {
         assert_eq!(fleet.state.stacks["web"].data.hold, None);
     }
 }
+
+#[test]
+fn older_backup_that_passes_leaves_the_failure_of_the_newest() {
+    let mut fleet = Fleet::new(1);
+    deploy(&mut fleet, "'data:/data'");
+    send_backup(&mut fleet);
+    let errors = [(None, Some("unhealthy")), (Some("older"), None), (Some("night"), None)].map(|(name, error)| {
+        let (by_hand, error) = (name.map(str::to_owned), error.map(str::to_owned));
+        change(&mut fleet, DataCommand::Verified { stack: "web".to_owned(), by_hand, error });
+        fleet.state.stack_backups["web"].verify_error.is_some()
+    });
+    assert_eq!(errors, [true, true, false]);
+}
+
+#[test]
+fn status_warns_of_a_service_that_may_leave_its_included_folder() {
+    for (nodes, more, warns) in [(1, "", false), (2, "", true), (2, "deploy: {mode: global}", false)] {
+        let mut fleet = Fleet::new(nodes);
+        let services = format!("services: {{db: {{image: db, volumes: ['/photos:/a'], {more}}}}}");
+        fleet
+            .up(&file(&format!("x-snapshots: {{schedule: 1h, include: [/photos]}}\n{services}")))
+            .expect("it is valid");
+        assert_eq!(problems(&fleet, 0).iter().any(|it| it.contains("may move")), warns, "{nodes} {more}");
+    }
+}

@@ -22,7 +22,9 @@ pub enum HostPath {
     File,
     /// A socket or a device, or a folder for those.
     Channel,
-    /// A folder, or nothing.
+    /// A folder with a socket or a FIFO in it. A read-only mount does not keep a container from writing to those.
+    FolderWithChannel,
+    /// Another folder, or nothing.
     Folder,
 }
 
@@ -41,11 +43,15 @@ pub fn seal(
     (spec.name, spec.copy) = (stack.clone(), Some(copy.clone()));
     spec.extensions.clear();
     spec.services.retain(|name, service| !left_out.contains(name) && !service.is_scheduled());
+    let shared = shared_folders(spec, &look);
+    let others = spec.volumes.iter().filter(|(key, _)| !included.contains_key(*key));
+    let bound = others.filter_map(|(key, it)| Some((key.clone(), VolumeSpec::bound_folder(&it.driver_opts)?.clone())));
+    let folders = Folders { bound: bound.collect(), included, shared };
     let kept: BTreeSet<String> = spec.services.keys().cloned().collect();
     for (name, service) in &mut spec.services {
         service.depends_on.retain(|needed, _| kept.contains(needed));
         let mut dropped = seal_service(service, &containers);
-        service.volumes.retain_mut(|mount| seal_mount(mount, &included, &look).map_err(|it| dropped.push(it)).is_ok());
+        service.volumes.retain_mut(|mount| seal_mount(mount, &folders, &look).map_err(|it| dropped.push(it)).is_ok());
         if service.network_mode == NetworkMode::Stack && service.networks.is_empty() {
             service.networks.insert(DEFAULT_NETWORK.to_owned(), NetworkAttachment::default());
             spec.networks.entry(DEFAULT_NETWORK.to_owned()).or_default();
@@ -58,7 +64,9 @@ pub fn seal(
         let (name, enable_ipv6) = (format!("{stack}_{key}"), network.enable_ipv6);
         *network = NetworkSpec { name, enable_ipv6, internal: true, ..NetworkSpec::default() };
     }
-    included.into_keys().for_each(|key| drop(spec.volumes.insert(key, VolumeSpec::default())));
+    for key in folders.included.into_keys().chain(folders.shared.into_values()) {
+        spec.volumes.insert(key, VolumeSpec::default());
+    }
     for (key, volume) in &mut spec.volumes {
         let is_tmpfs = volume.driver_opts.get("type").is_some_and(|kind| kind == "tmpfs");
         let driver_opts = if is_tmpfs { take(&mut volume.driver_opts) } else { BTreeMap::new() };
@@ -117,23 +125,58 @@ fn seal_service(service: &mut ServiceSpec, containers: &BTreeMap<String, String>
     dropped.into_iter().filter(|(is_dropped, _)| *is_dropped).map(|(_, what)| what.to_owned()).collect()
 }
 
+/// The folders of the host that volumes of the copy stand for.
+struct Folders {
+    /// Those in the backup, by key.
+    included: BTreeMap<String, String>,
+    /// Those of the other volumes with `o: bind`, by key.
+    bound: BTreeMap<String, String>,
+    /// The keys of empty volumes, by path.
+    shared: BTreeMap<String, String>,
+}
+
+/// The writable folders through which services may talk to each other, each with the key of the volume that they share in the copy.
+fn shared_folders(spec: &StackSpec, look: impl Fn(&str) -> HostPath) -> BTreeMap<String, String> {
+    let paths = |read_only: bool| -> BTreeSet<&String> {
+        let mounts = spec.services.values().flat_map(|it| &it.volumes).filter(|it| it.read_only == read_only);
+        mounts
+            .filter_map(|it| if let MountSource::Bind { path, .. } = &it.source { Some(path) } else { None })
+            .collect()
+    };
+    let read = paths(true);
+    let shared = paths(false).into_iter().filter(|path| match look(path) {
+        HostPath::FolderWithChannel => true,
+        HostPath::Folder => read.contains(path),
+        HostPath::File | HostPath::Channel => false,
+    });
+    shared.zip(1..).map(|(path, number)| (path.clone(), format!("shared-folder-{number}"))).collect()
+}
+
 /// An included folder becomes its volume, another writable folder an empty one, and a file read-only. The error is a path that must go.
-fn seal_mount(
-    mount: &mut MountSpec,
-    included: &BTreeMap<String, String>,
-    look: impl Fn(&str) -> HostPath,
-) -> Result<(), String> {
-    let MountSource::Bind { path, create_host_path, .. } = &mut mount.source else { return Ok(()) };
+fn seal_mount(mount: &mut MountSpec, folders: &Folders, look: impl Fn(&str) -> HostPath) -> Result<(), String> {
     let volume = |name, subpath| MountSource::Volume { name, nocopy: true, subpath, labels: BTreeMap::new() };
-    let inner =
-        included.iter().find_map(|(key, folder)| Some((key, Path::new(path).strip_prefix(folder).ok()?.to_str()?)));
-    match (inner, look(path)) {
-        (Some((key, below)), _) => {
-            mount.source = volume(Some(key.clone()), Some(below.to_owned()).filter(|it| !it.is_empty()));
+    let in_backup = |path: &Path| {
+        let mut all = folders.included.iter();
+        let (key, below) = all.find_map(|(key, folder)| Some((key, path.strip_prefix(folder).ok()?.to_str()?)))?;
+        Some(volume(Some(key.clone()), Some(below.to_owned()).filter(|it| !it.is_empty())))
+    };
+    mount.source = match &mut mount.source {
+        MountSource::Volume { name: Some(key), subpath, .. } if let Some(folder) = folders.bound.get(key) => {
+            let path = Path::new(folder).join(subpath.as_deref().unwrap_or_default());
+            let Some(source) = in_backup(&path) else { return Ok(()) };
+            source
         }
-        (None, HostPath::Channel) => return Err(path.clone()),
-        (None, HostPath::Folder) if !mount.read_only => mount.source = volume(None, None),
-        (None, HostPath::Folder | HostPath::File) => (mount.read_only, *create_host_path) = (true, false),
-    }
+        MountSource::Bind { path, create_host_path, .. } => match (in_backup(path.as_ref()), look(path)) {
+            (Some(source), _) => source,
+            _ if let Some(key) = folders.shared.get(path) => volume(Some(key.clone()), None),
+            (_, HostPath::Channel | HostPath::FolderWithChannel) => return Err(path.clone()),
+            (_, HostPath::Folder) if !mount.read_only => volume(None, None),
+            (_, HostPath::Folder | HostPath::File) => {
+                (mount.read_only, *create_host_path) = (true, false);
+                return Ok(());
+            }
+        },
+        _ => return Ok(()),
+    };
     Ok(())
 }

@@ -17,6 +17,10 @@ fn binds(tree: &Node) -> impl Iterator<Item = (&str, &Node)> {
     binds.filter_map(|mount| Some((mount.get("source")?.as_text()?, mount)))
 }
 
+fn is_excluded(mount: &Node) -> bool {
+    mount.get(VOLUME_KEY).is_some_and(|value| boolean(&bind::data(value)) == Some(false))
+}
+
 /// Adds the bind mounts with `x-snapshot: false` to `exclude`.
 pub(super) fn list_excluded(report: &mut Report, tree: &mut Node, folder: &str) {
     let listed = tree.get(KEY).and_then(|policy| policy.get("exclude")).map_or(&[][..], Node::items);
@@ -40,6 +44,12 @@ pub(super) fn list_excluded(report: &mut Report, tree: &mut Node, folder: &str) 
 /// Whether the `o` of a volume's options makes it a folder of the host.
 pub(super) fn is_bind(options: &str) -> bool {
     options.split(',').any(|word| matches!(word.trim(), "bind" | "rbind"))
+}
+
+/// The folder of a volume with `o: bind`.
+fn bound_device(volume: &Node) -> Option<&str> {
+    let option = |key: &str| volume.get("driver_opts")?.get(key)?.as_text();
+    option("device").filter(|_| option("o").is_some_and(is_bind))
 }
 
 /// The key of a folder in snapshots. It comes from the path within the project, so a copy in another checkout has the same.
@@ -66,8 +76,7 @@ pub(super) fn folders(value: &Data) -> Option<BTreeMap<String, String>> {
 fn resolve(tree: &Node, text: &str, key: Option<&str>, project: &str) -> Result<(String, String), String> {
     let name = key.unwrap_or(text);
     if let Some(volume) = tree.get("volumes").and_then(|all| all.get(name)) {
-        let option = |key: &str| volume.get("driver_opts")?.get(key)?.as_text();
-        let device = option("device").filter(|_| option("o").is_some_and(is_bind));
+        let device = bound_device(volume);
         let wrong =
             || format!("volume `{name}` has no `o: bind`; volumes without `driver_opts` are in snapshots anyway");
         return Ok((name.to_owned(), paths::join(project, device.ok_or_else(wrong)?)));
@@ -110,6 +119,15 @@ pub(super) fn resolve_included(report: &mut Report, tree: &mut Node, project: &s
                 }
                 Some((_, other)) => Err(format!("`{text}` and {other} would both be called `{key}` in snapshots")),
                 None if repo.as_deref().is_some_and(overlaps) => Err(format!("`{text}` overlaps the repository")),
+                None if Path::new(project).starts_with(&path) => Err(format!(
+                    "`{text}` has the stack file, which a restore would replace; list the folders with data"
+                )),
+                None if let Some((source, _)) = binds(tree).find(|(source, mount)| {
+                    is_excluded(mount) && Path::new(&paths::join(project, source)).starts_with(&path)
+                }) =>
+                {
+                    Err(format!("`{text}` has {source}, whose mount says `{VOLUME_KEY}: false`"))
+                }
                 None => Ok((key, path)),
             }
         });
@@ -126,10 +144,19 @@ pub(super) fn resolve_included(report: &mut Report, tree: &mut Node, project: &s
 /// Gives a stack copy volumes in place of these included folders, by key.
 pub(crate) fn replace_included(tree: &mut Node, included: &Node) {
     for (key, folder) in included.entries().filter_map(|(key, entry)| Some((key, entry.node.as_text()?))) {
+        let others = tree.get("volumes").into_iter().flat_map(Node::entries).filter(|(its, _)| *its != key);
+        let devices: BTreeMap<String, String> = others
+            .filter_map(|(its, volume)| Some((its.to_string(), bound_device(&volume.node)?.to_owned())))
+            .collect();
         let services = tree.get_mut("services").and_then(Node::as_map_mut).into_iter().flatten();
         let mounts = services.filter_map(|(_, service)| service.node.get_mut("volumes")?.as_list_mut()).flatten();
-        for mount in mounts.filter(|mount| mount.get("type").and_then(Node::as_text) == Some("bind")) {
+        for mount in mounts {
             let source = mount.get("source").and_then(Node::as_text).unwrap_or_default();
+            let source = match mount.get("type").and_then(Node::as_text) {
+                Some("bind") => source,
+                Some("volume") if let Some(device) = devices.get(source) => device,
+                _ => continue,
+            };
             let Ok(below) = Path::new(source).strip_prefix(folder) else { continue };
             let (span, mut options) = (mount.span, Node::map(mount.span));
             options.put("nocopy", Node::new(Value::Bool(true), span));

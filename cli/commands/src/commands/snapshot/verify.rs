@@ -39,7 +39,8 @@ pub(super) async fn run(settings: &Settings, args: Verify) -> Result<Exit> {
         let exit = check.await;
         renewing.abort();
         let passed = exit.as_ref().is_ok_and(|exit| exit.code() == 0);
-        selected.run(SnapshotAction::EndVerify { copy: copy.clone(), repo: repo.take(), passed }).await?;
+        let name = result.snapshots.first().map(|it| it.name.clone()).unwrap_or_default();
+        selected.run(SnapshotAction::EndVerify { copy: copy.clone(), repo: repo.take(), name, passed }).await?;
         if !passed {
             return exit.inspect(|exit| {
                 printer::message(&format!("the backup is not verified: the check has exited with {}", exit.code()))

@@ -211,7 +211,9 @@ impl World {
                 DataCommand::Forget { id, node }
             }
             Due::FailOver { volume } => DataCommand::FailOver { volume },
-            Due::Exchange { id } => DataCommand::Exchanged { kept: self.exchange(&id)?, id },
+            Due::Exchange { id } => {
+                DataCommand::Exchanged { kept: self.exchange(&id)?, id, folder_ids: BTreeMap::new() }
+            }
             Due::Collect { id, key } => DataCommand::Collected { size: self.collect(&id, &key)?, id, key },
             Due::Replicate(group) => self.replicate(group)?,
         };
