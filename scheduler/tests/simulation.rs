@@ -90,6 +90,7 @@ const REGRESSIONS: &[(&str, u64)] = &[
     // The leader forgot in a power cut that the removal of the other voter was committed, and that one had exited (R14).
     ("Safety+Nodes+Jobs", 9074),
     // A bug of the oracle: it expected the limit of a job before its rule was in force (O8).
+    // And tasks were not evaluated again when that rule came into force.
     ("Safety+Nodes+Jobs", 9136),
 ];
 

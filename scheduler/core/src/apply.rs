@@ -98,6 +98,7 @@ impl State {
             }
             Command::Member(change) => {
                 let (knew, had_releases) = (self.follows(rules::RESTART_FAILED), self.has_releases());
+                let former_rules = self.members.rules;
                 self.members.change(change)?;
                 if !had_releases && self.has_releases() {
                     self.begin_releases(moment);
@@ -106,6 +107,14 @@ impl State {
                 if !knew && self.follows(rules::RESTART_FAILED) && self.is_cluster() {
                     self.keep_ended_tasks();
                     changes.stacks.extend(self.stacks.keys().cloned());
+                }
+                // New rules change what tasks wait for. The logs of versions without releases must replay without this step.
+                if self.members.rules != former_rules && self.has_releases() {
+                    let stacks: Vec<String> = self.stacks.keys().cloned().collect();
+                    let mut settling = Settling::new(self, moment, changes);
+                    stacks.iter().for_each(|stack| settling.mark_stack(stack));
+                    settling.mark_placement();
+                    settling.run();
                 }
                 return Ok(Answer::default());
             }
