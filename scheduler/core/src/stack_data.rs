@@ -245,8 +245,8 @@ impl State {
                 self.record_scheduled_run(moment, stack, (*at, repository), error)
             }
             DataCommand::BackedUp { stack, repo, newest } => self.record_backup(stack, repo, newest.as_ref()),
-            DataCommand::Verified { stack, by_hand, error } => {
-                self.record_verification(moment, stack, by_hand.as_deref(), error);
+            DataCommand::Verified { stack, chosen, error } => {
+                self.record_verification(moment, stack, chosen.as_deref(), error);
             }
             DataCommand::Renew { stack, ttl_ms, since } => {
                 let record = self

@@ -247,8 +247,8 @@ impl Data {
         if let Some(((repo, name), own)) = passed.zip(own)
             && (repo.is_empty() || same_repo(repo, &own))
         {
-            let (stack, by_hand) = (stack.to_owned(), Some(name.to_owned()));
-            self.propose(DataCommand::Verified { stack, by_hand, error: None }).await?;
+            let (stack, chosen) = (stack.to_owned(), Some(name.to_owned()));
+            self.propose(DataCommand::Verified { stack, chosen, error: None }).await?;
         }
         let is_gone =
             |state: &State| !state.stacks.contains_key(copy) && state.volumes.values().all(|it| it.stack != copy);
@@ -268,6 +268,6 @@ impl Data {
         if let Some(error) = &error {
             tracing::warn!(stack, error, "a scheduled verification has failed");
         }
-        DataCommand::Verified { stack, by_hand: None, error }
+        DataCommand::Verified { stack, chosen: None, error }
     }
 }

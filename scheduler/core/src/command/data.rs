@@ -58,8 +58,8 @@ pub enum DataCommand {
     Scheduled { stack: String, at: u64, repository: Option<String>, error: Option<String> },
     /// The newest backup of a stack in a repository is this one, or there is none.
     BackedUp { stack: String, repo: String, newest: Option<KnownBackup> },
-    /// A verification of a backup in the stack's repository has ended. `by_hand` names the backup, unless the schedule has chosen it.
-    Verified { stack: String, by_hand: Option<String>, error: Option<String> },
+    /// A verification of a backup in the stack's repository has ended. `chosen` is the backup of a manual one.
+    Verified { stack: String, chosen: Option<String>, error: Option<String> },
     /// Set the time to live of a stack that has one, unless it was created after the entry `since`.
     Renew { stack: String, ttl_ms: u64, since: Option<u64> },
     /// Remove a stack with its volumes, if its time to live still ends `at` this time.

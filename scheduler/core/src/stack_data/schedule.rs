@@ -85,15 +85,15 @@ impl State {
         &mut self,
         moment: Moment,
         stack: &str,
-        by_hand: Option<&str>,
+        chosen: Option<&str>,
         error: &Option<String>,
     ) {
         let record = self.stack_backups.entry(stack.to_owned()).or_default();
         // An older backup that passes says nothing about the one that has failed.
-        if by_hand.is_none_or(|name| record.newest.values().any(|it| it.name == name)) {
+        if chosen.is_none_or(|name| record.newest.values().any(|it| it.name == name)) {
             record.verify_error.clone_from(error);
         }
-        if by_hand.is_none() {
+        if chosen.is_none() {
             record.verified_until = moment.now_ms;
         }
         match error {

@@ -142,8 +142,8 @@ fn older_backup_that_passes_leaves_the_failure_of_the_newest() {
     deploy(&mut fleet, "'data:/data'");
     send_backup(&mut fleet);
     let errors = [(None, Some("unhealthy")), (Some("older"), None), (Some("night"), None)].map(|(name, error)| {
-        let (by_hand, error) = (name.map(str::to_owned), error.map(str::to_owned));
-        change(&mut fleet, DataCommand::Verified { stack: "web".to_owned(), by_hand, error });
+        let (chosen, error) = (name.map(str::to_owned), error.map(str::to_owned));
+        change(&mut fleet, DataCommand::Verified { stack: "web".to_owned(), chosen, error });
         fleet.state.stack_backups["web"].verify_error.is_some()
     });
     assert_eq!(errors, [true, true, false]);
