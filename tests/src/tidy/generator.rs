@@ -7,7 +7,6 @@ use super::File;
 /// What sequences leave out, by reason. An entry is a command, or `METHOD PATH` of orch's API or (without `/v1`) of Docker's; one that ends
 /// with `*` stands for all that begin so.
 pub const LEFT_OUT: &[(&str, &[&str])] = &[
-    ("changes only a stack copy of its own, which it removes", &["snapshot verify"]),
     (
         "changes nothing",
         &[
