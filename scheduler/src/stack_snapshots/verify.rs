@@ -215,7 +215,7 @@ impl Data {
         let crashed = |state: &State| {
             let mut all = watched.iter();
             let found = all.find(|(id, (_, restarts))| {
-                let status = state.tasks.get(*id).map(|it| &it.status);
+                let status = state.tasks.get(id).map(|it| &it.status);
                 status.is_none_or(|it| {
                     it.restarts > *restarts || it.state == TaskState::Exited && it.exit_code != Some(0)
                 })
