@@ -8,25 +8,33 @@
 //!   chain postrouting { type nat hook postrouting priority 100
 //!     ip saddr 127.0.0.11 udp sport 35353 snat to 127.0.0.11:53
 //!     ip saddr 127.0.0.11 tcp sport 35353 snat to 127.0.0.11:53 }
+//!   chain absent { type filter hook output priority 0
+//!     ip saddr 127.0.0.11 icmp type destination-unreachable drop }
 //! }
 //! ```
 //!
 //! Listening on 53 itself would take the port from a container that is a DNS server. Connection tracking restores the source of answers;
 //! the second chain does so if the connection was deleted meanwhile. The table has no owner, so that it outlives the agent and the next one
 //! finds it complete.
+//!
+//! While an agent restarts, nothing listens. A resolver fails at once when the kernel says so; without an answer it asks again.
 
 use std::io;
 
-use nix::libc::{IPPROTO_TCP, IPPROTO_UDP, NETLINK_NETFILTER};
+use nix::libc::{IPPROTO_ICMP, IPPROTO_TCP, IPPROTO_UDP, NETLINK_NETFILTER};
 
 use super::{DNS_ADDRESS, DNS_LISTEN_PORT};
 use crate::netlink::{NetlinkError, NetlinkSocket};
-use crate::nft::expression::Meta;
+use crate::nft::expression::{Meta, Verdict};
 use crate::nft::{self, Family, Hook, Rule, Transaction, hook};
 
 const DNS_TABLE: &str = "orch-dns";
 const OUTPUT_CHAIN: &str = "output";
 const POSTROUTING_CHAIN: &str = "postrouting";
+const ABSENT_CHAIN: &str = "absent";
+const ABSENT_HOOK: Hook = Hook { kind: "filter", number: hook::OUTPUT, priority: 0 };
+/// The type of ICMP that "port unreachable" has.
+const DESTINATION_UNREACHABLE: u8 = 3;
 /// With the priority of destination NAT.
 const OUTPUT_HOOK: Hook = Hook { kind: "nat", number: hook::OUTPUT, priority: -100 };
 /// With the priority of source NAT.
@@ -48,23 +56,27 @@ pub enum NatError {
 /// Writes the rules in the calling thread's namespace, unless they exist.
 pub(crate) fn install() -> Result<(), NatError> {
     let mut socket = NetlinkSocket::open(NETLINK_NETFILTER).map_err(NatError::Socket)?;
-    let observed =
-        [OUTPUT_CHAIN, POSTROUTING_CHAIN].map(|chain| nft::rules(&mut socket, Family::Ipv4, DNS_TABLE, Some(chain)));
+    let observed = [OUTPUT_CHAIN, POSTROUTING_CHAIN, ABSENT_CHAIN]
+        .map(|chain| nft::rules(&mut socket, Family::Ipv4, DNS_TABLE, Some(chain)));
     let found = observed.iter().map(|rules| rules.as_ref().map_or(0, Vec::len));
     // For a missing chain the kernel returns an empty list or ENOENT, depending on its version.
     let found: Vec<usize> = found.collect();
-    if found == [2, 2] {
+    if found == [2, 2, 1] {
         return Ok(());
     }
     let mut transaction = Transaction::new();
     // Created first, since deleting a missing table is an error. Only incomplete or foreign content is replaced.
     transaction.table(Family::Ipv4, DNS_TABLE, 0);
-    if found != [0, 0] {
+    if found != [0, 0, 0] {
         transaction.delete_table(Family::Ipv4, DNS_TABLE);
         transaction.table(Family::Ipv4, DNS_TABLE, 0);
     }
     transaction.chain(Family::Ipv4, DNS_TABLE, OUTPUT_CHAIN, Some(OUTPUT_HOOK));
     transaction.chain(Family::Ipv4, DNS_TABLE, POSTROUTING_CHAIN, Some(POSTROUTING_HOOK));
+    transaction.chain(Family::Ipv4, DNS_TABLE, ABSENT_CHAIN, Some(ABSENT_HOOK));
+    let own_icmp = Rule::new().source4(0).equal(0, &DNS_ADDRESS.octets()).transport(IPPROTO_ICMP as u8);
+    let refusal = own_icmp.transport_bytes(0, &[DESTINATION_UNREACHABLE]).verdict(Verdict::Drop);
+    transaction.rule(Family::Ipv4, DNS_TABLE, ABSENT_CHAIN, &refusal);
     for protocol in [IPPROTO_UDP, IPPROTO_TCP] {
         // IP protocol numbers have one byte.
         let transport = Rule::new().meta(Meta::Transport, 0).equal(0, &[protocol as u8]);

@@ -78,6 +78,25 @@ fn answers_come_from_port_53_without_a_conntrack_entry() {
 }
 
 #[test]
+fn query_is_not_refused_while_no_agent_listens() {
+    on_a_host(|world| {
+        let sandbox = world.sandbox(&[]);
+        world.dns.detach(&sandbox.id);
+        // On the loopback interface, a refusal arrives before `send` returns.
+        let refusal = |server: &str| {
+            let client = UdpSocket::bind("127.0.0.1:0").unwrap();
+            client.connect(server).unwrap();
+            client.send(b"query").unwrap();
+            client.take_error().unwrap().map(|error| error.kind())
+        };
+        sandbox.run(|| {
+            assert_eq!(refusal("127.0.0.11:53"), None);
+            assert_eq!(refusal("127.0.0.1:53"), Some(std::io::ErrorKind::ConnectionRefused));
+        });
+    });
+}
+
+#[test]
 fn attaching_again_keeps_intact_rules_and_repairs_others() {
     on_a_host(|world| {
         world.shop();
