@@ -75,15 +75,16 @@ impl Data {
                 self.record(&job.id)?
             }
         };
-        let expired = |times: Vec<u64>| if settings.hold.is_none() { keep.expired(times) } else { BTreeSet::new() };
         let mut created = BTreeMap::new();
         for part in snapshot.parts.iter().filter(|part| !part.is_folder()) {
             created.extend(self.creation_time(part).await.map(|at| (part.key.clone(), at)));
         }
         // After `down -v` by mistake, snapshots of the empty volumes must not push out those of the lost data.
-        let is_ancestor = |earlier: &StackSnapshot| snapshot.descends_from(earlier, &created);
-        let old =
-            expired(older.iter().filter(|it| is_ancestor(it)).chain([&snapshot]).map(|it| it.created_at).collect());
+        let expired = |earlier: &[StackSnapshot]| {
+            let times = snapshot.supersedes(earlier, &created).into_iter().chain([snapshot.created_at]);
+            if settings.hold.is_none() { keep.expired(times) } else { BTreeSet::new() }
+        };
+        let old = expired(&older);
         let ids = older.extract_if(.., |it| old.contains(&it.created_at)).map(|it| it.id).collect();
         self.propose(DataCommand::Remove { ids }).await?;
         if repo.is_none() {
@@ -105,10 +106,7 @@ impl Data {
         // A laptop or a new host with the same stack file must not push out the backups of the real data.
         let cluster = self.read(|state| state.cluster.clone());
         backups.retain(|backup| backup.cause == Cause::Schedule.as_str() && backup.cluster == cluster);
-        backups.retain(|backup| {
-            document::decode(backup).is_ok_and(|it| it.created_at == snapshot.created_at || is_ancestor(&it))
-        });
-        let old = expired(backups.iter().map(|backup| backup.time).collect());
+        let old = expired(&Vec::from_iter(backups.iter().filter_map(|backup| document::decode(backup).ok())));
         backups.retain(|backup| old.contains(&backup.time) && backup.time != snapshot.created_at);
         if backups.is_empty() { Ok(()) } else { repository.remove_backups(backups).await }
     }

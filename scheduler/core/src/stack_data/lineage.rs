@@ -1,6 +1,6 @@
 //! Tells whether a stack's data descends from that of an earlier snapshot. `keep` removes no other snapshot.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::state::{SnapshotPart, StackSnapshot, State, Volume};
 use crate::volume_data::lineage;
@@ -40,15 +40,30 @@ impl State {
 }
 
 impl StackSnapshot {
+    /// The times of the earlier snapshots that `keep` may remove for this one: its ancestors, except the newest of each volume that it lacks.
+    pub fn supersedes(&self, earlier: &[Self], created: &BTreeMap<String, u64>) -> BTreeSet<u64> {
+        let mut ancestors = Vec::from_iter(earlier.iter().filter(|it| self.descends_from(it, created)));
+        ancestors.sort_by_key(|it| it.created_at);
+        let parts = ancestors.iter().flat_map(|it| it.parts.iter().map(|part| (part, it.created_at)));
+        let dropped = parts.filter(|(part, _)| self.part_like(part).is_none());
+        let newest: BTreeMap<_, _> = dropped.map(|(part, time)| ((&part.key, part.origin()), time)).collect();
+        ancestors.iter().map(|it| it.created_at).filter(|time| !newest.values().any(|it| it == time)).collect()
+    }
+
+    /// Its part of the volume that an earlier snapshot has.
+    fn part_like(&self, former: &SnapshotPart) -> Option<&SnapshotPart> {
+        let by_name = self.parts.iter().find(|it| it.name == former.name && !it.key.contains('@'));
+        by_name.or_else(|| self.parts.iter().find(|it| it.key == former.key))
+    }
+
     /// Whether this snapshot shares a volume with an earlier one, and none of that one's volumes was recreated in between. A volume
     /// that was added to the stack or has left it does not count.
     ///
     /// Anonymous volumes, those of global services, and backups of 0.2.0 have no data IDs. For them `created` decides: by key, when the
     /// volumes of this snapshot were created on their nodes, in milliseconds since the epoch.
-    pub fn descends_from(&self, earlier: &Self, created: &BTreeMap<String, u64>) -> bool {
+    fn descends_from(&self, earlier: &Self, created: &BTreeMap<String, u64>) -> bool {
         let continues = |former: &SnapshotPart| {
-            let by_name = self.parts.iter().find(|it| it.name == former.name && !it.key.contains('@'));
-            let Some(part) = by_name.or_else(|| self.parts.iter().find(|it| it.key == former.key)) else {
+            let Some(part) = self.part_like(former) else {
                 return self.misses(former).then_some(false);
             };
             Some(match former.origin() {
@@ -87,6 +102,13 @@ mod tests {
         let content = Arc::new(SnapshotContent { replicas: [("db".to_owned(), 1)].into(), ..Default::default() });
         let parts = volumes.split_whitespace().map(part).collect();
         StackSnapshot { created_at: 10, parts, content, ..StackSnapshot::default() }
+    }
+
+    #[test]
+    fn newest_snapshot_of_a_dropped_volume_is_not_superseded() {
+        let earlier = [(1, "a=x b=y"), (2, "a=x b=y"), (3, "a=x"), (4, "a=z")];
+        let earlier = earlier.map(|(created_at, volumes)| StackSnapshot { created_at, ..snapshot(volumes) });
+        assert_eq!(snapshot("a=x").supersedes(&earlier, &BTreeMap::new()), [1, 3].into());
     }
 
     #[test]
