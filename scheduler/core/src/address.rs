@@ -76,6 +76,13 @@ impl Pool {
         }
     }
 
+    /// Gives an address to another holder if this one has it.
+    pub(crate) fn pass(&mut self, address: IpAddr, holder: &str, heir: &str) {
+        if let Some(present) = self.held.get_mut(&address).filter(|present| *present == holder) {
+            heir.clone_into(present);
+        }
+    }
+
     /// Releases an address if this holder has it.
     pub fn release(&mut self, address: IpAddr, holder: &str) {
         if self.held.get(&address).is_some_and(|present| present == holder) {

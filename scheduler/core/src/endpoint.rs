@@ -77,7 +77,10 @@ pub(crate) fn is_drain_confirmed(state: &State, task: &Task) -> bool {
     let Some(draining) = task.draining else { return false };
     let has_requests =
         |node: &Node| !node.serves(draining.index) || node.ingress.iter().any(|it| it.busy.contains(&task.id));
-    if task.serving != Serving::No && state.is_routed(task) && state.proxy_nodes().any(has_requests) {
+    // A proxy outlives its agent, and would send requests to the next task that has the address.
+    let is_silent = |node: &&Node| node.state == NodeState::Suspect && node.ingress.is_some() && state.has_releases();
+    let mut proxies = state.proxy_nodes().chain(state.nodes.values().filter(is_silent));
+    if task.serving != Serving::No && state.is_routed(task) && proxies.any(has_requests) {
         return false;
     }
     if !state.is_cluster() {
@@ -268,6 +271,14 @@ fn remotes(state: &State, task: &Task, remotes: &mut BTreeMap<NetworkName, Vec<R
         return;
     }
     let holder = holder_of(&task.id);
+    // The task serves until its replacement may start, however many have been planned since.
+    let waits_in_slot = |other: &Task| {
+        let has_former = other.takes_over.as_ref().is_some_and(|former| state.tasks.contains_key(former));
+        (&other.stack, &other.service, other.slot) == (&task.stack, &task.service, task.slot)
+            && (other.assigned.is_none() || has_former)
+            && task.has_process()
+            && !task.lost
+    };
     for endpoint in task.endpoints() {
         let Some(network) = state.networks.get(&endpoint.network) else { continue };
         let addresses = [endpoint.ipv4.map(IpAddr::V4), endpoint.ipv6.map(IpAddr::V6)];
@@ -275,7 +286,7 @@ fn remotes(state: &State, task: &Task, remotes: &mut BTreeMap<NetworkName, Vec<R
             present
                 .strip_prefix("task:")
                 .and_then(|id| state.tasks.get(&TaskId::from(id)))
-                .is_some_and(|other| other.takes_over.as_ref() == Some(&task.id))
+                .is_some_and(|other| other.takes_over.as_ref() == Some(&task.id) || waits_in_slot(other))
         };
         let is_own = |address: &IpAddr| {
             let present = network.pools().find_map(|pool| pool.held.get(address));

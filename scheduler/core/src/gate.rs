@@ -118,7 +118,11 @@ fn unchanged(task: &Task) -> Gate {
 fn evaluate_stop(state: &State, task: &Task, cache: &mut Cache) -> Gate {
     let mut gate = Gate { unconfirmed_stop: task.unconfirmed_stop, ..unchanged(task) };
     if task.assigned.is_none() || task.cleared && task.desired == DesiredTask::Removed {
-        gate.gone = task.desired == DesiredTask::Removed;
+        // A migration without a container still keeps its database until the services behind it have stopped.
+        if task.cleared && !task.unordered && task.assigned.is_some() && state.has_releases() {
+            gate.waiting = stopping_dependents(state, task, cache).iter().map(|name| Wait::dependent(name)).collect();
+        }
+        gate.gone = task.desired == DesiredTask::Removed && gate.waiting.is_empty();
         return gate;
     }
     let is_node_down = task.desired == DesiredTask::Removed && (task.node.is_none() || state.is_lost(task));
@@ -261,21 +265,30 @@ fn missing_replacement(state: &State, task: &Task) -> Option<Wait> {
 }
 
 /// The task that an update has created in the place of a serving one, until that may start.
-fn sparing_successor<'s>(state: &'s State, task: &Task) -> Option<&'s Task> {
+fn waiting_successor<'s>(state: &'s State, task: &Task) -> Option<&'s Task> {
     let serves = task.is_retiring()
         && task.has_process()
         && task.assigned == Some(DesiredTask::Running)
         && task.draining.is_none();
     let next = state.slot_tasks(&task.stack, &task.service, task.slot).rfind(|other| other.is_replica());
-    let is_due = task.hand_over_by.is_some_and(|deadline| deadline <= state.time) || state.is_on_down_node(task);
     next.filter(|next| {
-        serves
-            && !is_due
-            && next.spares_former
-            && next.desired == DesiredTask::Running
-            && !next.released
-            && !next.ungated
+        serves && next.spares_former && next.desired == DesiredTask::Running && !next.released && !next.ungated
     })
+}
+
+/// The waiting successor, while the task is to stay for it.
+fn sparing_successor<'s>(state: &'s State, task: &Task) -> Option<&'s Task> {
+    let is_due = task.hand_over_by.is_some_and(|deadline| deadline <= state.time) || state.is_on_down_node(task);
+    waiting_successor(state, task).filter(|_| !is_due).or_else(|| Some(blocked_successor(state, task)?.0))
+}
+
+/// The waiting successor of a rolling update with the failure of its dependency, if there is one.
+pub(crate) fn blocked_successor<'s>(state: &'s State, task: &Task) -> Option<(&'s Task, String)> {
+    let is_updated = task.is_retiring() && !task.lost && task.hand_over_by.is_none();
+    let next = is_updated.then(|| waiting_successor(state, task))?.filter(|next| task.generation < next.generation)?;
+    let mut gate = Gate::default();
+    check_conditions(state, next, &mut Cache::default(), &mut gate);
+    (!gate.blocked.is_empty()).then_some((next, gate.blocked))
 }
 
 /// The dependency that holds back the replacement of a serving task. A migration that fails then leaves the site up.
@@ -501,6 +514,9 @@ fn check_dependencies(state: &State, task: &Task, cache: &mut Cache, gate: &mut 
 fn check_conditions(state: &State, task: &Task, cache: &mut Cache, gate: &mut Gate) {
     let spec = &state.revision(task.revision).spec;
     for (service, dependency) in &spec.depends_on {
+        if dependency.condition == DependencyCondition::CompletedSuccessfully && state.has_had_its_run(task, service) {
+            continue;
+        }
         let verb = match dependency.condition {
             DependencyCondition::Started => "start",
             DependencyCondition::Healthy => "become healthy",

@@ -1,6 +1,7 @@
 //! Whether a task will run: one answer from what users wish, what the gate allows and what its node reports.
 
 use orch_spec::assignment::{DesiredTask, TaskState};
+use orch_spec::model::DependencyCondition;
 
 use crate::place::local_volumes;
 use crate::state::{Availability, NodeState, State, Task};
@@ -73,8 +74,24 @@ impl State {
         if self.is_on_down_node(task) && !prospect.has_ended() { Prospect::Waits(Awaited::Node) } else { prospect }
     }
 
+    /// Whether another service waits for the completion of a task's service.
+    pub(crate) fn is_awaited(&self, task: &Task) -> bool {
+        let Some(stack) = self.stacks.get(&task.stack).filter(|_| !task.one_off) else { return false };
+        let dependents =
+            stack.dependents.get(&task.service).into_iter().flatten().filter_map(|name| stack.services.get(name));
+        let mut conditions = dependents.filter_map(|it| self.revision(it.revision).spec.depends_on.get(&task.service));
+        conditions.any(|it| it.condition == DependencyCondition::CompletedSuccessfully)
+    }
+
     pub(crate) fn is_on_down_node(&self, task: &Task) -> bool {
         task.node.as_ref().is_some_and(|node| self.node_state(node) == NodeState::Down)
+    }
+
+    pub(crate) fn is_on_drained_node(&self, task: &Task) -> bool {
+        task.node
+            .as_ref()
+            .and_then(|node| self.nodes.get(node))
+            .is_some_and(|it| it.availability == Availability::Drain)
     }
 
     fn prospect_of_wanted(&self, task: &Task) -> Prospect {

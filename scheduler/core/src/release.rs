@@ -10,7 +10,6 @@ mod way_back;
 use std::collections::{BTreeMap, BTreeSet};
 
 use orch_spec::assignment::DesiredTask;
-use orch_spec::model::DependencyCondition;
 use orch_spec::request::{Action, Effect, Goal, RequestResult};
 
 pub use self::way_back::Undo;
@@ -348,18 +347,24 @@ impl State {
         }
     }
 
+    /// Whether an update has yet to replace a task, and a one-shot had completed for its version. A later migration does not concern it.
+    pub(crate) fn has_had_its_run(&self, task: &Task, one_shot: &str) -> bool {
+        let service = self.stacks.get(&task.stack).and_then(|stack| stack.services.get(&task.service));
+        let has_task = |it: &Release| it.services.get(&task.service).is_some_and(|it| it.revision == task.revision);
+        let mut kept = self.releases.get(&task.stack).into_iter().flat_map(|it| &it.kept);
+        task.is_replica()
+            && service.is_some_and(|it| task.generation < it.generation)
+            && kept.any(|it| has_task(it) && it.completed.contains(one_shot))
+    }
+
     /// Whether a task that has exited was meant to. A server exits with success, too, when its host shuts down, and a rollback must start it.
     fn is_one_shot(&self, task: &Task) -> bool {
-        let (revision, stack) = (self.revision(task.revision), &self.stacks[&task.stack]);
-        let dependents =
-            stack.dependents.get(&task.service).into_iter().flatten().filter_map(|name| stack.services.get(name));
-        let mut conditions = dependents.filter_map(|it| self.revision(it.revision).spec.depends_on.get(&task.service));
-        let is_awaited = conditions.any(|it| it.condition == DependencyCondition::CompletedSuccessfully);
+        let revision = self.revision(task.revision);
         let serves =
             !revision.spec.ports.is_empty() || !revision.routes.is_empty() || revision.spec.healthcheck.is_some();
         let run_ms =
             task.status.finished_at.zip(task.status.started_at).map_or(0, |(end, start)| end.saturating_sub(start));
-        revision.spec.deploy.mode.is_job() || is_awaited || !serves && run_ms < LONGEST_ONE_SHOT_MS
+        revision.spec.deploy.mode.is_job() || self.is_awaited(task) || !serves && run_ms < LONGEST_ONE_SHOT_MS
     }
 
     /// Keeps what a way back needs of a stack that goes. Without its volumes, only releases with a snapshot are of use.

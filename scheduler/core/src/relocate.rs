@@ -26,7 +26,9 @@ pub(crate) fn step(state: &mut State, moment: Moment, stack: &str, changes: &mut
     if !state.is_cluster() || state.stacks.get(stack).is_none_or(|stack| stack.removing.is_some()) {
         return false;
     }
-    let restored = keep_returned_tasks(state, stack) | clear_finished_tasks(state, stack, changes);
+    let restored = keep_returned_tasks(state, stack)
+        | clear_finished_tasks(state, stack, changes)
+        | take_back_blocked_updates(state, moment, stack, changes);
     let moves: Vec<Relocation> = state.stack_tasks(stack).filter_map(|task| relocation(state, task)).collect();
     let (missing, surplus) = check_global_services(state, stack);
     if moves.is_empty() && missing.is_empty() && surplus.is_empty() {
@@ -55,6 +57,11 @@ pub(crate) fn step(state: &mut State, moment: Moment, stack: &str, changes: &mut
         // Nothing has changed. The cause, for example no free address, is checked again with the next change.
         Err(_) => restored,
     }
+}
+
+fn take_back_blocked_updates(state: &mut State, moment: Moment, stack: &str, changes: &mut Changes) -> bool {
+    let admitted = plan::plan_before_relocation(state, stack, moment).and_then(|it| admit_continuation(state, it).ok());
+    admitted.map(|admitted| state.copy_records(moment, admitted, None, changes)).is_some()
 }
 
 /// Whether and how a task must be replaced on another node.

@@ -37,7 +37,7 @@ pub(crate) fn step(state: &mut State, moment: Moment, stack: &str, name: &str, c
         pre_update::Progress::Running { started } => acted |= started,
         // `continue` means other replicas, and none has been replaced.
         pre_update::Progress::Failed(why) if rollout.rules.failure_action == FailureAction::Continue => {
-            pause(moment, &mut rollout, why);
+            rollout.pause(moment.now_ms, why);
         }
         pre_update::Progress::Failed(why) => {
             acted |= apply_failure_action(state, moment, stack, name, &mut rollout, why, changes);
@@ -210,7 +210,7 @@ fn apply_failure_action(
         (FailureAction::Rollback, Some(former)) => {
             let planned = plan::plan_rollback(state, stack, name, &former, moment);
             let Ok((admitted, answer)) = admit(state, Origin::AutomaticRollback, None, planned) else {
-                pause(moment, rollout, why);
+                rollout.pause(moment.now_ms, why);
                 return false;
             };
             // No command prints them.
@@ -234,20 +234,10 @@ fn apply_failure_action(
             true
         }
         _ => {
-            pause(moment, rollout, why);
+            rollout.pause(moment.now_ms, why);
             false
         }
     }
-}
-
-/// Stops the update until a user acts.
-fn pause(moment: Moment, rollout: &mut Rollout, why: &str) {
-    let going_back = rollout.state == RolloutState::RollingBack;
-    rollout.state = if going_back { RolloutState::RollbackPaused } else { RolloutState::Paused };
-    rollout.message = why.to_owned();
-    rollout.finished_at = Some(moment.now_ms);
-    rollout.replacements.clear();
-    rollout.monitored.clear();
 }
 
 /// Gives a service its former specification, and returns the rolling update to it. Its tasks that still run are kept.

@@ -9,7 +9,7 @@ use orch_spec::assignment::{DesiredTask, NetworkName, NodeId, TaskId};
 use crate::endpoint::{DRAIN_GRACE_MS, drain_limit, is_drain_confirmed};
 use crate::gate::{self, Cache, Gate};
 use crate::operation::{Changes, Moment};
-use crate::state::{Draining, Network, NetworkPhase, NodeState, Service, State, Timer, leave_network};
+use crate::state::{Draining, Network, NetworkPhase, NodeState, Service, State, Timer, holder_of, leave_network};
 use crate::{job, job_run, place, relocate, rollout};
 
 /// One pass.
@@ -381,6 +381,7 @@ impl<'s> Settling<'s> {
         self.state.draining_tasks.remove(id);
         self.state.leave_node(&task);
         self.placing |= !self.state.unplaced.is_empty();
+        self.return_addresses(&task);
         for name in task.networks() {
             if let Some(network) = self.state.networks.get_mut(name) {
                 leave_network(network, id, &task);
@@ -432,6 +433,22 @@ impl<'s> Settling<'s> {
         }
         self.changes.objects = true;
         self.drop_revision(&task);
+    }
+
+    /// A replacement holds the addresses of its slot from its creation on. If it goes first, they return to the task that has them.
+    fn return_addresses(&mut self, gone: &crate::state::Task) {
+        let slot = self
+            .state
+            .slot_tasks(&gone.stack, &gone.service, gone.slot)
+            .filter(|_| !gone.one_off && self.state.has_releases());
+        let others = Vec::from_iter(slot.rev().map(|task| (holder_of(&task.id), task.endpoints().to_vec())));
+        for (heir, endpoint) in others.iter().flat_map(|(heir, all)| all.iter().map(move |it| (heir, it))) {
+            let Some(network) = self.state.networks.get_mut(&endpoint.network) else { continue };
+            let addresses = [endpoint.ipv4.map(Into::into), endpoint.ipv6.map(Into::into)];
+            for pool in [&mut network.pool4, &mut network.pool6].into_iter().flatten() {
+                addresses.into_iter().flatten().for_each(|address| pool.pass(address, &holder_of(&gone.id), heir));
+            }
+        }
     }
 
     /// The replacement of a removed task takes over the address and the resources of that task's own predecessor, if it still exists.

@@ -148,7 +148,12 @@ pub(super) async fn run(settings: &Settings, args: Run) -> Result<Exit> {
     super::stack::apply::record_external_volumes(&client, &loaded.spec).await;
     let dependencies: Vec<String> = service.depends_on.keys().cloned().collect();
     if !args.no_deps && !dependencies.is_empty() {
-        let options = UpOptions { services: dependencies.clone(), ignore_orphans: true, ..UpOptions::default() };
+        let options = UpOptions {
+            services: dependencies.clone(),
+            ignore_orphans: true,
+            incidental: true,
+            ..UpOptions::default()
+        };
         let request = ApplyRequest { spec: loaded.spec.clone(), files: loaded.files.clone(), options, goal: None };
         let applied = images
             .provide(settings, &client, async || {

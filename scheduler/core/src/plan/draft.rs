@@ -131,6 +131,7 @@ impl<'s> Draft<'s> {
         if self.state.follows(rules::AS_COMPOSE) {
             self.hold_dependents();
         }
+        self.keep_stopped_versions();
         self.finish_unattended()
     }
 

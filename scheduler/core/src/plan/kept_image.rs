@@ -1,7 +1,8 @@
 //! Keeps `up` from taking an automatic update back, and from repeating a failed change without a word.
 
+use super::diff::explain_changes;
 use super::draft::Draft;
-use crate::state::{Releases, Revision};
+use crate::state::{Former, Releases, Revision};
 
 /// The image that an `up` or a restore deploys, where it has found the one with the id `named`.
 pub(super) fn choose_image(
@@ -29,6 +30,25 @@ pub(super) fn choose_image(
         return present;
     }
     if updates.replaced.as_ref() == Some(&named) { present } else { named }
+}
+
+/// The deployed specification and image of a service, if a rollback has taken back the planned ones.
+pub(super) fn deployed_instead(
+    draft: &mut Draft<'_>,
+    name: &str,
+    planned: &Revision,
+    image_id: &str,
+) -> Option<(Revision, String)> {
+    let state = draft.state;
+    let is_planned =
+        |it: &Former| it.image_id == image_id && explain_changes(state.revision(it.revision), planned).is_empty();
+    let deployed = state.stacks.get(&draft.stack.name)?.services.get(name)?.version();
+    let mut taken_back = state.releases.get(&draft.stack.name)?.kept.iter().filter(|it| it.is_taken_back);
+    let number = taken_back.rfind(|it| it.services.get(name).is_some_and(is_planned) && !is_planned(&deployed))?.number;
+    draft.warn(format!(
+        "service {name} keeps its version: the stack file has that of release {number}, which was taken back"
+    ));
+    Some((Revision::clone(state.revision(deployed.revision)), deployed.image_id))
 }
 
 /// Warns if an `up` deploys an image that a rollback has taken back.

@@ -146,8 +146,8 @@ pub(crate) fn plan_relocations(
             renew_anonymous_volumes: former.renew_anonymous_volumes,
         };
         let id = task::add(&mut draft, blueprint)?;
-        // A drain must not stop the container that still serves in its place.
-        draft.task_mut(&id).spares_former = former.spares_former && !former.released && one.by.is_some();
+        // Its move must not stop the container that still serves in its place.
+        draft.task_mut(&id).spares_former = former.spares_former && !former.released;
     }
     for (service, nodes) in missing {
         add_global(&mut draft, service, nodes)?;

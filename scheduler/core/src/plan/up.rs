@@ -244,6 +244,9 @@ pub(crate) fn bring_up(
         let image_id = restored.or(images.get(&service.image)).cloned().unwrap_or_default();
         let image_id =
             super::kept_image::choose_image(draft, name, &revision, image_id, is_chosen && options.force_recreate);
+        let is_incidental = options.incidental || !selection.is_of_up;
+        let kept = is_incidental.then(|| super::kept_image::deployed_instead(draft, name, &revision, &image_id));
+        let (revision, image_id) = kept.flatten().unwrap_or((revision, image_id));
         super::kept_image::warn_of_repetition(draft, name, &image_id);
         let revision_id = enter(draft, name, revision, replica_count(options, name, service), &image_id);
         let revision = draft.revision(revision_id).clone();

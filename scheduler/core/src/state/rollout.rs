@@ -165,6 +165,18 @@ pub struct Rollout {
     pub initiator: String,
 }
 
+impl Rollout {
+    /// Stops the update until a user acts.
+    pub(crate) fn pause(&mut self, now_ms: u64, why: &str) {
+        let going_back = self.state == RolloutState::RollingBack;
+        self.state = if going_back { RolloutState::RollbackPaused } else { RolloutState::Paused };
+        why.clone_into(&mut self.message);
+        self.finished_at = Some(now_ms);
+        self.replacements.clear();
+        self.monitored.clear();
+    }
+}
+
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes references")]
 fn is_zero(number: &usize) -> bool {
     *number == 0

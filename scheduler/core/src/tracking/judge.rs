@@ -199,8 +199,10 @@ fn judge_readiness(subject: Subject<'_>, task: &Task, prospect: Prospect, now_ms
             Judgement::Bad(fault(task, format!("container {name} is paused")))
         }
         (Prospect::Runs, _) if status.state == TaskState::Paused => Judgement::Good,
-        (Prospect::Runs, Health::Healthy) => Judgement::Good,
         (Prospect::Runs, Health::Unhealthy) => Judgement::Bad(fault(task, format!("container {name} is unhealthy"))),
+        // A migration may still fail, also when the services behind it run already.
+        (Prospect::Runs, _) if subject.state.is_awaited(task) => Judgement::Waiting,
+        (Prospect::Runs, Health::Healthy) => Judgement::Good,
         (Prospect::Runs, Health::None) => {
             let needed = if restarts == 0 { READY_UPTIME_MS } else { READY_UPTIME_AFTER_RESTART_MS };
             let since = status.started_at.unwrap_or(0).min(subject.open.steady_since.unwrap_or(now_ms));

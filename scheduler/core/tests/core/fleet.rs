@@ -98,11 +98,16 @@ impl Fleet {
 
     /// Restarts all tasks of a service of the stack `web`.
     pub(crate) fn restart(&mut self, service: &str) -> Outcome {
+        self.act(Action::Restart, &[service])
+    }
+
+    /// Acts on these services of the stack `web`, or on all.
+    pub(crate) fn act(&mut self, action: Action, services: &[&str]) -> Outcome {
         self.apply(Command::Act(Act {
             stack: "web".to_owned(),
-            services: vec![service.to_owned()],
+            services: services.iter().map(|it| (*it).to_owned()).collect(),
             tasks: Vec::new(),
-            action: Action::Restart,
+            action,
             timeout: None,
             signal: None,
             no_deps: false,

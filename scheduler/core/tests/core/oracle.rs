@@ -394,6 +394,13 @@ fn addresses_have_one_holder(state: &State) {
             }
         }
     }
+    let serves = |task: &&Task| task.serving == orch_core::Serving::Ready && !task.lost && state.has_releases();
+    for task in state.tasks.values().filter(serves) {
+        for (endpoint, address) in task.endpoints().iter().filter_map(|it| Some((it, IpAddr::V4(it.ipv4?)))) {
+            let is_held = state.networks[&endpoint.network].pools().any(|pool| pool.held.contains_key(&address));
+            assert!(is_held, "{} serves at {address}, which is free", task.container_name);
+        }
+    }
     let mut numbers = BTreeSet::new();
     for network in state.networks.values() {
         assert!(network.vni.is_none_or(|vni| numbers.insert(vni)), "two networks have the same VNI");

@@ -4,9 +4,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use orch_core::{
-    Answer, Command, DataCommand, Down, Entry, MemberChange, Naming, Refusal, ReleaseResult, Scale, UpOptions, rules,
+    Answer, Availability, Command, DataCommand, Down, Entry, MemberChange, Naming, NodeState, Refusal, ReleaseResult,
+    Scale, UpOptions, UpdateNode, rules,
 };
 use orch_spec::assignment::TaskId;
+use orch_spec::request::Action;
 use orch_spec::snapshot::Cause;
 
 use crate::fleet::Fleet;
@@ -133,6 +135,108 @@ fn failed_migration_leaves_the_former_container_serving_also_through_the_rollbac
         up(&mut fleet, &file("m:3", "web:3"));
         assert_eq!(running(&fleet, "web")[0].1, "web:3");
     }
+}
+
+/// A site on one of two nodes, whose second release has failed in its migration.
+fn after_failed_migration(extra: &str) -> Fleet {
+    let mut fleet = fleet();
+    let file = |migration, web| site(migration, web).replace("depends_on: {m", &format!("{extra}depends_on: {{m"));
+    up(&mut fleet, &file("m:1", "web:1"));
+    up(&mut fleet, &file("broken", "web:2"));
+    fleet
+}
+
+fn images(fleet: &Fleet, service: &str) -> Vec<String> {
+    running(fleet, service).into_iter().map(|(_, image)| image).collect()
+}
+
+#[test]
+fn stop_and_start_after_a_failed_migration_bring_back_the_version_that_served() {
+    for extra in ["", "container_name: site, ", "deploy: {update_config: {order: start-first}}, "] {
+        let mut fleet = after_failed_migration(extra);
+        let serving = running(&fleet, "web");
+        for (action, expected) in [(Action::Stop, &[][..]), (Action::Start, &serving), (Action::Restart, &serving)] {
+            fleet.act(action, &[]).result.expect("it is accepted");
+            fleet.settle();
+            fleet.pass(3_600_000);
+            assert_eq!(running(&fleet, "web"), expected, "{extra}{action:?}");
+        }
+        assert_eq!(results(&fleet), "1 ready, 2 failed");
+        up(&mut fleet, &site("m:3", "web:3"));
+        assert_eq!(images(&fleet, "web"), ["web:3"]);
+        fleet.replay();
+    }
+}
+
+#[test]
+fn version_that_serves_after_a_failed_migration_moves_off_a_drained_or_lost_node() {
+    for (is_lost, replicas) in [(false, 1), (true, 1), (false, 2), (true, 2)] {
+        let mut fleet = after_failed_migration(&format!("deploy: {{replicas: {replicas}}}, "));
+        for node in ["n1", "n2"] {
+            let availability = |fleet: &mut Fleet, availability| {
+                let request = UpdateNode { node: node.into(), availability, ..UpdateNode::default() };
+                send(fleet, Command::UpdateNode(request)).expect("it exists");
+            };
+            let link = |fleet: &mut Fleet, state| {
+                fleet.hosts.get_mut(&node.into()).expect("it exists").linked = state == NodeState::Ready;
+                fleet.observe(node, state);
+                fleet.settle();
+            };
+            if is_lost {
+                link(&mut fleet, NodeState::Down)
+            } else {
+                availability(&mut fleet, Some(Availability::Drain))
+            }
+            assert_eq!(images(&fleet, "web"), vec!["web:1"; replicas], "{node}, lost: {is_lost}");
+            let mut serving = fleet.tasks("web").into_iter().filter(|task| task.has_process());
+            assert!(serving.all(|task| task.node != Some(node.into())), "{node}, lost: {is_lost}");
+            link(&mut fleet, NodeState::Ready);
+            availability(&mut fleet, Some(Availability::Active));
+        }
+    }
+}
+
+#[test]
+fn database_stops_after_the_site_although_a_rollback_has_left_the_migration_without_a_container() {
+    let mut fleet = after_failed_migration("");
+    roll_back(&mut fleet, None).expect("release 1 was ready");
+    fleet.apply(Command::RemoveStack(Down { stack: "web".to_owned(), ..Down::default() })).result.expect("it exists");
+    assert!(fleet.tasks("db").iter().all(|task| task.draining.is_none() && !task.waiting.is_empty()));
+    fleet.settle();
+    assert!(fleet.state.tasks.is_empty());
+}
+
+#[test]
+fn release_that_changes_only_the_migration_waits_for_its_end() {
+    let mut fleet = fleet();
+    up(&mut fleet, &site("m:1", "web:1"));
+    fleet.ends.clear();
+    up(&mut fleet, &site("m:2", "web:1"));
+    assert_eq!(results(&fleet), "1 ready, 2 deploying");
+}
+
+#[test]
+fn scale_does_not_repeat_a_failed_migration() {
+    let mut fleet = after_failed_migration("deploy: {replicas: 2}, ");
+    let scale = Scale { stack: "web".to_owned(), services: [("web".to_owned(), 1)].into(), ..Scale::default() };
+    let plan = send(&mut fleet, Command::Scale(scale)).expect("it is accepted").plan;
+    assert!(plan.operations().iter().all(|(_, it, _)| it.service == "web"), "{plan}");
+    assert_eq!(images(&fleet, "web"), ["web:1"]);
+}
+
+#[test]
+fn run_does_not_deploy_what_was_taken_back() {
+    let (mut fleet, bad) = (fleet(), site("destroys", "web:2"));
+    up(&mut fleet, &site("m:1", "web:1"));
+    up(&mut fleet, &bad);
+    roll_back(&mut fleet, None).expect("release 1 was ready");
+    let options = UpOptions { services: vec!["migrate".to_owned()], incidental: true, ..UpOptions::default() };
+    let request = command(&fleet, &bad, options);
+    assert_eq!(
+        send(&mut fleet, request).expect("it is accepted").warnings,
+        ["service migrate keeps its version: the stack file has that of release 2, which was taken back"]
+    );
+    assert_eq!(results(&fleet), "1 ready, 2 ready, 3 ready");
 }
 
 #[test]
