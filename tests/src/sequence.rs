@@ -6,6 +6,7 @@
 //! The model does not predict orch. It writes a marker into each volume and container that runs, and knows from one table
 //! (`permission`) what each command may take away. [`Invariant`] lists what it checks.
 
+mod backups;
 mod die_events;
 mod generator;
 mod goal;
@@ -20,7 +21,7 @@ mod world;
 use std::collections::BTreeMap;
 use std::fmt;
 
-pub use generator::{draw, generated};
+pub use generator::{Focus, draw, generated};
 pub use step::{Sequence, Setup};
 
 /// What a user relies on.
@@ -30,7 +31,8 @@ pub enum Invariant {
     DataStays,
     /// Every command ends, and so does the work that it has started.
     CommandsEnd,
-    /// Exit code 0 means that the goal held at some moment after the request.
+    /// Exit code 0 means that the goal held at some moment after the request. After a restore, each writable mount has the data of the
+    /// snapshot, unless there was a warning. `undo` restores that of the last ready release.
     SuccessIsTrue,
     /// A refused command and a dry run change nothing.
     RefusalChangesNothing,
@@ -46,6 +48,10 @@ pub enum Invariant {
     EventsFollowState,
     /// A volume that is listed with a usable replica fails over, and its service runs.
     ListsAreTrue,
+    /// A migration that fails leaves the site serving.
+    SiteStaysUp,
+    /// A schedule makes backups or reports an error, and `keep` never deletes the newest backup of any data.
+    BackupsStay,
     /// After everything is removed, nothing is left.
     NothingIsLeft,
 }
@@ -162,7 +168,7 @@ mod tests {
     #[test]
     fn sequence_is_read_back_from_its_text() {
         for (seed, setup) in (0..300).zip([Setup::Single, Setup::Cluster, Setup::Three].into_iter().cycle()) {
-            let sequence = draw(seed, setup);
+            let sequence = draw(seed, setup, if seed % 2 == 0 { Focus::Any } else { Focus::Releases });
             assert_eq!(sequence.to_string().parse(), Ok(sequence));
         }
     }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use nix::sys::signal::Signal;
 
-use super::stack_file::{CHANGES, FAULTS, FOLDERS, SETTINGS, TYPOS};
+use super::stack_file::{BINDS, CHANGES, FAULTS, FOLDERS, SETTINGS, TYPOS};
 use super::step::{Command, Sequence, Setup, Step};
 use crate::random::SeededRandom;
 
@@ -19,6 +19,23 @@ const UP: &str = "orch up <-d|-d|--wait|--wait|--wait --snapshot|--rollback>";
 const STANDALONE: &str = "orch container <run -d|run -d|create> --name $solo --init <|--volume /anonymous|--volume $volume:/data> solo sleep infinity";
 const PRUNE: &str = "orch <image prune -f -a|volume prune -f -a|system prune -f -a --volumes>";
 const DOWN: &str = "orch <down|down|down -v>";
+
+const RELEASES_AND_SNAPSHOTS: &[&str] = &[
+    "orch snapshot create <|--force> $snapshot",
+    "orch snapshot create --force $snapshot",
+    "orch <|-p $stack> snapshot restore <|--data-only> $snapshot",
+    "orch snapshot restore $snapshot",
+    "orch undo",
+    "orch rollback <||1|2>",
+    "orch up --rollback <|--snapshot>",
+    "orch up --wait --snapshot",
+    "orch snapshot rm $snapshot",
+    "orch snapshot <push|pull> $snapshot --repo %repository",
+    "orch snapshot push --force $snapshot --repo %repository",
+    "orch snapshot restore <latest|$snapshot> --repo %repository",
+    "orch snapshot verify <|$snapshot> --repo %repository --wait-timeout 20",
+    "orch up -d --from <$snapshot|now>",
+];
 
 /// Commands by subject, with the smallest setup that has them. A sequence draws from a few subjects, so that their commands meet.
 const SUBJECTS: &[(Setup, &[&str])] = &[
@@ -51,25 +68,7 @@ const SUBJECTS: &[(Setup, &[&str])] = &[
             "orch plan",
         ],
     ),
-    (
-        Setup::Single,
-        &[
-            "orch snapshot create <|--force> $snapshot",
-            "orch snapshot create --force $snapshot",
-            "orch <|-p $stack> snapshot restore <|--data-only> $snapshot",
-            "orch snapshot restore $snapshot",
-            "orch undo",
-            "orch rollback <||1|2>",
-            "orch up --rollback <|--snapshot>",
-            "orch up --wait --snapshot",
-            "orch snapshot rm $snapshot",
-            "orch snapshot <push|pull> $snapshot --repo %repository",
-            "orch snapshot push --force $snapshot --repo %repository",
-            "orch snapshot restore <latest|$snapshot> --repo %repository",
-            "orch snapshot verify <|$snapshot> --repo %repository --wait-timeout 20",
-            "orch up -d --from <$snapshot|now>",
-        ],
-    ),
+    (Setup::Single, RELEASES_AND_SNAPSHOTS),
     (
         Setup::Single,
         &[
@@ -159,6 +158,7 @@ const SUBJECTS: &[(Setup, &[&str])] = &[
         &[
             "alice <up -d|up --wait|down|down|down -v|ci -- true|undo|rollback|plan|stop|rm -f -s -v>",
             "alice snapshot <create --force|restore|inspect> $snapshot",
+            "alice snapshot <verify|restore latest|push $snapshot> --repo %repository",
             "alice volume <rm $volume|prune -f -a>",
             "alice service <inspect|rollback> $stack_web",
             "alice secret inspect users",
@@ -207,6 +207,15 @@ fn choose(template: &str, mut pick: impl FnMut(usize) -> usize) -> String {
     (line + rest).split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
+/// What a sequence is mostly about.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Focus {
+    /// A few subjects that its seed chooses.
+    Any,
+    /// Releases and backups.
+    Releases,
+}
+
 struct Generator {
     random: SeededRandom,
     setup: Setup,
@@ -219,13 +228,16 @@ struct Generator {
 
 /// The sequence of a seed.
 #[must_use]
-pub fn draw(seed: u64, setup: Setup) -> Sequence {
+pub fn draw(seed: u64, setup: Setup, focus: Focus) -> Sequence {
     let random = SeededRandom::from(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
     let (subjects, variables, steps) = Default::default();
     let mut it = Generator { random, setup, subjects, folder: "shop", variables, steps };
     let known: Vec<_> = SUBJECTS.iter().filter(|(least, _)| *least <= setup).collect();
     it.subjects = (0..4).map(|_| it.pick(&known).1).collect();
     it.subjects.extend(known.iter().filter(|(least, _)| *least == setup && setup != Setup::Single).map(|it| it.1));
+    if focus == Focus::Releases {
+        it.subjects[..2].fill(RELEASES_AND_SNAPSHOTS);
+    }
     for folder in ["shop", "blog"] {
         it.folder = folder;
         for _ in 0..4 {
@@ -238,7 +250,11 @@ pub fn draw(seed: u64, setup: Setup) -> Sequence {
     it.folder = "shop";
     let end = it.steps.len() + LENGTH;
     while it.steps.len() < end {
-        it.next_steps();
+        if it.below(if focus == Focus::Releases { 2 } else { 20 }) == 0 {
+            it.release_or_backup()
+        } else {
+            it.next_steps()
+        }
     }
     Sequence { setup, steps: it.steps }
 }
@@ -397,6 +413,73 @@ impl Generator {
         if self.below(3) == 0 {
             self.steps.push(Step::Hint);
         }
+    }
+
+    fn release_or_backup(&mut self) {
+        self.folder = "shop";
+        self.draw_variables();
+        let (bind, _) = self.pick(&[BINDS[0], BINDS[0], BINDS[1]]);
+        // The hosts of a sequence have one file system, and so cannot have a folder each.
+        if self.setup != Setup::Three && self.below(3) == 0 {
+            let sign = self.pick(&["+", "+", "-"]);
+            self.edit(&format!("{sign}{bind}"));
+        }
+        match self.below(7) {
+            0 | 1 => self.scheduled_backups(),
+            2 => {
+                self.run("orch up -d");
+                self.run("orch snapshot create --force s2");
+                self.add_template("orch snapshot push --force s2 --repo %repository");
+                self.run("orch snapshot rm s2");
+                self.add_template("orch <down -v|down|plan|snapshot verify s2 --repo %repository --wait-timeout 20>");
+                self.add_template("orch snapshot restore <s2|latest> --repo %repository");
+            }
+            3 => {
+                self.edit("+migrated");
+                self.edit("version");
+                self.add_template("orch up --wait --snapshot");
+                self.add_template("orch <undo|rollback|undo --dry-run>");
+            }
+            _ => self.failed_release(),
+        }
+    }
+
+    /// Backups before and after something that may cost the data.
+    fn scheduled_backups(&mut self) {
+        self.edit("+scheduled");
+        self.run("orch up -d");
+        self.steps.push(Step::Backup);
+        match self.below(4) {
+            0 => self.add_any(),
+            1 => self.edit("+renamed"),
+            _ => self.add_template("orch <down -v|down -v|down|rm -f -s -v>"),
+        }
+        let restore = "orch snapshot restore latest --repo %repository";
+        let next = self.pick(&[restore, "orch volume prune -f -a", "orch up -d"]);
+        self.add_template(next);
+        self.run("orch up -d");
+        self.steps.extend([Step::Backup, Step::Backup]);
+        self.add_template("orch snapshot <verify --wait-timeout 20|restore latest>");
+        self.edit("-scheduled");
+    }
+
+    /// A bad version, what people try then, and the way back.
+    fn failed_release(&mut self) {
+        let fault = self.pick(FAULTS);
+        self.edit("+before_up");
+        self.edit(&format!("+{fault}"));
+        for _ in 0..=self.below(2) {
+            self.edit("version");
+            self.add_template("orch up <--wait|--wait|-d|--rollback>");
+        }
+        match self.below(4) {
+            0 => self.add_any(),
+            1 => ["orch stop", "orch start"].into_iter().for_each(|it| self.add_template(it)),
+            2 => self.add_template("orch <restart|scale web=$count|run --rm web true>"),
+            _ => {}
+        }
+        self.add_template("orch <undo|rollback>");
+        self.edit(&format!("-{fault}"));
     }
 
     /// A mistake in the file, two commands, and its correction.

@@ -4,9 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
+use super::backups::Saved;
 use super::intent::{End, Outcome};
 use super::observation::{Container, MARKER, Mount, Observation, markers_in, text};
 use super::permission::{Case, Fate, Kind, Store, may_run};
+use super::stack_file::FOLDERS;
 use super::world::{Done, SECRET};
 use super::{Finding, Invariant, goal};
 
@@ -19,6 +21,7 @@ pub(super) struct Model {
     /// The markers that each store must have.
     stores: BTreeMap<Store, Markers>,
     snapshots: BTreeMap<String, Taken>,
+    saved: Saved,
     /// The jobs and tools that have ended, by stack.
     ended: BTreeSet<(String, String)>,
 }
@@ -31,6 +34,8 @@ struct Taken {
     written: usize,
     /// The job had completed, and the snapshot has skipped nothing.
     is_seeded: bool,
+    /// What orch has said that it lacks.
+    warnings: String,
 }
 
 fn is_seeded(snapshot: &Value, before: &Observation) -> bool {
@@ -58,8 +63,11 @@ fn store_of(container: &Container, mount: Option<&Mount>) -> Store {
             }
         }
         Some(Mount { volume, .. }) => {
-            let stack = volume.split_once('_').map_or("", |(stack, _)| stack).to_owned();
-            Store { kind: Kind::Named, name: volume.clone(), stack, service: String::new(), container: String::new() }
+            let (kind, stack) = match FOLDERS.iter().find(|(_, it, _)| volume.starts_with(&format!("{it}/"))) {
+                Some((.., stack)) => (Kind::Bind, (*stack).to_owned()),
+                None => (Kind::Named, volume.split_once('_').map_or("", |(stack, _)| stack).to_owned()),
+            };
+            Store { kind, name: volume.clone(), stack, service: String::new(), container: String::new() }
         }
     }
 }
@@ -75,8 +83,10 @@ struct View<'o> {
 /// The stores of the containers that keep running.
 fn views(observation: &Observation) -> Vec<View<'_>> {
     let mut views = Vec::new();
-    for container in
-        observation.containers.iter().filter(|it| it.runs() && !matches!(it.get("service"), "seed" | "tool"))
+    for container in observation
+        .containers
+        .iter()
+        .filter(|it| it.runs() && !matches!(it.get("service"), "seed" | "tool" | "migrate"))
     {
         let Some(root) = &container.root else { continue };
         views.push(View { store: store_of(container, None), container, folder: root.clone(), is_writable: true });
@@ -129,14 +139,9 @@ impl Model {
 
     /// Checks a step, and learns what it has given up.
     pub(super) fn check(&mut self, done: &Done, before: &Observation, after: &Observation) -> Result<(), Finding> {
-        let known: BTreeSet<String> = before.snapshots.iter().map(snapshot_key).collect();
-        for snapshot in after.snapshots.iter().filter(|it| !known.contains(&snapshot_key(it))) {
-            // Beside another command, its content is not known. A pull brings back a known one.
-            if done.outcomes.len() == 1 && done.outcomes[0].intent.command != "snapshot pull" && !done.has_lost_host {
-                let (stores, written, is_seeded) = (self.stores.clone(), self.written, is_seeded(snapshot, before));
-                self.snapshots.insert(snapshot_key(snapshot), Taken { stores, written, is_seeded });
-            }
-        }
+        self.note_snapshots(done, before, after);
+        self.check_backups(done, after).map_err(|text| Invariant::BackupsStay.broken(text))?;
+        check_site(done, before, after).map_err(|text| Invariant::SiteStaysUp.broken(text))?;
         self.check_data(done, before, after).map_err(|text| Invariant::DataStays.broken(text))?;
         self.check_jobs(done, after).map_err(|text| Invariant::JobsRunOnRequest.broken(text))?;
         check_protections(done, before, after).map_err(|text| Invariant::ProtectionsStay.broken(text))?;
@@ -166,6 +171,42 @@ impl Model {
             Some(name) => Err(Invariant::DryRunIsComplete.broken(format!("it has not named volume {name}"))),
             None => Ok(()),
         }
+    }
+
+    /// Remembers what the new snapshots of a step must have.
+    fn note_snapshots(&mut self, done: &Done, before: &Observation, after: &Observation) {
+        let known: BTreeSet<String> = before.snapshots.iter().map(snapshot_key).collect();
+        let mounted: Vec<Store> = views(before).into_iter().map(|view| view.store).collect();
+        for snapshot in after.snapshots.iter().filter(|it| !known.contains(&snapshot_key(it))) {
+            let warnings = match (&done.backup, &done.outcomes[..]) {
+                (Some(backup), _) if backup.status["name"] == snapshot["name"] => backup.status["missing"].to_string(),
+                // A pull brings back a known one.
+                (_, [it]) if it.intent.command == "snapshot pull" || it.intent.has("--repo") => continue,
+                (_, [it]) if snapshot["cause"] == "manual" && it.end == End::Succeeded => it.output.clone(),
+                (_, [_]) if snapshot["cause"] != "schedule" => snapshot["skipped"].to_string(),
+                // Beside another command, its content is not known.
+                _ => continue,
+            };
+            let mut stores = self.stores.clone();
+            stores.retain(|store, _| store.kind != Kind::Bind || mounted.contains(store));
+            let taken = Taken { stores, written: self.written, is_seeded: is_seeded(snapshot, before), warnings };
+            self.snapshots.insert(snapshot_key(snapshot), taken);
+        }
+    }
+
+    fn check_backups(&mut self, done: &Done, after: &Observation) -> Result<(), String> {
+        let replaces = |it: &Outcome| {
+            it.intent.is_restore() || it.intent.command.starts_with("volume ") && it.intent.command != "volume rm"
+        };
+        self.saved.follow(after, done.has_lost_host || done.outcomes.iter().any(replaces));
+        let Some(backup) = &done.backup else { return Ok(()) };
+        let is_saved = |view: &View<'_>| {
+            matches!(view.store.kind, Kind::Named | Kind::Bind)
+                && view.container.get("stack") == "shop"
+                && !backup.status["missing"].to_string().contains(&view.store.name)
+        };
+        let oldest = |view: View<'_>| markers_in(&view.folder)?.into_iter().min_by_key(|it| number(it));
+        self.saved.check(backup, views(after).into_iter().filter(is_saved).filter_map(oldest))
     }
 
     fn check_data(&mut self, done: &Done, before: &Observation, after: &Observation) -> Result<(), String> {
@@ -206,7 +247,7 @@ impl Model {
                 let what = format!(
                     "{:?} {}",
                     store.kind,
-                    if store.kind == Kind::Named { &store.name } else { &store.container }
+                    if store.container.is_empty() { &store.name } else { &store.container }
                 );
                 match (fate, lacking) {
                     (Fate::Abandoned, _) => {}
@@ -251,16 +292,17 @@ impl Model {
         let intent = &outcome.intent;
         let is_restored =
             |name: &&Value| after.events.iter().any(|it| it["action"] == "restore" && it["name"] == **name);
-        let is_meant = |it: &&Value| match intent.operands.first() {
+        let is_meant = |it: &&Value| match intent.operands.first().filter(|name| *name != "latest") {
             Some(name) => it["name"] == *name,
             None => is_restored(&&it["name"]),
         };
-        let snapshot = before.snapshots.iter().filter(|it| taker(it) == intent.stack).rfind(is_meant);
+        let pulled = after.snapshots.iter().filter(|_| intent.has("--repo"));
+        let snapshot = before.snapshots.iter().chain(pulled).filter(|it| taker(it) == intent.stack).rfind(is_meant);
         if let Some(snapshot) = snapshot.filter(|_| intent.command == "undo") {
             check_undo(snapshot, before.releases.get(&intent.stack).map_or(&[], Vec::as_slice))?;
         }
         let known = snapshot.filter(|_| intent.is_restore()).and_then(|it| self.snapshots.get(&snapshot_key(it)));
-        let Some(Taken { stores, written, is_seeded }) = known else { return Ok(()) };
+        let Some(Taken { stores, written, is_seeded, warnings }) = known else { return Ok(()) };
         let has_seeded = after.events_of(&intent.stack, "seed").any(|it| it["action"] == "start");
         if *is_seeded && has_seeded && !intent.has("--data-only") {
             return Err("the job has run again on data that has its result".to_owned());
@@ -272,12 +314,13 @@ impl Model {
         for view in &own {
             let (Some(then), Some(now)) = (stores.get(&view.store), markers_in(&view.folder)) else { continue };
             has_any = true;
-            let key = if view.store.kind == Kind::Named {
-                view.store.name.rsplit('_').next().unwrap_or_default()
-            } else {
-                "anonymous"
+            let key = match view.store.kind {
+                Kind::Anonymous => "anonymous",
+                _ => view.store.name.rsplit(['_', '/']).next().unwrap_or_default(),
             };
-            if (!then.is_subset(&now) || now.iter().any(|it| number(it) > *written)) && !outcome.warns_of(key) {
+            let is_warned_of =
+                outcome.warns_of(key) || view.store.kind == Kind::Bind && warnings.contains(&view.store.name);
+            if (!then.is_subset(&now) || now.iter().any(|it| number(it) > *written)) && !is_warned_of {
                 return Err(format!(
                     "{:?} {} does not have the data of the snapshot",
                     view.store.kind, view.store.name
@@ -339,6 +382,19 @@ fn check_undo(snapshot: &Value, releases: &[Value]) -> Result<(), String> {
         return Ok(());
     }
     Err(format!("it has restored {}, and release {} has left the last ready one", snapshot["name"], left["number"]))
+}
+
+/// An `up` whose migration fails leaves the web service running.
+fn check_site(done: &Done, before: &Observation, after: &Observation) -> Result<(), String> {
+    let [Outcome { intent, command, .. }] = &done.outcomes[..] else { return Ok(()) };
+    let serves = |observation: &Observation| observation.replicas(&intent.stack, "web").any(Container::runs);
+    let ends_site = ["--rollback", "--scale web=0", "--exit-code-from"].iter().any(|it| intent.has(it));
+    let is_bad_release =
+        intent.command == "up" && intent.has_feature("bad-migration") && !intent.has_feature("no-web") && !ends_site;
+    if is_bad_release && serves(before) && !serves(after) && !before.is_updating() {
+        return Err(format!("`{command}` has taken the site down"));
+    }
+    Ok(())
 }
 
 fn check_protections(done: &Done, before: &Observation, after: &Observation) -> Result<(), String> {

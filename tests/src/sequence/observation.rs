@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
+use super::stack_file::{BINDS, FOLDERS};
 use crate::host::{Host, RUN};
 use crate::http::call_at_socket;
 
@@ -54,9 +55,15 @@ pub(super) fn markers_in(folder: &Path) -> Option<BTreeSet<String>> {
     Some(names.filter(|name| name.starts_with(MARKER)).collect())
 }
 
-/// A volume in a running container.
+/// The folders that stacks may mount.
+fn binds() -> impl Iterator<Item = String> {
+    FOLDERS.into_iter().flat_map(|(_, folder, _)| BINDS.map(|(_, name)| format!("{folder}/{name}")))
+}
+
+/// A volume or a bind mount in a running container.
 #[derive(Debug, Clone)]
 pub(super) struct Mount {
+    /// Its name. That of a bind mount is the end of its path, such as `shop/files`.
     pub(super) volume: String,
     /// Such as `data`.
     pub(super) folder: String,
@@ -80,7 +87,9 @@ impl Container {
         // proc(5): the fourth field is the folder that is mounted; then come the mount point and its options.
         let mount = |line: &str| {
             let mut fields = line.split(' ').skip(3);
-            let volume = fields.next()?.split_once("/engine/volumes/")?.1.split('/').next()?.to_owned();
+            let source = fields.next()?;
+            let volume = source.split_once("/engine/volumes/").and_then(|(_, rest)| rest.split('/').next());
+            let volume = volume.map(str::to_owned).or_else(|| binds().find(|it| source.ends_with(it)))?;
             Some(Mount {
                 volume,
                 folder: fields.next()?[1..].to_owned(),
@@ -160,6 +169,11 @@ impl Observation {
             self.releases
                 .extend(list.iter().filter_map(|it| Some((stack.to_owned(), it["releases"].as_array()?.clone()))));
         }
+        for bind in binds() {
+            for marker in markers_in(&hosts[0].folder().join(&bind)).into_iter().flatten() {
+                self.in_volumes.entry(marker).or_default().insert(bind.clone());
+            }
+        }
         for host in hosts {
             self.images.extend(get(host, "/v1/images")?.iter().map(|it| text(it, "id").to_owned()));
             for volume in std::fs::read_dir(host.data().join("engine/volumes")).into_iter().flatten().flatten() {
@@ -220,7 +234,11 @@ impl Observation {
         let standalone = self.containers.iter().filter(|it| it.get("stack").is_empty());
         let standalone = standalone.map(|it| format!("container {} {}", it.get("name"), it.get("state")));
         let volumes = self.volumes.iter().filter(lasts).map(|it| format!("volume {}", it["name"]));
-        let snapshots = self.snapshots.iter().map(|it| format!("snapshot {} {}", it["name"], it["created_at"]));
+        let snapshots = self
+            .snapshots
+            .iter()
+            .filter(|it| it["cause"] != "schedule")
+            .map(|it| format!("snapshot {} {}", it["name"], it["created_at"]));
         tasks.chain(standalone).chain(volumes).chain(snapshots).collect()
     }
 

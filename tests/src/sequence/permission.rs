@@ -11,6 +11,8 @@ pub(super) enum Kind {
     Layer,
     Anonymous,
     Named,
+    /// A folder of the host.
+    Bind,
 }
 
 /// A place with data, as its user thinks of it.
@@ -134,7 +136,9 @@ impl Case<'_> {
         let key = store.name.split_once('_').map_or("", |(_, key)| key);
         let is_in_file = || {
             intent.file.as_ref().is_none_or(|file| {
-                !file.has_typo() && (key == file.data_key() || key == "tools" && intent.has("--profile tools"))
+                let is_of_copy = key == "folder-files" && file.has("included");
+                !file.has_typo()
+                    && (key == file.data_key() || is_of_copy || key == "tools" && intent.has("--profile tools"))
             })
         };
         let is_deleted = match intent.command.as_str() {
@@ -170,7 +174,8 @@ impl Case<'_> {
         }
         match self.store.kind {
             Kind::Layer if self.layer(intent) => Fate::Deleted,
-            Kind::Layer => Fate::Stays,
+            Kind::Bind if intent.is_restore() && is_of_stack(intent, self.store) => Fate::Replaced,
+            Kind::Layer | Kind::Bind => Fate::Stays,
             Kind::Anonymous => self.anonymous(outcome),
             Kind::Named => self.named(intent),
         }

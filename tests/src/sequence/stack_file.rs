@@ -1,6 +1,7 @@
 //! The two stack files of a sequence, which the operator edits by switching features on and off.
 //!
-//! `shop` has a database, a web service, a job and a tool of a profile. `blog` has the first two, and may read the volume of `shop`.
+//! `shop` has a database, a web service, a job and a tool of a profile, and may have a migration, bind mounts and backups.
+//! `blog` has the first two, and may read the volume of `shop`.
 
 use std::collections::BTreeSet;
 
@@ -18,9 +19,14 @@ pub(super) const SETTINGS: &[&str] = &[
     "start-first",
     "shares",
     "replicated",
+    "migrated",
 ];
 /// Features of a version that fails.
-pub(super) const FAULTS: &[&str] = &["crash", "unhealthy"];
+pub(super) const FAULTS: &[&str] = &["crash", "unhealthy", "bad-migration"];
+/// Writable bind mounts: `./files`, which snapshots include, and `./loose`, which they do not.
+pub(super) const BINDS: [(&str, &str); 2] = [("included", "files"), ("bound", "loose")];
+/// That of all repositories.
+pub(super) const PASSPHRASE: &str = "passphrase";
 /// Other edits.
 pub(super) const CHANGES: &[&str] = &["renamed", "no-web", "two-webs", "mounted"];
 /// Mistakes in the text of the file.
@@ -54,12 +60,17 @@ impl StackFile {
     }
 
     pub(super) fn has(&self, feature: &str) -> bool {
-        self.features.contains(feature)
+        let is_of_shop = ["included", "bound", "scheduled", "migrated", "bad-migration"].contains(&feature);
+        self.features.contains(feature) && (self.name == "shop" || !is_of_shop)
     }
 
     pub(super) fn has_typo(&self) -> bool {
         // Only `shop` has profiles.
         TYPOS.iter().any(|typo| self.has(typo) && (*typo != "profile" || self.name == "shop"))
+    }
+
+    fn has_migration(&self) -> bool {
+        self.has("migrated") || self.has("bad-migration")
     }
 
     /// The key of the database's volume.
@@ -88,6 +99,7 @@ impl StackFile {
     fn database(&self, anonymous: &[String]) -> Value {
         let mut volumes = [&[format!("{}:/data", self.data_key())], anonymous].concat();
         volumes.extend((self.has("shares") && self.name == "blog").then(|| "shared:/shared:ro".to_owned()));
+        volumes.extend(BINDS.iter().filter(|(feature, _)| self.has(feature)).map(|(_, it)| format!("./{it}:/{it}")));
         let mut db =
             self.service(&json!(["sh", "-c", "rm -f /up; (sleep 1; touch /up) & exec sleep infinity"]), &volumes);
         if self.has("slow") || self.has("unhealthy") {
@@ -105,6 +117,9 @@ impl StackFile {
         let mut web = self.service(&command, anonymous);
         let condition = if self.has("slow") || self.has("unhealthy") { "service_healthy" } else { "service_started" };
         web["depends_on"] = json!({"db": {"condition": condition}});
+        if self.has_migration() {
+            web["depends_on"]["migrate"] = json!({"condition": "service_completed_successfully"});
+        }
         web["x-ingress"] = json!([{"host": format!("{}.test", self.name), "tls": "none"}]);
         if self.has("guarded") {
             web["x-ingress"][0]["basic_auth"] = json!("users");
@@ -128,7 +143,7 @@ impl StackFile {
     }
 
     /// Its text. JSON is YAML.
-    pub(super) fn text(&self) -> String {
+    pub(super) fn text(&self, repository: &str) -> String {
         let anonymous = Vec::from_iter(self.has("anonymous").then(|| "/anonymous".to_owned()));
         let (key, mut file) = (self.data_key(), json!({"services": {"db": self.database(&anonymous)}}));
         match self.has("nmae") {
@@ -147,7 +162,21 @@ impl StackFile {
             file["secrets"] = json!({"users": {"external": true}});
         }
         if self.has("before_up") {
-            file["x-snapshots"] = json!({"before_up": true});
+            file["x-snapshots"]["before_up"] = json!(true);
+        }
+        if self.has("included") {
+            file["x-snapshots"]["include"] = json!(["./files"]);
+        }
+        if self.has("scheduled") {
+            file["secrets"]["backup"] = json!({"file": "./passphrase"});
+            for (key, value) in [("schedule", "5s"), ("repo", repository), ("passphrase", "backup")] {
+                file["x-snapshots"][key] = json!(value);
+            }
+            file["x-snapshots"]["keep"] = json!(1);
+        }
+        if self.has_migration() {
+            let command = json!([if self.has("bad-migration") { "false" } else { "true" }]);
+            file["services"]["migrate"] = self.service(&command, &[]);
         }
         if self.name == "shop" {
             let data = format!("{key}:/data");

@@ -46,6 +46,8 @@ pub(super) enum Step {
     Crash(u64, Command),
     /// `lose`: the host of the volume `shop_data` is cut off until the others have given it up.
     Lose,
+    /// `backup`: the operator waits for the next scheduled backup of `shop`.
+    Backup,
     /// `hint`: the command that the last failure has advised.
     Hint,
 }
@@ -74,6 +76,7 @@ impl fmt::Display for Step {
             Self::Kill(signal, delay, command) => write!(f, "kill {signal} {delay} {command}"),
             Self::Crash(delay, command) => write!(f, "crash {delay} {command}"),
             Self::Lose => f.write_str("lose"),
+            Self::Backup => f.write_str("backup"),
             Self::Hint => f.write_str("hint"),
         }
     }
@@ -124,6 +127,7 @@ impl Step {
                 Self::Crash(delay, Command::parse(command)?)
             }
             ("lose", "") => Self::Lose,
+            ("backup", "") => Self::Backup,
             ("hint", "") => Self::Hint,
             _ => Self::Run(Command::parse(line)?),
         })

@@ -7,10 +7,11 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
+use super::backups::{Awaited, time_of};
 use super::die_events::Watcher;
 use super::intent::{End, Intent, Outcome};
 use super::observation::{Observation, get, text};
-use super::stack_file::{FOLDERS, StackFile};
+use super::stack_file::{FOLDERS, PASSPHRASE, StackFile};
 use super::step::{Command, Setup, Step};
 use super::{Finding, Invariant, generated};
 use crate::cluster::Hosts;
@@ -36,6 +37,7 @@ pub(super) struct Done {
     /// What `--dry-run` has printed.
     pub(super) rehearsal: Option<String>,
     pub(super) has_lost_host: bool,
+    pub(super) backup: Option<Awaited>,
 }
 
 impl Done {
@@ -77,6 +79,7 @@ impl World {
         let watcher = Watcher::start(first.path(format!("{RUN}/docker.sock")));
         for (_, folder, _) in FOLDERS {
             first.write(&format!("{folder}/test.env"), "LEVEL=debug\n");
+            first.write(&format!("{folder}/passphrase"), PASSPHRASE);
             (1..=2).for_each(|it| first.write(&format!("{folder}/users{it}"), &format!("admin:{}{it}\n", SECRET[0])));
         }
         first.write("fix/.env", "ORCH_COPY=fix\n");
@@ -99,6 +102,10 @@ impl World {
         self.hosts.host(1)
     }
 
+    fn path(&self, name: &str) -> String {
+        self.first().folder().join(name).display().to_string()
+    }
+
     fn file(&self, folder: &str) -> &StackFile {
         &self.files[if folder == "blog" { "blog" } else { "shop" }]
     }
@@ -106,7 +113,7 @@ impl World {
     fn edit(&mut self, stack: &str, change: &str) {
         self.files.get_mut(stack).into_iter().for_each(|file| file.edit(change));
         for (name, folder, _) in FOLDERS {
-            self.first().write(&format!("{folder}/stack.yaml"), &self.file(name).text());
+            self.first().write(&format!("{folder}/stack.yaml"), &self.file(name).text(&self.path("repository")));
         }
     }
 
@@ -136,6 +143,10 @@ impl World {
             Step::Hint => return self.hint.take().map_or(Ok(None), |hint| self.take(&Step::Run(hint), before)),
             Step::Lose => {
                 done.has_lost_host = self.lose_host(before)?;
+                Vec::new()
+            }
+            Step::Backup => {
+                done.backup = self.await_backup(before)?;
                 Vec::new()
             }
             Step::Run(command) => vec![self.run(command, before, None)?],
@@ -176,9 +187,8 @@ impl World {
 
     fn run(&self, command: &Command, before: &Observation, kill: Option<(Signal, u64)>) -> Result<Outcome, Finding> {
         let file = self.file(&command.folder);
-        let path = |name| self.first().folder().join(name).display().to_string();
         let mut words = command.words.replace("%spec", &file.for_api().to_string());
-        words = words.replace("%archive", &path("import.tar")).replace("%repository", &path("repository"));
+        words = words.replace("%archive", &self.path("import.tar")).replace("%repository", &self.path("repository"));
         for task in &before.tasks {
             words =
                 words.replace(&format!("%task:{}/", text(task, "container_name")), &format!("{}/", text(task, "id")));
@@ -205,7 +215,7 @@ impl World {
         };
         let invocation = invocation.folder(&work.join(folder)).env("PWD", &work.join(folder).to_string_lossy());
         let invocation = invocation.env("ORCH_CERT_PATH", &work.join("alice").to_string_lossy());
-        let (mut running, begun) = (invocation.env("ORCH_PASSPHRASE", "passphrase").start(), Instant::now());
+        let (mut running, begun) = (invocation.env("ORCH_PASSPHRASE", PASSPHRASE).start(), Instant::now());
         let mut kill = kill.map(|(signal, delay)| (signal, Duration::from_millis(delay)));
         let mut is_killed = false;
         while !running.ended() {
@@ -325,6 +335,35 @@ impl World {
         })
     }
 
+    /// Waits for a scheduled backup of `shop` that begins from now on. `None` = it has no schedule, or its status has an error.
+    fn await_backup(&self, before: &Observation) -> Result<Option<Awaited>, Finding> {
+        let (since, begun) = (jiff::Timestamp::now(), Instant::now());
+        let read = |path| get(self.first(), path).unwrap_or_default();
+        loop {
+            let stack = read("/v1/stacks").into_iter().find(|it| it["name"] == "shop").unwrap_or_default();
+            let status = stack["backup"].clone();
+            // A busy machine may be late.
+            let has_error = status["error"].as_str().is_some_and(|it| !it.contains("is late"));
+            if !status.is_object() || has_error || before.is_updating() {
+                return Ok(None);
+            }
+            let is_new = |it: &Value| it["stack"] == "shop" && it["name"] == status["name"] && time_of(it) > since;
+            if read("/v1/snapshots").iter().any(is_new) {
+                let list = ["-p", "shop", "snapshot", "ls", "--format", "json", "--repo", &self.path("repository")];
+                let listed = self.first().invoke(&list).env("ORCH_PASSPHRASE", PASSPHRASE).run();
+                if listed.code != 0 {
+                    return Err(Invariant::BackupsStay.broken(listed.transcript()));
+                }
+                let listed = listed.stdout.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
+                return Ok(Some(Awaited { status, listed }));
+            }
+            if begun.elapsed() > LIMIT + LIMIT / 2 {
+                return Err(Invariant::BackupsStay.broken(format!("there is neither a backup nor an error: {status}")));
+            }
+            std::thread::sleep(8 * POLL_INTERVAL);
+        }
+    }
+
     /// Cuts off the host of `shop_data` if that is listed with a usable replica. Returns whether it did.
     fn lose_host(&self, before: &Observation) -> Result<bool, Finding> {
         let volumes = get(self.first(), "/v1/volumes").unwrap_or_default();
@@ -370,6 +409,9 @@ impl World {
         for stack in stacks.collect::<Vec<_>>().repeat(2) {
             first.orch(&["-p", stack, "down", "-v", "-t", "0"]);
         }
+        // A scheduled one may have been under way.
+        let now = self.observe(true)?;
+        let first = self.first();
         for snapshot in &now.snapshots {
             first.orch(&["-p", text(snapshot, "stack"), "snapshot", "rm", text(snapshot, "name")]);
         }

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use orch_tests::random::SeededRandom;
-use orch_tests::sequence::{Report, Sequence, Setup, draw, play, shrink};
+use orch_tests::sequence::{Focus, Report, Sequence, Setup, draw, play, shrink};
 use orch_tests::tidy::repository;
 
 /// Sequences that run at the same time. Each mostly waits.
@@ -67,7 +67,9 @@ fn new_sequences_keep_the_invariants() {
     let reports = in_parallel(|number| {
         let goes_on = end.map_or(number < FIXED_SEEDS.end - FIXED_SEEDS.start, |end| Instant::now() < end);
         let seed = goes_on.then_some(first + number)?;
-        let sequence = draw(seed, setting("ORCH_TESTS_SETUP").unwrap_or(setup(seed)));
+        let is_of_releases = setting("ORCH_TESTS_RELEASES").unwrap_or(seed % 5 == 4);
+        let focus = if is_of_releases { Focus::Releases } else { Focus::Any };
+        let sequence = draw(seed, setting("ORCH_TESTS_SETUP").unwrap_or(setup(seed)), focus);
         let report = play(&sequence);
         let (steps, commands) = (report.steps, report.commands.clone());
         if report.finding.is_none() {
