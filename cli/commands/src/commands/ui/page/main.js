@@ -122,7 +122,8 @@ function connectionNotice() {
 }
 
 function draw() {
-  const troubled = state.services.filter(isTrouble).length + state.nodes.filter(node => node.state !== 'ready').length;
+  const troubled = state.services.filter(isTrouble).length + state.nodes.filter(node => node.state !== 'ready').length
+    + state.stacks.filter(stack => stack.backup?.problems.length).length;
   document.title = `${state.error ? '(offline) ' : troubled ? `(${troubled}) ` : ''}${current.title} · orch`;
   frame ??= requestAnimationFrame(() => {
     frame = null;

@@ -32,11 +32,15 @@ function filtered(stack) {
   return { ...stack, services, summary: stack.backup?.problems.length ? { tone: 'bad' } : services[0]?.summary ?? { tone: 'idle' } };
 }
 
+function backupAge({ repo, name, age_seconds, verified_at }) {
+  const noun = repo ? 'backup' : 'snapshot';
+  return [name ? [`, ${noun} `, time(Date.now() - age_seconds * 1000)] : `, no ${noun} yet`, verified_at && [', verified ', time(verified_at)]];
+}
+
 const stackCard = stack => h('section.card.stack', { key: stack.name },
   h('h2', stackLink(stack.name), h('small.dim', stack.removing ? 'being removed' : plural(stack.services.length, 'service'),
     stack.copy && ', a copy', stack.expires_at && [', expires ', time(stack.expires_at)],
-    stack.backup?.name && [stack.backup.repo ? ', backup ' : ', snapshot ', time(Date.now() - stack.backup.age_seconds * 1000)],
-    stack.backup?.verified_at && [', verified ', time(stack.backup.verified_at)])),
+    stack.backup && backupAge(stack.backup))),
   backupProblems(stack),
   table('services', ['Service', 'Ready', 'State', 'Processor', 'Memory', 'Address'], stack.services.map(serviceRow), 'No services.'));
 
@@ -61,9 +65,9 @@ const RESULT_TONES = { deploying: 'busy', ready: 'good', failed: 'bad', supersed
 const readReleases = stack => get(url`/v1/stacks/${stack}/releases`).then(({ releases }) => releases, () => []);
 
 const releasesCard = (stack, releases) => card('Releases', table('releases', ['Release', 'When', 'By', 'Result', 'Source', 'Changes', 'Action'],
-  releases.map(({ number, created_at, initiator, result, error, source, changes }, place) => [
-    number, String(number), time(created_at), initiator, h('span', { title: error ?? '' }, badge({ tone: RESULT_TONES[result], text: result })),
-    source ?? '', changes.join('; '), place > 0 && result === 'ready' && rollbackButton(stack, number),
+  releases.map(({ number, created_at, initiator, result, error, source, origin, returns_to, changes }, place) => [
+    number, String(number), time(created_at), initiator, badge({ tone: RESULT_TONES[result], text: error ? `${result}: ${error}` : result }),
+    source ?? '', (returns_to ? [`${origin} to ${returns_to}`, ...changes] : changes).join('; '), place > 0 && result === 'ready' && rollbackButton(stack, number),
   ]), 'No releases.'));
 
 export const stackView = name => ({
