@@ -3,6 +3,7 @@
 Both have the same setup: three managers on one switch, each with its own network and mount namespace, host name and cable."""
 import http.client, json, os, re, signal, socket, subprocess, sys, time
 from pathlib import Path
+from typing import Any
 
 from sides import Side, command_lines
 
@@ -53,7 +54,7 @@ def get(connection, path):
         connection.close()
 
 
-def ip(*words):
+def ip(*words: str) -> None:
     subprocess.run(["ip", *words], check=True)
 
 
@@ -62,11 +63,16 @@ class OrchHosts:
 
     name = "orch"
 
-    def __init__(self, binary, work):
-        self.work, self.switch = Path(work), f"orch-bench-{os.getpid()}"
-        self.binary, self.hosts, self.agents, self.sides, self.changing = binary, {}, {}, {}, None
+    def __init__(self, binary: str, work: Path | str, instance: str = "bench") -> None:
+        """`instance` names the control groups, which all runs on this kernel share."""
+        self.work, self.switch, self.instance = Path(work), f"orch-{instance}-{os.getpid()}", instance
+        self.binary, self.changing = binary, None
+        self.hosts: dict[int, Any] = {}
+        self.agents: dict[int, subprocess.Popen[bytes]] = {}
+        self.sides: dict[int, Side] = {}
         try:
             self.make()
+            self.form_cluster()
         except BaseException:
             self.close()
             raise
@@ -91,19 +97,21 @@ class OrchHosts:
             self.inside("ip", "link", "set", f"port{number}", "master", "switch", "up")
             self.on(number, "ip", "address", "add", f"192.0.2.{number}/24", "dev", "eth0")
             self.on(number, "ip", "link", "set", "eth0", "up")
-            env = {"ORCH_DATA_DIR": str(folder / "data"), "ORCH_RUN_DIR": str(folder / "run"), "ORCH_INSTANCE": f"bench{number}"}
+            env = {"ORCH_DATA_DIR": str(folder / "data"), "ORCH_RUN_DIR": str(folder / "run"), "ORCH_INSTANCE": f"{self.instance}{number}"}
             self.sides[number] = Side(f"orch on host {number}", [str(self.binary)], env)
             self.start(number)
+
+    def form_cluster(self) -> None:
         self.call(1, "cluster", "init", "--advertise-addr", "192.0.2.1")
         for number in HOSTS[1:]:
             token = self.call(1, "-q", "cluster", "token", "manager").stdout.decode().strip()
             self.call(number, "cluster", "join", "--token", token, "192.0.2.1")
         until("all vote", self.is_whole)
 
-    def inside(self, *words):
+    def inside(self, *words: str) -> None:
         subprocess.run(["ip", "netns", "exec", self.switch, *words], check=True)
 
-    def enter(self, number):
+    def enter(self, number: int) -> list[str]:
         return ["nsenter", "-t", self.hosts[number].first, "-m", "-n", "-u", "-p"]
 
     def on(self, number, *words):
@@ -127,7 +135,7 @@ class OrchHosts:
         views = [self.api(number, "/v1/cluster") for number in HOSTS]
         return all(view and len(view["voters"]) == 3 and view["leader"] == views[0]["leader"] != "" for view in views)
 
-    def import_image(self, tar, name):
+    def import_image(self, tar: Path, name: str) -> None:
         with open(tar, "rb") as stream:
             self.call(1, "image", "import", "-", f"{name}:latest", stdin=stream)
         # Two imports would create two images with different times.
@@ -199,7 +207,7 @@ class OrchHosts:
         self.start(number)
         until("all vote", self.is_whole)
 
-    def close(self):
+    def close(self) -> None:
         for number, agent in self.agents.items():
             subprocess.run(["kill", "-TERM", *self.manager(number)], check=False) if agent.poll() is None else None
         for agent in self.agents.values():
@@ -213,7 +221,7 @@ class OrchHosts:
             subprocess.run(["umount", "-l", self.work / f"host{number}/run"], check=False)
         subprocess.run(["ip", "netns", "del", self.switch], check=False)
         groups = [Path(root) / name for root, names, _ in os.walk("/sys/fs/cgroup") for name in names]
-        for group in sorted((g for g in groups if re.search(r"bench[123]\b", str(g))), key=lambda g: -len(str(g))):
+        for group in sorted((g for g in groups if re.search(rf"{self.instance}[123]\b", str(g))), key=lambda g: -len(str(g))):
             try:
                 group.rmdir()
             except OSError:

@@ -205,6 +205,7 @@ class Podman(Side):
         self.namespaces = subprocess.Popen(
             ["nsenter", "-t", docker.processes()["daemon"][0], "-m", "unshare", "-n", "-m", "sh", "-c", "ip link set lo up; echo; exec cat"],
             stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        assert self.namespaces.stdout
         self.namespaces.stdout.readline()
         self.enter = ["nsenter", "-t", str(self.namespaces.pid), "-m", "-n"]
         self.data, self.root, socket = f"/var/tmp/{work.name}", docker.root(), f"/run/{work.name}.sock"
@@ -254,7 +255,7 @@ def memory_of(pid):
     return tuple(int(re.search(rf"^{key}:\s+(\d+)", text, re.M)[1]) for key in ("Pss", "Rss", "Anonymous"))
 
 
-def busybox_tree(tree):
+def busybox_tree(tree: Path) -> Path:
     """A root file system with the host's busybox and links for all its applets."""
     for folder in ("bin", "etc", "tmp", "proc", "sys", "dev"):
         (tree / folder).mkdir(parents=True)
@@ -266,7 +267,7 @@ def busybox_tree(tree):
     return tree
 
 
-def tar_of(tree):
+def tar_of(tree: Path) -> Path:
     tar = tree.with_suffix(".tar")
     subprocess.run(["tar", "-C", tree, "-cf", tar, "."], check=True)
     return tar
