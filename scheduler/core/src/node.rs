@@ -289,6 +289,7 @@ impl State {
             volume.moving = volume.moving.take().filter(|moving| moving.to != *id);
             volume.moved_from = volume.moved_from.take().filter(|former| former != id);
         }
+        self.removed_nodes.insert(id.clone());
         changes.objects = true;
         self.settle_node(moment, id, changes);
         let tasks: BTreeSet<TaskId> = self.nodes.get(id).map(|node| node.tasks.clone()).unwrap_or_default();
@@ -304,7 +305,6 @@ impl State {
         }
         settling.run();
         self.nodes.remove(id);
-        self.removed_nodes.insert(id.clone());
         let networks: Vec<NetworkName> = self.networks.keys().cloned().collect();
         let (index, volumes) = (self.index, self.volumes.keys().cloned().collect::<Vec<_>>());
         for network in self.networks.values_mut().filter(|network| network.nodes.contains(id)) {

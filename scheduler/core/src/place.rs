@@ -68,6 +68,15 @@ fn is_remote(options: &BTreeMap<String, String>) -> bool {
     matches!(options.get("type").map(String::as_str), Some("nfs" | "nfs4" | "cifs" | "ceph" | "glusterfs" | "9p"))
 }
 
+/// An included folder that a service mounts.
+#[derive(Debug)]
+pub(crate) struct MountedFolder<'s> {
+    pub(crate) path: String,
+    pub(crate) is_written: bool,
+    /// `None` = no task has written to it. It has several if tasks wrote to it on several nodes before it was included.
+    pub(crate) homes: Option<&'s BTreeSet<NodeId>>,
+}
+
 /// Checks nodes for the tasks of one service and specification.
 pub(crate) struct NodeCheck<'s> {
     state: &'s State,
@@ -86,6 +95,8 @@ pub(crate) struct NodeCheck<'s> {
     moving_volume: Option<&'s String>,
     /// A volume of it that a node may have and has not reported yet.
     unreported_volume: Option<&'s String>,
+    /// The included folders that it mounts.
+    folders: Vec<MountedFolder<'s>>,
     /// The services of `volumes_from` must be on the node.
     needs_sources: bool,
     /// Number of tasks of the service per node, including those placed in this pass.
@@ -126,6 +137,7 @@ impl<'s> NodeCheck<'s> {
             moving_volume: local_volumes(state, revision).find(|name| state.is_moving(name)),
             unreported_volume: local_volumes(state, revision)
                 .find(|name| state.volumes.get(*name).is_some_and(|volume| state.home(volume) == Home::Unreported)),
+            folders: state.mounted_folders(&task.stack, revision),
             needs_sources: true,
             present,
             reserved: BTreeMap::new(),
@@ -206,6 +218,9 @@ impl<'s> NodeCheck<'s> {
         }
         if let Some(image_platform) = self.image_platform.filter(|platform| !runs(platform)) {
             return Some(Obstacle::Image(image_platform.clone()));
+        }
+        if let Some(folder) = self.folders.iter().find(|it| it.homes.is_some_and(|homes| !homes.contains(id))) {
+            return Some(Obstacle::Folder(folder.path.clone()));
         }
         if let Some(port) = self.ports.first().filter(|_| self.reserved.contains_key(id)) {
             // Another task of this pass uses a port of this node. Which one is known only after the assignment.
@@ -356,7 +371,9 @@ fn groups(state: &State) -> Vec<Vec<TaskId>> {
         // A joined container is placed after its network owner, which is always older.
         // So is one that inherits mounts after its source.
         let inherits = !state.revision(task.revision).spec.volumes_from.is_empty() && state.follows_stamps();
-        let joined = if task.namespace_parents().next().is_some() || inherits { task.sequence } else { 0 };
+        // And one that reads an included folder after the writer that decides where that is.
+        let reads = state.folders_of(task).iter().any(|it| !it.is_written && it.homes.is_none());
+        let joined = if task.namespace_parents().next().is_some() || inherits || reads { task.sequence } else { 0 };
         let key = (joined, task.stack.as_str(), task.service.as_str(), task.revision.0, task.bound.as_ref());
         groups.entry(key).or_default().push((task.sequence, task.id.clone()));
     }
@@ -404,7 +421,9 @@ pub(crate) fn place(state: &mut State, nonce: u64) -> Vec<Vec<TaskId>> {
 fn unplaced_reason(state: &State, id: &TaskId) -> String {
     let Some(task) = state.tasks.get(id).filter(|_| state.is_cluster()) else { return String::new() };
     let volumes = || local_volumes(state, state.revision(task.revision)).filter_map(|name| state.volumes.get(name));
-    if let Some(problem) = volumes().find_map(|volume| state.volume_trouble(volume, None)) {
+    if let Some(problem) =
+        volumes().find_map(|it| state.volume_trouble(it, None)).or_else(|| state.folder_trouble(task))
+    {
         return problem;
     }
     let mut homes = volumes().filter_map(|volume| match state.home(volume) {
@@ -454,8 +473,9 @@ fn decide(state: &State, tasks: &[TaskId], nonce: u64) -> BTreeMap<TaskId, NodeI
     if first.namespace_parents().next().is_some() {
         return beside_network_owner(state, first, &check);
     }
-    // The first task decides where the data of a new volume is, and the others must follow.
-    let together = local_volumes(state, check.revision).next().is_some() && check.volume_nodes.is_empty();
+    // The first task decides where the data of a new volume or folder is, and the others must follow.
+    let together = local_volumes(state, check.revision).next().is_some() && check.volume_nodes.is_empty()
+        || check.folders.iter().any(|it| it.is_written && it.homes.is_none());
     let kept =
         if together && records.len() > 1 { BTreeMap::new() } else { state.slot_homes(&first.stack, &first.service) };
     let shared = together.then(|| node_of_later_user(state, first)).flatten();
@@ -530,8 +550,8 @@ impl State {
     /// Assigns tasks of one specification to nodes.
     pub(crate) fn assign(&mut self, chosen: &BTreeMap<TaskId, NodeId>, nonce: u64) {
         let index = self.index;
-        let Some(revision) = chosen.keys().find_map(|id| self.tasks.get(id)).map(|task| task.revision) else { return };
-        let record = self.revision(revision).clone();
+        let Some(first) = chosen.keys().find_map(|id| self.tasks.get(id)) else { return };
+        let (stack, record) = (first.stack.clone(), self.revision(first.revision).clone());
         let own = demand(&record.spec);
         let pinned: Vec<String> = local_volumes(self, &record).cloned().collect();
         for (id, home) in chosen {
@@ -549,6 +569,7 @@ impl State {
             }
             pinned.iter().for_each(|name| self.pin_first(name, home, nonce));
         }
+        self.pin_folders(&stack);
     }
 
     /// Adds a task to its node, with its reserved resources.

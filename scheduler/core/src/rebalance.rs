@@ -141,6 +141,8 @@ fn why_fixed(state: &State, task: &Task) -> Option<&'static str> {
         Some("its service runs on every node")
     } else if local_volumes(state, revision).next().is_some() {
         Some("its volume is on its node")
+    } else if state.is_held_by_folder(task) {
+        Some("its included folder is on its node")
     } else if task.namespace_parents().next().is_some() || is_joined() {
         Some("it shares a namespace with another container")
     } else if !plan::can_overlap(state, &revision.spec) {

@@ -100,7 +100,7 @@ fn relocation(state: &State, task: &Task) -> Option<Relocation> {
             // The only copy of its data is on this node: the task waits for it.
             let pinned = place::local_volumes(state, state.revision(task.revision))
                 .any(|name| state.volumes.get(name).is_some_and(|volume| volume.pinned.as_ref() == Some(id)));
-            if pinned || !state.is_lost(task) {
+            if pinned || state.is_held_by_folder(task) || !state.is_lost(task) {
                 return None;
             }
             (true, !never_twice, None)

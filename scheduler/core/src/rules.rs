@@ -126,7 +126,7 @@ pub(crate) const REQUEST_RESULTS: u32 = 27;
 /// Stacks have releases, and can be rolled back. An update stops no container while the dependencies of its replacement hold that back.
 pub(crate) const RELEASES: u32 = 27;
 /// The cluster records the newest backups of stacks and the failures of their schedules. A schedule that a restore brings back waits for an `up`.
-/// Snapshots have the folders of `x-snapshots.include`.
+/// Snapshots have the folders of `x-snapshots.include`, and those hold their services on their nodes.
 pub(crate) const BACKUP_RECORDS: u32 = 27;
 
 /// The newest rule of this version. The first release has none.

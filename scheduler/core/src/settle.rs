@@ -534,6 +534,8 @@ impl<'s> Settling<'s> {
 
     /// Removes the networks of a stack after its last task, then its volumes, then the stack itself.
     fn settle_stack(&mut self, name: &str) {
+        // An `up` can change `x-snapshots.include` without a new task.
+        self.state.pin_folders(name);
         let Some(stack) = self.state.stacks.get(name) else { return };
         let Some(removing) = stack.removing else { return };
         let is_orphan = |service: &String| stack.services.get(service).is_some_and(|service| service.orphan);

@@ -6,6 +6,7 @@
 
 mod binds;
 mod capture;
+mod folder_homes;
 mod folders;
 mod latest;
 mod lineage;

@@ -208,7 +208,7 @@ fn summary(state: &State, task: &Task, explanation: &Explanation) -> String {
     if let Some(host) = view::down_node(state, task) {
         let pinning_volumes = state.pinning_volumes(task);
         let only = if pinning_volumes.is_empty() {
-            String::new()
+            state.folder_trouble(task).map(|why| format!("; {why}")).unwrap_or_default()
         } else {
             format!("; volume {} is nowhere else (`orch volume ls` names the ways out)", pinning_volumes.join(", "))
         };

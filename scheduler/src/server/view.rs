@@ -243,7 +243,8 @@ fn waits_for_node(state: &State, task: &Task, spec: &ServiceSpec) -> Option<Wait
         return None;
     }
     let has_volumes = !state.revision(task.revision).volumes.is_empty();
-    let ways = if has_volumes { " (`orch volume ls` names the ways out)" } else { "" };
+    let of_volumes = has_volumes.then(|| "`orch volume ls` names the ways out".to_owned());
+    let ways = state.folder_trouble(task).or(of_volumes).map(|ways| format!(" ({ways})")).unwrap_or_default();
     let text = format!("its node {host}, which is down{ways}");
     Some(WaitView { kind: "node".to_owned(), on: host.to_owned(), text })
 }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use orch_tests::cluster::Hosts;
 use orch_tests::host::Host;
+use orch_tests::machine::Place;
 use orch_tests::wait::{WAIT_TIMEOUT, eventually, print_duration, until};
 use serde_json::Value;
 
@@ -300,6 +301,47 @@ fn one_command_brings_back_the_data_of_a_lost_node() {
     host.orch(&["snapshot", "ls"]).ok().prints(&["out of reach"]);
     host.orch(&["snapshot", "restore", "latest"]).ok();
     assert_eq!(exec(host, "db", "cat /data/rows"), "saved");
+}
+
+/// Two hosts, each with its own folder `disk`, and a stack on the second whose `db` has these mounts and the backup `night`.
+fn stack_with_folder_on_a_worker(mounts: &str) -> Hosts {
+    let hosts = Hosts::cluster(&["worker"]);
+    hosts.load("busybox");
+    let host = hosts.host(1);
+    let disk = host.folder().join("disk").display().to_string();
+    for number in [1, 2] {
+        hosts.host(number).sh(Place::Host, &format!("mkdir -p {disk}; mount -t tmpfs none {disk}"));
+    }
+    hosts.host(2).sh(Place::Host, &format!("cd {disk}; mkdir photos run; echo cat >photos/f; mkfifo run/queue"));
+    host.write("word", "correct");
+    host.stack(&format!(
+        "name: shop
+x-snapshots: {{repo: repo, passphrase: word, include: [./disk/photos]}}
+secrets: {{word: {{file: word}}}}
+services: {{db: {{image: busybox, init: true, command: [sleep, infinity], volumes: ['./disk/photos:/data', {mounts}]}}}}"
+    ));
+    host.orch(&["node", "update", "--availability", "pause", "host1"]).ok();
+    host.up();
+    host.orch(&["node", "update", "--availability", "active", "host1"]).ok();
+    for verb in ["create", "push"] {
+        host.orch(&["snapshot", verb, "night"]).ok();
+    }
+    hosts
+}
+
+#[test]
+fn one_command_brings_back_the_included_folder_of_a_lost_node() {
+    let hosts = stack_with_folder_on_a_worker("");
+    let host = hosts.host(1);
+    hosts.partition(&[2], &[1]);
+    until(WAIT_TIMEOUT, "the way out is named", || {
+        let listed = host.orch(&["ps", "--format", "json"]).transcript();
+        listed.contains("is on host2, which is down") && listed.contains("restore latest` returns to the backup night")
+    });
+    host.orch(&["snapshot", "restore", "latest"]).ok();
+    assert_eq!(exec(host, "db", "cat /data/f"), "cat");
+    host.orch(&["up", "-d", "--wait", "--force-recreate"]).ok();
+    assert_eq!(host.bash("cat disk/photos/f").run().ok().text(), "cat");
 }
 
 #[test]

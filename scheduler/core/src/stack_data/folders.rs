@@ -88,27 +88,6 @@ impl State {
         }
     }
 
-    /// A warning for each service that may move to a node where its included folder is empty.
-    pub(super) fn loose_folders(&self, stack: &Stack) -> Vec<String> {
-        let is_held = |it: &Revision| {
-            let has_home = |name| self.volumes.get(name).is_some_and(|volume| volume.pinned.is_some());
-            it.spec.deploy.mode.is_global()
-                || !it.spec.deploy.placement.constraints.is_empty()
-                || it.volumes.values().any(has_home)
-        };
-        let folders = self.included(stack);
-        let loose = self.file_services(stack).filter(|(.., it)| self.nodes.len() > 1 && !is_held(it));
-        let warnings = loose.filter_map(|(name, _, revision)| {
-            let folder = folders.values().find(|folder| self.writes_to_folder(None, revision, folder))?;
-            Some(format!(
-                "service {name} of {} may move to a node without the files of {folder}, and back up an empty folder; \
-                 give it a placement constraint, or a volume instead",
-                stack.name
-            ))
-        });
-        warnings.collect()
-    }
-
     /// The included folder that has the files of a path.
     pub(super) fn folder_with(&self, stack: &Stack, path: &str) -> Option<String> {
         self.included(stack).into_values().find(|folder| is_within(path, folder))
@@ -141,6 +120,8 @@ impl State {
             let tasks =
                 self.stack_tasks(&stack.name).filter(|it| it.is_replica() && writes(self.revision(it.revision)));
             let mut nodes: BTreeSet<_> = tasks.filter_map(|task| task.node.as_ref()).collect();
+            // A snapshot must not lack the folder while its service waits for that node.
+            nodes.extend(self.needed_homes(stack, &folder));
             // A single host has the folder also while no container mounts it.
             nodes.extend(self.nodes.keys().filter(|_| !self.is_cluster()));
             for node in &nodes {

@@ -2,13 +2,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::state::{SnapshotPart, StackSnapshot, State, Volume};
+use crate::state::{KnownFolder, SnapshotPart, StackSnapshot, State, Volume};
 use crate::volume_data::lineage;
 
 impl SnapshotPart {
     /// The first ID of its data, which moves, failovers and restores pass on.
     pub fn origin(&self) -> Option<&str> {
         self.restored.as_deref().or(self.data.as_deref().map(|id| lineage(id).0))
+    }
+}
+
+impl KnownFolder {
+    /// [`SnapshotPart::origin`] of its data.
+    pub(super) fn origin(&self) -> &str {
+        self.restored.as_ref().unwrap_or(&self.id)
     }
 }
 
@@ -26,7 +33,7 @@ impl State {
         let verdicts = snapshot.parts.iter().filter_map(|part| {
             if part.is_folder() {
                 let known = self.known_folders(&snapshot.stack, &part.name);
-                let verdicts = known.map(|(_, it)| Some(&**it.restored.as_ref().unwrap_or(&it.id)) == part.origin());
+                let verdicts = known.map(|(_, it)| Some(it.origin()) == part.origin());
                 return verdicts.reduce(|any, one| any || one);
             }
             let volume = self.volumes.get(&part.name)?;

@@ -44,7 +44,10 @@ impl State {
         for part in &mut snapshot.parts {
             let together = || former.iter().filter(|other| other.hostname == part.hostname);
             let wanted: Vec<_> = together().flat_map(constraints).collect();
-            let home = together().find_map(|it| self.volumes.get(&it.name)?.pinned.as_ref());
+            let home = together().find_map(|it| match self.volumes.get(&it.name) {
+                Some(volume) => volume.pinned.as_ref(),
+                None => self.homes_of(&snapshot.stack, &it.name)?.first(),
+            });
             let best = self.nodes.iter().filter(|(_, node)| node.state == NodeState::Ready).max_by_key(|(id, node)| {
                 let is_former = node.facts.hostname == part.hostname;
                 let fits = node.availability == Availability::Active && wanted.iter().all(|it| holds(it, id, node));

@@ -476,6 +476,7 @@ impl State {
         let (source_id, source_name) = (source.id.clone(), source.name.clone());
         let kept = StackSnapshot { id: id.clone(), phase: SnapshotPhase::Exchanging, parts: former, nodes, ..kept };
         self.snapshots.insert(id.clone(), kept);
+        self.pin_restored_folders(stack, &plan.exchanges);
         self.restores.insert(id.clone(), Restoring { stack: stack.to_owned(), kind, exchanges: plan.exchanges });
         if !source_name.is_empty() {
             self.event(moment, "snapshot", "restore", &source_id, &source_name, stack, &[]);

@@ -73,7 +73,6 @@ impl State {
         let mut problems: Vec<String> = errors.into_iter().flatten().collect();
         let error = problems.first().cloned();
         problems.extend(missing.iter().map(|(source, why)| format!("not in the {noun}s of {name}: {source} ({why})")));
-        problems.extend(self.loose_folders(stack));
         Some(BackupStatus {
             repo: policy.repo,
             newest,
@@ -157,12 +156,14 @@ impl State {
 
     /// The way to give a lost volume the data of its newest backup. With `now_ms` it tells the age, too.
     pub(crate) fn backup_way_out(&self, volume: &Volume, now_ms: Option<u64>) -> Option<String> {
-        let origin = volume.origin();
+        self.backup_with(&volume.name, volume.origin(), now_ms)
+    }
+
+    /// The same for the volume or folder of this name, which has had the data `origin`.
+    pub(super) fn backup_with(&self, name: &str, origin: Option<&str>, now_ms: Option<u64>) -> Option<String> {
         let all = self.stack_backups.iter().flat_map(|(stack, record)| record.newest.iter().map(move |it| (stack, it)));
         let (stack, (repo, backup)) = all
-            .filter(|(_, (_, it))| {
-                it.data.get(&volume.name).is_some_and(|its| its.is_none() || its.as_deref() == origin)
-            })
+            .filter(|(_, (_, it))| it.data.get(name).is_some_and(|its| its.is_none() || its.as_deref() == origin))
             .max_by_key(|(_, (_, it))| it.created_at)?;
         let own = self.settings_of(stack).and_then(|data| Policy::new(data.policy.as_ref()?).repo);
         let option =

@@ -79,6 +79,9 @@ pub struct BackupRecord {
     /// Its included folders as the last snapshot or restore has found them, by path and node.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub folders: BTreeMap<String, BTreeMap<NodeId, KnownFolder>>,
+    /// The nodes to which its included folders tie their services, by path.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub homes: BTreeMap<String, BTreeSet<NodeId>>,
 }
 
 /// Whose data a folder of the host has.

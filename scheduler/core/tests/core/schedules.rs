@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use orch_core::rules::NEWEST;
-use orch_core::{Command, DataCommand, Down, KnownBackup, ScheduleHold, StackSnapshot};
+use orch_core::{
+    Availability, Command, DataCommand, Down, KnownBackup, NodeState, ScheduleHold, StackSnapshot, UpdateNode,
+};
 use orch_spec::model::ContentBytes;
 
 use crate::cluster::{file, up};
@@ -149,14 +151,69 @@ fn older_backup_that_passes_leaves_the_failure_of_the_newest() {
     assert_eq!(errors, [true, true, false]);
 }
 
+/// A stack whose `db` has these further keys, and writes to `/photos`.
+fn gallery(include: &str, more: &str) -> String {
+    format!(
+        "x-snapshots: {{include: [{include}]}}
+services:
+  app: {{image: app, volumes: ['/photos/small:/a:ro']}}
+  db: {{image: db, volumes: ['/photos:/a'], {more}}}"
+    )
+}
+
+fn nodes_of(fleet: &Fleet, service: &str) -> Vec<String> {
+    fleet.running(service).into_iter().map(|(_, node)| node.0).collect()
+}
+
 #[test]
-fn status_warns_of_a_service_that_may_leave_its_included_folder() {
-    for (nodes, more, warns) in [(1, "", false), (2, "", true), (2, "deploy: {mode: global}", false)] {
-        let mut fleet = Fleet::new(nodes);
-        let services = format!("services: {{db: {{image: db, volumes: ['/photos:/a'], {more}}}}}");
-        fleet
-            .up(&file(&format!("x-snapshots: {{schedule: 1h, include: [/photos]}}\n{services}")))
-            .expect("it is valid");
-        assert_eq!(problems(&fleet, 0).iter().any(|it| it.contains("may move")), warns, "{nodes} {more}");
+fn included_folder_ties_all_its_users_to_the_node_of_its_first_writer() {
+    let mut fleet = Fleet::new(3);
+    up(&mut fleet, &gallery("/photos", "deploy: {replicas: 2, placement: {constraints: [node.id != n1]}}"));
+    let home = nodes_of(&fleet, "db").remove(0);
+    for _ in 0..3 {
+        assert_eq!([nodes_of(&fleet, "db"), nodes_of(&fleet, "app")].concat(), [&*home; 3]);
+        let down = Down { stack: "web".to_owned(), ..Down::default() };
+        fleet.apply(Command::RemoveStack(down)).result.expect("the stack exists");
+        fleet.settle();
+        up(&mut fleet, &gallery("/photos", "deploy: {replicas: 2}"));
+    }
+    fleet.replay();
+
+    let mut fleet = Fleet::new(3);
+    up(&mut fleet, &gallery("/photos", "deploy: {mode: global}"));
+    assert_eq!(nodes_of(&fleet, "db").len(), 3);
+}
+
+#[test]
+fn service_waits_for_the_node_of_its_included_folder() {
+    for (fault, reason) in [("down", "which is down"), ("drain", "which is drained"), ("rm", "was removed")] {
+        let mut fleet = Fleet::new(3);
+        // The folder is included while its service runs.
+        up(&mut fleet, &gallery("", ""));
+        up(&mut fleet, &gallery("/photos", ""));
+        let node = fleet.running("db").remove(0).1;
+        let command = match fault {
+            "down" => Command::ObserveNode { node: node.clone(), state: NodeState::Down },
+            "rm" => Command::RemoveNode { node: node.clone(), force: true },
+            _ => Command::UpdateNode(UpdateNode {
+                node: node.clone(),
+                availability: Some(Availability::Drain),
+                ..UpdateNode::default()
+            }),
+        };
+        fleet.apply(command).result.expect("the node exists");
+        fleet.pass(60 * MINUTE_MS);
+        fleet.settle();
+        let has_moved = |fleet: &Fleet| nodes_of(fleet, "db").iter().any(|it| *it != node.0);
+        assert!(!has_moved(&fleet), "{fault}");
+        let task = fleet.tasks("db").pop().expect("it has a task");
+        let why = fleet.state.folder_trouble(task).expect("it waits");
+        assert!(why.starts_with("folder /photos is on ") && why.contains(reason), "{why}");
+        assert!(task.node.is_some() || task.unplaced == why);
+        let parts = fleet.state.plan_snapshot("web", None, 0).map(|it| it.parts.len());
+        assert_eq!(parts.ok(), (fault == "drain").then_some(1), "no snapshot lacks the folder");
+        fleet.up(&file(&gallery("", ""))).expect("it is valid");
+        fleet.settle();
+        assert!(has_moved(&fleet), "{fault}");
     }
 }

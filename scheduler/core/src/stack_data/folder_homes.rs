@@ -1,0 +1,111 @@
+//! An included folder holds the services that mount it on its node, as a volume does. Elsewhere they would start on an empty one.
+//!
+//! Its home is the node of the first task that writes to it, until a restore fills it on another one. Global services have a folder on
+//! each node, and a volume with `o: bind` has a pin of its own.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use orch_spec::assignment::NodeId;
+use orch_spec::model::MountSource;
+
+use super::folders::is_within;
+use crate::place::MountedFolder;
+use crate::state::{Availability, Exchange, NodeState, Revision, Stack, State, Task};
+
+impl State {
+    pub(super) fn homes_of(&self, stack: &str, folder: &str) -> Option<&BTreeSet<NodeId>> {
+        self.stack_backups.get(stack)?.homes.get(folder)
+    }
+
+    /// The included folders that hold the tasks of a specification.
+    pub(crate) fn mounted_folders(&self, stack: &str, revision: &Revision) -> Vec<MountedFolder<'_>> {
+        let record = self.stacks.get(stack).filter(|_| !revision.spec.deploy.mode.is_global());
+        let mounted = |path: String| {
+            let mounts =
+                revision.spec.volumes.iter().filter(
+                    |it| matches!(&it.source, MountSource::Bind { path: source, .. } if is_within(source, &path)),
+                );
+            let is_written = mounts.map(|it| !it.read_only).max()?;
+            Some(MountedFolder { is_written, homes: self.homes_of(stack, &path), path })
+        };
+        record.into_iter().flat_map(|it| self.included(it).into_values()).filter_map(mounted).collect()
+    }
+
+    /// The same for a task.
+    pub(crate) fn folders_of(&self, task: &Task) -> Vec<MountedFolder<'_>> {
+        self.mounted_folders(&task.stack, self.revision(task.revision))
+    }
+
+    /// Whether the node of a task is the home of a folder that it mounts, and is not being removed.
+    pub(crate) fn is_held_by_folder(&self, task: &Task) -> bool {
+        let is_home = |node| self.folders_of(task).iter().filter_map(|it| it.homes).any(|homes| homes.contains(node));
+        task.node.as_ref().is_some_and(|node| is_home(node) && !self.removed_nodes.contains(node))
+    }
+
+    /// The homes of a folder that holds a service of the stack.
+    pub(super) fn needed_homes(&self, stack: &Stack, folder: &str) -> BTreeSet<&NodeId> {
+        let mounted = self.file_services(stack).flat_map(|(.., revision)| self.mounted_folders(&stack.name, revision));
+        mounted.filter(|it| it.path == folder).filter_map(|it| it.homes).flatten().collect()
+    }
+
+    /// Gives each included folder that has no home the nodes of its writers, and forgets those that are no longer included.
+    pub(crate) fn pin_folders(&mut self, name: &str) {
+        let Some(stack) = self.stacks.get(name) else { return };
+        let writers = |folder: &String| -> BTreeSet<NodeId> {
+            let writes = |task: &&Task| self.folders_of(task).iter().any(|it| it.is_written && it.path == *folder);
+            self.stack_tasks(name)
+                .filter(|it| !it.is_retiring())
+                .filter(writes)
+                .filter_map(|it| it.node.clone())
+                .collect()
+        };
+        // A single host may have got another ID by a restore of its state.
+        let holds = |homes: &&BTreeSet<NodeId>| self.is_cluster() || homes.iter().all(|it| self.nodes.contains_key(it));
+        let homes = self.included(stack).into_values().filter_map(|folder| {
+            let homes = self.homes_of(name, &folder).filter(holds).cloned().unwrap_or_else(|| writers(&folder));
+            (!homes.is_empty()).then_some((folder, homes))
+        });
+        let homes: BTreeMap<_, _> = homes.collect();
+        if !homes.is_empty() || self.stack_backups.contains_key(name) {
+            self.stack_backups.entry(name.to_owned()).or_default().homes = homes;
+        }
+    }
+
+    /// Makes the nodes on which a restore fills a folder its homes, unless it has one among them.
+    pub(super) fn pin_restored_folders(&mut self, stack: &str, exchanges: &[Exchange]) {
+        for folder in exchanges.iter().filter(|it| it.is_folder()).map(|it| &it.volume) {
+            let filled = exchanges.iter().filter(|it| it.volume == *folder).map(|it| it.node.clone());
+            let filled: BTreeSet<NodeId> = filled.collect();
+            let homes =
+                self.stack_backups.entry(stack.to_owned()).or_default().homes.entry(folder.clone()).or_default();
+            *homes = if homes.is_disjoint(&filled) { filled } else { &*homes & &filled };
+        }
+    }
+
+    /// Why a task waits for the node of an included folder, with the ways out; `None` = it does not.
+    pub fn folder_trouble(&self, task: &Task) -> Option<String> {
+        let trouble = |home: &NodeId| {
+            let host = self.hostname(home);
+            match self.nodes.get(home) {
+                None => Some("a node that was removed:".to_owned()),
+                Some(node) if node.state == NodeState::Down => {
+                    Some(format!("{host}, which is down: bring it back, or"))
+                }
+                Some(node) if node.availability != Availability::Active => {
+                    Some(format!("{host}, which is drained or paused: make it active, or"))
+                }
+                Some(_) => None,
+            }
+        };
+        self.folders_of(task).into_iter().find_map(|MountedFolder { path, homes, .. }| {
+            let home = homes?.iter().find(|home| task.node.as_ref().is_none_or(|node| node == *home))?;
+            let place = trouble(home)?;
+            let origin = self.known_folders(&task.stack, &path).find(|(its, _)| *its == home).map(|(_, it)| it.origin());
+            let backup = self.backup_with(&path, origin, None).filter(|_| self.node_state(home) == NodeState::Down);
+            let backup = backup.map(|way| format!(" {way}, or")).unwrap_or_default();
+            Some(format!(
+                "folder {path} is on {place}{backup} an `orch up` without it in `x-snapshots.include` lets the service move"
+            ))
+        })
+    }
+}
