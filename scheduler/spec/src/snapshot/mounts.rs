@@ -25,10 +25,10 @@ fn is_excluded(mount: &Node) -> bool {
 pub(super) fn list_excluded(report: &mut Report, tree: &mut Node, folder: &str) {
     let listed = tree.get(KEY).and_then(|policy| policy.get("exclude")).map_or(&[][..], Node::items);
     let mut sources: Vec<String> = listed.iter().filter_map(Node::as_text).map(|it| paths::join(folder, it)).collect();
-    for (source, value) in binds(tree).filter_map(|(source, mount)| Some((source, mount.get(VOLUME_KEY)?))) {
-        if boolean(&bind::data(value)) == Some(false) {
+    for (source, mount) in binds(tree) {
+        if is_excluded(mount) {
             sources.push(source.to_owned());
-        } else {
+        } else if let Some(value) = mount.get(VOLUME_KEY) {
             let text = format!("`{VOLUME_KEY}` of a bind mount can only be `false`");
             report.add(Problem::warning(code::NOT_CARRIED_OUT, text).at(value.span, ""));
         }
