@@ -462,6 +462,16 @@ pub(crate) fn volumes_of(settings: &Settings, stacks: &[String]) -> Vec<String> 
     spec.into_iter().flat_map(|spec| spec.volumes.into_values()).map(|volume| volume.name).collect()
 }
 
+/// The paths of `x-snapshots.include` by key, if the stack file can be read and is that of this stack.
+pub(crate) fn included_folders(settings: &Settings, stack: &str) -> BTreeMap<String, String> {
+    let Ok(mut request) = request(settings) else { return BTreeMap::new() };
+    // With `-p` alone, the file of the current folder may be that of another project.
+    request.project_name.take_if(|_| settings.files.is_empty());
+    let skip = Skip { consistency: true, env_files: true, ..Skip::default() };
+    let spec = load_spec(&LoadRequest { read_contents: false, skip, ..request }, &Disk).spec;
+    spec.filter(|spec| spec.name == stack).map(|spec| spec.snapshot_policy().include).unwrap_or_default()
+}
+
 /// Name of the current stack; `None` in a folder without a stack file.
 ///
 /// # Errors

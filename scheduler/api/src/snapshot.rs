@@ -148,13 +148,15 @@ pub enum SnapshotAction {
     /// Remove snapshots, here or in a repository.
     Remove { names: Vec<String>, repository: Option<RepositoryAccess> },
     /// Return to one; without a name to the newest that `up` or a restore has taken. `rebuilt` names images that may stand in for
-    /// lost ones, although they differ.
+    /// lost ones, although they differ. `folders` has the paths of `x-snapshots.include` by key, for a stack that is down.
     Restore {
         name: Option<String>,
         #[serde(default)]
         data_only: bool,
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         rebuilt: Vec<String>,
+        #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+        folders: BTreeMap<String, String>,
     },
     /// Apply a stack file, and fill the volumes that it creates; `now` = from the running original.
     Up { from: String, request: Box<ApplyRequest> },

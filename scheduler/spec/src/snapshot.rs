@@ -6,6 +6,7 @@ mod retention;
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
+pub use mounts::move_included;
 pub(crate) use mounts::replace_included;
 pub use retention::Keep;
 use serde::{Deserialize, Serialize};

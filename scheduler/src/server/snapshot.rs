@@ -166,14 +166,18 @@ impl Snapshots {
                     ..WorkResult::default()
                 })
             }
-            SnapshotAction::Restore { name, data_only, rebuilt } => {
+            SnapshotAction::Restore { name, data_only, rebuilt, folders } => {
                 let named = name.map(|name| self.resolve(stack, &name, None)).transpose()?;
                 let undone = data.control().read(|state| Undone::of(state, stack));
                 super::wait_until_plannable(data.control(), stack).await;
                 self.server.images.resolve(&[]).await;
                 let source = named.map_or(Source::Undo(undone), |(stack, name)| Source::Named(stack, name));
-                let target =
-                    RestoreTarget::Stack { name: stack.to_owned(), data_only, equal_images: Default::default() };
+                let target = RestoreTarget::Stack {
+                    name: stack.to_owned(),
+                    data_only,
+                    equal_images: Default::default(),
+                    folders,
+                };
                 data.restore(job, source, (target, Some(Goal::Ready)), &rebuilt, dry_run).await
             }
             SnapshotAction::Up { from, request } => {

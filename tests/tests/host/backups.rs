@@ -540,6 +540,30 @@ fn folder_continues_the_data_that_a_restore_has_put_there() {
 }
 
 #[test]
+fn restore_fills_the_folder_that_the_present_stack_file_names() {
+    let side = "  side: {image: busybox, init: true, command: [sleep, infinity], volumes: ['./photos/small:/small']}";
+    let host = host_with_gallery("", side);
+    host.up();
+    host.exec("side", "echo kitten >/small/f");
+    host.orch(&["snapshot", "create", "one"]).ok();
+    host.bash("mkdir new; cp stack.yaml password new").run().ok();
+    let in_new = |arguments: &[&str]| host.invoke(arguments).folder(&host.folder().join("new")).run().ok();
+    in_new(&["snapshot", "restore", "one"]).says(&["keeps its folder"]);
+    host.down();
+    host.bash("rm -r photos").run().ok();
+    in_new(&["snapshot", "restore", "one"]);
+    let files = || host.bash("grep -r . photos new/photos 2>/dev/null | sort").run().text().to_owned();
+    assert_eq!(files(), "new/photos/f:cat\nnew/photos/small/f:kitten");
+    let running = host.running();
+    in_new(&["up", "-d", "--wait"]);
+    assert_eq!(host.running(), running);
+    host.exec("db", "echo dog >/data/f");
+    host.orch(&["snapshot", "restore", "one"]).ok();
+    assert_eq!((files(), read(&host, "/data/f")), ("new/photos/f:cat\nnew/photos/small/f:kitten".into(), "cat".into()));
+    host.orch(&["down", "-v", "-t", "0"]).ok();
+}
+
+#[test]
 fn schedule_fails_while_an_included_folder_is_gone() {
     let host = host_with_gallery("schedule: 5s", "");
     host.up();

@@ -321,8 +321,9 @@ async fn restore_selected(selected: &Selected<'_>, name: Option<Wanted>, data_on
     // Otherwise the present sources may be the very version that the user wants to leave.
     let is_backup = name.as_ref().is_some_and(|name| name.is_backup);
     let name = name.map(|it| selected.reference(&it.name));
+    let folders = stack_file::included_folders(settings, stack);
     let run = async |rebuilt| {
-        let action = SnapshotAction::Restore { name: name.clone(), data_only, rebuilt };
+        let action = SnapshotAction::Restore { name: name.clone(), data_only, rebuilt, folders: folders.clone() };
         let Some(deadline) = deadline else { return Ok(selected.run(action).await) };
         tokio::time::timeout_at(deadline, selected.run(action)).await.map_err(|_| {
             let text = format!("--wait-timeout has passed; the restore of stack {stack} goes on");

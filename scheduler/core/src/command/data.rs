@@ -102,6 +102,9 @@ pub enum RestoreTarget {
         data_only: bool,
         /// By the id of an image that no node has, that of an equal one.
         equal_images: BTreeMap<String, String>,
+        /// The included folders of the user's stack file, by key.
+        #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+        folders: BTreeMap<String, String>,
     },
     /// The volumes that this `up` creates.
     Up(Box<ApplyStack>),

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use orch_spec::assignment::NodeId;
 use orch_spec::model::{MountSource, MountSpec, VolumeSpec};
-use orch_spec::snapshot::{Cause, Policy};
+use orch_spec::snapshot::{Cause, Policy, move_included};
 
 use super::Sizes;
 use crate::error::DataFault;
@@ -86,6 +86,39 @@ impl State {
         if !folders.is_empty() {
             self.stack_backups.entry(stack.to_owned()).or_default().folders.extend(folders);
         }
+    }
+
+    /// Where a restore puts the included folders, by key: where the stack has them. If it is down, the user's file decides.
+    ///
+    /// A stack that exists does not follow the file: a restore from a second checkout would leave its data behind, out of reach of `undo`.
+    pub(super) fn present_folders(&self, stack: &str, of_file: &BTreeMap<String, String>) -> BTreeMap<String, String> {
+        let policy = self.settings_of(stack).and_then(|it| it.policy);
+        let mut folders = policy.map(|it| Policy::new(&it).include).unwrap_or_default();
+        if !self.stacks.contains_key(stack) {
+            folders.extend(of_file.clone());
+        }
+        folders.retain(|_, _| self.records_backups());
+        folders
+    }
+
+    /// Puts those folders into the `x-snapshots` of a restored stack. Returns a warning for each that the file has elsewhere.
+    pub(super) fn record_present_folders(
+        &self,
+        records: &mut Records,
+        of_file: &BTreeMap<String, String>,
+    ) -> Vec<String> {
+        let Some(Stack { name, data, .. }) = &mut records.stack else { return Vec::new() };
+        let present = self.present_folders(name, of_file);
+        if let Some(policy) = &mut data.policy {
+            move_included(policy, &present);
+        }
+        let warning = |(key, named): (&String, &String)| {
+            let own = present.get(key).filter(|own| *own != named)?;
+            Some(format!(
+                "stack {name} keeps its folder {own}; after `orch down`, a restore fills {named} of this stack file"
+            ))
+        };
+        of_file.iter().filter_map(warning).collect()
     }
 
     /// The included folder that has the files of a path.

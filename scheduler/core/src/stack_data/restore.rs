@@ -127,7 +127,7 @@ impl State {
     ) -> Result<(ApplyStack, Option<SnapshotContent>), Refusal> {
         Ok(match target {
             RestoreTarget::Up(request) => ((**request).clone(), None),
-            RestoreTarget::Stack { name, equal_images, .. } => {
+            RestoreTarget::Stack { name, equal_images, folders, .. } => {
                 let mut content = match self.stacks.get(name) {
                     _ if target.takes_specification(source) => (*source.content).clone(),
                     Some(stack) => {
@@ -143,6 +143,7 @@ impl State {
                     }
                     None => return Err(DataFault::NoSpecification { stack: name.clone() }.into()),
                 };
+                std::sync::Arc::make_mut(&mut content.spec).move_included(&self.present_folders(name, folders));
                 for id in content.images.values_mut() {
                     *id = equal_images.get(id).unwrap_or(id).clone();
                 }
@@ -193,6 +194,9 @@ impl State {
             Restored { images: &it.images, unstarted: &it.failed_tools, completed, keys, replaces_data: true }
         });
         let Planned { mut answer, mut records } = plan::plan_up_or_restore(self, &request, restored.as_ref(), moment)?;
+        if let RestoreTarget::Stack { folders, .. } = target {
+            answer.warnings.extend(self.record_present_folders(&mut records, folders));
+        }
         let is_bound = if is_revived { newest.unwrap_or(source).has_bound_repo } else { bound.is_some() };
         self.record_who_chose_repo(&mut records, is_bound);
         if let Some(stack) = records.stack.as_mut().filter(|_| is_revived && newest.unwrap_or(source).is_foreign) {

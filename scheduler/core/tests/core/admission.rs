@@ -68,8 +68,12 @@ impl Draw<'_> {
                 DataCommand::Exchanged { id: id.clone(), kept: BTreeMap::new(), folder_ids: BTreeMap::new() }
             }
             (_, Some(it)) if it.name.is_empty() => {
-                let target =
-                    RestoreTarget::Stack { name: stack, data_only: self.coin(), equal_images: BTreeMap::new() };
+                let target = RestoreTarget::Stack {
+                    name: stack,
+                    data_only: self.coin(),
+                    equal_images: BTreeMap::new(),
+                    folders: BTreeMap::new(),
+                };
                 DataCommand::Restore(Box::new(RestoreStack {
                     source,
                     id: it.id.clone(),

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use super::{KEY, VOLUME_KEY, boolean, is_folder, texts};
-use crate::model::Data;
+use super::{KEY, Policy, VOLUME_KEY, boolean, is_folder, texts};
+use crate::model::{Data, MountSource, StackSpec, VolumeSpec};
 use crate::node::{Node, Value};
 use crate::problem::{Problem, Report};
 use crate::{bind, code, paths};
@@ -139,6 +139,40 @@ pub(super) fn resolve_included(report: &mut Report, tree: &mut Node, project: &s
         }
     }
     tree.get_mut(KEY).into_iter().for_each(|policy| policy.put("include", resolved.clone()));
+}
+
+/// Gives the included folders of an `x-snapshots` these paths, by key. Returns the former and the new path of each that has changed.
+pub fn move_included(policy: &mut Data, paths: &BTreeMap<String, String>) -> Vec<(String, String)> {
+    let (mut include, mut moves) = (Policy::new(policy).include, Vec::new());
+    for (key, path) in &mut include {
+        if let Some(new) = paths.get(key).filter(|new| new.starts_with('/') && *new != path) {
+            moves.push((std::mem::replace(path, new.clone()), new.clone()));
+        }
+    }
+    if let (Data::Map(map), false) = (policy, moves.is_empty()) {
+        let include = include.into_iter().map(|(key, path)| (key, Data::Text(path)));
+        map.insert("include".to_owned(), Data::Map(include.collect()));
+    }
+    moves
+}
+
+impl StackSpec {
+    /// [`move_included`] with the mounts of those folders, and of the paths in them.
+    pub fn move_included(&mut self, paths: &BTreeMap<String, String>) {
+        let moves = self.extensions.get_mut(KEY).map(|policy| move_included(policy, paths)).unwrap_or_default();
+        let mounts = self.services.values_mut().flat_map(|service| &mut service.volumes);
+        let binds =
+            mounts.filter_map(|it| if let MountSource::Bind { path, .. } = &mut it.source { Some(path) } else { None });
+        let bound = self.volumes.values_mut().filter(|it| VolumeSpec::bound_folder(&it.driver_opts).is_some());
+        for path in binds.chain(bound.filter_map(|it| it.driver_opts.get_mut("device"))) {
+            let moved = |(from, to): &(String, String)| {
+                Some(paths::join(to, Path::new(path).strip_prefix(from).ok()?.to_str()?))
+            };
+            if let Some(new) = moves.iter().find_map(moved) {
+                *path = new;
+            }
+        }
+    }
 }
 
 /// Gives a stack copy volumes in place of these included folders, by key.

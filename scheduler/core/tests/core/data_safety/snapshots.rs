@@ -359,5 +359,5 @@ impl World {
 }
 
 fn target(data_only: bool) -> RestoreTarget {
-    RestoreTarget::Stack { name: "web".to_owned(), data_only, equal_images: BTreeMap::new() }
+    RestoreTarget::Stack { name: "web".to_owned(), data_only, equal_images: BTreeMap::new(), folders: BTreeMap::new() }
 }
