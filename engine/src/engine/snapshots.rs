@@ -50,15 +50,16 @@ impl Engine {
     /// Checks that the content of a folder of the host can be exchanged, once the containers with labels that `is_own` accepts have stopped.
     ///
     /// # Errors
-    /// Another container runs with it; it is no folder, has a mount in it, or does not fit into a snapshot.
+    /// Another container runs with it; it is no folder, has a mount in it, does not fit into a snapshot, or has no room for `incoming`.
     pub fn check_folder(
         &self,
         path: &str,
+        incoming: Size,
         is_own: impl Fn(&BTreeMap<String, String>) -> bool,
     ) -> Result<(), SnapshotError> {
         self.check_folder_is_idle(path, is_own)?;
         self.snapshots().check_folder(path.as_ref())?;
-        self.snapshots().check_room_for(path.as_ref())
+        self.snapshots().check_room_for(path.as_ref(), incoming)
     }
 
     /// Checks that a folder of the host has the files that containers write to the paths below it.
@@ -112,7 +113,7 @@ impl Engine {
         key: &str,
         path: &str,
         keeps_files: bool,
-    ) -> Result<Option<Size>, SnapshotError> {
+    ) -> Result<folder::Exchanged, SnapshotError> {
         self.check_folder_is_idle(path, |_| false)?;
         self.snapshots().exchange_folder(id, key, path.as_ref(), keeps_files)
     }

@@ -3,7 +3,6 @@
 //! Containers have written that content, so it is reached by descriptors, and no link in it is followed.
 
 use std::io;
-use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
@@ -19,6 +18,15 @@ use crate::mount_table::mount_points;
 
 /// Beside `data`: what the folder had, until the exchange is over.
 const FORMER_DIRECTORY: &str = "former";
+
+/// How the exchange of a folder has ended.
+#[derive(Debug, Default)]
+pub struct Exchanged {
+    /// The size of the former content, if the snapshot has it now.
+    pub kept: Option<Size>,
+    /// A disk was full. The folder has its former content, or none if that does not fit any more.
+    pub is_given_up: bool,
+}
 
 /// Whether the name of a volume in a snapshot is the path of a folder.
 pub fn is_path(name: &str) -> bool {
@@ -81,78 +89,114 @@ impl SnapshotStore {
         }
     }
 
-    /// Refuses a folder on another file system whose content does not fit into a snapshot.
-    pub(crate) fn check_room_for(&self, folder: &Path) -> Result<(), SnapshotError> {
+    /// Refuses a folder on another file system whose content does not fit into a snapshot, or whose disk has no room for `incoming`.
+    pub(crate) fn check_room_for(&self, folder: &Path, incoming: Size) -> Result<(), SnapshotError> {
         let (engine, device) =
             (self.root.parent().unwrap_or(&self.root), |path| nix::sys::stat::stat(path).map(|it| it.st_dev));
-        if device(folder).is_err() || device(folder) == device(engine) {
+        let Some(disk) = folder.ancestors().find(|it| it.exists()).filter(|it| device(*it) != device(engine)) else {
             return Ok(());
+        };
+        let mut present = Size::default();
+        if disk == folder {
+            present = mirror::measure(&open_folder(folder)?, None).map_err(IoError::on("read", folder))?.0;
         }
-        let (size, _) = mirror::measure(&open_folder(folder)?, None).map_err(IoError::on("read", folder))?;
-        space::check(engine, space::needed(size, false))
+        space::check(engine, space::needed(present, false))?;
+        // The present files leave before the others come.
+        let further = space::needed(incoming, false).saturating_sub(space::needed(present, false));
+        space::check(disk, further).map_err(|error| refused(folder, format!("its disk has {error}")))
     }
 
     /// Exchanges the content of a folder with that of `key` in a snapshot. After a crash, a second call goes on where the first has
-    /// stopped. Returns the size of what the snapshot has then.
+    /// stopped. It gives up when a disk is full: the stack would wait for as long as that lasts.
     pub(crate) fn exchange_folder(
         &self,
         id: &str,
         key: &str,
         folder: &Path,
         keeps_files: bool,
-    ) -> Result<Option<Size>, SnapshotError> {
+    ) -> Result<Exchanged, SnapshotError> {
         let turn = self.turn(id);
         let (data, former) = (turn.place(key).join(DATA_DIRECTORY), turn.place(key).join(FORMER_DIRECTORY));
         let step = |name: &str| format!("{}.{name}", folder_name(key));
-        if !turn.folder.join(step("filled")).exists() {
+        let is_done = |name: &str| turn.folder.join(step(name)).exists();
+        if !is_done("filled") && !is_done("given-up") {
             if !data.is_dir() {
                 return Err(SnapshotError::Missing { key: key.to_owned() });
             }
             if keeps_files && !former.exists() && has_files(&folder.to_string_lossy()) {
-                return Ok(None);
+                return Ok(Exchanged::default());
             }
             self.check_folder(folder)?;
             std::fs::create_dir_all(folder).map_err(IoError::on("create", folder))?;
             make(&former, 0o700).map_err(IoError::on("create", &former))?;
-            move_content(&turn, (folder, &former), &step("emptied"))?;
-            move_content(&turn, (&data, folder), &step("filled"))?;
+            if !(move_content(&turn, (folder, &former), &step("emptied"))?
+                && move_content(&turn, (&data, folder), &step("filled"))?)
+            {
+                turn.mark(&step("given-up"))?;
+            }
         }
-        if former.exists() {
+        let is_given_up = is_done("given-up");
+        if is_given_up && !is_done("emptied") {
+            self.discard(&turn.place(key))?;
+        } else if former.exists() {
+            if is_given_up {
+                // If they do not fit either, the snapshot still has them.
+                copy_content(&former, folder)?;
+                self.discard(&data)?;
+            }
             // It replaces the empty folder.
             std::fs::rename(&former, &data).map_err(IoError::on("move", &former))?;
         }
-        self.kept(turn, key)
+        Ok(Exchanged { kept: self.kept(turn, key)?, is_given_up })
     }
 }
 
+/// Copies all that is in one folder to another. Returns whether there was room; if not, it leaves nothing of the copy.
+fn copy_content(from: &Path, to: &Path) -> Result<bool, SnapshotError> {
+    let (source, target) = (open_folder(from)?, open_folder(to)?);
+    let clear = || {
+        let removed = names(&source).and_then(|all| all.iter().try_for_each(|name| mirror::remove(&target, name)));
+        removed.map_err(IoError::on("remove files in", to))
+    };
+    // What an interrupted copy has left.
+    clear()?;
+    let copied = Mirror::new(from, to, Index::default(), None)?.round(Source::AtRest, &Progress::default());
+    let sync = |_| Ok(nix::unistd::syncfs(&target).map_err(|errno| IoError::on("write", to)(errno.into()))?);
+    match copied.and_then(sync) {
+        Ok(()) => return Ok(true),
+        Err(SnapshotError::Space { .. }) => {}
+        Err(SnapshotError::Io(error))
+            if matches!(error.source.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => {}
+        Err(error) => return Err(error),
+    }
+    clear()?;
+    Ok(false)
+}
+
 /// Moves all that is in one folder to another, and gives that its attributes. Does nothing once the snapshot has the mark `done`.
-fn move_content(turn: &Turn<'_>, (from, to): (&Path, &Path), done: &str) -> Result<(), SnapshotError> {
+/// Returns whether there was room; if not, nothing has moved.
+fn move_content(turn: &Turn<'_>, (from, to): (&Path, &Path), done: &str) -> Result<bool, SnapshotError> {
     let (copied, is_marked) = (format!("{done}.copied"), |mark: &str| turn.folder.join(mark).exists());
     if is_marked(done) {
-        return Ok(());
+        return Ok(true);
     }
     let (source, target, failed) = (open_folder(from)?, open_folder(to)?, || IoError::on("move the files of", from));
-    let sync = |folder: &OwnedFd| nix::unistd::syncfs(folder).map_err(|errno| failed()(errno.into()));
-    let remove_from = |folder| names(&source)?.iter().try_for_each(|name| mirror::remove(folder, name));
+    let all = names(&source).map_err(failed())?;
     if !is_marked(&copied) {
-        let (attributes, all) = (Attributes::read(&source).map_err(failed())?, names(&source).map_err(failed())?);
+        let attributes = Attributes::read(&source).map_err(failed())?;
         match all.iter().try_for_each(|name| nix::fcntl::renameat(&source, &**name, &target, &**name)) {
             Ok(()) => attributes.write(&target).map_err(failed())?,
-            Err(Errno::EXDEV) => {
-                // What an interrupted copy has left.
-                remove_from(&target).map_err(failed())?;
-                Mirror::new(from, to, Index::default(), None)?.round(Source::AtRest, &Progress::default())?;
-                sync(&target)?;
-                turn.mark(&copied)?;
-            }
+            Err(Errno::EXDEV) if copy_content(from, to)? => turn.mark(&copied)?,
+            Err(Errno::EXDEV) => return Ok(false),
             Err(errno) => return Err(failed()(errno.into()).into()),
         }
     }
     if is_marked(&copied) {
-        remove_from(&source).map_err(failed())?;
+        all.iter().try_for_each(|name| mirror::remove(&source, name)).map_err(failed())?;
     }
-    sync(&source)?;
-    Ok(turn.mark(done)?)
+    nix::unistd::syncfs(&source).map_err(|errno| failed()(errno.into()))?;
+    turn.mark(done)?;
+    Ok(true)
 }
 
 #[cfg(test)]
@@ -180,7 +224,7 @@ mod tests {
                 store.turn("id").mark("key.emptied")?;
             }
             for _ in 0..2 {
-                assert_eq!(store.exchange_folder("id", "key", &folder, false)?.map(|size| size.files), Some(2));
+                assert_eq!(store.exchange_folder("id", "key", &folder, false)?.kept.map(|size| size.files), Some(2));
                 let read =
                     |top: &Path| ["a", "b", "c"].map(|it| std::fs::read_to_string(top.join(it)).unwrap_or_default());
                 assert_eq!([read(&folder), read(&data)], [["", "restored", "restored"], ["former", "former", ""]]);

@@ -229,8 +229,11 @@ impl State {
                 }
             }
             DataCommand::Restore(request) => return self.restore(moment, request, bound, changes),
-            DataCommand::Exchanged { id, kept, folder_ids } => {
-                self.record_restored_folders(id, kept, folder_ids);
+            DataCommand::Exchanged { id, kept, folder_ids, is_incomplete } => {
+                self.record_restored_folders(id, folder_ids);
+                if *is_incomplete {
+                    self.hold_incomplete_restore(id);
+                }
                 self.finish_restore(moment, id, kept, changes);
             }
             DataCommand::Collected { id, key, size } => self.record_part(moment, id, key, *size),

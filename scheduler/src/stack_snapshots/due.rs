@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use orch_api::clock::now_ms;
 use orch_api::error::{ErrorCode, ErrorDetail};
-use orch_api::snapshot::step::Step;
+use orch_api::snapshot::step::{ExchangedFolder, Step};
 use orch_core::stack_data::{Due, Sizes};
-use orch_core::{CopiedFiles, DataCommand, RestoreKind, State};
+use orch_core::{CopiedFiles, DataCommand, Exchange, RestoreKind, State};
 use orch_spec::assignment::NodeId;
 use orch_stamp::LocalCopy;
 use tokio::time::{Instant, sleep};
@@ -128,17 +128,6 @@ fn size((files, bytes): (u64, u64)) -> CopiedFiles {
 }
 
 impl Data {
-    /// The data IDs of the folders of the host that a restore has exchanged, by key.
-    async fn folder_ids(&self, job: &Job, id: &str, kept: &Sizes) -> Result<BTreeMap<String, String>, ErrorDetail> {
-        let exchanges = self.read(|state| state.restores.get(id).map(|it| it.exchanges.clone())).unwrap_or_default();
-        let mut ids = BTreeMap::new();
-        for exchange in exchanges.into_iter().filter(|it| it.is_folder() && kept.contains_key(&it.key)) {
-            let step = Step::FolderIds { paths: [(exchange.key, exchange.volume)].into() };
-            ids.append(&mut self.step(job, &exchange.node, &step).await?);
-        }
-        Ok(ids)
-    }
-
     async fn attempt(&self, work: &Work) -> Result<(), ErrorDetail> {
         let job = &Job::default();
         let command = match work.clone() {
@@ -152,10 +141,7 @@ impl Data {
             Work::Expire(stack, at) => DataCommand::Expire { stack, at },
             Work::Step(Due::Abandon { id }) => DataCommand::Abandon { id },
             Work::Step(Due::FailOver { volume }) => DataCommand::FailOver { volume },
-            Work::Step(Due::Exchange { id }) => {
-                let kept = self.exchange(job, &id).await?;
-                DataCommand::Exchanged { folder_ids: self.folder_ids(job, &id, &kept).await?, kept, id }
-            }
+            Work::Step(Due::Exchange { id }) => self.exchange(job, &id).await?,
             Work::Step(Due::Collect { id, key }) => {
                 DataCommand::Collected { size: self.collect(job, &id, &key).await?, id, key }
             }
@@ -173,36 +159,31 @@ impl Data {
         self.propose(command).await.map(drop)
     }
 
-    /// Exchanges the volumes of a restore. Returns the sizes of the former data.
-    async fn exchange(&self, job: &Job, id: &str) -> Result<Sizes, ErrorDetail> {
-        let steps = self.read(|state| {
-            let restoring = state.restores.get(id)?;
-            let steps = restoring.exchanges.iter().filter(|it| state.nodes.contains_key(&it.node)).map(|it| {
-                let labels = state.volumes.get(&it.volume).map(|volume| volume.labels.clone()).unwrap_or_default();
-                let (key, volume, keeps_files) =
-                    (it.key.clone(), it.volume.clone(), restoring.kind == RestoreKind::Fill);
-                (
-                    it.clone(),
-                    Step::Exchange {
-                        id: id.to_owned(),
-                        key,
-                        volume,
-                        labels,
-                        is_anonymous: it.is_anonymous(),
-                        keeps_files,
-                    },
-                )
-            });
-            Some(steps.collect::<Vec<_>>())
-        });
-        let mut kept = Sizes::new();
-        for (exchange, step) in steps.unwrap_or_default() {
-            match self.step::<Option<_>>(job, &exchange.node, &step).await {
-                Ok(former) => kept.extend(former.map(|former| (exchange.key, size(former)))),
+    /// Exchanges the volumes of a restore. Returns the entry that records it.
+    async fn exchange(&self, job: &Job, id: &str) -> Result<DataCommand, ErrorDetail> {
+        let restoring = self.read(|state| state.restores.get(id).cloned());
+        let keeps_files = restoring.as_ref().is_some_and(|it| it.kind == RestoreKind::Fill);
+        let (mut kept, mut folder_ids, mut is_incomplete) = (Sizes::new(), BTreeMap::new(), false);
+        for exchange in restoring.into_iter().flat_map(|it| it.exchanges) {
+            if !self.read(|state| state.nodes.contains_key(&exchange.node)) {
+                continue;
+            }
+            match self.exchange_one(job, id, &exchange, keeps_files).await {
+                Ok(done) => {
+                    kept.extend(done.kept.map(|former| (exchange.key.clone(), size(former))));
+                    if let Some(why) = done.failure {
+                        let hint =
+                            "the stack is not started; free space, then restore it again, or go back with `orch undo`";
+                        self.note_unfilled(id, why, hint);
+                        is_incomplete = true;
+                    } else if done.kept.is_some() {
+                        folder_ids.extend(done.data_id.map(|data| (exchange.key, data)));
+                    }
+                }
                 // The node has lost its disk. The record of the volume then says that its data is missing.
                 Err(error) if error.code == ErrorCode::NotFound => {
-                    tracing::error!(volume = exchange.volume, error = error.message, "cannot restore a volume");
-                    self.note_unfilled(id, format!("volume {} is not restored: {}", exchange.volume, error.message));
+                    let why = format!("volume {} is not restored: {}", exchange.volume, error.message);
+                    self.note_unfilled(id, why, "restore it again");
                 }
                 Err(error) => return Err(error),
             }
@@ -217,7 +198,24 @@ impl Data {
             exchanges.all(|it| state.local_copy(&it.node, &it.volume) != Some(&LocalCopy::Missing))
         };
         self.control().wait_until(REPORT_TIMEOUT, is_reported).await;
-        Ok(kept)
+        Ok(DataCommand::Exchanged { id: id.to_owned(), kept, folder_ids, is_incomplete })
+    }
+
+    /// A volume answers with the size of its former data alone.
+    async fn exchange_one(
+        &self,
+        job: &Job,
+        id: &str,
+        exchange: &Exchange,
+        keeps_files: bool,
+    ) -> Result<ExchangedFolder, ErrorDetail> {
+        let (id, Exchange { key, volume, node, .. }) = (id.to_owned(), exchange.clone());
+        if exchange.is_folder() {
+            return self.step(job, &node, &Step::ExchangeFolder { id, key, path: volume, keeps_files }).await;
+        }
+        let labels = self.read(|state| state.volumes.get(&volume).map(|it| it.labels.clone())).unwrap_or_default();
+        let step = Step::Exchange { id, key, volume, labels, is_anonymous: exchange.is_anonymous(), keeps_files };
+        Ok(ExchangedFolder { kept: self.step(job, &node, &step).await?, ..ExchangedFolder::default() })
     }
 
     async fn collect(&self, job: &Job, id: &str, key: &str) -> Result<Option<CopiedFiles>, ErrorDetail> {

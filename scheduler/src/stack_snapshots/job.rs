@@ -30,7 +30,7 @@ pub(crate) struct Job {
     stack: String,
     step: Mutex<(String, Amounts)>,
     /// Why a volume of its restore has got no data.
-    pub(super) unfilled: Mutex<Option<String>>,
+    pub(super) unfilled: Mutex<Option<ErrorDetail>>,
     result: watch::Sender<Option<Result<WorkResult, ErrorDetail>>>,
 }
 
@@ -126,7 +126,9 @@ impl Data {
     }
 
     /// Notes that a restore could not give a volume its data.
-    pub(super) fn note_unfilled(&self, id: &str, why: String) {
+    pub(super) fn note_unfilled(&self, id: &str, why: String, hint: &str) {
+        tracing::error!(error = why, "a restore is incomplete");
+        let why = ErrorDetail::new(ErrorCode::Failed, why).with_hint(hint);
         self.0.jobs.lock().get(id).into_iter().for_each(|job| *job.unfilled.lock() = Some(why.clone()));
     }
 }

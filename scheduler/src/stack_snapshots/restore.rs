@@ -110,7 +110,7 @@ impl Data {
             *equal_images = self.equal_images(&source.content, &plan.images, rebuilt).await?;
         }
         let replaced = matches!(target, RestoreTarget::Stack { .. }).then_some(&stack);
-        self.check_volumes(job, None, replaced, &mut plan.exchanges).await?;
+        self.check_volumes(job, None, replaced, &source, &mut plan.exchanges).await?;
         let filled: BTreeMap<_, _> = plan.exchanges.iter().map(|it| (it.key.clone(), it.volume.clone())).collect();
         let mut result = WorkResult { filled, ..WorkResult::default() };
         let (index, mut answer) = if dry_run {
@@ -125,7 +125,7 @@ impl Data {
             } else {
                 self.copy(job, &source, &plan.exchanges).await?;
             }
-            self.check_volumes(job, Some(&id), replaced, &mut plan.exchanges).await?;
+            self.check_volumes(job, Some(&id), replaced, &source, &mut plan.exchanges).await?;
             let source = if matches!(from, Source::Running(_)) { id.clone() } else { source.id.clone() };
             let command = DataCommand::Restore(Box::new(RestoreStack { source, id, copied, target }));
             self.control().propose_with(Command::Data(command), goal).await.map_err(refused)?
@@ -151,12 +151,18 @@ impl Data {
         job: &Job,
         id: Option<&String>,
         replaced: Option<&String>,
+        source: &StackSnapshot,
         exchanges: &mut Vec<Exchange>,
     ) -> Result<(), ErrorDetail> {
         let checks = by_node(exchanges).into_iter().map(|(node, exchanges)| async move {
             let volumes = exchanges.iter().map(|it| it.volume.clone()).collect();
-            self.step::<Vec<String>>(job, node, &Step::Check { id: id.cloned(), stack: replaced.cloned(), volumes })
-                .await
+            let size = |exchange: &&Exchange| {
+                let size = source.parts.iter().find(|part| part.key == exchange.key)?.size?;
+                Some((exchange.volume.clone(), (size.files, size.bytes)))
+            };
+            let incoming = exchanges.iter().filter_map(size).collect();
+            let check = Step::Check { id: id.cloned(), stack: replaced.cloned(), volumes, incoming };
+            self.step::<Vec<String>>(job, node, &check).await
         });
         let filled = try_join_all(checks.collect::<Vec<_>>()).await?.concat();
         exchanges.retain(|exchange| replaced.is_some() || !filled.contains(&exchange.volume));
@@ -199,8 +205,8 @@ impl Data {
                 .any(|due| matches!(due, orch_core::stack_data::Due::Collect { id, .. } if *id == job.id))
         };
         self.control().wait_until(COLLECTION_TIMEOUT, |state| !is_due(state)).await;
-        if let Some(why) = job.unfilled.lock().clone() {
-            return Err(ErrorDetail::new(ErrorCode::Failed, why).with_hint("restore it again"));
+        if let Some(error) = job.unfilled.lock().clone() {
+            return Err(error);
         }
         self.read(|state| {
             if let Some(lost) = exchanges.iter().find(|it| !state.nodes.contains_key(&it.node)) {

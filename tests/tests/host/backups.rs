@@ -564,6 +564,39 @@ fn restore_fills_the_folder_that_the_present_stack_file_names() {
 }
 
 #[test]
+fn full_disk_of_a_folder_refuses_a_restore_or_ends_it() {
+    // It keeps the restore in the stop of the containers until the test has filled the disk.
+    let slow = "  slow: {image: busybox, stop_grace_period: 1m, volumes: ['./talk:/talk'], command: [sh, -c,
+    'trap \"touch /talk/stops; until test -e /talk/go; do sleep 0.1; done; exit\" TERM; while :; do sleep 0.1; done']}";
+    let host = host_with_gallery("", slow);
+    let sh = |script: &str| host.bash(script).run().ok().text().to_owned();
+    sh("mount -t tmpfs -o size=8m none photos; head -c 4000000 /dev/urandom >photos/big");
+    host.up();
+    host.orch(&["snapshot", "create", "one"]).ok();
+    sh("rm photos/big; echo today >photos/f; mount -o remount,size=2m photos");
+    let running = host.running();
+    host.orch(&["snapshot", "restore", "one"]).code(1).says(&["its disk has not enough space"]);
+    assert_eq!(host.running(), running);
+
+    sh("mount -o remount,size=8m photos");
+    let restore = host.start(&["snapshot", "restore", "one"]);
+    until(WAIT_TIMEOUT, "the containers stop", || host.folder().join("talk/stops").exists());
+    sh("mount -o remount,size=2m photos; touch talk/go");
+    restore.exits_within(WAIT_TIMEOUT).code(1).says(&["a disk is full; it has its former files", "orch undo"]);
+    assert_eq!(sh("grep -r . photos"), "photos/f:today");
+    for service in ["db", "slow"] {
+        host.becomes(service, "it is not started", |it| it["state"] == "created");
+    }
+    host.orch(&["undo"]).ok();
+    assert_eq!(read(&host, "/data/f"), "today");
+    sh("mount -o remount,size=8m photos");
+    host.orch(&["snapshot", "restore", "one"]).ok();
+    assert_eq!(sh("ls photos"), "big");
+    host.orch(&["down", "-v", "-t", "0"]).ok();
+    sh("umount photos");
+}
+
+#[test]
 fn schedule_fails_while_an_included_folder_is_gone() {
     let host = host_with_gallery("schedule: 5s", "");
     host.up();

@@ -13,8 +13,8 @@ use axum::http::Response;
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::router::Serve;
 use orch_api::routes;
-use orch_api::snapshot::step::{ChangesQuery, Step, StepReport, Taken, TakenVolume};
-use orch_engine::snapshot::{Part, Progress, SnapshotError, folder};
+use orch_api::snapshot::step::{ChangesQuery, ExchangedFolder, Sizes, Step, StepReport, Taken, TakenVolume};
+use orch_engine::snapshot::{Part, Progress, Size, SnapshotError, folder};
 use orch_engine::volume::{Restore, VolumeError};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -74,15 +74,19 @@ async fn step(State(steps): State<Arc<Steps>>, Json(step): Json<Step>) -> Respon
     Response::new(Body::from_stream(lines))
 }
 
-/// The data IDs of those of these folders that exist, by key.
-fn folder_ids(paths: BTreeMap<String, String>) -> BTreeMap<String, String> {
-    paths.into_iter().filter_map(|(key, path)| Some((key, folder::data_id(&path)?))).collect()
+fn exchanged_folder(path: &str, folder::Exchanged { kept, is_given_up }: folder::Exchanged) -> ExchangedFolder {
+    let failure = is_given_up.then(|| {
+        let is_emptied = kept.is_some_and(|size| size.files > 0) && !folder::has_files(path);
+        let has = if is_emptied { "is empty, and a new snapshot has its former files" } else { "has its former files" };
+        format!("the folder {path} is not restored, because a disk is full; it {has}")
+    });
+    ExchangedFolder { kept: kept.map(|size| (size.files, size.bytes)), data_id: folder::data_id(path), failure }
 }
 
 impl Steps {
     fn run(&self, step: Step, progress: &Progress, reports: &Sender<StepReport>) -> Result<Value, ErrorDetail> {
         let (engine, store) = (&self.shared.engine, self.shared.engine.snapshots());
-        let sized = |size: Option<orch_engine::snapshot::Size>| json!(size.map(|size| (size.files, size.bytes)));
+        let sized = |size: Option<Size>| json!(size.map(|size| (size.files, size.bytes)));
         // A step that the leader has given up may begin after the removal of its folder.
         let tidy = |id: &str, error| {
             let _ = store.remove(id);
@@ -102,20 +106,19 @@ impl Steps {
                 let _ = self.waiting.lock().get(&id).map(|sender| sender.send(()));
                 Ok(Value::Null)
             }
-            Step::Check { id, stack, volumes } => {
-                self.check(id.as_deref(), stack.as_deref(), volumes).map(|filled| json!(filled))
+            Step::Check { id, stack, volumes, incoming } => {
+                self.check(id.as_deref(), stack.as_deref(), volumes, &incoming).map(|filled| json!(filled))
             }
             Step::Copy { from, to, keys } => {
                 store.copy(&from, &to, &keys, progress).map(|()| Value::Null).map_err(|error| tidy(&to, error))
             }
-            Step::Exchange { id, key, volume, keeps_files, .. } if folder::is_path(&volume) => {
-                engine.restore_folder(&id, &key, &volume, keeps_files).map(sized)
+            Step::ExchangeFolder { id, key, path, keeps_files } => {
+                engine.restore_folder(&id, &key, &path, keeps_files).map(|it| json!(exchanged_folder(&path, it)))
             }
             Step::Exchange { id, key, volume, labels, is_anonymous, keeps_files } => {
                 let restore = Restore { volume, labels, is_anonymous, keeps_files };
                 engine.restore_volume(&id, &key, &restore).map(sized).inspect(|_| self.observe(&restore.volume))
             }
-            Step::FolderIds { paths } => Ok(json!(folder_ids(paths))),
             Step::Collect { id, key, volume, data } => {
                 engine.collect_volume(&id, &key, &volume, data.as_deref()).map(sized).inspect(|_| self.observe(&volume))
             }
@@ -156,11 +159,17 @@ impl Steps {
         let paused = engine.pause_for(&mut take, Duration::from_millis(max_pause_ms), |until| wait(Some(until)))?;
         let sizes: BTreeMap<_, _> =
             take.finish()?.into_iter().map(|(key, size)| (key, (size.files, size.bytes))).collect();
-        let folder_ids = folder_ids(folders().map(|part| (part.key.clone(), part.volume.clone())).collect());
+        let folder_ids = folders().filter_map(|it| Some((it.key.clone(), folder::data_id(&it.volume)?))).collect();
         Ok(Taken { sizes, folder_ids, paused_ms: u64::try_from(paused.as_millis()).unwrap_or(u64::MAX) })
     }
 
-    fn check(&self, id: Option<&str>, stack: Option<&str>, volumes: Vec<String>) -> Result<Vec<String>, SnapshotError> {
+    fn check(
+        &self,
+        id: Option<&str>,
+        stack: Option<&str>,
+        volumes: Vec<String>,
+        incoming: &Sizes,
+    ) -> Result<Vec<String>, SnapshotError> {
         let (engine, mut filled) = (&self.shared.engine, Vec::new());
         for name in volumes {
             if folder::is_path(&name) {
@@ -169,7 +178,8 @@ impl Steps {
                 };
                 let has_files = folder::has_files(&name);
                 if stack.is_some() || !has_files {
-                    engine.check_folder(&name, is_own)?;
+                    let (files, bytes) = incoming.get(&name).copied().unwrap_or_default();
+                    engine.check_folder(&name, Size { files, bytes }, is_own)?;
                 }
                 filled.extend(has_files.then_some(name));
                 continue;

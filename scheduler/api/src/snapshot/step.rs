@@ -24,7 +24,14 @@ pub enum Step {
     /// Let a `Take` go on.
     Continue { id: String },
     /// Check that volumes can get other data once the containers of `stack` have stopped. The answer names those that have files.
-    Check { id: Option<String>, stack: Option<String>, volumes: Vec<String> },
+    /// `incoming` has the sizes of that data by their names, as far as they are known.
+    Check {
+        id: Option<String>,
+        stack: Option<String>,
+        volumes: Vec<String>,
+        #[serde(default)]
+        incoming: Sizes,
+    },
     /// Fill a snapshot with copies of the volumes of another one.
     Copy { from: String, to: String, keys: Vec<String> },
     /// Exchange a volume with its folder in a snapshot. The answer is the size of the former data, if any.
@@ -36,8 +43,8 @@ pub enum Step {
         is_anonymous: bool,
         keeps_files: bool,
     },
-    /// The answer has the data IDs of those of these folders of the host that exist, by key.
-    FolderIds { paths: BTreeMap<String, String> },
+    /// The same for a folder of the host. The answer is an [`ExchangedFolder`].
+    ExchangeFolder { id: String, key: String, path: String, keeps_files: bool },
     /// Move a volume into a snapshot, if it has the data with this id. The answer is its size, if any.
     Collect { id: String, key: String, volume: String, data: Option<String> },
     /// Write labels into the folders of these ids. The answer has all folders with their labels.
@@ -67,6 +74,15 @@ pub struct Taken {
     /// The data IDs of the folders of the host among them, by key.
     #[serde(default)]
     pub folder_ids: BTreeMap<String, String>,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct ExchangedFolder {
+    /// The size of the former data, if the snapshot has it.
+    pub kept: Option<(u64, u64)>,
+    pub data_id: Option<String>,
+    /// Why it has not got the files of the snapshot, and what it has instead.
+    pub failure: Option<String>,
 }
 
 /// One line of the answer to a [`Step`]. There is one at least each second.

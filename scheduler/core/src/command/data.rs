@@ -41,12 +41,14 @@ pub enum DataCommand {
     /// Replace the containers of a stack, and hold the new ones until their volumes are exchanged.
     Restore(Box<RestoreStack>),
     /// The nodes have exchanged all volumes of a restore; `kept` has the sizes of the former data, by key.
-    /// `folder_ids` as in `Complete`.
+    /// `folder_ids` as in `Complete`, for those that are filled. `is_incomplete`: a full disk has kept one from that.
     Exchanged {
         id: String,
         kept: BTreeMap<String, CopiedFiles>,
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
         folder_ids: BTreeMap<String, String>,
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        is_incomplete: bool,
     },
     /// A node has moved a volume into a snapshot; `None` = it did not have it.
     Collected { id: String, key: String, size: Option<CopiedFiles> },

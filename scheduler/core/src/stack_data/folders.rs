@@ -7,7 +7,6 @@ use orch_spec::assignment::NodeId;
 use orch_spec::model::{MountSource, MountSpec, VolumeSpec};
 use orch_spec::snapshot::{Cause, Policy, move_included};
 
-use super::Sizes;
 use crate::error::DataFault;
 use crate::plan::Records;
 use crate::state::{KnownFolder, Revision, SnapshotPart, Stack, StackSnapshot, State, Volume};
@@ -71,10 +70,10 @@ impl State {
     }
 
     /// The folders that a restore has filled continue the data of its snapshot.
-    pub(super) fn record_restored_folders(&mut self, id: &str, kept: &Sizes, ids: &BTreeMap<String, String>) {
+    pub(super) fn record_restored_folders(&mut self, id: &str, ids: &BTreeMap<String, String>) {
         let Some(restoring) = self.restores.get(id) else { return };
         let mut filled = Folders::new();
-        for exchange in restoring.exchanges.iter().filter(|it| kept.contains_key(&it.key)) {
+        for exchange in &restoring.exchanges {
             let Some(id) = ids.get(&exchange.key) else { continue };
             let known = KnownFolder { id: id.clone(), restored: exchange.origin.clone() };
             filled.entry(exchange.volume.clone()).or_default().insert(exchange.node.clone(), known);

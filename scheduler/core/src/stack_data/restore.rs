@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use orch_spec::assignment::{NodeId, TaskId};
+use orch_spec::assignment::{DesiredTask, NodeId, TaskId};
 use orch_spec::model::{MountSource, StackSpec};
 use orch_spec::snapshot::Cause;
 use orch_stamp::{Claim, Expected, LocalCopy, Phase};
@@ -18,8 +18,8 @@ use crate::rights::Bound;
 use crate::rules;
 use crate::settle::Settling;
 use crate::state::{
-    Exchange, Initiator, RestoreKind, Restoring, Revision, Service, SnapshotContent, SnapshotPart, SnapshotPhase,
-    Stack, StackSnapshot, State, Task, Volume,
+    Exchange, Initiator, RestoreKind, Restoring, Revision, ScheduleHold, Service, SnapshotContent, SnapshotPart,
+    SnapshotPhase, Stack, StackSnapshot, State, Task, Volume,
 };
 use crate::volume_data::{lineage, successor_id};
 
@@ -487,6 +487,20 @@ impl State {
         }
         self.execute(moment, &Command::ApplyStack(apply), admitted, changes);
         Ok(plan.answer)
+    }
+
+    /// Leaves the start to a person, because only a part of the data is restored. Snapshots of that state push out no others.
+    pub(super) fn hold_incomplete_restore(&mut self, id: &str) {
+        let Some(stack) = self.restores.get(id).map(|it| it.stack.clone()) else { return };
+        let waits = |it: &&Task| it.desired == DesiredTask::Running && it.assigned.is_none() && !it.cleared;
+        for id in self.stack_tasks(&stack).filter(waits).map(|it| it.id.clone()).collect::<Vec<_>>() {
+            if let Some(task) = self.tasks.get_mut(&id) {
+                (task.desired, task.changed) = (DesiredTask::Created, self.index);
+            }
+        }
+        if let Some(data) = self.stacks.get_mut(&stack).map(|it| &mut it.data).filter(|it| it.scheduled().is_some()) {
+            data.hold = data.hold.max(Some(ScheduleHold::Removals));
+        }
     }
 
     /// Lets the containers of a restore start.

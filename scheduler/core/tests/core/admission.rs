@@ -64,9 +64,12 @@ impl Draw<'_> {
         let source = self.one_of(state.listed_snapshots(None).into_iter().map(|it| it.id.clone()));
         let filling = state.snapshots.values().find(|it| it.phase == orch_core::SnapshotPhase::Filling);
         match (state.restores.keys().next(), filling) {
-            (Some(id), _) => {
-                DataCommand::Exchanged { id: id.clone(), kept: BTreeMap::new(), folder_ids: BTreeMap::new() }
-            }
+            (Some(id), _) => DataCommand::Exchanged {
+                id: id.clone(),
+                kept: BTreeMap::new(),
+                folder_ids: BTreeMap::new(),
+                is_incomplete: self.coin(),
+            },
             (_, Some(it)) if it.name.is_empty() => {
                 let target = RestoreTarget::Stack {
                     name: stack,

@@ -211,9 +211,12 @@ impl World {
                 DataCommand::Forget { id, node }
             }
             Due::FailOver { volume } => DataCommand::FailOver { volume },
-            Due::Exchange { id } => {
-                DataCommand::Exchanged { kept: self.exchange(&id)?, id, folder_ids: BTreeMap::new() }
-            }
+            Due::Exchange { id } => DataCommand::Exchanged {
+                kept: self.exchange(&id)?,
+                id,
+                folder_ids: BTreeMap::new(),
+                is_incomplete: false,
+            },
             Due::Collect { id, key } => DataCommand::Collected { size: self.collect(&id, &key)?, id, key },
             Due::Replicate(group) => self.replicate(group)?,
         };
