@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-use orch_api::error::{ErrorCode, ErrorDetail, chain};
+use orch_api::error::{ErrorCode, ErrorDetail, Reason, chain};
 use orch_api::snapshot::RepositoryAccess;
 use orch_api::snapshot::step::{RepositoryAction, RepositoryAnswer, RepositoryJob, StepReport, StoredBackup};
 use orch_engine::snapshot::Index;
@@ -49,7 +49,8 @@ fn detail(error: Error) -> ErrorDetail {
         Error::Interrupted { .. } => ErrorCode::Conflict,
         _ => ErrorCode::Failed,
     };
-    ErrorDetail::new(code, chain(&error)).with_hint(error.hint().unwrap_or_default())
+    let reason = matches!(error, Error::Damaged { .. }).then_some(Reason::Damaged);
+    ErrorDetail::new(code, chain(&error)).with_hint(error.hint().unwrap_or_default()).with_reason(reason)
 }
 
 fn failed(error: impl std::fmt::Display) -> ErrorDetail {
@@ -162,6 +163,7 @@ fn run(job: RepositoryJob, progress: orch_volume_backup::Progress<'_>) -> Result
                 repository.restore_volume(&backup, key, folder, progress).map_err(detail)?;
             }
         }
+        RepositoryAction::Repair => repository.repair().map_err(detail)?,
         RepositoryAction::Remove { backups } => {
             let backups = with_ids(&repository, &backups)?;
             repository.remove(&backups).map_err(detail)?;

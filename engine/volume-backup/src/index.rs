@@ -58,6 +58,18 @@ pub(crate) struct IndexedBlob {
     pub(crate) uncompressed_length: Option<u32>,
 }
 
+impl IndexedBlob {
+    /// Its place, if its pack has this position in [`Index::packs`].
+    pub(crate) fn place(&self, pack: u32) -> Place {
+        Place {
+            pack,
+            offset: self.offset,
+            length: self.length,
+            uncompressed_length: self.uncompressed_length.unwrap_or(0),
+        }
+    }
+}
+
 impl IndexFile {
     pub(crate) fn blobs(&self) -> usize {
         self.packs.iter().map(|pack| pack.blobs.len()).sum()
@@ -139,14 +151,14 @@ impl Index {
             self.packs.push((pack.id, size));
             (self.packs.len() - 1) as u32
         });
-        for &IndexedBlob { id, kind, offset, length, uncompressed_length } in &pack.blobs {
-            let place = Place { pack: number, offset, length, uncompressed_length: uncompressed_length.unwrap_or(0) };
+        for blob in &pack.blobs {
+            let place = blob.place(number);
             // Of two copies, one that exists wins. Then the larger pack does, so that the choice is always the same.
             let rank = |place: &Place| {
                 let (pack, size) = self.packs[place.pack as usize];
                 (place.end() <= size, size, pack)
             };
-            let known = self.places[kind as usize].entry(id).or_insert(place);
+            let known = self.places[blob.kind as usize].entry(blob.id).or_insert(place);
             if *known != place && rank(&place) > rank(known) {
                 *known = place;
             }

@@ -1,9 +1,11 @@
-//! Freeing the space that no snapshot uses, under the exclusive lock.
+//! Freeing the space that no snapshot uses, and removing damaged blobs, under the exclusive lock.
 //!
 //! A pack goes only after all index files that list it, and those only after their replacements are stored. So at each
 //! moment the index lists every used blob, and only packs that exist.
 
 use std::collections::{HashMap, HashSet};
+
+use parking_lot::Mutex;
 
 use crate::blob::BlobReader;
 use crate::error::Error;
@@ -59,6 +61,40 @@ pub(crate) fn free(vault: &Vault, snapshots: &Snapshots, lock: &Lock) -> Result<
     })?;
     packer.finish()?;
     retire(vault, lock, &vault.storage.list(Kind::Index)?, &wasteful)
+}
+
+/// The packs whose content does not match their names.
+pub(crate) fn damaged_packs(vault: &Vault) -> Result<HashSet<Id>, Error> {
+    let damaged = Mutex::new(HashSet::new());
+    for_each(&Index::load(vault)?.packs, |&(id, size)| {
+        match vault.storage.read(Name::File(Kind::Pack, id), size as usize) {
+            Err(Error::Damaged { .. }) => _ = damaged.lock().insert(id),
+            read => _ = read?,
+        }
+        Ok(())
+    })?;
+    Ok(damaged.into_inner())
+}
+
+/// Moves the intact blobs of these packs into new ones, and removes them. So only a blob that fails its own check is lost.
+pub(crate) fn salvage(vault: &Vault, lock: &Lock, packs: &HashSet<Id>) -> Result<(), Error> {
+    let index = Index::load(vault)?;
+    let (packer, mut reader) = (Packer::new(vault), BlobReader::new(vault, &index));
+    for &file in &index.files {
+        for pack in IndexFile::read(vault, file)?.packs.iter().filter(|pack| packs.contains(&pack.id)) {
+            let number = index.number_of(pack.id).expect("the index was read from this file");
+            for blob in &pack.blobs {
+                let keep =
+                    |_: &[_], sealed: &[u8], _: &[u8]| packer.add(blob.kind, blob.id, sealed, blob.uncompressed_length);
+                match reader.read_all(&mut [(blob.place(number), blob.id, ())], keep) {
+                    Err(Error::Damaged { .. }) => {}
+                    kept => kept?,
+                }
+            }
+        }
+    }
+    packer.finish()?;
+    retire(vault, lock, &vault.storage.list(Kind::Index)?, packs)
 }
 
 /// The blobs of all snapshots, also of those that are not orch's.

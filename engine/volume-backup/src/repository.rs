@@ -292,6 +292,16 @@ impl Repository {
         prune::free(&self.vault, &self.snapshots, &lock).map_err(|error| Error::NotFreed { source: error.into() })
     }
 
+    /// Reads all packs, and takes the damaged blobs out of them. A later push sends those again, which also mends older backups.
+    ///
+    /// # Errors
+    /// [`Error::Locked`], and when the repository cannot be read or written.
+    pub fn repair(&mut self) -> Result<(), Error> {
+        self.push = None;
+        let damaged = prune::damaged_packs(&self.vault)?;
+        if damaged.is_empty() { Ok(()) } else { prune::salvage(&self.vault, &self.lock(Sharing::Exclusive)?, &damaged) }
+    }
+
     fn forget(&self, backups: &[Backup]) -> Result<(), Error> {
         for backup in backups {
             if let Some(snapshot) = Snapshot::of(&self.vault, backup)? {

@@ -77,6 +77,8 @@ pub enum Reason {
     LoginRefused,
     /// A registry limits pulls without a login.
     AnonymousRateLimit,
+    /// A file in a repository of backups is damaged.
+    Damaged,
     /// Any reason of a later version.
     #[serde(other)]
     Other,

@@ -137,6 +137,7 @@ impl Bound {
             }
             DataCommand::Reserve { stack, .. }
             | DataCommand::BackedUp { stack, .. }
+            | DataCommand::Damaged { stack, .. }
             | DataCommand::Verified { stack, .. } => self.require_stack(stack),
             DataCommand::Renew { stack, .. } => self.check_present(state, stack),
             DataCommand::Complete { id, .. } => of_snapshot(id),

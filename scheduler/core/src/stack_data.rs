@@ -249,6 +249,7 @@ impl State {
                 self.record_scheduled_run(moment, stack, (*at, repository), error)
             }
             DataCommand::BackedUp { stack, repo, newest } => self.record_backup(stack, repo, newest.as_ref()),
+            DataCommand::Damaged { stack, repo, is_repaired } => self.record_damage(stack, repo, *is_repaired),
             DataCommand::Verified { stack, chosen, error } => {
                 self.record_verification(moment, stack, chosen.as_deref(), error);
             }

@@ -212,13 +212,14 @@ impl Snapshots {
             }
             SnapshotAction::Verify { name, repository, timeout_ms, keep } => {
                 let (stack, name) = self.resolve(stack, &name, Some(&repository))?;
-                let how = Verification { timeout: timeout_ms.map(Duration::from_millis), keep, dry_run };
+                let how =
+                    Verification { timeout: timeout_ms.map(Duration::from_millis), keep, dry_run, is_manual: true };
                 data.verify(job, self.repository(job, &stack, repository)?, (&stack, &name), how).await
             }
             SnapshotAction::EndVerify { .. } if dry_run => Ok(WorkResult::default()),
             SnapshotAction::EndVerify { copy, repo, name, passed } => {
                 let (stack, _) = self.resolve(&copy, "", None)?;
-                data.end_verification(job, (&stack, &copy), passed.then_some((&*repo, &*name))).await
+                data.end_verification(job, (&stack, &copy), (&repo, &name), passed).await
             }
             SnapshotAction::List { stack: wanted, repository } => {
                 // No client is bound to a stack without a name.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_api::error::{ErrorCode, ErrorDetail, Reason};
 use orch_api::snapshot::step::{RepositoryAction, RepositoryAnswer, RepositoryJob, Sizes, Step, StoredBackup};
 use orch_api::snapshot::{RepositoryAccess, WorkResult};
 use orch_core::{CopiedFiles, DataCommand, KnownBackup, SnapshotPart, StackData, StackSnapshot};
@@ -81,7 +81,9 @@ impl Repository<'_> {
     pub(super) fn unknown(&self, stack: &str, name: &str) -> ErrorDetail {
         if !self.damage.is_empty() {
             let text = format!("no snapshot {name} of stack {stack} can be read: {}", self.damage.join("; "));
-            return ErrorDetail::new(ErrorCode::Failed, text).with_hint("`restic check --read-data` lists all damage");
+            return ErrorDetail::new(ErrorCode::Failed, text)
+                .with_hint("`restic check --read-data` lists all damage")
+                .with_reason(Reason::Damaged);
         }
         ErrorDetail::new(ErrorCode::NotFound, format!("{} has no snapshot {name} of stack {stack}", self.access.repo))
             .with_hint(format!("`orch snapshot ls --all --repo {}` lists its snapshots", self.access.repo))
@@ -150,6 +152,31 @@ impl Repository<'_> {
         let known = self.data.read(|state| state.known_backup(&backup.stack, &self.access.repo).cloned());
         let is_older = known.is_some_and(|it| it.created_at > backup.created_at && it.name != backup.name);
         if is_older || backup.copy.is_some() { Ok(()) } else { self.record(&backup.stack, Some(backup)).await }
+    }
+
+    /// Records damage that an error tells of, so that the next push reuses no damaged block. Returns the error with that way out.
+    pub(super) async fn note_damage(&self, stack: &str, error: ErrorDetail) -> ErrorDetail {
+        let damaged =
+            DataCommand::Damaged { stack: stack.to_owned(), repo: self.access.repo.clone(), is_repaired: false };
+        let is_damage = error.reason == Some(Reason::Damaged) && self.data.read(orch_core::State::records_backups);
+        if !is_damage || self.data.propose(damaged).await.is_err() {
+            return error;
+        }
+        error.with_hint(
+            "the next backup sends damaged blocks again: `orch snapshot create NAME`, then `orch snapshot push NAME`; \
+             other backups may be intact, and `restic check --read-data` lists all damage",
+        )
+    }
+
+    /// Takes the damaged blocks out of the repository, if a backup of the stack had any.
+    async fn repair(&mut self, stack: &str) -> Result<(), ErrorDetail> {
+        if !self.data.read(|state| state.has_found_damage(stack, &self.access.repo)) {
+            return Ok(());
+        }
+        let _turn = tokio::time::timeout(OTHER_WORK_TIMEOUT, self.turns().write_owned()).await;
+        self.here("looking for damaged blocks", RepositoryAction::Repair).await?;
+        let (stack, repo) = (stack.to_owned(), self.access.repo.clone());
+        self.data.propose(DataCommand::Damaged { stack, repo, is_repaired: true }).await.map(drop)
     }
 
     /// The backup with a name or `latest`: its ID, and its snapshot. For `trusts_present` see [`orch_core::State::latest_backup`].
@@ -235,6 +262,10 @@ impl Repository<'_> {
             data.scheduled()?.repo.filter(|repo| same_repo(repo, &self.access.repo)).and(data.repository.clone())
         });
         self.id = self.id.take().or(scheduled);
+        // A failed repair must not keep the other blocks out.
+        let unrepaired = if dry_run { None } else { self.repair(&stack).await.err() };
+        let mut warnings =
+            Vec::from_iter(unrepaired.map(|it| format!("the backup may have damaged blocks: {}", it.message)));
         let _turn = self.turns().read_owned().await;
         let mut present = match self.backups(Some(&stack), Some(&name), false, !dry_run).await {
             Err(error) if self.id.is_some() && matches!(error.code, ErrorCode::NotFound | ErrorCode::Conflict) => {
@@ -260,7 +291,7 @@ impl Repository<'_> {
                 if !dry_run {
                     self.record_if_newer(&snapshot).await?;
                 }
-                return Ok(result(&snapshot, true));
+                return Ok(WorkResult { warnings, ..result(&snapshot, true) });
             }
         } else if !present.is_empty() && !force {
             let text = format!("{} has another snapshot {name} of stack {stack}", self.access.repo);
@@ -269,7 +300,7 @@ impl Repository<'_> {
         if dry_run {
             return Ok(result(&snapshot, false));
         }
-        let mut warnings = self.damage.clone();
+        warnings.extend(self.damage.clone());
         if self.is_bound {
             let withheld = self.data.read(|state| state.withhold_secrets(&mut snapshot));
             warnings.extend(withheld.iter().map(|it| format!("the backup lacks {it}, which this client may not read")));
@@ -328,7 +359,9 @@ impl Repository<'_> {
         if dry_run {
             return Ok(result(&snapshot, false));
         }
-        self.fetch(backup, &mut snapshot).await?;
+        if let Err(error) = self.fetch(backup, &mut snapshot).await {
+            return Err(self.note_damage(stack, error).await);
+        }
         if self.data.read(|state| state.has_data_of(&snapshot) != Some(false)) {
             self.record_if_newer(&snapshot).await?;
         }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use orch_api::control::Goal;
-use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_api::error::{ErrorCode, ErrorDetail, Reason};
 use orch_api::snapshot::{VERIFY_TTL_MS, WorkResult};
 use orch_core::{ApplyStack, Command, DataCommand, RestoreStack, RestoreTarget, StackSnapshot, State, Task, UpOptions};
 use orch_spec::assignment::{Health, TaskState};
@@ -40,6 +40,8 @@ pub(crate) struct Verification {
     /// The copy stays for the client, once it is ready.
     pub(crate) keep: bool,
     pub(crate) dry_run: bool,
+    /// A user has asked for it. The schedule records its runs itself.
+    pub(crate) is_manual: bool,
 }
 
 /// What a path is on this host. Other nodes are taken to have the same.
@@ -89,13 +91,30 @@ impl Data {
             return Err(ErrorDetail::new(ErrorCode::Conflict, "a manager of an older version cannot verify backups"));
         }
         let turn = repository.turns().read_owned().await;
-        let (backup, mut snapshot) = repository.find(stack, name, true).await?;
         let known = self.read(|state| state.known_backup(stack, &repository.access.repo).cloned());
-        if let Some(newer) = known.filter(|it| name == LATEST && it.created_at > snapshot.created_at)
-            && !repository.damage.is_empty()
-        {
-            return Err(repository.unknown(stack, &newer.name));
-        }
+        let newest = known.filter(|it| name == LATEST || name == it.name);
+        let found = repository.find(stack, name, true).await.and_then(|found| match &newest {
+            Some(it) if it.created_at > found.1.created_at && !repository.damage.is_empty() => {
+                Err(repository.unknown(stack, &it.name))
+            }
+            _ => Ok(found),
+        });
+        let fail = async |name: &str, error: ErrorDetail| {
+            let error = repository.note_damage(stack, error).await;
+            if how.is_manual && !how.dry_run {
+                // The client gets the error in any case.
+                let _ = self.record_verdict(stack, (&repository.access.repo, name), Some(error.message.clone())).await;
+            }
+            error
+        };
+        let (backup, mut snapshot) = match (found, newest) {
+            (Ok(found), _) => found,
+            // A wrong name or passphrase says nothing about the backups.
+            (Err(error), Some(it)) if error.code == ErrorCode::NotFound || error.reason == Some(Reason::Damaged) => {
+                return Err(fail(&it.name, error).await);
+            }
+            (Err(error), _) => return Err(error),
+        };
         let copy = CopyOf { original: stack.to_owned(), name: format!("{NAME_PREFIX}{:.8}", job.id) };
         let mut result = WorkResult { snapshots: vec![snapshot_view::snapshot(&snapshot)], ..WorkResult::default() };
         result.warnings.clone_from(&repository.damage);
@@ -108,7 +127,9 @@ impl Data {
             return Ok(result);
         }
         let name = std::mem::take(&mut snapshot.name);
-        repository.fetch(backup, &mut snapshot).await?;
+        if let Err(error) = repository.fetch(backup, &mut snapshot).await {
+            return Err(fail(&name, error).await);
+        }
         drop(turn);
         self.propose(DataCommand::Import(Box::new(snapshot))).await?;
         let restore = RestoreStack { source: job.id.clone(), id: job.id.clone(), copied, target };
@@ -126,12 +147,30 @@ impl Data {
         if started.is_ok() && how.keep {
             return Ok(WorkResult { copy: Some(copy), ..result });
         }
-        let passed = Some((&*repository.access.repo, &*name)).filter(|_| started.is_ok());
-        result.warnings.extend(self.end_verification(job, (stack, &copy), passed).await?.warnings);
-        started.map(|()| result).map_err(|error| ErrorDetail {
-            message: format!("the stack does not get ready on backup {name}: {}", error.message),
-            ..error.with_hint("the copy reaches nothing outside; `orch snapshot pull` and `orch up --copy NAME --from` make one that stays")
-        })
+        let removed = self.remove_copy(job, (stack, &copy)).await?;
+        if let Err(error) = started {
+            let message = format!("the stack does not get ready on backup {name}: {}", error.message);
+            let hint = "the copy reaches nothing outside; `orch snapshot pull` and `orch up --copy NAME --from` make one that stays";
+            return Err(fail(&name, ErrorDetail { message, ..error.with_hint(hint) }).await);
+        }
+        self.record_verdict(stack, (&repository.access.repo, &name), None).await?;
+        result.warnings.extend(removed.warnings);
+        Ok(result)
+    }
+
+    /// Records how a backup has fared, if it is in the stack's own repository. An empty `repo` stands for that.
+    async fn record_verdict(
+        &self,
+        stack: &str,
+        (repo, name): (&str, &str),
+        error: Option<String>,
+    ) -> Result<(), ErrorDetail> {
+        let own = self.read(|state| Policy::new(state.stacks.get(stack)?.data.policy.as_ref()?).repo);
+        if own.is_some_and(|own| repo.is_empty() || same_repo(repo, &own)) {
+            self.propose(DataCommand::Verified { stack: stack.to_owned(), chosen: Some(name.to_owned()), error })
+                .await?;
+        }
+        Ok(())
     }
 
     /// The `up` of the copy. Gives the volumes of the snapshot their nodes.
@@ -229,13 +268,20 @@ impl Data {
         self.read(crashed).map_or(Ok(()), Err)
     }
 
-    /// Removes the copy. `passed` has the repository and the name of a backup that has passed; an empty repository is the stack's own.
+    /// Removes the copy that a client has checked. `backup` has the repository and the name.
     pub(crate) async fn end_verification(
         &self,
         job: &Job,
         (stack, copy): (&str, &str),
-        passed: Option<(&str, &str)>,
+        backup: (&str, &str),
+        has_passed: bool,
     ) -> Result<WorkResult, ErrorDetail> {
+        let removed = self.remove_copy(job, (stack, copy)).await?;
+        let error = (!has_passed).then(|| format!("the command has failed on backup {}", backup.1));
+        self.record_verdict(stack, backup, error).await.map(|()| removed)
+    }
+
+    async fn remove_copy(&self, job: &Job, (stack, copy): (&str, &str)) -> Result<WorkResult, ErrorDetail> {
         let is_it = |it: &CopyOf| it.original == stack && it.name.starts_with(NAME_PREFIX);
         if !self.read(|state| state.stacks.get(copy).and_then(|it| it.data.copy.as_ref()).is_some_and(is_it)) {
             return Err(failed(format!("the stack copy {copy} of the verification is gone")));
@@ -243,13 +289,6 @@ impl Data {
         job.begin("removing the copy");
         // It fails if the copy is being removed already.
         let _ = self.propose(DataCommand::Renew { stack: copy.to_owned(), ttl_ms: 0, since: None }).await;
-        let own = self.read(|state| Policy::new(state.stacks.get(stack)?.data.policy.as_ref()?).repo);
-        if let Some(((repo, name), own)) = passed.zip(own)
-            && (repo.is_empty() || same_repo(repo, &own))
-        {
-            let (stack, chosen) = (stack.to_owned(), Some(name.to_owned()));
-            self.propose(DataCommand::Verified { stack, chosen, error: None }).await?;
-        }
         let is_gone =
             |state: &State| !state.stacks.contains_key(copy) && state.volumes.values().all(|it| it.stack != copy);
         let is_gone = self.control().wait_until(REMOVAL_TIMEOUT, is_gone).await;

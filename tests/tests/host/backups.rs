@@ -426,6 +426,7 @@ fn verify_starts_a_sealed_copy_on_the_backup_and_removes_it() {
     let check = |service: &str, script: &str| host.orch(&["snapshot", "verify", "--", service, "sh", "-c", script]);
     check("db", "exit 3").code(3);
     assert_eq!(status(&host)["verified_at"], Value::Null);
+    host.orch(&["ls"]).ok().says(&["the command has failed on backup good"]);
     let script = "cat /data/f /photos/f; echo copy | tee /data/f /photos/f /logs/f /config >/dev/null; true";
     assert_eq!(check("db", script).ok().lines(), ["orders", "cat"]);
     assert_eq!(host.exec("db", "cat /data/f /photos/f /config; ls /logs"), "later\ncat\ncorrect");
@@ -440,6 +441,7 @@ fn verify_starts_a_sealed_copy_on_the_backup_and_removes_it() {
     host.orch(&["snapshot", "verify"]).code(1).says(&["does not get ready on backup bad", "unhealthy"]);
     host.orch(&["snapshot", "verify", "good"]).ok().says(&["Verified"]);
     host.orch(&["snapshot", "verify", "other"]).code(1).says(&["no snapshot other"]);
+    host.orch(&["ls"]).ok().says(&["does not get ready on backup bad"]);
     assert_eq!(stacks(&host), "shop");
     assert_eq!(host.orch(&["volume", "ls", "-q"]).ok().text(), "shop_data");
     assert_eq!(snapshot(&host, &["ls", "-q"]).ok().text(), "");
@@ -677,5 +679,25 @@ fn verify_fails_on_a_crash_after_the_start_and_on_a_damaged_newest_backup() {
     host.orch(&["snapshot", "verify"]).code(1).says(&["backup bad", "app"]);
     host.bash("ls repo/data/*/* | grep -vFf packs | xargs truncate -s 10").run().ok();
     host.orch(&["snapshot", "verify"]).code(1).says(&["no snapshot bad of stack shop can be read"]);
+    host.orch(&["down", "-v", "-t", "0"]).ok();
+}
+
+#[test]
+fn push_after_a_failed_verify_mends_the_damaged_block() {
+    orch_test_needs::program("restic");
+    let host = host_with_gallery("schedule: '@yearly'", "");
+    host.bash("head -c 3000000 /dev/urandom >photos/big; echo only here >photos/old").run().ok();
+    host.up();
+    back_up(&host, "one");
+    let damage = "f=$(ls -S repo/data/*/* | head -n 1); printf xxxx | dd of=$f bs=1 seek=99999 conv=notrunc";
+    host.bash(&format!("rm photos/old; {damage}")).run().ok();
+    host.orch(&["snapshot", "verify"]).code(1).says(&["is damaged", "`orch snapshot push NAME`"]);
+    let error = status(&host)["error"].to_string();
+    assert!(error.contains("verification of a backup of shop has failed: the repository is damaged"), "{error}");
+    back_up(&host, "two");
+    host.orch(&["snapshot", "verify"]).ok();
+    assert_eq!(status(&host)["problems"], json!([]));
+    assert_eq!(host.orch(&["snapshot", "verify", "one", "--", "db", "cat", "/data/old"]).ok().text(), "only here");
+    host.bash("RESTIC_PASSWORD=correct restic --no-cache -q -r repo check --read-data").run().ok();
     host.orch(&["down", "-v", "-t", "0"]).ok();
 }

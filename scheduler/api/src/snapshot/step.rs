@@ -127,6 +127,8 @@ pub enum RepositoryAction {
     Commit { backup: StoredBackup, volumes: Vec<Value>, replaces: Vec<String> },
     /// Fill the folders from the backup with this id.
     Fetch { backup: String },
+    /// Read all blocks, and remove the damaged ones.
+    Repair,
     /// Remove backups by id.
     Remove { backups: Vec<String> },
 }

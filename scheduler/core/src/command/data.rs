@@ -60,6 +60,8 @@ pub enum DataCommand {
     Scheduled { stack: String, at: u64, repository: Option<String>, error: Option<String> },
     /// The newest backup of a stack in a repository is this one, or there is none.
     BackedUp { stack: String, repo: String, newest: Option<KnownBackup> },
+    /// A backup of a stack in a repository has damaged blocks, or those were taken out of it.
+    Damaged { stack: String, repo: String, is_repaired: bool },
     /// A verification of a backup in the stack's repository has ended. `chosen` is the backup of a manual one.
     Verified { stack: String, chosen: Option<String>, error: Option<String> },
     /// Set the time to live of a stack that has one, unless it was created after the entry `since`.

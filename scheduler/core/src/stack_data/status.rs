@@ -59,10 +59,13 @@ impl State {
         let is_late = late_after(policy.schedule.as_ref()?, since).is_some_and(|late| now_ms > late);
         let is_empty = newest.as_ref().is_some_and(|it| it.data.is_empty()) && !missing.is_empty();
         let record = self.stack_backups.get(name);
-        let verify_error = record.and_then(|it| it.verify_error.as_ref()).filter(|_| policy.verify.is_some());
+        let verify_error = record.and_then(|it| it.verify_error.as_ref());
+        let is_damaged =
+            verify_error.is_none() && policy.repo.as_ref().is_some_and(|repo| self.has_found_damage(name, repo));
         let errors = [
             data.snapshot_error.as_ref().map(|why| format!("the last scheduled snapshot of {name} has failed: {why}")),
             verify_error.map(|why| format!("the last verification of a backup of {name} has failed: {why}")),
+            is_damaged.then(|| format!("a backup of {name} is damaged; the next one sends those blocks again")),
             data.hold.map(|hold| hold.describe(name)),
             is_empty.then(|| format!("the newest {noun} of {name} has no data")),
             is_late.then(|| match &newest {
@@ -97,6 +100,17 @@ impl State {
     /// The newest backup of a stack that this cluster has seen in a repository.
     pub fn known_backup(&self, stack: &str, repo: &str) -> Option<&KnownBackup> {
         self.stack_backups.get(stack)?.newest.iter().find(|(its, _)| same_repo(its, repo)).map(|(_, backup)| backup)
+    }
+
+    /// Whether a backup of a stack in a repository could not be read, and no push has repaired that repository since.
+    pub fn has_found_damage(&self, stack: &str, repo: &str) -> bool {
+        self.stack_backups.get(stack).is_some_and(|it| it.damaged.iter().any(|its| same_repo(its, repo)))
+    }
+
+    pub(super) fn record_damage(&mut self, stack: &str, repo: &str, is_repaired: bool) {
+        let damaged = &mut self.stack_backups.entry(stack.to_owned()).or_default().damaged;
+        damaged.retain(|its| !same_repo(its, repo));
+        damaged.extend((!is_repaired).then(|| repo.to_owned()));
     }
 
     /// The writable mounts that are neither in a backup nor left out on purpose, each with the reason.

@@ -74,8 +74,11 @@ pub struct BackupRecord {
     pub verified_at: Option<u64>,
     /// When the last verification by schedule has ended, milliseconds since the epoch.
     pub verified_until: u64,
-    /// Why that has failed, until one succeeds.
+    /// Why the last verification of its newest backup has failed, until one succeeds.
     pub verify_error: Option<String>,
+    /// The repositories that the next push repairs first.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub damaged: BTreeSet<String>,
     /// Its included folders as the last snapshot or restore has found them, by path and node.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub folders: BTreeMap<String, BTreeMap<NodeId, KnownFolder>>,
