@@ -688,7 +688,9 @@ fn push_after_a_failed_verify_mends_the_damaged_block() {
     let host = host_with_gallery("schedule: '@yearly'", "");
     host.bash("head -c 3000000 /dev/urandom >photos/big; echo only here >photos/old").run().ok();
     host.up();
+    host.orch(&["ls"]).ok().prints(&["BACKUP", "none"]).says(&["shop has no backup yet"]);
     back_up(&host, "one");
+    host.orch(&["ls"]).ok().prints(&[" ago"]);
     let damage = "f=$(ls -S repo/data/*/* | head -n 1); printf xxxx | dd of=$f bs=1 seek=99999 conv=notrunc";
     host.bash(&format!("rm photos/old; {damage}")).run().ok();
     host.orch(&["snapshot", "verify"]).code(1).says(&["is damaged", "`orch snapshot push NAME`"]);

@@ -12,6 +12,10 @@ use crate::state::{KnownBackup, SkipReason, Stack, StackSnapshot, State, Volume}
 /// The repositories whose newest backup a stack remembers: its own, and a few that people have pushed to.
 const KNOWN_REPOSITORIES: usize = 4;
 
+/// How long the first run of a schedule may take before the lack of a backup is a problem, milliseconds. `up` begins that run, and
+/// should not warn of it.
+const FIRST_RUN_MS: u64 = 10 * 60_000;
+
 /// See the module.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct BackupStatus {
@@ -57,6 +61,10 @@ impl State {
         let noun = if policy.repo.is_some() { "backup" } else { "snapshot" };
         let since = newest.as_ref().map_or(stack.scheduled_since(), |it| it.created_at);
         let is_late = late_after(policy.schedule.as_ref()?, since).is_some_and(|late| now_ms > late);
+        let awaited_until = since.saturating_add(FIRST_RUN_MS);
+        let is_lacking = newest.is_none()
+            && !is_late
+            && (now_ms > awaited_until || self.next_snapshot(stack).is_some_and(|next| next > awaited_until));
         let is_empty = newest.as_ref().is_some_and(|it| it.data.is_empty()) && !missing.is_empty();
         let record = self.stack_backups.get(name);
         let verify_error = record.and_then(|it| it.verify_error.as_ref());
@@ -68,6 +76,12 @@ impl State {
             is_damaged.then(|| format!("a backup of {name} is damaged; the next one sends those blocks again")),
             data.hold.map(|hold| hold.describe(name)),
             is_empty.then(|| format!("the newest {noun} of {name} has no data")),
+            is_lacking.then(|| match policy.repo {
+                Some(_) => format!(
+                    "{name} has no backup yet; `orch snapshot create NAME` and `orch snapshot push NAME` make one now"
+                ),
+                None => format!("{name} has no scheduled snapshot yet"),
+            }),
             is_late.then(|| match &newest {
                 Some(it) => format!("the schedule of {name} is late: its newest {noun} is {} old", age(it, now_ms)),
                 None => format!("the schedule of {name} is late: there is no {noun}"),

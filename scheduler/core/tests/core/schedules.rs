@@ -126,6 +126,16 @@ fn backup_is_late_after_two_intervals() {
 }
 
 #[test]
+fn lack_of_a_backup_is_a_problem_unless_the_first_is_being_made() {
+    let mut fleet = Fleet::new(1);
+    deploy(&mut fleet, "'data:/data'");
+    assert_eq!(problems(&fleet, 9), [""; 0]);
+    assert!(matches!(&problems(&fleet, 11)[..], [only] if only.starts_with("web has no backup yet; ")));
+    up(&mut fleet, "x-snapshots: {schedule: '@yearly'}\nservices: {db: {image: db}}");
+    assert_eq!(problems(&fleet, 0), ["web has no scheduled snapshot yet"]);
+}
+
+#[test]
 fn schedule_of_a_restored_cluster_waits_for_an_up() {
     for (is_elsewhere, hold) in [(false, ScheduleHold::Removals), (true, ScheduleHold::Everything)] {
         let mut fleet = Fleet::new(1);

@@ -260,6 +260,12 @@ struct StackRow {
     docker: docker_names::Stack,
 }
 
+fn backup_age(backup: &orch_api::control::BackupView) -> String {
+    let Some(seconds) = backup.age_seconds else { return "none".to_owned() };
+    let age = ago(Some(orch_api::clock::now_ms().saturating_sub(seconds.saturating_mul(1000))));
+    if backup.repo.is_some() { age } else { format!("{age} (snapshot only)") }
+}
+
 /// `ls`.
 pub(crate) async fn ls(settings: &Settings, args: Ls) -> Result<Exit> {
     let format = Format::parse(&args.list.format)?;
@@ -277,9 +283,13 @@ pub(crate) async fn ls(settings: &Settings, args: Ls) -> Result<Exit> {
     }
     let rows: Vec<StackRow> =
         stacks.into_iter().map(|stack| StackRow { docker: docker_names::Stack::new(&stack), stack }).collect();
+    let has_backups = rows.iter().any(|row| row.stack.backup.is_some());
+    let titles: Vec<&str> = titles.into_iter().chain(has_backups.then_some("BACKUP")).collect();
     let cells = |r: &StackRow| {
         let stack = &r.stack;
-        vec![stack.name.clone(), stack.status.clone(), stack.services.to_string(), stack.files.join(",")]
+        let backup = has_backups.then(|| stack.backup.as_ref().map(backup_age).unwrap_or_default());
+        let cells = [stack.name.clone(), stack.status.clone(), stack.services.to_string(), stack.files.join(",")];
+        cells.into_iter().chain(backup).collect()
     };
     printer::array_for_compose(settings.dialect, &format, settings.quiet, &rows, &titles, cells, |r| {
         r.stack.name.clone()
