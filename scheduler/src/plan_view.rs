@@ -10,6 +10,7 @@ pub(crate) fn response(index: u64, answer: Answer) -> ApplyResponse {
         warnings: answer.warnings,
         request: answer.tracked,
         needs_snapshot: None,
+        created_repository: None,
     }
 }
 

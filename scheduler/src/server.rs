@@ -229,13 +229,15 @@ async fn apply(Inject(server): Injected, Path(name): Path<String>, body: Body<Ap
     let (command, missing) = up_command(&server, &name, request).await?;
     image::refuse_missing(&missing)?;
     before_up::check_paths(&server, &command).await?;
-    before_up::try_repository(&server, &command).await?;
+    let creation = before_up::try_repository(&server, &command).await?;
     let shared =
         crate::shared_binds::shared_path(&server.control, &command.spec, true).filter(|_| !command.options.share_binds);
     let (index, mut answer) = propose_with(&server, Command::ApplyStack(command), goal).await?;
     answer.warnings.extend(shared.map(|(path, other)| format!("stack {other} can write to {path}, too")));
     answer.warnings.extend(server.control.read(|state| crate::snapshot_view::backup_problems(state, &name)));
-    Ok(Json(response(index, answer)))
+    let mut response = response(index, answer);
+    creation.add_to(&mut response);
+    Ok(Json(response))
 }
 
 async fn down(Inject(server): Injected, Path(name): Path<String>, body: Body<DownRequest>) -> Reply<ApplyResponse> {

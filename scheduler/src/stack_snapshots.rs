@@ -20,7 +20,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::Router;
-pub(crate) use backup::Repository;
+pub(crate) use backup::{Creation, Repository};
 use orch_api::error::ErrorDetail;
 use orch_core::{Answer, Command, DataCommand, State};
 use parking_lot::Mutex;

@@ -85,7 +85,8 @@ fn run(job: RepositoryJob, progress: orch_volume_backup::Progress<'_>) -> Result
             format!("{} is another repository than before", access.location),
         ));
     }
-    let mut answer = RepositoryAnswer { id: repository.id().to_owned(), ..RepositoryAnswer::default() };
+    let mut answer =
+        RepositoryAnswer { id: repository.id().to_owned(), is_new: repository.is_new(), ..RepositoryAnswer::default() };
     let with_ids = |repository: &Repository, ids: &[String]| -> Result<Vec<Backup>, ErrorDetail> {
         Ok(repository.backups().map_err(detail)?.into_iter().filter(|backup| ids.contains(&backup.id)).collect())
     };

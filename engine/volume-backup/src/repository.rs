@@ -35,6 +35,7 @@ const MAX_DOCUMENT_ATTEMPTS: usize = 100;
 pub struct Repository {
     vault: Arc<Vault>,
     id: String,
+    is_new: bool,
     timeouts: Timeouts,
     snapshots: Snapshots,
     /// The shared lock of a push, from its first volume to its commit, and the index, which is valid under it.
@@ -83,23 +84,29 @@ impl Repository {
     /// The same.
     pub fn open_or_create_with(access: &Access, timeouts: Timeouts) -> Result<Self, Error> {
         let storage = Storage::new(access, timeouts)?;
-        let opened = match config::open(&storage, &access.passphrase, true) {
-            Err(Error::Missing { .. }) => config::create(&storage, &access.passphrase),
-            other => other,
-        }?;
-        Ok(Self::new(storage, opened, timeouts))
+        let (opened, is_new) = match config::open(&storage, &access.passphrase, true) {
+            Err(Error::Missing { .. }) => (config::create(&storage, &access.passphrase)?, true),
+            other => (other?, false),
+        };
+        Ok(Self { is_new, ..Self::new(storage, opened, timeouts) })
     }
 
     fn new(storage: Storage, (config, cipher): (Config, Cipher), timeouts: Timeouts) -> Self {
         let vault = Arc::new(Vault { storage, cipher, compresses: config.version >= 2 });
         let (snapshots, unlocked_index) = Default::default();
-        Self { vault, id: config.id, timeouts, snapshots, push: None, unlocked_index }
+        Self { vault, id: config.id, is_new: false, timeouts, snapshots, push: None, unlocked_index }
     }
 
     /// The ID that the repository got at its creation.
     #[must_use]
     pub fn id(&self) -> &str {
         &self.id
+    }
+
+    /// Whether its place had no repository before it was opened.
+    #[must_use]
+    pub fn is_new(&self) -> bool {
+        self.is_new
     }
 
     /// The intact backups of all stacks, oldest first. It takes no lock.

@@ -82,6 +82,9 @@ pub struct ApplyResponse {
     /// For `plan`: whether a snapshot is taken first. Absent if the managers are of a version without releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub needs_snapshot: Option<bool>,
+    /// The repository of backups that it has created.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub created_repository: Option<String>,
 }
 
 /// A plan as data; [`OperationView`]'s `Display` is its line for people.

@@ -225,6 +225,9 @@ pub struct WorkResult {
     /// The stack copy that a verification has kept.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub copy: Option<String>,
+    /// The repository that a push has created.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub created_repository: Option<String>,
 }
 
 /// Renews a time to live.

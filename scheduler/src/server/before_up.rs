@@ -8,6 +8,7 @@ use orch_spec::snapshot::Policy;
 
 use super::Server;
 use crate::request;
+use crate::stack_snapshots::Creation;
 
 /// The services whose containers a request would replace. None if it is refused, which its entry then says.
 fn replaced(server: &Server, command: &ApplyStack) -> Vec<String> {
@@ -50,7 +51,7 @@ fn check_included_folders(server: &Server, command: &ApplyStack) -> Result<(), E
 }
 
 /// Refuses to give a schedule a repository that it could not use.
-pub(super) async fn try_repository(server: &Server, command: &ApplyStack) -> Result<(), ErrorDetail> {
+pub(super) async fn try_repository(server: &Server, command: &ApplyStack) -> Result<Creation, ErrorDetail> {
     let initiator = request::initiator();
     // The entry says why a request is refused. One that lacks the rights must not reach the repository.
     let new = |state: &orch_core::State| {
@@ -58,7 +59,7 @@ pub(super) async fn try_repository(server: &Server, command: &ApplyStack) -> Res
     };
     match (&server.data, server.control.read(new)) {
         (Some(data), Some((settings, nodes))) => data.try_repository(&command.spec.name, &settings, &nodes).await,
-        _ => Ok(()),
+        _ => Ok(Creation::default()),
     }
 }
 

@@ -19,7 +19,7 @@ use orch_spec::snapshot::{Cause, MAX_PAUSE_MS, NOW, is_folder};
 use super::{Asked, Body, Server, before_up, image, stack_data};
 use crate::refused::{MAX_JSON_BYTES, Reply};
 use crate::stack_snapshots::job::Job;
-use crate::stack_snapshots::{Data, Repository, Source, Undone, Verification, refused};
+use crate::stack_snapshots::{Creation, Data, Repository, Source, Undone, Verification, refused};
 use crate::{request, snapshot_view};
 
 /// How long a request waits for the state of a new leader, which tells what an earlier one has done for it.
@@ -195,12 +195,16 @@ impl Snapshots {
                 let goal = request.goal.clone();
                 let (command, missing) = super::up_command(&self.server, stack, *request).await.map_err(refused)?;
                 before_up::check_paths(&self.server, &command).await?;
+                let mut creation = Creation::default();
                 if !dry_run {
                     image::refuse_missing(&missing).map_err(refused)?;
-                    before_up::try_repository(&self.server, &command).await?;
+                    creation = before_up::try_repository(&self.server, &command).await?;
                     before_up::take_snapshots(&self.server, &Command::ApplyStack(command.clone())).await?;
                 }
-                data.restore(job, source, (RestoreTarget::Up(Box::new(command)), goal), &[], dry_run).await
+                let mut result =
+                    data.restore(job, source, (RestoreTarget::Up(Box::new(command)), goal), &[], dry_run).await?;
+                creation.add_to(result.applied.get_or_insert_default());
+                Ok(result)
             }
             SnapshotAction::Push { name, repository, force } => {
                 let snapshot = self.find(&self.resolve(stack, &name, Some(&repository))?)?;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
+use orch_api::control::ApplyResponse;
 use orch_api::error::{ErrorCode, ErrorDetail, Reason};
 use orch_api::snapshot::step::{RepositoryAction, RepositoryAnswer, RepositoryJob, Sizes, Step, StoredBackup};
 use orch_api::snapshot::{RepositoryAccess, WorkResult};
@@ -32,8 +33,24 @@ pub(crate) struct Repository<'r> {
     pub(super) id: Option<String>,
     /// A client that is bound to stacks can read it.
     is_bound: bool,
+    /// The job has created it.
+    is_new: bool,
     /// Why the last listing lacks backups.
     pub(super) damage: Vec<String>,
+}
+
+/// What a user is told of a repository that was created. Its name may have a typing error.
+#[derive(Debug, Default)]
+pub(crate) struct Creation {
+    repo: Option<String>,
+    warning: Option<String>,
+}
+
+impl Creation {
+    pub(crate) fn add_to(self, response: &mut ApplyResponse) {
+        response.created_repository = self.repo;
+        response.warnings.extend(self.warning);
+    }
 }
 
 fn result(snapshot: &StackSnapshot, is_unchanged: bool) -> WorkResult {
@@ -42,7 +59,7 @@ fn result(snapshot: &StackSnapshot, is_unchanged: bool) -> WorkResult {
 
 impl Data {
     pub(crate) fn repository<'r>(&'r self, job: &'r Job, access: RepositoryAccess, is_bound: bool) -> Repository<'r> {
-        Repository { data: self, job, access, id: None, is_bound, damage: Vec::new() }
+        Repository { data: self, job, access, id: None, is_bound, is_new: false, damage: Vec::new() }
     }
 
     /// The repository of a stack's `x-snapshots`, with the keys in its secrets; `None` = it names no repository, or no passphrase.
@@ -59,7 +76,7 @@ impl Data {
         stack: &str,
         settings: &StackData,
         nodes: &BTreeSet<NodeId>,
-    ) -> Result<(), ErrorDetail> {
+    ) -> Result<Creation, ErrorDetail> {
         let job = Job::default();
         let tried = async {
             let no_passphrase = || ErrorDetail::new(ErrorCode::Invalid, "its passphrase is empty");
@@ -68,9 +85,12 @@ impl Data {
             repository.backups(Some(stack), None, false, true).await?;
             let write =
                 |node| repository.on(node, RepositoryAction::Store { stack: stack.to_owned() }, "", Sizes::new());
-            try_join_all(nodes.iter().map(write).collect::<Vec<_>>()).await.map_err(|it| repository.explain_spread(it))
+            try_join_all(nodes.iter().map(write).collect::<Vec<_>>())
+                .await
+                .map_err(|it| repository.explain_spread(it))?;
+            Ok(repository.creation(stack))
         };
-        tried.await.map(drop).map_err(|error: ErrorDetail| {
+        tried.await.map_err(|error: ErrorDetail| {
             let message = format!("the schedule of stack {stack} cannot use its repository: {}", error.message);
             ErrorDetail { code: ErrorCode::Failed, message, ..error }
         })
@@ -105,6 +125,7 @@ impl Repository<'_> {
         self.job.begin(step);
         let answer = self.on(self.data.own_node(), action, "", Sizes::new()).await?;
         (self.id, self.damage) = (Some(answer.id), answer.damage);
+        self.is_new |= answer.is_new;
         Ok(answer.backups)
     }
 
@@ -131,6 +152,18 @@ impl Repository<'_> {
                 .with_hint("in a cluster, a folder must be the same on the managers and on the nodes of the volumes"),
             false => error,
         }
+    }
+
+    fn creation(&self, stack: &str) -> Creation {
+        if !self.is_new {
+            return Creation::default();
+        }
+        let (repo, former) = (&self.access.repo, self.data.read(|state| state.repositories_of(stack)));
+        let warning = (!former.is_empty()).then(|| {
+            let former = Vec::from_iter(former).join(", ");
+            format!("stack {stack} has sent its backups to {former}, and the new repository {repo} has none of them")
+        });
+        Creation { repo: Some(repo.clone()), warning }
     }
 
     /// Shared by pushes and pulls, and exclusive for freeing space.
@@ -300,7 +333,8 @@ impl Repository<'_> {
         if dry_run {
             return Ok(result(&snapshot, false));
         }
-        warnings.extend(self.damage.clone());
+        let Creation { repo: created_repository, warning } = self.creation(&stack);
+        warnings.extend(self.damage.iter().cloned().chain(warning));
         if self.is_bound {
             let withheld = self.data.read(|state| state.withhold_secrets(&mut snapshot));
             warnings.extend(withheld.iter().map(|it| format!("the backup lacks {it}, which this client may not read")));
@@ -321,7 +355,7 @@ impl Repository<'_> {
             }
         }
         self.record_if_newer(&snapshot).await?;
-        Ok(WorkResult { warnings, ..result(&snapshot, false) })
+        Ok(WorkResult { warnings, created_repository, ..result(&snapshot, false) })
     }
 
     /// `snapshot pull`.

@@ -703,3 +703,21 @@ fn push_after_a_failed_verify_mends_the_damaged_block() {
     host.bash("RESTIC_PASSWORD=correct restic --no-cache -q -r repo check --read-data").run().ok();
     host.orch(&["down", "-v", "-t", "0"]).ok();
 }
+
+#[test]
+fn up_and_push_say_that_they_have_created_a_repository() {
+    let host = host_with_gallery("schedule: '@yearly'", "");
+    let at = |name: &str| host.folder().join(name).display().to_string();
+    let created = |name: &str| format!("repository {}", at(name));
+    let first = host.orch(&["up", "-d"]).ok().says(&[&created("repo")]);
+    assert!(!first.transcript().contains("has none of them"));
+    host.orch(&["snapshot", "create", "one"]).ok();
+    assert!(!host.orch(&["snapshot", "push", "one"]).ok().transcript().contains(&created("repo")));
+    let warning = format!("has sent its backups to {}, and the new", at("repo"));
+    host.stack(&gallery("schedule: '@yearly'", "").replace("repo: repo", "repo: rpeo"));
+    host.orch(&["up", "-d"]).ok().says(&[&format!("{}  Created", created("rpeo")), &warning]);
+    host.orch(&["snapshot", "push", "one", "--repo", "rope"])
+        .ok()
+        .says(&[&format!("{}  Created", created("rope")), &warning]);
+    host.orch(&["down", "-v", "-t", "0"]).ok();
+}

@@ -61,7 +61,17 @@ pub(crate) async fn run(
         });
     }
     progress.finish();
-    result.inspect(|result| printer::warnings(&result.warnings))
+    result.inspect(|result| {
+        show_created_repository(settings, result.created_repository.as_deref());
+        printer::warnings(&result.warnings);
+    })
+}
+
+/// Names the repository that a request has created, if any.
+pub(crate) fn show_created_repository(settings: &Settings, repo: Option<&str>) {
+    if let Some(repo) = repo {
+        show(settings, &format!("repository {repo}"), "Created");
+    }
 }
 
 /// Says why an agent does not know a route of snapshots.

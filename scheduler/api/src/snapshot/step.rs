@@ -152,6 +152,9 @@ pub struct StoredBackup {
 pub struct RepositoryAnswer {
     /// The id of the repository.
     pub id: String,
+    /// The job has created it.
+    #[serde(default)]
+    pub is_new: bool,
     pub backups: Vec<StoredBackup>,
     /// Why further backups cannot be listed.
     pub damage: Vec<String>,

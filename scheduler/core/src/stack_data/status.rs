@@ -1,6 +1,6 @@
 //! Whether the data of a stack is in a backup. `up`, `ls`, the metrics and the web UI all show this one value.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use orch_spec::model::MountSource;
 use orch_spec::snapshot::{Cause, Policy, same_repo};
@@ -114,6 +114,14 @@ impl State {
     /// The newest backup of a stack that this cluster has seen in a repository.
     pub fn known_backup(&self, stack: &str, repo: &str) -> Option<&KnownBackup> {
         self.stack_backups.get(stack)?.newest.iter().find(|(its, _)| same_repo(its, repo)).map(|(_, backup)| backup)
+    }
+
+    /// The repositories that are known to have backups of a stack.
+    pub fn repositories_of(&self, stack: &str) -> BTreeSet<String> {
+        let known = self.stack_backups.get(stack).into_iter().flat_map(|it| it.newest.keys().cloned());
+        // A schedule of 0.2.0 has recorded only that it has used its own.
+        let used = self.settings_of(stack).filter(|it| it.repository.is_some());
+        known.chain(used.and_then(|it| it.scheduled()?.repo)).collect()
     }
 
     /// Whether a backup of a stack in a repository could not be read, and no push has repaired that repository since.

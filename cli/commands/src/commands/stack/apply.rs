@@ -122,6 +122,7 @@ pub(crate) async fn apply_with_data(
     for op in response.plan.operations.iter_mut().filter(|op| op.action == "create" && exists(&op.resource)) {
         op.action = "keep".to_owned();
     }
+    crate::commands::snapshot_work::show_created_repository(settings, response.created_repository.as_deref());
     printer::warnings(&response.warnings);
     if request.options.all_resources && !client.call(&routes::CLUSTER, [], &()).await?.open {
         create_unused_volumes(client, &request.spec).await?;
