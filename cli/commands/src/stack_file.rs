@@ -426,8 +426,11 @@ fn find_name(settings: &Settings, must_be_certain: bool) -> Result<(String, Opti
         let copy = copy_of(settings, &name)?;
         return Ok((copy.as_ref().map_or(name, CopyOf::stack), copy));
     }
-    let loaded = load_spec(&LoadRequest { read_contents: false, ..request(settings)? }, &Disk);
+    let mut loaded = load_spec(&LoadRequest { read_contents: false, ..request(settings)? }, &Disk);
     if loaded.name.is_empty() {
+        for problem in loaded.problems.iter_mut().filter(|it| it.code == code::NO_STACK_FILE) {
+            problem.hint = Some("this command needs no file: name the stack with `-p NAME`".to_owned());
+        }
         print_problems(&loaded, settings, News::All);
         return Err(Failure::reported(Exit::Usage).into());
     }

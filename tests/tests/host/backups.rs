@@ -721,3 +721,25 @@ fn up_and_push_say_that_they_have_created_a_repository() {
         .says(&[&format!("{}  Created", created("rope")), &warning]);
     host.orch(&["down", "-v", "-t", "0"]).ok();
 }
+
+#[test]
+fn hints_on_a_new_host_name_what_is_missing() {
+    let host = host_with_gallery("schedule: '@yearly'", "");
+    let web = "  web: {image: busybox, init: true, command: [httpd, -f, -p, '80'], ports: ['127.0.0.1:8080:80']}";
+    host.stack(&gallery("schedule: '@yearly'", web));
+    host.up();
+    let list = || {
+        let call = host.invoke(&["snapshot", "ls", "--repo", "s3:https://127.0.0.1:8080/bucket"]);
+        call.env("AWS_ACCESS_KEY_ID", "a").env("AWS_SECRET_ACCESS_KEY", "b").run().code(1).transcript()
+    };
+    until(WAIT_TIMEOUT, "the server answers without TLS", || list().contains("write s3:http://"));
+    assert!(!list().contains("AWS_CA_BUNDLE"));
+    host.orch(&["snapshot", "create", "one"]).ok();
+    host.down();
+    host.bash("rm stack.yaml").run().ok();
+    host.orch(&["snapshot", "restore", "one"]).code(2).says(&["name the stack with `-p NAME`"]);
+    host.orch(&["up", "-d"]).code(2).says(&["`-f FILE`"]);
+    let file = format!("that needs its stack file, which was {}/stack.yaml", host.folder().display());
+    snapshot(&host, &["restore", "one"]).ok().says(&[&file]);
+    host.orch(&["-p", "shop", "down", "-v", "-t", "0"]).ok();
+}

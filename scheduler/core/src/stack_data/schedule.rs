@@ -163,7 +163,7 @@ impl State {
         }
         let held = self.stacks.values_mut().filter_map(|stack| {
             stack.data.hold = hold(&stack.data, is_elsewhere).max(stack.data.hold);
-            Some(stack.data.hold?.describe(&stack.name))
+            Some(stack.data.hold?.describe(stack))
         });
         held.collect()
     }
@@ -228,12 +228,15 @@ fn hold(data: &StackData, is_elsewhere: bool) -> Option<ScheduleHold> {
 
 impl ScheduleHold {
     /// What it means for a stack, and how it ends.
-    pub(super) fn describe(self, stack: &str) -> String {
+    pub(super) fn describe(self, Stack { name: stack, files, .. }: &Stack) -> String {
+        let file = files.first().map(|path| format!(", which was {path}")).unwrap_or_default();
         let effect = match self {
             Self::Removals => "it removes no old snapshots or backups",
             Self::Everything => "it makes no backups, because the original may still run elsewhere,",
         };
-        format!("a restore has brought back the schedule of {stack}: {effect} until `orch up` confirms it")
+        format!(
+            "a restore has brought back the schedule of {stack}: {effect} until `orch up` confirms it; that needs its stack file{file}"
+        )
     }
 }
 

@@ -74,7 +74,7 @@ impl State {
             data.snapshot_error.as_ref().map(|why| format!("the last scheduled snapshot of {name} has failed: {why}")),
             verify_error.map(|why| format!("the last verification of a backup of {name} has failed: {why}")),
             is_damaged.then(|| format!("a backup of {name} is damaged; the next one sends those blocks again")),
-            data.hold.map(|hold| hold.describe(name)),
+            data.hold.map(|hold| hold.describe(stack)),
             is_empty.then(|| format!("the newest {noun} of {name} has no data")),
             is_lacking.then(|| match policy.repo {
                 Some(_) => format!(

@@ -225,10 +225,12 @@ fn broken(error: reqwest::Error) -> Failure {
     let is_connect = error.is_connect();
     let reason = deepest(error);
     // rustls's error is boxed in several layers that hide its type.
-    if reason.contains("certificate") || reason.contains("corrupt message") {
-        return Failure::Final(io::Error::other(format!(
-            "TLS fails: {reason}; AWS_CA_BUNDLE names a file with a private CA"
-        )));
+    let hints = [
+        ("certificate", "AWS_CA_BUNDLE names a file with a private CA"),
+        ("corrupt message", "for a server without TLS, write s3:http://"),
+    ];
+    if let Some((_, hint)) = hints.into_iter().find(|(words, _)| reason.contains(words)) {
+        return Failure::Final(io::Error::other(format!("TLS fails: {reason}; {hint}")));
     }
     let what = if is_connect { "no connection to the server" } else { "the connection broke" };
     Failure::Transient(io::Error::new(ErrorKind::NotConnected, format!("{what}: {reason}")), Duration::ZERO)
