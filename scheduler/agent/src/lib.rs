@@ -24,6 +24,7 @@ mod execute;
 mod facts;
 pub mod health;
 mod hooks;
+mod host_path;
 mod image;
 mod ingress;
 mod journal;

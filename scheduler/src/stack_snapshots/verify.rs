@@ -2,18 +2,21 @@
 //!
 //! The copy has a short time to live, which this work renews. So it goes even if the agent or the command is killed.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::os::unix::fs::FileTypeExt;
-use std::path::{Path, PathBuf};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use orch_api::control::Goal;
 use orch_api::error::{ErrorCode, ErrorDetail, Reason};
+use orch_api::snapshot::step::Step;
 use orch_api::snapshot::{VERIFY_TTL_MS, WorkResult};
-use orch_core::{ApplyStack, Command, DataCommand, RestoreStack, RestoreTarget, StackSnapshot, State, Task, UpOptions};
+use orch_core::{
+    ApplyStack, Command, DataCommand, NodeState, RestoreStack, RestoreTarget, StackSnapshot, State, Task, UpOptions,
+};
 use orch_spec::assignment::{Health, TaskState};
 use orch_spec::copy::{CopyOf, HostPath, seal};
+use orch_spec::model::{Constraint, ConstraintOperator, MountSource, ServiceSpec, StackSpec};
 use orch_spec::request::RequestResult;
 use orch_spec::snapshot::{LATEST, Policy, same_repo};
 
@@ -30,8 +33,6 @@ const RENEWAL_INTERVAL: Duration = Duration::from_secs(2);
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a service without a health check must keep running. It counts as ready before it has read its data.
 const WATCH_TIME: Duration = Duration::from_secs(5);
-/// How many entries of a mounted folder are searched for sockets. Programs keep those near the top.
-const SEARCHED_ENTRIES: usize = 10_000;
 
 /// How a backup is verified.
 #[derive(Debug, Clone, Copy, Default)]
@@ -44,34 +45,12 @@ pub(crate) struct Verification {
     pub(crate) is_manual: bool,
 }
 
-/// What a path is on this host. Other nodes are taken to have the same.
-fn look(path: &str) -> HostPath {
-    let is_for_channels = ["/run", "/var/run"].contains(&path)
-        || ["/dev", "/proc", "/sys"].iter().any(|top| Path::new(path).starts_with(top));
-    match std::fs::metadata(path) {
-        Ok(found) if found.is_file() => HostPath::File,
-        Ok(found) if !found.is_dir() => HostPath::Channel,
-        _ if is_for_channels || path.ends_with(".sock") => HostPath::Channel,
-        _ if ["/run", "/var/run"].iter().any(|top| Path::new(path).starts_with(top)) => HostPath::FolderWithChannel,
-        _ if has_channel(path) => HostPath::FolderWithChannel,
-        _ => HostPath::Folder,
-    }
-}
-
-/// Whether a socket or a FIFO is among the topmost entries of a tree.
-fn has_channel(top: &str) -> bool {
-    let (mut folders, mut left) = (VecDeque::from([PathBuf::from(top)]), SEARCHED_ENTRIES);
-    while let Some(folder) = folders.pop_front().filter(|_| left > 0) {
-        for entry in std::fs::read_dir(folder).into_iter().flatten().flatten().take(left) {
-            left -= 1;
-            match entry.file_type() {
-                Ok(kind) if kind.is_socket() || kind.is_fifo() => return true,
-                Ok(kind) if kind.is_dir() => folders.push_back(entry.path()),
-                _ => {}
-            }
-        }
-    }
-    false
+/// The sources of a service's bind mounts.
+fn binds(service: &ServiceSpec) -> impl Iterator<Item = &String> {
+    service
+        .volumes
+        .iter()
+        .filter_map(|it| if let MountSource::Bind { path, .. } = &it.source { Some(path) } else { None })
 }
 
 fn failed(text: String) -> ErrorDetail {
@@ -118,7 +97,7 @@ impl Data {
         let copy = CopyOf { original: stack.to_owned(), name: format!("{NAME_PREFIX}{:.8}", job.id) };
         let mut result = WorkResult { snapshots: vec![snapshot_view::snapshot(&snapshot)], ..WorkResult::default() };
         result.warnings.clone_from(&repository.damage);
-        let target = self.sealed_copy(&mut snapshot, &copy, &mut result.warnings).await?;
+        let target = self.sealed_copy(job, &mut snapshot, &copy, &mut result.warnings).await?;
         let plan = self.read(|state| state.plan_restore(request::initiator().as_ref(), &snapshot, &target));
         let copied: BTreeSet<String> = plan.map_err(refused)?.exchanges.into_iter().map(|it| it.key).collect();
         let unused = snapshot.parts.iter().filter(|part| !copied.contains(&part.key));
@@ -176,6 +155,7 @@ impl Data {
     /// The `up` of the copy. Gives the volumes of the snapshot their nodes.
     async fn sealed_copy(
         &self,
+        job: &Job,
         snapshot: &mut StackSnapshot,
         copy: &CopyOf,
         warnings: &mut Vec<String>,
@@ -185,7 +165,12 @@ impl Data {
         self.read(|state| state.place_pulled(snapshot, own));
         let content = &snapshot.content;
         let mut spec = (*content.spec).clone();
+        let (paths, searched) = self.look_at_binds(job, &spec).await;
+        let look = |path: &str| paths.get(path).copied().unwrap_or(HostPath::Channel);
         warnings.extend(seal(&mut spec, copy, &(&content.completed_jobs | &content.failed_tools), look));
+        for service in spec.services.values_mut().filter(|it| binds(it).next().is_some()) {
+            service.deploy.placement.constraints.push(searched.clone());
+        }
         let mut scale = content.replicas.clone();
         scale.retain(|service, _| spec.services.contains_key(service));
         let used = spec.services.iter().filter(|(name, _)| scale.get(*name) != Some(&0));
@@ -201,6 +186,28 @@ impl Data {
         let (images, options) =
             (images.collect(), UpOptions { scale, ttl_ms: Some(VERIFY_TTL_MS), ..UpOptions::default() });
         Ok(RestoreTarget::Up(Box::new(ApplyStack { spec: Arc::new(spec), files: Vec::new(), options, images })))
+    }
+
+    /// What the sources of a stack's bind mounts are on the nodes, and a constraint that only the nodes meet which have told that.
+    async fn look_at_binds(&self, job: &Job, spec: &StackSpec) -> (BTreeMap<String, HostPath>, Constraint) {
+        let paths: BTreeSet<&String> = spec.services.values().flat_map(binds).collect();
+        let nodes: Vec<_> = self.read(|state| {
+            let up = state.nodes.iter().filter(|(_, node)| node.state != NodeState::Down && !paths.is_empty());
+            up.map(|(id, _)| id.clone()).collect()
+        });
+        let step = Step::Look { paths: paths.into_iter().cloned().collect() };
+        let answers =
+            join_all(nodes.iter().map(|node| self.step::<BTreeMap<String, HostPath>>(job, node, &step))).await;
+        let (mut found, mut values) = (BTreeMap::new(), Vec::new());
+        for (node, answer) in nodes.into_iter().zip(answers) {
+            let Ok(answer) = answer else { continue };
+            values.push(node.0);
+            for (path, kind) in answer {
+                let known = found.entry(path).or_insert(kind);
+                *known = kind.max(*known);
+            }
+        }
+        (found, Constraint { key: "node.id".to_owned(), operator: ConstraintOperator::In, values })
     }
 
     async fn keep_alive(&self, copy: &str) -> ! {

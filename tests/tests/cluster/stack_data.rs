@@ -345,6 +345,16 @@ fn one_command_brings_back_the_included_folder_of_a_lost_node() {
 }
 
 #[test]
+fn verify_reaches_no_socket_that_only_a_worker_has() {
+    let hosts = stack_with_folder_on_a_worker("'./disk/run:/talk:ro'");
+    let (host, script) = (hosts.host(1), "find /talk -type p 2>/dev/null; cat /data/f");
+    host.bash("mkdir disk/run").run().ok();
+    assert_eq!(exec(host, "db", script), "/talk/queue\ncat");
+    let verified = host.orch(&["snapshot", "verify", "--", "db", "sh", "-c", script]).ok().says(&["verified without"]);
+    assert_eq!(verified.lines(), ["cat"]);
+}
+
+#[test]
 fn snapshot_on_a_former_node_neither_splits_its_service_nor_leaves_unnoticed() {
     let hosts = Hosts::cluster(&["worker"]);
     hosts.load("busybox");

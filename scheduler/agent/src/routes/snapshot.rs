@@ -24,7 +24,7 @@ use super::{Answer, blocking};
 use crate::body::{body_reader, written_body};
 use crate::lower::label;
 use crate::refusal::snapshot_detail;
-use crate::{Shared, copies, repository};
+use crate::{Shared, copies, host_path, repository};
 
 /// How often a step reports its progress. The leader takes a longer silence for a lost node.
 const REPORT_INTERVAL: Duration = Duration::from_millis(250);
@@ -121,6 +121,9 @@ impl Steps {
             }
             Step::Collect { id, key, volume, data } => {
                 engine.collect_volume(&id, &key, &volume, data.as_deref()).map(sized).inspect(|_| self.observe(&volume))
+            }
+            Step::Look { paths } => {
+                Ok(json!(paths.iter().map(|it| (it, host_path::look(it))).collect::<BTreeMap<_, _>>()))
             }
             Step::Survey { labels } => store.survey(&labels).map(|found| json!(found)),
             Step::Remove { id } => store.remove(&id).map(|()| Value::Null),

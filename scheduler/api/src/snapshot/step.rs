@@ -47,6 +47,8 @@ pub enum Step {
     ExchangeFolder { id: String, key: String, path: String, keeps_files: bool },
     /// Move a volume into a snapshot, if it has the data with this id. The answer is its size, if any.
     Collect { id: String, key: String, volume: String, data: Option<String> },
+    /// The answer has a [`HostPath`](orch_spec::copy::HostPath) for each of these paths.
+    Look { paths: Vec<String> },
     /// Write labels into the folders of these ids. The answer has all folders with their labels.
     Survey { labels: BTreeMap<String, String> },
     /// Remove a snapshot.

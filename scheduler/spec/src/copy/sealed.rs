@@ -7,6 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 use std::path::Path;
 
+use serde::{Deserialize, Serialize};
+
 use crate::model::{
     CopyOf, Data, LIVE_KEYS, MountSource, MountSpec, NamespaceMode, NetworkAttachment, NetworkMode, NetworkSpec,
     ServiceSpec, StackSpec, VolumeSpec,
@@ -15,17 +17,18 @@ use crate::model::{
 /// The key of the network for services that were on none of the stack.
 const DEFAULT_NETWORK: &str = "default";
 
-/// What the source of a bind mount is.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// What the source of a bind mount is. Where nodes differ, the greatest counts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum HostPath {
+    /// A folder without a socket or a FIFO, or nothing.
+    Folder,
     /// A regular file.
     File,
-    /// A socket or a device, or a folder for those.
-    Channel,
     /// A folder with a socket or a FIFO in it. A read-only mount does not keep a container from writing to those.
     FolderWithChannel,
-    /// Another folder, or nothing.
-    Folder,
+    /// A socket or a device, or a folder for those.
+    Channel,
 }
 
 /// Makes a sealed copy of a stack, without the services `left_out`. Returns a warning for each setting whose loss a service may notice.
