@@ -743,3 +743,53 @@ fn hints_on_a_new_host_name_what_is_missing() {
     snapshot(&host, &["restore", "one"]).ok().says(&[&file]);
     host.orch(&["-p", "shop", "down", "-v", "-t", "0"]).ok();
 }
+
+#[test]
+fn immutable_file_refuses_the_restore_of_its_folder_before_anything_stops() {
+    orch_test_needs::program("chattr");
+    let host = host_with_gallery("", "");
+    host.up();
+    host.orch(&["snapshot", "create", "one"]).ok();
+    let running = host.running();
+    host.bash("echo dog >photos/f; chattr +i photos/f").run().ok();
+    let refused = host.orch(&["snapshot", "restore", "one"]);
+    // Before any assertion: the folder of the host cannot be removed with the flag.
+    host.bash("chattr -i photos/f").run().ok();
+    refused.code(1).says(&["photos/f is immutable"]);
+    assert_eq!((host.running(), read(&host, "/data/f")), (running, "dog".to_owned()));
+    host.orch(&["down", "-v", "-t", "0"]).ok();
+}
+
+#[test]
+fn earlier_restore_does_not_make_the_backup_of_an_empty_folder_the_latest() {
+    let host = host_with_gallery("", "");
+    host.stack(&gallery("", "volumes: {kept: {}}").replace("'./photos:/data'", "'./photos:/data', 'kept:/kept'"));
+    host.up();
+    back_up(&host, "full");
+    host.orch(&["snapshot", "restore", "latest"]).ok();
+    host.bash("mv photos lost").run().ok();
+    host.orch(&["up", "-d", "--wait", "--force-recreate"]).ok();
+    back_up(&host, "empty");
+    host.orch(&["snapshot", "restore", "latest"]).code(1).says(&["full (of former volumes", "empty (of the present"]);
+    host.orch(&["snapshot", "restore", "full"]).ok();
+    host.orch(&["snapshot", "restore", "latest"]).ok().says(&["backup full"]);
+    assert_eq!(read(&host, "/data/f"), "cat");
+    host.orch(&["down", "-v", "-t", "0"]).ok();
+}
+
+#[test]
+fn status_misses_a_volume_that_was_recreated_since_the_backup() {
+    let host = Host::with_busybox();
+    host.write("password", "correct");
+    host.stack(&format!("x-snapshots: {{schedule: 24h, repo: repo, passphrase: password}}{SHOP}"));
+    host.up();
+    until(WAIT_TIMEOUT, "the first backup", || status(&host)["name"].is_string());
+    assert_eq!(status(&host)["missing"], json!([]));
+    host.orch(&["down", "-v", "-t", "0"]).ok();
+    host.up();
+    let problem = "not in the backups of shop: shop_data (it was recreated; the next one will have it)";
+    assert_eq!(status(&host)["problems"], json!([problem]));
+    back_up(&host, "new");
+    assert_eq!(status(&host)["problems"], json!([]));
+    host.orch(&["down", "-v", "-t", "0"]).ok();
+}
