@@ -299,7 +299,7 @@ impl Repository {
         prune::free(&self.vault, &self.snapshots, &lock).map_err(|error| Error::NotFreed { source: error.into() })
     }
 
-    /// Reads all packs, and takes the damaged blobs out of them. A later push sends those again, which also mends older backups.
+    /// Reads all packs, and takes the damaged blobs out of them. A later push sends those again, which also repairs older backups.
     ///
     /// # Errors
     /// [`Error::Locked`], and when the repository cannot be read or written.

@@ -39,7 +39,7 @@ pub(crate) struct Repository<'r> {
     pub(super) damage: Vec<String>,
 }
 
-/// What a user is told of a repository that was created. Its name may have a typing error.
+/// What an answer says of a repository that was created. Its name may have a typing error.
 #[derive(Debug, Default)]
 pub(crate) struct Creation {
     repo: Option<String>,

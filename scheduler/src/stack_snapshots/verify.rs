@@ -188,7 +188,7 @@ impl Data {
         Ok(RestoreTarget::Up(Box::new(ApplyStack { spec: Arc::new(spec), files: Vec::new(), options, images })))
     }
 
-    /// What the sources of a stack's bind mounts are on the nodes, and a constraint that only the nodes meet which have told that.
+    /// What the sources of a stack's bind mounts are on the nodes, and a constraint that selects the nodes that have answered.
     async fn look_at_binds(&self, job: &Job, spec: &StackSpec) -> (BTreeMap<String, HostPath>, Constraint) {
         let paths: BTreeSet<&String> = spec.services.values().flat_map(binds).collect();
         let nodes: Vec<_> = self.read(|state| {

@@ -683,7 +683,7 @@ fn verify_fails_on_a_crash_after_the_start_and_on_a_damaged_newest_backup() {
 }
 
 #[test]
-fn push_after_a_failed_verify_mends_the_damaged_block() {
+fn push_after_a_failed_verify_repairs_the_damaged_block() {
     orch_test_needs::program("restic");
     let host = host_with_gallery("schedule: '@yearly'", "");
     host.bash("head -c 3000000 /dev/urandom >photos/big; echo only here >photos/old").run().ok();
