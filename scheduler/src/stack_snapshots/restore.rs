@@ -68,14 +68,14 @@ fn by_node(exchanges: &[Exchange]) -> BTreeMap<&NodeId, Vec<&Exchange>> {
     nodes
 }
 
-/// Fails a restore that has left a lost volume of the stack without data.
+/// Fails a restore that has left a lost volume or folder of the stack without data.
 fn check_has_data(state: &State, stack: &str, filled: &BTreeMap<String, String>) -> Result<(), ErrorDetail> {
-    let tasks = state.stack_tasks(stack).filter(|task| task.is_replica() && !task.is_retiring());
-    let mounted = tasks.flat_map(|task| state.revision(task.revision).volumes.values());
+    let tasks = || state.stack_tasks(stack).filter(|task| task.is_replica() && !task.is_retiring());
+    let mounted = tasks().flat_map(|task| state.revision(task.revision).volumes.values());
     let mut others = mounted.filter(|name| !filled.values().any(|it| it == *name));
-    let Some(why) = others.find_map(|name| state.volume_trouble(state.volumes.get(name)?, Some(now_ms()))) else {
-        return Ok(());
-    };
+    let of_volume = others.find_map(|name| state.volume_trouble(state.volumes.get(name)?, Some(now_ms())));
+    let of_folder = || tasks().filter(|task| task.node.is_none()).find_map(|task| state.folder_trouble(task));
+    let Some(why) = of_volume.or_else(of_folder) else { return Ok(()) };
     Err(ErrorDetail::new(
         ErrorCode::Failed,
         format!("the snapshot is restored, but lacks a volume that is lost; {why}"),

@@ -333,11 +333,15 @@ services: {{db: {{image: busybox, init: true, command: [sleep, infinity], volume
 fn one_command_brings_back_the_included_folder_of_a_lost_node() {
     let hosts = stack_with_folder_on_a_worker("");
     let host = hosts.host(1);
+    host.write("bare.yaml", "name: bare\nservices: {db: {image: busybox, init: true, command: [sleep, infinity]}}");
+    host.orch(&["-f", "bare.yaml", "up", "-d", "--wait"]).ok();
+    host.orch(&["-f", "bare.yaml", "snapshot", "create", "empty"]).ok();
     hosts.partition(&[2], &[1]);
     until(WAIT_TIMEOUT, "the way out is named", || {
         let listed = host.orch(&["ps", "--format", "json"]).transcript();
         listed.contains("is on host2, which is down") && listed.contains("restore latest` returns to the backup night")
     });
+    host.orch(&["snapshot", "restore", "bare/empty"]).code(1).says(&["lacks a volume that is lost; folder"]);
     host.orch(&["snapshot", "restore", "latest"]).ok();
     assert_eq!(exec(host, "db", "cat /data/f"), "cat");
     host.orch(&["up", "-d", "--wait", "--force-recreate"]).ok();
