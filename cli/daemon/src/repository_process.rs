@@ -165,9 +165,9 @@ fn run(job: RepositoryJob, progress: orch_volume_backup::Progress<'_>) -> Result
             }
         }
         RepositoryAction::Repair => repository.repair().map_err(detail)?,
-        RepositoryAction::Remove { backups } => {
+        RepositoryAction::Remove { backups, are_expired } => {
             let backups = with_ids(&repository, &backups)?;
-            repository.remove(&backups).map_err(detail)?;
+            if are_expired { repository.expire(&backups) } else { repository.remove(&backups) }.map_err(detail)?;
         }
     }
     Ok(answer)

@@ -25,8 +25,8 @@ use crate::tree::Node;
 use crate::vault::Vault;
 use crate::{prune, restore};
 
-/// How long a commit waits to free the space of replaced backups. The next removal frees it as well.
-const COMMIT_LOCK_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long to wait in order to free the space of replaced or expired backups. The next removal frees it as well.
+const FREE_LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A reader without a lock starts again when the index changes, which a removal does once for each index file.
 const MAX_DOCUMENT_ATTEMPTS: usize = 100;
@@ -234,11 +234,16 @@ impl Repository {
         if new.replaces.is_empty() {
             return Ok(backup);
         }
-        self.forget(new.replaces)?;
-        drop(lock);
-        let lock = Lock::take(&self.vault, Sharing::Exclusive, COMMIT_LOCK_TIMEOUT.min(self.timeouts.lock));
+        self.forget_beside_others(new.replaces, lock).map(|()| backup)
+    }
+
+    /// Removes backups under a shared lock, and frees their space unless another process holds one.
+    fn forget_beside_others(&self, backups: &[Backup], shared: Lock) -> Result<(), Error> {
+        self.forget(backups)?;
+        drop(shared);
+        let lock = Lock::take(&self.vault, Sharing::Exclusive, FREE_LOCK_TIMEOUT.min(self.timeouts.lock));
         match lock.and_then(|lock| prune::free(&self.vault, &self.snapshots, &lock)) {
-            Ok(()) | Err(Error::Locked { .. }) => Ok(backup),
+            Ok(()) | Err(Error::Locked { .. }) => Ok(()),
             Err(error) => Err(Error::NotFreed { source: error.into() }),
         }
     }
@@ -297,6 +302,15 @@ impl Repository {
         let lock = self.lock(Sharing::Exclusive)?;
         self.forget(backups)?;
         prune::free(&self.vault, &self.snapshots, &lock).map_err(|error| Error::NotFreed { source: error.into() })
+    }
+
+    /// Removes the backups. Their space is freed unless another process holds a lock; then the next removal frees it.
+    ///
+    /// # Errors
+    /// With [`Error::NotFreed`] the backups are gone.
+    pub fn expire(&mut self, backups: &[Backup]) -> Result<(), Error> {
+        self.push = None;
+        self.forget_beside_others(backups, self.lock(Sharing::Shared)?)
     }
 
     /// Reads all packs, and takes the damaged blobs out of them. A later push sends those again, which also repairs older backups.

@@ -105,7 +105,8 @@ impl Repository<'_> {
                 .with_hint("`restic check --read-data` lists all damage")
                 .with_reason(Reason::Damaged);
         }
-        ErrorDetail::new(ErrorCode::NotFound, format!("{} has no snapshot {name} of stack {stack}", self.access.repo))
+        let what = if name == LATEST { "backup".to_owned() } else { format!("snapshot {name}") };
+        ErrorDetail::new(ErrorCode::NotFound, format!("{} has no {what} of stack {stack}", self.access.repo))
             .with_hint(format!("`orch snapshot ls --all --repo {}` lists its snapshots", self.access.repo))
     }
 
@@ -182,8 +183,8 @@ impl Repository<'_> {
 
     /// The same, unless it knows a newer one.
     async fn record_if_newer(&self, backup: &StackSnapshot) -> Result<(), ErrorDetail> {
-        let known = self.data.read(|state| state.known_backup(&backup.stack, &self.access.repo).cloned());
-        let is_older = known.is_some_and(|it| it.created_at > backup.created_at && it.name != backup.name);
+        let is_older =
+            self.known(&backup.stack).is_some_and(|it| it.created_at > backup.created_at && it.name != backup.name);
         if is_older || backup.copy.is_some() { Ok(()) } else { self.record(&backup.stack, Some(backup)).await }
     }
 
@@ -259,8 +260,25 @@ impl Repository<'_> {
         with_documents: bool,
         may_create: bool,
     ) -> Result<Vec<StoredBackup>, ErrorDetail> {
+        let whole = stack.filter(|_| name.is_none() && with_documents).map(|stack| (stack, self.known(stack)));
         let (stack, name) = (stack.map(str::to_owned), name.map(str::to_owned));
-        self.here("reading the repository", RepositoryAction::List { stack, name, with_documents, may_create }).await
+        let list = RepositoryAction::List { stack, name, with_documents, may_create };
+        let backups = self.here("reading the repository", list).await?;
+        // The status must not name a backup that is gone, whoever has removed it. A push may have ended during the listing.
+        if let Some((stack, Some(known))) = whole
+            && !backups.iter().any(|it| it.time == known.created_at)
+            && self.known(stack) == Some(known)
+        {
+            let mut left = backups.iter().filter_map(|it| document::decode(it).ok());
+            let newest =
+                left.rfind(|it| it.copy.is_none() && self.data.read(|state| state.has_data_of(it) != Some(false)));
+            self.record(stack, newest.as_ref()).await?;
+        }
+        Ok(backups)
+    }
+
+    fn known(&self, stack: &str) -> Option<KnownBackup> {
+        self.data.read(|state| state.known_backup(stack, &self.access.repo).cloned())
     }
 
     /// `snapshot ls --repo`.
@@ -431,29 +449,26 @@ impl Repository<'_> {
         };
         let snapshots = backups.iter().map(named).collect();
         if !dry_run {
-            let is_known = |it: &&StoredBackup| {
-                self.data.read(|state| {
-                    state.known_backup(&it.stack, &self.access.repo).is_some_and(|known| known.name == it.name)
-                })
-            };
+            let is_known = |it: &&StoredBackup| self.known(&it.stack).is_some_and(|known| known.name == it.name);
             let stacks: BTreeSet<String> = backups.iter().filter(is_known).map(|it| it.stack.clone()).collect();
-            let removed = self.remove_backups(backups).await;
-            // They may be gone although their space is not freed.
+            let removed = self.remove_backups(backups, false).await;
+            // They may be gone although their space is not freed. A listing corrects the status.
             for stack in stacks {
-                let left = self.backups(Some(&stack), None, true, false).await?;
-                let mut left = left.iter().filter_map(|it| document::decode(it).ok());
-                let newest =
-                    left.rfind(|it| it.copy.is_none() && self.data.read(|state| state.has_data_of(it) != Some(false)));
-                self.record(&stack, newest.as_ref()).await?;
+                self.backups(Some(&stack), None, true, false).await?;
             }
             removed?;
         }
         Ok(WorkResult { snapshots, ..WorkResult::default() })
     }
 
-    pub(super) async fn remove_backups(&mut self, backups: Vec<StoredBackup>) -> Result<(), ErrorDetail> {
+    /// `are_expired`: it does not wait for other users of the repository, and may leave the space to a later removal.
+    pub(super) async fn remove_backups(
+        &mut self,
+        backups: Vec<StoredBackup>,
+        are_expired: bool,
+    ) -> Result<(), ErrorDetail> {
         let backups = backups.into_iter().map(|backup| backup.id).collect();
         let _turn = tokio::time::timeout(OTHER_WORK_TIMEOUT, self.turns().write_owned()).await;
-        self.here("freeing space", RepositoryAction::Remove { backups }).await.map(drop)
+        self.here("freeing space", RepositoryAction::Remove { backups, are_expired }).await.map(drop)
     }
 }

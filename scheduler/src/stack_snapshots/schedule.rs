@@ -108,7 +108,7 @@ impl Data {
         backups.retain(|backup| backup.cause == Cause::Schedule.as_str() && backup.cluster == cluster);
         let old = expired(&Vec::from_iter(backups.iter().filter_map(|backup| document::decode(backup).ok())));
         backups.retain(|backup| old.contains(&backup.time) && backup.time != snapshot.created_at);
-        if backups.is_empty() { Ok(()) } else { repository.remove_backups(backups).await }
+        if backups.is_empty() { Ok(()) } else { repository.remove_backups(backups, true).await }
     }
 
     /// When the volume of a part was created on its node, milliseconds since the epoch; `None` = the node does not tell.

@@ -791,5 +791,8 @@ fn status_misses_a_volume_that_was_recreated_since_the_backup() {
     assert_eq!(status(&host)["problems"], json!([problem]));
     back_up(&host, "new");
     assert_eq!(status(&host)["problems"], json!([]));
+    host.sh(Place::Host, &format!("rm {}/repo/snapshots/*", host.folder().display()));
+    snapshot(&host, &["verify"]).code(1).says(&["has no backup of stack shop"]);
+    assert_eq!(status(&host)["name"], Value::Null, "it names a backup that is gone");
     host.orch(&["down", "-v", "-t", "0"]).ok();
 }

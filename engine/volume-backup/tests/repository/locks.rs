@@ -64,6 +64,10 @@ fn lock_of_restic_counts_even_without_its_process() -> Result<()> {
     restic.wait()?;
     assert!(blocked.unwrap_err().to_string().contains(&format!("process {}", restic.id())));
     assert!(matches!(repository.remove(&[]), Err(Error::Locked { .. })));
+    let volume = store(&mut repository, "data", &site.volume(&[(1, 10)])?)?;
+    let backup = commit(&mut repository, "old", &[volume], &[])?;
+    repository.expire(&[backup])?;
+    assert!(repository.backups()?.is_empty(), "a lock must not hold up `keep`");
     site.restic(&["unlock"])?;
     Ok(repository.remove(&[])?)
 }

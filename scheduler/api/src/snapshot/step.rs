@@ -131,8 +131,12 @@ pub enum RepositoryAction {
     Fetch { backup: String },
     /// Read all blocks, and remove the damaged ones.
     Repair,
-    /// Remove backups by id.
-    Remove { backups: Vec<String> },
+    /// Remove backups by id. The space of expired ones is freed only if no other process uses the repository.
+    Remove {
+        backups: Vec<String>,
+        #[serde(default)]
+        are_expired: bool,
+    },
 }
 
 /// A snapshot in a repository.

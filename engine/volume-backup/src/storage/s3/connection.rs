@@ -226,7 +226,10 @@ fn broken(error: reqwest::Error) -> Failure {
     let reason = deepest(error);
     // rustls's error is boxed in several layers that hide its type.
     let hints = [
-        ("certificate", "AWS_CA_BUNDLE names a file with a private CA"),
+        (
+            "certificate",
+            "for a private CA, append its PEM text to the secret of `credentials`, or with --repo set AWS_CA_BUNDLE",
+        ),
         ("corrupt message", "for a server without TLS, write s3:http://"),
     ];
     if let Some((_, hint)) = hints.into_iter().find(|(words, _)| reason.contains(words)) {
