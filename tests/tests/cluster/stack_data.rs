@@ -338,7 +338,7 @@ fn one_command_brings_back_the_included_folder_of_a_lost_node() {
     host.orch(&["-f", "bare.yaml", "snapshot", "create", "empty"]).ok();
     hosts.partition(&[2], &[1]);
     until(WAIT_TIMEOUT, "the way out is named", || {
-        let listed = host.orch(&["ps", "--format", "json"]).transcript();
+        let listed = host.orch(&["ps"]).transcript();
         listed.contains("is on host2, which is down") && listed.contains("restore latest` returns to the backup night")
     });
     host.orch(&["snapshot", "restore", "bare/empty"]).code(1).says(&["lacks a volume that is lost; folder"]);

@@ -188,9 +188,16 @@ pub(crate) async fn ps(settings: &Settings, args: Ps) -> Result<Exit> {
     let waits = |row: &PsRow| matches!(&*row.state, "pending" | "preparing") || !row.waiting_on.is_empty();
     if matches!(format, Format::Table) && rows.iter().any(waits) {
         let volumes = client.call(&routes::VOLUMES, [], &()).await.unwrap_or_default();
-        for volume in volumes.iter().filter(|volume| rows.iter().any(|row| volume.users.contains(&row.name))) {
-            if !volume.problem.is_empty() {
-                printer::message(&format!("warning: {}", volume.problem));
+        let troubled = || volumes.iter().filter(|volume| !volume.problem.is_empty());
+        for volume in troubled().filter(|volume| rows.iter().any(|row| volume.users.contains(&row.name))) {
+            printer::message(&format!("warning: {}", volume.problem));
+        }
+        // The table has the last status of a container whose node is down.
+        let is_shown = |task: &&TaskView| !task.node.is_empty() && rows.iter().any(|row| row.task == task.id);
+        for task in view.tasks.iter().filter(is_shown) {
+            let is_explained = troubled().any(|volume| volume.users.contains(&task.container_name));
+            if let Some(wait) = task.waiting_on.iter().find(|wait| wait.kind == "node" && !is_explained) {
+                printer::message(&format!("warning: {} waits for {}", task.container_name, wait.text));
             }
         }
     }
