@@ -158,8 +158,8 @@ impl Control {
         self.ask(|reply| Message::Propose { data, durable, reply, _permit: permit }).await?
     }
 
-    /// The stacks that need a snapshot before this command of the present request.
-    pub(crate) fn snapshots_before(&self, command: &Command) -> Vec<String> {
+    /// The stacks that need a snapshot before this command of the present request, each with whether it has a fresh one.
+    pub(crate) fn snapshots_before(&self, command: &Command) -> Vec<(String, bool)> {
         let (now_ms, time_ms, initiator, command) =
             (now_ms(), Some(self.log_time()), request::initiator(), command.clone());
         let entry = Entry { now_ms, time_ms, nonce: 0, request: None, initiator, goal: None, command };

@@ -19,7 +19,7 @@ impl Data {
     pub(crate) async fn snapshots_before(&self, command: &Command) -> Result<(), ErrorDetail> {
         let max_pause_ms =
             if let Command::ApplyStack(up) = command { up.spec.snapshot_policy().max_pause_ms } else { None };
-        for stack in self.control().snapshots_before(command) {
+        for (stack, _) in self.control().snapshots_before(command).into_iter().filter(|(_, is_taken)| !is_taken) {
             self.snapshot_for_undo(&stack, max_pause_ms).await?;
         }
         Ok(())

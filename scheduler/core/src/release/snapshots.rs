@@ -29,23 +29,20 @@ impl State {
         self.time < snapshot_end.saturating_add(FRESH_SNAPSHOT_MS)
     }
 
-    /// The stacks that need a snapshot before an entry. The entry is applied to a copy of the state, so any command that makes a release
-    /// is found.
-    pub fn snapshots_before(&self, entry: &Entry) -> Vec<String> {
+    /// The stacks that need a snapshot before an entry, each with whether one was taken a moment ago. The entry is applied to a copy of the
+    /// state, so any command that makes a release is found.
+    pub fn snapshots_before(&self, entry: &Entry) -> Vec<(String, bool)> {
         let request: Option<&ApplyStack> = if let Command::ApplyStack(it) = &entry.command { Some(it) } else { None };
         if Occasion::new(&entry.command, &Answer::default()).origin == ReleaseOrigin::FailureAction {
             return Vec::new();
         }
         let is_asked = request.is_some_and(|it| it.options.snapshot);
+        let is_meant = |name: &String| request.is_none_or(|it| it.spec.name == *name);
+        let may_repeat = |it: &Releases| it.kept.iter().any(|it| it.is_taken_back && it.snapshot.is_some());
         let may_be_due = is_asked
             || request.is_some_and(|it| it.spec.snapshot_policy().before_up)
-            || self
-                .stacks
-                .values()
-                .map(|it| &it.data)
-                .chain(self.releases.values().map(|it| &it.data))
-                .any(has_before_up)
-            || self.releases.values().flat_map(|it| &it.kept).any(|it| it.is_taken_back && it.snapshot.is_some());
+            || self.stacks.iter().any(|(name, it)| is_meant(name) && has_before_up(&it.data))
+            || self.releases.iter().any(|(name, it)| is_meant(name) && (has_before_up(&it.data) || may_repeat(it)));
         let Some(mut next) = may_be_due.then(|| self.clone()) else { return Vec::new() };
         let outcome = next.apply(self.index + 1, entry);
         let Ok(answer) = outcome.result else { return Vec::new() };
@@ -66,9 +63,15 @@ impl State {
                 || is_asked
                     && is_applied
                     && (is_release || !answer.plan.is_empty() || !answer.plan.settings.is_empty());
-            is_wanted && self.has_something_to_keep(name) && !next.has_used_snapshot(self, name)
+            is_wanted && self.has_something_to_keep(name)
         };
-        outcome.changes.stacks.iter().filter(is_due).cloned().collect()
+        outcome
+            .changes
+            .stacks
+            .iter()
+            .filter(is_due)
+            .map(|name| (name.clone(), next.has_used_snapshot(self, name)))
+            .collect()
     }
 
     /// Whether the last entry has found a snapshot that was taken for it.

@@ -383,7 +383,7 @@ fn every_release_of_a_stack_with_before_up_needs_a_snapshot() {
     let is_due = |fleet: &Fleet, command: Command| {
         let entry =
             Entry { now_ms: fleet.clock, time_ms: None, nonce: 0, request: None, initiator: None, goal: None, command };
-        fleet.state.snapshots_before(&entry) == ["web"]
+        fleet.state.snapshots_before(&entry) == [("web".to_owned(), false)]
     };
     let up_is_due = |fleet: &Fleet, web| is_due(fleet, command(fleet, &file(web), UpOptions::default()));
     assert!(!up_is_due(&fleet, "web:1"), "there is no data yet");
