@@ -59,13 +59,14 @@ def ip(*words: str) -> None:
 
 
 class OrchHosts:
-    """orch on three machines."""
+    """orch on three machines, or on a single one without a cluster."""
 
     name = "orch"
 
-    def __init__(self, binary: str, work: Path | str, instance: str = "bench") -> None:
-        """`instance` names the control groups, which all runs on this kernel share."""
-        self.work, self.switch, self.instance = Path(work), f"orch-{instance}-{os.getpid()}", instance
+    def __init__(self, binary: str, work: Path | str, is_single: bool = False) -> None:
+        # Names of control groups are global, and several sets of hosts may run at once.
+        self.instance, self.is_single = f"b{os.urandom(3).hex()}", is_single
+        self.work, self.switch = Path(work), f"orch-bench-{self.instance}"
         self.binary, self.changing = binary, None
         self.hosts: dict[int, Any] = {}
         self.agents: dict[int, subprocess.Popen[bytes]] = {}
@@ -81,32 +82,39 @@ class OrchHosts:
         ip("netns", "add", self.switch)
         self.inside("ip", "link", "add", "switch", "type", "bridge")
         self.inside("ip", "link", "set", "switch", "up")
-        for number in HOSTS:
-            folder = self.work / f"host{number}"
-            for below in ("data", "run"):
-                (folder / below).mkdir(parents=True)
-            subprocess.run(["mount", "-t", "tmpfs", "tmpfs", folder / "run"], check=True)
-            command = ["unshare", "--mount", "--net", "--uts", "--pid", "--fork", "--kill-child", "sh", "-c", PROCESS_1, "host", str(number)]
-            host = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
-            self.hosts[number] = host
-            if host.stdout.readline() != b"ready\n":
-                sys.exit("a host could not be made")
-            children = Path(f"/proc/{host.pid}/task/{host.pid}/children").read_text().split()
-            host.first = children[0]
-            ip("link", "add", f"port{number}", "netns", self.switch, "type", "veth", "peer", "name", "eth0", "netns", host.first)
-            self.inside("ip", "link", "set", f"port{number}", "master", "switch", "up")
-            self.on(number, "ip", "address", "add", f"192.0.2.{number}/24", "dev", "eth0")
-            self.on(number, "ip", "link", "set", "eth0", "up")
-            env = {"ORCH_DATA_DIR": str(folder / "data"), "ORCH_RUN_DIR": str(folder / "run"), "ORCH_INSTANCE": f"{self.instance}{number}"}
-            self.sides[number] = Side(f"orch on host {number}", [str(self.binary)], env)
-            self.start(number)
+        for number in HOSTS[:1] if self.is_single else HOSTS:
+            self.add(number)
 
     def form_cluster(self) -> None:
-        self.call(1, "cluster", "init", "--advertise-addr", "192.0.2.1")
-        for number in HOSTS[1:]:
-            token = self.call(1, "-q", "cluster", "token", "manager").stdout.decode().strip()
-            self.call(number, "cluster", "join", "--token", token, "192.0.2.1")
-        until("all vote", self.is_whole)
+        if not self.is_single:
+            self.call(1, "cluster", "init", "--advertise-addr", "192.0.2.1")
+            for number in HOSTS[1:]:
+                self.join(number, 1)
+            until("all vote", self.is_whole)
+
+    def add(self, number):
+        folder = self.work / f"host{number}"
+        for below in ("data", "run"):
+            (folder / below).mkdir(parents=True)
+        subprocess.run(["mount", "-t", "tmpfs", "tmpfs", folder / "run"], check=True)
+        command = ["unshare", "--mount", "--net", "--uts", "--pid", "--fork", "--kill-child", "sh", "-c", PROCESS_1, "host", str(number)]
+        host = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        self.hosts[number] = host
+        if host.stdout.readline() != b"ready\n":
+            sys.exit("a host could not be made")
+        children = Path(f"/proc/{host.pid}/task/{host.pid}/children").read_text().split()
+        host.first = children[0]
+        ip("link", "add", f"port{number}", "netns", self.switch, "type", "veth", "peer", "name", "eth0", "netns", host.first)
+        self.inside("ip", "link", "set", f"port{number}", "master", "switch", "up")
+        self.on(number, "ip", "address", "add", f"192.0.2.{number}/24", "dev", "eth0")
+        self.on(number, "ip", "link", "set", "eth0", "up")
+        env = {"ORCH_DATA_DIR": str(folder / "data"), "ORCH_RUN_DIR": str(folder / "run"), "ORCH_INSTANCE": f"{self.instance}{number}"}
+        self.sides[number] = Side(f"orch on host {number}", [str(self.binary)], env)
+        self.start(number)
+
+    def join(self, number, manager):
+        token = self.call(manager, "-q", "cluster", "token", "manager").stdout.decode().strip()
+        self.call(number, "cluster", "join", "--token", token, f"192.0.2.{manager}")
 
     def inside(self, *words: str) -> None:
         subprocess.run(["ip", "netns", "exec", self.switch, *words], check=True)
