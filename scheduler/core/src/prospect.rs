@@ -124,8 +124,12 @@ impl State {
     /// Whether only a node that a user has drained or paused has the task's data.
     pub(crate) fn needs_closed_node(&self, task: &Task) -> bool {
         let volumes = local_volumes(self, self.revision(task.revision)).filter_map(|name| self.volumes.get(name));
-        let mut homes = volumes.filter(|it| it.moving.is_none()).filter_map(|it| self.nodes.get(it.pinned.as_ref()?));
-        !task.unplaced.is_empty() && homes.any(|node| node.availability != Availability::Active)
+        let is_closed = |node| self.nodes.get(node).is_some_and(|it| it.availability != Availability::Active);
+        let mut homes = volumes.filter(|it| it.moving.is_none()).filter_map(|it| it.pinned.as_ref());
+        let has_closed_folder = || {
+            self.folders_of(task).iter().filter_map(|it| it.homes).any(|it| !it.is_empty() && it.iter().all(is_closed))
+        };
+        !task.unplaced.is_empty() && (homes.any(is_closed) || has_closed_folder())
     }
 }
 
