@@ -23,11 +23,12 @@ pub fn main() -> ExitCode {
     orch_engine::open_files::raise_limit();
     let _ = nix::sys::prctl::set_name(c"orch-repository");
     let mut line = String::new();
-    let Ok(Ok(job)) = io::stdin().lock().read_line(&mut line).map(|_| serde_json::from_str(&line)) else {
+    let Ok(Ok(job)) = io::stdin().lock().read_line(&mut line).map(|_| serde_json::from_str::<RepositoryJob>(&line))
+    else {
         return ExitCode::FAILURE;
     };
     let ((sender, result), done) = (mpsc::channel(), Arc::new(AtomicU64::new(0)));
-    let counted = done.clone();
+    let (counted, runs_to_its_end) = (done.clone(), job.action.runs_to_its_end());
     std::thread::spawn(move || _ = sender.send(run(job, &|bytes| _ = counted.fetch_add(bytes, Ordering::Relaxed))));
     loop {
         let report = match result.recv_timeout(REPORT_INTERVAL) {
@@ -37,7 +38,7 @@ pub fn main() -> ExitCode {
             Err(mpsc::RecvTimeoutError::Disconnected) => return ExitCode::FAILURE,
         };
         let is_written = writeln!(io::stdout(), "{}", serde_json::json!(report)).is_ok();
-        if !is_written || !matches!(report, StepReport::Progress(..)) {
+        if !is_written && !runs_to_its_end || !matches!(report, StepReport::Progress(..)) {
             return ExitCode::SUCCESS;
         }
     }

@@ -39,7 +39,11 @@ pub(crate) fn run(
     };
     let mut child = spawn(&shared.config.repository_command).map_err(failed)?;
     let answer = converse(&mut child, &job, progress);
-    let _ = (child.kill(), child.wait());
+    drop(child.stdout.take());
+    if !job.action.runs_to_its_end() {
+        let _ = child.kill();
+    }
+    let _ = child.wait();
     let mut answer = answer.map_err(failed)??;
     for key in sizes.keys() {
         if is_fetch {

@@ -139,6 +139,14 @@ pub enum RepositoryAction {
     },
 }
 
+impl RepositoryAction {
+    /// Whether it goes on when its work is aborted. Its lock would keep other hosts out for half an hour.
+    #[must_use]
+    pub fn runs_to_its_end(&self) -> bool {
+        matches!(self, Self::Remove { .. } | Self::Repair)
+    }
+}
+
 /// A snapshot in a repository.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct StoredBackup {
