@@ -78,19 +78,22 @@ impl Data {
             }
             _ => Ok(found),
         });
-        let fail = async |name: &str, error: ErrorDetail| {
+        // A newer one may arrive meanwhile.
+        let chosen = if newest.is_some() { LATEST } else { name };
+        let fail = async |error: ErrorDetail| {
             let error = repository.note_damage(stack, error).await;
             if how.is_manual && !how.dry_run {
                 // The client gets the error in any case.
-                let _ = self.record_verdict(stack, (&repository.access.repo, name), Some(error.message.clone())).await;
+                let _ =
+                    self.record_verdict(stack, (&repository.access.repo, chosen), Some(error.message.clone())).await;
             }
             error
         };
         let (backup, mut snapshot) = match (found, newest) {
             (Ok(found), _) => found,
             // A wrong name or passphrase says nothing about the backups.
-            (Err(error), Some(it)) if error.code == ErrorCode::NotFound || error.reason == Some(Reason::Damaged) => {
-                return Err(fail(&it.name, error).await);
+            (Err(error), Some(_)) if error.code == ErrorCode::NotFound || error.reason == Some(Reason::Damaged) => {
+                return Err(fail(error).await);
             }
             (Err(error), _) => return Err(error),
         };
@@ -107,7 +110,7 @@ impl Data {
         }
         let name = std::mem::take(&mut snapshot.name);
         if let Err(error) = repository.fetch(backup, &mut snapshot).await {
-            return Err(fail(&name, error).await);
+            return Err(fail(error).await);
         }
         drop(turn);
         self.propose(DataCommand::Import(Box::new(snapshot))).await?;
@@ -130,9 +133,9 @@ impl Data {
         if let Err(error) = started {
             let message = format!("the stack does not get ready on backup {name}: {}", error.message);
             let hint = "the copy reaches nothing outside; `orch snapshot pull` and `orch up --copy NAME --from` make one that stays";
-            return Err(fail(&name, ErrorDetail { message, ..error.with_hint(hint) }).await);
+            return Err(fail(ErrorDetail { message, ..error.with_hint(hint) }).await);
         }
-        self.record_verdict(stack, (&repository.access.repo, &name), None).await?;
+        self.record_verdict(stack, (&repository.access.repo, chosen), None).await?;
         result.warnings.extend(removed.warnings);
         Ok(result)
     }
@@ -284,7 +287,11 @@ impl Data {
         has_passed: bool,
     ) -> Result<WorkResult, ErrorDetail> {
         let removed = self.remove_copy(job, (stack, copy)).await?;
-        let error = (!has_passed).then(|| format!("the command has failed on backup {}", backup.1));
+        let error = (!has_passed).then(|| match backup.1 {
+            "" => "the command could not be run".to_owned(),
+            LATEST => "the command has failed on the newest backup".to_owned(),
+            name => format!("the command has failed on backup {name}"),
+        });
         self.record_verdict(stack, backup, error).await.map(|()| removed)
     }
 

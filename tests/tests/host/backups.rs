@@ -426,7 +426,7 @@ fn verify_starts_a_sealed_copy_on_the_backup_and_removes_it() {
     let check = |service: &str, script: &str| host.orch(&["snapshot", "verify", "--", service, "sh", "-c", script]);
     check("db", "exit 3").code(3);
     assert_eq!(status(&host)["verified_at"], Value::Null);
-    host.orch(&["ls"]).ok().says(&["the command has failed on backup good"]);
+    host.orch(&["ls"]).ok().says(&["the command has failed on the newest backup"]);
     let script = "cat /data/f /photos/f; echo copy | tee /data/f /photos/f /logs/f /config >/dev/null; true";
     assert_eq!(check("db", script).ok().lines(), ["orders", "cat"]);
     assert_eq!(host.exec("db", "cat /data/f /photos/f /config; ls /logs"), "later\ncat\ncorrect");

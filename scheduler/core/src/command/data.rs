@@ -62,7 +62,7 @@ pub enum DataCommand {
     BackedUp { stack: String, repo: String, newest: Option<KnownBackup> },
     /// A backup of a stack in a repository has damaged blocks, or those were taken out of it.
     Damaged { stack: String, repo: String, is_repaired: bool },
-    /// A verification of a backup in the stack's repository has ended. `chosen` is the backup of a manual one.
+    /// A verification of a backup in the stack's repository has ended. `chosen` is the backup of a manual one; `latest` = that which was the newest at its start.
     Verified { stack: String, chosen: Option<String>, error: Option<String> },
     /// Set the time to live of a stack that has one, unless it was created after the entry `since`.
     Renew { stack: String, ttl_ms: u64, since: Option<u64> },

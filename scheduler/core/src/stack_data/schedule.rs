@@ -90,7 +90,9 @@ impl State {
     ) {
         let record = self.stack_backups.entry(stack.to_owned()).or_default();
         // An older backup that passes says nothing about the one that has failed.
-        if chosen.is_none_or(|name| record.newest.values().any(|it| it.name == name)) {
+        if chosen
+            .is_none_or(|name| name == orch_spec::snapshot::LATEST || record.newest.values().any(|it| it.name == name))
+        {
             record.verify_error.clone_from(error);
         }
         if chosen.is_none() {

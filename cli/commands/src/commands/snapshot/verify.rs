@@ -39,7 +39,9 @@ pub(super) async fn run(settings: &Settings, args: Verify) -> Result<Exit> {
         let exit = check.await;
         renewing.abort();
         let passed = exit.as_ref().is_ok_and(|exit| exit.code() == 0);
-        let name = result.snapshots.first().map(|it| it.name.clone()).unwrap_or_default();
+        // A command that could not be run says nothing about any backup.
+        let name =
+            if exit.is_ok() { args.name.rsplit('/').next().unwrap_or_default().to_owned() } else { String::new() };
         selected.run(SnapshotAction::EndVerify { copy: copy.clone(), repo: repo.take(), name, passed }).await?;
         if !passed {
             return exit.inspect(|exit| {
