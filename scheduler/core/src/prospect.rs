@@ -125,9 +125,10 @@ impl State {
     pub(crate) fn needs_closed_node(&self, task: &Task) -> bool {
         let volumes = local_volumes(self, self.revision(task.revision)).filter_map(|name| self.volumes.get(name));
         let is_closed = |node| self.nodes.get(node).is_some_and(|it| it.availability != Availability::Active);
+        let is_gone = |node| is_closed(node) || !self.nodes.contains_key(node);
         let mut homes = volumes.filter(|it| it.moving.is_none()).filter_map(|it| it.pinned.as_ref());
         let has_closed_folder = || {
-            self.folders_of(task).iter().filter_map(|it| it.homes).any(|it| !it.is_empty() && it.iter().all(is_closed))
+            self.folders_of(task).iter().filter_map(|it| it.homes).any(|it| !it.is_empty() && it.iter().all(is_gone))
         };
         !task.unplaced.is_empty() && (homes.any(is_closed) || has_closed_folder())
     }

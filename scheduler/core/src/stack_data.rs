@@ -335,7 +335,7 @@ impl State {
             repository: record.and_then(|record| record.data.repository.clone()),
             has_bound_repo: record.is_some_and(|record| record.data.has_bound_repo),
             named: self.index,
-            content: Arc::new(record.map(|record| self.content_of(record)).unwrap_or_default()),
+            content: Arc::new(record.map(|record| self.serving_content(record)).unwrap_or_default()),
             ..StackSnapshot::default()
         }
     }

@@ -31,6 +31,14 @@ pub(super) fn plan_selected(state: &State, request: &Act, is_whole: bool, moment
     let mut draft = Draft::new(state, &request.stack, moment);
     draft.timeout = request.timeout;
     let services = if is_whole { stack.tasks.keys().cloned().collect() } else { request.services.clone() };
+    draft.take_back_failed_updates(|next, former| {
+        let mut dependencies = state.revision(next.revision).spec.depends_on.keys();
+        // A start gives the update another try, and so does a restart of what has failed.
+        let is_retry = request.action == Action::Start
+            || request.action == Action::Restart && (next.released || dependencies.any(|it| services.contains(it)));
+        let is_selected = services.contains(&next.service) && !is_retry;
+        is_selected || request.tasks.contains(&former.id) || request.tasks.contains(&next.id) && !is_retry
+    });
     let tasks = selected(&draft, request, &services)?;
     if request.action == Action::Pause && state.follows(rules::NODE_ABILITIES) {
         check_freezers(&draft, request, &tasks)?;
@@ -44,6 +52,9 @@ pub(super) fn plan_selected(state: &State, request: &Act, is_whole: bool, moment
         Action::Stop | Action::Kill | Action::Remove | Action::Pause | Action::Unpause => {
             plan_each(&mut draft, request, &tasks)
         }
+    }
+    if matches!(request.action, Action::Start | Action::Restart) {
+        draft.warn_of_former_versions();
     }
     task::check_ports(&mut draft)?;
     let targets = targets(&draft, request, services, is_whole);
@@ -341,13 +352,17 @@ fn stop(task: &mut Task, request: &Act) {
 
 /// Sets the desired state of one task.
 pub(crate) fn plan_desired(state: &State, request: &SetTaskDesired, moment: Moment) -> Result<Planned, Refusal> {
-    let Some(task) = state.tasks.get(&request.task) else { return Err(Missing::Task(request.task.to_string()).into()) };
-    if task.is_retiring() && request.desired != DesiredTask::Removed {
-        return Err(Missing::Task(request.task.to_string()).into());
-    }
-    let mut draft = Draft::new(state, &task.stack, moment);
+    let (id, missing) = (&request.task, || Missing::Task(request.task.to_string()));
+    let named = state.tasks.get(id).ok_or_else(missing)?;
+    let mut draft = Draft::new(state, &named.stack, moment);
     draft.timeout = request.timeout;
-    let id = &request.task;
+    draft.take_back_failed_updates(|next, former| {
+        former.id == *id || next.id == *id && request.desired != DesiredTask::Running
+    });
+    let task = &draft.task(id).ok_or_else(missing)?.clone();
+    if task.is_retiring() && request.desired != DesiredTask::Removed {
+        return if named.is_retiring() { Err(missing().into()) } else { Ok(draft.finish()) };
+    }
     match request.desired {
         DesiredTask::Running if task.desired == DesiredTask::Paused => {
             draft.task_mut(id).desired = DesiredTask::Running;

@@ -1,5 +1,5 @@
-//! Takes back the replacement of a serving task when a failed dependency blocks it, and the task has to stop or move. It then is an ordinary
-//! replica of the former version, which `start` and a relocation bring back.
+//! Takes back the failed replacement of a task that still serves, when a command or a relocation concerns their slot. The task then is an
+//! ordinary replica of the former version, which can be stopped, started and moved.
 
 use std::collections::BTreeMap;
 
@@ -8,12 +8,27 @@ use orch_spec::assignment::{DesiredTask, TaskId};
 use super::draft::Draft;
 use super::{Moment, Planned};
 use crate::gate;
-use crate::state::{State, Task};
+use crate::state::{HandOver, RolloutState, State, Task};
 
-/// The blocked tasks of a stack that `is_meant`, each with the task that serves in its place and the failure.
-fn blocked(state: &State, stack: &str, is_meant: impl Fn(&Task, &Task) -> bool) -> BTreeMap<TaskId, (TaskId, String)> {
+/// The replacement that a serving task waits for in vain, and the reason.
+fn failed_successor<'s>(state: &'s State, task: &Task) -> Option<(&'s Task, String)> {
+    // With `start-first` it has started beside the task, and has failed by itself.
+    let started_beside = || {
+        let serves = task.hand_over == Some(HandOver::Ready) && task.has_process() && task.draining.is_none();
+        let update = state.stacks.get(&task.stack)?.services.get(&task.service)?.rollout.as_ref()?;
+        let next = state.slot_tasks(&task.stack, &task.service, task.slot).rfind(|other| other.is_replica())?;
+        let has_failed = update.state == RolloutState::Paused && task.generation < next.generation && !next.is_ready();
+        let is_kept = task.assigned == Some(DesiredTask::Running) && !task.lost && task.hand_over_by.is_none();
+        (serves && has_failed && is_kept).then(|| (next, update.message.clone()))
+    };
+    (task.is_retiring() && state.has_releases())
+        .then(|| gate::blocked_successor(state, task).or_else(started_beside))?
+}
+
+/// The failed replacements of a stack that `is_meant` with their serving tasks, each with that task and the reason.
+fn failed(state: &State, stack: &str, is_meant: impl Fn(&Task, &Task) -> bool) -> BTreeMap<TaskId, (TaskId, String)> {
     let pair = |former: &Task| {
-        let (next, why) = gate::blocked_successor(state, former).filter(|(next, _)| is_meant(next, former))?;
+        let (next, why) = failed_successor(state, former).filter(|(next, _)| is_meant(next, former))?;
         Some((next.id.clone(), (former.id.clone(), why)))
     };
     state.stack_tasks(stack).filter_map(pair).collect()
@@ -21,39 +36,39 @@ fn blocked(state: &State, stack: &str, is_meant: impl Fn(&Task, &Task) -> bool) 
 
 /// Plans this for the serving tasks that must leave their nodes.
 pub(crate) fn plan_before_relocation(state: &State, stack: &str, moment: Moment) -> Option<Planned> {
-    let pairs = blocked(state, stack, |_, former| state.is_on_down_node(former) || state.is_on_drained_node(former));
-    let mut draft = (!pairs.is_empty()).then(|| Draft::new(state, stack, moment))?;
-    pairs.iter().for_each(|(next, (former, why))| draft.take_back(next, former, why));
+    let leaves = |_: &Task, former: &Task| {
+        state.is_on_down_node(former) || state.is_on_drained_node(former) || state.must_follow_volume(former)
+    };
+    let mut draft = (!failed(state, stack, leaves).is_empty()).then(|| Draft::new(state, stack, moment))?;
+    draft.take_back_failed_updates(leaves);
     Some(draft.finish_unattended())
 }
 
 impl Draft<'_> {
-    /// Lets the stop of a blocked task stop the one that serves in its place.
-    pub(super) fn keep_stopped_versions(&mut self) {
-        let is_stopped = |task: &Task| self.records.tasks.get(&task.id).is_some_and(Task::is_kept_stopped);
-        if !self.records.tasks.values().any(|task| task.spares_former && task.is_kept_stopped()) {
-            return;
-        }
-        let stays = |task: &Task| self.records.tasks.get(&task.id).is_none();
-        for (next, (former, why)) in
-            blocked(self.state, &self.stack.name, |next, former| is_stopped(next) && stays(former))
-        {
-            let stop = self.task_mut(&next).clone();
-            self.take_back(&next, &former, &why);
+    /// `is_meant` gets a failed replacement, and the task that serves in its place.
+    pub(super) fn take_back_failed_updates(&mut self, is_meant: impl Fn(&Task, &Task) -> bool) {
+        for (next, (former, why)) in failed(self.state, &self.stack.name, is_meant) {
+            self.retire(&next);
             let task = self.task_mut(&former);
-            task.desired = DesiredTask::Stopped;
-            (task.stop_timeout, task.stop_signal, task.unordered) =
-                (stop.stop_timeout, stop.stop_signal, stop.unordered);
+            (task.desired, task.hand_over) = (DesiredTask::Running, None);
+            let service = task.service.clone();
+            // It would replace the task again.
+            let update = self.stack.services.get_mut(&service).and_then(|it| it.rollout.as_mut());
+            update.filter(|it| it.state.is_active()).into_iter().for_each(|it| it.pause(self.moment.now_ms, &why));
         }
     }
 
-    fn take_back(&mut self, next: &TaskId, former: &TaskId, why: &str) {
-        self.retire(next);
-        let task = self.task_mut(former);
-        (task.desired, task.hand_over) = (DesiredTask::Running, None);
-        let service = task.service.clone();
-        // It would replace the task again.
-        let update = self.stack.services.get_mut(&service).and_then(|it| it.rollout.as_mut());
-        update.filter(|it| it.state.is_active()).into_iter().for_each(|it| it.pause(self.moment.now_ms, why));
+    /// Warns of the services whose tasks the plan starts in a former version.
+    pub(super) fn warn_of_former_versions(&mut self) {
+        let is_former = |task: &&Task| {
+            let service = self.stack.services.get(&task.service).filter(|it| !it.is_rolling());
+            task.is_replica() && service.is_some_and(|it| task.generation < it.generation)
+        };
+        let started = self.task_operations.keys().filter_map(|id| self.task(id)).filter(is_former);
+        for name in Vec::from_iter(started.filter(|_| self.state.has_releases()).map(|task| task.service.clone())) {
+            self.warn_once(format!(
+                "service {name} runs its former version, because its update has failed; `orch up` tries that again"
+            ));
+        }
     }
 }

@@ -131,7 +131,6 @@ impl<'s> Draft<'s> {
         if self.state.follows(rules::AS_COMPOSE) {
             self.hold_dependents();
         }
-        self.keep_stopped_versions();
         self.finish_unattended()
     }
 
@@ -170,9 +169,11 @@ impl<'s> Draft<'s> {
                 && required.any(|(name, _)| removed.contains(name))
         };
         let tasks = self.state.stack_tasks(&self.stack.name).filter_map(|task| self.task(&task.id));
-        for id in tasks.filter(waits).map(|task| task.id.clone()).collect::<Vec<_>>() {
-            self.task_mut(&id).desired = DesiredTask::Created;
+        let held = Vec::from_iter(tasks.filter(waits).map(|task| task.id.clone()));
+        for id in &held {
+            self.task_mut(id).desired = DesiredTask::Created;
         }
+        self.take_back_failed_updates(|next, _| held.contains(&next.id));
     }
 
     /// Holds no dependents, because no user would start them again.

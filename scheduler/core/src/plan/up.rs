@@ -271,6 +271,15 @@ pub(crate) fn bring_up(
         };
         replicas::plan(draft, &desired, &mut cascade)?;
     }
+    // Another version of a migration must not let the version start that waits for the failed one.
+    let state = draft.state;
+    let deployed = |name: &String| Some(state.stacks.get(&spec.name)?.services.get(name)?.version());
+    let updated = draft.stack.services.iter().filter(|(name, service)| deployed(name) != Some(service.version()));
+    let updated: BTreeSet<String> = updated.map(|(name, _)| name.clone()).collect();
+    draft.take_back_failed_updates(|next, _| {
+        let mut dependencies = state.revision(next.revision).spec.depends_on.keys();
+        !selection.all.contains(&next.service) && dependencies.any(|name| updated.contains(name))
+    });
     Ok(())
 }
 

@@ -10,6 +10,7 @@ use crate::command::{ApplyStack, Command, UpOptions};
 use crate::error::{Missing, Refusal, ReleaseFault};
 use crate::operation::{Answer, Changes, Moment};
 use crate::plan::{self, Restored};
+use crate::prospect::Prospect;
 use crate::rights::Bound;
 use crate::state::{
     Former, Initiator, Release, ReleaseResult, Releases, Service, SnapshotContent, Stack, StackSnapshot, State, Task,
@@ -102,6 +103,33 @@ impl State {
         let release = self.releases.get(name).filter(|it| !it.is_reset).and_then(Releases::present);
         let stack = (self.has_releases() && !self.stacks.contains_key(name)).then(|| self.stack_in(name, release))?;
         (!self.parts_of(&stack).is_empty()).then_some(stack)
+    }
+
+    /// The specification that belongs to a stack's data. Services that a failed release has not replaced have their last ready version, and
+    /// so has a migration that has failed.
+    pub(crate) fn serving_content(&self, stack: &Stack) -> SnapshotContent {
+        let has_failed = |it: &&Releases| it.present().is_some_and(|it| matches!(it.result, ReleaseResult::Failed(_)));
+        let Some((ready, _)) = self.releases.get(&stack.name).filter(has_failed).and_then(Releases::last_ready) else {
+            return self.content_of(stack);
+        };
+        let (mut serving, mut completed) = (stack.clone(), Vec::new());
+        for (name, service) in &mut serving.services {
+            let tasks = || self.service_tasks(&stack.name, name).filter(|task| !task.one_off);
+            let is_held_back = |task: &Task| {
+                task.generation < service.generation
+                    || !task.blocked.is_empty()
+                    || self.is_awaited(task)
+                        && matches!(self.prospect(task), Prospect::Finished(code) if code != Some(0))
+            };
+            let is_updated = tasks().any(|task| task.generation >= service.generation && task.is_ready());
+            if let Some(version) = ready.services.get(name).filter(|_| tasks().any(is_held_back) && !is_updated) {
+                (service.revision, service.image_id) = (version.revision, version.image_id.clone());
+                completed.extend(ready.completed.get(name).cloned());
+            }
+        }
+        let mut content = self.content_of(&serving);
+        content.completed_jobs.extend(completed);
+        content
     }
 
     /// The specification of a release, with the contents of its secrets.

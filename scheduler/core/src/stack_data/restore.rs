@@ -131,7 +131,7 @@ impl State {
                 let mut content = match self.stacks.get(name) {
                     _ if target.takes_specification(source) => (*source.content).clone(),
                     Some(stack) => {
-                        let mut content = self.content_of(stack);
+                        let mut content = self.serving_content(stack);
                         // Tools that have ended are not run again, and stay services of the stack.
                         let spec = std::sync::Arc::make_mut(&mut content.spec);
                         let tools = stack

@@ -7,7 +7,7 @@ use orch_spec::request::{Fault, Goal, RequestResult};
 
 use super::Subject;
 use crate::prospect::{Awaited, Cause, Prospect};
-use crate::state::{AnonymousVolume, NodeState, Rollout, RolloutState, State, Task, Volume};
+use crate::state::{AnonymousVolume, HandOver, NodeState, Rollout, RolloutState, State, Task, Volume};
 
 /// How long a container without a health check must be running to count as ready. Most programs that cannot work exit within this time.
 const READY_UPTIME_MS: u64 = 300;
@@ -56,7 +56,7 @@ pub(super) fn judge(subject: Subject<'_>, now_ms: u64) -> Verdict {
         let judgement = match subject.goal {
             _ if updating.contains(task.service.as_str()) => judge_in_update(subject, task, prospect),
             Goal::Created | Goal::Started | Goal::Ready if task.is_retiring() && !task.remove_ended => {
-                Judgement::Waiting
+                good_if(outlives_replacement(state, task))
             }
             Goal::Created => judge_creation(task, prospect),
             Goal::Started | Goal::Ready if task.is_kept_stopped() => Judgement::Good,
@@ -90,6 +90,16 @@ pub(super) fn judge(subject: Subject<'_>, now_ms: u64) -> Verdict {
     }
     faults.truncate(MAX_FAULTS);
     Verdict::Ended(if faults.is_empty() { RequestResult::REACHED } else { RequestResult::Failed(faults) })
+}
+
+/// Whether a task stays because the one that was started beside it has ended. That one is judged.
+fn outlives_replacement(state: &State, task: &Task) -> bool {
+    let next = state.slot_tasks(&task.stack, &task.service, task.slot).rfind(|other| other.is_replica());
+    let has_failed = |next: &Task| !next.is_ready() && state.prospect(next).has_ended();
+    task.hand_over == Some(HandOver::Ready)
+        && task.hand_over_by.is_none()
+        && task.has_process()
+        && next.is_some_and(has_failed)
 }
 
 fn out_of_reach(state: &State, task: &Task) -> Judgement {

@@ -7,7 +7,7 @@ use orch_core::{
     Answer, Availability, Command, DataCommand, Down, Entry, MemberChange, Naming, NodeState, Refusal, ReleaseResult,
     Scale, UpOptions, UpdateNode, rules,
 };
-use orch_spec::assignment::TaskId;
+use orch_spec::assignment::{TaskId, TaskState};
 use orch_spec::request::Action;
 use orch_spec::snapshot::Cause;
 
@@ -213,6 +213,48 @@ fn release_that_changes_only_the_migration_waits_for_its_end() {
     fleet.ends.clear();
     up(&mut fleet, &site("m:2", "web:1"));
     assert_eq!(results(&fleet), "1 ready, 2 deploying");
+}
+
+#[test]
+fn commands_after_a_failed_update_act_on_the_container_that_serves() {
+    let crashed = || {
+        let (mut fleet, beside) = (fleet(), "deploy: {update_config: {order: start-first}}, depends_on: {m");
+        up(&mut fleet, &site("m:1", "web:1").replace("depends_on: {m", beside));
+        up(&mut fleet, &site("m:1", "broken").replace("depends_on: {m", beside));
+        fleet
+    };
+    let actions =
+        [(Action::Remove, Some(TaskState::Running)), (Action::Pause, Some(TaskState::Paused)), (Action::Stop, None)];
+    for (action, expected) in actions {
+        for mut fleet in [after_failed_migration(""), crashed()] {
+            fleet.act(action, &["web"]).result.expect("it is accepted");
+            fleet.settle();
+            fleet.pass(3_600_000);
+            let [task] = fleet.tasks("web")[..] else { panic!("{action:?} leaves the replacement") };
+            let image = &fleet.state.revision(task.revision).spec.image;
+            assert_eq!((image.as_str(), task.has_process().then_some(task.status.state)), ("web:1", expected));
+        }
+    }
+    let warnings = after_failed_migration("").restart("web").result.expect("it is accepted").warnings;
+    assert!(warnings[0].starts_with("service web runs its former version"), "{warnings:?}");
+}
+
+#[test]
+fn snapshot_after_a_failed_migration_has_the_version_that_serves() {
+    let mut fleet = after_failed_migration("");
+    snapshot(&mut fleet, "night");
+    let content = &fleet.state.snapshots["night"].content;
+    assert_eq!(Vec::from_iter(content.spec.services.values().map(|it| it.image.as_str())), ["db", "m:1", "web:1"]);
+    assert_eq!(Vec::from_iter(&content.completed_jobs), ["migrate"]);
+}
+
+#[test]
+fn former_migration_does_not_let_the_new_version_start() {
+    let mut fleet = after_failed_migration("");
+    let options = UpOptions { services: vec!["migrate".to_owned()], ..UpOptions::default() };
+    let request = command(&fleet, &site("m:1", "web:1"), options);
+    send(&mut fleet, request).expect("it is accepted");
+    assert_eq!(images(&fleet, "web"), ["web:1"]);
 }
 
 #[test]

@@ -29,6 +29,13 @@ pub(super) async fn hint(client: &Client, stack: &str, index: u64) -> Option<Str
     let ReleaseList { releases, rollback, undo, .. } = releases(client, stack).await;
     let own =
         releases.iter().find(|it| it.index <= index || index == 0).filter(|it| it.result != ReleaseState::Ready)?;
+    let is_rollback = own.returns_to.is_some() && own.returns_to == rollback && own.origin == "rollback";
+    if let Some(undo) = undo.as_ref().filter(|it| is_rollback && it.release == rollback) {
+        return Some(format!(
+            "the data may not fit this version any more: `orch undo` returns to that of {}",
+            age(undo)
+        ));
+    }
     // It is the way back itself.
     let ready = rollback.filter(|ready| own.returns_to != Some(*ready) && *ready < own.number)?;
     let with_data = undo.filter(|undo| undo.release == Some(ready));
