@@ -218,7 +218,8 @@ fn release_that_changes_only_the_migration_waits_for_its_end() {
 #[test]
 fn commands_after_a_failed_update_act_on_the_container_that_serves() {
     let crashed = || {
-        let (mut fleet, beside) = (fleet(), "deploy: {update_config: {order: start-first}}, depends_on: {m");
+        let (mut fleet, beside) =
+            (fleet(), "healthcheck: {test: ok}, deploy: {update_config: {order: start-first}}, depends_on: {m");
         up(&mut fleet, &site("m:1", "web:1").replace("depends_on: {m", beside));
         up(&mut fleet, &site("m:1", "broken").replace("depends_on: {m", beside));
         fleet
@@ -230,7 +231,7 @@ fn commands_after_a_failed_update_act_on_the_container_that_serves() {
             fleet.act(action, &["web"]).result.expect("it is accepted");
             fleet.settle();
             fleet.pass(3_600_000);
-            let [task] = fleet.tasks("web")[..] else { panic!("{action:?} leaves the replacement") };
+            let [task] = fleet.tasks("web")[..] else { panic!("{action:?} does not leave one container") };
             let image = &fleet.state.revision(task.revision).spec.image;
             assert_eq!((image.as_str(), task.has_process().then_some(task.status.state)), ("web:1", expected));
         }
