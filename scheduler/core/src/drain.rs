@@ -4,6 +4,7 @@ use orch_spec::assignment::{NodeId, TaskId};
 
 use crate::command::{Command, Entry, UpdateNode};
 use crate::job;
+use crate::prospect::Prospect;
 use crate::rebalance::TaskMove;
 use crate::state::{Availability, State, Task};
 
@@ -36,9 +37,10 @@ pub enum Fate {
     Stays,
 }
 
-/// Whether a job or one-off container has ended for good. It keeps its log and exit code on its node, and a drain does not wait for it.
+/// Whether a container has ended, and does not run again by itself. It keeps its log and exit code on its node, and a drain does not wait for it.
 pub fn has_ended(state: &State, task: &Task) -> bool {
-    job::has_stopped(&task.status) && (task.one_off || job::is_task(state, task))
+    let has_finished = matches!(state.prospect(task), Prospect::Finished(_)) && !task.is_retiring();
+    job::has_stopped(&task.status) && (task.one_off || job::is_task(state, task) || has_finished)
 }
 
 /// The state after these commands. The state machine itself decides, on a copy; a refused command changes nothing.

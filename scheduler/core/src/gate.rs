@@ -282,10 +282,26 @@ fn sparing_successor<'s>(state: &'s State, task: &Task) -> Option<&'s Task> {
     waiting_successor(state, task).filter(|_| !is_due).or_else(|| Some(blocked_successor(state, task)?.0))
 }
 
-/// The waiting successor of a rolling update with the failure of its dependency, if there is one.
-pub(crate) fn blocked_successor<'s>(state: &'s State, task: &Task) -> Option<(&'s Task, String)> {
+/// The waiting successor, if a rolling update has created it.
+fn updating_successor<'s>(state: &'s State, task: &Task) -> Option<&'s Task> {
     let is_updated = task.is_retiring() && !task.lost && task.hand_over_by.is_none();
-    let next = is_updated.then(|| waiting_successor(state, task))?.filter(|next| task.generation < next.generation)?;
+    is_updated.then(|| waiting_successor(state, task))?.filter(|next| task.generation < next.generation)
+}
+
+/// That successor while a migration has not completed for it, with the reason.
+pub(crate) fn migrating_successor<'s>(state: &'s State, task: &Task) -> Option<(&'s Task, String)> {
+    let (next, completed) = (updating_successor(state, task)?, DependencyCondition::CompletedSuccessfully);
+    let mut dependencies = state.revision(next.revision).spec.depends_on.iter();
+    let (name, _) = dependencies.find(|(name, it)| {
+        it.condition == completed
+            && matches!(readiness(state, &next.stack, name, completed, &mut Cache::default()), Readiness::Waiting(_))
+    })?;
+    Some((next, format!("it was interrupted before service {name} had completed")))
+}
+
+/// That successor with the failure of its dependency, if there is one.
+pub(crate) fn blocked_successor<'s>(state: &'s State, task: &Task) -> Option<(&'s Task, String)> {
+    let next = updating_successor(state, task)?;
     let mut gate = Gate::default();
     check_conditions(state, next, &mut Cache::default(), &mut gate);
     (!gate.blocked.is_empty()).then_some((next, gate.blocked))

@@ -198,7 +198,8 @@ impl Repository<'_> {
         }
         error.with_hint(
             "the next backup sends damaged blocks again: `orch snapshot create NAME`, then `orch snapshot push NAME`; \
-             other backups may be intact, and `restic check --read-data` lists all damage",
+             a damaged file in `index` needs `restic repair index` first; other backups may be intact, and \
+             `restic check --read-data` lists all damage",
         )
     }
 
@@ -267,6 +268,7 @@ impl Repository<'_> {
         // The status must not name a backup that is gone, whoever has removed it. A push may have ended during the listing.
         if let Some((stack, Some(known))) = whole
             && !backups.iter().any(|it| it.time == known.created_at)
+            && self.damage.is_empty()
             && self.known(stack) == Some(known)
         {
             let mut left = backups.iter().filter_map(|it| document::decode(it).ok());
@@ -455,6 +457,9 @@ impl Repository<'_> {
             // They may be gone although their space is not freed. A listing corrects the status.
             for stack in stacks {
                 self.backups(Some(&stack), None, true, false).await?;
+                if !self.damage.is_empty() && removed.is_ok() {
+                    self.record(&stack, None).await?;
+                }
             }
             removed?;
         }

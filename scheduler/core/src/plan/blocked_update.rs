@@ -25,29 +25,37 @@ fn failed_successor<'s>(state: &'s State, task: &Task) -> Option<(&'s Task, Stri
         .then(|| gate::blocked_successor(state, task).or_else(started_beside))?
 }
 
-/// The failed replacements of a stack that `is_meant` with their serving tasks, each with that task and the reason.
-fn failed(state: &State, stack: &str, is_meant: impl Fn(&Task, &Task) -> bool) -> BTreeMap<TaskId, (TaskId, String)> {
-    let pair = |former: &Task| {
-        let (next, why) = failed_successor(state, former).filter(|(next, _)| is_meant(next, former))?;
-        Some((next.id.clone(), (former.id.clone(), why)))
-    };
+/// By the ID of a replacement: the task that serves in its place, and why.
+type Pairs = BTreeMap<TaskId, (TaskId, String)>;
+
+fn pairs<'s>(state: &'s State, stack: &'s str, find: impl Fn(&Task) -> Option<(&'s Task, String)>) -> Pairs {
+    let pair = |former: &Task| find(former).map(|(next, why)| (next.id.clone(), (former.id.clone(), why)));
     state.stack_tasks(stack).filter_map(pair).collect()
 }
 
 /// Plans this for the serving tasks that must leave their nodes.
 pub(crate) fn plan_before_relocation(state: &State, stack: &str, moment: Moment) -> Option<Planned> {
-    let leaves = |_: &Task, former: &Task| {
+    let leaves = |former: &Task| {
         state.is_on_down_node(former) || state.is_on_drained_node(former) || state.must_follow_volume(former)
     };
-    let mut draft = (!failed(state, stack, leaves).is_empty()).then(|| Draft::new(state, stack, moment))?;
-    draft.take_back_failed_updates(leaves);
+    let failed = pairs(state, stack, |former| failed_successor(state, former).filter(|_| leaves(former)));
+    let mut draft = (!failed.is_empty()).then(|| Draft::new(state, stack, moment))?;
+    draft.take_back(failed);
     Some(draft.finish_unattended())
 }
 
 impl Draft<'_> {
-    /// `is_meant` gets a failed replacement, and the task that serves in its place.
+    /// `is_meant` gets a replacement, and the task that serves in its place. A migration that hangs counts as failed for a user who acts.
     pub(super) fn take_back_failed_updates(&mut self, is_meant: impl Fn(&Task, &Task) -> bool) {
-        for (next, (former, why)) in failed(self.state, &self.stack.name, is_meant) {
+        let (state, stack) = (self.state, self.stack.name.clone());
+        self.take_back(pairs(state, &stack, |former| {
+            let found = failed_successor(state, former).or_else(|| gate::migrating_successor(state, former));
+            found.filter(|(next, _)| is_meant(next, former))
+        }));
+    }
+
+    fn take_back(&mut self, pairs: Pairs) {
+        for (next, (former, why)) in pairs {
             self.retire(&next);
             let task = self.task_mut(&former);
             (task.desired, task.hand_over) = (DesiredTask::Running, None);

@@ -259,6 +259,26 @@ fn former_migration_does_not_let_the_new_version_start() {
 }
 
 #[test]
+fn stop_and_start_during_a_migration_that_hangs_bring_back_the_version_that_served() {
+    let mut fleet = fleet();
+    up(&mut fleet, &site("m:1", "web:1"));
+    fleet.ends.clear();
+    up(&mut fleet, &site("m:2", "web:2"));
+    for action in [Action::Stop, Action::Start] {
+        fleet.act(action, &[]).result.expect("it is accepted");
+        fleet.settle();
+    }
+    assert_eq!(images(&fleet, "web"), ["web:1"]);
+}
+
+#[test]
+fn drain_does_not_wait_for_a_migration_that_has_run() {
+    let mut fleet = fleet();
+    up(&mut fleet, &site("m:1", "web:1"));
+    assert!(orch_core::drain::has_ended(&fleet.state, fleet.tasks("migrate")[0]));
+}
+
+#[test]
 fn scale_does_not_repeat_a_failed_migration() {
     let mut fleet = after_failed_migration("deploy: {replicas: 2}, ");
     let scale = Scale { stack: "web".to_owned(), services: [("web".to_owned(), 1)].into(), ..Scale::default() };
