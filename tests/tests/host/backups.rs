@@ -607,6 +607,7 @@ fn schedule_fails_while_an_included_folder_is_gone() {
     until(WAIT_TIMEOUT, "the loss is shown", || {
         status(&host)["error"].as_str().is_some_and(|it| it.contains("is gone"))
     });
+    host.orch(&["snapshot", "create"]).code(1).says(&["is gone"]);
     host.orch(&["snapshot", "restore", "latest"]).ok();
     assert_eq!(read(&host, "/data/f"), "cat");
     host.orch(&["down", "-v", "-t", "0"]).ok();

@@ -53,8 +53,9 @@ impl State {
         ids: &BTreeMap<String, String>,
     ) -> Result<Folders, DataFault> {
         let is_gone = |it: &&SnapshotPart| it.is_folder() && it.data.is_some() && !ids.contains_key(&it.key);
-        if let Some(part) = snapshot.parts.iter().find(is_gone).filter(|_| snapshot.cause == Cause::Schedule) {
-            let why = "the folder is gone; `orch snapshot restore` brings it back".to_owned();
+        let may_be_pushed = matches!(snapshot.cause, Cause::Schedule | Cause::Manual);
+        if let Some(part) = snapshot.parts.iter().find(is_gone).filter(|_| may_be_pushed) {
+            let why = "the folder is gone; create it, or bring it back by `orch snapshot restore NAME`".to_owned();
             return Err(DataFault::Volume { volume: part.name.clone(), why });
         }
         let mut found = Folders::new();
