@@ -47,7 +47,7 @@ impl State {
     /// Gives the folders of a new snapshot the IDs that their nodes have found, by key. Returns what is known of them then.
     ///
     /// # Errors
-    /// When a folder is gone that a schedule has saved before: the newest backup would lack it.
+    /// When a folder is gone that was saved before: the newest backup would lack it.
     pub(super) fn identify_folders(
         snapshot: &mut StackSnapshot,
         ids: &BTreeMap<String, String>,
