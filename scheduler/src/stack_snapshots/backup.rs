@@ -265,7 +265,7 @@ impl Repository<'_> {
         let (stack, name) = (stack.map(str::to_owned), name.map(str::to_owned));
         let list = RepositoryAction::List { stack, name, with_documents, may_create };
         let backups = self.here("reading the repository", list).await?;
-        // The status must not name a backup that is gone, whoever has removed it. A push may have ended during the listing.
+        // The status must not name a backup that another program has removed. A push may have ended during the listing.
         if let Some((stack, Some(known))) = whole
             && !backups.iter().any(|it| it.time == known.created_at)
             && self.damage.is_empty()
