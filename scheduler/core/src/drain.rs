@@ -58,7 +58,7 @@ fn after(state: &State, commands: Vec<Command>) -> State {
 pub fn moves(state: &State, commands: Vec<Command>) -> Vec<TaskMove> {
     let changed = after(state, commands);
     let moved = |task: &Task| {
-        let next = changed.slot_tasks(&task.stack, &task.service, task.slot).rfind(|next| next.is_replica())?;
+        let next = changed.slot_replica(task)?;
         let (from, to) = (task.node.clone()?, next.node.clone()?);
         (from != to).then(|| TaskMove { task: task.id.clone(), container: task.container_name.clone(), from, to })
     };

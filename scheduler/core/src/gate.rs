@@ -256,7 +256,7 @@ fn missing_replacement(state: &State, task: &Task) -> Option<Wait> {
         return None;
     }
     // Without a next task, the slot is no longer wanted.
-    let next = state.slot_tasks(&task.stack, &task.service, task.slot).rfind(|other| other.is_replica())?;
+    let next = state.slot_replica(task)?;
     let (is_done, event) = match hand_over {
         HandOver::Prepared => (is_prepared(next), "be created"),
         HandOver::Ready => (next.is_ready(), "be ready"),
@@ -266,14 +266,8 @@ fn missing_replacement(state: &State, task: &Task) -> Option<Wait> {
 
 /// The task that an update has created in the place of a serving one, until that may start.
 fn waiting_successor<'s>(state: &'s State, task: &Task) -> Option<&'s Task> {
-    let serves = task.is_retiring()
-        && task.has_process()
-        && task.assigned == Some(DesiredTask::Running)
-        && task.draining.is_none();
-    let next = state.slot_tasks(&task.stack, &task.service, task.slot).rfind(|other| other.is_replica());
-    next.filter(|next| {
-        serves && next.spares_former && next.desired == DesiredTask::Running && !next.released && !next.ungated
-    })
+    let next = state.slot_replica(task).filter(|_| task.still_serves());
+    next.filter(|next| next.spares_former && next.desired == DesiredTask::Running && !next.released && !next.ungated)
 }
 
 /// The waiting successor, while the task is to stay for it.

@@ -83,6 +83,11 @@ impl State {
         conditions.any(|it| it.condition == DependencyCondition::CompletedSuccessfully)
     }
 
+    /// Whether another service waits for the completion of a task that has exited with an error.
+    pub(crate) fn is_failed_migration(&self, task: &Task) -> bool {
+        matches!(self.prospect(task), Prospect::Finished(code) if code != Some(0)) && self.is_awaited(task)
+    }
+
     pub(crate) fn is_on_down_node(&self, task: &Task) -> bool {
         task.node.as_ref().is_some_and(|node| self.node_state(node) == NodeState::Down)
     }

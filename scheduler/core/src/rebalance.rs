@@ -182,7 +182,7 @@ impl State {
         let planned = plan::plan_relocations(self, &task.stack, &[relocation], &BTreeMap::new(), &[], moment)?;
         let (admitted, _) = admit(self, Origin::Request, None, planned)?;
         self.copy_records(moment, admitted, None, changes);
-        let new = self.slot_tasks(&task.stack, &task.service, task.slot).rfind(|next| next.is_replica());
+        let new = self.slot_replica(&task);
         if let Some(new) = new.map(|new| new.id.clone()) {
             self.assign(&BTreeMap::from([(new, to.clone())]), moment.nonce);
         }

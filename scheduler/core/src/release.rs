@@ -241,7 +241,8 @@ impl State {
             return None;
         }
         let is_same = |it: &Release| self.differences(&it.services, services).is_empty();
-        let same = former.iter().rposition(|it| it.is_ready() && is_same(it)).or(former.iter().rposition(is_same));
+        let same =
+            former.iter().rposition(|it| it.is_ready() && is_same(it)).or_else(|| former.iter().rposition(is_same));
         let first = same.map_or(former.len().saturating_sub(1), |place| place + 1);
         former[first..].iter_mut().for_each(|it| it.is_taken_back = true);
         same.map(|place| &mut former[place]).map(|same| {

@@ -181,7 +181,7 @@ fn keep_returned_tasks(state: &mut State, stack: &str) -> bool {
     });
     let mut restored: BTreeMap<TaskId, TaskId> = BTreeMap::new();
     for task in returned {
-        let next = state.slot_tasks(stack, &task.service, task.slot).rfind(|other| other.is_replica());
+        let next = state.slot_replica(task);
         if let Some(next) = next.filter(|next| next.assigned.is_none() && next.revision == task.revision) {
             // Of several tasks in one slot, the latest stays: it is closest to the desired state.
             let later = |former: &TaskId| state.tasks.get(former).is_none_or(|former| former.sequence < task.sequence);

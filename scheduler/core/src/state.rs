@@ -208,6 +208,11 @@ impl State {
         ids.into_iter().flat_map(TaskIndex::iter).filter_map(|id| self.tasks.get(id))
     }
 
+    /// The replica of a task's slot: its replacement, if it has one.
+    pub(crate) fn slot_replica(&self, task: &Task) -> Option<&Task> {
+        self.slot_tasks(&task.stack, &task.service, task.slot).rfind(|other| other.is_replica())
+    }
+
     /// All tasks in one slot of a service, the oldest first, including those that are being removed.
     pub fn slot_tasks<'s>(
         &'s self,

@@ -279,7 +279,7 @@ impl Repository<'_> {
         Ok(backups)
     }
 
-    fn known(&self, stack: &str) -> Option<KnownBackup> {
+    pub(super) fn known(&self, stack: &str) -> Option<KnownBackup> {
         self.data.read(|state| state.known_backup(stack, &self.access.repo).cloned())
     }
 

@@ -70,8 +70,7 @@ impl Data {
             return Err(ErrorDetail::new(ErrorCode::Conflict, "a manager of an older version cannot verify backups"));
         }
         let turn = repository.turns().read_owned().await;
-        let known = self.read(|state| state.known_backup(stack, &repository.access.repo).cloned());
-        let newest = known.filter(|it| name == LATEST || name == it.name);
+        let newest = repository.known(stack).filter(|it| name == LATEST || name == it.name);
         let found = repository.find(stack, name, true).await.and_then(|found| match &newest {
             Some(it) if it.created_at > found.1.created_at && !repository.damage.is_empty() => {
                 Err(repository.unknown(stack, &it.name))

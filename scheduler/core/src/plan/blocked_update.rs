@@ -14,11 +14,11 @@ use crate::state::{HandOver, RolloutState, State, Task};
 fn failed_successor<'s>(state: &'s State, task: &Task) -> Option<(&'s Task, String)> {
     // With `start-first` it has started beside the task, and has failed by itself.
     let started_beside = || {
-        let serves = task.hand_over == Some(HandOver::Ready) && task.has_process() && task.draining.is_none();
+        let serves = task.hand_over == Some(HandOver::Ready) && task.still_serves();
         let update = state.stacks.get(&task.stack)?.services.get(&task.service)?.rollout.as_ref()?;
-        let next = state.slot_tasks(&task.stack, &task.service, task.slot).rfind(|other| other.is_replica())?;
+        let next = state.slot_replica(task)?;
         let has_failed = update.state == RolloutState::Paused && task.generation < next.generation && !next.is_ready();
-        let is_kept = task.assigned == Some(DesiredTask::Running) && !task.lost && task.hand_over_by.is_none();
+        let is_kept = !task.lost && task.hand_over_by.is_none();
         (serves && has_failed && is_kept).then(|| (next, update.message.clone()))
     };
     (task.is_retiring() && state.has_releases())

@@ -10,8 +10,7 @@ use crate::command::Scale;
 use crate::dependency;
 use crate::error::{Missing, Refusal, SpecFault};
 use crate::operation::Targets;
-use crate::prospect::Prospect;
-use crate::state::{State, Task};
+use crate::state::State;
 
 pub(crate) fn plan(state: &State, request: &Scale, moment: Moment) -> Result<Planned, Refusal> {
     let Some(stack) = state.stacks.get(&request.stack) else {
@@ -59,9 +58,8 @@ pub(crate) fn plan(state: &State, request: &Scale, moment: Moment) -> Result<Pla
     let mut cascade = Cascade::default();
     // A migration that has failed may have done half of its work.
     let has_failed = |name: &String| {
-        let has_failed = |task: &Task| matches!(state.prospect(task), Prospect::Finished(code) if code != Some(0));
         let mut tasks = state.service_tasks(&stack.name, name).filter(|task| task.is_replica());
-        state.has_releases() && tasks.any(|task| has_failed(task) && state.is_awaited(task))
+        state.has_releases() && tasks.any(|task| state.is_failed_migration(task))
     };
     for name in order.into_iter().filter(|name| request.services.contains_key(name) || !has_failed(name)) {
         let service = stack.services[&name].clone();

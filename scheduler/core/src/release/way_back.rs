@@ -10,7 +10,6 @@ use crate::command::{ApplyStack, Command, UpOptions};
 use crate::error::{Missing, Refusal, ReleaseFault};
 use crate::operation::{Answer, Changes, Moment};
 use crate::plan::{self, Restored};
-use crate::prospect::Prospect;
 use crate::rights::Bound;
 use crate::state::{
     Former, Initiator, Release, ReleaseResult, Releases, Service, SnapshotContent, Stack, StackSnapshot, State, Task,
@@ -116,10 +115,7 @@ impl State {
         for (name, service) in &mut serving.services {
             let tasks = || self.service_tasks(&stack.name, name).filter(|task| !task.one_off);
             let is_held_back = |task: &Task| {
-                task.generation < service.generation
-                    || !task.blocked.is_empty()
-                    || self.is_awaited(task)
-                        && matches!(self.prospect(task), Prospect::Finished(code) if code != Some(0))
+                task.generation < service.generation || !task.blocked.is_empty() || self.is_failed_migration(task)
             };
             let is_updated = tasks().any(|task| task.generation >= service.generation && task.is_ready());
             if let Some(version) = ready.services.get(name).filter(|_| tasks().any(is_held_back) && !is_updated) {

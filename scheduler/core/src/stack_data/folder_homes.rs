@@ -19,7 +19,9 @@ impl State {
 
     /// The included folders that hold the tasks of a specification.
     pub(crate) fn mounted_folders(&self, stack: &str, revision: &Revision) -> Vec<MountedFolder<'_>> {
-        let record = self.stacks.get(stack).filter(|_| !revision.spec.deploy.mode.is_global());
+        // Placement asks this for each task, and `included` parses the whole of `x-snapshots`.
+        let has_binds = revision.spec.volumes.iter().any(|it| matches!(it.source, MountSource::Bind { .. }));
+        let record = self.stacks.get(stack).filter(|_| has_binds && !revision.spec.deploy.mode.is_global());
         let mounted = |path: String| {
             let mounts =
                 revision.spec.volumes.iter().filter(

@@ -214,6 +214,14 @@ impl Task {
         )
     }
 
+    /// Whether it is to be removed, and its container still runs and gets connections.
+    pub(crate) fn still_serves(&self) -> bool {
+        self.is_retiring()
+            && self.has_process()
+            && self.assigned == Some(DesiredTask::Running)
+            && self.draining.is_none()
+    }
+
     /// Whether a user has stopped it, or only created it.
     pub(crate) fn is_kept_stopped(&self) -> bool {
         matches!(self.desired, DesiredTask::Created | DesiredTask::Stopped)

@@ -94,7 +94,7 @@ pub(super) fn judge(subject: Subject<'_>, now_ms: u64) -> Verdict {
 
 /// Whether a task stays because the one that was started beside it has ended. That one is judged.
 fn outlives_replacement(state: &State, task: &Task) -> bool {
-    let next = state.slot_tasks(&task.stack, &task.service, task.slot).rfind(|other| other.is_replica());
+    let next = state.slot_replica(task);
     let has_failed = |next: &Task| !next.is_ready() && state.prospect(next).has_ended();
     task.hand_over == Some(HandOver::Ready)
         && task.hand_over_by.is_none()
