@@ -271,12 +271,16 @@ impl Repository<'_> {
             && self.damage.is_empty()
             && self.known(stack) == Some(known)
         {
-            let mut left = backups.iter().filter_map(|it| document::decode(it).ok());
-            let newest =
-                left.rfind(|it| it.copy.is_none() && self.data.read(|state| state.has_data_of(it) != Some(false)));
-            self.record(stack, newest.as_ref()).await?;
+            self.record_newest_of(stack, &backups).await?;
         }
         Ok(backups)
+    }
+
+    /// Records the newest of these backups that has the stack's data, or that there is none.
+    async fn record_newest_of(&self, stack: &str, backups: &[StoredBackup]) -> Result<(), ErrorDetail> {
+        let mut left = backups.iter().filter_map(|it| document::decode(it).ok());
+        let newest = left.rfind(|it| it.copy.is_none() && self.data.read(|state| state.has_data_of(it) != Some(false)));
+        self.record(stack, newest.as_ref()).await
     }
 
     pub(super) fn known(&self, stack: &str) -> Option<KnownBackup> {
@@ -454,11 +458,11 @@ impl Repository<'_> {
             let is_known = |it: &&StoredBackup| self.known(&it.stack).is_some_and(|known| known.name == it.name);
             let stacks: BTreeSet<String> = backups.iter().filter(is_known).map(|it| it.stack.clone()).collect();
             let removed = self.remove_backups(backups, false).await;
-            // They may be gone although their space is not freed. A listing corrects the status.
+            // They may be gone although their space is not freed. A listing corrects the status, unless it finds damage.
             for stack in stacks {
-                self.backups(Some(&stack), None, true, false).await?;
-                if !self.damage.is_empty() && removed.is_ok() {
-                    self.record(&stack, None).await?;
+                let left = self.backups(Some(&stack), None, true, false).await?;
+                if !self.damage.is_empty() {
+                    self.record_newest_of(&stack, &left).await?;
                 }
             }
             removed?;
