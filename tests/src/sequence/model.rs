@@ -196,7 +196,7 @@ impl Model {
 
     fn check_backups(&mut self, done: &Done, after: &Observation) -> Result<(), String> {
         let replaces = |it: &Outcome| {
-            it.intent.is_restore() || it.intent.command.starts_with("volume ") && it.intent.command != "volume rm"
+            it.intent.is_restore() || matches!(it.intent.command.as_str(), "volume import" | "volume pin" | "volume mv")
         };
         self.saved.follow(after, done.has_lost_host || done.outcomes.iter().any(replaces));
         let Some(backup) = &done.backup else { return Ok(()) };
