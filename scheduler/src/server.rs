@@ -218,7 +218,7 @@ async fn plan_up(Inject(server): Injected, Path(name): Path<String>, body: Body<
     let (index, answer) = server.control.read(|state| (state.index, state.plan_up(initiator.as_ref(), &command)));
     let mut response = response(index, answer?);
     image::plan_pulls(&mut response.plan, &missing);
-    // A fresh one is that of another command, and may lack writes.
+    // A fresh snapshot does not count: another command has taken it, and it may lack writes.
     let needs_snapshot = || !server.control.snapshots_before(&Command::ApplyStack(command)).is_empty();
     response.needs_snapshot = server.control.read(State::has_releases).then(needs_snapshot);
     Ok(Json(response))

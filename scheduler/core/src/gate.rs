@@ -524,7 +524,8 @@ fn check_dependencies(state: &State, task: &Task, cache: &mut Cache, gate: &mut 
 fn check_conditions(state: &State, task: &Task, cache: &mut Cache, gate: &mut Gate) {
     let spec = &state.revision(task.revision).spec;
     for (service, dependency) in &spec.depends_on {
-        if dependency.condition == DependencyCondition::CompletedSuccessfully && state.has_had_its_run(task, service) {
+        if dependency.condition == DependencyCondition::CompletedSuccessfully && state.is_past_migration(task, service)
+        {
             continue;
         }
         let verb = match dependency.condition {

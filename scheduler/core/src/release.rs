@@ -350,7 +350,7 @@ impl State {
     }
 
     /// Whether an update has yet to replace a task, and a one-shot had completed for its version. A later migration does not concern it.
-    pub(crate) fn has_had_its_run(&self, task: &Task, one_shot: &str) -> bool {
+    pub(crate) fn is_past_migration(&self, task: &Task, one_shot: &str) -> bool {
         let service = self.stacks.get(&task.stack).and_then(|stack| stack.services.get(&task.service));
         let has_task = |it: &Release| it.services.get(&task.service).is_some_and(|it| it.revision == task.revision);
         let mut kept = self.releases.get(&task.stack).into_iter().flat_map(|it| &it.kept);

@@ -77,7 +77,7 @@ impl Data {
             }
             _ => Ok(found),
         });
-        // A newer one may arrive meanwhile.
+        // A newer backup may arrive during the verification.
         let chosen = if newest.is_some() { LATEST } else { name };
         let fail = async |error: ErrorDetail| {
             let error = repository.note_damage(stack, error).await;

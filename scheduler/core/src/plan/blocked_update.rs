@@ -12,7 +12,7 @@ use crate::state::{HandOver, RolloutState, State, Task};
 
 /// The replacement that a serving task waits for in vain, and the reason.
 fn failed_successor<'s>(state: &'s State, task: &Task) -> Option<(&'s Task, String)> {
-    // With `start-first` it has started beside the task, and has failed by itself.
+    // With `start-first` the replacement has started beside the task, and has failed by itself.
     let started_beside = || {
         let serves = task.hand_over == Some(HandOver::Ready) && task.still_serves();
         let update = state.stacks.get(&task.stack)?.services.get(&task.service)?.rollout.as_ref()?;
@@ -33,7 +33,7 @@ fn pairs<'s>(state: &'s State, stack: &'s str, find: impl Fn(&Task) -> Option<(&
     state.stack_tasks(stack).filter_map(pair).collect()
 }
 
-/// Plans this for the serving tasks that must leave their nodes.
+/// Takes back the failed replacements of the serving tasks that must leave their nodes.
 pub(crate) fn plan_before_relocation(state: &State, stack: &str, moment: Moment) -> Option<Planned> {
     let leaves = |former: &Task| {
         state.is_on_down_node(former) || state.is_on_drained_node(former) || state.must_follow_volume(former)
@@ -60,7 +60,7 @@ impl Draft<'_> {
             let task = self.task_mut(&former);
             (task.desired, task.hand_over) = (DesiredTask::Running, None);
             let service = task.service.clone();
-            // It would replace the task again.
+            // An active update would replace the task again.
             let update = self.stack.services.get_mut(&service).and_then(|it| it.rollout.as_mut());
             update.filter(|it| it.state.is_active()).into_iter().for_each(|it| it.pause(self.moment.now_ms, &why));
         }

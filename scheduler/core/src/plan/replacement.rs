@@ -146,7 +146,7 @@ pub(crate) fn plan_relocations(
             renew_anonymous_volumes: former.renew_anonymous_volumes,
         };
         let id = task::add(&mut draft, blueprint)?;
-        // Its move must not stop the container that still serves in its place.
+        // Moving a waiting replacement must not stop the container that still serves in its slot.
         draft.task_mut(&id).spares_former = former.spares_former && !former.released;
     }
     for (service, nodes) in missing {

@@ -271,7 +271,7 @@ pub(crate) fn bring_up(
         };
         replicas::plan(draft, &desired, &mut cascade)?;
     }
-    // Another version of a migration must not let the version start that waits for the failed one.
+    // A replacement that waits for a failed migration must not start because another version of that migration succeeds.
     let state = draft.state;
     let deployed = |name: &String| Some(state.stacks.get(&spec.name)?.services.get(name)?.version());
     let updated = draft.stack.services.iter().filter(|(name, service)| deployed(name) != Some(service.version()));
