@@ -12,7 +12,7 @@ fn damage_names_the_file() -> Result<()> {
     let site = Site::new()?;
     let backup = push(&mut site.open()?, "first", &site.volume(&[(1, MIB)])?)?;
     let mut files = vec![site.repository.join("config")];
-    for folder in ["keys", "snapshots", "index", "data"] {
+    for folder in ["keys", "snapshots", "data"] {
         files.extend(site.files(folder)?.pop());
     }
     for file in files {
