@@ -105,7 +105,9 @@ impl Error {
             Self::Location { .. } => "name an absolute path, or s3:https://HOST/BUCKET/PREFIX",
             Self::Missing { .. } => "check the location, and that its disk is mounted; the first push creates it",
             Self::Occupied { .. } => "name a missing or empty folder for a new repository",
-            Self::Passphrase { .. } => "use the passphrase that the repository was created with",
+            Self::Passphrase { .. } => {
+                "use the passphrase that the repository was created with; --passphrase-file and ORCH_PASSPHRASE override the stack file"
+            }
             Self::Damaged { .. } => "`restic check --read-data` lists all damage; other backups may be intact",
             Self::Locked { .. } => {
                 "try again when that process has ended; the lock of a dead process on another host expires after 30 \

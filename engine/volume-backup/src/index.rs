@@ -25,6 +25,9 @@ pub(crate) const MAX_TREE_BYTES: usize = 512 << 20;
 /// restic's largest blob of data has 8 MiB. The rest is room for other writers, and for data that compression inflates.
 const MAX_DATA_BYTES: usize = 32 << 20;
 
+/// restic's limit for the header of a pack.
+const MAX_HEADER_BYTES: u64 = 16 << 20;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum BlobKind {
@@ -59,6 +62,13 @@ pub(crate) struct IndexedBlob {
 }
 
 impl IndexedBlob {
+    /// Whether its lengths are within the limits.
+    pub(crate) fn is_valid(&self) -> bool {
+        let limit = if self.kind == BlobKind::Tree { MAX_TREE_BYTES } else { MAX_DATA_BYTES };
+        (OVERHEAD_BYTES..=limit + OVERHEAD_BYTES).contains(&(self.length as usize))
+            && self.uncompressed_length.is_none_or(|length| length as usize <= limit)
+    }
+
     /// Its place, if its pack has this position in [`Index::packs`].
     pub(crate) fn place(&self, pack: u32) -> Place {
         Place {
@@ -79,16 +89,39 @@ impl IndexFile {
     pub(crate) fn read(vault: &Vault, id: Id) -> Result<Self, Error> {
         let damaged = |reason| vault.storage.damaged(Name::File(Kind::Index, id), reason);
         let file: Self = vault.read(Kind::Index, id)?.ok_or_else(|| damaged("it is missing"))?;
-        let is_valid = |blob: &IndexedBlob| {
-            let limit = if blob.kind == BlobKind::Tree { MAX_TREE_BYTES } else { MAX_DATA_BYTES };
-            (OVERHEAD_BYTES..=limit + OVERHEAD_BYTES).contains(&(blob.length as usize))
-                && blob.uncompressed_length.is_none_or(|length| length as usize <= limit)
-        };
-        if !file.packs.iter().flat_map(|pack| &pack.blobs).all(is_valid) {
+        if !file.packs.iter().flat_map(|pack| &pack.blobs).all(IndexedBlob::is_valid) {
             return Err(damaged("it lists a blob that is too large or too small"));
         }
         Ok(file)
     }
+}
+
+/// The blobs of a pack of this size by its own header, which its last four bytes measure; `None` = that is damaged.
+fn read_header(vault: &Vault, id: Id, size: u64) -> Result<Option<IndexedPack>, Error> {
+    let Some(end) = size.checked_sub(4) else { return Ok(None) };
+    let length = take_number(&mut &*vault.storage.read_pack(id, end, 4)?).map_or(0, u64::from);
+    if !(OVERHEAD_BYTES as u64..=end.min(MAX_HEADER_BYTES)).contains(&length) {
+        return Ok(None);
+    }
+    let header = vault.cipher.open(&vault.storage.read_pack(id, end - length, length as usize)?);
+    Ok(header.and_then(|header| parse_header(&header)).map(|blobs| IndexedPack { id, blobs }))
+}
+
+fn take_number(bytes: &mut &[u8]) -> Option<u32> {
+    bytes.split_off(..4)?.try_into().ok().map(u32::from_le_bytes)
+}
+
+fn parse_header(mut header: &[u8]) -> Option<Vec<IndexedBlob>> {
+    let (mut blobs, mut offset) = (Vec::new(), 0);
+    while let Some(&flags) = header.split_off_first() {
+        let kind = *[BlobKind::Data, BlobKind::Tree].get(usize::from(flags & !2))?;
+        let length = take_number(&mut header)?;
+        let uncompressed_length = if flags & 2 == 0 { None } else { Some(take_number(&mut header)?) };
+        let id = Id(header.split_off(..32)?.try_into().ok()?);
+        blobs.push(Some(IndexedBlob { id, kind, offset, length, uncompressed_length }).filter(IndexedBlob::is_valid)?);
+        offset = offset.checked_add(length)?;
+    }
+    Some(blobs)
 }
 
 /// Where a blob is.
@@ -119,7 +152,11 @@ impl Place {
 pub(crate) struct Index {
     /// The index files that it was read from.
     pub(crate) files: Vec<Id>,
-    /// The packs that those name, and their sizes in the storage: 0 for a missing one.
+    /// The index files whose content does not match their names.
+    pub(crate) damaged: Vec<Id>,
+    /// The packs that only those may list, from their own headers.
+    pub(crate) recovered: Vec<IndexedPack>,
+    /// The packs that the files name, and their sizes in the storage: 0 for a missing one.
     pub(crate) packs: Vec<(Id, u64)>,
     numbers: HashMap<Id, u32>,
     /// For data, and for trees.
@@ -127,21 +164,37 @@ pub(crate) struct Index {
 }
 
 impl Index {
+    /// One damaged file must not make all backups useless, so the headers of the packs stand in for it.
     pub(crate) fn load(vault: &Vault) -> Result<Self, Error> {
         // A pack is written before its index file, so this order finds the packs of all listed files.
-        let files = vault.storage.list(Kind::Index)?;
+        let mut files = vault.storage.list(Kind::Index)?;
         let sizes = vault.storage.sizes(Kind::Pack)?;
         let index = Mutex::new(Self::default());
-        for_each(&files, |&id| {
-            let file = IndexFile::read(vault, id)?;
+        let add = |packs: &[IndexedPack]| {
             let mut index = index.lock();
-            for pack in &file.packs {
+            for pack in packs {
                 index.add(pack, sizes.binary_search_by_key(&pack.id, |(id, _)| *id).map_or(0, |at| sizes[at].1));
             }
             if index.packs.len() + index.places.iter().map(HashMap::len).sum::<usize>() > MAX_BLOBS {
                 return Err(vault.storage.damaged(Kind::Index.folder(), format!("it has more than {MAX_BLOBS} blobs")));
             }
             Ok(())
+        };
+        for_each(&files, |&id| match IndexFile::read(vault, id) {
+            Err(Error::Damaged { .. }) if vault.is_corrupt(Kind::Index, id) => {
+                index.lock().damaged.push(id);
+                Ok(())
+            }
+            file => add(&file?.packs),
+        })?;
+        let unlisted = {
+            let index = index.lock();
+            files.retain(|id| !index.damaged.contains(id));
+            Vec::from_iter(sizes.iter().filter(|(id, _)| !index.damaged.is_empty() && index.number_of(*id).is_none()))
+        };
+        for_each(&unlisted, |&&(id, size)| {
+            let Some(pack) = read_header(vault, id, size)? else { return Ok(()) };
+            add(std::slice::from_ref(&pack)).map(|()| index.lock().recovered.push(pack))
         })?;
         Ok(Self { files, ..std::mem::take(&mut *index.lock()) })
     }

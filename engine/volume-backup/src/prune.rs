@@ -27,7 +27,7 @@ const HEADER_ENTRY_BYTES: u64 = 41;
 
 pub(crate) fn free(vault: &Vault, snapshots: &Snapshots, lock: &Lock) -> Result<(), Error> {
     vault.storage.remove_leftovers()?;
-    let index = Index::load(vault)?;
+    let index = load_repaired(vault, lock)?;
     // Any damage ends it here: a blob that seems unused may belong to a tree that cannot be read.
     let used = used_blobs(vault, snapshots, &index)?;
     let mut used_bytes = vec![0; index.packs.len()];
@@ -63,6 +63,23 @@ pub(crate) fn free(vault: &Vault, snapshots: &Snapshots, lock: &Lock) -> Result<
     retire(vault, lock, &vault.storage.list(Kind::Index)?, &wasteful)
 }
 
+/// The index, after its damaged files are replaced.
+fn load_repaired(vault: &Vault, lock: &Lock) -> Result<Index, Error> {
+    let index = Index::load(vault)?;
+    if index.damaged.is_empty() {
+        return Ok(index);
+    }
+    let mut file = IndexFile::default();
+    for (number, pack) in (1..).zip(&index.recovered) {
+        file.packs.push(pack.clone());
+        if file.blobs() >= FILE_BLOBS || number == index.recovered.len() {
+            vault.add(Kind::Index, &std::mem::take(&mut file))?;
+        }
+    }
+    remove(vault, lock, Kind::Index, &index.damaged)?;
+    Index::load(vault)
+}
+
 /// The packs whose content does not match their names.
 pub(crate) fn damaged_packs(vault: &Vault) -> Result<HashSet<Id>, Error> {
     let damaged = Mutex::new(HashSet::new());
@@ -78,7 +95,7 @@ pub(crate) fn damaged_packs(vault: &Vault) -> Result<HashSet<Id>, Error> {
 
 /// Moves the intact blobs of these packs into new ones, and removes them. So only a blob that fails its own check is lost.
 pub(crate) fn salvage(vault: &Vault, lock: &Lock, packs: &HashSet<Id>) -> Result<(), Error> {
-    let index = Index::load(vault)?;
+    let index = load_repaired(vault, lock)?;
     let (packer, mut reader) = (Packer::new(vault), BlobReader::new(vault, &index));
     for &file in &index.files {
         for pack in IndexFile::read(vault, file)?.packs.iter().filter(|pack| packs.contains(&pack.id)) {

@@ -155,6 +155,10 @@ impl Storage {
         }
     }
 
+    pub(crate) fn is_corrupt(&self, kind: Kind, id: Id, limit: usize) -> bool {
+        self.backend.read(Name::File(kind, id), limit).is_ok_and(|content| Id::of(&content) != id)
+    }
+
     pub(crate) fn read_pack(&self, pack: Id, offset: u64, length: usize) -> Result<Vec<u8>, Error> {
         let name = Name::File(Kind::Pack, pack);
         self.backend.read_range(name, offset, length).map_err(|error| self.failed("read", name, error))

@@ -33,15 +33,24 @@ pub(crate) struct Vault {
     pub(crate) compresses: bool,
 }
 
+fn max_bytes(kind: Kind) -> usize {
+    match kind {
+        Kind::Index => MAX_INDEX_BYTES,
+        Kind::Snapshot => MAX_SNAPSHOT_BYTES,
+        Kind::Key | Kind::Lock | Kind::Pack => MAX_SMALL_FILE_BYTES,
+    }
+}
+
 impl Vault {
+    /// Whether a file exists, and its content does not match its name.
+    pub(crate) fn is_corrupt(&self, kind: Kind, id: Id) -> bool {
+        self.storage.is_corrupt(kind, id, max_bytes(kind))
+    }
+
     /// `None` if the file is missing.
     pub(crate) fn read<T: DeserializeOwned>(&self, kind: Kind, id: Id) -> Result<Option<T>, Error> {
         let name = Name::File(kind, id);
-        let limit = match kind {
-            Kind::Index => MAX_INDEX_BYTES,
-            Kind::Snapshot => MAX_SNAPSHOT_BYTES,
-            Kind::Key | Kind::Lock | Kind::Pack => MAX_SMALL_FILE_BYTES,
-        };
+        let limit = max_bytes(kind);
         let Some(sealed) = self.storage.read(name, limit)? else { return Ok(None) };
         let mut text = self.cipher.open(&sealed).ok_or_else(|| self.storage.damaged(name, "it does not decrypt"))?;
         if let Some((&COMPRESSED, compressed)) = text.split_first() {

@@ -198,8 +198,7 @@ impl Repository<'_> {
         }
         error.with_hint(
             "the next backup sends damaged blocks again: `orch snapshot create NAME`, then `orch snapshot push NAME`; \
-             a damaged file in `index` needs `restic repair index` first; other backups may be intact, and \
-             `restic check --read-data` lists all damage",
+             other backups may be intact, and `restic check --read-data` lists all damage",
         )
     }
 

@@ -32,6 +32,24 @@ fn damage_names_the_file() -> Result<()> {
 }
 
 #[test]
+fn damaged_index_file_costs_no_backup_and_the_next_removal_replaces_it() -> Result<()> {
+    let site = Site::new()?;
+    let (first, second) = (site.volume(&[(1, MIB), (2, 1000)])?, site.volume(&[(1, MIB), (3, 1000)])?);
+    let old = push(&mut site.open()?, "first", &first)?;
+    for file in site.files("index")? {
+        let content = fs::read(&file)?;
+        fs::write(&file, &content[..content.len() / 2])?;
+    }
+    let mut repository = site.open()?;
+    site.expect(&mut repository, &old, &first)?;
+    let new = push(&mut repository, "second", &second)?;
+    repository.remove(&[old])?;
+    site.expect(&mut repository, &new, &second)?;
+    site.check()?;
+    Ok(())
+}
+
+#[test]
 fn lost_pack_is_sent_again_although_the_file_is_unchanged() -> Result<()> {
     let site = Site::new()?;
     let (folder, mut repository) = (site.volume(&[(1, MIB)])?, site.open()?);
