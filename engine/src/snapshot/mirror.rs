@@ -3,7 +3,7 @@
 //! Containers may write to the source during a round, and swap any name for a link, so it is walked by descriptors. A file counts as
 //! unchanged only if inode, size and ctime are as noted, and its note is [settled](Entry::is_settled).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{CStr, CString, OsStr};
 use std::fs::File;
 use std::io;
@@ -35,9 +35,10 @@ const SPACE_CHECK_BYTES: u64 = 32 << 20;
 const NAMED_FILES: usize = 3;
 
 impl Size {
-    fn count(&mut self, stat: &FileStat) {
+    /// A further name of a file takes no further bytes.
+    fn count(&mut self, stat: &FileStat, is_first_name: bool) {
         self.files += 1;
-        if kind(stat) == SFlag::S_IFREG {
+        if kind(stat) == SFlag::S_IFREG && is_first_name {
             self.bytes += stat.st_size.min(stat.st_blocks.saturating_mul(512)).unsigned_abs();
         }
     }
@@ -147,13 +148,15 @@ pub(super) fn remove(parent: &OwnedFd, name: &CStr) -> io::Result<()> {
 
 /// The size of a folder, and that of the files that are not unchanged by an index.
 pub(super) fn measure(folder: &OwnedFd, index: Option<&Index>) -> io::Result<(Size, Size)> {
-    fn walk(folder: &OwnedFd, known: Option<&Entry>, sizes: &mut (Size, Size), depth: usize) -> io::Result<()> {
+    type Sizes = (Size, Size, BTreeSet<(u64, u64)>);
+    fn walk(folder: &OwnedFd, known: Option<&Entry>, sizes: &mut Sizes, depth: usize) -> io::Result<()> {
         for name in unless_gone(names(folder))?.unwrap_or_default() {
             let Some(stat) = unless_gone(fstatat(folder, &*name, AtFlags::AT_SYMLINK_NOFOLLOW))? else { continue };
             let known = known.and_then(|known| known.child(&name));
-            sizes.0.count(&stat);
+            let is_first_name = stat.st_nlink == 1 || is_directory(&stat) || sizes.2.insert((stat.st_dev, stat.st_ino));
+            sizes.0.count(&stat, is_first_name);
             if !known.is_some_and(|known| known.is_unchanged(&stat)) {
-                sizes.1.count(&stat);
+                sizes.1.count(&stat, is_first_name);
             }
             if is_directory(&stat)
                 && depth < MAX_COPY_DEPTH
@@ -164,8 +167,8 @@ pub(super) fn measure(folder: &OwnedFd, index: Option<&Index>) -> io::Result<(Si
         }
         Ok(())
     }
-    let mut sizes = Default::default();
-    walk(folder, index.map(|index| &index.0), &mut sizes, 0).map(|()| sizes)
+    let mut sizes = Sizes::default();
+    walk(folder, index.map(|index| &index.0), &mut sizes, 0).map(|()| (sizes.0, sizes.1))
 }
 
 /// Refuses copies that do not fit, and sets the total of the progress.
@@ -316,7 +319,7 @@ impl Round<'_> {
             let Some(stat) = found.filter(|stat| kind(stat) != SFlag::S_IFSOCK) else { continue };
             self.path.push(OsStr::from_bytes(name.as_bytes()));
             self.step(0)?;
-            self.size.count(&stat);
+            self.size.count(&stat, !self.links.contains_key(&(stat.st_dev, stat.st_ino)));
             let (known, former) = (known.remove(&name), former.and_then(|former| former.child(&name)));
             let child = match is_directory(&stat) {
                 true => self.subdirectory((from, to, &name), known, former, depth)?,
@@ -397,7 +400,7 @@ impl Round<'_> {
     fn copy(&mut self, (from, to, name): (&OwnedFd, &OwnedFd, &CStr), exists: bool) -> io::Result<Option<Entry>> {
         let Some((found, stat)) = unless_gone(tree::open_unfollowed(from, name))? else { return Ok(None) };
         let note = self.note(&stat);
-        self.copied.count(&stat);
+        self.copied.count(&stat, true);
         // A file with another name is that of a hard link or of the former snapshot.
         let is_own = |present: FileStat| kind(&present) == SFlag::S_IFREG && present.st_nlink == 1;
         let is_kept = exists

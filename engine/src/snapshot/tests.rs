@@ -128,3 +128,16 @@ fn changes_of_another_node_cannot_lead_out_of_the_replica() {
     }
     assert!(!folder.path().join("out").exists());
 }
+
+#[test]
+fn file_with_several_names_counts_its_bytes_once() {
+    let folder = tempfile::tempdir().unwrap();
+    let (source, target) = (folder.path().join("source"), folder.path().join("target"));
+    [&source, &target].into_iter().for_each(|it| std::fs::create_dir(it).unwrap());
+    std::fs::write(source.join("a"), [1; 8192]).unwrap();
+    std::fs::hard_link(source.join("a"), source.join("b")).unwrap();
+    let mut mirror = Mirror::new(&source, &target, Index::default(), None).unwrap();
+    mirror.round(Source::AtRest, &Progress::default()).unwrap();
+    let (measured, _) = mirror::measure(&open_folder(&source).unwrap(), None).unwrap();
+    assert_eq!([mirror.size, measured], [Size { files: 2, bytes: 8192 }; 2]);
+}
