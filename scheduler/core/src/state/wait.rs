@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 const TURN: &str = "turn";
+const SIBLING: &str = "sibling";
 
 /// Something that a task waits for.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -24,6 +25,11 @@ impl Wait {
     /// Whether it waits for other tasks of its job.
     pub(crate) fn is_turn(&self) -> bool {
         self.kind == TURN
+    }
+
+    /// Whether it waits until other replicas of its service are available.
+    pub(crate) fn is_for_siblings(&self) -> bool {
+        self.kind == SIBLING
     }
 
     /// A service in its `depends_on`.
@@ -86,7 +92,7 @@ impl Wait {
 
     /// Other replicas of its service that are unavailable. `others`: one of them, with its state.
     pub(crate) fn siblings(container: &str, others: &str) -> Self {
-        Self::new("sibling", container, format!("other replicas to become healthy: {others}"))
+        Self::new(SIBLING, container, format!("other replicas to become healthy: {others}"))
     }
 
     /// Its replacement. `event`: `be created` or `be ready`.

@@ -7,7 +7,7 @@ use orch_spec::request::{Fault, Goal, RequestResult};
 
 use super::Subject;
 use crate::prospect::{Awaited, Cause, Prospect};
-use crate::state::{AnonymousVolume, HandOver, NodeState, Rollout, RolloutState, State, Task, Volume};
+use crate::state::{AnonymousVolume, HandOver, NodeState, Rollout, RolloutState, State, Task, Volume, Wait};
 
 /// How long a container without a health check must be running to count as ready. Most programs that cannot work exit within this time.
 const READY_UPTIME_MS: u64 = 300;
@@ -60,6 +60,9 @@ pub(super) fn judge(subject: Subject<'_>, now_ms: u64) -> Verdict {
             }
             Goal::Created => judge_creation(task, prospect),
             Goal::Started | Goal::Ready if task.is_kept_stopped() => Judgement::Good,
+            Goal::Started | Goal::Ready if let Some(fault) = blocking_crash_loop(subject, task, prospect) => {
+                Judgement::Bad(fault)
+            }
             Goal::Started => judge_start(task, prospect),
             Goal::Ready if state.revision(task.revision).spec.deploy.mode.is_job() => judge_job(task, prospect),
             Goal::Ready => judge_readiness(subject, task, prospect, now_ms),
@@ -203,7 +206,6 @@ fn judge_readiness(subject: Subject<'_>, task: &Task, prospect: Prospect, now_ms
         return Judgement::Bad(fault);
     }
     let (status, name) = (&task.status, &task.container_name);
-    let restarts = status.restarts.saturating_sub(subject.open.restarts.get(&task.id).copied().unwrap_or(0));
     match (prospect, status.health) {
         (Prospect::Runs, _) if task.desired == DesiredTask::Paused => {
             Judgement::Bad(fault(task, format!("container {name} is paused")))
@@ -214,7 +216,11 @@ fn judge_readiness(subject: Subject<'_>, task: &Task, prospect: Prospect, now_ms
         (Prospect::Runs, _) if subject.state.is_awaited(task) => Judgement::Waiting,
         (Prospect::Runs, Health::Healthy) => Judgement::Good,
         (Prospect::Runs, Health::None) => {
-            let needed = if restarts == 0 { READY_UPTIME_MS } else { READY_UPTIME_AFTER_RESTART_MS };
+            let needed = if restarts_since_request(subject, task) == 0 {
+                READY_UPTIME_MS
+            } else {
+                READY_UPTIME_AFTER_RESTART_MS
+            };
             let since = status.started_at.unwrap_or(0).min(subject.open.steady_since.unwrap_or(now_ms));
             match needed.saturating_sub(now_ms.saturating_sub(since)) {
                 0 => Judgement::Good,
@@ -222,22 +228,35 @@ fn judge_readiness(subject: Subject<'_>, task: &Task, prospect: Prospect, now_ms
             }
         }
         (Prospect::Finished(code), _) => judge_exit(task, code, ""),
-        (Prospect::Retries, _) => {
-            // The loop may have begun before the request.
-            let run_ms = status.finished_at.zip(status.started_at).map(|(end, start)| end.saturating_sub(start));
-            let is_short = run_ms.is_some_and(|ms| ms < GOOD_RUN_MS);
-            let restarts = if is_short && restarts < CRASH_LOOP_RESTARTS { status.restarts } else { restarts };
-            if restarts < CRASH_LOOP_RESTARTS {
-                return Judgement::Waiting;
-            }
-            let code = status.exit_code.unwrap_or(0);
-            let text = format!("container {name} is in a crash loop: exited ({code}), restarted {restarts} times");
-            Judgement::BadAtLast(fault(task, text))
-        }
+        (Prospect::Retries, _) => crash_loop(subject, task).map_or(Judgement::Waiting, Judgement::BadAtLast),
         (Prospect::Runs, Health::Starting) | (Prospect::MayRun | Prospect::Waits(_) | Prospect::Never(_), _) => {
             Judgement::Waiting
         }
     }
+}
+
+fn restarts_since_request(subject: Subject<'_>, task: &Task) -> u32 {
+    task.status.restarts.saturating_sub(subject.open.restarts.get(&task.id).copied().unwrap_or(0))
+}
+
+/// The fault of a task that its node starts again, once that has happened too often.
+fn crash_loop(subject: Subject<'_>, task: &Task) -> Option<Fault> {
+    let (status, name, restarts) = (&task.status, &task.container_name, restarts_since_request(subject, task));
+    // The loop may have begun before the request.
+    let run_ms = status.finished_at.zip(status.started_at).map(|(end, start)| end.saturating_sub(start));
+    let is_short = run_ms.is_some_and(|ms| ms < GOOD_RUN_MS);
+    let restarts = if is_short && restarts < CRASH_LOOP_RESTARTS { status.restarts } else { restarts };
+    let code = status.exit_code.unwrap_or(0);
+    (restarts >= CRASH_LOOP_RESTARTS).then(|| {
+        fault(task, format!("container {name} is in a crash loop: exited ({code}), restarted {restarts} times"))
+    })
+}
+
+/// The same if other replicas wait until it is available: their turn never comes.
+fn blocking_crash_loop(subject: Subject<'_>, task: &Task, prospect: Prospect) -> Option<Fault> {
+    let waits = |other: &Task| other.awaits_restart() && other.waiting.iter().any(Wait::is_for_siblings);
+    let is_looping = prospect == Prospect::Retries && subject.state.has_releases();
+    is_looping.then(|| crash_loop(subject, task))?.filter(|_| subject.service_tasks(&task.service).any(waits))
 }
 
 fn fault(task: &Task, text: String) -> Fault {

@@ -279,6 +279,24 @@ fn request_does_not_wait_for_the_task_of_a_global_service_on_a_lost_node() {
 }
 
 #[test]
+fn restart_in_turn_fails_when_a_replica_is_in_a_crash_loop() {
+    let mut fleet = Fleet::new(1);
+    up(&mut fleet, "services: {web: {image: web, restart: always, deploy: {replicas: 2}}}", Goal::Ready);
+    rest(&mut fleet);
+    let id = act(&mut fleet, Action::Restart, Services::All);
+    let is_due = |task: &&orch_core::Task| task.assigned_generation == task.desired_generation;
+    while !fleet.tasks("web").iter().any(is_due) {
+        assert!(fleet.advance(), "one replica is restarted");
+    }
+    let first = fleet.tasks("web").into_iter().find(is_due).expect("it was found").clone();
+    let mut status = first.status;
+    (status.task, status.restart_generation) = (first.id, first.desired_generation);
+    (status.state, status.exit_code, status.restarts) = (TaskState::Restarting, Some(3), 5);
+    fleet.report(&"n1".into(), orch_spec::assignment::NodeReport::Tasks(vec![status]));
+    assert_eq!(result(&fleet, id), "container web-web-1 is in a crash loop: exited (3), restarted 5 times");
+}
+
+#[test]
 fn restart_that_has_failed_does_not_happen_later() {
     let mut fleet = running_shop();
     let started = |fleet: &Fleet| fleet.tasks("web")[0].status.started_at;
