@@ -138,9 +138,13 @@ impl Data {
             answer.warnings.extend(self.read(|state| snapshot_view::backup_problems(state, &stack)));
         }
         result.applied = Some(crate::plan_view::response(index, answer));
-        std::sync::Arc::make_mut(&mut source.content)
-            .skipped
-            .retain(|name, _| !source.parts.iter().any(|it| it.name == *name));
+        let is_restored = |name: &String| {
+            source.parts.iter().any(|it| it.name == *name)
+                || source.left_folders.iter().any(|it| format!("{}@{}", it.name, it.hostname) == *name)
+        };
+        let skipped = source.content.skipped.iter().filter(|(name, _)| !is_restored(name));
+        let skipped = skipped.map(|(name, why)| (name.clone(), *why)).collect();
+        std::sync::Arc::make_mut(&mut source.content).skipped = skipped;
         source.parts.retain(|part| replaced.is_none() || result.filled.contains_key(&part.key));
         Ok(WorkResult { snapshots: vec![snapshot_view::snapshot(&source)], ..result })
     }

@@ -48,7 +48,7 @@ impl Hint for ReleaseFault {
             Self::FailedRedo { snapshot, .. } => {
                 format!("`orch snapshot restore {snapshot}` returns to it, with its data")
             }
-            Self::Incomplete { .. } => "`orch node ls` shows the nodes".to_owned(),
+            Self::Incomplete { .. } => format!("`orch node ls` shows the nodes; {rollback}"),
         })
     }
 }

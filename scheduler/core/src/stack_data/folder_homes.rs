@@ -4,13 +4,26 @@
 //! each node, and a volume with `o: bind` has a pin of its own.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use orch_spec::assignment::NodeId;
 use orch_spec::model::MountSource;
 
 use super::folders::is_within;
 use crate::place::MountedFolder;
-use crate::state::{Availability, Exchange, NodeState, Revision, Stack, State, Task};
+use crate::state::{
+    Availability, Exchange, NodeState, Revision, SkipReason, SnapshotPart, Stack, StackSnapshot, State, Task,
+};
+
+impl StackSnapshot {
+    /// Whether a part has only what a restore has found on a node that was not the home of that folder.
+    pub(super) fn is_stand_in(&self, part: &SnapshotPart) -> bool {
+        let was_elsewhere =
+            self.content.skipped.keys().any(|it| it.rsplit_once('@').is_some_and(|it| it.0 == part.name));
+        let is_empty = part.size.is_some_and(|it| it.files == 0);
+        part.is_folder() && was_elsewhere && (is_empty || self.left_folders.iter().any(|it| it.name == part.name))
+    }
+}
 
 impl State {
     pub(super) fn homes_of(&self, stack: &str, folder: &str) -> Option<&BTreeSet<NodeId>> {
@@ -73,14 +86,25 @@ impl State {
         }
     }
 
-    /// Makes the nodes on which a restore fills a folder its homes, unless it has one among them.
-    pub(super) fn pin_restored_folders(&mut self, stack: &str, exchanges: &[Exchange]) {
-        for folder in exchanges.iter().filter(|it| it.is_folder()).map(|it| &it.volume) {
-            let filled = exchanges.iter().filter(|it| it.volume == *folder).map(|it| it.node.clone());
-            let filled: BTreeSet<NodeId> = filled.collect();
-            let homes =
-                self.stack_backups.entry(stack.to_owned()).or_default().homes.entry(folder.clone()).or_default();
-            *homes = if homes.is_disjoint(&filled) { filled } else { &*homes & &filled };
+    /// Makes the nodes on which a restore puts a folder its homes, unless it has one among them. `kept` is the snapshot of that restore.
+    ///
+    /// The files on a former home stay where they are. `kept` notes that, so `undo` returns to them and not to an empty folder.
+    pub(super) fn pin_restored_folders(&mut self, stack: &str, places: &[&Exchange], kept: &mut StackSnapshot) {
+        for place in places.iter().filter(|it| it.is_folder()) {
+            let folder = &place.volume;
+            let new = BTreeSet::from_iter(places.iter().filter(|it| it.volume == *folder).map(|it| it.node.clone()));
+            let homes = self.homes_of(stack, folder).cloned().unwrap_or_default();
+            if let Some(home) = homes.first().filter(|_| homes.is_disjoint(&new) && self.is_cluster()) {
+                let left = self.part_of(stack, place.key.clone(), folder, home);
+                let skipped = &mut Arc::make_mut(&mut kept.content).skipped;
+                skipped.insert(format!("{folder}@{}", left.hostname), SkipReason::Unreachable);
+                kept.left_folders.push(left);
+            }
+            for snapshot in self.snapshots.values_mut() {
+                snapshot.left_folders.retain(|it| it.name != *folder || it.node != place.node);
+            }
+            let homes = if homes.is_disjoint(&new) { new } else { &homes & &new };
+            self.stack_backups.entry(stack.to_owned()).or_default().homes.insert(folder.clone(), homes);
         }
     }
 

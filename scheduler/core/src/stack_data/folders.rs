@@ -21,7 +21,7 @@ pub(super) fn is_within(path: &str, folder: &str) -> bool {
 
 impl State {
     /// The folders that a stack includes, by key.
-    pub(super) fn included(&self, stack: &Stack) -> BTreeMap<String, String> {
+    pub(crate) fn included(&self, stack: &Stack) -> BTreeMap<String, String> {
         let policy = stack.data.policy.as_ref().filter(|_| self.records_backups() && stack.data.copy.is_none());
         policy.map(|policy| Policy::new(policy).include).unwrap_or_default()
     }

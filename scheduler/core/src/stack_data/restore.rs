@@ -41,6 +41,8 @@ struct Prepared {
     admitted: Admitted,
     /// Where the data is that it replaces.
     former: Vec<SnapshotPart>,
+    /// The included folders that return to the files which an earlier restore has left on their former node.
+    returns: Vec<Exchange>,
 }
 
 impl Volume {
@@ -207,7 +209,8 @@ impl State {
         }
         let (mut exchanges, mut former) = (Vec::new(), Vec::new());
         let is_fill = images.is_none();
-        let mut parts: Vec<&SnapshotPart> = source.parts.iter().collect();
+        let returns = if is_fill { Vec::new() } else { self.return_folders(source, &mut records, &mut answer)? };
+        let mut parts = Vec::from_iter(source.parts.iter().filter(|part| !source.is_stand_in(part)));
         // A node may have pulled the volumes of a global service for several hosts. Its own comes first.
         parts.sort_by_key(|part| part.key.split_once('@').is_some_and(|(_, host)| host != part.hostname));
         for part in parts {
@@ -253,7 +256,7 @@ impl State {
                 }
                 continue;
             };
-            self.check_reachable(part)?;
+            self.check_reachable_in(source, part)?;
             self.check_users_fit(&records, &volume, part)?;
             if !is_copied {
                 return Err(DataFault::Changed { what: format!("stack {}", request.spec.name) }.into());
@@ -280,7 +283,39 @@ impl State {
             .filter(|(service, id)| !id.is_empty() && request.options.scale.get(*service) != Some(&0));
         let images: BTreeMap<_, _> = used.map(|(service, id)| (id.clone(), name(service))).collect();
         let (admitted, answer) = admit(self, Origin::Restore, bound, Planned { answer, records })?;
-        Ok(Prepared { plan: RestorePlan { answer, exchanges, images }, request, admitted, former })
+        Ok(Prepared { plan: RestorePlan { answer, exchanges, images }, request, admitted, former, returns })
+    }
+
+    /// Refuses a part of a snapshot whose node cannot answer. The present volume may be elsewhere by now.
+    fn check_reachable_in(&self, source: &StackSnapshot, part: &SnapshotPart) -> Result<(), Refusal> {
+        let key =
+            if source.name.is_empty() { part.key.clone() } else { format!("{} of snapshot {}", part.key, source.name) };
+        self.check_reachable(&SnapshotPart { key, ..part.clone() })
+    }
+
+    /// Ties the services of each folder whose files the restore of `source` has left on another node to that node.
+    fn return_folders(
+        &self,
+        source: &StackSnapshot,
+        records: &mut Records,
+        answer: &mut Answer,
+    ) -> Result<Vec<Exchange>, Refusal> {
+        let mut returns = Vec::new();
+        for part in source.left_folders.iter().filter(|it| self.nodes.contains_key(&it.node)) {
+            if self.folder_target(records, part, true, false)?.is_some_and(|folder| folder == part.name) {
+                self.check_reachable_in(source, part)?;
+                self.check_users_fit(records, &part.name, part)?;
+                let (folder, host) = (&part.name, &part.hostname);
+                answer.warnings.push(format!("the services of folder {folder} return to its files on {host}"));
+                returns.push(Exchange {
+                    key: part.key.clone(),
+                    volume: folder.clone(),
+                    node: part.node.clone(),
+                    origin: None,
+                });
+            }
+        }
+        Ok(returns)
     }
 
     /// Refuses a restore that would report success without data, because the stack has none of the snapshot's volumes.
@@ -430,7 +465,6 @@ impl State {
         if !users.is_empty() {
             return Err(Refusal::InUse { kind: "volume", name: name.clone(), users });
         }
-        self.check_reachable(part)?;
         let is_there = self.local_copy(&part.node, name).and_then(LocalCopy::stamp).is_some();
         let elsewhere = volume.pinned.clone().filter(|node| *node != part.node && !is_per_node);
         if elsewhere.is_some() && is_there {
@@ -458,7 +492,7 @@ impl State {
         let nodes = self.filling(id)?.nodes.clone();
         let source = self.snapshots.get(&request.source).filter(|source| source.is_listed() || source.id == *id);
         let source = source.ok_or_else(|| DataFault::Changed { what: "the snapshot".to_owned() })?;
-        let Prepared { plan, request: apply, admitted, former } =
+        let Prepared { mut plan, request: apply, admitted, former, returns } =
             self.prepare(source, &request.target, Some(&request.copied), bound, moment)?;
         let kind =
             if matches!(request.target, RestoreTarget::Up(_)) { RestoreKind::Fill } else { RestoreKind::Restore };
@@ -478,9 +512,12 @@ impl State {
         }
         let nodes = nodes.into_iter().chain(former.iter().map(|part| part.node.clone())).collect();
         let (source_id, source_name) = (source.id.clone(), source.name.clone());
-        let kept = StackSnapshot { id: id.clone(), phase: SnapshotPhase::Exchanging, parts: former, nodes, ..kept };
+        let mut kept = StackSnapshot { id: id.clone(), phase: SnapshotPhase::Exchanging, parts: former, nodes, ..kept };
+        self.pin_restored_folders(stack, &Vec::from_iter(plan.exchanges.iter().chain(&returns)), &mut kept);
+        for SnapshotPart { name, hostname, .. } in &kept.left_folders {
+            plan.answer.warnings.push(format!("the former files of folder {name} stay on {hostname}"));
+        }
         self.snapshots.insert(id.clone(), kept);
-        self.pin_restored_folders(stack, &plan.exchanges);
         self.restores.insert(id.clone(), Restoring { stack: stack.to_owned(), kind, exchanges: plan.exchanges });
         if !source_name.is_empty() {
             self.event(moment, "snapshot", "restore", &source_id, &source_name, stack, &[]);

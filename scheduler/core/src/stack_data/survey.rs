@@ -78,6 +78,7 @@ impl State {
             phase: SnapshotPhase::Ready,
             content: Arc::new(SnapshotContent { spec, ..SnapshotContent::default() }),
             parts: Vec::new(),
+            left_folders: Vec::new(),
             nodes: BTreeSet::new(),
             named: earlier.map(|it| it.named).max().unwrap_or(0),
             ..label.clone()

@@ -154,6 +154,9 @@ pub struct StackSnapshot {
     pub content: Arc<SnapshotContent>,
     /// Its volumes.
     pub parts: Vec<SnapshotPart>,
+    /// For the snapshot of a restore: the included folders whose former files have stayed on another node, and are still there.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub left_folders: Vec<SnapshotPart>,
     /// The nodes that may have its folder.
     pub nodes: BTreeSet<NodeId>,
     /// It comes from a repository, or from a label on a worker's disk. Only a person restores or removes it.
