@@ -159,8 +159,15 @@ async fn propose(server: &Server, command: Command) -> Result<(u64, Answer), Ref
 async fn propose_with(server: &Server, command: Command, goal: Option<Goal>) -> Result<(u64, Answer), Refused> {
     encryption::check_managers(&server.control, &command).await?;
     let warnings = before_up::take_snapshots(server, &command).await?;
+    let starts = matches!(goal, Some(Goal::Started | Goal::Ready));
     let (index, mut answer) = server.control.propose_with(command, goal).await?;
     answer.warnings.extend(warnings);
+    if let Some(targets) = answer.targets.as_ref().filter(|_| starts) {
+        let now_ms = orch_api::clock::now_ms();
+        let lost =
+            server.control.read(|state| state.lost_data(&targets.stack, |it| targets.services.contains(it), now_ms));
+        answer.warnings.extend(lost);
+    }
     Ok((index, answer))
 }
 

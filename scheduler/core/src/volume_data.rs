@@ -250,6 +250,15 @@ impl State {
         self.volume_problem_at(volume, now_ms).or_else(|| self.volume_absence(volume, now_ms))
     }
 
+    /// The volumes and included folders that these services of a stack wait for, each with its ways out.
+    pub fn lost_data(&self, stack: &str, is_meant: impl Fn(&String) -> bool, now_ms: u64) -> BTreeSet<String> {
+        let tasks = || self.stack_tasks(stack).filter(|task| task.is_replica() && is_meant(&task.service));
+        let mounted = BTreeSet::from_iter(tasks().flat_map(|task| self.revision(task.revision).volumes.values()));
+        let of_volumes = mounted.into_iter().filter_map(|it| self.volume_trouble(self.volumes.get(it)?, Some(now_ms)));
+        let waiting = tasks().filter(|task| task.node.is_none() || self.is_on_down_node(task));
+        of_volumes.chain(waiting.filter_map(|task| self.folder_trouble(task))).collect()
+    }
+
     fn volume_problem_at(&self, volume: &Volume, now_ms: Option<u64>) -> Option<String> {
         let name = &volume.name;
         let host = |node: &NodeId| self.hostname(node).to_owned();

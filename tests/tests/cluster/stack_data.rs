@@ -349,6 +349,24 @@ fn one_command_brings_back_the_included_folder_of_a_lost_node() {
 }
 
 #[test]
+fn undo_of_a_restore_returns_to_the_folder_of_a_node_that_is_back() {
+    let hosts = stack_with_folder_on_a_worker("");
+    let host = hosts.host(1);
+    exec(host, "db", "echo dog >/data/f");
+    hosts.partition(&[2], &[1]);
+    until(WAIT_TIMEOUT, "the node is down", || host.orch(&["ps"]).transcript().contains("is on host2, which is down"));
+    host.orch(&["rollback", "1", "--wait-timeout", "1"]).says(&["photos is on host2, which is down"]);
+    host.orch(&["snapshot", "restore", "latest"]).ok().says(&["photos stay on host2"]);
+    host.orch(&["undo"]).code(1).says(&["is on node host2, which is down"]);
+    hosts.heal();
+    hosts.wait_for_nodes(1);
+    for expected in ["dog", "cat", "dog"] {
+        host.orch(&["undo"]).ok().says(&["return to its files on"]);
+        assert_eq!(exec(host, "db", "cat /data/f"), expected);
+    }
+}
+
+#[test]
 fn verify_reaches_no_socket_that_only_a_worker_has() {
     let hosts = stack_with_folder_on_a_worker("'./disk/run:/talk:ro'");
     let (host, script) = (hosts.host(1), "find /talk -type p 2>/dev/null; cat /data/f");
