@@ -1,6 +1,7 @@
 //! The ingress: the containers behind each route, its certificates, and which nodes serve them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem::discriminant;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -13,7 +14,8 @@ use crate::error::{Clash, Missing, Refusal};
 use crate::operation::Moment;
 use crate::rules;
 use crate::state::{
-    IngressCommand, IngressSettings, Network, Node, NodeState, Revision, RevisionId, Serving, Stack, State, Task,
+    IngressCommand, IngressSettings, Network, Node, NodeState, Revision, RevisionId, Rollout, RolloutState, Serving,
+    Stack, State, Task,
 };
 
 /// A route with its service.
@@ -129,12 +131,44 @@ impl State {
 
     /// The routes of all stacks.
     pub fn routes(&self) -> impl Iterator<Item = ServedRoute<'_>> {
-        self.stacks.values().flat_map(|stack| routes_of(stack, |id| self.revision(id)))
+        self.stacks.keys().flat_map(|stack| self.stack_routes(stack))
     }
 
     /// The routes of one stack.
     pub fn stack_routes(&self, stack: &str) -> impl Iterator<Item = ServedRoute<'_>> + use<'_> {
-        self.stacks.get(stack).into_iter().flat_map(|stack| routes_of(stack, |id| self.revision(id)))
+        let all = |stack| routes_of(stack, |id| self.revision(id)).chain(self.former_routes(stack));
+        self.stacks.get(stack).into_iter().flat_map(all)
+    }
+
+    /// The routes that only tasks have which an update has yet to replace. So a release that fails leaves the site under its former name.
+    ///
+    /// A route stays neither beside one that would clash with it, nor as a way around the restrictions of its service.
+    fn former_routes<'s>(&'s self, stack: &'s Stack) -> Vec<ServedRoute<'s>> {
+        let mut former: Vec<ServedRoute<'s>> = Vec::new();
+        let is_unfinished = |it: &Rollout| !matches!(it.state, RolloutState::Completed | RolloutState::RolledBack);
+        let updated = stack.services.iter().filter(|(_, it)| it.rollout.as_ref().is_some_and(is_unfinished));
+        for (service, record) in updated.filter(|_| self.has_releases()) {
+            let present = &self.revision(record.revision).routes;
+            let outdated =
+                self.service_tasks(&stack.name, service).filter(|it| !it.one_off && it.generation < record.generation);
+            for id in BTreeSet::from_iter(outdated.map(|task| task.revision)).into_iter().rev() {
+                let revision = self.revision(id);
+                for route in
+                    revision.routes.iter().filter(|route| !present.iter().any(|it| it.place() == route.place()))
+                {
+                    let clashes = |it: ServedRoute<'_>| {
+                        it.route.place() == route.place()
+                            || it.route.host == route.host && discriminant(&it.route.tls) != discriminant(&route.tls)
+                    };
+                    let others = self.stacks.values().flat_map(|stack| routes_of(stack, |id| self.revision(id)));
+                    let is_way_around = !route.is_restricted() && present.iter().any(Route::is_restricted);
+                    if !is_way_around && !others.chain(former.iter().copied()).any(clashes) {
+                        former.push(ServedRoute { stack: &stack.name, service, revision, route });
+                    }
+                }
+            }
+        }
+        former
     }
 
     /// The hosts whose certificates the leader provides.
@@ -173,7 +207,11 @@ impl State {
     /// A route with its containers.
     pub fn route_assignment(&self, served: &ServedRoute<'_>) -> RouteAssignment {
         let ServedRoute { stack, service, revision, route } = *served;
-        let tasks = || self.service_tasks(stack, service).filter(|task| !task.one_off && route.redirect.is_none());
+        let has_route = |routes: &[Route]| routes.iter().any(|it| it.place() == route.place());
+        let serves = |task: &&Task| {
+            self.present_routes(task).is_some_and(|it| has_route(it) || has_route(&self.revision(task.revision).routes))
+        };
+        let tasks = || self.service_tasks(stack, service).filter(|task| route.redirect.is_none() && serves(task));
         // As for published ports, healthy tasks on suspect nodes are better than none.
         let best = if tasks().any(|task| task.serving == Serving::Ready) { Serving::Ready } else { Serving::Unready };
         let backend = |task: &Task| {

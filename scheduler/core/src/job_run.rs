@@ -71,9 +71,17 @@ pub(crate) fn step(state: &mut State, moment: Moment, stack: &str, name: &str, c
         return drop_surplus(state, moment, stack, &job, changes);
     }
     let is_late = run.error.is_empty() && run.deadline.is_some_and(|deadline| deadline <= state.time);
+    // Otherwise it would count as running indefinitely, and no later time would have its run.
+    let is_blocked = |task: &&Task| {
+        run.scheduled_at.is_some() && run.error.is_empty() && state.has_releases() && !task.blocked.is_empty()
+    };
+    let blocked = pending.iter().filter_map(|id| state.tasks.get(id)).find(is_blocked).map(|task| task.blocked.clone());
     if is_late {
         let limit = state.revision(state.stacks[stack].services[name].revision).spec.job_settings().deadline;
         run.error = format!("took longer than its deadline of {}", limit.unwrap_or_default());
+        pending.iter().for_each(|id| stop(state, id));
+    } else if let Some(why) = &blocked {
+        run.error.clone_from(why);
         pending.iter().for_each(|id| stop(state, id));
     } else if let Some(deadline) = run.deadline.filter(|deadline| *deadline > state.time) {
         state.set_timer(deadline, Timer::Job { stack: stack.to_owned(), service: name.to_owned() });
@@ -83,7 +91,7 @@ pub(crate) fn step(state: &mut State, moment: Moment, stack: &str, name: &str, c
         state.record_run(moment, stack, name, run);
         changes.stacks.insert(stack.to_owned());
     }
-    is_late
+    is_late || blocked.is_some()
 }
 
 /// Whether a task will not run any more.

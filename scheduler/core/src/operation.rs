@@ -118,7 +118,7 @@ impl Plan {
     }
 
     /// Its operations, in no order.
-    pub(crate) fn unordered(&self) -> impl Iterator<Item = &Operation> {
+    pub fn unordered(&self) -> impl Iterator<Item = &Operation> {
         self.graph.node_weights()
     }
 

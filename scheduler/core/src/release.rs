@@ -173,6 +173,7 @@ impl State {
         }
         networks.extend(self.networks_of(stack));
         networks.retain(|key, _| services.values().any(|it| self.revision(it.revision).networks.contains_key(key)));
+        let folders = self.included(stack);
         let undo = occasion.restore.filter(|it| self.undo(name).is_ok_and(|undo| undo.snapshot.id == it.source));
         let mut releases = self.releases.remove(name).unwrap_or_default();
         releases.last_undo = undo.map(|restore| restore.id.clone()).or(releases.last_undo);
@@ -202,7 +203,7 @@ impl State {
         }
         let returns_to = is_release.then(|| self.note_return(&mut releases, &services)).flatten();
         if let Some(present) = releases.kept.last_mut().filter(|_| is_release || changed.is_empty()) {
-            (present.services, present.networks) = (services, networks);
+            (present.services, present.networks, present.folders) = (services, networks, folders);
             present.returns_to = returns_to.or(present.returns_to);
             present.changes.extend(changes::describe(&differences));
             present.unproved.extend(changed);

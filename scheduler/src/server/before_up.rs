@@ -1,9 +1,10 @@
-//! What the leader does before an `up` replaces containers, whichever client has sent it.
+//! What the leader does before an `up` or a rollback replaces containers, whichever client has sent it.
 
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::host_paths;
-use orch_core::plan::Verb;
+use orch_core::plan::{Plan, Verb};
 use orch_core::{ApplyStack, Command};
+use orch_spec::model::{MountSource, StackSpec};
 use orch_spec::snapshot::Policy;
 
 use super::Server;
@@ -29,6 +30,23 @@ pub(super) async fn check_paths(server: &Server, command: &ApplyStack) -> Result
     let Some(data) = server.data.as_ref().filter(|_| !paths.is_empty() && is_alone()) else { return Ok(()) };
     let missing = data.missing_paths(paths).await;
     if missing.is_empty() { Ok(()) } else { host_paths::check(&command.spec, &missing, &replaced(server, command)) }
+}
+
+/// Refuses a rollback whose new containers lack a path of the host. The release had each, so its files are elsewhere now.
+pub(super) async fn check_former_paths(server: &Server, spec: &StackSpec, plan: &Plan) -> Result<(), ErrorDetail> {
+    let Some(data) = server.data.as_ref().filter(|_| !server.control.read(|state| state.security.is_open())) else {
+        return Ok(());
+    };
+    let mut spec = spec.clone();
+    for mount in spec.services.values_mut().flat_map(|service| &mut service.volumes) {
+        if let MountSource::Bind { create_host_path, .. } = &mut mount.source {
+            *create_host_path = false;
+        }
+    }
+    let missing = data.missing_paths(host_paths::required(&spec)).await;
+    let created = plan.unordered().filter(|it| matches!(it.verb, Verb::Create | Verb::Recreate));
+    host_paths::check(&spec, &missing, created.map(|it| &it.service))
+        .map_err(|error| error.with_hint("bring it back, or deploy that version with `orch up`"))
 }
 
 /// Refuses to exchange an included folder for an empty one, as a checkout at another path would after a restore.

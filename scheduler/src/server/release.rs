@@ -108,6 +108,7 @@ pub(super) async fn rollback(
     })?;
     crate::shared_binds::check_binds(&server.control, &content.spec)?;
     check_images(&server, number, &content).await?;
+    super::before_up::check_former_paths(&server, &content.spec, &planned.plan).await?;
     if dry_run {
         return Ok(Json(response(index, planned)));
     }

@@ -156,3 +156,24 @@ fn release_names_its_commit_and_a_copy_in_a_worktree_finds_the_main_checkout() {
     orch("fix", "--copy try down -v");
     assert!(!has_image());
 }
+
+#[test]
+fn rollback_after_a_move_of_the_project_mounts_no_empty_folder() {
+    let host = Host::with_busybox();
+    let file = SHOP
+        .replace("before_up: true", "include: [./photos]")
+        .replace("'data:/data'", "'./photos:/data', './logs:/logs'");
+    host.bash("mkdir -p a/photos a/logs; echo cat >a/photos/f").run().ok();
+    host.write("a/stack.yaml", &file);
+    host.orch(&["-f", "a/stack.yaml", "up", "--wait"]).ok();
+    host.orch(&["-p", "shop", "down"]).ok();
+    host.bash("mv a b").run().ok();
+    host.invoke(&["-f", "b/stack.yaml", "up", "--wait"]).env("V", "2").run().ok();
+    host.orch(&["-p", "shop", "rollback"]).code(1).says(&["/a/logs does not exist on this host"]);
+    host.bash("mkdir -p a/logs").run().ok();
+    host.orch(&["-p", "shop", "rollback"]).ok();
+    assert_eq!(
+        host.orch(&["-p", "shop", "exec", "-T", "db", "sh", "-c", "echo $V $(cat /data/f)"]).ok().text(),
+        "1 cat"
+    );
+}

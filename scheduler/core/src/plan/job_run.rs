@@ -11,7 +11,7 @@ use super::replicas::{self, Cascade};
 use super::{Moment, Planned, task};
 use crate::command::StartRun;
 use crate::error::{Missing, Refusal};
-use crate::state::{JobRun, Revision, Service, Stack, State};
+use crate::state::{Former, JobRun, Revision, Service, Stack, State};
 
 /// The service name and number of a job's next run. A number is left out if the stack has a service of that name.
 pub(crate) fn next_run(stack: &Stack, job: &str) -> (String, u64) {
@@ -26,10 +26,13 @@ pub(crate) fn plan(state: &State, request: &StartRun, former: &[TaskId], moment:
     let StartRun { stack, job, scheduled_at } = request;
     let mut draft = Draft::new(state, stack, moment);
     let service = service(&draft, job)?;
-    let mut spec = (*draft.revision(service.revision).spec).clone();
+    let (version, migrations) =
+        state.job_before_failed_migration(stack, job).unwrap_or((service.version(), Vec::new()));
+    let mut spec = (*draft.revision(version.revision).spec).clone();
     // Former runs keep their containers, so runs cannot share a name.
     spec.container_name = None;
-    let name = add(&mut draft, job, spec, &service.image_id, service.replicas, *scheduled_at)?;
+    spec.depends_on.retain(|name, _| !migrations.contains(name));
+    let name = add(&mut draft, job, spec, &version, service.replicas, *scheduled_at)?;
     for id in draft.replicas_of(&name) {
         draft.task_mut(&id).after.extend(former.iter().cloned());
     }
@@ -57,7 +60,8 @@ pub(crate) fn plan_step(
     } else {
         record.image_id.as_str()
     };
-    let name = add(&mut draft, service, spec, image_id, 1, None)?;
+    let version = Former { revision: record.revision, image_id: image_id.to_owned() };
+    let name = add(&mut draft, service, spec, &version, 1, None)?;
     Ok((draft.finish(), name))
 }
 
@@ -94,11 +98,11 @@ fn add(
     draft: &mut Draft<'_>,
     job: &str,
     spec: ServiceSpec,
-    image_id: &str,
+    Former { revision, image_id }: &Former,
     replicas: u32,
     scheduled_at: Option<u64>,
 ) -> Result<String, Refusal> {
-    let applied = draft.revision(service(draft, job)?.revision).clone();
+    let applied = draft.revision(*revision).clone();
     let deadline = spec.job_settings().deadline.and_then(|limit| u64::try_from(limit.as_millis()).ok());
     let revision = draft.intern(Revision { spec: Arc::new(spec), ..(*applied).clone() }, None);
     let (name, number) = next_run(&draft.stack, job);

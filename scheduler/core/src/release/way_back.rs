@@ -128,10 +128,27 @@ impl State {
         content
     }
 
-    /// The specification of a release, with the contents of its secrets.
+    /// While a migration that a job waits for has failed: the job's version in the last ready release, and the migrations of that release.
+    /// The site serves that release, so its jobs go on.
+    pub(crate) fn job_before_failed_migration(&self, stack: &str, job: &str) -> Option<(Former, Vec<String>)> {
+        let (ready, _) =
+            self.releases.get(stack).filter(|it| it.present().is_some_and(|it| !it.is_ready()))?.last_ready()?;
+        let present = self.revision(self.stacks.get(stack)?.services.get(job)?.revision);
+        let mut needed = present.spec.depends_on.keys().flat_map(|name| self.service_tasks(stack, name));
+        let has_failed = needed.any(|task| task.is_replica() && self.is_failed_migration(task));
+        let version =
+            ready.services.get(job).filter(|it| has_failed && self.revision(it.revision).spec.deploy.mode.is_job())?;
+        Some((version.clone(), ready.completed.iter().cloned().collect()))
+    }
+
+    /// The specification of a release, with the contents of its secrets, and with its included folders where the stack has them now.
     pub fn content_of_release(&self, name: &str, release: &Release) -> SnapshotContent {
         let mut content = self.content_of(&self.stack_in(name, Some(release)));
         let spec = Arc::make_mut(&mut content.spec);
+        let present = spec.snapshot_policy().include;
+        let moves =
+            release.folders.iter().filter_map(|(key, former)| Some((former.clone(), present.get(key)?.clone())));
+        spec.move_mounts(&Vec::from_iter(moves.filter(|(former, path)| former != path)));
         let used = release.services.values().flat_map(|it| self.revision(it.revision).networks.keys());
         spec.networks.extend(used.filter_map(|key| Some((key.clone(), release.networks.get(key)?.clone()))));
         content

@@ -56,6 +56,9 @@ pub struct Release {
     pub services: BTreeMap<String, Former>,
     /// Their networks, by key.
     pub networks: BTreeMap<String, NetworkSpec>,
+    /// The paths of its included folders, by key.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub folders: BTreeMap<String, String>,
     /// The services that it has changed, and those that its predecessors have changed without becoming ready.
     pub unproved: BTreeSet<String>,
     /// The services that have run to completion in it.

@@ -7,7 +7,7 @@ use orch_spec::assignment::{DesiredTask, EncryptionReport, NodeFacts, NodeId, No
 use crate::cluster::{counts, file, up};
 use crate::fleet::Fleet;
 
-fn set_abilities(fleet: &mut Fleet, node: &str, list: &str) {
+pub(crate) fn set_abilities(fleet: &mut Fleet, node: &str, list: &str) {
     let mut facts = fleet.state.nodes[&NodeId::from(node)].facts.clone();
     facts.labels.insert(NodeFacts::ABILITIES.to_owned(), list.to_owned());
     fleet.report(&node.into(), NodeReport::Facts(facts));

@@ -5,13 +5,14 @@ use std::sync::Arc;
 
 use orch_core::{
     Answer, Availability, Command, DataCommand, Down, Entry, MemberChange, Naming, NodeState, Refusal, ReleaseResult,
-    Scale, UpOptions, UpdateNode, rules,
+    Scale, StartRun, UpOptions, UpdateNode, rules,
 };
 use orch_spec::assignment::{TaskId, TaskState};
 use orch_spec::request::Action;
 use orch_spec::snapshot::Cause;
 
 use crate::fleet::Fleet;
+use crate::protection::set_abilities;
 use crate::world::stack;
 
 /// A site behind a migration. The image `broken` exits with an error.
@@ -238,6 +239,54 @@ fn commands_after_a_failed_update_act_on_the_container_that_serves() {
     }
     let warnings = after_failed_migration("").restart("web").result.expect("it is accepted").warnings;
     assert!(warnings[0].starts_with("service web runs its former version"), "{warnings:?}");
+}
+
+/// Each route with the number of containers behind it.
+fn routes(fleet: &Fleet) -> Vec<String> {
+    let routes = fleet.state.routes().map(|it| fleet.state.route_assignment(&it));
+    routes.map(|it| format!("{} {}", it.route.host, it.backends.len())).collect()
+}
+
+#[test]
+fn site_keeps_its_former_name_while_the_former_version_serves() {
+    let file = |migration, web, route: &str| {
+        let ingress = format!("x-ingress: {{port: 80, tls: none, {route}}}, depends_on: {{m");
+        site(migration, web).replace("depends_on: {m", &ingress)
+    };
+    let mut fleet = fleet();
+    ["n1", "n2"].into_iter().for_each(|node| set_abilities(&mut fleet, node, orch_spec::ingress::KEY));
+    up(&mut fleet, &file("m:1", "web:1", "host: old.test"));
+    up(&mut fleet, &file("broken", "web:2", "host: new.test"));
+    assert_eq!(routes(&fleet), ["new.test 1", "old.test 1"]);
+    up(&mut fleet, &file("broken", "web:2", "host: new.test, allow: [10.0.0.0/8]"));
+    assert_eq!(routes(&fleet), ["new.test 1"]);
+    up(&mut fleet, &file("migrate", "web:2", "host: new.test"));
+    assert_eq!((routes(&fleet), images(&fleet, "web")), (vec!["new.test 1".to_owned()], vec!["web:2".to_owned()]));
+    fleet.replay();
+}
+
+#[test]
+fn scheduled_job_goes_on_behind_a_failed_migration_or_its_run_fails() {
+    let file = |migration, job: &str| {
+        let waits = "depends_on: {migrate: {condition: service_completed_successfully}}";
+        let job = format!("{job}, x-schedule: '0 * * * *', deploy: {{mode: replicated-job}}, {waits}}}\n  web:");
+        site(migration, "web:1").replacen("web:", &job, 1)
+    };
+    let run = |fleet: &mut Fleet, job: &str| {
+        let run = StartRun { stack: "web".to_owned(), job: job.to_owned(), scheduled_at: Some(fleet.clock + 1) };
+        let name = send(fleet, Command::StartRun(run)).expect("it is due").run.expect("it has a run");
+        let run = fleet.state.stacks["web"].services[&name].run.clone().expect("it is recorded");
+        let image = fleet.state.revision(fleet.tasks(&name)[0].revision).spec.image.clone();
+        (image, run.exit_code, run.error)
+    };
+    let mut fleet = fleet();
+    up(&mut fleet, &file("m:1", "mail: {image: 'mail:1'"));
+    up(&mut fleet, &file("broken", "mail: {image: 'mail:2'"));
+    assert_eq!(run(&mut fleet, "mail"), ("mail:1".to_owned(), Some(0), String::new()));
+    up(&mut fleet, &file("broken", "new: {image: new"));
+    let (_, exit_code, why) = run(&mut fleet, "new");
+    assert!(exit_code.is_none() && why.starts_with("dependency failed to start: container web-migrate-1"), "{why}");
+    fleet.replay();
 }
 
 #[test]

@@ -160,6 +160,11 @@ impl StackSpec {
     /// [`move_included`] with the mounts of those folders, and of the paths in them.
     pub fn move_included(&mut self, paths: &BTreeMap<String, String>) {
         let moves = self.extensions.get_mut(KEY).map(|policy| move_included(policy, paths)).unwrap_or_default();
+        self.move_mounts(&moves);
+    }
+
+    /// Moves the mounts of each first folder, and of the paths in it, to the second.
+    pub fn move_mounts(&mut self, moves: &[(String, String)]) {
         let mounts = self.services.values_mut().flat_map(|service| &mut service.volumes);
         let binds =
             mounts.filter_map(|it| if let MountSource::Bind { path, .. } = &mut it.source { Some(path) } else { None });
