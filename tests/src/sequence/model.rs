@@ -384,14 +384,21 @@ fn check_undo(snapshot: &Value, releases: &[Value]) -> Result<(), String> {
     Err(format!("it has restored {}, and release {} has left the last ready one", snapshot["name"], left["number"]))
 }
 
-/// An `up` whose migration fails leaves the web service running.
+/// An `up` whose migration fails leaves the web service running, and so does each command that is not meant to stop a container.
 fn check_site(done: &Done, before: &Observation, after: &Observation) -> Result<(), String> {
     let [Outcome { intent, command, .. }] = &done.outcomes[..] else { return Ok(()) };
     let serves = |observation: &Observation| observation.replicas(&intent.stack, "web").any(Container::runs);
     let ends_site = ["--rollback", "--scale web=0", "--exit-code-from"].iter().any(|it| intent.has(it));
     let is_bad_release =
         intent.command == "up" && intent.has_feature("bad-migration") && !intent.has_feature("no-web") && !ends_site;
-    if is_bad_release && serves(before) && !serves(after) && !before.is_updating() {
+    let is_harmless = match intent.command.split_once(' ').unwrap_or((&intent.command, "")) {
+        (_, "prune") | ("plan" | "start" | "job" | "secret", _) | ("volume", "create" | "rm") => true,
+        ("snapshot", verb) => verb != "restore",
+        ("rm", _) => !intent.has("-s"),
+        _ => false,
+    };
+    let may_end = before.is_updating() || after.is_updating() && !is_bad_release || before.expires(&intent.stack);
+    if (is_bad_release || is_harmless) && serves(before) && !serves(after) && !may_end {
         return Err(format!("`{command}` has taken the site down"));
     }
     Ok(())
