@@ -48,7 +48,7 @@ pub enum Invariant {
     EventsFollowState,
     /// A volume that is listed with a usable replica fails over, and its service runs.
     ListsAreTrue,
-    /// A migration that fails leaves the site serving.
+    /// A migration that fails leaves the site serving, and so does a command that is not meant to stop it.
     SiteStaysUp,
     /// A schedule makes backups or reports an error, and `keep` never deletes the newest backup of any data.
     BackupsStay,
@@ -90,6 +90,13 @@ impl fmt::Display for Finding {
     }
 }
 
+/// Passes over a finding whose text has one of the parts of `ORCH_TESTS_KNOWN`, so a frequent fault does not hide the rare ones.
+fn unless_known(checked: Result<(), Finding>) -> Result<(), Finding> {
+    let known = std::env::var("ORCH_TESTS_KNOWN").unwrap_or_default();
+    let is_known = |finding: &Finding| known.split('|').any(|part| !part.is_empty() && finding.text.contains(part));
+    checked.or_else(|finding| if is_known(&finding) { Ok(()) } else { Err(finding) })
+}
+
 /// Runs a sequence on new hosts.
 #[must_use]
 pub fn play(sequence: &Sequence) -> Report {
@@ -107,13 +114,16 @@ pub fn play(sequence: &Sequence) -> Report {
                 (*all, *succeeded) = (*all + 1, *succeeded + usize::from(outcome.has_succeeded()));
             }
             let mut after = world.observe(done.may_continue())?;
-            model.check(&done, &before, &after)?;
+            unless_known(model.check(&done, &before, &after))?;
             model.mark(&mut after);
             before = after;
         }
         Ok(())
     };
-    report.finding = play_steps().and_then(|()| world.check_events()).and_then(|()| world.remove_everything()).err();
+    report.finding = play_steps()
+        .and_then(|()| unless_known(world.check_events()))
+        .and_then(|()| unless_known(world.remove_everything()))
+        .err();
     report
 }
 
