@@ -21,6 +21,7 @@ pub mod tail;
 mod trust;
 mod unpublished;
 pub(crate) mod view;
+mod volume;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,7 +35,7 @@ use axum::extract::{DefaultBodyLimit, Path, Query, State as Inject};
 use orch_api::control::{
     ActRequest, AddressRequest, AddressResponse, ApplyRequest, ApplyResponse, DesiredRequest, DownRequest, Goal,
     ImageResolver, IndexResponse, NetworkConnect, NetworkCreate, NetworkView, NodeView, Reachability, RunRequest,
-    RunResponse, ScaleRequest, StackSummary, StackView, TaskView, VolumeCreate, VolumeView,
+    RunResponse, ScaleRequest, StackSummary, StackView, TakeoverRequest, TaskView, UpOptions, VolumeCreate, VolumeView,
 };
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::query::{HolderQuery, TaskQuery};
@@ -51,6 +52,7 @@ use orch_spec::model::{IpamPool, ServiceSpec, StackSpec};
 use self::image::{MissingImage, Resolved};
 pub use crate::arrival;
 use crate::control::Control;
+use crate::peer::volumes::Nodes;
 use crate::plan_view::response;
 use crate::refused::{MAX_JSON_BYTES, Refused, Reply};
 use crate::request;
@@ -75,6 +77,8 @@ struct Server {
     images: Arc<dyn ImageResolver>,
     /// `None` for a control plane without a node.
     data: Option<Data>,
+    /// Likewise.
+    nodes: Option<Nodes>,
 }
 
 type Injected = Inject<Arc<Server>>;
@@ -95,13 +99,16 @@ fn not_found(kind: &str, name: &str) -> Refused {
 }
 
 /// All routes.
-pub fn routes(control: Control, images: Arc<dyn ImageResolver>, data: Option<Data>) -> Router {
+pub fn routes(control: Control, images: Arc<dyn ImageResolver>, host: Option<(Data, Nodes)>) -> Router {
+    let (data, nodes) = host.unzip();
+    let server = Server { control, images, data, nodes };
     Router::new()
         .serve(&routes::STACKS, stacks)
         .serve(&routes::STACK, stack)
         .serve(&routes::WATCH_STACK, stream::watch)
         .serve(&routes::STACK_REACHABILITY, reachable)
         .serve(&routes::PLAN_STACK, plan_up)
+        .serve(&routes::PLAN_TAKEOVER, plan_takeover)
         .serve(&routes::APPLY_STACK, apply)
         .serve(&routes::CHANGE_STACK, change::change)
         .serve(&routes::PLAN_CHANGE, change::plan)
@@ -128,11 +135,12 @@ pub fn routes(control: Control, images: Arc<dyn ImageResolver>, data: Option<Dat
         .serve(&routes::VOLUMES, volumes)
         .serve(&routes::CREATE_VOLUME, create_volume)
         .serve(&routes::VOLUME, volume)
-        .serve(&routes::REMOVE_VOLUME, remove_volume)
+        .serve(&routes::REMOVE_VOLUME, volume::remove_recorded)
+        .serve(&routes::REMOVE_VOLUME_COPIES, volume::remove)
         .serve(&routes::EXPLAIN_TASK, service::why)
         .serve(&routes::ENCRYPTION, encryption::show)
         .serve(&routes::CHANGE_ENCRYPTION, encryption::change)
-        .serve(&routes::NODES, nodes)
+        .serve(&routes::NODES, self::nodes)
         .serve(&routes::NODE, node::node)
         .serve(&routes::UPDATE_NODE, node::update)
         .serve(&routes::REMOVE_NODE, node::remove)
@@ -149,7 +157,7 @@ pub fn routes(control: Control, images: Arc<dyn ImageResolver>, data: Option<Dat
         .merge(object::routes())
         .merge(placement::routes())
         .layer(DefaultBodyLimit::max(MAX_JSON_BYTES))
-        .with_state(Arc::new(Server { control, images, data }))
+        .with_state(Arc::new(server))
 }
 
 async fn propose(server: &Server, command: Command) -> Result<(u64, Answer), Refused> {
@@ -191,12 +199,12 @@ async fn wait_until_plannable(control: &Control, stack: &str) {
     control.wait_until(DOWN_TIMEOUT, |state| !is_removed(state) && state.check_not_restoring(stack).is_ok()).await;
 }
 
-/// The command of an `up`, and the images that no node has.
+/// The command of an `up`, the images that no node has, and the volumes that nodes have without a record.
 async fn up_command(
     server: &Server,
     name: &str,
     request: ApplyRequest,
-) -> Result<(ApplyStack, Vec<MissingImage>), Refused> {
+) -> Result<(ApplyStack, Vec<MissingImage>, Vec<String>), Refused> {
     if request.spec.name != name {
         let message = format!("the stack in the path is {name}, that of the body {}", request.spec.name);
         return Err(ErrorDetail::new(ErrorCode::Invalid, message).into());
@@ -208,16 +216,17 @@ async fn up_command(
     }
     stack_data::check(&server.control, &request.spec, options.ttl_ms.is_some(), options.share_binds).await?;
     ingress::check(&server.control, &request.spec).await?;
+    let existing = volume::check(server, &request.spec, &options).await?;
     let mut services = affected_services(server, &request.spec, &options.services, options.no_deps)?;
     services.retain(|(service, _)| options.scale.get(*service) != Some(&0));
     let Resolved { images, missing } = image::resolve(server, services.into_iter()).await;
     let command = ApplyStack { spec: request.spec, files: request.files, options, images };
-    Ok((command, missing))
+    Ok((command, missing, existing))
 }
 
 async fn plan_up(Inject(server): Injected, Path(name): Path<String>, body: Body<ApplyRequest>) -> Reply<ApplyResponse> {
     let Json(request) = body?;
-    let (mut command, missing) = up_command(&server, &name, request).await?;
+    let (mut command, missing, _) = up_command(&server, &name, request).await?;
     let initiator = request::initiator();
     // An image that has yet to be pulled has no id.
     command.images.extend(missing.iter().map(|image| (image.reference.clone(), String::new())));
@@ -231,10 +240,24 @@ async fn plan_up(Inject(server): Injected, Path(name): Path<String>, body: Body<
     Ok(Json(response))
 }
 
+async fn plan_takeover(
+    Inject(server): Injected,
+    Path(name): Path<String>,
+    body: Body<TakeoverRequest>,
+) -> Reply<ApplyResponse> {
+    let Json(TakeoverRequest { apply, networks }) = body?;
+    let (mut command, missing, _) = up_command(&server, &name, apply).await?;
+    command.images.extend(missing.iter().map(|image| (image.reference.clone(), String::new())));
+    let state = server.control.read(|state| state.without_networks(&networks));
+    let mut response = response(state.index, state.plan_up(request::initiator().as_ref(), &command)?);
+    image::plan_pulls(&mut response.plan, &missing);
+    Ok(Json(response))
+}
+
 async fn apply(Inject(server): Injected, Path(name): Path<String>, body: Body<ApplyRequest>) -> Reply<ApplyResponse> {
     let Json(request) = body?;
     let goal = request.goal.clone();
-    let (command, missing) = up_command(&server, &name, request).await?;
+    let (command, missing, existing) = up_command(&server, &name, request).await?;
     image::refuse_missing(&missing)?;
     before_up::check_paths(&server, &command).await?;
     let creation = before_up::try_repository(&server, &command).await?;
@@ -245,6 +268,7 @@ async fn apply(Inject(server): Injected, Path(name): Path<String>, body: Body<Ap
     answer.warnings.extend(server.control.read(|state| crate::snapshot_view::backup_problems(state, &name)));
     let mut response = response(index, answer);
     creation.add_to(&mut response);
+    volume::mark_existing(&mut response, &existing);
     Ok(Json(response))
 }
 
@@ -305,6 +329,7 @@ async fn run(Inject(server): Injected, Path(name): Path<String>, body: Body<RunR
     if let Some(spec) = &request.stack {
         stack_data::check(&server.control, spec, false, false).await?;
         ingress::check(&server.control, spec).await?;
+        volume::check(&server, spec, &UpOptions::default()).await?;
         let others = affected_services(&server, spec, std::slice::from_ref(&request.service), request.no_deps)?;
         services.extend(others.into_iter().filter(|(service, _)| *service != request.service));
     }
@@ -582,18 +607,6 @@ async fn create_volume(Inject(server): Injected, body: Body<VolumeCreate>) -> Re
     };
     propose(&server, Command::CreateVolume(new)).await?;
     volume(Inject(server), Path(name)).await
-}
-
-async fn remove_volume(Inject(server): Injected, Path(name): Path<String>) -> Reply<IndexResponse> {
-    let (index, _) = propose(&server, Command::RemoveVolume { name: name.clone() }).await?;
-    let is_settled = |state: &State| state.volumes.get(&name).is_none_or(|volume| !volume.removing);
-    server.control.wait_until(REMOVAL_TIMEOUT, is_settled).await;
-    match server.control.read(|state| state.volumes.get(&name).map(|volume| volume.error.clone())) {
-        Some(error) if !error.is_empty() => {
-            Err(ErrorDetail::new(ErrorCode::Failed, format!("volume {name} could not be removed: {error}")).into())
-        }
-        _ => Ok(Json(IndexResponse { index })),
-    }
 }
 
 async fn nodes(Inject(server): Injected) -> Json<Vec<NodeView>> {

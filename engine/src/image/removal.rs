@@ -81,6 +81,43 @@ impl Refs {
         unheld.assert_of(&Object::Image(id));
         self.images.remove(&id)
     }
+
+    /// Takes the names that a removal of this reference takes. Returns them, and whether the image is to go too.
+    fn untag(
+        &mut self,
+        id: Digest,
+        reference: &str,
+        holders: Vec<Holder>,
+        force: bool,
+    ) -> Result<(Vec<String>, bool), ImageError> {
+        let Some(record) = self.images.get_mut(&id) else { return Err(ImageError::NotFound(reference.to_owned())) };
+        let named =
+            Reference::parse(reference).ok().filter(|name| name.digest().is_none()).map(|name| name.canonical());
+        let named = named.filter(|canonical| record.names.contains_key(canonical));
+        let pinned = Reference::parse(reference)
+            .ok()
+            .filter(|name| name.digest().is_some() && Digest::parse(reference).is_err());
+        let is_other = |known: &String| {
+            let known = Reference::parse(known).ok().map(|known| (known.repository(), known.digest()));
+            known != pinned.as_ref().map(|pinned| (pinned.repository(), pinned.digest()))
+        };
+        match named {
+            // `NAME@DIGEST` is one reference among the others.
+            None if pinned.is_some() && (!record.names.is_empty() || record.digests.iter().any(is_other)) => {
+                record.digests.retain(is_other);
+                Ok((vec![reference.to_owned()], false))
+            }
+            Some(canonical) if record.names.len() > 1 => Ok((Vec::from_iter(record.remove_name(&canonical)), false)),
+            _ if !holders.is_empty() && !force => Err(ImageError::InUse(reference.to_owned(), holders)),
+            None if record.names.len() > 1 && !force => {
+                Err(ImageError::SeveralNames { id, names: record.names.values().cloned().collect() })
+            }
+            _ => {
+                let names: Vec<String> = record.names.keys().cloned().collect();
+                Ok((names.iter().filter_map(|name| record.remove_name(name)).collect(), true))
+            }
+        }
+    }
 }
 
 impl ImageStore {
@@ -106,48 +143,28 @@ impl ImageStore {
         let mut state = self.state();
         let id = find(&state.refs, reference)?;
         let mut refs = state.refs.clone();
-        let Some(record) = refs.images.get_mut(&id) else { return Err(ImageError::NotFound(reference.to_owned())) };
-        let named =
-            Reference::parse(reference).ok().filter(|name| name.digest().is_none()).map(|name| name.canonical());
-        let named = named.filter(|canonical| record.names.contains_key(canonical));
         let claim = self.claim(id, Reason::Named, needs);
-        let mut removed = Removed::default();
-        let pinned = Reference::parse(reference)
-            .ok()
-            .filter(|name| name.digest().is_some() && Digest::parse(reference).is_err());
-        let is_other = |known: &String| {
-            let known = Reference::parse(known).ok().map(|known| (known.repository(), known.digest()));
-            known != pinned.as_ref().map(|pinned| (pinned.repository(), pinned.digest()))
-        };
-        match named {
-            // `NAME@DIGEST` is one reference among the others.
-            None if pinned.is_some() && (!record.names.is_empty() || record.digests.iter().any(is_other)) => {
-                record.digests.retain(is_other);
-                removed.untagged.push(reference.to_owned());
-            }
-            Some(canonical) if record.names.len() > 1 => {
-                removed.untagged.extend(record.remove_name(&canonical));
-            }
-            _ if claim.is_err() && !force => {
-                return Err(ImageError::InUse(reference.to_owned(), claim.err().unwrap_or_default()));
-            }
-            None if record.names.len() > 1 && !force => {
-                return Err(ImageError::SeveralNames { id, names: record.names.values().cloned().collect() });
-            }
-            _ => {
-                let names: Vec<String> = record.names.keys().cloned().collect();
-                removed.untagged.extend(names.iter().filter_map(|name| record.remove_name(name)));
-                if let Ok(unheld) = &claim {
-                    refs.delete(id, unheld);
-                    removed.deleted = Some(id);
-                }
-            }
+        let holders = claim.as_ref().err().cloned().unwrap_or_default();
+        let (untagged, is_last) = refs.untag(id, reference, holders, force)?;
+        let mut removed = Removed { untagged, ..Removed::default() };
+        if let Some(unheld) = claim.as_ref().ok().filter(|_| is_last) {
+            refs.delete(id, unheld);
+            removed.deleted = Some(id);
         }
         self.write_refs(&mut state, refs)?;
         if removed.deleted.is_some() {
             removed.bytes = self.sweep(&mut state)?;
         }
         Ok(removed)
+    }
+
+    /// Whether [`ImageStore::remove`] would succeed without force, once the `ending` holders are gone.
+    pub fn check_removal(&self, reference: &str, needs: &Needs, ending: &[Holder]) -> Result<(), ImageError> {
+        let mut refs = self.state().refs.clone();
+        let id = find(&refs, reference)?;
+        let mut holders = self.holders(id, needs);
+        holders.retain(|holder| !holder.yields_to(Reason::Named) && !ending.contains(holder));
+        refs.untag(id, reference, holders, false).map(drop)
     }
 
     /// The id of the image with this name.

@@ -93,6 +93,7 @@ pub fn routes(shared: Arc<Shared>) -> Router {
         .serve(&routes::INSPECT_IMAGE, image::inspect)
         .serve(&routes::IMAGE_HELD_BY, image::holders)
         .serve(&routes::REMOVE_IMAGE, image::remove)
+        .serve(&routes::PLAN_IMAGE_REMOVAL, image::plan_removal)
         .serve(&routes::IMAGE_FILES, image::files)
         .serve(&routes::TAG_IMAGE, image::tag)
         .serve(&routes::IMAGE_HISTORY, image::history)

@@ -1,5 +1,6 @@
 //! Changes of a deployed stack, and what becomes of a request.
 
+use orch_spec::assignment::Holder;
 use orch_spec::request::{Change, Goal, RequestResult};
 use serde::{Deserialize, Serialize};
 
@@ -31,8 +32,24 @@ pub struct ChangeResponse {
     pub is_whole: bool,
     /// Why something that the user may have meant is left alone.
     pub notes: Vec<String>,
-    /// The images that `down` was asked to name. The client removes them.
+    /// The images that `down` was asked to name. The client asks its node to remove them.
     pub images: Vec<String>,
+    /// For a plan with images: the holders of images that would end with the change.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[cfg_attr(test, schemars(with = "Vec<serde_json::Value>"))]
+    pub ending: Vec<Holder>,
+}
+
+/// Asks a node whether it would remove an image after a change.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct ImageRemovalPlan {
+    /// The image.
+    pub name: String,
+    /// See [`ChangeResponse::ending`].
+    #[serde(default)]
+    #[cfg_attr(test, schemars(with = "Vec<serde_json::Value>"))]
+    pub ending: Vec<Holder>,
 }
 
 /// The lines that a client wants of a request.

@@ -65,6 +65,16 @@ pub struct ApplyRequest {
     pub goal: Option<Goal>,
 }
 
+/// An `up` that follows the removal of a project that Docker Compose has made.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct TakeoverRequest {
+    /// The `up`.
+    pub apply: ApplyRequest,
+    /// The networks that are removed before it.
+    pub networks: Vec<String>,
+}
+
 /// The plan of a change, applied or not.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]

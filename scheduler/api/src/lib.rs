@@ -47,4 +47,5 @@ pub mod stream;
 pub mod tls;
 pub mod trust;
 pub mod unenforced;
+pub mod volume;
 mod word;

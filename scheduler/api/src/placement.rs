@@ -43,6 +43,29 @@ pub struct VolumeCopy {
     pub copy_of: String,
 }
 
+/// What a user wants removed of a volume.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum VolumeRemoval {
+    /// The volume, wherever it is.
+    All,
+    /// The copy of the node with this ID. The record goes with the last copy.
+    OnNode(String),
+    /// The volume, if it has a record, no deployed service mounts it, and one of the nodes with these IDs has a copy.
+    Unused(Vec<String>),
+}
+
+/// The answer to a [`VolumeRemoval`].
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct VolumeRemoved {
+    /// The IDs of the nodes that had a copy.
+    pub nodes: Vec<String>,
+    /// Host names of the nodes that do not answer, and remove their copy on their return.
+    pub pending: Vec<String>,
+}
+
 /// What a drain of a node does to one of its tasks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]

@@ -1,13 +1,14 @@
-//! Sends a change of a stack, and waits for the result of a request.
+//! Sends a change of a stack or a volume, and waits for the result of a request.
 
 mod released;
 
 use orch_spec::request::{ActOptions, Action, Change, Effect, Goal, RequestResult, Services};
 
-use crate::change::{ChangeRequest, ChangeResponse, ProgressQuery, RequestEnd, RequestLine};
+use crate::change::{ChangeRequest, ChangeResponse, ImageRemovalPlan, ProgressQuery, RequestEnd, RequestLine};
 use crate::client::{Client, ClientError, Lines, broken};
-use crate::control::ApplyResponse;
-use crate::routes;
+use crate::control::{ApplyResponse, TakeoverRequest};
+use crate::placement::{VolumeRemoval, VolumeRemoved};
+use crate::{routes, volume};
 
 /// What a client waits for after a change.
 #[derive(Debug, Clone)]
@@ -57,6 +58,44 @@ impl Client {
     pub async fn plan_change(&self, stack: &str, change: &Change) -> Result<ChangeResponse, ClientError> {
         match self.call(&routes::PLAN_CHANGE, [stack], &ChangeRequest { change: change.clone(), goal: None }).await {
             Err(error) if released::lacks_route(&error) => released::change(self, stack, change, true).await,
+            answer => answer,
+        }
+    }
+
+    /// Asks what an `up` would do in place of a project of Docker Compose.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn plan_takeover(&self, request: &TakeoverRequest) -> Result<ApplyResponse, ClientError> {
+        let stack = &request.apply.spec.name;
+        match self.call(&routes::PLAN_TAKEOVER, [stack], request).await {
+            Err(error) if released::lacks_route(&error) => {
+                self.call(&routes::PLAN_STACK, [stack], &released::on_present_networks(request)).await
+            }
+            answer => answer,
+        }
+    }
+
+    /// Asks whether an image would be removed. A released agent cannot tell, so there it may be.
+    ///
+    /// # Errors
+    /// The refusal that the removal would get.
+    pub async fn plan_image_removal(&self, plan: &ImageRemovalPlan) -> Result<(), ClientError> {
+        match self.call(&routes::PLAN_IMAGE_REMOVAL, [], plan).await {
+            Err(error) if released::lacks_route(&error) => Ok(()),
+            answer => answer,
+        }
+    }
+
+    /// Removes a volume.
+    ///
+    /// # Errors
+    /// See [`volume::remove`].
+    pub async fn remove_volume(&self, name: &str, what: &VolumeRemoval) -> Result<VolumeRemoved, ClientError> {
+        match self.call(&routes::REMOVE_VOLUME_COPIES, [name], what).await {
+            Err(error) if released::lacks_route(&error) => {
+                Ok(volume::remove(&released::Remote::of(self).await?, name, what).await?)
+            }
             answer => answer,
         }
     }

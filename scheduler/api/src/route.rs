@@ -243,7 +243,7 @@ impl RawCall {
         }
     }
 
-    fn add_to_query(&mut self, key: &str, value: &str) {
+    pub(crate) fn add_to_query(&mut self, key: &str, value: &str) {
         let separator = if self.uri.contains('?') { '&' } else { '?' };
         self.uri.push_str(&format!("{separator}{key}={}", escape(value)));
     }

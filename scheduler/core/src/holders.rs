@@ -147,6 +147,21 @@ impl State {
         needed
     }
 
+    /// The holders of images that end with a `down` of these services. `with_data`: the snapshots of a copy and replicas may go too.
+    pub fn ending_holders(&self, stack: &str, services: &[String], with_data: bool) -> Vec<Holder> {
+        let mut ending = Vec::new();
+        for service in services {
+            let name = format!("{stack}_{service}");
+            ending.extend([Holder::Service(name.clone()), Holder::Rollback(name)]);
+            let containers = self.service_tasks(stack, service).map(|task| &task.container_name);
+            ending.extend(containers.flat_map(|it| [Holder::Container(it.clone()), Holder::NewContainer(it.clone())]));
+        }
+        let own = self.snapshots.values().filter(|it| with_data && it.taker() == stack);
+        let passing = own.filter(|it| it.copy.is_some() || it.phase == SnapshotPhase::Replica);
+        ending.extend(passing.map(|it| Holder::Snapshots(it.stack.clone())));
+        ending
+    }
+
     /// The volumes that services of deployed stacks mount, with or without tasks, each with these services.
     pub fn declared_volumes(&self) -> BTreeMap<&String, Vec<Holder>> {
         let mut declared: BTreeMap<_, Vec<_>> = BTreeMap::new();

@@ -1,5 +1,5 @@
-//! Copies the files of a volume between two nodes. A manager connects to both and passes the archive on as it arrives; the nodes compare
-//! their files afterwards.
+//! Asks nodes for their volumes, and copies the files of one between two nodes. A manager connects to both and passes the archive on as it
+//! arrives; the nodes compare their files afterwards.
 
 use std::time::Duration;
 
@@ -18,8 +18,10 @@ use orch_api::router::Serve;
 use orch_api::{routes, tls};
 use orch_stamp::{Proof, Stamp};
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 use tokio::sync::watch;
 use tokio::time::Instant;
+use tower::ServiceExt;
 
 use super::cutoff::Cutoff;
 use super::forward::Leader;
@@ -34,12 +36,51 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a node may take to sync or to summarise a volume, beyond ten times the duration of its copy: holes are sent at once, but read
 /// as zeros.
 const DISK_WORK_TIMEOUT: Duration = Duration::from_secs(600);
-/// Largest answer of a node, bytes: a summary or an error.
-const MAX_ANSWER_BYTES: usize = 64 << 10;
+/// Largest answer of a node, bytes: a list of tens of thousands of volumes.
+const MAX_ANSWER_BYTES: usize = 32 << 20;
 
 /// The route, on every manager.
 pub fn routes(leader: Leader) -> Router {
     Router::new().serve(&routes::COPY_VOLUME, copy).with_state(leader)
+}
+
+/// The way from a manager to the routes of all nodes.
+#[derive(Debug, Clone)]
+pub struct Nodes {
+    /// The manager.
+    pub leader: Leader,
+    /// The routes of its own agent. A single host has no other way to them.
+    pub own: Router,
+}
+
+impl Nodes {
+    /// Sends a request without a body to the node with this ID.
+    pub(crate) async fn ask(&self, id: &str, call: RawCall) -> Result<Value, ErrorDetail> {
+        if id != self.leader.peers.node().as_str() {
+            let place = Place::find(&self.leader, id)?;
+            return decode(place.ask(&self.leader, call, Body::empty()).await?, &place.hostname).await;
+        }
+        let request = Request::builder().method(&call.rule.method).uri(call.uri).body(Body::empty());
+        let request = request.map_err(|error| ErrorDetail::new(ErrorCode::Invalid, chain(&error)))?;
+        let Ok(response) = self.own.clone().oneshot(request).await;
+        decode(accepted(response).await?, "this host").await
+    }
+}
+
+/// Turns a refusal into an error.
+async fn accepted(response: Response<Body>) -> Result<Response<Body>, ErrorDetail> {
+    if response.status() == StatusCode::OK {
+        return Ok(response);
+    }
+    let bytes = to_bytes(response.into_body(), MAX_ANSWER_BYTES).await.unwrap_or_default();
+    let refusal = serde_json::from_slice(&bytes).map(|ErrorBody { error }| error);
+    Err(refusal.unwrap_or_else(|_| ErrorDetail::new(ErrorCode::Failed, String::from_utf8_lossy(&bytes))))
+}
+
+async fn decode<T: DeserializeOwned>(response: Response<Body>, host: &str) -> Result<T, ErrorDetail> {
+    let bytes = to_bytes(response.into_body(), MAX_ANSWER_BYTES).await.unwrap_or_default();
+    let broken = |error| ErrorDetail::new(ErrorCode::Unavailable, format!("{host}: incomplete answer: {error}"));
+    serde_json::from_slice(&bytes).map_err(broken)
 }
 
 /// A node by its name for users.
@@ -72,15 +113,9 @@ impl Place {
         let stream =
             Cutoff::while_up(stream.map_err(|error| failed(&error))?, &leader.control, &self.id.as_str().into());
         let response = relay(stream, request).await.map_err(|error| failed(&error))?;
-        if response.status() == StatusCode::OK {
-            return Ok(response);
-        }
-        let bytes = to_bytes(response.into_body(), MAX_ANSWER_BYTES).await.unwrap_or_default();
-        let refusal = serde_json::from_slice(&bytes).map(|ErrorBody { error }| error);
-        let mut detail =
-            refusal.unwrap_or_else(|_| ErrorDetail::new(ErrorCode::Failed, String::from_utf8_lossy(&bytes)));
-        detail.message = format!("{}: {}", self.hostname, detail.message);
-        Err(detail)
+        let named =
+            |detail: ErrorDetail| ErrorDetail { message: format!("{}: {}", self.hostname, detail.message), ..detail };
+        accepted(response).await.map_err(named)
     }
 
     /// Limits the time of a call to the node.
@@ -100,11 +135,7 @@ impl Place {
     }
 
     async fn get<T: DeserializeOwned>(&self, leader: &Leader, call: Call<T>) -> Result<T, ErrorDetail> {
-        let response = self.ask(leader, call.into_raw(), Body::empty()).await?;
-        let bytes = to_bytes(response.into_body(), MAX_ANSWER_BYTES).await.unwrap_or_default();
-        let broken =
-            |error| ErrorDetail::new(ErrorCode::Unavailable, format!("{}: incomplete answer: {error}", self.hostname));
-        serde_json::from_slice(&bytes).map_err(broken)
+        decode(self.ask(leader, call.into_raw(), Body::empty()).await?, &self.hostname).await
     }
 
     async fn summary(&self, leader: &Leader, name: &str) -> Result<VolumeSummary, ErrorDetail> {

@@ -49,7 +49,14 @@ pub(super) async fn plan(
     require_support(&server.control)?;
     let (index, answer) =
         server.control.read(|state| (state.index, state.plan_change(initiator.as_ref(), &stack, &request.change)));
-    Ok(Json(change_response(index, answer?)))
+    let mut response = change_response(index, answer?);
+    if let Effect::Down(options) = &request.change.effect
+        && !response.images.is_empty()
+    {
+        let services = response.services.as_deref().unwrap_or_default();
+        response.ending = server.control.read(|state| state.ending_holders(&stack, services, options.volumes));
+    }
+    Ok(Json(response))
 }
 
 /// The client takes the former routes after this refusal.
@@ -65,7 +72,14 @@ fn change_response(index: u64, mut answer: Answer) -> ChangeResponse {
     // The answer to a repeated request has only its record.
     let services = answer.targets.take().map(|it| Vec::from_iter(it.services)).or(answer.tracked.map(|_| Vec::new()));
     let (notes, images) = (std::mem::take(&mut answer.notes), Vec::from_iter(std::mem::take(&mut answer.images)));
-    ChangeResponse { services, is_whole: answer.is_whole, notes, images, applied: response(index, answer) }
+    ChangeResponse {
+        services,
+        is_whole: answer.is_whole,
+        notes,
+        images,
+        ending: Vec::new(),
+        applied: response(index, answer),
+    }
 }
 
 pub(super) async fn result(

@@ -16,7 +16,8 @@ use orch_api::snapshot::{
 use orch_core::{Command, DataCommand, Naming, RestoreTarget, State};
 use orch_spec::snapshot::{Cause, MAX_PAUSE_MS, NOW, is_folder};
 
-use super::{Asked, Body, Server, before_up, image, stack_data};
+use super::{Asked, Body, Server, before_up, image, stack_data, volume};
+use crate::peer::volumes::Nodes;
 use crate::refused::{MAX_JSON_BYTES, Reply};
 use crate::stack_snapshots::job::Job;
 use crate::stack_snapshots::{Creation, Data, Repository, Source, Undone, Verification, refused};
@@ -33,8 +34,8 @@ struct Snapshots {
 type Injected = Inject<Arc<Snapshots>>;
 
 /// All routes.
-pub fn routes(data: Data, images: Arc<dyn ImageResolver>) -> Router {
-    let server = Server { control: data.control().clone(), images, data: Some(data.clone()) };
+pub fn routes(data: Data, nodes: Nodes, images: Arc<dyn ImageResolver>) -> Router {
+    let server = Server { control: data.control().clone(), images, data: Some(data.clone()), nodes: Some(nodes) };
     Router::new()
         .serve(&routes::SNAPSHOTS, list)
         .serve(&routes::SNAPSHOT_WORK, begin)
@@ -193,7 +194,8 @@ impl Snapshots {
                     named => self.find(&named).map(|_| Source::Named(named.0, named.1))?,
                 };
                 let goal = request.goal.clone();
-                let (command, missing) = super::up_command(&self.server, stack, *request).await.map_err(refused)?;
+                let (command, missing, existing) =
+                    super::up_command(&self.server, stack, *request).await.map_err(refused)?;
                 before_up::check_paths(&self.server, &command).await?;
                 let mut creation = Creation::default();
                 if !dry_run {
@@ -203,7 +205,9 @@ impl Snapshots {
                 }
                 let mut result =
                     data.restore(job, source, (RestoreTarget::Up(Box::new(command)), goal), &[], dry_run).await?;
-                creation.add_to(result.applied.get_or_insert_default());
+                let applied = result.applied.get_or_insert_default();
+                creation.add_to(applied);
+                volume::mark_existing(applied, &existing);
                 Ok(result)
             }
             SnapshotAction::Push { name, repository, force } => {

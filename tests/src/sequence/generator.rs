@@ -147,6 +147,7 @@ const SUBJECTS: &[(Setup, &[&str])] = &[
             "api DELETE /v1/services/$stack_$service = service rm $stack_$service",
             r#"api POST /v1/tasks/%task:$container/desired {"desired":"<stopped|running|removed>"} = container <stop|start|rm -f> $container"#,
             "api DELETE /v1/<volumes|node/volumes>/$volume = volume rm $volume",
+            r#"api POST /v1/volumes/$volume/remove "all" = volume rm $volume"#,
             "api DELETE /v1/networks/$stack_default = network rm $stack_default",
             "api DELETE /v1/containers/$container?force=<true|false>&volumes=false = container rm <-f|> $container",
             "api POST /v1/containers/$container/<start|stop|restart|kill|pause|unpause> {} = container <start|stop|restart|kill|pause|unpause> $container",

@@ -556,3 +556,58 @@ fn prune_takes_the_volumes_of_removed_stacks_from_an_older_agent() {
     host.down();
     assert_eq!(host.orch(&["volume", "prune", "-af"]).ok().lines(), ["v_d"]);
 }
+
+#[test]
+fn removal_chooses_among_the_copies_of_all_nodes() {
+    remove_copies(None);
+}
+
+#[test]
+fn removal_chooses_among_the_copies_of_nodes_of_the_latest_release() {
+    remove_copies(released::binary(released::LATEST).as_deref());
+}
+
+/// `agents`: their executable; `None` = the binary under test.
+fn remove_copies(agents: Option<&std::path::Path>) {
+    let hosts = Hosts::with_program(2, agents);
+    hosts.init();
+    hosts.join(2, &hosts.token(&["worker"])).ok();
+    hosts.wait_for_nodes(1);
+    hosts.load("busybox");
+    let host = hosts.host(1);
+    host.set_program(None);
+    for number in [1, 2] {
+        hosts.host(number).orch(&["container", "run", "--rm", "-v", "own:/v", "busybox", "touch", "/v/f"]).ok();
+    }
+    hosts.host(2).orch(&["container", "create", "--name", "user", "-v", "own:/v", "busybox"]).ok();
+    host.orch(&["volume", "rm", "own"]).fails().says(&["own is in use by container user on host2"]);
+    hosts.host(2).orch(&["container", "rm", "user"]).ok();
+    host.orch(&["volume", "rm", "own"]).fails().says(&["several nodes have a volume own", "--node"]);
+    host.orch(&["volume", "rm", "--node", "host1", "own"]).ok();
+    assert_eq!(volumes(host), [("own".to_owned(), "host2".to_owned())]);
+    host.orch(&["volume", "rm", "own"]).ok();
+    assert_eq!(volumes(host), []);
+
+    host.orch(&["volume", "create", "everywhere"]).ok();
+    hosts.host(2).kill_agent();
+    host.orch(&["volume", "rm", "everywhere"]).ok().says(&["host2 may have volume everywhere and will remove it"]);
+}
+
+#[test]
+fn upgraded_manager_removes_a_volume_under_a_leader_of_the_latest_release() {
+    let Some(former) = released::binary(released::LATEST) else { return };
+    let hosts = Hosts::with_program(3, Some(&former));
+    hosts.init();
+    for number in [2, 3] {
+        hosts.join(number, &hosts.token(&["manager"])).ok();
+    }
+    hosts.wait_for_voters();
+    let host = hosts.host(if hosts.leader(1) == 2 { 3 } else { 2 });
+    host.stop_agent();
+    host.set_program(None);
+    host.start_agent();
+    hosts.wait_for_nodes(1);
+    host.orch(&["volume", "create", "data"]).ok();
+    host.orch(&["volume", "rm", "data"]).ok();
+    assert_eq!(volumes(host), []);
+}

@@ -138,6 +138,7 @@ fn bound_client_works_in_its_stacks_without_access_to_hosts() {
     laptop.stack(&shop(VOLUME));
     alice(&["down", "-t", "1"]).ok();
     alice(&["volume", "rm", "blog_data"]).fails();
+    alice(&["volume", "rm", "--node", "host1", "shop_data"]).fails();
     alice(&["volume", "rm", "shop_data"]).ok();
     alice(&["up", "-d"]).ok();
     alice(&["down", "-v", "-t", "1"]).ok();

@@ -215,6 +215,36 @@ fn up_takes_over_a_project_that_compose_has_made() {
 }
 
 #[test]
+fn takeover_removes_nothing_for_a_stack_that_cannot_start() {
+    let host = host();
+    let labels = json!({ "com.docker.compose.project": "s", "com.docker.compose.service": "a", "com.docker.compose.config-hash": "1" });
+    let network =
+        json!({ "Name": "s_default", "Labels": labels, "IPAM": { "Config": [{ "Subnet": "10.77.0.0/24" }] } });
+    assert_eq!(call(&host, "POST", "/networks/create", &network).0, 201);
+    let mut request = sleeping(json!({ "NetworkMode": "s_default" }));
+    request["Labels"] = labels;
+    run(&host, "s-a-1", &request);
+    let address = inspect(&host, "s-a-1")["NetworkSettings"]["Networks"]["s_default"]["IPAddress"].clone();
+    let stack = |image: &str, address: &Value| {
+        host.stack(&format!(
+            "name: s\nx-snapshots: {{before_up: true}}\nnetworks: {{default: {{ipam: {{config: [{{subnet: 10.77.0.0/24}}]}}}}}}\n\
+             services: {{a: {{image: {image}, pull_policy: never, init: true, command: sleep 1000, networks: {{default: {{ipv4_address: {address}}}}}}}}}"
+        ));
+    };
+    for (image, address, why) in
+        [("absent", &address, "image not found: absent"), ("busybox", &json!("10.78.0.2"), "10.78.0.2")]
+    {
+        stack(image, address);
+        host.orch(&["up", "-d"]).fails().says(&[why]);
+        assert_eq!(inspect(&host, "s-a-1")["State"]["Status"], "running", "{why}");
+    }
+    stack("busybox", &address);
+    host.orch(&["--dry-run", "up", "-d"]).ok().prints(&["create network s_default"]);
+    host.orch(&["up", "-d"]).ok().says(&["taking over"]);
+    assert_eq!(inspect(&host, "s-a-1")["NetworkSettings"]["Networks"]["s_default"]["IPAddress"], address);
+}
+
+#[test]
 fn installers_find_a_docker_that_is_new_enough() {
     let host = host();
     let docker = |arguments: &[&str]| host.invoke(arguments).called("docker").run().ok();

@@ -335,3 +335,31 @@ fn dockers_prune_keeps_the_external_network_of_a_service_without_containers() {
     host.invoke(&["network", "prune", "-f"]).called("docker").run().ok();
     host.orch(&["network", "ls"]).ok().prints(&["shared"]);
 }
+
+#[test]
+fn dry_run_of_down_names_only_the_images_that_go() {
+    let host = Host::with_busybox();
+    host.stack(&format!("name: p\n{}", file(&["a", "b"], "a: {}, b: {}")));
+    host.up();
+    // An image with a further name only loses one.
+    for name in host.orch(&["image", "inspect", "busybox"]).ok().json()[0]["RepoTags"].as_array().expect("a list") {
+        if let Some(name) = name.as_str().filter(|name| !name.ends_with("busybox:latest")) {
+            host.orch(&["image", "rm", name]).ok();
+        }
+    }
+    let plan = |services: &[&str]| host.orch(&[&["down", "--rmi", "all", "--dry-run"], services].concat()).ok();
+    let stays = |services: &[&str], holder: &str| {
+        let said = plan(services).says(&["warning: image busybox would not be removed", holder]).stderr;
+        assert!(!said.contains("would remove image"), "{said}");
+    };
+    stays(&["a"], "used by container p-b-1 and service p_b");
+    host.orch(&["container", "create", "--name", "other", "busybox"]).ok();
+    stays(&[], "used by container other");
+    host.orch(&["container", "rm", "other"]).ok();
+    host.orch(&["snapshot", "create", "s"]).ok();
+    stays(&[], "used by a snapshot of stack p");
+    host.orch(&["snapshot", "rm", "s"]).ok();
+    plan(&[]).says(&["would remove image busybox"]);
+    host.orch(&["down", "--rmi", "all", "-t", "0"]).ok().says(&["image busybox  Removed"]);
+    assert!(!plan(&[]).stderr.contains("image"));
+}

@@ -57,6 +57,79 @@ fn request_to_the_api_gets_the_snapshot_of_before_up_and_the_check_of_paths() {
     assert_eq!(host.exec("db", "echo $VERSION $(cat /data/f)"), "one kept");
 }
 
+/// Creates the volume of [`SHOP`] with options, as Docker's API does.
+fn create_without_record(host: &Host) {
+    let volume = json!({
+        "name": "shop_data", "options": {"type": "tmpfs", "device": "tmpfs"},
+        "driver": "local", "mountpoint": "", "created_at": "", "anonymous": false, "labels": {}, "used_by": [],
+    });
+    assert_eq!(call(host, "POST", "/v1/node/volumes", &volume)["name"], "shop_data");
+}
+
+#[test]
+fn request_to_the_api_gets_the_checks_of_volumes_without_a_record() {
+    let host = Host::with_busybox();
+    create_without_record(&host);
+    let refusal =
+        "volume shop_data exists with the `driver_opts` {device: tmpfs, type: tmpfs}, and the stack file has {}";
+    assert_eq!(apply(&host, "one", &json!({"volume": {"name": "data", "nocopy": false, "labels": {}}})), refusal);
+
+    host.orch(&["volume", "create", "own"]).ok();
+    host.orch(&["container", "create", "--name", "user", "-v", "own:/own", "-v", "shop_data:/data", "busybox"]).ok();
+    let remove = || call(&host, "POST", "/v1/volumes/shop_data/remove", &json!("all"));
+    assert_eq!(remove()["error"]["message"], "volume shop_data is in use by container user");
+    let refusal = call(&host, "DELETE", "/v1/volumes/own", &Value::Null);
+    assert_eq!(refusal["error"]["message"], "volume own is in use by container user");
+    host.orch(&["container", "rm", "user"]).ok();
+    assert_eq!(remove()["pending"], json!([]));
+    assert_eq!(remove()["error"]["message"], "no such volume: shop_data");
+    assert_eq!(host.orch(&["-q", "volume", "ls"]).ok().lines(), ["own"]);
+}
+
+#[test]
+fn removal_of_an_unused_volume_keeps_one_that_a_service_mounts() {
+    let host = Host::with_busybox();
+    host.stack(SHOP);
+    host.up();
+    host.orch(&["rm", "-fs"]).ok();
+    let unused = json!({"unused": [call(&host, "GET", "/v1/info", &Value::Null)["node"]]});
+    let remove = || call(&host, "POST", "/v1/volumes/shop_data/remove", &unused);
+    assert_eq!(remove()["error"]["message"], "a service mounts volume shop_data");
+    host.down();
+    assert_eq!(remove()["nodes"], unused["unused"]);
+    host.leaves_no_trace();
+}
+
+#[test]
+fn time_to_live_spares_an_anonymous_volume_that_the_latest_release_has_left() {
+    let Some(former) = released::binary(released::LATEST) else { return };
+    let host = Host::new();
+    host.set_program(Some(&former));
+    host.start_agent();
+    host.load("busybox");
+    host.set_program(None);
+    host.stack(
+        "name: shop\nservices: {db: {image: busybox, init: true, command: [sleep, infinity], volumes: [/data]}}",
+    );
+    host.up();
+    host.exec("db", "echo kept >/data/f");
+    host.down();
+    let refusal = "at /data of db), and a time to live would remove data that was meant to stay";
+    host.orch(&["ci", "--", "true"]).fails().says(&[refusal]);
+
+    host.stop_agent();
+    host.start_agent();
+    let db = json!({"image": "busybox", "volumes": [{"source": {"volume": {"nocopy": false, "labels": {}}}, "target": "/data"}]});
+    let request = json!({"spec": {"name": "shop", "services": {"db": db}}, "options": {"ttl_ms": 1000}});
+    let answer = call(&host, "POST", "/v1/stacks/shop/apply", &request);
+    assert!(answer["error"]["message"].as_str().is_some_and(|text| text.ends_with(refusal)), "{answer}");
+    host.up();
+    assert_eq!(host.exec("db", "cat /data/f"), "kept");
+    host.down();
+    host.orch(&["down", "-v"]).ok();
+    host.leaves_no_trace();
+}
+
 #[test]
 fn commands_work_with_an_agent_of_the_latest_release() {
     let Some(former) = released::binary(released::LATEST) else { return };
@@ -96,10 +169,16 @@ fn commands_work_with_an_agent_of_the_latest_release() {
     attached.exits_within(WAIT_TIMEOUT).code(130);
     assert_eq!(state(), "exited");
 
+    host.orch(&["down", "--rmi", "all", "--dry-run"]).ok().says(&["would remove image busybox"]);
     host.orch(&["down", "-v", "--dry-run"]).ok().says(&["would remove volume shop_data", "the profile of tool is off"]);
     host.orch(&["down", "-v"]).ok();
     assert_eq!(host.orch(&["-q", "volume", "ls"]).ok().lines(), ["shop_cache"]);
     host.orch(&["--profile", "tools", "down", "-v"]).ok();
+
+    create_without_record(&host);
+    host.orch(&["up", "-d"]).fails().says(&["volume shop_data exists with the `driver_opts`"]);
+    host.orch(&["volume", "create", "own"]).ok();
+    assert_eq!(host.orch(&["volume", "rm", "own", "shop_data"]).ok().lines(), ["own", "shop_data"]);
     host.leaves_no_trace();
 }
 

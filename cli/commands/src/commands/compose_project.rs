@@ -3,7 +3,7 @@
 use anyhow::Result;
 use ipnet::IpNet;
 use orch_api::client::{Client, ClientError};
-use orch_api::control::{ApplyRequest, ApplyResponse, NetworkView};
+use orch_api::control::{ApplyRequest, ApplyResponse, NetworkView, TakeoverRequest};
 use orch_api::error::ErrorCode;
 use orch_api::node::{ContainerView, StopRequest};
 use orch_api::query::{ContainerListQuery, ContainerRemovalQuery};
@@ -77,7 +77,7 @@ pub(super) async fn check_beside(client: &Client, spec: &StackSpec) -> Result<()
 pub(super) struct Takeover {
     containers: Vec<ContainerView>,
     networks: Vec<String>,
-    /// The plan of the stack, without these networks.
+    /// The plan of the stack once they are gone.
     pub planned: ApplyResponse,
 }
 
@@ -95,14 +95,7 @@ pub(super) async fn plan(client: &Client, request: &ApplyRequest, refusal: &anyh
     }
     let containers = containers(client, &request.spec.name).await?;
     check(client, request, &containers, &networks).await?;
-    // On the networks as they are, whose addresses Compose's containers still have.
-    let mut spec = (*request.spec).clone();
-    spec.networks.values_mut().for_each(|network| network.external |= networks.contains(&network.name));
-    for attachment in spec.services.values_mut().flat_map(|service| service.networks.values_mut()) {
-        (attachment.ipv4_address, attachment.ipv6_address) = (None, None);
-    }
-    let trial = ApplyRequest { spec: spec.into(), ..request.clone() };
-    let planned = client.call(&routes::PLAN_STACK, [&request.spec.name], &trial).await?;
+    let planned = client.plan_takeover(&TakeoverRequest { apply: request.clone(), networks: networks.clone() }).await?;
     Ok(Some(Takeover { containers, networks, planned }))
 }
 

@@ -164,8 +164,7 @@ async fn change(settings: &Settings, containers: &[String], what: Operation, req
 }
 
 async fn act_on_task(client: &Client, view: &ContainerView, action: Action, options: ActOptions) -> Result<()> {
-    let result = client.act_on_task((&view.stack, &view.task), action, options).await?;
-    follow::faults(result).map_or(Ok(()), |faults| Err(follow::failure(faults).into()))
+    follow::outcome(client.act_on_task((&view.stack, &view.task), action, options).await?)
 }
 
 /// `start -a`: attaches first, so that no output is lost.

@@ -144,7 +144,7 @@ pub(super) async fn run(settings: &Settings, args: Run) -> Result<Exit> {
     let images = Images::of(pull::chosen(&loaded.spec, services.as_ref()), args.pull.as_deref(), args.quiet_pull);
     let images = images.with_builds(StackBuilds::new(&loaded, services, &args.building), args.pull.as_deref());
     super::compose_project::refuse_while_served(&client, &stack).await?;
-    super::stack::existing_volumes::check(&client, &loaded.spec).await?;
+    client.check_volumes_for_released_agent(&loaded.spec, &UpOptions::default()).await?;
     super::stack::apply::record_external_volumes(&client, &loaded.spec).await;
     let dependencies: Vec<String> = service.depends_on.keys().cloned().collect();
     if !args.no_deps && !dependencies.is_empty() {
@@ -299,7 +299,7 @@ impl OneOff<'_> {
         match tokio::time::timeout(REMOVAL_TIMEOUT, removal).await.map_err(|_| late())? {
             // Its exit has removed it.
             Err(ClientError::Refused(detail)) if detail.code == ErrorCode::NotFound => Ok(()),
-            result => follow::faults(result?).map_or(Ok(()), |faults| Err(follow::failure(faults).into())),
+            result => follow::outcome(result?),
         }
     }
 }

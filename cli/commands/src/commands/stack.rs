@@ -12,7 +12,6 @@ pub(super) mod copy;
 pub(super) mod data;
 pub(super) mod down;
 pub(super) mod environment;
-pub(super) mod existing_volumes;
 pub(super) mod follow;
 pub(super) mod graph;
 mod host_check;

@@ -4,16 +4,16 @@ pub(super) mod anonymous;
 mod archive;
 pub(super) mod prune;
 mod relocation;
-mod removal;
 mod replicas;
 
 use std::time::Duration;
 
 use anyhow::Result;
 use orch_api::client::{Client, ClientError};
-use orch_api::control::{NodeView, VolumeCreate};
+use orch_api::control::VolumeCreate;
 use orch_api::error::ErrorCode;
 use orch_api::node::{PruneRequest, VolumeView};
+use orch_api::placement::VolumeRemoval;
 use orch_api::routes;
 
 use self::replicas::Row;
@@ -26,7 +26,6 @@ use crate::notation::labels;
 use crate::printer::{self, Format};
 use crate::settings::Settings;
 use crate::terminal::confirmed;
-use removal::remove;
 
 /// Runs a `volume` command.
 pub(super) async fn run(settings: &Settings, command: VolumeCommand) -> Result<Exit> {
@@ -154,19 +153,27 @@ async fn inspect(
 }
 
 async fn rm(settings: &Settings, client: &Client, node: Option<&str>, volumes: &[String], force: bool) -> Result<Exit> {
-    // With `--node` too: whether there are other copies decides what is removed.
-    let copies = Copies::find(client, None).await?;
-    let node: Option<NodeView> = match node {
-        Some(name) => Some(client.call(&routes::NODE, [name], &()).await?),
-        None => None,
+    let what = match node {
+        Some(name) => VolumeRemoval::OnNode(client.call(&routes::NODE, [name], &()).await?.id),
+        None => VolumeRemoval::All,
     };
     each::each(settings, volumes, async |name| {
-        match remove(client, &copies, name, node.as_ref()).await {
-            Ok(()) => printer::line(name),
+        match remove(client, name, &what).await {
+            Ok(_) => printer::line(name),
             Err(ClientError::Refused(e)) if force && e.code == ErrorCode::NotFound => {}
             Err(e) => return Err(e.into()),
         }
         Ok(())
     })
     .await
+}
+
+/// Returns the IDs of the nodes that had a copy.
+async fn remove(client: &Client, name: &str, what: &VolumeRemoval) -> Result<Vec<String>, ClientError> {
+    let removed = client.remove_volume(name, what).await?;
+    if !removed.pending.is_empty() {
+        let hosts = removed.pending.join(", ");
+        printer::message(&format!("note: {hosts} may have volume {name} and will remove it on return"));
+    }
+    Ok(removed.nodes)
 }

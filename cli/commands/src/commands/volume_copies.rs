@@ -6,10 +6,8 @@ use anyhow::Result;
 use futures_util::future::join_all;
 use orch_api::client::{Client, ClientError};
 use orch_api::control::{NodeState, NodeView, VolumeView as ControlVolume};
-use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_api::error::ErrorCode;
 use orch_api::node::VolumeView;
-use orch_api::query::VolumeRemovalQuery;
-use orch_api::route::{Call, Route};
 use orch_api::routes;
 
 use crate::cells::timestamp;
@@ -28,21 +26,6 @@ pub(crate) struct Copy {
 }
 
 impl Copy {
-    /// The volume's name.
-    pub(crate) fn name(&self) -> &str {
-        &self.volume.name
-    }
-
-    /// A request about this copy, to its node.
-    pub(crate) fn call<Out>(&self, route: &Route<(), Out, 1>) -> Call<Out> {
-        route.with([&self.volume.name], &()).on_node(&self.node)
-    }
-
-    /// The request that removes this copy.
-    pub(crate) fn removal(&self) -> Call<()> {
-        routes::REMOVE_NODE_VOLUME.with([&self.volume.name], &VolumeRemovalQuery::default()).on_node(&self.node)
-    }
-
     /// ` on host1`, or nothing on a single host.
     pub(crate) fn place(&self) -> String {
         if self.volume.node.is_empty() { String::new() } else { format!(" on {}", self.volume.node) }
@@ -124,11 +107,6 @@ impl Copies {
         }
     }
 
-    /// Host names of the nodes that did not answer.
-    pub(crate) fn silent_hosts(&self) -> String {
-        self.silent.iter().map(|(host, _)| host.as_str()).collect::<Vec<_>>().join(", ")
-    }
-
     /// The copies of one volume.
     pub(crate) fn of<'c>(&'c self, name: &str) -> impl Iterator<Item = &'c Copy> {
         self.found.iter().filter(move |copy| copy.volume.name == name)
@@ -136,12 +114,8 @@ impl Copies {
 
     /// The error for a volume that no node has.
     pub(crate) fn missing(&self, name: &str) -> ClientError {
-        let silent = match self.silent_hosts() {
-            hosts if hosts.is_empty() => hosts,
-            hosts => format!(" on the nodes that answer; {hosts} may have it"),
-        };
-        let detail = ErrorDetail::new(ErrorCode::NotFound, format!("no such volume: {name}{silent}"));
-        ClientError::Refused(detail.with_hint("`orch volume ls` lists the volumes that exist"))
+        let silent: Vec<&str> = self.silent.iter().map(|(host, _)| host.as_str()).collect();
+        orch_api::volume::missing(name, &silent.join(", ")).into()
     }
 }
 

@@ -169,8 +169,10 @@ async fn manager(args: &AgentOptions, host: Host, sockets: mpsc::Receiver<TcpLis
     let node_routes = agent.routes();
     let data = stack_snapshots::Data::start(leader.clone(), node_routes.clone());
     tokio::spawn(orch_scheduler::auto_update::run(data.clone(), agent.clone()));
-    let of_leader = orch_scheduler::server::routes(control.clone(), finder.clone(), Some(data.clone()))
-        .merge(orch_scheduler::server::snapshot::routes(data, finder));
+    let nodes = volumes::Nodes { leader: leader.clone(), own: node_routes.clone() };
+    let of_leader =
+        orch_scheduler::server::routes(control.clone(), finder.clone(), Some((data.clone(), nodes.clone())))
+            .merge(orch_scheduler::server::snapshot::routes(data, nodes, finder));
     let router = to_leader(of_leader, leader.clone())
         .merge(own_routes(own.clone()))
         .merge(leader_routes(own.clone()))

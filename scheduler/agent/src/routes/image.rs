@@ -7,6 +7,7 @@ use axum::Json;
 use axum::body::Body;
 use axum::extract::{Query, RawQuery, State};
 use axum::http::Response;
+use orch_api::change::ImageRemovalPlan;
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::node::{Held, ImageView};
 use orch_api::query::{ImageListQuery, ImageQuery, ImageRemovalQuery, TagQuery};
@@ -111,6 +112,11 @@ pub(super) async fn remove(
         Ok(Json(lines))
     })
     .await
+}
+
+pub(super) async fn plan_removal(State(shared): State<Arc<Shared>>, Json(plan): Json<ImageRemovalPlan>) -> Answer<()> {
+    let needs = needs::find(&shared, false).await?;
+    blocking(move || Ok(Json(shared.engine.images().check_removal(&plan.name, &needs, &plan.ending)?))).await
 }
 
 pub(super) async fn holders(State(shared): State<Arc<Shared>>, Query(query): Query<ImageQuery>) -> Answer<Held> {

@@ -1,13 +1,15 @@
 //! Requests to agents of orch 0.2.0 and older, and to clusters that still have such a manager.
 
 mod change;
+mod volume;
 mod watch;
 
 pub(super) use self::change::change;
+pub(super) use self::volume::Remote;
 pub(super) use self::watch::Watch;
 use crate::access::Access;
 use crate::client::{Client, ClientError};
-use crate::control::ApplyRequest;
+use crate::control::{ApplyRequest, TakeoverRequest};
 use crate::error::{ErrorCode, ErrorDetail, Reason};
 use crate::{host_paths, routes};
 
@@ -17,6 +19,16 @@ pub(super) fn lacks_route(error: &ClientError) -> bool {
     let is_hidden =
         |detail: &ErrorDetail| detail.code == ErrorCode::Forbidden && detail.message.ends_with(Access::Socket.needs());
     matches!(error, ClientError::Refused(detail) if detail.reason == Some(Reason::UnknownRoute) || is_hidden(detail))
+}
+
+/// A takeover as an `up` on the networks as they are, whose addresses Compose's containers still have.
+pub(super) fn on_present_networks(TakeoverRequest { apply, networks }: &TakeoverRequest) -> ApplyRequest {
+    let mut spec = (*apply.spec).clone();
+    spec.networks.values_mut().for_each(|network| network.external |= networks.contains(&network.name));
+    for attachment in spec.services.values_mut().flat_map(|service| service.networks.values_mut()) {
+        (attachment.ipv4_address, attachment.ipv6_address) = (None, None);
+    }
+    ApplyRequest { spec: spec.into(), ..apply.clone() }
 }
 
 impl Client {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::build::{ArchiveAnswer, BuildEvent, BuildRequest, ContextAnswer, ContextOffer};
+use crate::change::ImageRemovalPlan;
 use crate::image::{ImageOffer, NamedImage, Offered};
 use crate::node::ImageView;
 use crate::query::{BlobQuery, ImageImportQuery, ImageListQuery, ImageQuery, ImageRemovalQuery, ImagesQuery, TagQuery};
@@ -21,6 +22,8 @@ routes! {
     IMAGE_HELD_BY: GET "/v1/image/holders", Query<ImageQuery> => crate::node::Held, Read, Closed, CalledNode;
     /// Removes an image, or one of its names; returns what was removed.
     REMOVE_IMAGE: DELETE "/v1/image", Query<ImageRemovalQuery> => Vec<String>, Deploy, Closed, CalledNode;
+    /// Refuses as the removal of an image would after a change.
+    PLAN_IMAGE_REMOVAL: POST "/v1/image/removal/plan", Json<ImageRemovalPlan> => (), Read, Closed, CalledNode;
     /// The files of an image.
     IMAGE_FILES: GET "/v1/image/files", Query<ImageQuery> => Tar, Deploy, Closed, CalledNode;
     /// Tags an image.

@@ -5,7 +5,7 @@ use crate::control::{
 };
 use crate::node::VolumeSummary;
 use crate::object::{ObjectCreate, ObjectUpdate, ObjectView};
-use crate::placement::{VolumeCopy, VolumePlacement};
+use crate::placement::{VolumeCopy, VolumePlacement, VolumeRemoval, VolumeRemoved};
 use crate::query::HolderQuery;
 use crate::route::{Json, Query};
 
@@ -30,8 +30,11 @@ routes! {
     CREATE_VOLUME: POST "/v1/volumes", Json<VolumeCreate> => VolumeView, Deploy, Closed, ControlPlane;
     /// One volume.
     VOLUME: GET "/v1/volumes/{name}", () => VolumeView, Read, Listed("/stack"), ControlPlane;
-    /// Removes a volume.
+    /// Removes a volume that has a record.
     REMOVE_VOLUME: DELETE "/v1/volumes/{name}", () => IndexResponse, Deploy, Volume, ControlPlane;
+    /// Removes a volume with or without a record, or one of its copies.
+    REMOVE_VOLUME_COPIES: POST "/v1/volumes/{name}/remove", Json<VolumeRemoval> => VolumeRemoved,
+        Deploy, Volume, ControlPlane;
     /// Carries out a step of a volume's move to another node.
     PLACE_VOLUME: POST "/v1/volumes/{name}/place", Json<VolumePlacement> => VolumeView, Deploy, Closed, ControlPlane;
     /// Copies the files of a volume from one node to another, and compares them.

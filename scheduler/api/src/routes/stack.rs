@@ -4,7 +4,7 @@ use crate::change::{ChangeRequest, ChangeResponse, ProgressQuery, RequestLine};
 use crate::control::{
     ActRequest, AddressResponse, ApplyRequest, ApplyResponse, DesiredRequest, DownRequest, Event, IndexResponse,
     NetworkConnect, Reachability, RunRequest, RunResponse, ScaleRequest, ServiceView, StackChange, StackSummary,
-    StackView, TaskView,
+    StackView, TakeoverRequest, TaskView,
 };
 use crate::job::JobRunResponse;
 use crate::placement::TaskMoveRequest;
@@ -25,6 +25,9 @@ routes! {
     STACK_REACHABILITY: GET "/v1/stacks/{name}/reachable", () => Reachability, Read, Stack, ControlPlane;
     /// Returns the plan of `apply` without applying it.
     PLAN_STACK: POST "/v1/stacks/{name}/plan", Json<ApplyRequest> => ApplyResponse, Read, Stack, ControlPlane;
+    /// Returns the plan that `apply` would have after the removal of some networks.
+    PLAN_TAKEOVER: POST "/v1/stacks/{name}/takeover/plan", Json<TakeoverRequest> => ApplyResponse,
+        Read, Closed, ControlPlane;
     /// Applies a stack file (`orch up`).
     APPLY_STACK: POST "/v1/stacks/{name}/apply", Json<ApplyRequest> => ApplyResponse, Deploy, Stack, ControlPlane;
     /// Removes, starts, stops, restarts, pauses or kills what a user has selected.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use orch_spec::assignment::NetworkName;
 use orch_spec::request::Change;
 use orch_spec::role::Role;
 
@@ -11,7 +12,7 @@ use crate::error::Refusal;
 use crate::operation::{Answer, Moment};
 use crate::plan;
 use crate::rights::present_revisions;
-use crate::state::{Initiator, Revision, State};
+use crate::state::{Initiator, Network, Revision, State};
 
 impl State {
     /// The plan of an `up` by this initiator.
@@ -29,6 +30,15 @@ impl State {
             answer.warnings.push("the contents of secrets are not compared for the role `read`".to_owned());
         }
         Ok(answer)
+    }
+
+    /// The state once these networks are removed with the standalone containers on them, to plan what follows.
+    #[must_use]
+    pub fn without_networks(&self, names: &[String]) -> Self {
+        let mut state = self.clone();
+        let is_removed = |name: &NetworkName, it: &Network| names.contains(&name.0) && it.all_users().is_empty();
+        state.networks.retain(|name, it| !(it.stack.is_empty() && is_removed(name, it)));
+        state
     }
 
     /// The plan of a change by this initiator.

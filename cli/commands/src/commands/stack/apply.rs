@@ -109,19 +109,14 @@ pub(crate) async fn apply_with_data(
     compose_project::check_beside(client, &request.spec).await?;
     record_external_volumes(client, &request.spec).await;
     let send = async || {
+        client.check_volumes_for_released_agent(&request.spec, &request.options).await?;
         client.check_paths_for_released_agent(request).await?;
         super::data::apply(settings, client, request, data).await
     };
-    let existing = super::existing_volumes::check(client, &request.spec).await?;
-    let exists = |resource: &str| resource.strip_prefix("volume ").is_some_and(|name| existing.contains(&name));
-    let mut response: ApplyResponse = match images.provide(settings, client, send).await {
+    let response: ApplyResponse = match images.provide(settings, client, send).await {
         Err(error) if compose_project::take_over(client, request, &error).await? => send().await?,
         response => response?,
     };
-    // Of an imported volume, only the record is new.
-    for op in response.plan.operations.iter_mut().filter(|op| op.action == "create" && exists(&op.resource)) {
-        op.action = "keep".to_owned();
-    }
     crate::commands::snapshot_work::show_created_repository(settings, response.created_repository.as_deref());
     printer::warnings(&response.warnings);
     if request.options.all_resources && !client.call(&routes::CLUSTER, [], &()).await?.open {

@@ -210,10 +210,9 @@ pub(super) async fn run(
     }
     output.finish().await;
     let last = if let RequestResult::Reached { exit_code } = result { exit_code } else { None };
-    match (signalled.or(last).or(decided), follow::faults(result)) {
-        (Some(code), _) => Ok(Exit::Code(code)),
-        (None, Some(faults)) => Err(follow::failure(faults).into()),
-        (None, None) => Ok(Exit::Done),
+    match signalled.or(last).or(decided) {
+        Some(code) => Ok(Exit::Code(code)),
+        None => follow::outcome(result).map(|()| Exit::Done),
     }
 }
 

@@ -5,16 +5,13 @@ use std::path::Path;
 
 use orch_api::client::{Client, ClientError};
 use orch_api::control::{ApplyRequest, ApplyResponse, StackSummary, StackView};
-use orch_api::error::{ErrorCode, ErrorDetail};
-use orch_api::query::ImageQuery;
+use orch_api::error::ErrorCode;
 use orch_api::routes;
 use orch_api::snapshot::{SnapshotAction, SnapshotQuery};
-use orch_spec::assignment::anonymous_volume;
 use orch_spec::model::MountSource;
 
 use crate::args::UpData;
 use crate::commands::snapshot_work::{self, show};
-use crate::commands::volume_copies::Copies;
 use crate::printer;
 use crate::settings::Settings;
 use crate::units::size;
@@ -43,9 +40,6 @@ pub(crate) async fn apply(
             .map_err(snapshot_work::explain_old_agent)?;
     }
     crate::commands::versions::require_agent_for(client, &request.spec).await?;
-    if request.options.ttl_ms.is_some() && find(client, stack).await?.is_none() {
-        check_anonymous_volumes(client, request).await?;
-    }
     // `run`, `create`, `scale` and `watch` apply the changes of the file, too.
     if data.snapshot || request.spec.snapshot_policy().before_up {
         take_snapshot(settings, client, request).await?;
@@ -106,7 +100,11 @@ pub(super) async fn take_snapshot(
     request: &ApplyRequest,
 ) -> Result<(), ClientError> {
     let stack = &request.spec.name;
-    let ApplyResponse { plan, needs_snapshot, .. } = client.call(&routes::PLAN_STACK, [stack], request).await?;
+    let ApplyResponse { plan, needs_snapshot, .. } = match client.call(&routes::PLAN_STACK, [stack], request).await {
+        // A new stack needs no snapshot. Its request names missing images first, which the takeover of a project must have.
+        Err(ClientError::Refused(_)) if find(client, stack).await?.is_none() => return Ok(()),
+        planned => planned?,
+    };
     // Without its images the request is refused, and sent again after the pull.
     if plan.operations.iter().any(|operation| operation.action == "pull") && !settings.dry_run {
         return Ok(());
@@ -157,45 +155,4 @@ async fn is_deployed(client: &Client, stack: &str) -> Result<bool, ClientError> 
         ));
     }
     Ok(exists)
-}
-
-/// Refuses a time to live for a stack that would take over the anonymous volumes of an earlier one. Only the nodes know those.
-async fn check_anonymous_volumes(client: &Client, request: &ApplyRequest) -> Result<(), ClientError> {
-    let (spec, copies) = (&request.spec, Copies::find(client, None).await.unwrap_or_default());
-    let unused: BTreeSet<&str> = copies
-        .found
-        .iter()
-        .filter(|it| it.volume.anonymous && it.volume.used_by.is_empty())
-        .map(|it| it.name())
-        .collect();
-    let mut kept = Vec::new();
-    for (name, service) in spec.services.iter().filter(|_| !unused.is_empty()) {
-        let image = client.call(&routes::INSPECT_IMAGE, [], &ImageQuery::new(&service.image)).await.unwrap_or_default();
-        let of_image = ["/config/Volumes", "/Config/Volumes"]
-            .into_iter()
-            .filter_map(|place| image.pointer(place)?.as_object())
-            .flat_map(|it| it.keys());
-        let of_file =
-            service.volumes.iter().filter(|mount| matches!(mount.source, MountSource::Volume { name: None, .. }));
-        for path in of_file.map(|mount| &mount.target).chain(of_image).collect::<BTreeSet<_>>() {
-            let slots = 1..=request.options.scale.get(name).copied().unwrap_or(service.replicas());
-            let volumes = slots.map(|slot| anonymous_volume(None, &spec.name, name, slot, path));
-            kept.extend(
-                volumes
-                    .filter(|volume| unused.contains(volume.as_str()))
-                    .map(|volume| format!("{volume} at {path} of {name}")),
-            );
-        }
-    }
-    if kept.is_empty() {
-        return Ok(());
-    }
-    let named =
-        client.call(&routes::VOLUMES, [], &()).await?.into_iter().filter(|it| it.stack == spec.name).map(|it| it.name);
-    let all = named.chain(kept).collect::<Vec<_>>().join(", ");
-    let text =
-        format!("stack {} has volumes ({all}), and a time to live would remove data that was meant to stay", spec.name);
-    Err(ErrorDetail::new(ErrorCode::Conflict, text)
-        .with_hint("`--copy NAME` runs a second stack with volumes of its own")
-        .into())
 }

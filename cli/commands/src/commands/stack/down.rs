@@ -1,7 +1,7 @@
 //! `down`.
 
 use anyhow::Result;
-use orch_api::change::ChangeResponse;
+use orch_api::change::{ChangeResponse, ImageRemovalPlan};
 use orch_api::client::{Client, ClientError};
 use orch_api::error::ErrorCode;
 use orch_api::query::ImageRemovalQuery;
@@ -40,7 +40,7 @@ pub(crate) async fn run(settings: &Settings, args: Down) -> Result<Exit> {
     let effect = Effect::Down(DownOptions { volumes: args.volumes, images, timeout: args.timeout });
     let change = Change::new(Selection { orphans, ..selection }, effect);
     if settings.dry_run {
-        print_plan(&stack, &change::send(&client, &stack, change, None).await?, args.volumes);
+        print_plan(&client, &stack, &change::send(&client, &stack, change, None).await?, args.volumes).await;
         return Ok(Exit::Done);
     }
     let (what, images) = change::make(&client, &stack, change, Goal::Removed).await?;
@@ -69,22 +69,33 @@ async fn refuse_copy_of_copy(settings: &Settings, client: &Client, stack: &str) 
     Ok(())
 }
 
-fn print_plan(stack: &str, response: &ChangeResponse, with_volumes: bool) {
+async fn print_plan(client: &Client, stack: &str, response: &ChangeResponse, with_volumes: bool) {
     let (containers, others): (Vec<_>, Vec<_>) =
         response.applied.plan.operations.iter().partition(|it| !it.task.is_empty());
     let with = if with_volumes { ", with their anonymous volumes" } else { "" };
     printer::message(&format!("would remove {} containers of stack {stack}{with}", containers.len()));
     others.iter().for_each(|operation| printer::message(&format!("would remove {}", operation.resource)));
-    response.images.iter().for_each(|name| printer::message(&format!("would remove image {name}")));
+    for name in &response.images {
+        match client.plan_image_removal(&ImageRemovalPlan { name: name.clone(), ending: response.ending.clone() }).await
+        {
+            Ok(()) => printer::message(&format!("would remove image {name}")),
+            Err(error) => warn_of_image(name, "would not be", &error),
+        }
+    }
 }
 
 pub(super) async fn remove_images(client: &Client, images: &[String]) {
-    for image in images {
-        let query = ImageRemovalQuery { name: image.clone(), force: false };
-        match client.call(&routes::REMOVE_IMAGE, [], &query).await {
-            Ok(_) => printer::message(&format!("image {image}  Removed")),
-            Err(ClientError::Refused(e)) if matches!(e.code, ErrorCode::NotFound | ErrorCode::ImageMissing) => {}
-            Err(e) => printer::message(&format!("warning: image {image} was not removed: {e}")),
+    for name in images {
+        match client.call(&routes::REMOVE_IMAGE, [], &ImageRemovalQuery { name: name.clone(), force: false }).await {
+            Ok(_) => printer::message(&format!("image {name}  Removed")),
+            Err(error) => warn_of_image(name, "was not", &error),
         }
+    }
+}
+
+/// Says why an image stays, unless the host does not have it.
+fn warn_of_image(name: &str, tense: &str, error: &ClientError) {
+    if !matches!(error, ClientError::Refused(it) if matches!(it.code, ErrorCode::NotFound | ErrorCode::ImageMissing)) {
+        printer::message(&format!("warning: image {name} {tense} removed: {error}"));
     }
 }

@@ -149,6 +149,11 @@ pub(crate) fn faults(result: RequestResult) -> Option<Vec<Fault>> {
     }
 }
 
+/// The outcome of a command that only waits for this result.
+pub(crate) fn outcome(result: RequestResult) -> Result<()> {
+    faults(result).map_or(Ok(()), |faults| Err(failure(faults).into()))
+}
+
 /// The failure of a command whose request has these faults.
 pub(crate) fn failure(faults: Vec<Fault>) -> Failure {
     let exit = faults.iter().find_map(|fault| fault.exit_code).map_or(Exit::Failed, Exit::Code);

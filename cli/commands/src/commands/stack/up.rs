@@ -29,7 +29,7 @@ use crate::stack_file::{self, Loaded, outline};
 
 /// Gets the plan without changing anything.
 pub(super) async fn planned(client: &Client, request: &ApplyRequest, images: &Images<'_>) -> Result<ApplyResponse> {
-    super::existing_volumes::check(client, &request.spec).await?;
+    client.check_volumes_for_released_agent(&request.spec, &request.options).await?;
     let mut response = match client.call(&routes::PLAN_STACK, [&request.spec.name], request).await {
         Ok(response) => response,
         Err(error) => {

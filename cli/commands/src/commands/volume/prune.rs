@@ -1,17 +1,17 @@
 //! Removal of unused objects together with the volumes that stacks left behind, on this host or on all nodes of a cluster.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use anyhow::Result;
 use futures_util::future::join_all;
 use orch_api::client::{Client, ClientError};
 use orch_api::error::ErrorCode;
 use orch_api::node::{PruneRequest, Pruned};
+use orch_api::placement::VolumeRemoval;
 use orch_api::routes;
 
-use super::removal::remove;
+use super::remove;
 use crate::commands::prune::report;
-use crate::commands::volume_copies::{Copies, Copy};
 use crate::exit::{Exit, Failure};
 use crate::printer;
 use crate::units::size;
@@ -55,28 +55,21 @@ pub(crate) async fn everywhere(client: &Client, request: &PruneRequest) -> Resul
 
 /// Removes the unused volumes of these nodes that a node does not remove alone: those of workers, and those with data on several nodes.
 async fn prune_records(client: &Client, nodes: &mut BTreeMap<&str, &mut Pruned>) -> Result<()> {
-    let copies = Copies::find(client, None).await?;
     let records = client.call(&routes::VOLUMES, [], &()).await?;
-    let undeclared: BTreeSet<&str> = records.iter().filter(|it| !it.declared).map(|it| it.name.as_str()).collect();
     let usage = join_all(nodes.keys().map(|node| client.send(routes::DISK_USE.with([], &()).on_node(node)))).await;
-    // A single host has no id in the list of copies.
-    let is_on = |copy: &Copy, node: &str| copy.node == node || !copies.clustered;
-    for name in undeclared {
-        if !copies.of(name).any(|copy| nodes.keys().any(|node| is_on(copy, node))) {
-            continue;
-        }
-        match remove(client, &copies, name, None).await {
+    let what = VolumeRemoval::Unused(nodes.keys().map(|id| (*id).to_owned()).collect());
+    for name in records.iter().filter(|it| !it.declared).map(|it| &it.name) {
+        let had = match remove(client, name, &what).await {
             Err(ClientError::Refused(e))
                 if matches!(e.code, ErrorCode::InUse | ErrorCode::NotFound | ErrorCode::Conflict) =>
             {
                 continue;
             }
-            removed => removed?,
-        }
-        for ((_, pruned), usage) in
-            nodes.iter_mut().zip(&usage).filter(|((node, _), _)| copies.of(name).any(|it| is_on(it, node)))
+            had => had?,
+        };
+        for ((_, pruned), usage) in nodes.iter_mut().zip(&usage).filter(|((id, _), _)| had.iter().any(|it| it == **id))
         {
-            pruned.removed.push(name.to_owned());
+            pruned.removed.push(name.clone());
             pruned.reclaimed += usage.as_ref().ok().and_then(|usage| usage.volume_sizes.get(name)).unwrap_or(&0);
         }
     }

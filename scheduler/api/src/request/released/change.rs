@@ -102,6 +102,7 @@ pub(in crate::request) async fn change(
         is_whole: selected.is_whole,
         notes,
         images: selected.images.into_iter().collect(),
+        ending: Vec::new(),
     })
 }
 
