@@ -25,6 +25,9 @@ use crate::tree::Node;
 use crate::vault::Vault;
 use crate::{prune, restore};
 
+/// How long a restore waits for a removal: most take seconds.
+const RESTORE_LOCK_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// How long to wait in order to free the space of replaced or expired backups. The next removal frees it as well.
 const FREE_LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -279,17 +282,23 @@ impl Repository {
         folder: &Path,
         progress: Progress<'_>,
     ) -> Result<(), Error> {
-        // Without a lock, a removal can fail the restore, but not falsify it.
-        let _lock = match self.lock(Sharing::Shared) {
-            Err(error) if error.is_unwritable() => None,
-            other => Some(other?),
+        // Without a lock, a removal can fail the restore, but not falsify it. The lost host itself may have left one.
+        let lock = match Lock::take(&self.vault, Sharing::Shared, RESTORE_LOCK_TIMEOUT.min(self.timeouts.lock)) {
+            Err(error) if !error.is_unwritable() && !matches!(error, Error::Locked { .. }) => return Err(error),
+            lock => lock,
         };
-        let snapshot = self.snapshot(backup)?;
-        let index = Index::load(&self.vault)?;
-        let mut blobs = BlobReader::new(&self.vault, &index);
-        let unknown = || Error::Unknown { what: format!("volume {key:?} in the backup {}", backup.name) };
-        let volume = snapshot.volume(&mut blobs, key)?.ok_or_else(unknown)?;
-        restore::fill(blobs, volume, folder, progress)
+        let restore = || {
+            let snapshot = self.snapshot(backup)?;
+            let index = Index::load(&self.vault)?;
+            let mut blobs = BlobReader::new(&self.vault, &index);
+            let unknown = || Error::Unknown { what: format!("volume {key:?} in the backup {}", backup.name) };
+            let volume = snapshot.volume(&mut blobs, key)?.ok_or_else(unknown)?;
+            restore::fill(blobs, volume, folder, progress)
+        };
+        match (restore(), lock) {
+            (Err(Error::Damaged { .. } | Error::Storage { .. }), Err(locked @ Error::Locked { .. })) => Err(locked),
+            (restored, _) => restored,
+        }
     }
 
     /// Removes the backups, and frees all space that no snapshot uses, also that of killed pushes and of volumes that

@@ -148,7 +148,9 @@ pub(crate) fn admit(
         effects.check_objects()?;
         data::check_hidden_files(effects)?;
     }
-    if origin == Origin::Restore {
+    if origin == Origin::Restore
+        || matches!(origin, Origin::Rollback | Origin::AutomaticRollback) && state.has_releases()
+    {
         answer.warnings.extend(routes::lost_restrictions(effects));
     }
     Ok((Admitted(records), answer))

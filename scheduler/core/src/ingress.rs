@@ -9,13 +9,14 @@ use orch_spec::assignment::{
     Backend, DesiredTask, IngressAssignment, KeyedChain, RouteAssignment, RouteBackend, TaskState,
 };
 use orch_spec::ingress::{Route, Tls, host, image_port};
+use orch_spec::model::ContentBytes;
 
 use crate::error::{Clash, Missing, Refusal};
 use crate::operation::Moment;
 use crate::rules;
 use crate::state::{
-    IngressCommand, IngressSettings, Network, Node, NodeState, Revision, RevisionId, Rollout, RolloutState, Serving,
-    Stack, State, Task,
+    IngressCommand, IngressSettings, Network, Node, NodeState, Revision, RevisionId, Rollout, RolloutState, Service,
+    Serving, Stack, State, Task,
 };
 
 /// A route with its service.
@@ -140,35 +141,61 @@ impl State {
         self.stacks.get(stack).into_iter().flat_map(all)
     }
 
-    /// The routes that only tasks have which an update has yet to replace. So a release that fails leaves the site under its former name.
-    ///
-    /// A route stays neither beside one that would clash with it, nor as a way around the restrictions of its service.
+    /// Whether an update has yet to replace a task. It keeps the routes of its own version, so a release that fails leaves the site as it was.
+    fn is_outdated(&self, task: &Task) -> bool {
+        let is_unfinished = |it: &Rollout| !matches!(it.state, RolloutState::Completed | RolloutState::RolledBack);
+        let service = self.stacks.get(&task.stack).and_then(|stack| stack.services.get(&task.service));
+        let is_behind =
+            |it: &Service| task.generation < it.generation && it.rollout.as_ref().is_some_and(is_unfinished);
+        !task.one_off && service.is_some_and(is_behind) && self.has_releases()
+    }
+
+    /// The routes of a service's outdated tasks, the newest version first.
+    fn outdated_routes<'s>(&'s self, stack: &'s str, service: &'s str) -> impl Iterator<Item = ServedRoute<'s>> {
+        let outdated = self.service_tasks(stack, service).filter(|task| self.is_outdated(task));
+        let revisions = BTreeSet::from_iter(outdated.map(|task| task.revision)).into_iter().rev();
+        revisions.map(|id| &**self.revision(id)).flat_map(move |revision| {
+            revision.routes.iter().map(move |route| ServedRoute { stack, service, revision, route })
+        })
+    }
+
+    /// Those that no present route has replaced, or would clash with.
     fn former_routes<'s>(&'s self, stack: &'s Stack) -> Vec<ServedRoute<'s>> {
         let mut former: Vec<ServedRoute<'s>> = Vec::new();
-        let is_unfinished = |it: &Rollout| !matches!(it.state, RolloutState::Completed | RolloutState::RolledBack);
-        let updated = stack.services.iter().filter(|(_, it)| it.rollout.as_ref().is_some_and(is_unfinished));
-        for (service, record) in updated.filter(|_| self.has_releases()) {
-            let present = &self.revision(record.revision).routes;
-            let outdated =
-                self.service_tasks(&stack.name, service).filter(|it| !it.one_off && it.generation < record.generation);
-            for id in BTreeSet::from_iter(outdated.map(|task| task.revision)).into_iter().rev() {
-                let revision = self.revision(id);
-                for route in
-                    revision.routes.iter().filter(|route| !present.iter().any(|it| it.place() == route.place()))
-                {
-                    let clashes = |it: ServedRoute<'_>| {
-                        it.route.place() == route.place()
-                            || it.route.host == route.host && discriminant(&it.route.tls) != discriminant(&route.tls)
-                    };
-                    let others = self.stacks.values().flat_map(|stack| routes_of(stack, |id| self.revision(id)));
-                    let is_way_around = !route.is_restricted() && present.iter().any(Route::is_restricted);
-                    if !is_way_around && !others.chain(former.iter().copied()).any(clashes) {
-                        former.push(ServedRoute { stack: &stack.name, service, revision, route });
-                    }
-                }
+        let updated = stack.services.iter().filter(|(_, it)| it.rollout.is_some());
+        for served in updated.flat_map(|(service, _)| self.outdated_routes(&stack.name, service)) {
+            let route = served.route;
+            let clashes = |it: ServedRoute<'_>| {
+                it.route.place() == route.place()
+                    || it.route.host == route.host && discriminant(&it.route.tls) != discriminant(&route.tls)
+            };
+            let present = [stack].into_iter().chain(self.stacks.values());
+            let present = present.flat_map(|stack| routes_of(stack, |id| self.revision(id)));
+            if !present.chain(former.iter().copied()).any(clashes) {
+                former.push(served);
             }
         }
         former
+    }
+
+    /// A route as the proxies get it, and its passwords. It is that of the outdated tasks until a new one serves. It has the present
+    /// restrictions of its path, and without any keeps those of the outdated tasks.
+    fn effective_route(&self, served: &ServedRoute<'_>) -> (Route, Option<Arc<ContentBytes>>) {
+        let ServedRoute { stack, service, route, .. } = *served;
+        let outdated = self.outdated_routes(stack, service).find(|it| it.route.place() == route.place());
+        let is_updated =
+            || self.service_tasks(stack, service).any(|it| it.is_replica() && !self.is_outdated(it) && it.is_ready());
+        let base = outdated.filter(|_| !is_updated()).unwrap_or(*served).route;
+        let record = outdated.and_then(|_| self.stacks.get(stack)?.services.get(service));
+        let present = record.map(|it| &**self.revision(it.revision)).and_then(|revision| {
+            let same_path = revision.routes.iter().filter(|it| it.path == route.path);
+            let route = same_path.max_by_key(|it| (it.host == route.host, it.is_restricted()))?;
+            Some(ServedRoute { revision, route, ..*served })
+        });
+        let guard = [present, outdated].into_iter().flatten().find(|it| it.route.is_restricted()).unwrap_or(*served);
+        let Route { allow, basic_auth, .. } = guard.route.clone();
+        let users = basic_auth.as_ref().and_then(|key| guard.revision.unmounted_secrets.get(key));
+        (Route { allow, basic_auth, tls: route.tls.clone(), ..base.clone() }, users.map(|it| Arc::clone(&it.content)))
     }
 
     /// The hosts whose certificates the leader provides.
@@ -176,15 +203,17 @@ impl State {
         self.routes().filter(|it| it.route.tls == Tls::Auto).map(|it| it.route.host.as_str()).collect()
     }
 
-    fn present_routes(&self, task: &Task) -> Option<&[Route]> {
+    /// The routes whose requests a task gets; `None` = it is no container of a service.
+    fn task_routes(&self, task: &Task) -> Option<&[Route]> {
         let service = self.stacks.get(&task.stack).and_then(|stack| stack.services.get(&task.service));
         let is_served = !task.one_off && service.is_none_or(|it| it.job(&task.service).is_none());
-        is_served.then(|| service.and_then(|it| self.revisions.get(&it.revision)).map_or(&[][..], |it| &it.routes))
+        let revision = if self.is_outdated(task) { Some(task.revision) } else { service.map(|it| it.revision) };
+        is_served.then(|| revision.and_then(|it| self.revisions.get(&it)).map_or(&[][..], |it| &it.routes))
     }
 
     /// Whether a task may have requests of the ingress.
     pub(crate) fn is_routed(&self, task: &Task) -> bool {
-        self.present_routes(task)
+        self.task_routes(task)
             .is_some_and(|routes| !routes.is_empty() || !self.revision(task.revision).routes.is_empty())
     }
 
@@ -196,7 +225,7 @@ impl State {
 
     /// The ports on which a task gets requests; `None` = that of its image.
     pub(crate) fn route_ports(&self, task: &Task) -> BTreeSet<Option<u16>> {
-        let forwarded = self.present_routes(task).into_iter().flatten().filter(|route| route.redirect.is_none());
+        let forwarded = self.task_routes(task).into_iter().flatten().filter(|route| route.redirect.is_none());
         forwarded.map(|route| self.as_served_by(task, route).port).collect()
     }
 
@@ -206,16 +235,14 @@ impl State {
 
     /// A route with its containers.
     pub fn route_assignment(&self, served: &ServedRoute<'_>) -> RouteAssignment {
-        let ServedRoute { stack, service, revision, route } = *served;
-        let has_route = |routes: &[Route]| routes.iter().any(|it| it.place() == route.place());
-        let serves = |task: &&Task| {
-            self.present_routes(task).is_some_and(|it| has_route(it) || has_route(&self.revision(task.revision).routes))
-        };
+        let (ServedRoute { stack, service, .. }, (route, users)) = (*served, self.effective_route(served));
+        let is_same = |it: &Route| it.place() == route.place() && it.redirect.is_none();
+        let serves = |task: &&Task| self.task_routes(task).is_some_and(|routes| routes.iter().any(is_same));
         let tasks = || self.service_tasks(stack, service).filter(|task| route.redirect.is_none() && serves(task));
         // As for published ports, healthy tasks on suspect nodes are better than none.
         let best = if tasks().any(|task| task.serving == Serving::Ready) { Serving::Ready } else { Serving::Unready };
         let backend = |task: &Task| {
-            let own = self.as_served_by(task, route);
+            let own = self.as_served_by(task, &route);
             let port = own.port.or_else(|| image_port(task.status.image_ports.as_ref()?).ok())?;
             Some(RouteBackend {
                 task: task.id.clone(),
@@ -239,11 +266,7 @@ impl State {
             route: route.clone(),
             stack: stack.to_owned(),
             service: service.to_owned(),
-            users: route
-                .basic_auth
-                .as_ref()
-                .and_then(|key| revision.unmounted_secrets.get(key))
-                .map(|it| Arc::clone(&it.content)),
+            users,
             waits: is_rolling || tasks().any(is_expected),
             backends: ready.filter_map(backend).collect(),
         }

@@ -72,9 +72,9 @@ pub(crate) fn step(state: &mut State, moment: Moment, stack: &str, name: &str, c
     }
     let is_late = run.error.is_empty() && run.deadline.is_some_and(|deadline| deadline <= state.time);
     // Otherwise it would count as running indefinitely, and no later time would have its run.
-    let is_blocked = |task: &&Task| {
-        run.scheduled_at.is_some() && run.error.is_empty() && state.has_releases() && !task.blocked.is_empty()
-    };
+    let job = state.stacks[stack].services.get(&run.job).filter(|_| state.has_releases() && run.job != name);
+    let may_fail = run.error.is_empty() && job.is_some_and(|it| state.revision(it.revision).spec.is_scheduled());
+    let is_blocked = |task: &&Task| may_fail && !task.blocked.is_empty();
     let blocked = pending.iter().filter_map(|id| state.tasks.get(id)).find(is_blocked).map(|task| task.blocked.clone());
     if is_late {
         let limit = state.revision(state.stacks[stack].services[name].revision).spec.job_settings().deadline;

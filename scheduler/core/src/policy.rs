@@ -51,7 +51,8 @@ pub(crate) fn carry_policy(
             }
             _ => None,
         });
-        if former.keep_restrictions(present) {
+        let renamed = state.has_releases().then(|| present.with_hosts_of(former));
+        if former.keep_restrictions(renamed.as_ref().unwrap_or(present)) {
             warnings.push("keeps its present routes, with their `allow` and `basic_auth`");
         }
     }
@@ -60,6 +61,20 @@ pub(crate) fn carry_policy(
 }
 
 impl Revision {
+    /// Itself, with the former names of the routes that have been renamed since. A name is content, and its restrictions are not.
+    fn with_hosts_of(&self, former: &Self) -> Self {
+        let has = |revision: &Self, route: &Route| revision.routes.iter().any(|it| it.host == route.host);
+        let mut left = Vec::from_iter(former.routes.iter().filter(|it| !has(self, it)));
+        let mut renamed = self.clone();
+        for route in renamed.routes.iter_mut().filter(|it| !has(former, it) && it.redirect.is_none()) {
+            if let Some(place) = left.iter().position(|it| it.path == route.path) {
+                let Route { host, tls, .. } = left.remove(place).clone();
+                (route.host, route.tls) = (host, tls);
+            }
+        }
+        renamed
+    }
+
     /// Takes the routes of `present`, with its own ports, if its own would lift a restriction or bring back a password.
     fn keep_restrictions(&mut self, present: &Self) -> bool {
         let restrictions = |of: &Self| {

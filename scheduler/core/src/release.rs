@@ -44,6 +44,8 @@ struct Occasion<'e> {
     file: Option<BTreeSet<&'e String>>,
     /// It gives the whole stack a former version.
     is_whole: bool,
+    /// The release that a rollback names.
+    target: Option<u64>,
 }
 
 impl<'e> Occasion<'e> {
@@ -64,7 +66,9 @@ impl<'e> Occasion<'e> {
             },
             Command::UpdateService(_) => by(ReleaseOrigin::ServiceUpdate),
             Command::RollbackService { .. } => by(ReleaseOrigin::Rollback),
-            Command::RollbackStack { .. } => Self { is_whole: true, ..by(ReleaseOrigin::Rollback) },
+            Command::RollbackStack { release, .. } => {
+                Self { is_whole: true, target: *release, ..by(ReleaseOrigin::Rollback) }
+            }
             Command::Act(act) if starts(&act.action) => return by(ReleaseOrigin::Up),
             Command::Change { change, .. } if matches!(&change.effect, Effect::Act(it, _) if starts(it)) => {
                 return by(ReleaseOrigin::Up);
@@ -201,7 +205,7 @@ impl State {
         {
             releases.later_snapshot = snapshot;
         }
-        let returns_to = is_release.then(|| self.note_return(&mut releases, &services)).flatten();
+        let returns_to = is_release.then(|| self.note_return(&mut releases, &services, occasion.target)).flatten();
         if let Some(present) = releases.kept.last_mut().filter(|_| is_release || changed.is_empty()) {
             (present.services, present.networks, present.folders) = (services, networks, folders);
             present.returns_to = returns_to.or(present.returns_to);
@@ -236,7 +240,12 @@ impl State {
     }
 
     /// The former release whose version the present one brings back, if it is a way back. Marks those in between.
-    fn note_return(&self, releases: &mut Releases, services: &BTreeMap<String, Former>) -> Option<u64> {
+    fn note_return(
+        &self,
+        releases: &mut Releases,
+        services: &BTreeMap<String, Former>,
+        target: Option<u64>,
+    ) -> Option<u64> {
         let (present, former) = releases.kept.split_last_mut()?;
         if !matches!(present.origin, ReleaseOrigin::Rollback | ReleaseOrigin::FailureAction | ReleaseOrigin::Restore) {
             return None;
@@ -244,6 +253,8 @@ impl State {
         let is_same = |it: &Release| self.differences(&it.services, services).is_empty();
         let same =
             former.iter().rposition(|it| it.is_ready() && is_same(it)).or_else(|| former.iter().rposition(is_same));
+        // The present policy may have changed its version.
+        let same = same.or_else(|| former.iter().position(|it| Some(it.number) == target));
         let first = same.map_or(former.len().saturating_sub(1), |place| place + 1);
         former[first..].iter_mut().for_each(|it| it.is_taken_back = true);
         same.map(|place| &mut former[place]).map(|same| {

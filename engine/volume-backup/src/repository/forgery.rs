@@ -137,3 +137,13 @@ fn lock_of_another_host_counts_for_thirty_minutes() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+fn restore_goes_on_beside_an_exclusive_lock_and_names_it_if_data_is_missing() -> Result<()> {
+    let mut forger = Forger::new()?;
+    let _lock = forger.repository.lock(Sharing::Exclusive)?;
+    assert_eq!(forger.restore(&json!([]), 0, &[])?, "");
+    let error = forger.restore(&json!([{"name": "a", "type": "dir", "subtree": Id([0; 32])}]), 0, &[])?;
+    assert!(error.contains("locked"), "{error}");
+    Ok(())
+}

@@ -1,6 +1,6 @@
 //! Checks the planned routes of a stack against each other, and against those of other stacks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::mem::discriminant;
 
 use orch_spec::ingress::{KEY, Route, host};
@@ -65,13 +65,19 @@ pub(super) fn check_ports_of_all(effects: Effects<'_>) -> Result<(), Clash> {
 /// Takes from a rollback the routes that have since gone to another service, or whose host another stack has. Returns warnings of that.
 pub(super) fn drop_taken(state: &State, records: &mut Records) -> Vec<String> {
     let Some(stack) = records.stack.as_ref().map(|stack| stack.name.clone()) else { return Vec::new() };
-    let owners: BTreeMap<_, _> = state.stack_routes(&stack).map(|it| (it.route.place(), it.service)).collect();
+    let own: BTreeSet<_> = state.stack_routes(&stack).map(|it| it.route.place()).collect();
     let foreign = state.foreign_hosts(|other| other != stack);
     let changed = Effects { state, records }.changed_services();
     let changed: Vec<(String, Revision)> = changed.map(|(name, revision)| (name.clone(), revision.clone())).collect();
     let mut warnings = Vec::new();
     for (name, mut revision) in changed {
-        let is_free = |route: &Route| owners.get(&route.place()).map_or(foreign(route).is_none(), |it| *it == name);
+        // The same plan may take the route from the service that has it now.
+        let effects = Effects { state, records };
+        let planned = effects.records.stack.iter().flat_map(|stack| routes_of(stack, |id| effects.revision(id)));
+        let taken: BTreeSet<_> = planned.filter(|it| it.service != name).map(|it| it.route.place()).collect();
+        let is_free = |route: &Route| {
+            !taken.contains(&route.place()) && (own.contains(&route.place()) || foreign(route).is_none())
+        };
         let (free, taken): (Vec<Route>, Vec<Route>) = revision.routes.iter().cloned().partition(is_free);
         warnings.extend(
             taken
@@ -86,11 +92,21 @@ pub(super) fn drop_taken(state: &State, records: &mut Records) -> Vec<String> {
     warnings
 }
 
-/// For a restore that removes a service: another one may then get the requests that its routes have refused.
+/// For a way back that removes a route: another one of its host may then get the requests that it has refused.
 pub(super) fn lost_restrictions(effects: Effects<'_>) -> Vec<String> {
     let Some(stack) = &effects.records.stack else { return Vec::new() };
-    let stays = |route: &Route| routes_of(stack, |id| effects.revision(id)).any(|it| it.route.place() == route.place());
-    let lost = effects.state.stack_routes(&stack.name).filter(|it| it.route.is_restricted() && !stays(it.route));
+    let planned = || routes_of(stack, |id| effects.revision(id));
+    let stays = |route: &Route| planned().any(|it| it.route.place() == route.place());
+    let is_renamed = |lost: &ServedRoute<'_>| {
+        let is_guarded = |it: ServedRoute<'_>| {
+            it.service == lost.service && it.route.path == lost.route.path && it.route.is_restricted()
+        };
+        planned().all(|it| it.route.host != lost.route.host) && planned().any(is_guarded)
+    };
+    let lost = effects
+        .state
+        .stack_routes(&stack.name)
+        .filter(|it| it.route.is_restricted() && !stays(it.route) && !is_renamed(it));
     lost.map(|ServedRoute { service, route, .. }| {
         format!("{}{} loses its `allow` or `basic_auth` with service {service}", route.host, route.path)
     })

@@ -16,6 +16,8 @@ pub enum ReleaseFault {
     NothingToUndo { stack: String },
     #[error("nothing to undo: release {number} has no snapshot of the data from before it")]
     NoSnapshot { number: u64, older: Option<String> },
+    #[error("nothing to undo: `down -v` has removed the data of stack {stack} after its last restore")]
+    Reset { stack: String },
     #[error("release {number} is undone already; it had failed, so `undo` does not redo it")]
     FailedRedo { number: u64, snapshot: String },
     #[error("snapshot {name} waits for a node that has some of its data")]
@@ -38,6 +40,9 @@ impl Hint for ReleaseFault {
                 "`orch release ls` lists the releases; `orch rollback N` returns to any".to_owned()
             }
             Self::VolumeGone { .. } => "`orch snapshot ls` lists the snapshots, which may have its data".to_owned(),
+            Self::Reset { .. } => {
+                "`orch snapshot ls` lists the snapshots; `orch snapshot restore NAME` returns to one".to_owned()
+            }
             Self::NothingToUndo { .. } => {
                 "`orch up --snapshot` takes one; `orch snapshot restore NAME` returns to any other".to_owned()
             }

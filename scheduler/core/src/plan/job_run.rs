@@ -26,12 +26,14 @@ pub(crate) fn plan(state: &State, request: &StartRun, former: &[TaskId], moment:
     let StartRun { stack, job, scheduled_at } = request;
     let mut draft = Draft::new(state, stack, moment);
     let service = service(&draft, job)?;
-    let (version, migrations) =
-        state.job_before_failed_migration(stack, job).unwrap_or((service.version(), Vec::new()));
+    let (version, passed) = state.job_before_failed_migration(stack, job).unwrap_or((service.version(), Vec::new()));
     let mut spec = (*draft.revision(version.revision).spec).clone();
     // Former runs keep their containers, so runs cannot share a name.
     spec.container_name = None;
-    spec.depends_on.retain(|name, _| !migrations.contains(name));
+    spec.depends_on.retain(|name, _| !passed.contains(name));
+    if version.revision != service.revision {
+        spec.move_binds(&state.folder_moves(stack));
+    }
     let name = add(&mut draft, job, spec, &version, service.replicas, *scheduled_at)?;
     for id in draft.replicas_of(&name) {
         draft.task_mut(&id).after.extend(former.iter().cloned());

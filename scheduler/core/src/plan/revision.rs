@@ -251,6 +251,13 @@ pub(crate) fn refresh_files(state: &State, applied: &Revision) -> Revision {
     with_new_hash(state, Revision { files, unmounted_secrets, ..applied.clone() })
 }
 
+/// Gives a former version of a service the included folders where its stack has them now.
+pub(super) fn with_present_folders(state: &State, stack: &str, former: Revision) -> Revision {
+    let mut spec = ServiceSpec::clone(&former.spec);
+    spec.move_binds(&state.folder_moves(stack));
+    if spec == *former.spec { former } else { with_new_hash(state, Revision { spec: Arc::new(spec), ..former }) }
+}
+
 /// Gives a changed specification the digest that an `up` with the same file would.
 fn with_new_hash(state: &State, applied: Revision) -> Revision {
     let mut stack = StackSpec::default();

@@ -10,7 +10,7 @@ pub(crate) fn plan_rollback(state: &State, stack: &str, name: &str, former: &For
     let mut draft = Draft::new(state, stack, moment);
     let mut wanted = Revision::clone(state.revision(former.revision));
     draft.warnings = carry_policy(state, (stack, name), &mut wanted, false);
-    let wanted = revision::with_needed_lease(&draft, wanted);
+    let wanted = revision::with_needed_lease(&draft, revision::with_present_folders(state, stack, wanted));
     let id = draft.records.revise(state, former.revision, wanted);
     if let Some(service) = draft.stack.services.get_mut(name) {
         service.reject_image_for(&former.image_id);

@@ -51,6 +51,11 @@ impl State {
             return Ok(Undo { snapshot: newest.ok_or_else(nothing)?, release: None });
         };
         let recorded = |id: &Option<String>| self.snapshots.get(id.as_ref()?);
+        // After `down -v` a redo would bring back the data that its user has left twice.
+        let last = recorded(&releases.later_snapshot).or(recorded(&present.snapshot));
+        if releases.is_reset && last.is_some_and(|it| it.cause == Cause::Restore) {
+            return Err(ReleaseFault::Reset { stack: stack.to_owned() }.into());
+        }
         if let Some(snapshot) = recorded(&releases.later_snapshot) {
             // One of an older version was taken before the first release.
             let release = Some(present.number).filter(|_| snapshot.named > present.index);
@@ -128,27 +133,31 @@ impl State {
         content
     }
 
-    /// While a migration that a job waits for has failed: the job's version in the last ready release, and the migrations of that release.
+    /// While the migration of a release has failed: a job's version in the last ready release, and the services that it need not wait for.
     /// The site serves that release, so its jobs go on.
     pub(crate) fn job_before_failed_migration(&self, stack: &str, job: &str) -> Option<(Former, Vec<String>)> {
-        let (ready, _) =
-            self.releases.get(stack).filter(|it| it.present().is_some_and(|it| !it.is_ready()))?.last_ready()?;
-        let present = self.revision(self.stacks.get(stack)?.services.get(job)?.revision);
-        let mut needed = present.spec.depends_on.keys().flat_map(|name| self.service_tasks(stack, name));
-        let has_failed = needed.any(|task| task.is_replica() && self.is_failed_migration(task));
-        let version =
-            ready.services.get(job).filter(|it| has_failed && self.revision(it.revision).spec.deploy.mode.is_job())?;
-        Some((version.clone(), ready.completed.iter().cloned().collect()))
+        let is_unproved = |it: &&Releases| it.present().is_some_and(|it| !it.is_ready());
+        let (ready, _) = self.releases.get(stack).filter(is_unproved)?.last_ready()?;
+        let has_failed = self.stack_tasks(stack).any(|task| task.is_replica() && self.is_failed_migration(task));
+        let is_scheduled = |it: &&Former| has_failed && self.revision(it.revision).spec.is_scheduled();
+        let version = ready.services.get(job).filter(is_scheduled)?;
+        let serving = self.stack_tasks(stack).filter(|task| task.still_serves()).map(|task| &task.service);
+        Some((version.clone(), ready.completed.iter().chain(serving).cloned().collect()))
+    }
+
+    /// The former and the present path of each included folder that has moved since a release.
+    pub(crate) fn folder_moves(&self, stack: &str) -> Vec<(String, String)> {
+        let present = self.present_folders(stack, &BTreeMap::new());
+        let former = self.releases.get(stack).into_iter().flat_map(|it| &it.kept).flat_map(|it| &it.folders);
+        let moved = former.filter(|(_, path)| !present.values().any(|it| it == *path));
+        moved.filter_map(|(key, path)| Some((path.clone(), present.get(key)?.clone()))).collect()
     }
 
     /// The specification of a release, with the contents of its secrets, and with its included folders where the stack has them now.
     pub fn content_of_release(&self, name: &str, release: &Release) -> SnapshotContent {
         let mut content = self.content_of(&self.stack_in(name, Some(release)));
         let spec = Arc::make_mut(&mut content.spec);
-        let present = spec.snapshot_policy().include;
-        let moves =
-            release.folders.iter().filter_map(|(key, former)| Some((former.clone(), present.get(key)?.clone())));
-        spec.move_mounts(&Vec::from_iter(moves.filter(|(former, path)| former != path)));
+        spec.move_mounts(&self.folder_moves(name));
         let used = release.services.values().flat_map(|it| self.revision(it.revision).networks.keys());
         spec.networks.extend(used.filter_map(|key| Some((key.clone(), release.networks.get(key)?.clone()))));
         content

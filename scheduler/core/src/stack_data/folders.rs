@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::sync::Arc;
 
 use orch_spec::assignment::NodeId;
 use orch_spec::model::{MountSource, MountSpec, VolumeSpec};
@@ -9,7 +10,7 @@ use orch_spec::snapshot::{Cause, Policy, move_included};
 
 use crate::error::DataFault;
 use crate::plan::Records;
-use crate::state::{KnownFolder, Revision, SnapshotPart, Stack, StackSnapshot, State, Volume};
+use crate::state::{KnownFolder, Revision, SkipReason, SnapshotPart, Stack, StackSnapshot, State, Volume};
 
 /// By path and node.
 type Folders = BTreeMap<String, BTreeMap<NodeId, KnownFolder>>;
@@ -58,6 +59,11 @@ impl State {
             let why = "the folder is gone; create it, or bring it back by `orch snapshot restore NAME`".to_owned();
             return Err(DataFault::Volume { volume: part.name.clone(), why });
         }
+        let lacking = snapshot.parts.iter().filter(|it| it.is_folder() && !ids.contains_key(&it.key) && !may_be_pushed);
+        let lacking = Vec::from_iter(lacking.map(|it| (it.name.clone(), SkipReason::Unreachable)));
+        if !lacking.is_empty() {
+            Arc::make_mut(&mut snapshot.content).skipped.extend(lacking);
+        }
         let mut found = Folders::new();
         for part in snapshot.parts.iter_mut().filter(|part| part.is_folder()) {
             let Some(id) = ids.get(&part.key) else { continue };
@@ -91,7 +97,7 @@ impl State {
     /// Where a restore puts the included folders, by key: where the stack has them. If it is down, the user's file decides.
     ///
     /// A stack that exists does not follow the file: a restore from a second checkout would leave its data behind, out of reach of `undo`.
-    pub(super) fn present_folders(&self, stack: &str, of_file: &BTreeMap<String, String>) -> BTreeMap<String, String> {
+    pub(crate) fn present_folders(&self, stack: &str, of_file: &BTreeMap<String, String>) -> BTreeMap<String, String> {
         let policy = self.settings_of(stack).and_then(|it| it.policy);
         let mut folders = policy.map(|it| Policy::new(&it).include).unwrap_or_default();
         if !self.stacks.contains_key(stack) {

@@ -60,7 +60,7 @@ pub(super) fn judge(subject: Subject<'_>, now_ms: u64) -> Verdict {
             }
             Goal::Created => judge_creation(task, prospect),
             Goal::Started | Goal::Ready if task.is_kept_stopped() => Judgement::Good,
-            Goal::Started | Goal::Ready if let Some(fault) = blocking_crash_loop(subject, task, prospect) => {
+            Goal::Started | Goal::Ready if let Some(fault) = blocking_fault(subject, task, prospect) => {
                 Judgement::Bad(fault)
             }
             Goal::Started => judge_start(task, prospect),
@@ -211,7 +211,7 @@ fn judge_readiness(subject: Subject<'_>, task: &Task, prospect: Prospect, now_ms
             Judgement::Bad(fault(task, format!("container {name} is paused")))
         }
         (Prospect::Runs, _) if status.state == TaskState::Paused => Judgement::Good,
-        (Prospect::Runs, Health::Unhealthy) => Judgement::Bad(fault(task, format!("container {name} is unhealthy"))),
+        (Prospect::Runs, Health::Unhealthy) => Judgement::Bad(unhealthy(task)),
         // A migration may still fail, also when the services behind it run already.
         (Prospect::Runs, _) if subject.state.is_awaited(task) => Judgement::Waiting,
         (Prospect::Runs, Health::Healthy) => Judgement::Good,
@@ -252,11 +252,19 @@ fn crash_loop(subject: Subject<'_>, task: &Task) -> Option<Fault> {
     })
 }
 
-/// The same if other replicas wait until it is available: their turn never comes.
-fn blocking_crash_loop(subject: Subject<'_>, task: &Task, prospect: Prospect) -> Option<Fault> {
+/// The fault of a task that stays unavailable while other replicas wait for their turn in a restart.
+fn blocking_fault(subject: Subject<'_>, task: &Task, prospect: Prospect) -> Option<Fault> {
+    let fault = match (prospect, task.status.health) {
+        (Prospect::Retries, _) => crash_loop(subject, task),
+        (Prospect::Runs, Health::Unhealthy) => Some(unhealthy(task)),
+        _ => None,
+    };
     let waits = |other: &Task| other.awaits_restart() && other.waiting.iter().any(Wait::is_for_siblings);
-    let is_looping = prospect == Prospect::Retries && subject.state.has_releases();
-    is_looping.then(|| crash_loop(subject, task))?.filter(|_| subject.service_tasks(&task.service).any(waits))
+    fault.filter(|_| subject.state.has_releases() && subject.service_tasks(&task.service).any(waits))
+}
+
+fn unhealthy(task: &Task) -> Fault {
+    fault(task, format!("container {} is unhealthy", task.container_name))
 }
 
 fn fault(task: &Task, text: String) -> Fault {

@@ -244,25 +244,91 @@ fn commands_after_a_failed_update_act_on_the_container_that_serves() {
 /// Each route with the number of containers behind it.
 fn routes(fleet: &Fleet) -> Vec<String> {
     let routes = fleet.state.routes().map(|it| fleet.state.route_assignment(&it));
-    routes.map(|it| format!("{} {}", it.route.host, it.backends.len())).collect()
+    let guard = |route: &orch_spec::ingress::Route| if route.is_restricted() { " restricted" } else { "" };
+    routes.map(|it| format!("{} {}{}", it.route.host, it.backends.len(), guard(&it.route))).collect()
+}
+
+fn fleet_with_proxies() -> Fleet {
+    let mut fleet = fleet();
+    ["n1", "n2"].into_iter().for_each(|node| set_abilities(&mut fleet, node, orch_spec::ingress::KEY));
+    fleet
 }
 
 #[test]
-fn site_keeps_its_former_name_while_the_former_version_serves() {
+fn version_that_serves_keeps_its_routes_and_restrictions() {
     let file = |migration, web, route: &str| {
-        let ingress = format!("x-ingress: {{port: 80, tls: none, {route}}}, depends_on: {{m");
-        site(migration, web).replace("depends_on: {m", &ingress)
+        let route = route.replace("ALLOW", "allow: [10.0.0.0/8]");
+        site(migration, web)
+            .replace("depends_on: {m", &format!("x-ingress: {{port: 80, tls: none, host: {route}}}, depends_on: {{m"))
     };
-    let mut fleet = fleet();
-    ["n1", "n2"].into_iter().for_each(|node| set_abilities(&mut fleet, node, orch_spec::ingress::KEY));
-    up(&mut fleet, &file("m:1", "web:1", "host: old.test"));
-    up(&mut fleet, &file("broken", "web:2", "host: new.test"));
-    assert_eq!(routes(&fleet), ["new.test 1", "old.test 1"]);
-    up(&mut fleet, &file("broken", "web:2", "host: new.test, allow: [10.0.0.0/8]"));
-    assert_eq!(routes(&fleet), ["new.test 1"]);
-    up(&mut fleet, &file("migrate", "web:2", "host: new.test"));
-    assert_eq!((routes(&fleet), images(&fleet, "web")), (vec!["new.test 1".to_owned()], vec!["web:2".to_owned()]));
-    fleet.replay();
+    // The former route and the new one; the routes after the failure, and after a rollback.
+    let cases: [(_, _, &[&str], _); 4] = [
+        ("old.test", "new.test", &["new.test 0", "old.test 1"], "old.test 1"),
+        ("old.test", "new.test, ALLOW", &["new.test 0 restricted", "old.test 1 restricted"], "old.test 1 restricted"),
+        ("old.test, ALLOW", "old.test", &["old.test 1 restricted"], "old.test 1 restricted"),
+        ("old.test, ALLOW", "new.test", &["new.test 0", "old.test 1 restricted"], "old.test 1 restricted"),
+    ];
+    for (former, new, failed, rolled_back) in cases {
+        let mut fleet = fleet_with_proxies();
+        up(&mut fleet, &file("m:1", "web:1", former));
+        up(&mut fleet, &file("broken", "web:2", new));
+        assert_eq!(routes(&fleet), failed);
+        roll_back(&mut fleet, None).expect("release 1 was ready");
+        assert_eq!(routes(&fleet), [rolled_back]);
+        up(&mut fleet, &file("m:2", "web:2", "new.test"));
+        assert_eq!(routes(&fleet), ["new.test 1"]);
+        fleet.replay();
+    }
+}
+
+#[test]
+fn rollback_takes_a_route_back_from_a_service_that_it_removes_and_warns_of_an_opened_path() {
+    let service =
+        |name, more| format!("{name}: {{image: web, x-ingress: {{port: 80, tls: none, host: a.test, {more}}}}}");
+    let mut fleet = fleet_with_proxies();
+    up(&mut fleet, &format!("services: {{{}}}", service("web", "")));
+    let renamed =
+        format!("services: {{{}, {}}}", service("app", ""), service("admin", "path: /admin, allow: [10.0.0.0/8]"));
+    let request = command(&fleet, &renamed, UpOptions { remove_orphans: true, ..UpOptions::default() });
+    send(&mut fleet, request).expect("it is accepted");
+    let warnings = roll_back(&mut fleet, None).expect("release 1 was ready").warnings;
+    assert_eq!(warnings, ["a.test/admin loses its `allow` or `basic_auth` with service admin"]);
+    assert_eq!(routes(&fleet), ["a.test 1"]);
+}
+
+#[test]
+fn every_way_back_mounts_an_included_folder_at_its_present_path() {
+    let file = |version, folder| {
+        let service = format!("{{image: 'web:{version}', volumes: ['{folder}:/a']}}");
+        format!(
+            "x-snapshots: {{include: [{folder}]}}
+services: {{web: {service}}}"
+        )
+    };
+    let moved = || {
+        let mut fleet = fleet();
+        for (version, folder) in [(1, "/a"), (2, "/a"), (3, "/a"), (4, "/b")] {
+            let mut spec = stack("web", &file(version, "/photos"));
+            let keys = spec.snapshot_policy().include.into_keys();
+            spec.move_included(&keys.map(|key| (key, folder.to_owned())).collect());
+            let request = fleet.request(&Arc::new(spec), UpOptions::default());
+            send(&mut fleet, Command::ApplyStack(request)).expect("it is accepted");
+        }
+        fleet
+    };
+    let seen = |fleet: &Fleet| {
+        let spec = &fleet.state.revision(fleet.tasks("web")[0].revision).spec;
+        format!("{} {}", spec.image, Vec::from_iter(orch_core::stack_data::writable_binds(spec).cloned()).join(" "))
+    };
+    let (mut fleet, mut other) = (moved(), moved());
+    for expected in ["web:3 /b", "web:2 /b"] {
+        let target = fleet.state.rollback_target("web", None).expect("one was ready").number;
+        roll_back(&mut fleet, Some(target)).expect("it is accepted");
+        assert_eq!(seen(&fleet), expected);
+    }
+    send(&mut other, Command::RollbackService { stack: "web".to_owned(), service: "web".to_owned() })
+        .expect("it has a history");
+    assert_eq!(seen(&other), "web:3 /b");
 }
 
 #[test]

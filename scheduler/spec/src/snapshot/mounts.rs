@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use super::{KEY, Policy, VOLUME_KEY, boolean, is_folder, texts};
-use crate::model::{Data, MountSource, StackSpec, VolumeSpec};
+use crate::model::{Data, MountSource, ServiceSpec, StackSpec, VolumeSpec};
 use crate::node::{Node, Value};
 use crate::problem::{Problem, Report};
 use crate::{bind, code, paths};
@@ -165,18 +165,28 @@ impl StackSpec {
 
     /// Moves the mounts of each first folder, and of the paths in it, to the second.
     pub fn move_mounts(&mut self, moves: &[(String, String)]) {
-        let mounts = self.services.values_mut().flat_map(|service| &mut service.volumes);
-        let binds =
-            mounts.filter_map(|it| if let MountSource::Bind { path, .. } = &mut it.source { Some(path) } else { None });
+        self.services.values_mut().for_each(|service| service.move_binds(moves));
         let bound = self.volumes.values_mut().filter(|it| VolumeSpec::bound_folder(&it.driver_opts).is_some());
-        for path in binds.chain(bound.filter_map(|it| it.driver_opts.get_mut("device"))) {
-            let moved = |(from, to): &(String, String)| {
-                Some(paths::join(to, Path::new(path).strip_prefix(from).ok()?.to_str()?))
-            };
-            if let Some(new) = moves.iter().find_map(moved) {
-                *path = new;
+        bound.filter_map(|it| it.driver_opts.get_mut("device")).for_each(|path| move_path(path, moves));
+    }
+}
+
+impl ServiceSpec {
+    /// [`StackSpec::move_mounts`] for its bind mounts.
+    pub fn move_binds(&mut self, moves: &[(String, String)]) {
+        for mount in &mut self.volumes {
+            if let MountSource::Bind { path, .. } = &mut mount.source {
+                move_path(path, moves);
             }
         }
+    }
+}
+
+fn move_path(path: &mut String, moves: &[(String, String)]) {
+    let moved =
+        |(from, to): &(String, String)| Some(paths::join(to, Path::new(path).strip_prefix(from).ok()?.to_str()?));
+    if let Some(new) = moves.iter().find_map(moved) {
+        *path = new;
     }
 }
 

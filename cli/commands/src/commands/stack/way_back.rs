@@ -30,7 +30,8 @@ pub(super) async fn hint(client: &Client, stack: &str, index: u64) -> Option<Str
     let own =
         releases.iter().find(|it| it.index <= index || index == 0).filter(|it| it.result != ReleaseState::Ready)?;
     let is_rollback = own.returns_to.is_some() && own.returns_to == rollback && own.origin == "rollback";
-    if let Some(undo) = undo.as_ref().filter(|it| is_rollback && it.release == rollback) {
+    let has_failed = own.result == ReleaseState::Failed;
+    if let Some(undo) = undo.as_ref().filter(|it| is_rollback && has_failed && it.release == rollback) {
         return Some(format!(
             "the data may not fit this version any more: `orch undo` returns to that of {}",
             age(undo)
@@ -41,7 +42,7 @@ pub(super) async fn hint(client: &Client, stack: &str, index: u64) -> Option<Str
     let with_data = undo.filter(|undo| undo.release == Some(ready));
     let with_data =
         with_data.map(|undo| format!("`orch undo` returns to release {ready} with its data of {}; ", age(&undo)));
-    let word = if own.result == ReleaseState::Failed { "has failed" } else { "is not ready" };
+    let word = if has_failed { "has failed" } else { "is not ready" };
     Some(format!(
         "release {} {word}: {}`orch rollback` returns to release {ready} and keeps the present data",
         own.number,
