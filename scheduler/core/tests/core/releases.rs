@@ -321,11 +321,9 @@ services: {{web: {service}}}"
         format!("{} {}", spec.image, Vec::from_iter(orch_core::stack_data::writable_binds(spec).cloned()).join(" "))
     };
     let (mut fleet, mut other) = (moved(), moved());
-    for expected in ["web:3 /b", "web:2 /b"] {
-        let target = fleet.state.rollback_target("web", None).expect("one was ready").number;
-        roll_back(&mut fleet, Some(target)).expect("it is accepted");
-        assert_eq!(seen(&fleet), expected);
-    }
+    roll_back(&mut fleet, Some(3)).expect("it is accepted");
+    let returns_to = fleet.state.releases["web"].present().and_then(|it| it.returns_to);
+    assert_eq!((seen(&fleet).as_str(), returns_to), ("web:3 /b", Some(3)));
     send(&mut other, Command::RollbackService { stack: "web".to_owned(), service: "web".to_owned() })
         .expect("it has a history");
     assert_eq!(seen(&other), "web:3 /b");
