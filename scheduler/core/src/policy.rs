@@ -61,15 +61,20 @@ pub(crate) fn carry_policy(
 }
 
 impl Revision {
-    /// Itself, with the former names of the routes that have been renamed since. A name is content, and its restrictions are not.
+    /// This revision with the former hosts of renamed routes. A host is content, and its restrictions are not.
+    ///
+    /// A route counts as renamed only if no other one of its path could be: a wrong pair would open a restricted host.
     fn with_hosts_of(&self, former: &Self) -> Self {
-        let has = |revision: &Self, route: &Route| revision.routes.iter().any(|it| it.host == route.host);
-        let mut left = Vec::from_iter(former.routes.iter().filter(|it| !has(self, it)));
+        fn only_own<'r>(of: &'r Revision, other: &Revision, path: &str) -> Option<&'r Route> {
+            let is_own = |route: &&Route| route.path == path && other.routes.iter().all(|it| it.host != route.host);
+            let mut own = of.routes.iter().filter(is_own);
+            own.next().filter(|_| own.next().is_none())
+        }
         let mut renamed = self.clone();
-        for route in renamed.routes.iter_mut().filter(|it| !has(former, it) && it.redirect.is_none()) {
-            if let Some(place) = left.iter().position(|it| it.path == route.path) {
-                let Route { host, tls, .. } = left.remove(place).clone();
-                (route.host, route.tls) = (host, tls);
+        for route in renamed.routes.iter_mut().filter(|it| it.redirect.is_none()) {
+            let is_new = only_own(self, former, &route.path).is_some_and(|it| it.host == route.host);
+            if let Some(old) = only_own(former, self, &route.path).filter(|_| is_new) {
+                (route.host, route.tls) = (old.host.clone(), old.tls.clone());
             }
         }
         renamed

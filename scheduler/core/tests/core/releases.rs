@@ -282,6 +282,19 @@ fn version_that_serves_keeps_its_routes_and_restrictions() {
 }
 
 #[test]
+fn rollback_over_two_renamed_hosts_opens_neither() {
+    let file = |routes: [&str; 2]| {
+        let routes = routes.map(|it| format!("{{port: 80, tls: none, host: {it}}}")).join(", ");
+        format!("services: {{web: {{image: web, x-ingress: [{}]}}}}", routes.replace("ALLOW", "allow: [10.0.0.0/8]"))
+    };
+    let mut fleet = fleet_with_proxies();
+    up(&mut fleet, &file(["admin.old.test, ALLOW", "www.old.test"]));
+    up(&mut fleet, &file(["a.new.test", "z.new.test, ALLOW"]));
+    roll_back(&mut fleet, None).expect("release 1 was ready");
+    assert_eq!(routes(&fleet), ["a.new.test 1", "z.new.test 1 restricted"]);
+}
+
+#[test]
 fn rollback_takes_a_route_back_from_a_service_that_it_removes_and_warns_of_an_opened_path() {
     let service =
         |name, more| format!("{name}: {{image: web, x-ingress: {{port: 80, tls: none, host: a.test, {more}}}}}");
