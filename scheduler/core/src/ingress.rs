@@ -15,8 +15,8 @@ use crate::error::{Clash, Missing, Refusal};
 use crate::operation::Moment;
 use crate::rules;
 use crate::state::{
-    IngressCommand, IngressSettings, Network, Node, NodeState, Revision, RevisionId, Rollout, RolloutState, Service,
-    Serving, Stack, State, Task,
+    IngressCommand, IngressSettings, Network, Node, NodeState, Revision, RevisionId, RolloutState, Serving, Stack,
+    State, Task,
 };
 
 /// A route with its service.
@@ -143,27 +143,31 @@ impl State {
 
     /// Whether an update has yet to replace a task. It keeps the routes of its own version, so a release that fails leaves the site as it was.
     fn is_outdated(&self, task: &Task) -> bool {
-        let is_unfinished = |it: &Rollout| !matches!(it.state, RolloutState::Completed | RolloutState::RolledBack);
-        let service = self.stacks.get(&task.stack).and_then(|stack| stack.services.get(&task.service));
-        let is_behind =
-            |it: &Service| task.generation < it.generation && it.rollout.as_ref().is_some_and(is_unfinished);
-        !task.one_off && service.is_some_and(is_behind) && self.has_releases()
+        !task.one_off && self.unfinished_generation(&task.stack, &task.service).is_some_and(|it| task.generation < it)
+    }
+
+    /// The generation of a service whose update is in progress or paused.
+    fn unfinished_generation(&self, stack: &str, service: &str) -> Option<u64> {
+        let service = self.stacks.get(stack)?.services.get(service).filter(|_| self.has_releases())?;
+        let is_over = matches!(service.rollout.as_ref()?.state, RolloutState::Completed | RolloutState::RolledBack);
+        (!is_over).then_some(service.generation)
     }
 
     /// The routes of a service's outdated tasks, the newest version first.
     fn outdated_routes<'s>(&'s self, stack: &'s str, service: &'s str) -> impl Iterator<Item = ServedRoute<'s>> {
-        let outdated = self.service_tasks(stack, service).filter(|task| self.is_outdated(task));
+        // Most services have no update, and then none of their tasks is read.
+        let tasks = self.unfinished_generation(stack, service).map(|_| self.service_tasks(stack, service));
+        let outdated = tasks.into_iter().flatten().filter(|task| self.is_outdated(task));
         let revisions = BTreeSet::from_iter(outdated.map(|task| task.revision)).into_iter().rev();
         revisions.map(|id| &**self.revision(id)).flat_map(move |revision| {
             revision.routes.iter().map(move |route| ServedRoute { stack, service, revision, route })
         })
     }
 
-    /// Those that no present route has replaced, or would clash with.
+    /// The routes of a stack's outdated tasks that clash with no present route.
     fn former_routes<'s>(&'s self, stack: &'s Stack) -> Vec<ServedRoute<'s>> {
         let mut former: Vec<ServedRoute<'s>> = Vec::new();
-        let updated = stack.services.iter().filter(|(_, it)| it.rollout.is_some());
-        for served in updated.flat_map(|(service, _)| self.outdated_routes(&stack.name, service)) {
+        for served in stack.services.keys().flat_map(|service| self.outdated_routes(&stack.name, service)) {
             let route = served.route;
             let clashes = |it: ServedRoute<'_>| {
                 it.route.place() == route.place()
