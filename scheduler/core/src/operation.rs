@@ -238,6 +238,8 @@ pub struct Targets {
     pub services: BTreeSet<String>,
     /// Single tasks, with the names of their containers.
     pub tasks: BTreeMap<TaskId, String>,
+    /// The tasks that it removes beside the replicas of its services, such as orphans.
+    pub removals: BTreeSet<TaskId>,
     /// The volumes that it removes.
     pub volumes: BTreeSet<String>,
     /// It removes the stack itself.

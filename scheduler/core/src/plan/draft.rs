@@ -134,10 +134,13 @@ impl<'s> Draft<'s> {
         self.finish_unattended()
     }
 
-    /// Finishes the plan of a request that a client may wait for.
+    /// Finishes the plan of a request that a client may wait for. Whatever else the plan removes becomes a target too.
     pub(crate) fn finish_with(self, targets: Targets) -> Planned {
         let mut planned = self.finish();
-        planned.answer.targets = Some(targets);
+        let is_target = |task: &Task| !task.one_off && targets.services.contains(&task.service);
+        let removed = planned.records.tasks.values().filter(|task| task.is_retiring() && !is_target(task));
+        let removals = removed.map(|task| task.id.clone()).collect();
+        planned.answer.targets = Some(Targets { removals, ..targets });
         planned
     }
 

@@ -307,7 +307,7 @@ fn volumes<'s>(subject: Subject<'s>) -> impl Iterator<Item = &'s Volume> {
     subject.open.targets.volumes.iter().filter_map(move |name| subject.state.volumes.get(name))
 }
 
-/// Whether the stack or a volume of the request is still being removed. A node that is down removes its copy when it returns.
+/// Whether the stack, a task or a volume of the request is still being removed. A node that is down removes its copy when it returns.
 fn is_removing(subject: Subject<'_>) -> bool {
     let (state, targets) = (subject.state, &subject.open.targets);
     let answers = |volume: &Volume| volume.nodes.iter().any(|node| state.node_state(node) != NodeState::Down);
@@ -315,6 +315,7 @@ fn is_removing(subject: Subject<'_>) -> bool {
         it.removing && targets.volumes.contains(name) && state.node_state(node) != NodeState::Down
     };
     targets.removes_stack && state.stacks.get(&targets.stack).is_some_and(|stack| stack.removing.is_some())
+        || targets.removals.iter().filter_map(|id| state.tasks.get(id)).any(|task| !state.is_on_down_node(task))
         || volumes(subject).any(|volume| volume.removing && answers(volume))
         || !targets.volumes.is_empty() && state.anonymous_volumes(&targets.stack).any(is_awaited)
 }

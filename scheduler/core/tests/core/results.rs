@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use orch_core::{Availability, Awaited, Command, Prospect, Scale, State, UpOptions, UpdateNode};
-use orch_spec::assignment::{DesiredTask, TaskState};
+use orch_spec::assignment::{DesiredTask, TaskId, TaskState};
 use orch_spec::request::{
     ActOptions, Action, Change, DownOptions, Effect, ExitRule, Exits, Goal, RequestResult, Services,
 };
@@ -24,6 +24,11 @@ fn send(fleet: &mut Fleet, command: Command, goal: Goal) -> u64 {
 
 fn up_command(fleet: &Fleet, text: &str) -> Command {
     Command::ApplyStack(fleet.request(&Arc::new(stack("web", text)), UpOptions::default()))
+}
+
+fn up_without_orphans(fleet: &Fleet, text: &str) -> Command {
+    let options = UpOptions { remove_orphans: true, ..UpOptions::default() };
+    Command::ApplyStack(fleet.request(&Arc::new(stack("web", text)), options))
 }
 
 fn up(fleet: &mut Fleet, text: &str, goal: Goal) -> u64 {
@@ -263,6 +268,17 @@ fn removal_of_a_container_that_has_completed_undoes_nothing() {
 }
 
 #[test]
+fn up_waits_for_the_orphans_that_it_removes() {
+    let mut fleet = running_shop();
+    let file = SHOP.lines().filter(|line| !line.contains("web:")).collect::<Vec<_>>().join("\n");
+    let command = up_without_orphans(&fleet, &file);
+    let id = send(&mut fleet, command, Goal::Started);
+    assert_eq!(result(&fleet, id), "open");
+    fleet.settle();
+    assert_eq!(result(&fleet, id), "reached");
+}
+
+#[test]
 fn request_does_not_wait_for_the_task_of_a_global_service_on_a_lost_node() {
     let mut fleet = Fleet::new(2);
     up(&mut fleet, "services: {web: {image: web, deploy: {mode: global}}}", Goal::Started);
@@ -362,6 +378,10 @@ fn holds(state: &State, services: &BTreeSet<String>, goal: &Goal) -> bool {
     }
 }
 
+fn retiring(state: &State) -> BTreeSet<TaskId> {
+    state.tasks.values().filter(|task| task.is_retiring()).map(|task| task.id.clone()).collect()
+}
+
 /// Every chain of waits ends: at rest, a request without a result waits for a node.
 #[test]
 fn every_request_ends_and_only_with_a_goal_that_holds() {
@@ -378,7 +398,7 @@ fn every_request_ends_and_only_with_a_goal_that_holds() {
         let (mut dice, mut fleet) = (Dice(seed), Fleet::new(2));
         fleet.broken.insert("broken".to_owned(), 1);
         fleet.ends.insert("job".to_owned(), 0);
-        let mut open: Vec<(u64, BTreeSet<String>, Goal)> = Vec::new();
+        let mut open: Vec<(u64, BTreeSet<String>, Vec<TaskId>, Goal)> = Vec::new();
         for _ in 0..60 {
             let service = ["db", "web", "job", "side"][dice.roll(4)];
             let services = if dice.roll(2) == 0 { Services::All } else { named(service) };
@@ -390,7 +410,8 @@ fn every_request_ends_and_only_with_a_goal_that_holds() {
                 ..Scale::default()
             };
             let (command, goal) = match dice.roll(12) {
-                0..=2 => (up_command(&fleet, &files[dice.roll(files.len())]), start),
+                0..=1 => (up_command(&fleet, &files[dice.roll(files.len())]), start),
+                2 => (up_without_orphans(&fleet, &files[dice.roll(files.len())]), start),
                 3..=5 => (change(services, Effect::Act(action, ActOptions::default())), action.goal()),
                 6 => (change(services, Effect::Down(DownOptions::default())), Goal::Removed),
                 7 => (Command::Scale(scale), start),
@@ -398,17 +419,21 @@ fn every_request_ends_and_only_with_a_goal_that_holds() {
                 9 => (Command::RollbackStack { stack: "web".to_owned(), release: None }, Goal::Ready),
                 _ => (Command::Tick, start),
             };
+            let leaving = retiring(&fleet.state);
             let answer = fleet.apply_with(command, Some(goal.clone())).result.unwrap_or_default();
-            open.extend(answer.tracked.zip(answer.targets).map(|(id, targets)| (id, targets.services, goal)));
+            let removed = Vec::from_iter(retiring(&fleet.state).difference(&leaving).cloned());
+            open.extend(answer.tracked.zip(answer.targets).map(|(id, targets)| (id, targets.services, removed, goal)));
             for _ in 0..dice.roll(6) {
                 // One agent sends one report of tasks at most, so the state is that in which a result was set.
-                open.retain(|(id, services, goal)| {
+                open.retain(|(id, services, removed, goal)| {
                     let Some(result) = fleet.state.tracked[id].result() else { return true };
                     let is_reached = matches!(result, RequestResult::Reached { .. });
                     assert!(
                         !is_reached || holds(&fleet.state, services, goal),
                         "seed {seed}: {goal:?} of {id} does not hold"
                     );
+                    let stays = removed.iter().find(|id| fleet.state.tasks.contains_key(id));
+                    assert!(!is_reached || stays.is_none(), "seed {seed}: {id} has not removed {stays:?}");
                     seen.insert(std::mem::discriminant(result) == std::mem::discriminant(&RequestResult::REACHED));
                     false
                 });
