@@ -39,6 +39,7 @@ pub(crate) fn adopt(engine: &Engine, netd: &Netd, records: &Records) -> State {
             seen.record = task_records.get(&id).cloned().unwrap_or_default();
             seen.saved = seen.record.clone();
             seen.container = observed(&info);
+            seen.record.settle_begun_start(seen.container.as_ref().and_then(|it| it.started_at));
             seen.cluster = info.config.labels.get(label::CLUSTER).cloned().unwrap_or_default();
             if checks(&info).is_some() {
                 let started_at = seen.container.as_ref().and_then(|container| container.started_at);

@@ -109,6 +109,20 @@ pub struct TaskRecord {
     pub sleep: Option<Sleep>,
     /// How often it has fallen asleep.
     pub sleeps: u64,
+    /// Set while an exited container is being started.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub begun_start: Option<BegunStart>,
+}
+
+/// What a start has overwritten in the record.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BegunStart {
+    /// The run before it; see [`ObservedContainer::started_at`].
+    pub former_run: Option<u64>,
+    /// See [`TaskRecord::restart_generation`].
+    pub restart_generation: u64,
+    /// See [`TaskRecord::stopped_by_request`].
+    pub stopped_by_request: bool,
 }
 
 /// A container as it was when it fell asleep.
@@ -252,6 +266,13 @@ pub const GOOD_RUN_MS: u64 = 10_000;
 const MAX_KEPT_ATTEMPTS: usize = 10_000;
 
 impl TaskRecord {
+    /// Takes back a start that the former agent has counted and not carried out, so that it is planned again.
+    pub(crate) fn settle_begun_start(&mut self, last_run: Option<u64>) {
+        if let Some(begun) = self.begun_start.take().filter(|it| it.former_run == last_run) {
+            (self.restart_generation, self.stopped_by_request) = (begun.restart_generation, begun.stopped_by_request);
+        }
+    }
+
     /// Counts a start by the restart policy.
     pub fn note_attempt(&mut self, now: u64) {
         self.restarts = self.restarts.saturating_add(1);
@@ -506,6 +527,17 @@ mod tests {
         assert_eq!(restarts(policy, 1_000, &mut TaskRecord::default()), 3);
         assert_eq!(restarts(policy, 30_000, &mut TaskRecord::default()), 3, "three within two minutes");
         assert_eq!(restarts(policy, 50 * MINUTE, &mut TaskRecord::default()), 50);
+    }
+
+    #[test]
+    fn start_counts_after_a_crash_only_if_the_container_has_run() {
+        let settled = |last_run| {
+            let begun_start = Some(BegunStart { former_run: Some(1), restart_generation: 4, stopped_by_request: true });
+            let mut record = TaskRecord { restart_generation: 5, begun_start, ..TaskRecord::default() };
+            record.settle_begun_start(Some(last_run));
+            (record.restart_generation, record.stopped_by_request, record.begun_start)
+        };
+        assert_eq!([settled(1), settled(2)], [(4, true, None), (5, false, None)]);
     }
 
     #[test]

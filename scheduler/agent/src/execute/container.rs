@@ -17,7 +17,7 @@ use super::sandbox::{discard_sandbox, owner_namespace, sandbox, start_beside_san
 use crate::observe::{observed, refresh};
 use crate::plan::{Resource, StartCause, owners, resources};
 use crate::random::random_id;
-use crate::task::ContainerState;
+use crate::task::{BegunStart, ContainerState};
 use crate::{Shared, burst, chain, hooks, now_ms};
 
 /// Fails when a resource that the task needs is not available.
@@ -129,6 +129,11 @@ fn count_start(shared: &Arc<Shared>, task: &TaskAssignment, cause: StartCause) {
     let mut state = shared.lock();
     let Some(seen) = state.observed.tasks.get_mut(&task.id) else { return };
     let record = &mut seen.record;
+    record.begun_start = seen.container.as_ref().filter(|it| it.state == ContainerState::Exited).map(|it| BegunStart {
+        former_run: it.started_at,
+        restart_generation: record.restart_generation,
+        stopped_by_request: record.stopped_by_request,
+    });
     record.stopped_by_request = false;
     record.got_stop_signal = false;
     record.error = None;

@@ -78,6 +78,7 @@ pub(super) fn on_task(
         }
         if let Some(seen) = state.observed.tasks.get_mut(id) {
             let record = &mut seen.record;
+            record.begun_start = None;
             if error.is_some() && seen.container.is_none() {
                 // This was the restart that was requested. If there is a container, its start counts instead.
                 record.restart_generation = task.restart_generation;
