@@ -1,5 +1,7 @@
 //! Whether a task will run: one answer from what users wish, what the gate allows and what its node reports.
 
+use std::collections::BTreeSet;
+
 use orch_spec::assignment::{DesiredTask, TaskState};
 use orch_spec::model::DependencyCondition;
 
@@ -43,7 +45,7 @@ pub enum Cause {
     Blocked,
     /// Its node could not create or start it.
     Failed,
-    /// Its data is on a node that takes no tasks; see [`Task::unplaced`].
+    /// Its data is on a node that takes no tasks, or on two nodes; see [`Task::unplaced`].
     ClosedNode,
 }
 
@@ -126,16 +128,16 @@ impl State {
         }
     }
 
-    /// Whether only a node that a user has drained or paused has the task's data.
+    /// Whether no open node has all of the task's data: a user has drained or paused that node, or pinned its volumes apart.
     pub(crate) fn needs_closed_node(&self, task: &Task) -> bool {
         let volumes = local_volumes(self, self.revision(task.revision)).filter_map(|name| self.volumes.get(name));
         let is_closed = |node| self.nodes.get(node).is_some_and(|it| it.availability != Availability::Active);
         let is_gone = |node| is_closed(node) || !self.nodes.contains_key(node);
-        let mut homes = volumes.filter(|it| it.moving.is_none()).filter_map(|it| it.pinned.as_ref());
+        let homes: BTreeSet<_> = volumes.filter(|it| it.moving.is_none()).filter_map(|it| it.pinned.as_ref()).collect();
         let has_closed_folder = || {
             self.folders_of(task).iter().filter_map(|it| it.homes).any(|it| !it.is_empty() && it.iter().all(is_gone))
         };
-        !task.unplaced.is_empty() && (homes.any(is_closed) || has_closed_folder())
+        !task.unplaced.is_empty() && (homes.len() > 1 || homes.into_iter().any(is_closed) || has_closed_folder())
     }
 }
 

@@ -177,6 +177,16 @@ fn data_of_a_host_that_joins_again_is_given_back_to_its_service() {
 }
 
 #[test]
+fn up_fails_for_a_service_whose_volumes_are_on_two_nodes() {
+    let hosts = with_database(1);
+    let host = hosts.host(1);
+    host.stack("name: v\nvolumes: {d: {}, e: {}}\nservices: {other: {image: busybox, init: true, command: sleep infinity, volumes: ['e:/e'], deploy: {placement: {constraints: [node.hostname == host1]}}}}");
+    host.up();
+    host.stack("name: v\nvolumes: {d: {}, e: {}}\nservices: {both: {image: busybox, init: true, command: sleep infinity, volumes: ['d:/d', 'e:/e']}}");
+    host.orch(&["up", "--wait"]).fails().says(&["cannot start", "volume v_d is on host2 and volume v_e on host1"]);
+}
+
+#[test]
 fn drain_says_beforehand_what_moves_and_what_waits() {
     const MOVES: &str = "
 name: m
