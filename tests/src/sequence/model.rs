@@ -233,6 +233,10 @@ impl Model {
             });
             // An update that is still in progress replaces containers by itself. The command that began it has warned of `start-first`.
             let is_replaced = (store.kind == Kind::Layer || store.service == "web") && before.is_updating();
+            // So does a drain, whose command has warned of anonymous volumes.
+            let is_replaced = is_replaced
+                || matches!(store.kind, Kind::Layer | Kind::Anonymous)
+                    && before.has_waiting_replacement(&store.stack, &store.service);
             let is_lost = done.has_lost_host && !store.stack.is_empty();
             let fate = if is_replaced || is_lost { Fate::Abandoned } else { fates.max().unwrap_or(Fate::Stays) };
             let seen = views.iter().filter(|view| view.store == *store);
@@ -406,7 +410,10 @@ fn check_site(done: &Done, before: &Observation, after: &Observation) -> Result<
 
 fn check_protections(done: &Done, before: &Observation, after: &Observation) -> Result<(), String> {
     for (service, had) in &before.protections {
-        let may_lift = |it: &Outcome, key| it.intent.applies_file() || it.warns_of(key);
+        // After one that removes the service, another command at the same time has nothing to keep.
+        let removes =
+            |it: &Outcome| matches!(it.intent.command.as_str(), "down" | "service rm") && done.outcomes.len() > 1;
+        let may_lift = |it: &Outcome, key| it.intent.applies_file() || it.warns_of(key) || removes(it);
         let mut lost = after.protections.get(service).into_iter().flat_map(|has| had.difference(has));
         if let Some(key) = lost.find(|key| !done.outcomes.iter().any(|it| may_lift(it, key)) && !before.is_updating()) {
             return Err(format!("service {service} has lost its `{key}` without a warning"));

@@ -198,6 +198,8 @@ impl Observation {
             waits.iter().any(|wait| wait["kind"] == "restore")
                 || match (text(task, "desired"), text(status, "state")) {
                     ("removed", _) if waits.iter().any(|wait| wait["kind"] == "successor") => false,
+                    // It was stopped before its node created it.
+                    ("stopped", "assigned") => false,
                     ("removed", _) | (_, "assigned" | "starting" | "stopping") => true,
                     ("running", "running") => task["again"] == true && is_free || status["health"] == "starting",
                     // Its volume waits for a person.
@@ -219,6 +221,12 @@ impl Observation {
     /// Whether a rolling update is in progress. It may wait for ten minutes, so its end is not required.
     pub(super) fn is_updating(&self) -> bool {
         self.services.iter().any(|it| matches!(text(it, "update_status"), "updating" | "rollback_started"))
+    }
+
+    /// Whether a container of a service still runs, while the task that replaces it waits.
+    pub(super) fn has_waiting_replacement(&self, stack: &str, service: &str) -> bool {
+        let mut tasks = self.tasks.iter().filter(|it| it["stack"] == stack && it["service"] == service);
+        tasks.any(|it| it["desired"] == "removed" && it["status"]["state"] == "running")
     }
 
     /// Whether a stack has a time to live, and so may go at any moment.
