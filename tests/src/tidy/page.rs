@@ -9,7 +9,7 @@ use super::promise::quoted;
 /// folders inside the examples' containers.
 const KNOWN_ROOTS: &[&str] = &[
     "bin", "boot", "dev", "etc", "lib", "lib64", "media", "mnt", "opt", "proc", "run", "sbin", "srv", "sys", "tmp",
-    "usr", "var", "v1", "data", "app", "www", "state",
+    "usr", "var", "v1", "data", "app", "www", "state", "api", ".well-known",
 ];
 
 fn pages(files: &[File]) -> impl Iterator<Item = &File> {
