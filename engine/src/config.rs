@@ -60,6 +60,9 @@ pub struct ContainerConfig {
     /// Its user namespace.
     #[serde(default)]
     pub user_namespace: UserNamespace,
+    /// Without root, its processes act as the user who runs orch, whichever user they are inside.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_id: bool,
     /// Mounts beyond the runtime's defaults, in any order; the runtime sorts them by depth.
     #[serde(default)]
     pub mounts: Vec<Mount>,
@@ -178,6 +181,7 @@ impl ContainerConfig {
                 cgroup: Share::Private,
             },
             user_namespace: UserNamespace::Host,
+            keeps_id: false,
             mounts: Vec::new(),
             borrowed_volumes: Vec::new(),
             files: Vec::new(),

@@ -47,6 +47,7 @@ pub use event::{Event, EventKind, EventReceiver};
 pub use exec::{ExecOptions, ExecSession};
 pub use files::FilesError;
 pub use layer::ContainerFiles;
+pub use lifecycle::StartSettings;
 pub use link::LinkError;
 pub use observe::ProcessInfo;
 pub use usage::{ContainerUsage, DiskUsage};

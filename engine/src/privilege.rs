@@ -14,6 +14,8 @@ pub struct Privilege {
     pub is_in_user_namespace: bool,
     uids: Vec<Range<u64>>,
     gids: Vec<Range<u64>>,
+    /// The user and the group that root is outside.
+    outer_root: (u32, u32),
     /// setgroups(2) is allowed.
     pub(crate) sets_groups: bool,
 }
@@ -42,8 +44,17 @@ impl Privilege {
             };
             map.lines().filter_map(range).collect()
         };
+        let outer = |map: &str| map.split_whitespace().nth(1).and_then(|it| it.parse().ok()).unwrap_or(0);
+        let outer_root = (outer(uid_map), outer(gid_map));
         let sets_groups = setgroups.trim() != "deny";
-        Self { is_in_user_namespace: true, uids: ranges(uid_map), gids: ranges(gid_map), sets_groups }
+        Self { is_in_user_namespace: true, uids: ranges(uid_map), gids: ranges(gid_map), outer_root, sets_groups }
+    }
+
+    /// `UID:GID` of the ordinary user who runs orch; `None` for root.
+    #[must_use]
+    pub fn own_user(&self) -> Option<String> {
+        let (uid, gid) = self.outer_root;
+        (uid != 0).then(|| format!("{uid}:{gid}"))
     }
 
     /// How many users exist here.

@@ -10,11 +10,14 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::net::IpAddr;
 use std::process::Command;
 
 use nix::errno::Errno;
 
-use crate::name::{BRIDGE_PREFIX, VETH_PREFIX};
+use crate::address::Prefix;
+use crate::link::{LinkSocket, ObservedLink};
+use crate::name::{BRIDGE_PREFIX, VETH_PREFIX, is_orch_link};
 use crate::netlink::{NetlinkError, NetlinkSocket};
 use crate::nft::expression::{Meta, Verdict};
 use crate::nft::{self, Family, ObservedChain, Rule, Transaction, hook};
@@ -228,6 +231,29 @@ pub fn obstacles() -> Result<Vec<Obstacle>, NetdError> {
     let mut found = nftables_obstacles(&mut socket).map_err(NetdError::link("list nftables chains"))?;
     found.extend(iptables_legacy_obstacles());
     Ok(found)
+}
+
+/// Routes of others that take addresses of a network from its bridge, such as those of a VPN that has come up since: each with its
+/// interface, and the network's subnet.
+///
+/// # Errors
+/// When the kernel does not list its routes.
+pub fn shadowing_routes() -> Result<Vec<(Prefix, String, Prefix)>, NetdError> {
+    let mut socket = LinkSocket::open().map_err(NetdError::system("open a netlink socket"))?;
+    let links = socket.links().map_err(NetdError::link("list links"))?;
+    let routes = socket.routes().map_err(NetdError::link("list routes"))?;
+    let named = routes.iter().filter_map(|route| {
+        let link = links.iter().find(|it| Some(it.index) == route.link)?;
+        let is_link_local = |it: &Prefix| matches!(it.first(), IpAddr::V6(six) if six.is_unicast_link_local());
+        Some((route.destination.filter(|it| !is_link_local(it))?, link))
+    });
+    let subnets: Vec<Prefix> =
+        named.clone().filter(|(_, it)| it.name.starts_with(BRIDGE_PREFIX)).map(|(it, _)| it).collect();
+    let shadows = |(route, link): (Prefix, &ObservedLink)| {
+        let subnet = subnets.iter().find(|it| it.length <= route.length && it.overlaps(&route))?;
+        Some((route, link.name.clone(), *subnet))
+    };
+    Ok(named.filter(|(_, it)| !is_orch_link(&it.name)).filter_map(shadows).collect())
 }
 
 /// The chains that drop incoming packets by default. Published ports do not pass them, but listening sockets do.

@@ -50,6 +50,8 @@ pub(crate) struct ObservedRoute {
     pub(crate) destination: Option<Prefix>,
     /// Index of the interface it leads through.
     pub(crate) link: Option<u32>,
+    /// That of a route of IPv4. Those of IPv6 are link-local.
+    pub(crate) gateway: Option<IpAddr>,
 }
 
 /// A veth pair.
@@ -372,7 +374,7 @@ fn observed_link(message: LinkMessage) -> ObservedLink {
 }
 
 fn observed_route(message: &RouteMessage) -> ObservedRoute {
-    let mut route = ObservedRoute { destination: None, link: None };
+    let mut route = ObservedRoute { destination: None, link: None, gateway: None };
     for attribute in &message.attributes {
         match attribute {
             RouteAttribute::Destination(RouteAddress::Inet(v4)) => {
@@ -381,6 +383,7 @@ fn observed_route(message: &RouteMessage) -> ObservedRoute {
             RouteAttribute::Destination(RouteAddress::Inet6(v6)) => {
                 route.destination = Some(Prefix::new((*v6).into(), message.header.destination_prefix_length));
             }
+            RouteAttribute::Gateway(RouteAddress::Inet(v4)) => route.gateway = Some((*v4).into()),
             RouteAttribute::Oif(index) => route.link = Some(*index),
             _ => {}
         }

@@ -189,14 +189,15 @@ pub(crate) fn elements(
     let (Some(mesh), Some(underlay)) = (&desired.mesh, desired.underlay) else { return Vec::new() };
     let link = names.mesh();
     let mut elements = vec![(Set::MeshLinks, ruleset::interface(&link))];
-    let source = match underlay.address {
+    let source = |node| match node {
         IpAddr::V4(address) => address,
         IpAddr::V6(_) => DUMMY_SOURCE,
     };
-    elements.push((Set::MeshSource, ruleset::interface_source(&link, source)));
+    elements.push((Set::MeshSource, ruleset::interface_source(&link, source(underlay.address))));
     for (peer, number) in numbers {
         let mark = u32::from(*number) << MARK_SHIFT;
         elements.push((Set::Ingress, ruleset::ingress(tunnel_mac(*peer), mark)));
+        elements.push((Set::NodeSources, ruleset::marked_source(mark, source(*peer))));
         elements.push((Set::Zones, ruleset::zone(tunnel_mac(*peer), *number)));
     }
     for port in mesh.ports.iter().filter(|port| reserved.contains(&key(port))) {

@@ -50,6 +50,9 @@ pub(crate) fn bridge_mac(config: &NetworkConfig) -> Mac {
     address.or(subnet).map_or(Mac([0x02, 0x42, 0, 0, 0, 1]), Mac::from_address)
 }
 
+/// The kernel gives an interface with a smaller one no IPv6 address.
+const IPV6_MIN_MTU: u32 = 1280;
+
 impl Sandboxes {
     pub(crate) fn ensure_network(&self, config: &NetworkConfig) -> Result<(), NetdError> {
         let _serialised = self.lock_networks();
@@ -68,6 +71,12 @@ impl Sandboxes {
                 .map_err(|mut errors| errors.0.swap_remove(0))?;
         }
         let (mtu, outward_mtu) = self.network_mtu(config)?;
+        if config.subnet6.is_some() && (1..IPV6_MIN_MTU).contains(&mtu) {
+            let why = format!(
+                "IPv6 needs an MTU of {IPV6_MIN_MTU}, and it gets only {mtu}; raise the MTU, or remove `enable_ipv6`"
+            );
+            return Err(NetdError::invalid(format_args!("network {}", config.id), why));
+        }
         let bridge = config.bridge_name.clone().unwrap_or_else(|| self.host.names.bridge(&config.id));
         self.refuse_foreign_bridge(config, &bridge)?;
         let made_parent = config.lan.as_ref().map_or(Ok(false), |lan| self.creates_parent(config, lan))?;

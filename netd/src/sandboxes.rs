@@ -232,9 +232,12 @@ impl Sandboxes {
         for route in routes.into_iter().filter(|route| route.link.is_none_or(|index| !own.contains(&index))) {
             // Two /1 routes are how VPNs replace the default route: no address pool could avoid them.
             used.extend(route.destination.filter(|prefix| prefix.length > 1));
+            used.extend(route.gateway.map(|address| Prefix::new(address, 32)));
         }
         for (_, prefix) in addresses.into_iter().filter(|(index, _)| !own.contains(index)) {
             used.insert(prefix.network());
+            // Those of IPv6 change by themselves, and are too sparse to be hit.
+            used.extend(prefix.address.is_ipv4().then(|| Prefix::new(prefix.address, 32)));
         }
         Ok(used.into_iter().collect())
     }

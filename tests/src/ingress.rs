@@ -8,7 +8,7 @@ use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
 
 use crate::host::Host;
-use crate::machine::Place;
+use crate::machine::{ADDRESS, Place};
 use crate::process::Identity;
 
 /// Longer than a request waits for a container.
@@ -18,6 +18,38 @@ const LOAD_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The keys of a service that answers on port 80 with its requests. Needs [`Host::echo_stack`] and the image `web`.
 pub const ECHO: &str = "image: orch-examples/web, init: true, user: root, healthcheck: {disable: true}, expose: [80], configs: [echo], entrypoint: [python3, /echo]";
+
+/// The route `shop.test` without TLS.
+pub const PLAIN: &str = "x-ingress: {host: shop.test, tls: none}";
+
+/// A host with the image of [`ECHO`].
+#[must_use]
+pub fn host() -> Host {
+    let host = Host::new();
+    // For the hosts without root.
+    host.sh(Place::Host, "echo 0 >/proc/sys/net/ipv4/ip_unprivileged_port_start");
+    host.start_agent();
+    host.load("web");
+    host
+}
+
+/// Brings up the service `web` of [`ECHO`] with these further keys.
+pub fn deploy(host: &Host, keys: &str) {
+    host.echo_stack(&format!("  web: {{{ECHO}, {keys}}}"));
+    host.up();
+}
+
+/// [`Host::curl`] from the host's neighbour.
+#[must_use]
+pub fn get(host: &Host, arguments: &str) -> String {
+    host.curl(Place::Neighbour, ADDRESS, arguments)
+}
+
+/// A connection from the host's neighbour to its proxy.
+#[must_use]
+pub fn connect(host: &Host) -> Connection {
+    host.inside(Place::Neighbour, || Connection::open(ADDRESS)).expect("the proxy listens")
+}
 
 /// A connection of HTTP/1 that repeats nothing.
 #[derive(Debug)]

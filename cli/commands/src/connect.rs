@@ -28,7 +28,7 @@ const HANDOVER_TIME: Duration = Duration::from_millis(200);
 
 /// Variables that an auto-started agent inherits. All others belong to the user and may hold secrets of stack files, which anyone who can
 /// read the environment of the agent's process would see as long as it runs.
-const INHERITED_VARIABLES: [&str; 23] = [
+const INHERITED_VARIABLES: [&str; 24] = [
     "PATH",
     "LANG",
     "LC_ALL",
@@ -39,6 +39,7 @@ const INHERITED_VARIABLES: [&str; 23] = [
     "ORCH_LOG_OPTIONS",
     "ORCH_CLOCK_OFFSET",
     "ORCH_DEFAULT_PIDS_LIMIT",
+    "ORCH_ADDRESS_POOLS",
     "ORCH_BUILD_CONTEXT_LIMIT",
     "ORCH_CDI_SPEC_DIRS",
     "ORCH_METRICS_ADDR",

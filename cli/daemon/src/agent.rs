@@ -3,6 +3,7 @@
 //! Start: directories, the namespaces of an ordinary user and node identity, then the [`composition`] (the control plane's log, and the agent, which adopts running
 //! containers), then the socket. The agent exits on SIGTERM or SIGINT, or when idle if it was auto-started; its containers keep running.
 
+mod address_pools;
 mod admission;
 mod boot;
 mod clients;

@@ -14,7 +14,7 @@ use orch_engine::storage::{StorageKind, overlay_obstacle};
 use orch_launch::Finding;
 use orch_netd::wireguard::Implementation;
 
-use crate::rootless::{self, WAYS_TO_MORE_IDS};
+use crate::rootless::{self, ways_to_more_ids};
 
 /// The limits of a single id.
 pub(crate) const ONE_ID: &str = "this user has no subordinate ids: all files belong to one user, and programs that change owners or users fail, \
@@ -77,7 +77,7 @@ fn user(is_rootless: bool, warning: Option<String>) -> String {
     match (privilege.is_in_user_namespace, privilege.has_one_id()) {
         (false, _) => "root".to_owned(),
         (true, false) => format!("{who}, with {} ids", privilege.user_count()),
-        (true, true) => format!("{who}; {ONE_ID}; {}", warning.as_deref().unwrap_or(WAYS_TO_MORE_IDS)),
+        (true, true) => format!("{who}; {ONE_ID}; {}", warning.unwrap_or_else(ways_to_more_ids)),
     }
 }
 
@@ -164,6 +164,10 @@ fn host_network() -> Vec<Finding> {
         Ok(obstacles) if obstacles.is_empty() => list.push(passed(name, "none interferes")),
         Ok(obstacles) => list.extend(obstacles.iter().map(|it| failed(name, it.to_string(), &it.remedy))),
         Err(error) => list.push(passed(name, format!("unknown: {error}"))),
+    }
+    for (route, link, subnet) in orch_netd::foreign::shadowing_routes().unwrap_or_default() {
+        let found = format!("{route} by {link} takes addresses of the network {subnet}");
+        list.push(failed("routes", found, "`orch down` and `orch up` give the network a free subnet"));
     }
     if let Some(chain) = orch_netd::foreign::closed_input_chains().unwrap_or_default().first() {
         let found =

@@ -19,7 +19,7 @@ use orch_engine::probe::NEEDS_PRIVILEGES;
 use orch_netd::rootless::network_exists;
 
 use id_map::IdMaps;
-pub(crate) use id_map::{RECORD_FILE, WAYS_TO_MORE_IDS};
+pub(crate) use id_map::{RECORD_FILE, ways_to_more_ids};
 
 /// Ubuntu's switch: with it, a user namespace has no capabilities unless a profile allows them.
 const APPARMOR_RESTRICTION: &str = "/proc/sys/kernel/apparmor_restrict_unprivileged_userns";

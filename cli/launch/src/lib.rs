@@ -64,6 +64,9 @@ pub struct AgentOptions {
     /// Process limit of containers that set none; 0 = unlimited [default: an eighth of the host's limit]
     #[arg(long, value_name = "N", env = "ORCH_DEFAULT_PIDS_LIMIT", allow_negative_numbers = true)]
     pub default_pids_limit: Option<i64>,
+    /// Ranges from which networks get their subnets, as BASE or BASE:SIZE [default: those of Docker's daemon.json, else orch's own]
+    #[arg(long = "address-pool", value_name = "RANGE", env = "ORCH_ADDRESS_POOLS", value_delimiter = ',')]
+    pub address_pools: Vec<String>,
     /// Log driver of containers that name none [default: json-file]
     #[arg(long, value_name = "DRIVER", env = "ORCH_LOG_DRIVER")]
     pub log_driver: Option<String>,

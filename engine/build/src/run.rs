@@ -115,7 +115,10 @@ impl<'c> Command<'c> {
         let mut env: Vec<String> = self.run.proxies.iter().map(|(name, value)| format!("{name}={value}")).collect();
         env.extend(mounts.env.iter().cloned());
         let ended = std::thread::scope(|scope| {
-            let started = self.engine.start_with(&container.id, Some(network), env);
+            let started = self.engine.start_with(
+                &container.id,
+                orch_engine::engine::StartSettings { network: Some(network), env, ..Default::default() },
+            );
             // A command that exits at once has output, too.
             let following = started.is_ok().then(|| scope.spawn(|| self.follow(&container.id)));
             let ended = started.map_err(|error| self.not_started(error)).and_then(|_| self.wait(&container.id));

@@ -27,6 +27,23 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to wait for a dismissed shim to exit, so that no process is left when a removal returns.
 const SHIM_EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// What holds for one run of a container.
+#[derive(Debug, Default)]
+pub struct StartSettings<'s> {
+    /// Replaces the configured network namespace.
+    pub network: Option<NetworkNs>,
+    /// Further variables, `NAME=value`, which are in no file.
+    pub env: Vec<String>,
+    /// For a container with a lease: the [`HostLease::epoch`] in which its start was decided.
+    pub epoch: u64,
+    /// A pipe: the process waits until it has a byte, and fails if it is closed empty.
+    pub network_ready: Option<&'s OwnedFd>,
+    /// Replaces the configured /etc/hosts.
+    pub etc_hosts: Option<String>,
+    /// Replaces the configured /etc/resolv.conf.
+    pub etc_resolv_conf: Option<String>,
+}
+
 impl Engine {
     /// Creates a container with its volumes. It exists only once this returns, and then survives a power cut.
     ///
@@ -53,22 +70,15 @@ impl Engine {
     /// # Errors
     /// [`EngineError::NotStarted`] with the code a client should exit with; `Phase` when it runs already.
     pub fn start(&self, id: &ContainerId, network: Option<NetworkNs>) -> Result<ContainerState, EngineError> {
-        self.inner.start(id, network, Vec::new(), 0, None)
+        self.inner.start(id, StartSettings { network, ..StartSettings::default() })
     }
 
-    /// The same for a container with a lease, in the epoch in which its start was decided ([`HostLease::epoch`]).
-    /// `network_ready` is a pipe: the process waits until it has a byte, and fails if it is closed empty.
+    /// The same with further settings for this run.
     ///
     /// # Errors
-    /// As [`Engine::start`], and when the lease has run out since.
-    pub fn start_in_epoch(
-        &self,
-        id: &ContainerId,
-        network: Option<NetworkNs>,
-        epoch: u64,
-        network_ready: Option<&OwnedFd>,
-    ) -> Result<ContainerState, EngineError> {
-        self.inner.start(id, network, Vec::new(), epoch, network_ready)
+    /// As [`Engine::start`], and when the container's lease has run out since its start was decided.
+    pub fn start_with(&self, id: &ContainerId, settings: StartSettings<'_>) -> Result<ContainerState, EngineError> {
+        self.inner.start(id, settings)
     }
 
     /// The host's lease.
@@ -305,10 +315,7 @@ impl Inner {
     pub(super) fn start(
         self: &Arc<Self>,
         id: &ContainerId,
-        network: Option<NetworkNs>,
-        env: Vec<String>,
-        epoch: u64,
-        network_ready: Option<&OwnedFd>,
+        settings: StartSettings<'_>,
     ) -> Result<ContainerState, EngineError> {
         let container = self.container(id)?;
         self.wait_for_snapshots(&container);
@@ -317,7 +324,10 @@ impl Inner {
         if !matches!(phase, Phase::Created | Phase::Exited) {
             return Err(EngineError::Phase { name: container.name(), phase, wanted: "start it" });
         }
+        let StartSettings { network, env, epoch, network_ready, etc_hosts, etc_resolv_conf } = settings;
         let mut config = (*container.config()).clone();
+        (config.etc_hosts, config.etc_resolv_conf) =
+            (etc_hosts.or(config.etc_hosts), etc_resolv_conf.or(config.etc_resolv_conf));
         if let Some(network) = network {
             config.namespaces.network = network;
         }

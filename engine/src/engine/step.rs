@@ -4,8 +4,7 @@ use std::io::Write;
 use std::path::PathBuf;
 
 use super::{Engine, EngineError};
-use crate::config::{ContainerId, NetworkNs};
-use crate::container::ContainerState;
+use crate::config::ContainerId;
 use crate::copy::CopyError;
 use crate::copy::pack::pack_volume;
 use crate::image::NewLayer;
@@ -33,19 +32,6 @@ impl Engine {
             .and_then(|()| self.images().restore_engine_directories(into, lower))
             .map_err(IoError::on("take the files of", &upper))?;
         Ok(())
-    }
-
-    /// Starts a container with further variables (`NAME=value`), which are in no file.
-    ///
-    /// # Errors
-    /// As [`Engine::start`].
-    pub fn start_with(
-        &self,
-        id: &ContainerId,
-        network: Option<NetworkNs>,
-        env: Vec<String>,
-    ) -> Result<ContainerState, EngineError> {
-        self.inner.start(id, network, env, 0, None)
     }
 
     /// Writes the files of an image as a tar.

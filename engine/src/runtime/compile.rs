@@ -47,7 +47,7 @@ pub(super) struct Compiled {
     pub(super) keep: Vec<OwnedFd>,
     /// The targets of the pointers in `program.argv` and `program.envp`.
     strings: Vec<CString>,
-    pub(super) op_names: Vec<String>,
+    pub(super) op_names: Vec<root::OpName>,
     pub(super) sysctl_names: Vec<String>,
     pub(super) limit_names: Vec<String>,
     pub(super) hook_names: Vec<String>,
@@ -164,6 +164,19 @@ impl<'a> Compiler<'a> {
         let fd = self.keep(init);
         compiled.program.joins.push((fd, kinds));
         compiled.program.user_namespace = plan.ids.map(|ids| UserNamespace { descriptor: fd, first: ids.first });
+        // From a second namespace with the same alias, it could not inspect the container's processes.
+        let has_map = |file: &str, map: &CString| {
+            let text = std::fs::read_to_string(format!("/proc/{}/{file}", plan.container.pid)).unwrap_or_default();
+            text.split_whitespace().eq(map.to_string_lossy().split(' '))
+        };
+        if compiled
+            .program
+            .alias
+            .as_ref()
+            .is_some_and(|(users, groups)| has_map("uid_map", users) && has_map("gid_map", groups))
+        {
+            compiled.program.user_namespace = Some(UserNamespace { descriptor: fd, first: 0 });
+        }
         compiled.process_namespace = Some(pidfd(plan.container)?);
         self.finish(compiled, cgroup)
     }
@@ -193,7 +206,8 @@ impl<'a> Compiler<'a> {
         let short = id.get(..12).unwrap_or(id);
         let privilege = Privilege::current();
         let map = |id: u32| text("an id map", &format!("{id} 0 1"));
-        let needs_alias = privilege.has_one_id() && (plan.uid, plan.gid) != (0, 0);
+        let needs_alias = (privilege.has_one_id() || plan.keeps_id && privilege.is_in_user_namespace)
+            && (plan.uid, plan.gid) != (0, 0);
         let program = Program {
             alias: if needs_alias { Some((map(plan.uid)?, map(plan.gid)?)) } else { None },
             status: -1,
@@ -222,7 +236,7 @@ impl<'a> Compiler<'a> {
             directory: text("the working directory", &plan.cwd)?,
             uid: plan.uid,
             gid: plan.gid,
-            groups: (privilege.sets_groups && !privilege.has_one_id()).then(|| plan.groups.clone()),
+            groups: (privilege.sets_groups && !privilege.has_one_id() && !needs_alias).then(|| plan.groups.clone()),
             capabilities: plan.capabilities,
             last_capability: self.host.last_capability,
             no_new_privileges: plan.no_new_privileges,

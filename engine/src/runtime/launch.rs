@@ -379,7 +379,7 @@ impl Compiled {
     fn explain(&self, failure: Failure) -> LaunchError {
         let index = failure.argument as usize;
         let named = |list: &[String]| list.get(index).cloned().unwrap_or_default();
-        let argv0 = self.command.as_str();
+        let (argv0, op) = (self.command.as_str(), self.op_names.get(index).cloned().unwrap_or_default());
         let doing = match failure.step {
             Step::Prepare => "cannot detach from the launcher".to_owned(),
             Step::Cgroup => "cannot enter the control group".to_owned(),
@@ -393,22 +393,23 @@ impl Compiled {
             Step::Root => "cannot attach the root file system".to_owned(),
             Step::Proc => "cannot mount a procfs; if orch runs in a container that hides parts of /proc, make that container privileged".to_owned(),
             Step::Mount => match failure.errno {
+                errno if let Some(mismatch) = op.mismatch(errno) => mismatch,
                 Errno::ELOOP | Errno::ENOTDIR => {
                     format!(
-                        "cannot mount {}: it must be mounted on an ordinary directory; the image has a file there, or a link that is broken, leads to / or is not allowed",
-                        named(&self.op_names)
+                        "cannot mount {}: it must be mounted on an ordinary directory; the image has a file there, or a link that leads to / or is not allowed",
+                        op.target
                     )
                 }
-                Errno::EPERM if Privilege::current().is_in_user_namespace => format!("cannot mount {} in a user namespace", named(&self.op_names)),
-Errno::EPERM => format!(
+                Errno::EPERM if Privilege::current().is_in_user_namespace => format!("cannot mount {} in a user namespace", op.target),
+                Errno::EPERM => format!(
                     "cannot mount {}: not allowed there (nothing may be mounted inside /proc)",
-                    named(&self.op_names)
+                    op.target
                 ),
                 Errno::EINVAL => format!(
                     "cannot mount {}: the kernel refuses its options, or one of source and target is a file and the other a folder",
-                    named(&self.op_names)
+                    op.target
                 ),
-                _ => format!("cannot mount {}", named(&self.op_names)),
+                _ => format!("cannot mount {}", op.target),
             },
             Step::Sysctl => format!("cannot set the kernel parameter {}", named(&self.sysctl_names)),
             Step::OomScore => "cannot set oom_score_adj".to_owned(),
@@ -431,7 +432,7 @@ Errno::EPERM => format!(
             },
             Step::Hook => return self.explain_hook(failure),
             Step::Exec => match failure.errno {
-                Errno::ENOENT if !argv0.contains('/') => format!("cannot execute {argv0:?}: not found in PATH"),
+                Errno::ENOENT if !argv0.contains('/') => format!("cannot execute {argv0:?}: not found in PATH, or its interpreter is missing"),
                 Errno::ENOENT => {
                     format!("cannot execute {argv0:?}: no such file in the container, or its interpreter is missing")
                 }

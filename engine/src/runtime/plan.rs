@@ -209,6 +209,8 @@ pub struct ProcessPlan {
     pub uid: u32,
     /// Group.
     pub gid: u32,
+    /// See [`ContainerConfig::keeps_id`](crate::config::ContainerConfig::keeps_id).
+    pub keeps_id: bool,
     /// Supplementary groups, the primary one among them.
     pub groups: Vec<u32>,
     /// Bounding, permitted and effective set as a mask; inheritable and ambient are always empty.

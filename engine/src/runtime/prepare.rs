@@ -110,6 +110,7 @@ pub fn prepare(config: &ContainerConfig, context: &PrepareContext) -> Result<Lau
         hooks: edits.hooks.clone(),
         lease: config.lease.map(|lease| LeasePlan { file: context.lease.clone(), lease }),
     };
+    plan.process.keeps_id = config.keeps_id;
     host_limits::adapt(&mut plan, config)?;
     Ok(plan)
 }
@@ -204,6 +205,7 @@ pub fn prepare_exec(exec: &ExecConfig, container: &RunningContainer) -> Result<E
             container.profile.clone(),
         )?,
     };
+    plan.process.keeps_id = config.keeps_id;
     host_limits::adapt_process(&mut plan.process, &container.layout, exec.privileged || config.privileged)?;
     Ok(plan)
 }
@@ -242,6 +244,7 @@ fn process(
         cwd,
         uid: user.uid,
         gid: user.gid,
+        keeps_id: false,
         groups: user.groups,
         capabilities,
         no_new_privileges: config.no_new_privileges,

@@ -49,6 +49,17 @@ fn openat2(dir: RawFd, path: &CStr, flags: c_int, mode: u32, resolve: u64) -> Sy
 fn open_rewritten(dir: RawFd, path: &CStr, flags: c_int, mode: u32, resolve: u64) -> Sys<RawFd> {
     let exclusive = libc::O_CREAT | libc::O_EXCL;
     let follows_last = flags & libc::O_NOFOLLOW == 0 && flags & exclusive != exclusive;
+    openat2(dir, rewrite(dir, path, follows_last, false, resolve)?.as_cstr()?, flags, mode, resolve)
+}
+
+/// The same path without links and `..`, although parts of it may be missing.
+#[cold]
+#[inline(never)]
+pub(crate) fn without_links(dir: RawFd, path: &CStr, resolve: u64) -> Sys<Resolved> {
+    rewrite(dir, path, true, true, resolve)
+}
+
+fn rewrite(dir: RawFd, path: &CStr, follows_last: bool, may_miss: bool, resolve: u64) -> Sys<Resolved> {
     let (mut resolved, mut pending) = (Resolved::root(), Pending::empty());
     let leave_root = || if resolve & BENEATH == 0 { Ok(Resolved::root()) } else { Err(Errno::EXDEV) };
     pending.prepend(path.to_bytes())?;
@@ -60,7 +71,10 @@ fn open_rewritten(dir: RawFd, path: &CStr, flags: c_int, mode: u32, resolve: u64
         if matches!(name, b"" | b"." | b"..") {
             // These names need a directory that the caller may search.
             resolved.push(b".")?;
-            raw::close(openat2(dir, resolved.as_cstr()?, libc::O_PATH, 0, resolve)?);
+            match openat2(dir, resolved.as_cstr()?, libc::O_PATH, 0, resolve) {
+                Err(Errno::ENOENT) if may_miss && name != b".." => {}
+                opened => raw::close(opened?),
+            }
             resolved.pop();
             if name == b".." && !resolved.pop() {
                 resolved = leave_root()?;
@@ -74,8 +88,8 @@ fn open_rewritten(dir: RawFd, path: &CStr, flags: c_int, mode: u32, resolve: u64
         let target = match read_link(dir, resolved.as_cstr()?, resolve, &mut target) {
             Ok(Some(target)) => target,
             Ok(None) => continue,
-            // O_CREAT may create it.
-            Err(Errno::ENOENT) if is_last => break,
+            // O_CREAT may create the last one.
+            Err(Errno::ENOENT) if is_last || may_miss => continue,
             Err(errno) => return Err(errno),
         };
         links += 1;
@@ -88,7 +102,7 @@ fn open_rewritten(dir: RawFd, path: &CStr, flags: c_int, mode: u32, resolve: u64
         }
         pending.prepend(target)?;
     }
-    openat2(dir, resolved.as_cstr()?, flags, mode, resolve)
+    Ok(resolved)
 }
 
 /// The target of `path` if it is a link. ELOOP for a link that `resolve` forbids.
@@ -112,7 +126,7 @@ fn read_link<'a>(dir: RawFd, path: &CStr, resolve: u64, target: &'a mut [u8]) ->
 }
 
 /// The part of a path that is resolved: `.`, then names that are no links. A NUL follows it.
-struct Resolved {
+pub(crate) struct Resolved {
     bytes: [u8; PATH_BYTES],
     length: usize,
 }
@@ -141,7 +155,7 @@ impl Resolved {
         true
     }
 
-    fn as_cstr(&self) -> Sys<&CStr> {
+    pub(crate) fn as_cstr(&self) -> Sys<&CStr> {
         CStr::from_bytes_until_nul(&self.bytes).map_err(|_| Errno::ENAMETOOLONG)
     }
 }

@@ -260,8 +260,20 @@ impl Child<'_> {
             other => return other,
         }
         match place {
-            Place::Ordinary | Place::Directory => make_directories(self.root, path.to_bytes(), resolve),
-            Place::File => self.make_file(path),
+            Place::Ordinary => make_directories(self.root, path.to_bytes(), resolve),
+            Place::Directory | Place::File => {
+                let make = |path: &CStr| {
+                    if place == Place::File {
+                        self.make_file(path)
+                    } else {
+                        make_directories(self.root, path.to_bytes(), resolve)
+                    }
+                };
+                // A link leads into a missing folder, as /etc/localtime does in slim images.
+                make(path).or_else(|errno| {
+                    make(beneath::without_links(self.root, path, resolve).map_err(|_| errno)?.as_cstr()?)
+                })
+            }
             Place::Replaceable => match self.make_file(path) {
                 Err(Errno::ENOENT | Errno::EEXIST) => {
                     let (parent, name) = self.parent(path)?;

@@ -36,6 +36,7 @@
 //!   oifname @mesh ip saddr . ip daddr @hair4 snat ip to oifname map @meshsrc       # otherwise replies would take a shorter
 //!   oifname @mesh ip saddr . ip daddr @meshown snat ip to oifname map @meshsrc     # way, past the node that must undo the dnat
 //!   oifname @mesh accept
+//!   oifname @br ct mark & MASK . ip saddr @nodesrc masquerade    # another node's own connection looks like one of this host
 //!   oifname @br ct status dnat fib saddr type local masquerade   # from the host itself, also from 127.0.0.1
 //!   ct status dnat ip saddr . ip daddr @hair4 masquerade         # from a container to a published port of its own network
 //!   iifname @masq4 oifname != @br masquerade }                   # outgoing traffic
@@ -104,6 +105,8 @@ pub(crate) enum Set {
     MeshPorts,
     /// Pairs of a node and a container on it.
     MeshOwn,
+    /// Pairs of a node's mark and the source of its own connections.
+    NodeSources,
     /// Cluster-wide port and slot → container, for each number of slots.
     Mesh1,
     /// See `Mesh1`.
@@ -154,7 +157,7 @@ pub(crate) const MARK_SHIFT: u32 = 20;
 
 impl Set {
     /// All sets, in the order of their creation.
-    pub(crate) const ALL: [Set; 36] = [
+    pub(crate) const ALL: [Set; 37] = [
         Set::Bridges,
         Set::Internal,
         Set::Same,
@@ -174,6 +177,7 @@ impl Set {
         Set::Zones,
         Set::MeshPorts,
         Set::MeshOwn,
+        Set::NodeSources,
         Set::Mesh1,
         Set::Mesh12,
         Set::Mesh60,
@@ -227,6 +231,7 @@ impl Set {
             Set::Zones => map("zones", &[Field::Ether], &[Field::Slot]),
             Set::MeshPorts => set("meshports", &[Field::Protocol, Service], false),
             Set::MeshOwn => set("meshown", &[Ipv4, Ipv4], false),
+            Set::NodeSources => set("nodesrc", &[Field::Slot, Ipv4], false),
             Set::Mesh1 => map("mesh1", MESH_KEY, &[Ipv4, Service]),
             Set::Mesh12 => map("mesh12", MESH_KEY, &[Ipv4, Service]),
             Set::Mesh60 => map("mesh60", MESH_KEY, &[Ipv4, Service]),
@@ -283,6 +288,11 @@ pub(crate) fn interface_source(name: &str, source: Ipv4Addr) -> Element {
 /// The element that maps a MAC to a mark.
 pub(crate) fn ingress(mac: Mac, mark: u32) -> Element {
     Element { key: mac.0.to_vec(), last: None, value: Some(mark.to_ne_bytes().to_vec()) }
+}
+
+/// The element for a mark and an address.
+pub(crate) fn marked_source(mark: u32, source: Ipv4Addr) -> Element {
+    Element { key: [mark.to_ne_bytes(), source.octets()].concat(), last: None, value: None }
 }
 
 /// The element that maps a MAC to a zone.
@@ -531,6 +541,14 @@ fn sources() -> Vec<Rule> {
         as_this_node(of_pair("hair4")),
         as_this_node(of_pair("meshown")),
         into_mesh().verdict(Verdict::Accept),
+        Rule::new()
+            .meta(Meta::OutputName, 0)
+            .lookup("br", 0, false)
+            .family(Family::Ipv4)
+            .flow_mark(MESH_MARKS)
+            .source4(1)
+            .lookup("nodesrc", 0, false)
+            .masquerade(),
         Rule::new().meta(Meta::OutputName, 0).lookup("br", 0, false).when_dnat().when_local(Fib::Source).masquerade(),
         Rule::new().family(Family::Ipv4).when_dnat().source4(0).destination4(1).lookup("hair4", 0, false).masquerade(),
         Rule::new().family(Family::Ipv6).when_dnat().source6(0).destination6(4).lookup("hair6", 0, false).masquerade(),

@@ -127,7 +127,7 @@ fn build(
     }
     host_gateway(shared, &mut request)?;
     let logins = std::mem::take(&mut request.logins);
-    let host = BuildHost::new(shared, events.clone(), &request.network, request.pull, logins, cancel.clone());
+    let host = BuildHost::new(shared, events.clone(), &request, logins, cancel.clone());
     let host = if request.compare.is_empty() { host } else { host.silent() };
     let rights = caller.map(|caller| Rights::of_process(caller.0)).transpose();
     let rights = rights.map_err(|error| wrong(format!("cannot read the rights of the calling process: {error}")))?;

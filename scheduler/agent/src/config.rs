@@ -41,6 +41,8 @@ pub struct AgentConfig {
     pub repository_command: Vec<OsString>,
     /// Default process limit of a container: 0 or less = no limit, `None` = a share of the host's limit.
     pub pids_limit: Option<i64>,
+    /// The ranges from which new networks get their subnets; empty = the default ones.
+    pub address_pools: Vec<orch_spec::address_pool::AddressPool>,
     /// The log settings of containers that name no driver.
     pub logging: orch_spec::model::LoggingSpec,
     /// Bytes of a build context that a client sends, and of all that are kept; `None` = a share of the disk.

@@ -32,10 +32,14 @@ pub(crate) fn facts(shared: &Shared) -> NodeFacts {
             labels.insert(label.to_owned(), list.join(","));
         }
     }
+    if !config.address_pools.is_empty() {
+        let pools = Vec::from_iter(config.address_pools.iter().map(ToString::to_string));
+        labels.insert(NodeFacts::ADDRESS_POOLS.to_owned(), pools.join(","));
+    }
     let abilities = [
         &orch_spec::model::LIVE_KEYS[..],
         &[orch_spec::egress::KEY, NodeFacts::ENCRYPTION, orch_spec::log_driver::ABILITY, orch_spec::trust::ABILITY],
-        &[NodeFacts::CONFIRMED_STOPS, NodeFacts::ANONYMOUS_VOLUMES],
+        &[NodeFacts::CONFIRMED_STOPS, NodeFacts::ANONYMOUS_VOLUMES, NodeFacts::ROUTE_KEYS, NodeFacts::KEEP_ID],
     ]
     .concat();
     labels.insert(NodeFacts::ABILITIES.to_owned(), abilities.join(","));

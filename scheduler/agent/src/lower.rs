@@ -10,6 +10,7 @@ use orch_engine::config::{
 };
 use orch_engine::container::merge::{ContainerRequest, MergeError, Merged, merge};
 use orch_engine::image::{Healthcheck, ImageConfig};
+use orch_engine::privilege::Privilege;
 use orch_engine::volume::is_generated_name;
 use orch_spec::assignment::{TaskAssignment, TaskId, TaskNetwork};
 use orch_spec::model::{HealthTest, LoggingSpec, MountSource, NamespaceMode, NoDevice, SeccompProfile, ServiceSpec};
@@ -153,7 +154,13 @@ pub fn lower(task: &TaskAssignment, context: &LowerContext<'_>) -> Result<Contai
         image: spec.image.clone(),
         image_id: context.image_id.to_owned(),
         layers: None,
-        etc_hosts: Some(etc_hosts(task, &hostname, context)),
+        etc_hosts: Some(etc_hosts(
+            task,
+            context.network_owner.as_ref().map(|(owner, _)| *owner),
+            &hostname,
+            &context.host.hosts,
+            context.host_gateway,
+        )),
         process: process(task, &merged),
         hostname,
         domainname: spec.domainname.clone().unwrap_or_default(),
@@ -169,6 +176,7 @@ pub fn lower(task: &TaskAssignment, context: &LowerContext<'_>) -> Result<Contai
             NamespaceMode::Private => UserNamespace::Auto,
             _ => UserNamespace::Host,
         },
+        keeps_id: spec.userns_mode == NamespaceMode::KeepId,
         mounts: merged.mounts,
         borrowed_volumes: task.volumes.values().filter(|name| is_generated_name(name)).cloned().collect(),
         files: files(task),
@@ -243,7 +251,10 @@ fn merged(task: &TaskAssignment, context: &LowerContext<'_>) -> Result<Merged, L
             .map(|(k, v)| v.as_ref().map_or_else(|| k.clone(), |v| format!("{k}={v}")))
             .collect(),
         working_dir: spec.working_dir.clone(),
-        user: spec.user.clone(),
+        user: spec
+            .user
+            .clone()
+            .or_else(|| Privilege::current().own_user().filter(|_| spec.userns_mode == NamespaceMode::KeepId)),
         stop_signal: spec.stop_signal.clone(),
         healthcheck: spec.healthcheck.as_ref().map(health),
         labels: spec.labels.iter().filter(|(k, _)| !reserved(k)).map(|(k, v)| (k.clone(), v.clone())).collect(),
@@ -332,11 +343,16 @@ const LOOPBACK_HOSTS: &str = "127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost
 
 /// The content of /etc/hosts as Docker writes it: loopback, the container's own addresses, then `extra_hosts`. On the host's network, the
 /// host's file replaces the first two; a container that joins another one's network also gets that one's addresses and hosts.
-fn etc_hosts(task: &TaskAssignment, hostname: &str, context: &LowerContext<'_>) -> String {
+pub(crate) fn etc_hosts(
+    task: &TaskAssignment,
+    owner: Option<&TaskAssignment>,
+    hostname: &str,
+    of_host: &str,
+    host_gateway: Option<IpAddr>,
+) -> String {
     use std::fmt::Write;
-    let owner = context.network_owner.as_ref().map(|(owner, _)| *owner);
     let network = owner.unwrap_or(task);
-    let mut text = match (&network.network, context.host.hosts.as_str()) {
+    let mut text = match (&network.network, of_host) {
         (TaskNetwork::Host, hosts) if !hosts.is_empty() => hosts.trim_end_matches('\n').to_owned() + "\n",
         _ => LOOPBACK_HOSTS.to_owned(),
     };
@@ -354,7 +370,7 @@ fn etc_hosts(task: &TaskAssignment, hostname: &str, context: &LowerContext<'_>) 
     }
     for (host, targets) in owner.into_iter().chain([task]).flat_map(|task| &task.spec.extra_hosts) {
         for target in targets {
-            match (target.as_str(), context.host_gateway) {
+            match (target.as_str(), host_gateway) {
                 ("host-gateway", Some(gateway)) => {
                     let _ = writeln!(text, "{gateway}\t{host}");
                 }
@@ -380,7 +396,9 @@ fn share(
     context: &LowerContext<'_>,
 ) -> Result<Share, LowerError> {
     Ok(match mode {
-        NamespaceMode::Default | NamespaceMode::Private | NamespaceMode::Shareable => Share::Private,
+        NamespaceMode::Default | NamespaceMode::Private | NamespaceMode::Shareable | NamespaceMode::KeepId => {
+            Share::Private
+        }
         NamespaceMode::None => Share::None,
         NamespaceMode::Host => Share::Host,
         // A standalone container names the other one by its id.
@@ -490,6 +508,8 @@ pub fn files(task: &TaskAssignment) -> Vec<InjectedFile> {
     let of_user = |target: &str| {
         grants().find(|grant| grant.target == target).is_some_and(|grant| grant.uid.is_none() && grant.gid.is_none())
     };
+    // With `keep-id`, each user of the container is root of the agent's namespace.
+    let is_aliased = task.spec.userns_mode == NamespaceMode::KeepId && Privilege::current().is_in_user_namespace;
     task.files
         .iter()
         .map(|file| InjectedFile {
@@ -497,11 +517,11 @@ pub fn files(task: &TaskAssignment) -> Vec<InjectedFile> {
             content: file.content.0.clone(),
             // A short secret could be guessed from it.
             digest: if file.secret { String::new() } else { file.digest.clone() },
-            uid: file.uid,
-            gid: file.gid,
+            uid: if is_aliased { 0 } else { file.uid },
+            gid: if is_aliased { 0 } else { file.gid },
             mode: file.mode,
             secret: file.secret,
-            of_user: of_user(&file.target),
+            of_user: of_user(&file.target) && !is_aliased,
         })
         .collect()
 }

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use orch_engine::logs::reader::{LogQuery, LogReader, Next};
 use orch_netd::{Namespace, tcp};
+use orch_spec::model::{NetworkMode, ServiceSpec};
 use orch_spec::ready::Ready;
 
 use crate::Shared;
@@ -45,14 +46,25 @@ fn check(shared: &Arc<Shared>, run: &Run, ready: &Ready) -> io::Result<bool> {
             ports.iter().all(|port| servers.iter().any(|server| server.port() == *port))
         }),
         Ready::Routes => wait_for_servers(shared, run, |servers| {
+            // On the network of the host, the proxy connects by loopback.
+            let is_on_host = spec(shared, run).is_some_and(|it| it.network_mode == NetworkMode::Host);
+            let servers = if is_on_host { &tcp::listeners() } else { servers };
             route_ports(shared, run)
                 .is_some_and(|ports| ports.iter().all(|port| servers.iter().any(|server| server.port() == *port)))
         }),
         Ready::Http { port, path } => wait_for_servers(shared, run, |servers| {
             let server = servers.iter().find(|server| port.is_none_or(|port| server.port() == port));
-            server.is_some_and(|server| responds(*server, path).unwrap_or(false))
+            // Django and Rails answer only for the names that they are given.
+            let routes = || spec(shared, run).and_then(|it| it.routes().ok()).unwrap_or_default();
+            let site = || routes().into_iter().find(|it| it.redirect.is_none()).map(|it| it.host.replace('*', "ready"));
+            let responds = |host: &str| server.is_some_and(|server| responds(*server, host, path).unwrap_or(false));
+            responds("localhost") || server.is_some() && site().is_some_and(|host| responds(&host))
         }),
     }
+}
+
+fn spec(shared: &Shared, run: &Run) -> Option<Arc<ServiceSpec>> {
+    Some(Arc::clone(&shared.lock().task(&run.task)?.spec))
 }
 
 /// The ports of a container's routes, which can change while it runs; `None` until that of its image is known.
@@ -103,7 +115,7 @@ fn wait_for_log_line(shared: &Arc<Shared>, run: &Run, text: &str) -> io::Result<
 }
 
 /// Whether an HTTP request gets a 2xx or 3xx status.
-fn responds(server: SocketAddr, path: &str) -> io::Result<bool> {
+fn responds(server: SocketAddr, host: &str, path: &str) -> io::Result<bool> {
     let ip = match server.ip() {
         ip if !ip.is_unspecified() => ip,
         IpAddr::V4(_) => Ipv4Addr::LOCALHOST.into(),
@@ -112,7 +124,7 @@ fn responds(server: SocketAddr, path: &str) -> io::Result<bool> {
     let mut stream = TcpStream::connect_timeout(&(ip, server.port()).into(), HTTP_TIMEOUT)?;
     stream.set_read_timeout(Some(HTTP_TIMEOUT))?;
     stream.set_write_timeout(Some(HTTP_TIMEOUT))?;
-    write!(stream, "GET {path} HTTP/1.1\r\nHost: localhost\r\nUser-Agent: orch\r\nConnection: close\r\n\r\n")?;
+    write!(stream, "GET {path} HTTP/1.1\r\nHost: {host}\r\nUser-Agent: orch\r\nConnection: close\r\n\r\n")?;
     let mut status = Vec::new();
     stream.take(STATUS_LINE_BYTES).read_to_end(&mut status)?;
     Ok(is_success(&String::from_utf8_lossy(&status)))

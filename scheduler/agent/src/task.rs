@@ -427,7 +427,12 @@ pub fn status(desired: &TaskAssignment, seen: Option<&ObservedTask>, now: u64) -
         reason: error
             .filter(|e| e.reason == Some(orch_api::error::Reason::PortInUse))
             .map(|_| orch_spec::assignment::StatusReason::PortInUse),
-        again: wanted && state == TaskState::Failed && retry(desired, record) != Restart::Never,
+        again: wanted
+            && state == TaskState::Failed
+            && match container.filter(|it| it.state == ContainerState::Exited) {
+                Some(exited) => after_exit(desired, exited, record, now) != Restart::Never,
+                None => retry(desired, record) != Restart::Never,
+            },
         note: seen.sleep_problem.clone(),
         created_at: container.map(|c| c.created_at),
         // It does not count as started while its `post_start` hooks run.
@@ -483,7 +488,9 @@ pub(crate) fn state(desired: &TaskAssignment, seen: &ObservedTask, now: u64) -> 
         ContainerState::Exited => {
             if desired.desired == DesiredTask::Running {
                 let behind = seen.record.restart_generation < desired.restart_generation;
-                if behind || after_exit(desired, container, &seen.record, now) != Restart::Never {
+                // A container of a stack that cannot start again is no crash loop: its exit code is that of an earlier run.
+                let cannot_start = seen.record.error.is_some() && !desired.one_off && !desired.stack.is_empty();
+                if behind || !cannot_start && after_exit(desired, container, &seen.record, now) != Restart::Never {
                     return TaskState::Restarting;
                 }
                 if seen.record.error.is_some() {
@@ -522,14 +529,6 @@ mod tests {
     }
 
     #[test]
-    fn attempts_outside_the_window_do_not_count() {
-        let policy = policy(RestartCondition::Any, Some(3), Some(Duration::from_secs(120)));
-        assert_eq!(restarts(policy, 1_000, &mut TaskRecord::default()), 3);
-        assert_eq!(restarts(policy, 30_000, &mut TaskRecord::default()), 3, "three within two minutes");
-        assert_eq!(restarts(policy, 50 * MINUTE, &mut TaskRecord::default()), 50);
-    }
-
-    #[test]
     fn start_counts_after_a_crash_only_if_the_container_has_run() {
         let settled = |last_run| {
             let begun_start = Some(BegunStart { former_run: Some(1), restart_generation: 4, stopped_by_request: true });
@@ -538,6 +537,14 @@ mod tests {
             (record.restart_generation, record.stopped_by_request, record.begun_start)
         };
         assert_eq!([settled(1), settled(2)], [(4, true, None), (5, false, None)]);
+    }
+
+    #[test]
+    fn attempts_outside_the_window_do_not_count() {
+        let policy = policy(RestartCondition::Any, Some(3), Some(Duration::from_secs(120)));
+        assert_eq!(restarts(policy, 1_000, &mut TaskRecord::default()), 3);
+        assert_eq!(restarts(policy, 30_000, &mut TaskRecord::default()), 3, "three within two minutes");
+        assert_eq!(restarts(policy, 50 * MINUTE, &mut TaskRecord::default()), 50);
     }
 
     #[test]

@@ -58,6 +58,9 @@ pub struct BuildRequest {
     pub no_cache_filter: Vec<String>,
     /// Ask registries for newer base images.
     pub pull: bool,
+    /// Images that other builds of the stack have made. No registry is asked for newer ones.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub built_images: Vec<String>,
     /// Secrets by name.
     pub secrets: BTreeMap<String, SecretBytes>,
     /// Sockets of SSH agents on the node's host by name.

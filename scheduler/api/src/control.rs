@@ -420,6 +420,9 @@ pub struct ServiceView {
     /// Why it does not run the image that its tag means.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub auto_update_error: Option<String>,
+    /// A replica has exited with code 0, and stays stopped because the service has no restart policy.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_restart_policy: bool,
 }
 
 /// A rolling update.

@@ -76,6 +76,9 @@ pub struct IngressView {
     pub acme_ca: String,
     /// The contact of the account.
     pub acme_email: String,
+    /// The key ID of the external account; empty if there is none.
+    #[serde(default)]
+    pub acme_eab_kid: String,
     /// Subnets whose forwarding headers count.
     pub trusted_proxies: Vec<String>,
     /// The certificate of the local CA, PEM; empty until it is needed.
@@ -95,6 +98,11 @@ pub struct IngressUpdate {
     pub acme_directory: Option<String>,
     pub acme_ca: Option<String>,
     pub acme_email: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub acme_eab_kid: Option<String>,
+    /// The HMAC key of that external account, Base64. No view shows it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub acme_eab_hmac_key: Option<String>,
     pub trusted_proxies: Option<Vec<String>>,
 }
 
@@ -143,4 +151,7 @@ pub struct RequestLine {
     pub duration_ms: f64,
     /// The container that was asked; empty if the proxy has answered.
     pub container: String,
+    /// Why the proxy has refused it; empty otherwise.
+    #[serde(default)]
+    pub reason: String,
 }

@@ -50,6 +50,15 @@ pub fn authority(cluster: &str, now: SystemTime) -> Result<KeyedChain, rcgen::Er
     Ok(keyed(params.self_signed(&key)?.pem(), key.serialize_pem()))
 }
 
+/// A self-signed certificate for no name. With it a balancer in front gets a handshake, and a browser says what is wrong.
+///
+/// # Errors
+/// When the host has no random numbers.
+pub fn stand_in(now: SystemTime) -> Result<KeyedChain, rcgen::Error> {
+    let (params, key) = (params(Vec::new(), "orch ingress stand-in", now, AUTHORITY_DAYS)?, KeyPair::generate()?);
+    Ok(keyed(params.self_signed(&key)?.pem(), key.serialize_pem()))
+}
+
 /// Issues a certificate.
 ///
 /// # Errors

@@ -350,6 +350,9 @@ impl State {
         let stack = records.stack?;
         let name = stack.name.clone();
         self.store_stack(moment, action, stack, may_change_needs.then_some(of_tasks));
+        if may_change_needs {
+            self.note_login_services(&name, changes);
+        }
         unsettled_tasks.iter().for_each(|id| self.mark_unsettled(id));
         Some(name)
     }

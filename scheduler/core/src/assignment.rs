@@ -382,6 +382,8 @@ fn names(state: &State, stack: &str) -> Names {
             } else if of_service && (!task.one_off || task.use_aliases) {
                 common.push(task.service.clone());
                 common.push(format!("{}.{stack}", task.service));
+                // Swarm's name, which `service ls` shows.
+                common.extend(state.is_cluster().then(|| format!("{stack}_{}", task.service)));
                 let attachment = key.and_then(|key| spec.networks.get(key));
                 common.extend(attachment.into_iter().flat_map(|attachment| attachment.aliases.iter().cloned()));
             }
@@ -391,6 +393,7 @@ fn names(state: &State, stack: &str) -> Names {
                     own.push(format!("{stack}-{}-{}", task.service, task.slot));
                     own.push(format!("tasks.{}", task.service));
                     own.push(format!("tasks.{}.{stack}", task.service));
+                    own.push(format!("tasks.{stack}_{}", task.service));
                 }
             }
             if of_service && !task.one_off && state.original_of(stack) != stack {

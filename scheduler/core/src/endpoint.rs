@@ -51,9 +51,12 @@ fn is_healthy(task: &Task) -> bool {
 /// Whether a task must be drained before it is stopped.
 pub(crate) fn must_drain(state: &State, task: &Task) -> bool {
     !task.unordered
-        && !task.endpoints().is_empty()
         && task.has_process()
-        && (state.is_cluster() || state.is_routed(task))
+        && if task.endpoints().is_empty() {
+            state.revision(task.revision).is_on_host() && state.is_routed(task)
+        } else {
+            state.is_cluster() || state.is_routed(task)
+        }
 }
 
 /// How long a task waits at most for nodes to drain it, milliseconds. Requests of the ingress get its grace period.

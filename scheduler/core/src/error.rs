@@ -699,7 +699,7 @@ impl Clash {
                 "give the network a larger subnet (`ipam: config: - subnet: 10.20.0.0/16`)".to_owned()
             }
             Self::Subnet { .. } => "choose another subnet, or omit it to use a free one".to_owned(),
-            Self::NoSubnet { .. } => "give the network a free subnet (`ipam: config: - subnet: …`)".to_owned(),
+            Self::NoSubnet { .. } => "give the network a free subnet (`ipam: config: - subnet: …`), or the agent more ranges in ORCH_ADDRESS_POOLS".to_owned(),
             Self::Owner { kind, .. } => {
                 format!("set `external: true` to use the existing {kind}, or give this one another `name`")
             }

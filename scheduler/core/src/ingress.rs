@@ -2,22 +2,26 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::discriminant;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use orch_spec::assignment::{
-    Backend, DesiredTask, IngressAssignment, KeyedChain, RouteAssignment, RouteBackend, TaskState,
+    Backend, DesiredTask, IngressAssignment, KeyedChain, LoginAssignment, RouteAssignment, RouteBackend, TaskState,
 };
 use orch_spec::ingress::{Route, Tls, host, image_port};
-use orch_spec::model::ContentBytes;
+use orch_spec::model::{ContentBytes, NetworkMode};
 
 use crate::error::{Clash, Missing, Refusal};
-use crate::operation::Moment;
+use crate::operation::{Changes, Moment};
 use crate::rules;
 use crate::state::{
     IngressCommand, IngressSettings, Network, Node, NodeState, Revision, RevisionId, RolloutState, Serving, Stack,
     State, Task,
 };
+
+/// Between failed orders. Let's Encrypt pauses a name that fails every hour for weeks.
+const LONGEST_PAUSE_MINUTES: u64 = 24 * 60;
+const FORMER_LONGEST_PAUSE_MINUTES: u64 = 60;
 
 /// A route with its service.
 #[derive(Debug, Clone, Copy)]
@@ -41,6 +45,18 @@ impl ServedRoute<'_> {
     }
 }
 
+impl Revision {
+    /// Whether its containers are on the network of their host.
+    pub(crate) fn is_on_host(&self) -> bool {
+        self.spec.network_mode == NetworkMode::Host
+    }
+
+    /// Whether 0.2.0 could not serve its routes.
+    pub fn has_newer_routes(&self) -> bool {
+        self.routes.iter().any(|route| route.has_newer_keys() || self.is_on_host())
+    }
+}
+
 /// The routes of a stack, whose specifications may be planned ones.
 pub(crate) fn routes_of<'s>(
     stack: &'s Stack,
@@ -58,7 +74,14 @@ pub(crate) fn is_open(network: &Network) -> bool {
     !network.definition.internal && network.lan.is_none() && network.pool4.is_some()
 }
 
-/// Refuses a service that publishes a port of the ingress.
+/// The restricted one of the present routes whose requests a new route would take.
+pub(crate) fn guard_above<'s>(new: &Route, present: impl Iterator<Item = ServedRoute<'s>>) -> Option<ServedRoute<'s>> {
+    let nearest =
+        present.filter(|it| it.route.covers(new)).max_by_key(|it| (it.route.host == new.host, it.route.path.len()));
+    nearest.filter(|it| it.route.place() != new.place() && it.route.is_restricted())
+}
+
+/// Refuses a service that publishes a port of the ingress, or serves a route on it.
 pub(crate) fn check_ports(
     settings: &IngressSettings,
     stack: &Stack,
@@ -70,9 +93,9 @@ pub(crate) fn check_ports(
         .ports
         .iter()
         .filter(|port| port.protocol == orch_spec::model::Protocol::Tcp && stack.data.copy.is_none());
-    let mut fixed =
-        tcp.filter_map(|port| port.published).filter(|range| range.start == range.end).map(|range| range.start);
-    let taken = fixed.find(|port| [settings.http_port, settings.https_port].contains(port));
+    let fixed = tcp.filter_map(|port| port.published).filter(|range| range.start == range.end).map(|range| range.start);
+    let on_host = revision.routes.iter().filter(|it| revision.is_on_host() && it.redirect.is_none());
+    let taken = fixed.chain(on_host.filter_map(|it| it.port)).find(|port| settings.has_port(*port));
     taken
         .map_or(Ok(()), |port| Err(Clash::IngressPort { port, stack: stack.name.clone(), service: service.to_owned() }))
 }
@@ -82,6 +105,7 @@ pub(crate) fn check_ports(
 pub(crate) struct Part {
     routes: Vec<RouteAssignment>,
     containers: Vec<Backend>,
+    hosts: Vec<Backend>,
     certificates: BTreeMap<String, KeyedChain>,
 }
 
@@ -91,14 +115,30 @@ pub(crate) fn of_stack(state: &State, stack: &str) -> Part {
         Some(Backend { address: state.routed_address(task)?, ready: state.node_state(&node) == NodeState::Ready, node })
     };
     let running = state.stack_tasks(stack).filter(|task| task.serving != Serving::No && state.is_routed(task));
+    let (on_host, others): (Vec<_>, Vec<_>) = running.partition(|task| state.revision(task.revision).is_on_host());
     Part {
-        routes: state.stack_routes(stack).map(|served| state.route_assignment(&served)).collect(),
-        containers: running.filter_map(container).collect(),
+        routes: with_logins(state.stack_routes(stack).map(|served| state.route_assignment(&served)).collect()),
+        containers: others.into_iter().filter_map(container).collect(),
+        hosts: on_host.into_iter().filter_map(container).collect(),
         certificates: state
             .stack_routes(stack)
             .filter_map(|it| Some((it.route.host.clone(), it.own_certificate()?)))
             .collect(),
     }
+}
+
+/// Marks all routes of the services that have `forward_auth`.
+fn with_logins(mut routes: Vec<RouteAssignment>) -> Vec<RouteAssignment> {
+    let mut headers: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    for (service, auth) in routes.iter().filter_map(|it| Some((&it.service, it.route.forward_auth.as_ref()?))) {
+        headers.entry(service.clone()).or_default().extend(auth.headers.iter().cloned());
+    }
+    for it in &mut routes {
+        let Some(headers) = headers.get(&it.service).cloned() else { continue };
+        it.login =
+            Some(LoginAssignment { allow: it.route.allow.replace(Vec::new()), headers, ..LoginAssignment::default() });
+    }
+    routes
 }
 
 /// What every node serves; `None` = nothing.
@@ -110,24 +150,52 @@ pub(crate) fn assignment<'p>(state: &State, parts: impl Iterator<Item = &'p Part
         https_port: settings.https_port,
         trusted_proxies: settings.trusted_proxies.clone(),
         thumbprint: state.ingress.account.as_ref().map(|account| account.thumbprint.clone()),
+        tokens: state.knows_acme_details().then(|| state.ingress.tokens()),
         ..IngressAssignment::default()
     };
     for part in parts {
         all.routes.extend_from_slice(&part.routes);
         all.containers.extend_from_slice(&part.containers);
+        all.hosts.extend_from_slice(&part.hosts);
         all.certificates.extend(part.certificates.clone());
+    }
+    // These containers may belong to another stack, so no part can have them.
+    for it in &mut all.routes {
+        let Some((login, auth)) = it.login.as_mut().zip(it.route.forward_auth.as_ref()) else { continue };
+        (login.waits, login.backends) = state.login_backends(auth.target(&it.stack), auth.port);
     }
     let issued =
         |host: &String| Some((host.clone(), state.ingress.certificates.get(host)?.issued.as_ref()?.pair.clone()));
     all.certificates
         .extend(all.routes.iter().filter(|it| it.route.tls == Tls::Auto).filter_map(|it| issued(&it.route.host)));
-    (!all.routes.is_empty() || !all.containers.is_empty()).then(|| Arc::new(all))
+    (!all.routes.is_empty() || !all.containers.is_empty() || !all.hosts.is_empty()).then(|| Arc::new(all))
 }
 
 impl State {
     /// Whether all managers know `x-ingress` and `x-idle`.
     pub fn serves_routes(&self) -> bool {
         self.follows(rules::ROUTES_AND_SLEEP)
+    }
+
+    /// Whether all managers know the tokens, times and external accounts of ACME.
+    pub fn knows_acme_details(&self) -> bool {
+        self.follows(rules::ACME_DETAILS)
+    }
+
+    /// Records the services that `forward_auth` names, after a plan of this stack.
+    pub(crate) fn note_login_services(&mut self, stack: &str, changes: &mut Changes) {
+        let known = &self.ingress.login_services;
+        if known.is_empty() && self.stack_routes(stack).all(|it| it.route.forward_auth.is_none()) {
+            return;
+        }
+        let mut named: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+        for (stack, service) in self.routes().filter_map(|it| Some(it.route.forward_auth.as_ref()?.target(it.stack))) {
+            named.entry(stack.to_owned()).or_default().insert(service.to_owned());
+        }
+        if named != *known {
+            changes.stacks.extend(known.keys().chain(named.keys()).filter(|it| self.stacks.contains_key(*it)).cloned());
+            (self.ingress.login_services, self.mesh_changed) = (named, self.index);
+        }
     }
 
     /// The routes of all stacks.
@@ -197,9 +265,10 @@ impl State {
             Some(ServedRoute { revision, route, ..*served })
         });
         let guard = [present, outdated].into_iter().flatten().find(|it| it.route.is_restricted()).unwrap_or(*served);
-        let Route { allow, basic_auth, .. } = guard.route.clone();
-        let users = basic_auth.as_ref().and_then(|key| guard.revision.unmounted_secrets.get(key));
-        (Route { allow, basic_auth, tls: route.tls.clone(), ..base.clone() }, users.map(|it| Arc::clone(&it.content)))
+        let users = guard.route.basic_auth.as_ref().and_then(|key| guard.revision.unmounted_secrets.get(key));
+        let mut effective = Route { tls: route.tls.clone(), ..base.clone() };
+        effective.restrict(guard.route.restrictions());
+        (effective, users.map(|it| Arc::clone(&it.content)))
     }
 
     /// The hosts whose certificates the leader provides.
@@ -217,8 +286,9 @@ impl State {
 
     /// Whether a task may have requests of the ingress.
     pub(crate) fn is_routed(&self, task: &Task) -> bool {
+        let is_asked = || self.ingress.login_services.get(&task.stack).is_some_and(|it| it.contains(&task.service));
         self.task_routes(task)
-            .is_some_and(|routes| !routes.is_empty() || !self.revision(task.revision).routes.is_empty())
+            .is_some_and(|routes| !routes.is_empty() || !self.revision(task.revision).routes.is_empty() || is_asked())
     }
 
     /// A route as a task serves it. An update may change port and protocol, and the tasks that it has yet to replace keep theirs.
@@ -234,6 +304,10 @@ impl State {
     }
 
     fn routed_address(&self, task: &Task) -> Option<IpAddr> {
+        if self.revision(task.revision).is_on_host() {
+            let address = self.nodes.get(task.node.as_ref()?)?.facts.address;
+            return if self.is_cluster() { address } else { Some(Ipv4Addr::LOCALHOST.into()) };
+        }
         task.endpoints().iter().find(|it| self.networks.get(&it.network).is_some_and(is_open))?.ipv4.map(IpAddr::V4)
     }
 
@@ -242,11 +316,45 @@ impl State {
         let (ServedRoute { stack, service, .. }, (route, users)) = (*served, self.effective_route(served));
         let is_same = |it: &Route| it.place() == route.place() && it.redirect.is_none();
         let serves = |task: &&Task| self.task_routes(task).is_some_and(|routes| routes.iter().any(is_same));
-        let tasks = || self.service_tasks(stack, service).filter(|task| route.redirect.is_none() && serves(task));
+        let is_served = |task: &&Task| route.redirect.is_none() && serves(task);
+        let (waits, backends) = self.backends((stack, service), is_served, |task| self.as_served_by(task, &route));
+        RouteAssignment {
+            stack: stack.to_owned(),
+            service: service.to_owned(),
+            route,
+            users,
+            waits,
+            backends,
+            login: None,
+        }
+    }
+
+    /// Whether a container is expected, and the ready ones, of a service that `forward_auth` names.
+    pub fn login_backends(&self, service: (&str, &str), port: u16) -> (bool, Vec<RouteBackend>) {
+        let plain = Route { port: Some(port), ..Route::default() };
+        // A route of its own tells the protocol of that port.
+        let way =
+            |task: &Task| self.revision(task.revision).routes.iter().find(|it| it.port == Some(port)).unwrap_or(&plain);
+        self.backends(service, |task| self.task_routes(task).is_some(), way)
+    }
+
+    /// Whether one of the selected tasks of a service is expected, and those that are ready. `way` has a task's port and protocol.
+    fn backends<'r>(
+        &self,
+        (stack, service): (&str, &str),
+        is_selected: impl Fn(&&Task) -> bool,
+        way: impl Fn(&Task) -> &'r Route,
+    ) -> (bool, Vec<RouteBackend>) {
+        // A proxy that asked itself would take the answer of an open route for that of a login service.
+        let is_proxy = |task: &Task| {
+            self.revision(task.revision).is_on_host()
+                && way(task).port.is_some_and(|it| self.ingress.settings.has_port(it))
+        };
+        let tasks = || self.service_tasks(stack, service).filter(&is_selected).filter(|task| !is_proxy(task));
         // As for published ports, healthy tasks on suspect nodes are better than none.
         let best = if tasks().any(|task| task.serving == Serving::Ready) { Serving::Ready } else { Serving::Unready };
         let backend = |task: &Task| {
-            let own = self.as_served_by(task, &route);
+            let (own, revision) = (way(task), self.revision(task.revision));
             let port = own.port.or_else(|| image_port(task.status.image_ports.as_ref()?).ok())?;
             Some(RouteBackend {
                 task: task.id.clone(),
@@ -254,7 +362,9 @@ impl State {
                 address: (self.routed_address(task)?, port).into(),
                 node: task.node.clone()?,
                 h2c: own.h2c,
-                sleeps: self.revision(task.revision).idle_ms.is_some(),
+                https: own.https,
+                sleeps: revision.idle_ms.is_some(),
+                is_on_host: revision.is_on_host(),
             })
         };
         let is_expected = |task: &Task| {
@@ -266,14 +376,7 @@ impl State {
             self.stacks.get(stack).and_then(|it| it.services.get(service)).is_some_and(|it| it.is_rolling());
         let ready =
             tasks().filter(|task| task.serving == best && task.status.state == TaskState::Running && task.is_ready());
-        RouteAssignment {
-            route: route.clone(),
-            stack: stack.to_owned(),
-            service: service.to_owned(),
-            users,
-            waits: is_rolling || tasks().any(is_expected),
-            backends: ready.filter_map(backend).collect(),
-        }
+        (is_rolling || tasks().any(is_expected), ready.filter_map(backend).collect())
     }
 
     /// The nodes whose proxies the control plane waits for.
@@ -292,6 +395,13 @@ impl State {
         match command {
             IngressCommand::Configure(settings) => self.configure_ingress(settings)?,
             IngressCommand::Account(account) => _ = self.ingress.account.get_or_insert_with(|| account.clone()),
+            IngressCommand::NewAccount(account) => self.ingress.account = Some(account.clone()),
+            IngressCommand::Token(host, token) => {
+                self.ingress.certificates.entry(host.clone()).or_default().token.clone_from(token)
+            }
+            IngressCommand::Schedule(host, at) => {
+                self.ingress.certificates.get_mut(host).into_iter().for_each(|it| it.schedule(*at))
+            }
             IngressCommand::Authority(pair) => _ = self.ingress.authority.get_or_insert_with(|| pair.clone()),
             IngressCommand::Renew(host) if !self.certified_hosts().contains(&**host) => {
                 return Err(Missing::Host(host.clone()).into());
@@ -301,12 +411,14 @@ impl State {
             }
             IngressCommand::Ordered(host, outcome) => {
                 let wanted: BTreeSet<String> = self.certified_hosts().into_iter().map(str::to_owned).collect();
+                let longest =
+                    if self.knows_acme_details() { LONGEST_PAUSE_MINUTES } else { FORMER_LONGEST_PAUSE_MINUTES };
                 let (all, now) = (&mut self.ingress.certificates, moment.now_ms);
                 let is_costly = |name: &str, until| !host::is_local(name) && until > now;
                 all.retain(|name, it| {
                     wanted.contains(name) || is_costly(name, it.issued.as_ref().map_or(it.retry_at, |it| it.not_after))
                 });
-                all.entry(host.clone()).or_default().record(outcome, now);
+                all.entry(host.clone()).or_default().record(outcome, now, longest);
                 let stack =
                     self.routes().find(|it| it.route.host == *host).map(|it| it.stack.to_owned()).unwrap_or_default();
                 match outcome {

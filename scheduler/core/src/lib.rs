@@ -86,7 +86,9 @@ pub use place::{Explanation, Obstacle};
 pub use prospect::{Awaited, Cause, Prospect};
 pub use release::Undo;
 pub use state::security;
-pub use state::{AcmeAccount, HostCertificate, Ingress, IngressCommand, IngressSettings, IssuedCertificate};
+pub use state::{
+    AcmeAccount, ExternalAccount, HostCertificate, Ingress, IngressCommand, IngressSettings, IssuedCertificate,
+};
 pub use state::{
     AnonymousVolume, AuthorityCommand, Availability, BackupCommand, BackupFailure, BackupSchedule, Backups,
     ClusterSettings, CopiedFiles, Draining, Event, EventRing, FileObject, Former, HandOver, Initiator, JobRun,

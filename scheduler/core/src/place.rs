@@ -204,6 +204,14 @@ impl<'s> NodeCheck<'s> {
             (orch_spec::egress::KEY, self.revision.limits_egress),
             (orch_spec::log_driver::ABILITY, self.revision.sends_logs),
             (orch_spec::ingress::KEY, !self.revision.routes.is_empty()),
+            (
+                orch_spec::assignment::NodeFacts::ROUTE_KEYS,
+                self.revision.is_on_host() && !self.revision.routes.is_empty(),
+            ),
+            (
+                orch_spec::assignment::NodeFacts::KEEP_ID,
+                self.revision.spec.userns_mode == orch_spec::model::NamespaceMode::KeepId,
+            ),
             (orch_spec::idle::KEY, self.revision.idle_ms.is_some()),
         ];
         if let Some((key, _)) = keys.into_iter().find(|(key, is_used)| *is_used && !node.has_ability(key)) {

@@ -3,12 +3,11 @@
 //! *Content* goes back. *Policy* stays as it is now: the restrictions of routes, and the lease of a service with a replicated volume. A
 //! stack's `x-snapshots` and the `x-replicate` of its volumes are policy too; they are no part of a service, and only `up` writes them.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use orch_spec::ingress::Route;
 
-use crate::ingress::ServedRoute;
+use crate::ingress::{ServedRoute, guard_above};
 use crate::state::{Revision, State};
 
 /// Gives the former version of a service the policy of the present stack. Returns warnings of that, and of protections that go back.
@@ -53,10 +52,15 @@ pub(crate) fn carry_policy(
         });
         let renamed = state.has_releases().then(|| present.with_hosts_of(former));
         if former.keep_restrictions(renamed.as_ref().unwrap_or(present)) {
-            warnings.push("keeps its present routes, with their `allow` and `basic_auth`");
+            warnings.push("keeps its present routes, with their `allow`, `basic_auth` and `forward_auth`");
         }
     }
     former.take_restrictions(state.stack_routes(stack).filter(|it| takes_routes && it.service != service));
+    // What a failed release has closed was never meant to stay so.
+    let is_proved = state.releases.get(stack).and_then(|it| it.present()).is_some_and(|it| it.is_ready());
+    if is_proved && former.restrict_returning(&Vec::from_iter(state.stack_routes(stack))) {
+        warnings.push("gets a route back with the restrictions that its requests have now");
+    }
     warnings.into_iter().map(|text| format!("service {service} {text}")).collect()
 }
 
@@ -83,19 +87,32 @@ impl Revision {
     /// Takes the routes of `present`, with its own ports, if its own would lift a restriction or bring back a password.
     fn keep_restrictions(&mut self, present: &Self) -> bool {
         let restrictions = |of: &Self| {
-            let users = |route: &Route| Some(of.unmounted_secrets.get(route.basic_auth.as_ref()?)?.digest.clone());
-            let restricted = of.routes.iter().filter(|it| it.is_restricted());
-            restricted
-                .map(|it| (it.host.clone(), it.path.clone(), it.allow.clone(), users(it)))
-                .collect::<BTreeSet<_>>()
+            let restricted = of.routes.iter().filter(|it| it.is_restricted()).map(|route| {
+                // Passwords are the same by their content, whatever the name of their secret.
+                let users =
+                    route.basic_auth.as_ref().and_then(|key| Some(of.unmounted_secrets.get(key)?.digest.clone()));
+                let mut same = Route { host: route.host.clone(), path: route.path.clone(), ..Route::default() };
+                same.restrict(route.restrictions());
+                // The port belongs to the version of the login service.
+                same.forward_auth.iter_mut().for_each(|it| it.port = 0);
+                Route { basic_auth: users, ..same }
+            });
+            restricted.collect::<Vec<_>>()
         };
-        if restrictions(present).is_subset(&restrictions(self)) {
+        let own = restrictions(self);
+        if restrictions(present).iter().all(|it| own.contains(it)) {
             return false;
         }
         let with_own_port = |route: &Route| {
             let is_same = |own: &&Route| own.place() == route.place() && own.redirect == route.redirect;
             let own = self.routes.iter().find(is_same).unwrap_or(route);
-            Route { port: own.port, h2c: own.h2c, ..route.clone() }
+            let mut kept = Route { port: own.port, h2c: own.h2c, https: own.https, ..route.clone() };
+            if let Some((auth, former)) = kept.forward_auth.as_mut().zip(own.forward_auth.as_ref())
+                && (&auth.stack, &auth.service) == (&former.stack, &former.service)
+            {
+                auth.port = former.port;
+            }
+            kept
         };
         self.set_routes(present.routes.iter().map(with_own_port).collect());
         self.unmounted_secrets.extend(present.unmounted_secrets.clone());
@@ -109,11 +126,28 @@ impl Revision {
         let mut routes = self.routes.clone();
         for other in others.filter(|it| it.route.is_restricted()) {
             let Some(own) = routes.iter_mut().find(|it| it.place() == other.route.place()) else { continue };
-            (own.allow, own.basic_auth) = (other.route.allow.clone(), other.route.basic_auth.clone());
-            let users = |key: &String| Some((key.clone(), other.revision.unmounted_secrets.get(key)?.clone()));
-            self.unmounted_secrets.extend(own.basic_auth.as_ref().and_then(users));
+            self.restrict_as(own, other);
         }
         self.set_routes(routes);
+    }
+
+    /// Gives each open route that the stack lacks now the restrictions of the one that has its requests. Returns whether there was one.
+    fn restrict_returning(&mut self, present: &[ServedRoute<'_>]) -> bool {
+        let mut routes = self.routes.clone();
+        for own in routes.iter_mut().filter(|it| !it.is_restricted()) {
+            if let Some(guard) = guard_above(own, present.iter().copied()) {
+                self.restrict_as(own, guard);
+            }
+        }
+        let has_changed = routes != self.routes;
+        self.set_routes(routes);
+        has_changed
+    }
+
+    fn restrict_as(&mut self, own: &mut Route, other: ServedRoute<'_>) {
+        own.restrict(other.route.restrictions());
+        let users = |key: &String| Some((key.clone(), other.revision.unmounted_secrets.get(key)?.clone()));
+        self.unmounted_secrets.extend(own.basic_auth.as_ref().and_then(users));
     }
 
     /// Also in the specification, from which snapshots and `service update` read them.

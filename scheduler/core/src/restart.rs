@@ -50,7 +50,20 @@ pub(crate) fn note(state: &State, spec: &ServiceSpec, is_awaited: bool) -> Strin
     if applies(state, spec, is_awaited) { format!("restarts {DELAY_SECONDS} s after a failure") } else { String::new() }
 }
 
+/// Whether Swarm would restart the service after exit code 0, and its file looks as if it relied on that.
+pub(crate) fn differs_from_swarm(state: &State, spec: &ServiceSpec, is_awaited: bool) -> bool {
+    spec.deploy.replicas.is_some() && applies(state, spec, is_awaited)
+}
+
 impl State {
+    /// Whether a replica has exited with code 0, and only its service's lack of a restart policy keeps it stopped.
+    pub fn lacks_restart_policy(&self, task: &Task) -> bool {
+        let spec = &self.revision(task.revision).spec;
+        task.status.exit_code == Some(0)
+            && self.why_ended(task).is_some()
+            && differs_from_swarm(self, spec, awaited(self, &task.stack).contains(task.service.as_str()))
+    }
+
     /// Records which tasks have ended before their service gets the default policy: a migration that failed last month must not run because
     /// of an upgrade.
     pub(crate) fn keep_ended_tasks(&mut self) {

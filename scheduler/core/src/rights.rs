@@ -286,6 +286,14 @@ impl Bound {
             {
                 return Err(self.object("host", &route.host));
             }
+            // The client would read the answers of a service that has no route for her.
+            let mut asked = revision.routes.iter().filter_map(|it| it.forward_auth.as_ref());
+            let is_given = |auth| state.stack_routes(stack).any(|it| it.route.forward_auth.as_ref() == Some(auth));
+            if let Some(auth) = asked
+                .find(|it| !self.stacks.contains(it.target(stack).0) && it.target(stack).0 != stack && !is_given(*it))
+            {
+                return Err(self.object("stack", auth.target(stack).0));
+            }
             for name in revision.networks.values() {
                 let network = state.networks.get(name).or_else(|| records.networks.get(name));
                 self.check_network(state, stack, name, network.map(|network| network.stack.as_str()))?;

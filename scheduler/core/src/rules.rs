@@ -128,6 +128,16 @@ pub(crate) const RELEASES: u32 = 27;
 /// The cluster records the newest backups of stacks and the failures of their schedules. A schedule that a restore brings back waits for an `up`.
 /// Snapshots have the folders of `x-snapshots.include`, and those hold their services on their nodes.
 pub(crate) const BACKUP_RECORDS: u32 = 27;
+/// Routes have `forward_auth`, `sticky`, `compress`, `headers` and `protocol: https`, and lead to the network of a host.
+pub(crate) const ROUTE_KEYS: u32 = 27;
+/// Orders of certificates record their tokens, follow the times of their CA, and pause for up to a day. An account can be bound to an external one.
+pub(crate) const ACME_DETAILS: u32 = 27;
+/// A subnet may lie within a wider route of a host, and hosts can choose the pools of addresses.
+pub(crate) const HOST_NETWORKS: u32 = 27;
+/// A rolling update also replaces the tasks that join the namespaces of a replaced one, so such a service can have `x-auto-update`.
+pub(crate) const JOINED_UPDATES: u32 = 27;
+/// A service can have `userns_mode: keep-id`.
+pub(crate) const KEEP_ID: u32 = 27;
 
 /// The newest rule of this version. The first release has none.
 pub const NEWEST: u32 = SCHEDULE_CLOCKS;

@@ -40,7 +40,9 @@ pub use backup::{BackupCommand, BackupFailure, BackupSchedule, Backups, MadeBack
 pub use encryption::{Encryption, EncryptionCommand, KeyStep};
 pub use event::{Event, EventRing};
 pub use file_object::{FileObject, ObjectKind};
-pub use ingress::{AcmeAccount, HostCertificate, Ingress, IngressCommand, IngressSettings, IssuedCertificate};
+pub use ingress::{
+    AcmeAccount, ExternalAccount, HostCertificate, Ingress, IngressCommand, IngressSettings, IssuedCertificate,
+};
 pub use initiator::Initiator;
 pub use job_run::JobRun;
 pub use member::{Member, MemberChange, MemberRefusal, MemberRole, Members};

@@ -1,8 +1,12 @@
 //! The containers that get requests: their open requests, and the unused connections to them.
 
+mod stream;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::os::fd::AsFd;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
@@ -15,15 +19,23 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use nix::sys::socket::{setsockopt, sockopt};
 use orch_spec::assignment::{NodeId, RouteBackend, TaskId};
 use parking_lot::Mutex;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
+use tokio::sync::mpsc;
 
+use self::stream::{ReadFirst, TLS};
 use crate::body::Upload;
+use crate::interim::{Interims, MAX_INTERIM_ANSWERS};
+use crate::limits::{BUFFER_BYTES, MAX_FIELDS};
+use crate::sticky;
 use crate::workers::{self, MAX_THREADS};
 
-/// What a connection buffers in each direction. It also limits the head of an answer.
-pub(crate) const BUFFER_BYTES: usize = 64 << 10;
 /// After this the next container is tried.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Java's first handshake takes seconds.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a container has for its `100 Continue`. Many servers send none, and curl waits as long.
+const CONTINUE_TIMEOUT: Duration = Duration::from_secs(1);
 /// A sleeping container has a minute to listen.
 const WAKE_TIMEOUT: Duration = Duration::from_secs(62);
 /// gunicorn closes an unused connection after 2 s. A request that is sent at that moment fails.
@@ -45,15 +57,57 @@ pub(crate) fn tune(socket: &impl AsFd) -> nix::Result<()> {
 /// A connection. Also with HTTP/2 it has one request at a time, so no client's stream delays another's.
 #[derive(Debug)]
 enum Sender {
-    Http1(http1::SendRequest<Upload>),
+    Http1(Http1),
     Http2(http2::SendRequest<Upload>),
 }
+
+type InterimHead = Box<Response<()>>;
+
+#[derive(Debug)]
+struct Http1 {
+    requests: http1::SendRequest<Upload>,
+    /// hyper reports interim answers in the connection's task.
+    interims: (mpsc::Sender<InterimHead>, mpsc::Receiver<InterimHead>),
+}
+
+type Answer = Result<Response<Incoming>, TrySendError<Request<Upload>>>;
 
 impl Sender {
     fn is_ready(&self) -> bool {
         match self {
-            Self::Http1(sender) => sender.is_ready(),
+            Self::Http1(sender) => sender.requests.is_ready(),
             Self::Http2(sender) => sender.is_ready(),
+        }
+    }
+}
+
+impl Http1 {
+    async fn open(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) -> io::Result<Self> {
+        let mut http = http1::Builder::new();
+        http.max_buf_size(BUFFER_BYTES).max_headers(MAX_FIELDS).preserve_header_case(true).title_case_headers(true);
+        let (requests, connection) =
+            http.handshake(TokioIo::new(ReadFirst::new(stream))).await.map_err(io::Error::other)?;
+        tokio::spawn(connection.with_upgrades());
+        Ok(Self { requests, interims: mpsc::channel(MAX_INTERIM_ANSWERS) })
+    }
+
+    async fn send(&mut self, mut request: Box<Request<Upload>>, interims: &mut Interims<'_>) -> Answer {
+        let (sender, heads) = (self.interims.0.clone(), &mut self.interims.1);
+        hyper::ext::on_informational(&mut request, move |answer| {
+            let mut head = Box::new(Response::new(()));
+            (*head.status_mut(), *head.headers_mut()) = (answer.status(), answer.headers().clone());
+            // Surplus ones are dropped.
+            let _ = sender.try_send(head);
+        });
+        let mut answer = pin!(self.requests.try_send_request(*request));
+        let mut deadline = interims.is_holding().then(|| Box::pin(tokio::time::sleep(CONTINUE_TIMEOUT)));
+        loop {
+            tokio::select! {
+                biased;
+                Some(head) = heads.recv() => interims.relay(*head),
+                answer = &mut answer => return answer,
+                Some(()) = async { deadline.as_mut()?.await; Some(()) }, if interims.is_holding() => interims.ask_for_body(),
+            }
         }
     }
 }
@@ -62,10 +116,14 @@ impl Sender {
 pub(crate) struct Backend {
     pub(crate) assigned: RouteBackend,
     pub(crate) name: Arc<str>,
+    /// Its value in the cookie of `sticky`.
+    pub(crate) mark: u64,
     pub(crate) is_remote: bool,
     is_listed: AtomicBool,
     requests: AtomicUsize,
     failed_at: Mutex<Option<Instant>>,
+    /// That failure was one to connect.
+    is_unreachable: AtomicBool,
     /// Of each thread; the latest last.
     unused: [Mutex<Vec<(Instant, Sender)>>; MAX_THREADS],
 }
@@ -82,7 +140,9 @@ impl Backends {
             Arc::new(Backend {
                 assigned: assigned.clone(),
                 name: assigned.container.as_str().into(),
+                mark: sticky::mark(&assigned.task.to_string()),
                 is_remote: assigned.node != *own,
+                is_unreachable: AtomicBool::default(),
                 is_listed: AtomicBool::default(),
                 requests: AtomicUsize::default(),
                 failed_at: Mutex::default(),
@@ -111,21 +171,32 @@ impl Backends {
             for unused in &backend.unused {
                 unused.lock().retain(|(since, _)| is_listed && since.elapsed() < REUSE_LIMIT);
             }
-            backend.failed_at.lock().take_if(|at| at.elapsed() > FAILURE_MEMORY);
+            if backend.failed_at.lock().take_if(|at| at.elapsed() > FAILURE_MEMORY).is_some() {
+                backend.is_unreachable.store(false, SeqCst);
+            }
             is_listed || backend.requests.load(SeqCst) > 0
         });
     }
 }
 
 impl Backend {
-    /// The least is chosen: no recent failure, the fewest open requests, this node.
-    pub(crate) fn rank(&self) -> impl Ord + use<> {
-        (*self.failed_at.lock(), self.requests.load(SeqCst), self.is_remote)
+    /// The least is chosen: no recent failure, the fewest open requests, this node. Sessions outlast their requests, so they take turns.
+    pub(crate) fn rank(&self, is_for_session: bool) -> impl Ord + use<> {
+        (*self.failed_at.lock(), (!is_for_session).then(|| (self.requests.load(SeqCst), self.is_remote)))
     }
 
     pub(crate) fn note_failure(&self) {
         *self.failed_at.lock() = Some(Instant::now());
         self.unused.iter().for_each(|unused| unused.lock().clear());
+    }
+
+    pub(crate) fn note_unreachable(&self) {
+        self.note_failure();
+        self.is_unreachable.store(true, SeqCst);
+    }
+
+    pub(crate) fn is_unreachable(&self) -> bool {
+        self.is_unreachable.load(SeqCst)
     }
 
     /// Counts a request; `None` if the container has just been removed.
@@ -136,27 +207,34 @@ impl Backend {
     }
 
     fn keep(&self, sender: Sender) {
-        if self.is_listed.load(SeqCst) {
+        if self.is_listed.load(SeqCst) && self.assigned.h2c == matches!(sender, Sender::Http2(_)) {
             self.unused[workers::index()].lock().push((Instant::now(), sender));
         }
     }
 
-    async fn connect(&self) -> io::Result<Sender> {
-        let limit = if self.assigned.sleeps { WAKE_TIMEOUT } else { CONNECT_TIMEOUT };
-        let stream = tokio::time::timeout(limit, TcpStream::connect(self.assigned.address)).await??;
-        tune(&stream)?;
-        let stream = TokioIo::new(stream);
-        if self.assigned.h2c {
-            let mut http = http2::Builder::new(TokioExecutor::new());
-            http.initial_stream_window_size(2 * BUFFER_BYTES as u32).max_send_buf_size(BUFFER_BYTES);
-            let (sender, connection) = http.handshake(stream).await.map_err(io::Error::other)?;
-            tokio::spawn(connection);
-            return Ok(Sender::Http2(sender));
+    /// The error of a container that speaks no TLS has the kind `InvalidData`.
+    async fn connect(&self, needs_http1: bool) -> io::Result<Sender> {
+        let RouteBackend { mut address, sleeps, is_on_host, h2c, https, .. } = self.assigned;
+        // Servers behind a proxy often listen only there.
+        if is_on_host && !self.is_remote {
+            address = SocketAddr::new(Ipv4Addr::LOCALHOST.into(), address.port());
         }
-        let handshake = http1::Builder::new().max_buf_size(BUFFER_BYTES).title_case_headers(true).handshake(stream);
-        let (sender, connection) = handshake.await.map_err(io::Error::other)?;
-        tokio::spawn(connection.with_upgrades());
-        Ok(Sender::Http1(sender))
+        let stream =
+            tokio::time::timeout(if sleeps { WAKE_TIMEOUT } else { CONNECT_TIMEOUT }, TcpStream::connect(address))
+                .await??;
+        tune(&stream)?;
+        if https {
+            let stream = tokio::time::timeout(HANDSHAKE_TIMEOUT, TLS.connect(address.ip().into(), stream)).await??;
+            return Http1::open(stream).await.map(Sender::Http1);
+        }
+        if !h2c || needs_http1 {
+            return Http1::open(stream).await.map(Sender::Http1);
+        }
+        let mut http = http2::Builder::new(TokioExecutor::new());
+        http.initial_stream_window_size(2 * BUFFER_BYTES as u32).max_send_buf_size(BUFFER_BYTES);
+        let (sender, connection) = http.handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
+        tokio::spawn(connection);
+        Ok(Sender::Http2(sender))
     }
 }
 
@@ -168,7 +246,10 @@ pub(crate) struct Claim {
 
 impl Claim {
     /// Takes an unused connection, if there is one.
-    pub(crate) fn reuse(&mut self) -> bool {
+    pub(crate) fn reuse(&mut self, needs_http1: bool) -> bool {
+        if needs_http1 && self.backend.assigned.h2c {
+            return false;
+        }
         let mut unused = self.backend.unused[workers::index()].lock();
         let found =
             std::iter::from_fn(|| unused.pop()).find(|(since, it)| it.is_ready() && since.elapsed() < REUSE_LIMIT);
@@ -176,20 +257,20 @@ impl Claim {
         self.sender.is_some()
     }
 
-    pub(crate) async fn connect(&mut self) -> io::Result<()> {
-        self.sender = Some(self.backend.connect().await?);
+    pub(crate) async fn connect(&mut self, needs_http1: bool) -> io::Result<()> {
+        self.sender = Some(self.backend.connect(needs_http1).await?);
         Ok(())
     }
 
-    pub(crate) async fn send(
-        &mut self,
-        request: Box<Request<Upload>>,
-    ) -> Result<Response<Incoming>, TrySendError<Request<Upload>>> {
+    pub(crate) async fn send(&mut self, request: Box<Request<Upload>>, interims: &mut Interims<'_>) -> Answer {
         // A connection is used again only after an answer.
         let mut sender = self.sender.take().expect("a request is sent after `reuse` or `connect`");
         let response = match &mut sender {
-            Sender::Http1(sender) => sender.try_send_request(*request).await?,
-            Sender::Http2(sender) => sender.try_send_request(*request).await?,
+            Sender::Http1(sender) => sender.send(request, interims).await?,
+            Sender::Http2(sender) => {
+                interims.ask_for_body();
+                sender.try_send_request(*request).await?
+            }
         };
         self.sender = Some(sender);
         Ok(response)
@@ -202,9 +283,11 @@ impl Drop for Claim {
         match self.sender.take() {
             Some(sender) if sender.is_ready() => self.backend.keep(sender),
             // Its task may not have seen the end of the answer yet.
-            Some(Sender::Http1(mut sender)) if !sender.is_closed() => {
+            Some(Sender::Http1(mut sender)) if !sender.requests.is_closed() => {
                 let backend = Arc::clone(&self.backend);
-                tokio::spawn(async move { sender.ready().await.map(|()| backend.keep(Sender::Http1(sender))) });
+                tokio::spawn(
+                    async move { sender.requests.ready().await.map(|()| backend.keep(Sender::Http1(sender))) },
+                );
             }
             _ => {}
         }

@@ -16,12 +16,16 @@ use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 
 use crate::headers;
+use crate::limits::LINGER_TIMEOUT;
+use crate::refusal::Malformed;
 
 /// For the handshake and the head of a request.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longer than the 60 s of most load balancers, so that they close first.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
-/// The same in a retired proxy. A client that asks again sooner reads in the answer that the connection ends.
+/// The same for a trusted proxy. Google's balancer keeps a connection for 600 s, and Cloudflare for 900 s.
+const TRUSTED_IDLE_TIMEOUT: Duration = Duration::from_secs(920);
+/// That of an unused connection in a retired proxy. A client that asks again sooner reads in the answer that the connection ends.
 const RETIRED_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Between the GOAWAY of HTTP/2 and the end of an unused connection.
 const GOAWAY_TIME: Duration = Duration::from_secs(2);
@@ -55,6 +59,7 @@ struct Client {
 }
 
 /// The part of a connection that the sweep sees.
+#[derive(Default)]
 pub(crate) struct Watch {
     pub(crate) activity: Mutex<Activity>,
     /// Asks HTTP/2 to send GOAWAY.
@@ -68,8 +73,13 @@ pub(crate) struct Activity {
     sending: usize,
     pub(crate) phase: Phase,
     pub(crate) since: Instant,
-    /// The head that is being read has a `Content-Length`.
-    pub(crate) has_length: bool,
+    is_trusted: bool,
+    /// With HTTP/1: interim answers that have yet to be written.
+    pub(crate) interim: Vec<u8>,
+    /// With HTTP/1: the head that the next request without a host stands for.
+    pub(crate) malformed: Option<Box<Malformed>>,
+    /// With HTTP/1: the client may still be sending when the last answer has left.
+    pub(crate) has_unread_bytes: bool,
     cancelled: usize,
     task: Option<AbortHandle>,
 }
@@ -80,12 +90,16 @@ pub(crate) enum Phase {
     /// The client has yet to take the end of an answer.
     Sending,
     Idle,
+    /// The last answer has left, and what the client still sends is dropped.
+    Lingering,
 }
 
 /// A connection. It counts until this is dropped.
 pub(crate) struct Connection {
     pub(crate) peer: IpAddr,
     pub(crate) peer_header: HeaderValue,
+    /// It comes from this host's loopback addresses.
+    pub(crate) is_local: bool,
     pub(crate) is_tls: bool,
     pub(crate) watch: Arc<Watch>,
     clients: &'static Clients,
@@ -98,8 +112,6 @@ pub(crate) struct Open {
     pub(crate) connection: Arc<Connection>,
     /// The client has more than its share.
     pub(crate) is_surplus: bool,
-    /// See [`Activity::has_length`].
-    pub(crate) had_length: bool,
     pub(crate) is_answered: bool,
     is_sending: bool,
 }
@@ -134,6 +146,23 @@ impl Registry {
     }
 }
 
+impl Default for Activity {
+    fn default() -> Self {
+        Self {
+            requests: 0,
+            sending: 0,
+            phase: Phase::Head,
+            since: Instant::now(),
+            is_trusted: false,
+            interim: Vec::new(),
+            malformed: None,
+            has_unread_bytes: false,
+            cancelled: 0,
+            task: None,
+        }
+    }
+}
+
 impl Activity {
     fn close(&self) {
         self.task.iter().for_each(AbortHandle::abort);
@@ -150,17 +179,8 @@ impl Clients {
         self.limit / 4
     }
 
-    pub(crate) fn admit(&'static self, peer: IpAddr, is_tls: bool) -> Arc<Connection> {
-        let activity = Activity {
-            requests: 0,
-            sending: 0,
-            phase: Phase::Head,
-            since: Instant::now(),
-            has_length: false,
-            cancelled: 0,
-            task: None,
-        };
-        let watch = Arc::new(Watch { activity: Mutex::new(activity), leave: Notify::new() });
+    pub(crate) fn admit(&'static self, peer: IpAddr, is_local: bool, is_tls: bool) -> Arc<Connection> {
+        let watch = Arc::<Watch>::default();
         let mut registry = self.registry.lock();
         if registry.count >= self.limit
             && let Some(evicted) = registry.evict()
@@ -176,6 +196,7 @@ impl Clients {
         Arc::new(Connection {
             peer,
             peer_header: headers::address(peer),
+            is_local,
             is_tls,
             watch,
             clients: self,
@@ -206,6 +227,8 @@ impl Clients {
                 _ if activity.sending > 0 => IDLE_TIMEOUT,
                 Phase::Head => HEAD_TIMEOUT,
                 Phase::Idle if is_retired => RETIRED_IDLE_TIMEOUT,
+                Phase::Idle if activity.is_trusted => TRUSTED_IDLE_TIMEOUT,
+                Phase::Lingering => LINGER_TIMEOUT,
                 Phase::Idle | Phase::Sending => IDLE_TIMEOUT,
             };
             if unused >= limit {
@@ -231,11 +254,10 @@ impl Connection {
             self.clients.limit,
         );
         let mut activity = self.watch.activity.lock();
-        activity.requests += 1;
-        let had_length = std::mem::take(&mut activity.has_length);
+        (activity.requests, activity.is_trusted) = (activity.requests + 1, is_trusted);
         drop(activity);
         let is_surplus = all >= limit || all >= limit / 2 && own >= limit / CLIENT_SHARE && !is_trusted;
-        Open { connection: self, is_surplus, had_length, is_answered: false, is_sending: false }
+        Open { connection: self, is_surplus, is_answered: false, is_sending: false }
     }
 }
 
@@ -278,7 +300,7 @@ mod tests {
     #[tokio::test]
     async fn connection_ends_when_its_client_holds_back_all_answers() {
         let clients = &*Box::leak(Box::new(Clients::new(64)));
-        let connection = clients.admit(Ipv6Addr::LOCALHOST.into(), false);
+        let connection = clients.admit(Ipv6Addr::LOCALHOST.into(), true, false);
         let (sender, receiver) = tokio::sync::oneshot::channel::<()>();
         connection.spawn(receiver);
         let mut requests = [false, true].map(|is_last| (Arc::clone(&connection).open(false), is_last));
@@ -293,7 +315,7 @@ mod tests {
     #[test]
     fn flood_of_one_client_takes_nothing_from_another() {
         let clients = &*Box::leak(Box::new(Clients::new(64)));
-        let admit = |peer: &str| clients.admit(peer.parse().unwrap(), false);
+        let admit = |peer: &str| clients.admit(peer.parse().unwrap(), false, false);
         let quiet = admit("192.0.2.1");
         let flood: Vec<_> = (0..500).map(|number| admit(&format!("2001:db8::{number}"))).collect();
         assert!(clients.count() == 64 && clients.registry.lock().clients.contains_key(&quiet.peer));

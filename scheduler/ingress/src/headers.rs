@@ -1,8 +1,9 @@
 //! The headers that a proxy removes, believes and adds.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
-use hyper::header::{CONNECTION, COOKIE, EXPECT, HeaderMap, HeaderName, HeaderValue, TE, UPGRADE};
+use hyper::header::{CONNECTION, COOKIE, HeaderMap, HeaderName, HeaderValue, TE, TRANSFER_ENCODING, UPGRADE};
 use orch_spec::ingress::IpNet;
 
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
@@ -21,11 +22,38 @@ pub(crate) struct Origin {
     pub(crate) is_trusted: bool,
 }
 
-fn words(value: &[u8]) -> impl DoubleEndedIterator<Item = &[u8]> {
+/// The headers in which a service reads who has logged in: the well-known ones, and these.
+#[derive(Debug)]
+pub(crate) struct Identity(BTreeSet<String>);
+
+impl Identity {
+    /// `is_guarded`: the route has `forward_auth` itself. On the other routes of its service, clients bring their own credentials.
+    pub(crate) fn new(names: &BTreeSet<String>, is_guarded: bool) -> Self {
+        let own = names.iter().filter(|name| is_guarded || !["authorization", "cookie"].contains(&name.as_str()));
+        Self(own.map(|name| name.replace(['_', '.'], "-")).collect())
+    }
+
+    /// Those of Authelia, Tinyauth, oauth2-proxy, authentik, Grafana and Gitea.
+    pub(crate) fn is_well_known(name: &str) -> bool {
+        let name = name.replace(['_', '.'], "-");
+        ["remote-", "x-remote-", "x-auth-request-", "x-authentik-", "x-webauth-"].iter().any(|it| name.starts_with(it))
+            || matches!(
+                name.strip_prefix("x-forwarded-"),
+                Some("user" | "email" | "groups" | "preferred-username" | "access-token")
+            )
+    }
+
+    /// CGI and WSGI read `_` as `-`, and PHP also `.`.
+    pub(crate) fn has(&self, name: &str) -> bool {
+        Self::is_well_known(name) || self.0.contains(&name.replace(['_', '.'], "-"))
+    }
+}
+
+pub(crate) fn words(value: &[u8]) -> impl DoubleEndedIterator<Item = &[u8]> {
     value.split(|byte| *byte == b',').map(<[u8]>::trim_ascii)
 }
 
-fn has_word(headers: &HeaderMap, name: HeaderName, word: &str) -> bool {
+pub(crate) fn has_word(headers: &HeaderMap, name: HeaderName, word: &str) -> bool {
     headers.get_all(name).iter().flat_map(|it| words(it.as_bytes())).any(|it| it.eq_ignore_ascii_case(word.as_bytes()))
 }
 
@@ -58,8 +86,19 @@ impl Origin {
 /// The protocol to which a request wants to switch. With another version of HTTP, later requests would pass no guard.
 pub(crate) fn upgrade(headers: &HeaderMap) -> Option<HeaderValue> {
     let wanted = headers.get(UPGRADE).filter(|_| has_word(headers, CONNECTION, "upgrade"))?;
-    let text = wanted.to_str().ok()?.to_ascii_lowercase();
-    (!["h2", "http/", "tls/"].iter().any(|word| text.contains(word))).then(|| wanted.clone())
+    is_passed_on(wanted.as_bytes()).then(|| wanted.clone())
+}
+
+/// Whether the proxy lets a connection switch to this protocol.
+pub(crate) fn is_passed_on(protocol: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(protocol).to_ascii_lowercase();
+    text.is_ascii() && !["h2", "http/", "tls/"].iter().any(|word| text.contains(word))
+}
+
+/// Whether a body has no transfer encoding, or only chunks.
+pub(crate) fn is_plain_encoding(headers: &HeaderMap) -> bool {
+    let mut encodings = headers.get_all(TRANSFER_ENCODING).iter();
+    encodings.next().is_none_or(|it| it.as_bytes().eq_ignore_ascii_case(b"chunked")) && encodings.next().is_none()
 }
 
 pub(crate) fn is_event_stream(media_type: Option<&HeaderValue>) -> bool {
@@ -92,6 +131,12 @@ pub(crate) fn remove_own(headers: &mut HeaderMap, is_unwanted: impl Fn(&str) -> 
     }
 }
 
+pub(crate) fn remove(headers: &mut HeaderMap, is_unwanted: impl Fn(&str) -> bool) {
+    for name in headers.keys().filter(|name| is_unwanted(name.as_str())).cloned().collect::<Vec<_>>() {
+        headers.remove(name);
+    }
+}
+
 /// Whether services take a header for the word of their proxy.
 pub(crate) fn is_forwarding(name: &str) -> bool {
     // CGI and WSGI read `_` as `-`.
@@ -114,8 +159,7 @@ pub(crate) fn address(address: IpAddr) -> HeaderValue {
 /// Makes the headers of a client those for a container. `peer`: the address of the connection.
 pub(crate) fn forward(headers: &mut HeaderMap, origin: Origin, peer: &HeaderValue, host: &HeaderValue) {
     let wants_trailers = has_word(headers, TE, "trailers");
-    // The server answers `Expect` when the body is first read.
-    remove_own(headers, |name| name == EXPECT || is_forwarding(name) && (!origin.is_trusted || name.contains('_')));
+    remove_own(headers, |name| is_forwarding(name) && (!origin.is_trusted || name.contains('_')));
     if wants_trailers {
         headers.insert(TE, HeaderValue::from_static("trailers"));
     }

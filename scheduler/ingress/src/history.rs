@@ -37,6 +37,8 @@ pub(crate) struct Record {
     pub(crate) bytes: u64,
     pub(crate) duration: Duration,
     pub(crate) container: Option<Arc<str>>,
+    /// That of a refusal.
+    pub(crate) reason: &'static str,
 }
 
 #[derive(Default)]
@@ -75,6 +77,7 @@ impl History {
             bytes: it.bytes,
             duration_ms: it.duration.as_micros() as f64 / 1000.0,
             container: it.container.as_deref().unwrap_or_default().to_owned(),
+            reason: it.reason.to_owned(),
         };
         (new.last().map_or(known, |(number, _)| *number), new.into_iter().map(line).collect())
     }

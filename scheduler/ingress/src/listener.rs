@@ -1,34 +1,32 @@
-//! Accepts connections, and speaks TLS and HTTP on them.
+//! Accepts connections, and tells by their first bytes what they speak: the PROXY protocol, TLS, HTTP/1 or HTTP/2.
 
 use std::io;
-use std::pin::pin;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hyper::server::conn::{http1, http2};
-use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo};
 use nix::sys::socket::{setsockopt, sockopt};
-use tokio::io::{AsyncRead, AsyncWrite};
+use proxy_header::{ParseConfig, ProxyHeader};
+use tokio::io::AsyncReadExt;
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::backend::{BUFFER_BYTES, tune};
-use crate::batch::Batched;
+use crate::backend::tune;
 use crate::clients::Connection;
-use crate::request;
+use crate::limits::TLS_HANDSHAKE;
+use crate::refusal::{Refusal, bad};
 use crate::server::Server;
-use crate::stream::Watched;
+use crate::{http1, http2};
 
-/// The head of a request: as much as nginx takes, and enough for large cookies.
-const MAX_HEAD_BYTES: u32 = 32 << 10;
-/// The least that RFC 9113 recommends.
-const MAX_STREAMS: u32 = 100;
-/// Unread bytes of one upload by HTTP/2, which allows 40 Mbit/s at 50 ms. A connection has two such windows.
-const STREAM_WINDOW_BYTES: u32 = 256 << 10;
 /// The kernel ends a connection whose client takes no byte for this long, milliseconds.
 const SEND_TIMEOUT_MS: u32 = 60_000;
 /// After a failed accept(2): the host has no descriptors or no memory.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(10);
+/// How the two versions of a PROXY header begin. A sender writes it at once.
+const PROXY_V1: &[u8; 6] = b"PROXY ";
+const PROXY_V2: &[u8; 6] = b"\r\n\r\n\0\r";
+/// The longest header of version 1, and the fixed part of version 2, which ends with the length of the rest.
+const PROXY_V1_BYTES: usize = 107;
+const PROXY_V2_BYTES: usize = 16;
 
 /// A copy of a listening socket for the runtime. Accepted sockets inherit its options.
 pub(crate) fn prepare(socket: &std::net::TcpListener) -> io::Result<TcpListener> {
@@ -48,53 +46,88 @@ pub(crate) async fn accept(server: &'static Server, listener: TcpListener, is_tl
             && let Ok(stream) = stream.into_std()
         {
             let _inside = server.workers.next().enter();
-            let connection = server.clients.admit(peer.ip(), is_tls);
+            let connection = server.clients.admit(peer.ip(), peer.ip().is_loopback(), is_tls);
             connection.spawn(greet(server, Arc::clone(&connection), stream));
         }
     }
 }
 
+async fn first_bytes(stream: &TcpStream) -> io::Result<[u8; 6]> {
+    let mut first = [0; 6];
+    stream.peek(&mut first).await.map(|_| first)
+}
+
 /// The later steps are boxed, so that a silent connection takes little memory.
 async fn greet(server: &'static Server, connection: Arc<Connection>, stream: std::net::TcpStream) -> io::Result<()> {
-    let (stream, mut first) = (TcpStream::from_std(stream)?, [0; 3]);
-    stream.peek(&mut first).await?;
-    if connection.is_tls {
-        let stream = Box::pin(server.tls.accept(stream)).await.map(Box::new)?;
-        let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
-        Box::pin(speak(server, connection, stream, is_http2)).await
-    } else {
-        Box::pin(speak(server, connection, stream, first == *b"PRI")).await
+    let mut stream = TcpStream::from_std(stream)?;
+    let first = first_bytes(&stream).await?;
+    if ![PROXY_V1, PROXY_V2].contains(&&first) {
+        return speak(server, connection, stream, first).await;
     }
-    .map_err(io::Error::other)
+    if !server.table().trusts(connection.peer) {
+        return refuse(
+            server,
+            connection,
+            stream,
+            bad("only a trusted proxy may use the PROXY protocol; see `orch ingress update --trusted-proxy`"),
+        )
+        .await;
+    }
+    let Some(client) = Box::pin(read_proxy_header(&mut stream, first == *PROXY_V1, connection.peer)).await? else {
+        return refuse(server, connection, stream, bad("the header of the PROXY protocol is malformed")).await;
+    };
+    // From here on the connection is the client's: its limits count, and its headers only if it is trusted itself.
+    let own = server.clients.admit(client, connection.is_local && client.is_loopback(), connection.is_tls);
+    Arc::clone(&own).spawn(async move {
+        let first = first_bytes(&stream).await?;
+        speak(server, own, stream, first).await
+    });
+    Ok(())
+}
+
+/// Returns the client, which is the `proxy` itself for its health checks; `None` if the header is malformed.
+async fn read_proxy_header(stream: &mut TcpStream, is_line: bool, proxy: IpAddr) -> io::Result<Option<IpAddr>> {
+    let mut header = vec![0; PROXY_V1_BYTES];
+    let seen = stream.peek(&mut header).await?;
+    let size = match header[..seen].first_chunk::<PROXY_V2_BYTES>() {
+        _ if is_line => header.iter().position(|byte| *byte == b'\n').map(|at| at + 1),
+        fixed => fixed.map(|[.., high, low]| PROXY_V2_BYTES + usize::from(u16::from_be_bytes([*high, *low]))),
+    };
+    let Some(size) = size else { return Ok(None) };
+    header.resize(size, 0);
+    stream.read_exact(&mut header).await?;
+    let parsed = ProxyHeader::parse(&header, ParseConfig::default()).ok();
+    Ok(parsed.map(|(header, _)| header.proxied_address().map_or(proxy, |it| it.source.ip().to_canonical())))
+}
+
+async fn refuse(
+    server: &'static Server,
+    connection: Arc<Connection>,
+    stream: TcpStream,
+    refusal: Refusal,
+) -> io::Result<()> {
+    Box::pin(http1::serve(server, connection, stream, Some(refusal))).await.map_err(io::Error::other)
 }
 
 async fn speak(
     server: &'static Server,
     connection: Arc<Connection>,
-    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    is_http2: bool,
-) -> hyper::Result<()> {
-    let own = Arc::clone(&connection);
-    // Boxed, since hyper and each step would copy them.
-    let service = service_fn(move |request| Box::pin(request::answer(server, Arc::clone(&own), Box::new(request))));
-    if !is_http2 {
-        let mut http = http1::Builder::new();
-        http.header_read_timeout(None)
-            .max_buf_size(BUFFER_BYTES)
-            .max_header_size(MAX_HEAD_BYTES as usize)
-            .title_case_headers(true);
-        return http.serve_connection(TokioIo::new(Watched::new(stream, connection)), service).with_upgrades().await;
+    stream: TcpStream,
+    first: [u8; 6],
+) -> io::Result<()> {
+    match (connection.is_tls, first) {
+        (false, [b'P', b'R', b'I', b' ' | 0, ..]) => {
+            Box::pin(http2::serve(server, connection, stream)).await.map_err(io::Error::other)
+        }
+        (false, _) => Box::pin(http1::serve(server, connection, stream, None)).await.map_err(io::Error::other),
+        (true, [TLS_HANDSHAKE, ..]) => {
+            let stream = Box::pin(server.tls.accept(stream)).await.map(Box::new)?;
+            if stream.get_ref().1.alpn_protocol() == Some(b"h2") {
+                Box::pin(http2::serve(server, connection, stream)).await.map_err(io::Error::other)
+            } else {
+                Box::pin(http1::serve(server, connection, stream, None)).await.map_err(io::Error::other)
+            }
+        }
+        (true, _) => refuse(server, connection, stream, bad("this port speaks HTTPS, not HTTP")).await,
     }
-    let mut http = http2::Builder::new(TokioExecutor::new());
-    http.max_concurrent_streams(MAX_STREAMS).max_header_list_size(MAX_HEAD_BYTES).max_send_buf_size(BUFFER_BYTES);
-    // A browser that leaves a page resets all of its streams at once.
-    http.max_pending_accept_reset_streams(MAX_STREAMS as usize);
-    http.initial_stream_window_size(STREAM_WINDOW_BYTES).initial_connection_window_size(2 * STREAM_WINDOW_BYTES);
-    let mut serving = pin!(http.serve_connection(TokioIo::new(Batched::new(stream)), service));
-    tokio::select! {
-        biased;
-        result = &mut serving => return result,
-        () = connection.watch.leave.notified() => serving.as_mut().graceful_shutdown(),
-    }
-    serving.await
 }

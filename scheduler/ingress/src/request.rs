@@ -1,33 +1,31 @@
-//! One request, from its head to the end of its answer: checks, route, restrictions, and the proxy's own answers.
+//! One request, up to the head of its answer: checks, route, restrictions, and the proxy's own answers.
 
-use std::convert::Infallible;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
-use bytes::Bytes;
-use hyper::body::{Body, Frame, Incoming, SizeHint};
 use hyper::header::{
-    ACCEPT, AUTHORIZATION, CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, HOST, HeaderValue, LOCATION, TRANSFER_ENCODING,
-    UPGRADE, WWW_AUTHENTICATE,
+    AUTHORIZATION, CONNECTION, CONTENT_LENGTH, HOST, HeaderValue, LOCATION, SET_COOKIE, VARY, WWW_AUTHENTICATE,
 };
-use hyper::upgrade::OnUpgrade;
 use hyper::{Method, Request, Response, StatusCode, Version};
-use hyper_util::rt::TokioIo;
 use orch_spec::ingress::{Tls, host};
 
-use crate::backend::Claim;
 use crate::body::Upload;
-use crate::clients::{Connection, Open};
-use crate::forward::{self, Refusal};
+use crate::clients::Connection;
+use crate::exchange::{Content, Exchange};
 use crate::headers::{self, Origin};
-use crate::history::{Counter, Record};
+use crate::history::Record;
+use crate::interim::Interims;
+use crate::limits::MAX_HEAD_BYTES;
+use crate::refusal::{AMBIGUOUS_LENGTH, HEAD_TOO_LARGE, Refusal, bad};
+use crate::relay::Relay;
 use crate::server::Server;
 use crate::table::{Entry, Table};
 use crate::target;
 
 const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
+/// For a balancer, which knows no host of a route.
+const HEALTH_PATH: &str = "/.well-known/orch-health";
 /// nginx's status for a request whose client has left before the answer.
 const CLIENT_LEFT: u16 = 499;
 /// What the history keeps of a path.
@@ -35,62 +33,48 @@ const LOGGED_PATH_BYTES: usize = 256;
 /// Longer than every registered method.
 const MAX_METHOD_BYTES: usize = 32;
 const NOT_FOUND: Refusal = (StatusCode::NOT_FOUND, "no route has this host and path");
-
-/// A request in progress, and the body of its answer. Dropping it records the request.
-pub(crate) struct Exchange {
-    server: &'static Server,
-    open: Open,
-    began: Instant,
-    record: Record,
-    counter: Arc<Counter>,
-    content: Content,
-    is_http1: bool,
-}
-
-enum Content {
-    Own(Option<Bytes>),
-    /// The container has the request until its answer has passed.
-    Relayed(Incoming, #[expect(dead_code, reason = "it counts until it is dropped")] Option<Claim>),
-}
+const AMBIGUOUS_PATH: Refusal =
+    bad("a server might take this path for that of another route, or of other restrictions");
 
 pub(crate) async fn answer(
     server: &'static Server,
     connection: Arc<Connection>,
-    request: Box<Request<Incoming>>,
-) -> Result<Response<Box<Exchange>>, Infallible> {
+    request: Box<Request<Upload>>,
+    interims: Interims<'_>,
+) -> Response<Box<Exchange>> {
     let table = server.table();
     let origin = Origin::new(connection.peer, connection.is_tls, request.headers(), &table.trusted_proxies);
-    let (path, is_http1) = (request.uri().path(), request.version() != Version::HTTP_2);
-    let path = path[..path.floor_char_boundary(LOGGED_PATH_BYTES)].to_owned();
+    let (is_http1, is_read) = (request.version() != Version::HTTP_2, request.body().is_read());
     let mut exchange = Box::new(Exchange {
         server,
         open: connection.open(origin.is_trusted),
         began: Instant::now(),
-        record: Record { client: origin.client, path, status: CLIENT_LEFT, ..Record::default() },
-        counter: Arc::clone(&table.unrouted),
+        record: Record { client: origin.client, status: CLIENT_LEFT, ..Record::default() },
+        counter: Some(Arc::clone(&table.unrouted)),
         content: Content::Own(None),
+        claim: None,
         is_http1,
     });
-    let mut response = match exchange.serve(&table, origin, request).await {
-        Ok(response) => response,
-        Err((status, why)) => exchange.text(status, format!("{status}: {why}\n")),
-    };
+    let served = serve(&mut exchange, &table, origin, request, interims).await;
+    let mut response = served.unwrap_or_else(|refusal| exchange.refuse(refusal));
     let status = response.status();
-    let is_malformed = status == StatusCode::BAD_REQUEST && matches!(exchange.content, Content::Own(_));
-    if is_http1 && status != StatusCode::SWITCHING_PROTOCOLS && (is_malformed || server.clients.is_retired()) {
-        response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+    if is_http1 && status != StatusCode::SWITCHING_PROTOCOLS {
+        let is_malformed = matches!(status.as_u16(), 400 | 405 | 431) && !exchange.record.reason.is_empty();
+        let has_unread_bytes = is_malformed || is_read.is_some_and(|it| !it.load(Relaxed));
+        if has_unread_bytes {
+            exchange.open.connection.watch.activity.lock().has_unread_bytes = true;
+        }
+        if has_unread_bytes || server.clients.is_retired() {
+            response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+        }
     }
     (exchange.record.status, exchange.open.is_answered) = (status.as_u16(), true);
     exchange.open.set_sending(!is_http1);
-    Ok(response.map(|()| exchange))
-}
-
-fn bad(why: &'static str) -> Refusal {
-    (StatusCode::BAD_REQUEST, why)
+    response.map(|()| exchange)
 }
 
 /// The host of a request as its client has written it.
-fn host_header(request: &Request<Incoming>) -> Option<HeaderValue> {
+fn host_header(request: &Request<Upload>) -> Option<HeaderValue> {
     let mut headers = request.headers().get_all(HOST).iter();
     match (request.uri().authority(), headers.next(), headers.next()) {
         (None, header, None) => header.cloned(),
@@ -103,198 +87,151 @@ fn host_header(request: &Request<Incoming>) -> Option<HeaderValue> {
     }
 }
 
-/// The answer to a challenge of ACME. It needs no state, so every node has it.
-fn challenge(table: &Table, path: &str) -> Option<String> {
+/// The answer to a challenge of the leader's order. Other tokens are those of a service that orders its own certificate.
+fn challenge(table: &Table, name: &str, path: &str) -> Option<String> {
     let token = path.strip_prefix(CHALLENGE_PATH)?;
     let is_token = !token.is_empty() && token.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
-    table.thumbprint.as_ref().filter(|_| is_token).map(|thumbprint| format!("{token}.{thumbprint}"))
+    let is_own = table.tokens.as_ref().is_none_or(|tokens| tokens.get(name).is_some_and(|own| own == token));
+    table.thumbprint.as_ref().filter(|_| is_token && is_own).map(|thumbprint| format!("{token}.{thumbprint}"))
 }
 
-impl Exchange {
-    /// Refuses what a container might read in another way. Returns the `Host` header.
-    fn check(&mut self, request: &Request<Incoming>) -> Result<HeaderValue, Refusal> {
-        if request.method().as_str().len() > MAX_METHOD_BYTES {
-            return Err(bad("the method is too long"));
-        }
-        self.record.method = request.method().clone();
-        let header = host_header(request).ok_or(bad("a request names exactly one host"))?;
-        self.record.host = header.to_str().ok().and_then(target::host).ok_or(bad("the host is not valid"))?;
-        let mut encodings = request.headers().get_all(TRANSFER_ENCODING).iter();
-        let is_plain =
-            encodings.next().is_none_or(|it| it.as_bytes().eq_ignore_ascii_case(b"chunked") && !self.open.had_length);
-        if !is_plain || encodings.next().is_some() || request.headers().get_all(CONTENT_LENGTH).iter().nth(1).is_some()
-        {
-            return Err(bad("the length of the body is ambiguous"));
-        }
-        if request.method() == Method::CONNECT {
-            return Err((StatusCode::METHOD_NOT_ALLOWED, "this is no forward proxy"));
-        }
-        if !target::is_unambiguous(request.uri().path()) {
-            return Err(bad("the path has `.`, `..`, a backslash, an encoded slash or a broken escape"));
-        }
-        Ok(header)
-    }
-
-    async fn serve(
-        &mut self,
-        table: &Table,
-        origin: Origin,
-        mut request: Box<Request<Incoming>>,
-    ) -> Result<Response<()>, Refusal> {
-        let header = self.check(&request)?;
-        let (name, uri) = (&self.record.host, request.uri());
-        // Without root, containers come from the other addresses of the host.
-        let is_own = self.open.connection.peer.is_loopback() && origin.client.is_some_and(|it| it.is_loopback());
-        let is_localhost = host::is_localhost(name);
-        let host = table.host(name).filter(|_| !is_localhost || is_own).ok_or(NOT_FOUND)?;
-        let tls = &host.entries[0].route.tls;
-        if let Some(answer) = challenge(table, uri.path()).filter(|_| *tls == Tls::Auto && !host::is_local(name)) {
-            return Ok(self.text(StatusCode::OK, answer));
-        }
-        let (entry, rest) = host.entry(uri.path()).ok_or(NOT_FOUND)?;
-        let (route, target) = (&entry.route, uri.path_and_query().map_or("/", |it| it.as_str()));
-        self.counter = Arc::clone(&entry.counter);
-        if route
-            .allow
-            .as_ref()
-            .is_some_and(|all| !all.iter().any(|subnet| origin.client.is_some_and(|it| subnet.contains(&it))))
-        {
-            return Err((StatusCode::FORBIDDEN, "this address is not allowed"));
-        }
-        if *tls != Tls::None && !origin.is_https && !is_localhost {
-            // A client that has used the usual port comes through a router or a balancer, which has the other one, too.
-            let is_direct = table.https_port != 443
-                && (table.http_port == 80 && !origin.is_trusted || header.as_bytes().contains(&b':'));
-            let port = if is_direct { format!(":{}", table.https_port) } else { String::new() };
-            return self.redirect(format!("https://{name}{port}{target}"));
-        }
-        let authorization = || request.headers().get(AUTHORIZATION)?.to_str().ok();
-        if route.basic_auth.is_some() && !authorization().is_some_and(|it| entry.knows(it)) {
-            let mut response = self.text(StatusCode::UNAUTHORIZED, format!("{}\n", StatusCode::UNAUTHORIZED));
-            response
-                .headers_mut()
-                .insert(WWW_AUTHENTICATE, HeaderValue::from_static(r#"Basic realm="restricted", charset="UTF-8""#));
-            return Ok(response);
-        }
-        if let Some(other) = &route.redirect {
-            let written = header.to_str().unwrap_or_default();
-            let port = written.find(':').filter(|_| table.host(other).is_some()).map_or("", |at| &written[at..]);
-            return self
-                .redirect(format!("{}://{other}{port}{target}", if origin.is_https { "https" } else { "http" }));
-        }
-        if self.open.is_surplus {
-            return Err((StatusCode::SERVICE_UNAVAILABLE, "too many open requests"));
-        }
-        if route.strip_path {
-            let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
-            *request.uri_mut() = format!("/{}{query}", rest.trim_start_matches('/'))
-                .parse()
-                .map_err(|_| bad("the path is not valid"))?;
-        }
-        self.relay(entry, origin, &header, request).await
-    }
-
-    async fn relay(
-        &mut self,
-        entry: &Entry,
-        origin: Origin,
-        host: &HeaderValue,
-        mut request: Box<Request<Incoming>>,
-    ) -> Result<Response<()>, Refusal> {
-        let (route, protocol) = (&entry.route, headers::upgrade(request.headers()));
-        headers::forward(request.headers_mut(), origin, &self.open.connection.peer_header, host);
-        if route.strip_path
-            && let Ok(prefix) = HeaderValue::from_str(&route.path)
-        {
-            request.headers_mut().insert(headers::FORWARDED_PREFIX, prefix);
-        }
-        let upgrade = protocol.map(|protocol| {
-            headers::announce_upgrade(request.headers_mut(), protocol);
-            hyper::upgrade::on(&mut *request)
-        });
-        let is_subscription =
-            request.method() == Method::GET && headers::is_event_stream(request.headers().get(ACCEPT));
-        let request = Box::new(request.map(|body| Upload::new(body, route.h2c)));
-        let (mut response, claim) =
-            forward::send(self.server, entry, host, request, &mut self.record.container).await?;
-        let switch =
-            (response.status() == StatusCode::SWITCHING_PROTOCOLS).then(|| response.headers_mut().remove(UPGRADE));
-        if response.headers().contains_key(TRANSFER_ENCODING) {
-            response.headers_mut().remove(CONTENT_LENGTH);
-        }
-        headers::remove_own(response.headers_mut(), |_| false);
-        *response.version_mut() = Version::HTTP_11;
-        if let Some(protocol) = switch {
-            let (client, protocol) = upgrade
-                .zip(protocol)
-                .ok_or((StatusCode::BAD_GATEWAY, "the container has switched protocols unasked"))?;
-            headers::announce_upgrade(response.headers_mut(), protocol);
-            let open = Arc::clone(&self.open.connection).open(origin.is_trusted);
-            self.open.connection.spawn(tunnel(open, client, hyper::upgrade::on(&mut response)));
-        }
-        // As a WebSocket, it has no end that a stop could wait for, and its client connects again.
-        let is_endless = is_subscription && headers::is_event_stream(response.headers().get(CONTENT_TYPE));
-        Ok(response.map(|body| self.content = Content::Relayed(body, (!is_endless).then_some(claim))))
-    }
-
-    fn text(&mut self, status: StatusCode, text: String) -> Response<()> {
-        self.content = Content::Own((self.record.method != Method::HEAD).then(|| text.into()));
-        let mut response = Response::new(());
-        *response.status_mut() = status;
-        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain"));
-        response
-    }
-
-    fn redirect(&self, url: String) -> Result<Response<()>, Refusal> {
-        Response::builder()
-            .status(StatusCode::PERMANENT_REDIRECT)
-            .header(LOCATION, url)
-            .body(())
-            .map_err(|_| bad("the path is not valid"))
-    }
+fn note(record: &mut Record, method: &Method, path: &str) {
+    record.method = if method.as_str().len() > MAX_METHOD_BYTES { Method::default() } else { method.clone() };
+    record.path = path[..path.floor_char_boundary(LOGGED_PATH_BYTES)].to_owned();
 }
 
-/// Copies the bytes of a WebSocket. It delays no stop of its container.
-async fn tunnel(_open: Open, client: OnUpgrade, container: OnUpgrade) -> Option<(u64, u64)> {
-    let (mut client, mut container) = (TokioIo::new(client.await.ok()?), TokioIo::new(container.await.ok()?));
-    tokio::io::copy_bidirectional(&mut client, &mut container).await.ok()
-}
-
-impl Body for Exchange {
-    type Data = Bytes;
-    type Error = hyper::Error;
-
-    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
-        let frame = match &mut self.content {
-            Content::Own(text) => Poll::Ready(text.take().map(Frame::data)),
-            Content::Relayed(body, _) => Pin::new(body).poll_frame(context)?,
+/// Refuses what a container might read in another way. Returns the `Host` header.
+fn check(exchange: &mut Exchange, request: &Request<Upload>) -> Result<HeaderValue, Refusal> {
+    let Some(header) = host_header(request) else {
+        let Some(malformed) = exchange.open.connection.watch.activity.lock().malformed.take() else {
+            return Err(bad("a request names exactly one host"));
         };
-        if !self.is_http1 {
-            self.open.set_sending(frame.is_ready());
-        }
-        let frame = ready!(frame);
-        self.record.bytes += frame.as_ref().and_then(Frame::data_ref).map_or(0, |data| data.len() as u64);
-        Poll::Ready(frame.map(Ok))
-    }
-
-    fn is_end_stream(&self) -> bool {
-        match &self.content {
-            Content::Own(text) => text.is_none(),
-            Content::Relayed(body, _) => body.is_end_stream(),
+        note(&mut exchange.record, &malformed.method, &malformed.path);
+        exchange.record.host = malformed.host;
+        return Err(malformed.refusal);
+    };
+    exchange.record.host = header.to_str().ok().and_then(target::host).ok_or(bad("the host is not valid"))?;
+    // A head of HTTP/1 was checked before hyper has read it.
+    if !exchange.is_http1 {
+        let fields = request.headers().iter().map(|(name, value)| name.as_str().len() + value.len());
+        if fields.sum::<usize>() + request.uri().path_and_query().map_or(0, |it| it.as_str().len()) > MAX_HEAD_BYTES {
+            return Err(HEAD_TOO_LARGE);
         }
     }
-
-    fn size_hint(&self) -> SizeHint {
-        match &self.content {
-            Content::Own(text) => SizeHint::with_exact(text.as_ref().map_or(0, |text| text.len() as u64)),
-            Content::Relayed(body, _) => body.size_hint(),
-        }
+    if request.headers().get_all(CONTENT_LENGTH).iter().nth(1).is_some()
+        || !headers::is_plain_encoding(request.headers())
+    {
+        return Err(AMBIGUOUS_LENGTH);
+    }
+    match request.method() {
+        &Method::CONNECT => Err((StatusCode::METHOD_NOT_ALLOWED, "this is no forward proxy")),
+        method if method.as_str().len() > MAX_METHOD_BYTES => Err(bad("the method is too long")),
+        _ if !request.uri().path().starts_with('/') => Err(bad("the path does not begin with a slash")),
+        _ => Ok(header),
     }
 }
 
-impl Drop for Exchange {
-    fn drop(&mut self) {
-        self.record.duration = self.began.elapsed();
-        self.server.history.add(std::mem::take(&mut self.record), &self.counter);
+async fn serve(
+    exchange: &mut Exchange,
+    table: &Table,
+    origin: Origin,
+    request: Box<Request<Upload>>,
+    interims: Interims<'_>,
+) -> Result<Response<()>, Refusal> {
+    let path = request.uri().path();
+    note(&mut exchange.record, request.method(), path);
+    if path == HEALTH_PATH {
+        // They would push all other requests out of the history.
+        exchange.counter = None;
+        return Ok(exchange.text(StatusCode::OK, "ok\n".to_owned()));
     }
+    let header = check(exchange, &request)?;
+    let name = &exchange.record.host;
+    // Without root, containers come from the other addresses of the host.
+    let is_own = exchange.open.connection.is_local && origin.client.is_some_and(|it| it.is_loopback());
+    let host = table.host(name).filter(|_| !host::is_localhost(name) || is_own).ok_or(NOT_FOUND)?;
+    let is_ordered = || host.entries[0].route.tls == Tls::Auto && !host::is_local(name);
+    if let Some(answer) = challenge(table, name, path).filter(|_| is_ordered()) {
+        return Ok(exchange.text(StatusCode::OK, answer));
+    }
+    let (entry, prefix_bytes) = match target::choose(&host.entries, |entry| &entry.route, path) {
+        target::Choice::Route(entry, rest) => (entry, path.len() - rest.len()),
+        target::Choice::None => return Err(NOT_FOUND),
+        target::Choice::Ambiguous => return Err(AMBIGUOUS_PATH),
+    };
+    exchange.counter = Some(Arc::clone(&entry.counter));
+    let served = match intercept(exchange, table, entry, origin, &request, (&header, prefix_bytes)).await {
+        Ok(None) => Relay { exchange, entry, origin, host: &header, interims }.run(request, prefix_bytes).await,
+        Ok(Some(response)) => Ok(response),
+        Err(refusal) => Err(refusal),
+    };
+    let mut response = served.unwrap_or_else(|refusal| exchange.refuse(refusal));
+    for (name, value) in &entry.headers {
+        // Sessions and caches depend on the other values of these.
+        if value.is_empty() || ![SET_COOKIE, VARY].contains(name) {
+            response.headers_mut().remove(name);
+        }
+        if !value.is_empty() {
+            response.headers_mut().append(name, value.clone());
+        }
+    }
+    Ok(response)
+}
+
+/// The proxy's own answer for a route, if it has one. `header` is the `Host`, and `prefix_bytes` of the path have matched the route.
+async fn intercept(
+    exchange: &mut Exchange,
+    table: &Table,
+    entry: &Entry,
+    origin: Origin,
+    request: &Request<Upload>,
+    (header, prefix_bytes): (&HeaderValue, usize),
+) -> Result<Option<Response<()>>, Refusal> {
+    let (route, name, uri) = (&entry.route, &exchange.record.host, request.uri());
+    let target = uri.path_and_query().map_or("/", |it| it.as_str());
+    if route
+        .allow
+        .as_ref()
+        .is_some_and(|all| !all.iter().any(|subnet| origin.client.is_some_and(|it| subnet.contains(&it))))
+    {
+        return Err((StatusCode::FORBIDDEN, "this address is not allowed"));
+    }
+    if route.tls != Tls::None && !origin.is_https && !host::is_localhost(name) {
+        // A client that has used the usual port comes through a router or a balancer, which has the other one, too.
+        let is_direct = table.https_port != 443
+            && (table.http_port == 80 && !origin.is_trusted || header.as_bytes().contains(&b':'));
+        let port = if is_direct { format!(":{}", table.https_port) } else { String::new() };
+        return redirect(format!("https://{name}{port}{target}")).map(Some);
+    }
+    if route.basic_auth.is_some() {
+        let authorization = request.headers().get(AUTHORIZATION).and_then(|it| it.to_str().ok());
+        if !Box::pin(entry.users.knows(authorization.unwrap_or_default())).await {
+            let mut response =
+                exchange.refuse((StatusCode::UNAUTHORIZED, "the user or the password is missing or wrong"));
+            let challenge = HeaderValue::from_static(r#"Basic realm="restricted", charset="UTF-8""#);
+            response.headers_mut().insert(WWW_AUTHENTICATE, challenge);
+            return Ok(Some(response));
+        }
+    }
+    if let Some(other) = &route.redirect {
+        let written = header.to_str().unwrap_or_default();
+        let port = written.find(':').filter(|_| table.host(other).is_some()).map_or("", |at| &written[at..]);
+        return redirect(format!("{}://{other}{port}{target}", if origin.is_https { "https" } else { "http" }))
+            .map(Some);
+    }
+    // A browser resolves the relative links of `/app` against `/`. Other requests have none, and their clients may follow no redirect.
+    let is_page =
+        [Method::GET, Method::HEAD].contains(request.method()) && headers::upgrade(request.headers()).is_none();
+    if route.strip_path && prefix_bytes > 0 && prefix_bytes == uri.path().len() && is_page {
+        return redirect(format!("{}/{}", route.path, &target[prefix_bytes..])).map(Some);
+    }
+    if exchange.open.is_surplus { Err((StatusCode::SERVICE_UNAVAILABLE, "too many open requests")) } else { Ok(None) }
+}
+
+fn redirect(url: String) -> Result<Response<()>, Refusal> {
+    let location = HeaderValue::from_bytes(url.as_bytes()).map_err(|_| bad("the path is not valid"))?;
+    let mut response = Response::new(());
+    *response.status_mut() = StatusCode::PERMANENT_REDIRECT;
+    response.headers_mut().insert(LOCATION, location);
+    Ok(response)
 }

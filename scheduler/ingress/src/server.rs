@@ -1,9 +1,12 @@
 //! The state that all connections share.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
+use std::time::SystemTime;
 
+use orch_certificate::{Certificate, local};
 use orch_spec::assignment::{IngressAssignment, NodeId};
+use orch_spec::ingress::Tls;
 use rustls::ServerConfig;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
@@ -26,12 +29,21 @@ pub(crate) struct Server {
     pub(crate) workers: Workers,
 }
 
+/// For a client that names no host, and for a host that has no certificate yet: the challenge of its first order may come by HTTPS.
+static STAND_IN: LazyLock<Option<Certificate>> =
+    LazyLock::new(|| Certificate::read(&local::stand_in(SystemTime::now()).ok()?).ok());
+
 #[derive(Debug)]
 struct Certificates(watch::Receiver<Arc<Table>>);
 
 impl ResolvesServerCert for Certificates {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        Some(Arc::clone(&self.0.borrow().host(hello.server_name()?)?.certificate.as_ref()?.1.key))
+        let table = self.0.borrow();
+        let own = match hello.server_name() {
+            Some(name) => &table.host(name).filter(|it| it.entries[0].route.tls != Tls::None)?.certificate,
+            None => &None,
+        };
+        own.as_ref().map(|(_, it)| it).or_else(|| STAND_IN.as_ref()).map(|it| Arc::clone(&it.key))
     }
 }
 
@@ -65,7 +77,10 @@ impl Server {
     pub(crate) fn configure(&self, node: &NodeId, assigned: &IngressAssignment) {
         let table = Table::new(assigned, &self.table(), |backend| self.backends.get(backend, node));
         self.table.send_replace(Arc::new(table));
-        self.backends.keep_only(&assigned.routes.iter().flat_map(|route| &route.backends).collect::<BTreeSet<_>>());
+        let logins = assigned.routes.iter().flat_map(|route| &route.login).flat_map(|login| &login.backends);
+        self.backends.keep_only(
+            &assigned.routes.iter().flat_map(|route| &route.backends).chain(logins).collect::<BTreeSet<_>>(),
+        );
     }
 
     /// Ends what has been unused for too long.

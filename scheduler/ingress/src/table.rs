@@ -1,19 +1,22 @@
 //! The routes and certificates of one assignment, prepared for look-ups.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 
-use base64::prelude::{BASE64_STANDARD, Engine};
+use hyper::header::{HeaderName, HeaderValue};
 use orch_certificate::Certificate;
 use orch_spec::assignment::{IngressAssignment, KeyedChain, RouteBackend};
-use orch_spec::ingress::{self, IpNet, Route, host};
-use sha2::{Digest, Sha256};
+use orch_spec::ingress::{IpNet, Route, host};
+use orch_spec::model::ContentBytes;
 
 use crate::backend::Backend;
+use crate::headers::Identity;
 use crate::history::Counter;
+use crate::sticky::Cookie;
 use crate::target;
+use crate::users::Users;
 
 #[derive(Debug, Default)]
 pub(crate) struct Table {
@@ -22,6 +25,10 @@ pub(crate) struct Table {
     pub(crate) https_port: u16,
     pub(crate) trusted_proxies: Vec<IpNet>,
     pub(crate) thumbprint: Option<String>,
+    /// See [`IngressAssignment::tokens`].
+    pub(crate) tokens: Option<BTreeMap<String, String>>,
+    /// By their secrets. They outlive a table, with the passwords that they have checked.
+    users: BTreeMap<Arc<ContentBytes>, Arc<Users>>,
     /// The addresses of all containers, and whether their node answers.
     pub(crate) containers: HashMap<IpAddr, bool>,
     /// By host and service; both are empty for `unrouted`.
@@ -31,7 +38,7 @@ pub(crate) struct Table {
 
 #[derive(Debug, Default)]
 pub(crate) struct Host {
-    /// The longest path first; never empty.
+    /// In the order of [`target::precedence`]; never empty.
     pub(crate) entries: Vec<Entry>,
     pub(crate) certificate: Option<(KeyedChain, Certificate)>,
 }
@@ -39,13 +46,27 @@ pub(crate) struct Host {
 #[derive(Debug)]
 pub(crate) struct Entry {
     pub(crate) route: Route,
+    pub(crate) containers: Pool,
+    /// Those of `forward_auth`.
+    pub(crate) login: Pool,
+    /// Present if its service relies on `forward_auth`.
+    pub(crate) identity: Option<Arc<Identity>>,
+    pub(crate) users: Arc<Users>,
+    /// That of `sticky`.
+    pub(crate) cookie: Option<Cookie>,
+    /// See [`Route::headers`].
+    pub(crate) headers: Vec<(HeaderName, HeaderValue)>,
+    pub(crate) counter: Arc<Counter>,
+}
+
+/// The containers that get new requests.
+#[derive(Debug, Default)]
+pub(crate) struct Pool {
+    /// A container is expected, so requests wait for one.
     pub(crate) waits: bool,
     pub(crate) backends: Vec<Arc<Backend>>,
     /// Where the next choice among equal containers begins.
     pub(crate) turn: AtomicUsize,
-    pub(crate) counter: Arc<Counter>,
-    /// Digests of `user:password`, so that the time of a comparison says nothing.
-    users: BTreeSet<[u8; 32]>,
 }
 
 impl Table {
@@ -59,27 +80,43 @@ impl Table {
             https_port: assigned.https_port,
             trusted_proxies: assigned.trusted_proxies.clone(),
             thumbprint: assigned.thumbprint.clone(),
-            containers: assigned.containers.iter().map(|it| (it.address, it.ready)).collect(),
+            tokens: assigned.tokens.clone(),
+            users: BTreeMap::new(),
+            containers: assigned.containers.iter().chain(&assigned.hosts).map(|it| (it.address, it.ready)).collect(),
             counters: [(Default::default(), Arc::clone(&former.unrouted))].into(),
             unrouted: Arc::clone(&former.unrouted),
             hosts: HashMap::new(),
         };
         for it in &assigned.routes {
             let counter = table.counters.entry((it.route.host.clone(), format!("{}_{}", it.stack, it.service)));
-            let users = it.users.iter().flat_map(|secret| ingress::users(&secret.0).unwrap_or_default());
-            table.hosts.entry(it.route.host.clone()).or_default().entries.push(Entry {
-                route: it.route.clone(),
-                waits: it.waits,
-                backends: it.backends.iter().map(&backend).collect(),
-                turn: AtomicUsize::new(0),
+            let users = table.users.entry(it.users.clone().unwrap_or_default());
+            let users = users.or_insert_with_key(|secret| {
+                former.users.get(secret).cloned().unwrap_or_else(|| Arc::new(Users::new(&secret.0)))
+            });
+            let pool = |waits, backends: &[RouteBackend]| Pool {
+                waits,
+                backends: backends.iter().map(&backend).collect(),
+                ..Pool::default()
+            };
+            let header = |(name, value): (&String, &String)| {
+                Some((name.parse().ok()?, HeaderValue::from_bytes(value.as_bytes()).ok()?))
+            };
+            let (route, login) = (&it.route, it.login.as_ref());
+            table.hosts.entry(route.host.clone()).or_default().entries.push(Entry {
+                route: Route { allow: login.map_or(&route.allow, |login| &login.allow).clone(), ..route.clone() },
+                containers: pool(it.waits, &it.backends),
+                login: login.map(|login| pool(login.waits, &login.backends)).unwrap_or_default(),
+                identity: login.map(|login| Arc::new(Identity::new(&login.headers, route.forward_auth.is_some()))),
+                users: Arc::clone(users),
+                cookie: route.sticky.then(|| Cookie::new(&it.stack, &it.service)),
+                headers: route.headers.iter().filter_map(header).collect(),
                 counter: Arc::clone(
                     counter.or_insert_with_key(|key| former.counters.get(key).cloned().unwrap_or_default()),
                 ),
-                users: users.map(|line| Sha256::digest(line).into()).collect(),
             });
         }
         for (name, host) in &mut table.hosts {
-            host.entries.sort_by_key(|entry| std::cmp::Reverse((entry.route.path.len(), entry.route.is_restricted())));
+            host.entries.sort_by_key(|entry| target::precedence(&entry.route));
             let Some(pair) = assigned.certificates.get(name) else { continue };
             let known = former.hosts.get(name).and_then(|host| host.certificate.as_ref());
             // Certificate and key are two secrets, which do not fit between their updates.
@@ -94,34 +131,13 @@ impl Table {
         self.hosts.get(name).or_else(|| self.hosts.get(&host::wildcard(name)?))
     }
 
+    pub(crate) fn trusts(&self, peer: IpAddr) -> bool {
+        self.trusted_proxies.iter().any(|subnet| subnet.contains(&peer))
+    }
+
     /// A route of an earlier table, if this one has the same restrictions for it.
     pub(crate) fn successor(&self, route: &Route) -> Option<&Entry> {
         let same = self.hosts.get(&route.host)?.entries.iter().find(|entry| entry.route.path == route.path);
-        same.filter(|entry| (&entry.route.allow, &entry.route.basic_auth) == (&route.allow, &route.basic_auth))
-    }
-}
-
-impl Host {
-    /// The route of a path, and the rest of the path.
-    pub(crate) fn entry<'p>(&self, path: &'p str) -> Option<(&Entry, &'p str)> {
-        // Many frameworks take `/ADMIN` for `/admin`.
-        let mut matching = self.entries.iter().filter_map(|entry| {
-            Some((entry, target::strip_prefix(path, &entry.route.path, entry.route.is_restricted())?))
-        });
-        let (longest, rest) = matching.next()?;
-        if longest.route.is_restricted() || path.strip_suffix(rest) == Some(longest.route.path.as_str()) {
-            return Some((longest, rest));
-        }
-        // A strict server does not take `/api/;x/public` for `/api/public`, so the restriction of `/api` holds.
-        matching.find(|(entry, _)| entry.route.is_restricted()).or(Some((longest, rest)))
-    }
-}
-
-impl Entry {
-    /// Whether the value of `Authorization` names one of its users.
-    pub(crate) fn knows(&self, authorization: &str) -> bool {
-        let encoded = authorization.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"));
-        let line = encoded.and_then(|(_, text)| BASE64_STANDARD.decode(text.trim()).ok());
-        line.is_some_and(|line| self.users.contains(&<[u8; 32]>::from(Sha256::digest(line))))
+        same.filter(|entry| entry.route.restrictions() == route.restrictions())
     }
 }

@@ -24,7 +24,7 @@ pub use cluster::{
     ServiceAssignment,
 };
 pub use encryption::{ENCRYPTION_PORT, EncryptionAssignment, EncryptionReport, EncryptionStep, NodeKeys};
-pub use ingress::{IngressAssignment, IngressReport, KeyedChain, RouteAssignment, RouteBackend};
+pub use ingress::{IngressAssignment, IngressReport, KeyedChain, LoginAssignment, RouteAssignment, RouteBackend};
 pub use options::StandaloneOptions;
 pub use orch_holder::Holder;
 
@@ -471,6 +471,8 @@ pub fn device_labels(names: &[String]) -> BTreeMap<String, String> {
 impl NodeFacts {
     /// The label that lists the architectures which the node emulates, separated by commas.
     pub const EMULATED: &str = "orch.emulated";
+    /// The label that lists the host's [pools of addresses](crate::address_pool), separated by commas.
+    pub const ADDRESS_POOLS: &str = "orch.address-pools";
     /// The label that lists the keys of services which the node carries out, and an older one would ignore.
     pub const ABILITIES: &str = "orch.abilities";
     /// In that list: the node can encrypt its tunnels.
@@ -479,6 +481,11 @@ impl NodeFacts {
     pub const CONFIRMED_STOPS: &str = "confirmed-stops";
     /// In that list: the node answers [`Assignment::anonymous_volumes`].
     pub const ANONYMOUS_VOLUMES: &str = "anonymous-volumes";
+    /// In that list: the node's proxy knows the keys of [`Route::has_newer_keys`](crate::ingress::Route::has_newer_keys), hashed
+    /// passwords and containers on the network of their host.
+    pub const ROUTE_KEYS: &str = "route-keys";
+    /// In that list: the node knows `userns_mode: keep-id`.
+    pub const KEEP_ID: &str = "keep-id";
     /// The label that lists the cgroup controllers which the node lacks.
     pub const MISSING_CONTROLLERS: &str = "orch.missing-controllers";
 
@@ -661,7 +668,7 @@ pub struct NodeFacts {
     pub id: NodeId,
     /// Its host name.
     pub hostname: String,
-    /// Subnets that the host routes or holds, in CIDR form: address pools keep out of them.
+    /// Subnets that the host routes or holds, its addresses and its gateways, in CIDR form: new networks keep out of them.
     pub routes: Vec<String>,
     /// Usable CPUs.
     pub cpus: u32,

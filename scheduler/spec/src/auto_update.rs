@@ -95,15 +95,12 @@ impl ServiceSpec {
 pub(crate) fn check(report: &mut Report, tree: &Node, spec: &StackSpec) {
     for (name, service) in &spec.services {
         let Some(node) = tree.get("services").and_then(|it| it.get(name)?.get(KEY)) else { continue };
-        let text = match (service.auto_update(), spec.services.iter().find(|(_, other)| other.joins(name))) {
-            (Err(why), _) => why,
-            (Ok(Some(_)), Some((other, _))) => {
-                format!("`{KEY}` could not roll it back, since `{other}` joins one of its namespaces")
-            }
-            (Ok(Some(AutoUpdate { login: Some(key), .. })), _) if !spec.secrets.contains_key(&key) => {
+        let text = match service.auto_update() {
+            Err(why) => why,
+            Ok(Some(AutoUpdate { login: Some(key), .. })) if !spec.secrets.contains_key(&key) => {
                 format!("`{KEY}`: the file defines no secret `{key}`")
             }
-            (Ok(_), _) => continue,
+            Ok(_) => continue,
         };
         report.add(Problem::error(code::BAD_VALUE, format!("service `{name}`: {text}")).at(node.span, ""));
     }

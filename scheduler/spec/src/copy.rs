@@ -67,7 +67,7 @@ pub(crate) fn rewrite(report: &mut Report, tree: &mut Node, copy: &CopyOf) {
         crate::snapshot::replace_included(tree, &included);
     }
     let written = written_volumes(tree);
-    crate::ingress::file::rewrite_for_copy(tree, &copy.name);
+    crate::ingress::file::rewrite_for_copy(tree, &copy.original, &copy.name);
     if let Some(snapshots) = tree.get_mut(crate::snapshot::KEY) {
         remove(snapshots, "schedule");
         remove(snapshots, "verify");

@@ -1,14 +1,19 @@
 //! `x-ingress`: the host names and paths by which requests reach a service.
 
 pub(crate) mod file;
+mod forward_auth;
+mod headers;
 pub mod host;
+mod users;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 pub use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
+pub use self::forward_auth::ForwardAuth;
+pub use self::users::{Password, User, users};
 use crate::model::{Data, NetworkMode, Protocol, ServiceSpec};
 use crate::suggest::suggest;
 
@@ -20,7 +25,21 @@ const DEFAULT_PORT: u16 = 80;
 const MAX_ROUTES: usize = 1000;
 /// Far more than the prefix of an application needs.
 const MAX_PATH_BYTES: usize = 1024;
-const KEYS: [&str; 9] = ["host", "path", "strip_path", "port", "protocol", "tls", "redirect", "allow", "basic_auth"];
+const KEYS: [&str; 13] = [
+    "host",
+    "path",
+    "strip_path",
+    "port",
+    "protocol",
+    "tls",
+    "redirect",
+    "allow",
+    "basic_auth",
+    "forward_auth",
+    "sticky",
+    "compress",
+    "headers",
+];
 
 /// One route.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,6 +63,29 @@ pub struct Route {
     pub allow: Option<Vec<IpNet>>,
     /// The key of the secret with its users.
     pub basic_auth: Option<String>,
+    /// The service that decides about each request.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub forward_auth: Option<ForwardAuth>,
+    /// The containers speak HTTP/1.1 with TLS.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub https: bool,
+    /// A cookie keeps each client at one container.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub sticky: bool,
+    /// The proxy compresses answers.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub compress: bool,
+    /// Headers of its answers, by their names in lower case. An empty value removes one.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub headers: BTreeMap<String, String>,
+}
+
+/// Which clients a route refuses. Whatever compares or carries over restrictions uses this, so that it misses none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Restrictions<'r> {
+    allow: Option<&'r [IpNet]>,
+    basic_auth: Option<&'r String>,
+    forward_auth: Option<&'r ForwardAuth>,
 }
 
 /// The source of a certificate.
@@ -100,22 +142,13 @@ pub fn image_port(exposed: &[u16]) -> Result<u16, Mistake> {
     }
 }
 
-/// The lines `user:password` of a secret.
-///
-/// # Errors
-/// Names the first wrong line by its number.
-pub fn users(secret: &[u8]) -> Result<Vec<&str>, String> {
-    const HASHES: [&str; 8] = ["$2a$", "$2b$", "$2y$", "$apr1$", "$1$", "$5$", "$6$", "{SHA}"];
-    let text = std::str::from_utf8(secret).map_err(|_| "it is not UTF-8")?.trim_start_matches('\u{feff}');
-    let lines = (1..).zip(text.lines()).filter(|(_, line)| !line.trim().is_empty() && !line.starts_with('#'));
-    let users = lines.map(|(number, line)| match line.split_once(':') {
-        None | Some(("", _) | (_, "")) => Err(format!("line {number} is not `user:password`")),
-        Some((_, password)) if HASHES.iter().any(|hash| password.starts_with(hash)) => {
-            Err(format!("line {number} has a hash; write the password itself"))
-        }
-        Some(_) => Ok(line),
-    });
-    Some(users.collect::<Result<Vec<_>, _>>()?).filter(|all| !all.is_empty()).ok_or_else(|| "it has no user".to_owned())
+fn port(text: &str) -> Result<u16, String> {
+    text.parse().ok().filter(|it| *it > 0).ok_or_else(|| "`port` is a number from 1 to 65535".to_owned())
+}
+
+fn unknown_key(key: &str, keys: &[&'static str]) -> String {
+    let help = suggest(key, keys.iter().copied()).unwrap_or_else(|| format!("the keys are {}", keys.join(", ")));
+    format!("unknown key `{key}`; {help}")
 }
 
 fn path(text: &str) -> Result<String, String> {
@@ -177,7 +210,9 @@ impl Route {
             if *target == route.host || target.starts_with('*') {
                 return Err(mistake("redirect", "`redirect` names one other host"));
             }
-            let unused = ["port", "protocol", "strip_path"].into_iter().find(|key| value.get(key).is_some());
+            let unused = ["port", "protocol", "strip_path", "sticky", "compress"]
+                .into_iter()
+                .find(|key| value.get(key).is_some());
             return unused.map_or(Ok(route), |key| Err(mistake(key, format!("`{key}` has no effect with `redirect`"))));
         }
         if route.port.is_none() && ports.len() > 1 {
@@ -190,16 +225,17 @@ impl Route {
     fn set(&mut self, key: &str, value: &Data) -> Result<(), String> {
         let word = text(value);
         let secret = |value: Option<&Data>| value.map(text).filter(|name| !name.is_empty());
+        let flag = || word.parse().map_err(|_| format!("`{key}` is `true` or `false`"));
         match (key, word.as_str()) {
             ("host", name) => self.host = host::parse(name)?,
             ("redirect", name) => self.redirect = Some(host::parse(name)?),
             ("path", prefix) => self.path = path(prefix)?,
-            ("strip_path", flag) => self.strip_path = flag.parse().map_err(|_| "`strip_path` is `true` or `false`")?,
-            ("port", port) => {
-                self.port = Some(port.parse().ok().filter(|it| *it > 0).ok_or("`port` is a number from 1 to 65535")?)
-            }
-            ("protocol", "http" | "h2c") => self.h2c = word == "h2c",
-            ("protocol", _) => return Err("`protocol` is `http`, or `h2c` for gRPC".to_owned()),
+            ("strip_path", _) => self.strip_path = flag()?,
+            ("sticky", _) => self.sticky = flag()?,
+            ("compress", _) => self.compress = flag()?,
+            ("port", number) => self.port = Some(port(number)?),
+            ("protocol", "http" | "h2c" | "https") => (self.h2c, self.https) = (word == "h2c", word == "https"),
+            ("protocol", _) => return Err("`protocol` is `http`, `https`, or `h2c` for gRPC".to_owned()),
             ("tls", "auto") => self.tls = Tls::Auto,
             ("tls", "none") => self.tls = Tls::None,
             ("tls", _) => match (value, secret(value.get("certificate")), secret(value.get("key"))) {
@@ -212,11 +248,11 @@ impl Route {
                 self.allow = Some(items(value).iter().map(|it| subnet(&text(it))).collect::<Result<_, _>>()?)
             }
             ("basic_auth", _) => self.basic_auth = Some(secret(Some(value)).ok_or("`basic_auth` names a secret")?),
-            _ => {
-                let help =
-                    suggest(key, KEYS.into_iter()).unwrap_or_else(|| format!("the keys are {}", KEYS.join(", ")));
-                return Err(format!("unknown key `{key}`; {help}"));
+            ("forward_auth", _) => {
+                self.forward_auth = Some(ForwardAuth::parse(value).map_err(|why| format!("`{key}`: {why}"))?)
             }
+            ("headers", _) => self.headers = headers::parse(value).map_err(|why| format!("`{key}`: {why}"))?,
+            _ => return Err(unknown_key(key, &KEYS)),
         }
         Ok(())
     }
@@ -229,7 +265,47 @@ impl Route {
 
     /// Whether it refuses some clients.
     pub fn is_restricted(&self) -> bool {
-        self.allow.is_some() || self.basic_auth.is_some()
+        self.restrictions() != Restrictions::default()
+    }
+
+    /// Which clients it refuses.
+    pub fn restrictions(&self) -> Restrictions<'_> {
+        // Without `..`, so that a new key must be judged here.
+        let Self {
+            allow,
+            basic_auth,
+            forward_auth,
+            host: _,
+            path: _,
+            strip_path: _,
+            port: _,
+            h2c: _,
+            https: _,
+            tls: _,
+            redirect: _,
+            sticky: _,
+            compress: _,
+            headers: _,
+        } = self;
+        Restrictions { allow: allow.as_deref(), basic_auth: basic_auth.as_ref(), forward_auth: forward_auth.as_ref() }
+    }
+
+    /// Replaces its restrictions.
+    pub fn restrict(&mut self, Restrictions { allow, basic_auth, forward_auth }: Restrictions<'_>) {
+        (self.allow, self.basic_auth, self.forward_auth) =
+            (allow.map(Vec::from), basic_auth.cloned(), forward_auth.cloned());
+    }
+
+    /// Whether its host and path, or its wildcard and prefix, match the requests of another route.
+    pub fn covers(&self, other: &Self) -> bool {
+        let rest = other.path.strip_prefix(self.path.trim_end_matches('/'));
+        (self.host == other.host || host::wildcard(&other.host).as_ref() == Some(&self.host))
+            && rest.is_some_and(|it| it.is_empty() || it.starts_with('/'))
+    }
+
+    /// Whether it has a key that 0.2.0 lacks.
+    pub fn has_newer_keys(&self) -> bool {
+        self.forward_auth.is_some() || self.https || self.sticky || self.compress || !self.headers.is_empty()
     }
 
     /// The route as a file has it.
@@ -247,11 +323,16 @@ impl Route {
             Some(text(&self.path)),
             self.strip_path.then_some(Data::Bool(true)),
             self.port.map(|port| Data::Int(port.into())),
-            self.h2c.then(|| text(&"h2c")),
+            self.h2c.then(|| text(&"h2c")).or(self.https.then(|| text(&"https"))),
             tls,
             self.redirect.clone().map(Data::Text),
             self.allow.as_ref().map(|all| Data::List(all.iter().map(|it| text(it)).collect())),
             self.basic_auth.clone().map(Data::Text),
+            self.forward_auth.as_ref().map(ForwardAuth::to_data),
+            self.sticky.then_some(Data::Bool(true)),
+            self.compress.then_some(Data::Bool(true)),
+            (!self.headers.is_empty())
+                .then(|| Data::Map(self.headers.iter().map(|(name, it)| (name.clone(), text(it))).collect())),
         ];
         Data::Map(KEYS.into_iter().zip(values).filter_map(|(key, value)| Some((key.to_owned(), value?))).collect())
     }
@@ -281,8 +362,8 @@ impl ServiceSpec {
         let ports = if values.is_empty() { BTreeSet::new() } else { self.tcp_ports() };
         values.iter().take(MAX_ROUTES + 1).enumerate().map(move |(index, value)| match () {
             () if index == MAX_ROUTES => Err(mistake("", format!("a service has at most {MAX_ROUTES} routes"))),
-            () if self.network_mode != NetworkMode::Stack => {
-                Err(mistake("", "it cannot be combined with `network_mode`"))
+            () if !matches!(self.network_mode, NetworkMode::Stack | NetworkMode::Host) => {
+                Err(mistake("", "of the values of `network_mode`, only `host` can have routes"))
             }
             () if self.deploy.mode.is_job() => Err(mistake("", "a job has no routes")),
             () => Route::parse(value, &ports),
@@ -317,19 +398,19 @@ mod tests {
         let (tls, allow) = (Tls::Own { certificate: "c".into(), key: "k".into() }, Some(vec![subnet("::1").unwrap()]));
         let routes = [
             Route { redirect: Some("b.test".into()), tls: Tls::None, ..plain.clone() },
+            Route {
+                forward_auth: Some(ForwardAuth::parse(&Data::Text("auth:81/a".into())).unwrap()),
+                headers: [("a".into(), "b".into()), ("server".into(), String::new())].into(),
+                https: true,
+                sticky: true,
+                compress: true,
+                ..plain.clone()
+            },
             Route { strip_path: true, port: Some(81), h2c: true, tls, allow, basic_auth: Some("u".into()), ..plain },
         ];
         let mut spec = ServiceSpec::default();
         spec.set_routes(&routes);
         assert_eq!(spec.routes().unwrap(), routes);
-    }
-
-    #[test]
-    fn users_are_read_as_editors_save_them_and_hashes_refused() {
-        assert_eq!(users(b"\xef\xbb\xbfann:a:b\r\n\r\n# gone:x\nbo:c"), Ok(vec!["ann:a:b", "bo:c"]));
-        for wrong in [&b""[..], b"ann", b"ann:", b":x", b"ann:$apr1$abc", b"\xff\xfea\0:\0b\0"] {
-            assert!(users(wrong).is_err(), "{wrong:?}");
-        }
     }
 
     #[test]

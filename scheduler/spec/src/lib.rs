@@ -10,6 +10,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod address_pool;
 pub mod assignment;
 pub mod auto_update;
 mod bind;

@@ -198,7 +198,24 @@ pub(crate) fn uts_mode(text: &str) -> Canonical {
 
 /// `auto` is Podman's word for a private user namespace with ids that no other container has.
 pub(crate) fn userns_mode(text: &str) -> Canonical {
-    namespace(text, "user", &["host", "auto"], false)
+    if kept_user(text).is_some() {
+        return Ok(text.to_owned());
+    }
+    namespace(text, "user", &["host", "auto", "keep-id"], false)
+}
+
+/// The user in Podman's `keep-id:uid=1000,gid=1000`, as `user` names it.
+pub(crate) fn kept_user(text: &str) -> Option<String> {
+    let options: Vec<_> =
+        text.strip_prefix("keep-id:")?.split(',').map(|it| it.split_once('=')).collect::<Option<_>>()?;
+    let number = |text: &str| text.parse::<u32>().ok();
+    match options[..] {
+        [("uid", uid)] => Some(number(uid)?.to_string()),
+        [("uid", uid), ("gid", gid)] | [("gid", gid), ("uid", uid)] => {
+            Some(format!("{}:{}", number(uid)?, number(gid)?))
+        }
+        _ => None,
+    }
 }
 
 /// Linux's capabilities as of 5.9, the last to add one (include/uapi/linux/capability.h), and `ALL`.

@@ -6,16 +6,17 @@ use std::time::Duration;
 use axum::Json;
 use axum::Router;
 use axum::extract::{Path, State as Inject};
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use orch_api::control::Reachability;
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::ingress::{CertificateState, CertificateView, IngressUpdate, IngressView, RouteView};
 use orch_api::router::Serve;
 use orch_api::routes;
 use orch_certificate::{Certificate, acme};
-use orch_core::{Command, IngressCommand, IngressSettings, State};
+use orch_core::{Command, ExternalAccount, IngressCommand, IngressSettings, State};
 use orch_spec::assignment::KeyedChain;
 use orch_spec::ingress::{self, Tls, host};
-use orch_spec::model::{LIVE_KEYS, StackSpec};
+use orch_spec::model::{ContentBytes, LIVE_KEYS, StackSpec};
 
 use super::view::ingress as view;
 use super::{Body, Injected, Reply, Server, not_found, propose};
@@ -26,6 +27,8 @@ use crate::control::Control;
 const ORDER_TIMEOUT: Duration = Duration::from_secs(27);
 /// The roots are part of the state. Those of a whole distribution have 200 kB.
 const MAX_ROOTS_BYTES: usize = 1 << 20;
+/// Key IDs and HMAC keys have under a hundred bytes.
+const MAX_BINDING_BYTES: usize = 1024;
 
 pub(super) fn routes() -> Router<Arc<Server>> {
     Router::new()
@@ -114,6 +117,19 @@ async fn of_stack(Inject(server): Injected, Path(name): Path<String>) -> Reply<V
     server.control.read(found).map(Json).ok_or_else(|| not_found("stack", &name))
 }
 
+/// An empty ID removes the binding.
+fn binding(id: String, key: Option<String>) -> Result<Option<ExternalAccount>, String> {
+    if id.is_empty() {
+        return Ok(None);
+    }
+    let text = key.unwrap_or_default().trim().trim_end_matches('=').replace('+', "-").replace('/', "_");
+    let key = BASE64_URL_SAFE_NO_PAD.decode(text).ok().filter(|key| (1..=MAX_BINDING_BYTES).contains(&key.len()));
+    let key = key
+        .filter(|_| id.len() <= MAX_BINDING_BYTES)
+        .ok_or("an external account needs its key ID, and its HMAC key in Base64")?;
+    Ok(Some(ExternalAccount { id, key: ContentBytes(key) }))
+}
+
 fn changed(former: IngressSettings, update: IngressUpdate) -> Result<IngressSettings, String> {
     let subnets =
         update.trusted_proxies.map(|all| all.iter().map(|text| ingress::subnet(text)).collect()).transpose()?;
@@ -126,6 +142,11 @@ fn changed(former: IngressSettings, update: IngressUpdate) -> Result<IngressSett
         acme_directory: directory.unwrap_or(former.acme_directory),
         acme_ca: update.acme_ca.unwrap_or(former.acme_ca),
         acme_email: update.acme_email.unwrap_or(former.acme_email),
+        acme_binding: match (update.acme_eab_kid, update.acme_eab_hmac_key) {
+            (Some(id), key) => binding(id, key)?,
+            (None, Some(_)) => return Err("the HMAC key of an external account needs its key ID".to_owned()),
+            (None, None) => former.acme_binding,
+        },
     };
     if new.http_port == new.https_port || new.http_port == 0 || new.https_port == 0 {
         return Err("HTTP and HTTPS need two different ports from 1 to 65535".to_owned());
@@ -147,6 +168,9 @@ fn changed(former: IngressSettings, update: IngressUpdate) -> Result<IngressSett
 async fn update(Inject(server): Injected, body: Body<IngressUpdate>) -> Reply<IngressView> {
     let Json(request) = body?;
     require_support(&server.control).await?;
+    if request.acme_eab_kid.is_some() {
+        super::rules::require(&server.control, State::knows_acme_details, "no external accounts").await?;
+    }
     let (former, known) = server.control.read(|state| (state.ingress.settings.clone(), view::node_problems(state)));
     let settings = changed(former.clone(), request).map_err(invalid)?;
     let configure = async |settings| {

@@ -144,6 +144,7 @@ pub(crate) fn service(state: &State, stack: &str, name: &str, one_shot: bool) ->
         update: service.rollout.as_ref().map(update),
         orphan: service.orphan,
         profiles: spec.profiles.clone(),
+        lacks_restart_policy: tasks.iter().any(|task| state.lacks_restart_policy(task)),
         auto_update: revision.updates_itself,
         auto_update_error: service.auto_update_failure().filter(|_| revision.updates_itself),
         health_check: spec

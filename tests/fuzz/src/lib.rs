@@ -47,6 +47,8 @@ const TARGETS: &[Target] = &[
     Target { name: "image_archive", run: image::archive, seeds: image::archive_seeds },
     Target { name: "grpc", run: grpc::run, seeds: grpc::seeds },
     Target { name: "request", run: request::head, seeds: request::head_seeds },
+    Target { name: "request_path", run: request::path, seeds: request::path_seeds },
+    Target { name: "request_stream", run: request::stream, seeds: request::stream_seeds },
     Target { name: "syn", run: request::syn, seeds: request::syn_seeds },
     Target { name: "template", run: template::run, seeds: template::seeds },
     Target { name: "seccomp", run: seccomp::run, seeds: seccomp::seeds },

@@ -166,6 +166,16 @@ fn requests_survive_mutations() {
 }
 
 #[test]
+fn no_reading_of_a_path_passes_a_guard() {
+    check("request_path", 3000);
+}
+
+#[test]
+fn streams_of_clients_survive_mutations() {
+    check("request_stream", 10_000);
+}
+
+#[test]
 fn held_packets_survive_mutations() {
     check("syn", 20_000);
 }

@@ -125,3 +125,13 @@ fn key_without_effect_is_reported_once_and_impossible_setting_before_anything_is
     host.orch(&["down", "-v", "-t", "1"]).ok();
     host.leaves_no_trace();
 }
+
+#[test]
+fn replica_that_stays_stopped_after_exit_code_0_is_pointed_out() {
+    let hosts = Hosts::cluster(&[]);
+    hosts.load("busybox");
+    let host = hosts.host(1);
+    host.stack("name: s\nservices: {worker: {image: busybox, command: 'true', deploy: {replicas: 1}}}");
+    host.orch(&["up", "-d"]).ok().says(&["service worker has no restart policy", "`restart: always`"]);
+    says(host, &["service", "ls"], "s_worker has exited with code 0 and has no restart policy", true);
+}

@@ -120,6 +120,30 @@ services: {{web: {{{WEB}, volumes: [/data], x-auto-update: {{every: 1s, login: l
 }
 
 #[test]
+fn containers_in_the_network_of_an_updated_one_follow_it_forth_and_back() {
+    let host = Host::with_busybox();
+    let _registry = Registry::start(&host, Place::Host, 5000, &Settings::default());
+    publish(&host, "1", "one");
+    host.stack(&format!(
+        "services:
+  web: {{{WEB}, x-auto-update: 1s}}
+  app: {{image: busybox, init: true, command: 'nc -ll -p 80 -e echo page', network_mode: 'service:web'}}
+  side: {{image: busybox, init: true, command: sleep infinity, network_mode: 'service:app'}}"
+    ));
+    host.up();
+    for (published, status) in [("two", "completed"), ("broken", "rollback_completed")] {
+        publish(&host, "1", published);
+        wait_for(&host, "two", &[status]);
+        until(WAIT_TIMEOUT, "all share a network again", || {
+            ["web", "side"].iter().all(|it| host.orch(&["exec", "-T", it, "nc", "127.0.0.1", "80"]).text() == "page")
+        });
+    }
+    let before = host.running();
+    host.up();
+    assert_eq!(host.running(), before);
+}
+
+#[test]
 fn undo_takes_back_the_automatic_updates_of_all_services_of_a_release() {
     let host = Host::with_busybox();
     let _registry = Registry::open(&host);

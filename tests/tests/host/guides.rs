@@ -12,6 +12,13 @@ fn host_for_the_shop() -> Host {
     host
 }
 
+/// A host on which an ordinary user, too, can have ports 80 and 443.
+fn host_with_low_ports() -> Host {
+    let host = orch_tests::ingress::host();
+    host.load("busybox");
+    host
+}
+
 #[test]
 fn stack_of_readme_runs_as_shown() {
     let host = host_for_the_shop();
@@ -50,6 +57,21 @@ fn guides_of_backups_and_of_a_lost_host_run_as_shown() {
 #[test]
 fn guide_of_ci_runs_as_shown() {
     guide::run(&Host::with_busybox(), "docs/guides/ci.md");
+}
+
+#[test]
+fn guide_of_https_runs_as_shown() {
+    guide::run(&host_with_low_ports(), "docs/guides/https.md");
+}
+
+#[test]
+fn guide_of_balancers_runs_as_shown() {
+    guide::run(&host_with_low_ports(), "docs/guides/balancer.md");
+}
+
+#[test]
+fn guide_of_logins_runs_as_shown() {
+    guide::run(&host_with_low_ports(), "docs/guides/login.md");
 }
 
 #[test]

@@ -269,6 +269,31 @@ fn relays(host: &Host) -> Vec<orch_tests::process::Identity> {
 }
 
 #[test]
+fn user_of_a_container_with_keep_id_is_the_ordinary_user() {
+    let host = of_kind(HostKind::Rootless);
+    let service =
+        |keys: &str| format!("{{image: busybox, init: true, command: sleep infinity, volumes: ['.:/work'], {keys}}}");
+    host.write("s", "hidden");
+    host.stack(&format!(
+        "secrets: {{s: {{file: s}}}}\nservices: {{own: {}, named: {}, mapped: {}}}",
+        service("userns_mode: keep-id"),
+        service("userns_mode: keep-id, user: '999:999', secrets: [{source: s, uid: '999', mode: 0400}]"),
+        service("userns_mode: 'keep-id:uid=998,gid=997'")
+    ));
+    host.up();
+    for (name, uid) in [("own", USER), ("named", 999), ("mapped", 998)] {
+        assert_eq!(
+            host.exec(name, &format!("touch /work/{name}; id -u; stat -c %u /work/{name}")),
+            format!("{uid}\n{uid}")
+        );
+        assert_eq!(host.folder().join(name).metadata().unwrap().uid(), USER);
+    }
+    assert_eq!(host.exec("named", "cat /run/secrets/s"), "hidden");
+    assert_eq!(host.exec("named", "readlink /proc/$(pidof sleep)/cwd"), "/");
+    host.orch(&["run", "--rm", "-T", "named", "rm", "/work/own"]).ok();
+}
+
+#[test]
 fn containers_and_ports_of_an_ordinary_user_outlive_the_agent_and_the_relay() {
     let host = of_kind(HostKind::Rootless);
     write_stack(&host);

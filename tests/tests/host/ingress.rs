@@ -5,33 +5,9 @@ use std::net::{Ipv4Addr, TcpListener};
 
 use nix::sys::signal::Signal;
 use orch_tests::host::{Host, RUN};
-use orch_tests::ingress::{Connection, ECHO, has};
+use orch_tests::ingress::{Connection, ECHO, PLAIN, connect, deploy, get, has, host};
 use orch_tests::machine::{ADDRESS, NEIGHBOUR, Place};
 use orch_tests::wait::{WAIT_TIMEOUT, until};
-
-const PLAIN: &str = "x-ingress: {host: shop.test, tls: none}";
-
-fn host() -> Host {
-    let host = Host::new();
-    // For the hosts without root.
-    host.sh(Place::Host, "echo 0 >/proc/sys/net/ipv4/ip_unprivileged_port_start");
-    host.start_agent();
-    host.load("web");
-    host
-}
-
-fn deploy(host: &Host, keys: &str) {
-    host.echo_stack(&format!("  web: {{{ECHO}, {keys}}}"));
-    host.up();
-}
-
-fn get(host: &Host, arguments: &str) -> String {
-    host.curl(Place::Neighbour, ADDRESS, arguments)
-}
-
-fn connect(host: &Host) -> Connection {
-    host.inside(Place::Neighbour, || Connection::open(ADDRESS)).expect("the proxy listens")
-}
 
 #[test]
 fn requests_reach_their_service_by_host_and_path() {
@@ -90,7 +66,7 @@ fn requests_reach_their_service_by_host_and_path() {
     has(&get(&host, "http://shop.test/"), &["\n404"]);
     assert_eq!(host.running(), before);
     host.orch(&["stop", "api"]).ok();
-    has(&secure("-m 20 https://store.test/api"), &["\n503"]);
+    has(&secure("-m 20 https://store.test/api/"), &["\n503"]);
     host.down();
     until(WAIT_TIMEOUT, "the proxy has exited", || host.proxies().is_empty());
     has(&get(&host, "http://store.test/"), &["curl: (7)"]);
@@ -298,7 +274,12 @@ fn mistakes_are_named_with_their_place() {
         ("x-ingress: {host: a.test, prot: 80}", "did you mean `port`"),
         ("x-ingress: '*.example.com'", "no certificate by ACME"),
         ("x-ingress: a.test, expose: [80, 81]", "several ports"),
-        ("x-ingress: a.test, network_mode: host", "network_mode"),
+        ("x-ingress: a.test, network_mode: none", "network_mode"),
+        ("x-ingress: {host: a.test, forward_auth: 'login:81/a'}", "no service `login`"),
+        ("x-ingress: {host: a.test, forward_auth: 'https://a.test/'}", "asks a service by HTTP"),
+        ("x-ingress: {host: a.test, headers: {Content-Length: 1}}", "sets `Content-Length` itself"),
+        ("x-ingress: {host: a.test, headers: {A: \"b\\nC: d\"}}", "one line"),
+        ("x-ingress: {host: a.test, sticky: cookie}", "`true` or `false`"),
         ("x-ingress: a.test, networks: [closed]", "internal"),
         ("x-ingress: [a.test, A.test]", "two routes"),
         ("x-ingress: [a.test, {host: a.test, path: /b, tls: none}]", "the same `tls`"),

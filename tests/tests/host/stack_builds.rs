@@ -18,7 +18,7 @@ services:
     build: {context: ./web, additional_contexts: {common: 'service:base'}}
     command: cat /www/index.html /common
   api:
-    build: {context: ./api, args: {GREETING: hello}, tags: ['shop-api:v1']}
+    build: {context: ./api, pull: true, args: {GREETING: hello}, tags: ['shop-api:v1']}
     command: cat /greeting",
     );
     host.write("base/Dockerfile", "FROM busybox\nRUN echo common > /common\n");

@@ -60,7 +60,13 @@ pub(crate) struct IngressUpdate {
     /// Contact of the ACME account
     #[arg(long, value_name = "ADDRESS")]
     pub acme_email: Option<String>,
-    /// Believe the forwarding headers of these clients; replaces the list
+    /// Key ID of an external account (EAB), for CAs such as ZeroSSL and Google
+    #[arg(long, value_name = "ID", allow_hyphen_values = true)]
+    pub acme_eab_kid: Option<String>,
+    /// HMAC key of that account; `-` reads it from standard input
+    #[arg(long, value_name = "KEY", requires = "acme_eab_kid", allow_hyphen_values = true)]
+    pub acme_eab_hmac_key: Option<String>,
+    /// Believe the forwarding headers and the PROXY protocol of these clients; replaces the list
     #[arg(long, value_name = "SUBNET", value_delimiter = ',')]
     pub trusted_proxy: Option<Vec<String>>,
 }

@@ -228,7 +228,7 @@ pub(crate) struct ContainerRun {
     /// Cgroup namespace: private or host
     #[arg(long, value_name = "MODE")]
     pub cgroupns: Option<String>,
-    /// User namespace: host, or auto for a separate ID range
+    /// User namespace: host, auto for a separate ID range, or keep-id to act as yourself without root
     #[arg(long, value_name = "MODE")]
     pub userns: Option<String>,
     /// Signal that stops the container

@@ -111,6 +111,7 @@ pub(crate) fn request(
         no_cache: build.no_cache || options.no_cache,
         no_cache_filter: build.no_cache_filter.clone(),
         pull: build.pull || options.pull,
+        built_images: Vec::new(),
         secrets: sources.secrets,
         ssh,
         source_date_epoch: sources.source_date_epoch,

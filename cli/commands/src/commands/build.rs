@@ -79,6 +79,8 @@ impl Builds {
             let (sources, opened) = sources::sources(loaded, name, spec)?;
             folders.extend(opened);
             let mut request = request(&loaded.spec.name, name, service, spec, sources, options);
+            let makers = needs.get(name).into_iter().flatten().filter_map(|it| nodes.get(it));
+            request.built_images = makers.flat_map(|it| it.names.clone()).collect();
             crate::proxies::add_to(&mut request.args);
             for cache in request.cache_from.iter_mut().chain(&mut request.cache_to) {
                 *cache = absolute_cache(cache);

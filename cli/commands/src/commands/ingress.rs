@@ -85,14 +85,35 @@ pub(super) async fn run(settings: &Settings, command: IngressCommand) -> Result<
 }
 
 fn update(args: args::IngressUpdate) -> Result<IngressUpdate> {
-    let args::IngressUpdate { http_port, https_port, acme_directory, mut acme_ca, acme_email, trusted_proxy } = args;
+    let args::IngressUpdate {
+        http_port,
+        https_port,
+        acme_directory,
+        mut acme_ca,
+        acme_email,
+        acme_eab_kid,
+        mut acme_eab_hmac_key,
+        trusted_proxy,
+    } = args;
+    if let Some(key) = acme_eab_hmac_key.as_mut().filter(|key| *key == "-") {
+        *key = std::io::read_to_string(std::io::stdin().take(ROOTS_READ_MAX_BYTES)).context("read the HMAC key")?;
+    }
     if let Some(path) = acme_ca.take_if(|path| !path.is_empty()) {
         let text = std::fs::File::open(&path).and_then(|file| std::io::read_to_string(file.take(ROOTS_READ_MAX_BYTES)));
         // An empty file must not mean the default.
         acme_ca = Some(text.with_context(|| format!("read {path}"))?.trim_end().to_owned() + "\n");
     }
     let trusted_proxies = trusted_proxy.map(|all| all.into_iter().filter(|subnet| !subnet.is_empty()).collect());
-    Ok(IngressUpdate { http_port, https_port, acme_directory, acme_ca, acme_email, trusted_proxies })
+    Ok(IngressUpdate {
+        http_port,
+        https_port,
+        acme_directory,
+        acme_ca,
+        acme_email,
+        acme_eab_kid,
+        acme_eab_hmac_key,
+        trusted_proxies,
+    })
 }
 
 fn cells(route: &RouteView) -> Vec<String> {
@@ -194,9 +215,11 @@ async fn logs(
 }
 
 fn line(request: &RequestLine) -> String {
-    let RequestLine { time, node, client, host, method, path, status, bytes, duration_ms, container } = request;
+    let RequestLine { time, node, client, host, method, path, status, bytes, duration_ms, container, reason } = request;
+    let reason = if reason.is_empty() { String::new() } else { format!("({reason})") };
+    let end = [container.as_str(), &reason].join(" ");
     printer::inert(
-        format!("{time} {node} {client} {method} {host}{path} {status} {bytes}B {duration_ms:.1}ms {container}")
+        format!("{time} {node} {client} {method} {host}{path} {status} {bytes}B {duration_ms:.1}ms {}", end.trim())
             .trim_end(),
     )
 }

@@ -130,6 +130,7 @@ async fn ls(settings: &Settings, client: &Client, format: &str) -> Result<()> {
     let is_run = |service: &ServiceView| {
         service.job.as_ref().and_then(|job| job.run.as_ref()).is_some_and(|run| run.job != service.name)
     };
+    let stopped: Vec<String> = services.iter().filter(|it| it.lacks_restart_policy).map(|it| it.id.clone()).collect();
     let rows: Vec<Row> = services
         .into_iter()
         .filter(|service| !is_run(service))
@@ -162,6 +163,11 @@ async fn ls(settings: &Settings, client: &Client, format: &str) -> Result<()> {
     printer::listing(&Format::parse(format)?, settings.quiet, &rows, &titles, cells, |row| row.id.clone())?;
     for (row, why) in rows.iter().filter_map(|row| Some((row, row.auto_update_error.as_ref()?))) {
         printer::message(&format!("warning: service {}: auto-update failed: {why}", row.id));
+    }
+    for id in stopped {
+        printer::message(&format!(
+            "hint: service {id} has exited with code 0 and has no restart policy; `restart: always` restarts it, as Swarm does"
+        ));
     }
     for (row, why) in rows.iter().flat_map(|row| row.unpublished.iter().map(move |why| (row, why))) {
         printer::message(&format!("warning: service {}: {why}", row.id));

@@ -105,6 +105,7 @@ fn read_all(settings: &Settings) -> Option<Read> {
             volumes,
             unused_volumes: unused.filter_map(|(_, volume)| text(&volume.node, "name")).collect(),
             inactive_volumes: BTreeSet::new(),
+            files: loaded.stack_files.clone(),
             error: loaded.problems.iter().find(|it| it.is_error()).map(|it| it.message.clone()),
         },
         stack: is_named.then(|| loaded.name.clone()),

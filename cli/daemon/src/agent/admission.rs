@@ -19,7 +19,7 @@ use orch_engine::storage::StorageKind;
 use orch_launch::{AgentOptions, DEFAULT_REGISTRIES, folders};
 
 use crate::host_check::{FOREIGN_NETWORK, NOEXEC, ONE_ID, has_locked_noexec};
-use crate::rootless::{RECORD_FILE, WAYS_TO_MORE_IDS};
+use crate::rootless::{RECORD_FILE, ways_to_more_ids};
 
 /// The options with an ordinary user's own folders in place of root's.
 pub(super) fn with_own_folders(args: &AgentOptions) -> Result<AgentOptions> {
@@ -83,7 +83,7 @@ pub(super) fn warnings(engine: &Engine, data_dir: &Path, is_new: bool) -> Vec<St
         warnings.push(format!("no container can run: {folder} {NOEXEC}"));
     }
     if is_new && Privilege::current().has_one_id() {
-        warnings.push(format!("{ONE_ID}; {WAYS_TO_MORE_IDS}"));
+        warnings.push(format!("{ONE_ID}; {}", ways_to_more_ids()));
     }
     if is_new && layout.is_empty() {
         warnings.push(format!("limits have no effect, and containers cannot be paused: {}", layout.why_missing("")));

@@ -255,6 +255,7 @@ async fn start_agent(
         shim_command: vec!["/proc/self/exe".into(), "shim".into()],
         repository_command: vec!["/proc/self/exe".into(), repository_process::COMMAND.into()],
         pids_limit: args.default_pids_limit,
+        address_pools: super::address_pools::read(&args.address_pools)?,
         logging: orch_logging::host_default(args.log_driver.as_deref(), args.log_options.as_deref())
             .context("read ORCH_LOG_DRIVER and ORCH_LOG_OPTIONS")?,
         build_context_limit: args.build_context_limit.map(|size| size.limit().unwrap_or(u64::MAX)),

@@ -11,8 +11,9 @@ use serde::{Deserialize, Serialize};
 
 /// The file in the data directory with the maps that its files were created with.
 pub(crate) const RECORD_FILE: &str = "id-map";
-/// How a user gets subordinate ids.
-pub(crate) const WAYS_TO_MORE_IDS: &str = "root can install newuidmap (package `uidmap`) and run `usermod --add-subuids 100000-165535 --add-subgids 100000-165535 USER`";
+/// What `useradd` gives to an account.
+const FIRST_SUBORDINATE_ID: u64 = 100_000;
+const IDS_OF_A_USER: u64 = 65_536;
 
 /// The first id on the host and the count.
 type Range = (u32, u32);
@@ -42,8 +43,13 @@ impl IdMaps {
             account.and_then(|line| line.split(':').next()).map(str::to_owned).or_else(|| std::env::var("USER").ok());
         let owners = [uid.as_str(), name.as_deref().unwrap_or(&uid)];
         let mut maps = Self::single();
-        maps.users = with_ranges(maps.users, &read("/etc/subuid"), owners);
-        maps.groups = with_ranges(maps.groups, &read("/etc/subgid"), owners);
+        let has_service =
+            read("/etc/nsswitch.conf").lines().any(|line| line.starts_with("subid:") && !line.ends_with("files"));
+        let ranges = |file, options| {
+            has_service.then(|| of_directory_service(options, owners[1])).flatten().unwrap_or_else(|| read(file))
+        };
+        maps.users = with_ranges(maps.users, &ranges("/etc/subuid", &[]), owners);
+        maps.groups = with_ranges(maps.groups, &ranges("/etc/subgid", &["-g"]), owners);
         let has_helpers = helper("newuidmap").is_some() && helper("newgidmap").is_some();
         if has_helpers && maps.users.len() > 1 && maps.groups.len() > 1 { maps } else { Self::single() }
     }
@@ -134,6 +140,36 @@ fn helper(name: &str) -> Option<PathBuf> {
     std::env::split_paths(&path).map(|folder| folder.join(name)).find(|program| program.is_file())
 }
 
+/// The ranges of a user as lines of subuid(5). A static executable cannot load the module that knows them.
+fn of_directory_service(options: &[&str], user: &str) -> Option<String> {
+    let output = Command::new(helper("getsubids")?).args(options).arg(user).output().ok()?;
+    // `0: ann 200000 65536`
+    let line = |line: &str| Vec::from_iter(line.split_whitespace().skip(1)).join(":") + "\n";
+    output.status.success().then(|| String::from_utf8_lossy(&output.stdout).lines().map(line).collect())
+}
+
+/// How a user gets subordinate ids. `usermod` would also take those of another user.
+pub(crate) fn ways_to_more_ids() -> String {
+    let first = first_free_id(
+        &["/etc/subuid", "/etc/subgid"].map(|file| std::fs::read_to_string(file).unwrap_or_default()).join("\n"),
+    );
+    let range = format!("{first}-{}", first + IDS_OF_A_USER - 1);
+    format!(
+        "root can install newuidmap (package `uidmap`) and run `usermod --add-subuids {range} --add-subgids {range} USER`"
+    )
+}
+
+fn first_free_id(text: &str) -> u64 {
+    let range = |line: &str| {
+        let (first, count) = line.trim().split_once(':')?.1.split_once(':')?;
+        Some((u64::from(first.parse::<u32>().ok()?), u64::from(count.parse::<u32>().ok()?)))
+    };
+    let taken = std::collections::BTreeSet::from_iter(text.lines().filter_map(range));
+    taken.into_iter().fold(FIRST_SUBORDINATE_ID, |free, (first, count)| {
+        if first < free + IDS_OF_A_USER { free.max(first + count) } else { free }
+    })
+}
+
 /// Adds the ranges of a user in a file as of subuid(5). The kernel refuses overlapping ones, so these are skipped.
 fn with_ranges(mut ranges: Vec<Range>, text: &str, owners: [&str; 2]) -> Vec<Range> {
     let range = |line: &str| {
@@ -169,6 +205,12 @@ mod tests {
         let text = "bob:100000:65536\nann:200000:65536\r\n# ann:1:1\n4242:200100:10\nann:4000:1000\nann:9:0\nann:4294967290:100\n4242:300000:5\n";
         let ranges = with_ranges(vec![(4242, 1)], text, ["4242", "ann"]);
         assert_eq!(words(&ranges).join(" "), "0 4242 1 1 200000 65536 65537 300000 5");
+    }
+
+    #[test]
+    fn advised_range_is_the_first_that_no_user_has() {
+        let files = ["", "ann:100000:65536\nbob:900000:65536", "bob:200000:65536\nann:100000:65536\nann:100000:65536"];
+        assert_eq!(files.map(first_free_id), [100_000, 165_536, 265_536]);
     }
 
     #[test]

@@ -264,6 +264,7 @@ fn namespace(mode: &NamespaceMode) -> Option<String> {
         NamespaceMode::Default | NamespaceMode::Service(_) => return None,
         NamespaceMode::Private => "private".to_owned(),
         NamespaceMode::Shareable => "shareable".to_owned(),
+        NamespaceMode::KeepId => "keep-id".to_owned(),
         NamespaceMode::None => "none".to_owned(),
         NamespaceMode::Host => "host".to_owned(),
         NamespaceMode::Container(other) => format!("container:{other}"),

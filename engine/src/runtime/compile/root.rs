@@ -31,9 +31,35 @@ const PAGE_BYTES: usize = 4096;
 const DEFAULT_DEVICES: [(&CStr, u32, u32); 6] =
     [(c"null", 1, 3), (c"zero", 1, 5), (c"full", 1, 7), (c"random", 1, 8), (c"urandom", 1, 9), (c"tty", 5, 0)];
 
+/// What an error says about an operation.
+#[derive(Debug, Clone, Default)]
+pub(in crate::runtime) struct OpName {
+    pub(in crate::runtime) target: String,
+    /// The path of the host, for a bind mount.
+    source: Option<PathBuf>,
+}
+
+impl OpName {
+    /// Why the mount has failed, if one side is a file and the other a folder.
+    pub(in crate::runtime) fn mismatch(&self, errno: Errno) -> Option<String> {
+        let source = self.source.as_ref()?;
+        let why = match (errno, fs::read_dir(source).map(|mut entries| entries.next().is_none())) {
+            (Errno::ENOTDIR, Ok(true)) => {
+                "the host has an empty folder, and the image a file; a missing source is created as a folder, so replace it by the file"
+            }
+            (Errno::ENOTDIR, Ok(false)) => "the host has a folder, and the image a file",
+            (Errno::EINVAL | Errno::ENOTDIR, Err(_)) if source.is_file() => {
+                "the host has a file, and the image a folder, or a file above it"
+            }
+            _ => return None,
+        };
+        Some(format!("cannot mount {} on {}: {why}", source.display(), self.target))
+    }
+}
+
 impl Compiler<'_> {
     /// The root, and the name of each of its operations for errors.
-    pub(super) fn root(&mut self, plan: &LaunchPlan, cgroup: &Cgroup) -> Result<(Root, Vec<String>), LaunchError> {
+    pub(super) fn root(&mut self, plan: &LaunchPlan, cgroup: &Cgroup) -> Result<(Root, Vec<OpName>), LaunchError> {
         if plan.root.volatile {
             forget_volatile(&plan.root.work)?;
         }
@@ -48,11 +74,16 @@ impl Compiler<'_> {
         for mount in &plan.mounts {
             for op in self.mount(mount, plan, cgroup)? {
                 ops.push(op);
-                names.push(mount.target.clone());
+                let source = if let MountSource::Bind { source, subpath, .. } = &mount.source {
+                    Some(source).filter(|_| subpath.is_empty())
+                } else {
+                    None
+                };
+                names.push(OpName { target: mount.target.clone(), source: source.cloned() });
             }
         }
         for device in &plan.devices {
-            names.push(device.target.clone());
+            names.push(OpName { target: device.target.clone(), source: None });
             if plan.binds_devices && device.mode & libc::S_IFMT != libc::S_IFIFO {
                 ops.push(self.bind_device(&device.source, &device.target)?);
                 continue;
@@ -69,7 +100,7 @@ impl Compiler<'_> {
             for path in paths {
                 let target = text("a masked path", path)?;
                 ops.push(if read_only { Op::ReadOnly { target } } else { Op::Mask { target } });
-                names.push(path.clone());
+                names.push(OpName { target: path.clone(), source: None });
             }
         }
         let mountpoint = path_text(&plan.root.mountpoint)?;

@@ -36,9 +36,9 @@ impl Child<'_> {
         self.stay_hidden()
     }
 
-    /// Where only one id exists, enters a nested user namespace in which that id is the requested user and group.
+    /// Where only one id exists, and for `keep-id`, enters a nested user namespace in which root is the requested user and group.
     pub(super) fn take_alias(&self) -> Result<(), Failure> {
-        let Some((users, groups)) = &self.program.alias else { return Ok(()) };
+        let (Some((users, groups)), None) = (&self.program.alias, &self.program.user_namespace) else { return Ok(()) };
         raw::unshare(libc::CLONE_NEWUSER).at(Step::UserNamespace)?;
         for (file, value) in [(c"self/setgroups", c"deny"), (c"self/uid_map", users), (c"self/gid_map", groups)] {
             self.write_proc(file, value).at(Step::UserNamespace)?;

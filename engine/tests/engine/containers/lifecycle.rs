@@ -434,7 +434,10 @@ fn program_runs_only_after_its_network_is_ready() {
         let (ready, mut network) = std::io::pipe().unwrap();
         std::io::Write::write_all(&mut network, answer).unwrap();
         drop(network);
-        host.engine().start_in_epoch(&id, None, 0, Some(&ready.into()))
+        host.engine().start_with(
+            &id,
+            orch_engine::engine::StartSettings { network_ready: Some(&ready.into()), ..Default::default() },
+        )
     };
     let error = start(b"").unwrap_err();
     assert!(matches!(error, EngineError::NotStarted { code: 125, .. }), "{error}");

@@ -29,6 +29,8 @@ pub(super) struct BuildHost {
     network: String,
     /// Ask registries for newer images.
     pull: bool,
+    /// Except for these, by their canonical names.
+    built_images: Vec<String>,
     /// Pulls and reports nothing: the build only compares sources.
     is_silent: bool,
     logins: Arc<Logins>,
@@ -40,8 +42,7 @@ impl BuildHost {
     pub(super) fn new(
         shared: &Arc<Shared>,
         events: mpsc::Sender<Bytes>,
-        network: &str,
-        pull: bool,
+        request: &orch_api::build::BuildRequest,
         logins: Vec<RegistryLogin>,
         cancel: Cancel,
     ) -> Self {
@@ -51,8 +52,9 @@ impl BuildHost {
             networks: Networks::new(shared.clone(), runtime.clone()),
             runtime,
             events,
-            network: network.to_owned(),
-            pull,
+            network: request.network.clone(),
+            pull: request.pull,
+            built_images: request.built_images.iter().map(|it| canonical(it)).collect(),
             is_silent: false,
             logins: Arc::new(crate::image::logins::logins(logins)),
             cancel,
@@ -117,6 +119,10 @@ impl BuildHost {
     }
 }
 
+fn canonical(name: &str) -> String {
+    orch_engine::image::Reference::parse(name).map_or_else(|_| name.to_owned(), |it| it.canonical())
+}
+
 /// An image in a registry.
 struct FoundImage {
     registries: Registries,
@@ -152,7 +158,8 @@ impl Host for BuildHost {
         let fits = |image: &orch_engine::image::Image| {
             image.platform.architecture.is_empty() || image.platform.satisfies(&request.platform)
         };
-        if let Some(image) = local.filter(|image| !self.pull && fits(image)) {
+        let is_current = !self.pull || self.built_images.contains(&canonical(&request.reference));
+        if let Some(image) = local.filter(|image| is_current && fits(image)) {
             return Ok(image.id.to_string());
         }
         if self.is_silent {

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use orch_engine::config::{ContainerConfig, ContainerId, Mount};
+use orch_engine::engine::StartSettings;
 use orch_engine::image::Image;
 use orch_netd::dns::resolv_conf;
 use orch_netd::dns::resolv_conf::ResolvOverrides;
@@ -16,7 +17,7 @@ use orch_spec::placeholder::{self, NodeNames};
 use super::api_socket;
 use super::outcome::TaskFailure;
 use super::volume::bound_path;
-use crate::lower::{HostNames, LowerContext, has_own_dns, lower};
+use crate::lower::{HostNames, LowerContext, etc_hosts, has_own_dns, lower};
 use crate::state::State;
 use crate::{Shared, now_ms};
 
@@ -163,6 +164,19 @@ fn gateway(shared: &Arc<Shared>, task: &TaskAssignment) -> Option<IpAddr> {
 fn host_names() -> HostNames {
     let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
     HostNames { hostname: read("/proc/sys/kernel/hostname").trim().to_owned(), hosts: read("/etc/hosts") }
+}
+
+/// The files that follow those of the host, for one start.
+pub(super) fn name_files(shared: &Arc<Shared>, task: &TaskAssignment) -> StartSettings<'static> {
+    let owner = network_owner(&shared.lock(), task);
+    let is_on_host = owner.as_ref().unwrap_or(task).network == TaskNetwork::Host;
+    StartSettings {
+        etc_hosts: is_on_host.then(|| {
+            etc_hosts(task, owner.as_ref(), "", &host_names().hosts, gateway(shared, owner.as_ref().unwrap_or(task)))
+        }),
+        etc_resolv_conf: Some(resolv_conf(shared, task, owner.as_ref())),
+        ..StartSettings::default()
+    }
 }
 
 /// The content of /etc/resolv.conf. A task that joins another one's network uses that one's name servers unless it sets its own.

@@ -6,11 +6,11 @@ use std::time::Instant;
 
 use orch_engine::config::{ContainerId, NetworkNs};
 use orch_engine::container::merge::parse_signal;
-use orch_engine::engine::EngineError;
+use orch_engine::engine::{EngineError, StartSettings};
 use orch_engine::image::ImageError;
 use orch_spec::assignment::{DesiredTask, Health, TaskAssignment, TaskId, TaskNetwork};
 
-use super::configuration::{configuration, standalone_network};
+use super::configuration::{configuration, name_files, standalone_network};
 use super::outcome::{TaskFailure, container_of, finish};
 use super::pre_start;
 use super::sandbox::{discard_sandbox, owner_namespace, sandbox, start_beside_sandbox};
@@ -91,7 +91,8 @@ pub(super) fn start_container(
             shared.engine.supply_files(&container, &crate::lower::files(task))?;
         }
         pre_start::run(shared, task, &container, &network, epoch)?;
-        let started = shared.engine.start_in_epoch(&container, Some(network), epoch, network_ready);
+        let settings = StartSettings { network: Some(network), epoch, network_ready, ..name_files(shared, task) };
+        let started = shared.engine.start_with(&container, settings);
         refresh(shared, &container);
         started.map(drop).map_err(TaskFailure::from)
     };

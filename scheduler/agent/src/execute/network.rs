@@ -5,7 +5,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use orch_netd::{NetworkConfig, NetworkId};
+use orch_spec::address_pool::Overlap;
 use orch_spec::assignment::{NetworkAssignment, NetworkName};
+use orch_spec::ingress::IpNet;
 use orch_spec::network_option;
 
 use crate::network::cluster;
@@ -66,7 +68,7 @@ pub(super) fn create_network(shared: &Arc<Shared>, name: &NetworkName) -> bool {
     false
 }
 
-/// Refuses a subnet that overlaps a route of the host: the host would lose access to those addresses.
+/// Refuses a subnet that covers a route of the host, or lies within a network of another instance.
 fn check_subnet_is_free(shared: &Arc<Shared>, config: &NetworkConfig) -> Result<(), String> {
     // The subnet of a LAN network is the host's own.
     if config.lan.is_some() || shared.netd.networks().iter().any(|known| known.id == config.id) {
@@ -74,7 +76,15 @@ fn check_subnet_is_free(shared: &Arc<Shared>, config: &NetworkConfig) -> Result<
     }
     let routes = shared.netd.host_routes().map_err(|e| chain(&e))?;
     for subnet in [config.subnet4, config.subnet6].into_iter().flatten() {
-        if let Some(route) = routes.iter().find(|route| route.overlaps(&subnet)) {
+        let net = |prefix: &orch_netd::Prefix| IpNet::new(prefix.first(), prefix.length).ok();
+        let is_clash = |route: &&orch_netd::Prefix| match net(&subnet)
+            .zip(net(route))
+            .map(|(subnet, route)| Overlap::of(subnet, route))
+        {
+            Some(Overlap::Hides) => device_of(route).is_some_and(|device| device.starts_with(orch_netd::BRIDGE_PREFIX)),
+            overlap => overlap == Some(Overlap::Clashes),
+        };
+        if let Some(route) = routes.iter().filter(is_clash).min_by_key(|route| route.length) {
             let device = device_of(route).unwrap_or_else(|| "another interface".to_owned());
             let owner = if device.starts_with(orch_netd::BRIDGE_PREFIX) { " of another orch instance" } else { "" };
             let remedy = if config.id.0 == DEFAULT_NETWORK {

@@ -7,7 +7,7 @@ use orch_spec::ingress::{KEY, Route, host};
 
 use super::Effects;
 use crate::error::{Clash, Refusal, SpecFault};
-use crate::ingress::{ServedRoute, check_ports, is_open, routes_of};
+use crate::ingress::{ServedRoute, check_ports, guard_above, is_open, routes_of};
 use crate::plan::Records;
 use crate::state::{Revision, State};
 
@@ -37,7 +37,20 @@ pub(super) fn check(effects: Effects<'_>) -> Result<(), Refusal> {
             .into());
         }
         let invalid = |why: &str| Err(SpecFault::Options(format!("service {service}: `{KEY}`: {why}")).into());
-        if !revision.networks.values().filter_map(|name| effects.network(name)).any(is_open) {
+        let settings = &state.ingress.settings;
+        if let Some(auth) = route.forward_auth.as_ref().filter(|it| settings.has_port(it.port)) {
+            let (stack, name) = auth.target(&own.name);
+            let login = [own].into_iter().chain(state.stacks.get(stack)).find(|it| it.name == stack);
+            if login.and_then(|it| it.services.get(name)).is_some_and(|it| effects.revision(it.revision).is_on_host()) {
+                return invalid("with `network_mode: host`, `forward_auth` needs a port that the ingress does not use");
+            }
+        }
+        if revision.is_on_host() {
+            // The proxy would send each request to itself.
+            if route.redirect.is_none() && route.port.is_none_or(|port| settings.has_port(port)) {
+                return invalid("with `network_mode: host`, a route needs a `port` that the ingress does not use");
+            }
+        } else if !revision.networks.values().filter_map(|name| effects.network(name)).any(is_open) {
             return invalid("the service needs a network with IPv4 that is not `internal`, macvlan or ipvlan");
         }
         if own.data.copy.is_some() && !host::is_localhost(&route.host) {
@@ -92,7 +105,7 @@ pub(super) fn drop_taken(state: &State, records: &mut Records) -> Vec<String> {
     warnings
 }
 
-/// For a way back that removes a route: another one of its host may then get the requests that it has refused.
+/// For a way back that removes a route, or adds one: another one of its host may then get the requests that a route has refused.
 pub(super) fn lost_restrictions(effects: Effects<'_>) -> Vec<String> {
     let Some(stack) = &effects.records.stack else { return Vec::new() };
     let planned = || routes_of(stack, |id| effects.revision(id));
@@ -107,8 +120,16 @@ pub(super) fn lost_restrictions(effects: Effects<'_>) -> Vec<String> {
         .state
         .stack_routes(&stack.name)
         .filter(|it| it.route.is_restricted() && !stays(it.route) && !is_renamed(it));
+    let opened = planned().filter_map(|ServedRoute { route, .. }| {
+        let guard = guard_above(route, effects.state.stack_routes(&stack.name))?.route;
+        let text =
+            format!("{}{} is back, without the restrictions of {}{}", route.host, route.path, guard.host, guard.path);
+        (guard.restrictions() != route.restrictions()).then_some(text)
+    });
     lost.map(|ServedRoute { service, route, .. }| {
-        format!("{}{} loses its `allow` or `basic_auth` with service {service}", route.host, route.path)
+        let keys = if route.forward_auth.is_some() { "`forward_auth`" } else { "`allow` or `basic_auth`" };
+        format!("{}{} loses its {keys} with service {service}", route.host, route.path)
     })
+    .chain(opened)
     .collect()
 }

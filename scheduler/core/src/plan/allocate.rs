@@ -3,21 +3,22 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
-use orch_spec::assignment::{NetworkName, TaskId};
+use orch_spec::address_pool::{AddressPool, DEFAULT_SIZE, Overlap};
+use orch_spec::assignment::{NetworkName, NodeFacts, TaskId};
 
 use super::draft::Draft;
 use crate::address::Pool;
 use crate::error::{Clash, Missing, Refusal, SpecFault};
-use crate::identity;
 use crate::state::NetworkDefinition;
+use crate::{identity, rules};
 
-/// Source of IPv4 subnets, in this order. Docker uses 172.17–31 and 192.168, Kubernetes distributions 10.42–43, 10.96 and 10.244, home
+/// Source of IPv4 subnets, in this order, unless a host has its own. Docker uses 172.17–31 and 192.168, Kubernetes distributions 10.42–43, 10.96 and 10.244, home
 /// routers and clouds the low ends of 10, 172.16 and 192.168; conflicts are least likely in the middle of 10/8. The other two are for hosts
 /// that route all of 10/8 into a VPN.
 const IPV4_POOLS: [(Ipv4Addr, u8); 3] =
     [(Ipv4Addr::new(10, 210, 0, 0), 15), (Ipv4Addr::new(172, 28, 0, 0), 14), (Ipv4Addr::new(192, 168, 160, 0), 19)];
-/// Smallest network: 253 containers, as expected of a /24.
-const LONGEST_PREFIX4: u8 = 24;
+/// Subnets of one pool that are tried. It bounds the time of a plan, and is far more than the networks of a cluster.
+const MAX_CANDIDATES: usize = 1 << 16;
 /// Largest network: 4093 containers. A Linux bridge has 1023 ports, so a larger one would be useless.
 const SHORTEST_PREFIX4: u8 = 20;
 /// Largest network in a cluster, where each node has its own bridge: 65 533 containers.
@@ -29,7 +30,7 @@ const SHORTEST_ROUTE_PREFIX: u8 = 8;
 
 /// The address pools of a network with this number of endpoints. The subnet of a LAN may equal a host route.
 pub(crate) fn pools(
-    draft: &Draft<'_>,
+    draft: &mut Draft<'_>,
     network: &NetworkName,
     definition: &NetworkDefinition,
     endpoints: usize,
@@ -46,7 +47,15 @@ pub(crate) fn pools(
         None if definition.enable_ipv6 => Some(used.free6(network, &draft.state.cluster)?),
         None => None,
     };
-    Ok((pool4.filter(|_| definition.enable_ipv4), pool6.filter(|_| definition.enable_ipv6)))
+    let (pool4, pool6) = (pool4.filter(|_| definition.enable_ipv4), pool6.filter(|_| definition.enable_ipv6));
+    for subnet in pool4.iter().chain(&pool6).map(|pool| pool.subnet).filter(|_| !is_lan) {
+        if let Some((_, route)) = used.routes.iter().find(|(route, _)| Overlap::of(subnet, *route) == Overlap::Hides) {
+            draft.warn(format!(
+                "subnet {subnet} of network {network} lies within {route}, and hides the machines with its addresses"
+            ));
+        }
+    }
+    Ok((pool4, pool6))
 }
 
 /// The pool that the file defines in one address family.
@@ -100,6 +109,10 @@ struct UsedSubnets {
     networks: Vec<(IpNet, String)>,
     /// Routes of hosts.
     routes: Vec<(IpNet, String)>,
+    /// The most that a network may do to one of them, if it has no choice.
+    tolerated: Overlap,
+    /// Where IPv4 subnets come from.
+    pools: Vec<AddressPool>,
 }
 
 impl UsedSubnets {
@@ -114,21 +127,43 @@ impl UsedSubnets {
         for node in draft.state.nodes.values() {
             for route in node.facts.routes.iter().filter_map(|route| route.parse::<IpNet>().ok()) {
                 if route.prefix_len() >= SHORTEST_ROUTE_PREFIX {
-                    routes.push((route, format!("the route {route} of host {}", node.facts.hostname)));
+                    let what = match route.prefix_len() == route.max_prefix_len() {
+                        true => format!("the address {}, which is needed by", route.addr()),
+                        false => format!("the route {route} of"),
+                    };
+                    routes.push((route, format!("{what} host {}", node.facts.hostname)));
                 }
             }
         }
-        Self { networks, routes }
+        let is_new = draft.state.follows(rules::HOST_NETWORKS);
+        let chosen = draft
+            .state
+            .nodes
+            .values()
+            .filter_map(|node| node.facts.labels.get(NodeFacts::ADDRESS_POOLS))
+            .filter(|_| is_new);
+        let mut pools: Vec<AddressPool> = Vec::new();
+        for pool in chosen.flat_map(|list| list.split(',')).filter_map(|text| text.parse().ok()) {
+            pools.extend((!pools.contains(&pool)).then_some(pool));
+        }
+        if pools.is_empty() {
+            let base = |(address, length)| Ipv4Net::new(address, length).expect("the pools' prefixes are valid");
+            pools.extend(IPV4_POOLS.map(|pool| AddressPool { base: base(pool), size: DEFAULT_SIZE }));
+        }
+        Self { networks, routes, tolerated: if is_new { Overlap::Hides } else { Overlap::None }, pools }
     }
 
-    fn find(&self, subnet: IpNet) -> Option<&str> {
-        first_overlap(self.networks.iter().chain(&self.routes), subnet)
+    fn is_free(&self, subnet: IpNet, tolerated: Overlap) -> bool {
+        self.routes.iter().all(|(route, _)| Overlap::of(subnet, *route) <= tolerated)
+            && first_overlap(self.networks.iter(), subnet).is_none()
     }
 
     fn check(&self, network: &NetworkName, pool: Pool, is_lan: bool) -> Result<Pool, Refusal> {
         // A host route with exactly this subnet may be the old bridge of this network. If it is not, the node reports an error.
-        let route = self.routes.iter().find(|(route, _)| route.contains(&pool.subnet) || pool.subnet.contains(route));
-        let route = route.filter(|(route, _)| !is_lan && *route != pool.subnet).map(|(_, owner)| owner.as_str());
+        let clashing =
+            self.routes.iter().filter(|(route, _)| !is_lan && Overlap::of(pool.subnet, *route) > self.tolerated);
+        let route = clashing.min_by_key(|(route, _)| *route != pool.subnet && self.tolerated == Overlap::Hides);
+        let route = route.filter(|(route, _)| *route != pool.subnet).map(|(_, owner)| owner.as_str());
         match first_overlap(self.networks.iter(), pool.subnet).or(route) {
             Some(other) => {
                 let (network, subnet, other) = (network.clone(), pool.subnet.to_string(), other.to_owned());
@@ -142,16 +177,20 @@ impl UsedSubnets {
         let shortest = if cluster { SHORTEST_CLUSTER_PREFIX4 } else { SHORTEST_PREFIX4 };
         let wanted = endpoints.saturating_mul(SUBNET_HEADROOM);
         let fits = |prefix: &u8| (1_usize << (32 - prefix)).saturating_sub(3) >= wanted;
-        let prefix = (shortest..=LONGEST_PREFIX4).rev().find(fits).unwrap_or(shortest);
-        for (base, length) in IPV4_POOLS {
-            let pool = Ipv4Net::new(base, length).expect("the pools' prefixes are valid");
-            let free =
-                pool.subnets(prefix).into_iter().flatten().map(IpNet::V4).find(|subnet| self.find(*subnet).is_none());
-            if let Some(subnet) = free {
+        let subnets = |pool: &AddressPool| {
+            // The former rules skip a pool that is too small.
+            let largest = if self.tolerated == Overlap::None { 0 } else { pool.base.prefix_len() };
+            let shortest = shortest.max(largest).min(pool.size);
+            let prefix = (shortest..=pool.size).rev().find(fits).unwrap_or(shortest);
+            pool.base.subnets(prefix).into_iter().flatten().map(IpNet::V4).take(MAX_CANDIDATES)
+        };
+        // A VPN may route all private ranges.
+        for tolerated in [Overlap::None, self.tolerated] {
+            if let Some(subnet) = self.pools.iter().flat_map(subnets).find(|subnet| self.is_free(*subnet, tolerated)) {
                 return Ok(Pool::new(subnet, None, Pool::first_of(subnet)));
             }
         }
-        let pools = IPV4_POOLS.iter().map(|(base, length)| format!("{base}/{length}")).collect::<Vec<_>>().join(", ");
+        let pools = self.pools.iter().map(|pool| pool.base.to_string()).collect::<Vec<_>>().join(", ");
         Err(Clash::NoSubnet { network: network.clone(), pools }.into())
     }
 
@@ -163,7 +202,8 @@ impl UsedSubnets {
             let base = Ipv6Addr::new(high(0xfd, id[0]), high(id[1], id[2]), high(id[3], id[4]), number, 0, 0, 0, 0);
             IpNet::V6(Ipv6Net::new(base, 64).expect("64 is a valid prefix"))
         });
-        match prefix.into_iter().find(|subnet| self.find(*subnet).is_none()) {
+        let free = |tolerated| prefix.clone().find(|subnet| self.is_free(*subnet, tolerated));
+        match free(Overlap::None).or_else(|| free(self.tolerated)) {
             Some(subnet) => Ok(Pool::new(subnet, None, Pool::first_of(subnet))),
             None => {
                 Err(Clash::NoSubnet { network: network.clone(), pools: "the cluster's IPv6 prefix".to_owned() }.into())

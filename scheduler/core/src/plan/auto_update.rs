@@ -9,7 +9,7 @@ use crate::state::{Revision, State};
 /// Only the image changes. The service exists.
 pub(crate) fn plan_auto_update(state: &State, request: &UpdateService, moment: Moment) -> Result<Planned, Refusal> {
     let (mut draft, name) = (Draft::new(state, &request.stack, moment), &request.service);
-    if replacement::has_joined_containers(&draft, name) {
+    if !state.follows(crate::rules::JOINED_UPDATES) && replacement::has_joined_containers(&draft, name) {
         return Err(
             SpecFault::Options("there would be no rollback: other containers join its namespaces".to_owned()).into()
         );

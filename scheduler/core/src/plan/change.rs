@@ -63,6 +63,7 @@ fn deployed<'s>(state: &'s State, name: &'s str) -> Deployed<'s> {
         services: services.collect(),
         with_tasks: stack.into_iter().flat_map(|stack| stack.tasks.keys()).map(String::as_str).collect(),
         volumes: volumes.map(|volume| (volume.name.as_str(), volume.key.as_str())).collect(),
+        files: stack.map_or(&[], |it| &it.files),
         is_copy: stack.is_some_and(|it| it.data.copy.is_some()),
         with_left_volumes: state.anonymous_volumes(name).map(|(.., it)| it.service.as_str()).collect(),
     }

@@ -13,7 +13,7 @@ use crate::error::{Refusal, SpecFault};
 use crate::rules;
 use crate::state::{HandOver, State};
 
-/// A task that must be replaced on another node.
+/// A task that must be replaced on another node, or in other namespaces.
 #[derive(Debug, Clone)]
 pub(crate) struct Relocation {
     pub(crate) task: TaskId,
@@ -62,7 +62,9 @@ pub(crate) fn plan_slots(
     let mut made = Vec::new();
     let Some(record) = draft.stack.services.get(service).cloned() else { return Ok((draft.finish(), made)) };
     let spec = draft.revision(record.revision).spec.clone();
+    let joined = joined_tasks(&draft, service, slots);
     let succession = match order {
+        _ if !joined.is_empty() => Succession::After,
         UpdateOrder::StartFirst if can_overlap(state, &spec) => Succession::Beside,
         // Even a stopped container keeps its name.
         _ if spec.container_name.is_some() => Succession::After,
@@ -105,8 +107,27 @@ pub(crate) fn plan_slots(
         draft.task_mut(&id).spares_former = state.has_releases();
         made.push((*slot, id));
     }
+    relocate(&mut draft, &joined)?;
     task::check_ports(&mut draft)?;
     Ok((draft.finish(), made))
+}
+
+/// The tasks that end with those of these slots, since they join their namespaces, also by way of others.
+fn joined_tasks(draft: &Draft<'_>, service: &str, slots: &[u32]) -> Vec<Relocation> {
+    if !draft.state.follows(rules::JOINED_UPDATES) || !has_joined_containers(draft, service) {
+        return Vec::new();
+    }
+    let ids = draft.stack.services.keys().flat_map(|name| draft.replicas_of(name));
+    let (mut parents, mut others): (Vec<_>, Vec<_>) =
+        ids.filter_map(|id| draft.task(&id)).partition(|it| it.service == service && slots.contains(&it.slot));
+    let mut joined = Vec::new();
+    while let Some(parent) = parents.pop() {
+        for task in others.extract_if(.., |it| it.namespace_parents().any(|id| *id == parent.id)) {
+            joined.push(Relocation { task: task.id.clone(), lost: false, beside: false, by: None });
+            parents.push(task);
+        }
+    }
+    joined
 }
 
 /// Plans replacements on other nodes, missing tasks of global services, and the removal of surplus tasks.
@@ -122,7 +143,16 @@ pub(crate) fn plan_relocations(
     for id in surplus {
         draft.retire(id);
     }
-    for one in in_order(&draft, moves)? {
+    relocate(&mut draft, moves)?;
+    for (service, nodes) in missing {
+        add_global(&mut draft, service, nodes)?;
+    }
+    Ok(draft.finish_unattended())
+}
+
+/// Replaces tasks by new ones of the same specification.
+fn relocate(draft: &mut Draft<'_>, moves: &[Relocation]) -> Result<(), Refusal> {
+    for one in in_order(draft, moves)? {
         let Some(former) = draft.task(&one.task).cloned() else { continue };
         draft.retire(&one.task);
         let retired = draft.task_mut(&one.task);
@@ -145,14 +175,11 @@ pub(crate) fn plan_relocations(
             ungated: former.ungated,
             renew_anonymous_volumes: former.renew_anonymous_volumes,
         };
-        let id = task::add(&mut draft, blueprint)?;
+        let id = task::add(draft, blueprint)?;
         // Moving a waiting replacement must not stop the container that still serves in its slot.
         draft.task_mut(&id).spares_former = former.spares_former && !former.released;
     }
-    for (service, nodes) in missing {
-        add_global(&mut draft, service, nodes)?;
-    }
-    Ok(draft.finish_unattended())
+    Ok(())
 }
 
 /// Adds one task of a global service per node.

@@ -64,8 +64,9 @@ pub(crate) fn plan(draft: &mut Draft<'_>, desired: &DesiredService<'_>, cascade:
     let mut rolled = Vec::new();
     let are_all_stopped = skip_rollout_of_stopped(draft, desired, &mut present);
     let updates_gently = !are_all_stopped && updates_gently(draft, desired, &revision.spec);
-    // Tasks whose namespaces other containers join cannot be replaced one by one.
-    let uses_rollout = updates_gently && !replacement::has_joined_containers(draft, desired.service);
+    // Tasks whose namespaces other containers join are replaced at once, unless an automatic update needs its rollback.
+    let may_roll_back = draft.state.follows(rules::JOINED_UPDATES) && tries_image(draft, desired);
+    let uses_rollout = updates_gently && (may_roll_back || !replacement::has_joined_containers(draft, desired.service));
     let spares_former = updates_gently && draft.state.has_releases();
     let is_rolling_already = is_rolling_already(draft, desired);
     if !uses_rollout && present.iter().any(|(_, reason)| reason.is_some()) {

@@ -59,11 +59,16 @@ pub(crate) fn with_live_keys(
     }
     let invalid = |why: &dyn std::fmt::Display| SpecFault::Options(format!("service {service}: {why}"));
     let routes = revision.spec.routes().map_err(|why| invalid(&why))?;
+    let revision = Revision { routes, ..revision };
+    if revision.has_newer_routes() && !state.follows(rules::ROUTE_KEYS) {
+        return Err(
+            invalid(&"a manager of an older version cannot serve its routes; upgrade all managers first").into()
+        );
+    }
     let secrets = revision.spec.unmounted_secrets().into_iter().map(|key| Ok((key.clone(), secret(&key)?)));
     let updates_itself = revision.spec.auto_update().map_err(|why| invalid(&why))?.is_some();
     let unmounted_secrets = secrets.collect::<Result<_, Refusal>>()?;
     Ok(Revision {
-        routes,
         updates_itself,
         unmounted_secrets,
         idle_ms: revision.spec.idle_ms().map_err(|why| invalid(&why))?,

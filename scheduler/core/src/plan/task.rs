@@ -168,6 +168,9 @@ fn check_supported(state: &State, service: &str, spec: &ServiceSpec) -> Result<(
         let what = format!("mount type `{kind}` at {}", mount.target);
         return Err(fault(what, "supported types are `bind`, `volume`, `tmpfs` and `image`").into());
     }
+    if spec.userns_mode == orch_spec::model::NamespaceMode::KeepId && !state.follows(rules::KEEP_ID) {
+        return Err(fault("`userns_mode: keep-id`".to_owned(), "upgrade all managers").into());
+    }
     if let Some(device) = spec.devices.iter().find(|device| device.is_cdi() && !state.follows(rules::DEVICES)) {
         let what = format!("CDI device `{}`", device.source);
         return Err(fault(what, "use the path of a device below /dev").into());

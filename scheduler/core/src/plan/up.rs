@@ -215,6 +215,12 @@ pub(crate) fn bring_up(
         if service.sends_logs() && !revision.sends_logs {
             draft.warn(format!("the log driver of service {name} has no effect until all managers are upgraded"));
         }
+        let is_new = !draft.stack.services.contains_key(name);
+        if is_new && crate::restart::differs_from_swarm(draft.state, service, awaited.contains(name.as_str())) {
+            draft.warn(format!(
+                "service {name} has no restart policy: after exit code 0 it stays stopped, unlike in Swarm; `restart: always` changes that"
+            ));
+        }
         if draft.restored_images.is_some() {
             draft.warnings.extend(carry_policy(draft.state, (&spec.name, name), &mut revision, true));
         }
@@ -492,9 +498,30 @@ fn exited_one_offs(draft: &mut Draft<'_>, remove: bool) {
     }
 }
 
+/// The services that `forward_auth` of the file's services asks, and what they need. A way back keeps that key, so it must keep them.
+fn login_services(draft: &Draft<'_>, spec: &StackSpec) -> BTreeSet<String> {
+    let revision = |name: &str| draft.stack.services.get(name).map(|it| draft.revision(it.revision));
+    // Before the services are planned, it is open which of the present routes they will keep.
+    let is_planned = spec.services.keys().all(|name| draft.stack.services.contains_key(name));
+    let names = draft.stack.services.keys().filter(|name| !is_planned || spec.services.contains_key(*name));
+    let routes = names.filter_map(|name| revision(name)).flat_map(|it| &it.routes);
+    let targets = routes.filter_map(|it| Some(it.forward_auth.as_ref()?.target(&spec.name)));
+    let mut queue: Vec<&str> = targets.filter(|(stack, _)| *stack == spec.name).map(|(_, name)| name).collect();
+    let mut found = BTreeSet::new();
+    while let Some(name) = queue.pop() {
+        if found.insert(name.to_owned()) {
+            queue.extend(revision(name).into_iter().flat_map(|it| needs(&it.spec)).map(|(name, _)| name));
+        }
+    }
+    found
+}
+
 /// Services that are no longer in the file: reported, and removed on request.
 pub(crate) fn orphans(draft: &mut Draft<'_>, spec: &StackSpec, remove: bool) {
-    let gone = |name: &&String| !spec.services.contains_key(*name) && !spec.inactive_services.contains(*name);
+    let logins = if draft.restored_images.is_some() { login_services(draft, spec) } else { BTreeSet::new() };
+    let gone = |name: &&String| {
+        !spec.services.contains_key(*name) && !spec.inactive_services.contains(*name) && !logins.contains(*name)
+    };
     // Runs stay as long as their job.
     let services = draft.stack.services.iter();
     let services =

@@ -175,6 +175,7 @@ fn foreign_namespace(mode: &NamespaceMode) -> Option<String> {
         NamespaceMode::Default
         | NamespaceMode::Private
         | NamespaceMode::Shareable
+        | NamespaceMode::KeepId
         | NamespaceMode::None
         | NamespaceMode::Service(_) => None,
     }

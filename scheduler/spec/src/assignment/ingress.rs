@@ -22,12 +22,18 @@ pub struct IngressAssignment {
     pub https_port: u16,
     /// Clients whose forwarding headers count.
     pub trusted_proxies: Vec<IpNet>,
-    /// The thumbprint of the ACME account's key, which answers all challenges.
+    /// The thumbprint of the ACME account's key, with which the proxy answers challenges.
     pub thumbprint: Option<String>,
+    /// By host, the token of the order in progress. `None`: the managers do not record tokens, so every one is answered.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tokens: Option<BTreeMap<String, String>>,
     /// The routes.
     pub routes: Vec<RouteAssignment>,
     /// All containers that may have requests, also those that get no new ones. `ready`: their node answers.
     pub containers: Vec<Backend>,
+    /// The same for containers on the network of their host. Their addresses are those of nodes, and need no tunnel.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub hosts: Vec<Backend>,
     /// Certificates by host.
     pub certificates: BTreeMap<String, KeyedChain>,
 }
@@ -48,6 +54,23 @@ pub struct RouteAssignment {
     pub waits: bool,
     /// The containers that get new requests.
     pub backends: Vec<RouteBackend>,
+    /// Present if a route of its service has `forward_auth`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub login: Option<LoginAssignment>,
+}
+
+/// The part of a route whose service believes the identity that `forward_auth` has found.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LoginAssignment {
+    /// The route's `allow`. That of [`RouteAssignment::route`] is empty, so a proxy that does not know this type refuses all clients.
+    pub allow: Option<Vec<IpNet>>,
+    /// The `headers` of every `forward_auth` of the service. No client may send them by any of its routes.
+    pub headers: BTreeSet<String>,
+    /// A container is expected for the route's own `forward_auth`.
+    pub waits: bool,
+    /// The containers that decide about its requests.
+    pub backends: Vec<RouteBackend>,
 }
 
 /// A container that gets requests.
@@ -65,6 +88,12 @@ pub struct RouteBackend {
     pub h2c: bool,
     /// It has `x-idle`, so a connection may have to wait for its start.
     pub sleeps: bool,
+    /// It speaks TLS.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub https: bool,
+    /// It is on the network of its host.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_on_host: bool,
 }
 
 /// A chain of certificates with its private key.

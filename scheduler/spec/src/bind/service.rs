@@ -87,7 +87,7 @@ fn process(spec: &mut ServiceSpec, node: &Node) {
     spec.entrypoint = command(node, "entrypoint");
     spec.environment = optional_map(node, "environment");
     spec.working_dir = text(node, "working_dir");
-    spec.user = text(node, "user");
+    spec.user = text(node, "user").or_else(|| crate::scalar::kept_user(&text(node, "userns_mode")?));
     spec.group_add = texts(node, "group_add");
     spec.container_name = text(node, "container_name");
     spec.hostname = text(node, "hostname");
@@ -497,6 +497,7 @@ fn namespace(node: &Node, key: &str) -> NamespaceMode {
     match (mode.as_str(), mode.split_once(':')) {
         ("host", _) => NamespaceMode::Host,
         ("private" | "auto", _) => NamespaceMode::Private,
+        ("keep-id", _) | (_, Some(("keep-id", _))) => NamespaceMode::KeepId,
         ("shareable", _) => NamespaceMode::Shareable,
         ("none", _) => NamespaceMode::None,
         (_, Some(("service", name))) => NamespaceMode::Service(name.to_owned()),

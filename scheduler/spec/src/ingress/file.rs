@@ -5,9 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{KEY, Route, host, users};
 use crate::code;
 use crate::lan::is_lan_driver;
-use crate::model::{NetworkSpec, ServiceSpec, StackSpec};
+use crate::model::{NetworkMode, NetworkSpec, ServiceSpec, StackSpec};
 use crate::node::{Node, Value};
 use crate::problem::{Problem, Report};
+
+const NEEDS_NETWORK: &str = "needs a network with IPv4 that is not `internal`, macvlan or ipvlan";
 
 /// Reports the mistakes in the routes of all services.
 pub(crate) fn check(report: &mut Report, tree: &Node, spec: &StackSpec) {
@@ -44,17 +46,46 @@ pub(crate) fn check(report: &mut Report, tree: &Node, spec: &StackSpec) {
     }
 }
 
-/// What a route needs from the rest of the file and does not find, with its key.
-fn missing_part(spec: &StackSpec, service: &ServiceSpec, route: &Route) -> Option<(&'static str, String)> {
+/// Whether the proxies can connect to the containers of a service.
+fn is_reachable(spec: &StackSpec, service: &ServiceSpec) -> bool {
     let is_closed = |it: &NetworkSpec| {
         it.internal || it.enable_ipv4 == Some(false) || it.driver.as_deref().is_some_and(is_lan_driver)
     };
-    if !service.networks.is_empty() && service.networks.keys().all(|key| spec.networks.get(key).is_some_and(is_closed))
+    match service.network_mode {
+        NetworkMode::Stack => {
+            service.networks.is_empty()
+                || !service.networks.keys().all(|key| spec.networks.get(key).is_some_and(is_closed))
+        }
+        NetworkMode::Host => true,
+        _ => false,
+    }
+}
+
+/// What a route needs from the rest of the file and does not find, with its key.
+fn missing_part(spec: &StackSpec, service: &ServiceSpec, route: &Route) -> Option<(&'static str, String)> {
+    if !is_reachable(spec, service) {
+        let advice = match &service.network_mode {
+            NetworkMode::Service(owner) => format!("; give the route to `{owner}`, whose network it shares"),
+            _ => String::new(),
+        };
+        return Some(("", format!("the service {NEEDS_NETWORK}{advice}")));
+    }
+    if let Some((stack, name)) = route.forward_auth.as_ref().map(|auth| auth.target(&spec.name))
+        && stack == spec.name
+        && !spec.inactive_services.iter().any(|it| it == name)
     {
-        return Some((
-            "",
-            "the service needs a network with IPv4 that is not `internal`, macvlan or ipvlan".to_owned(),
-        ));
+        match spec.services.get(name) {
+            None => {
+                return Some((
+                    "forward_auth",
+                    format!("the file has no service `{name}`; `stack` names another stack"),
+                ));
+            }
+            Some(auth) if !is_reachable(spec, auth) => {
+                return Some(("forward_auth", format!("service `{name}` {NEEDS_NETWORK}")));
+            }
+            Some(_) => {}
+        }
     }
     if let Some(secret) = route.secrets().find(|key| !spec.secrets.contains_key(*key)) {
         let key = if route.basic_auth.as_ref() == Some(secret) { "basic_auth" } else { "tls" };
@@ -73,7 +104,7 @@ fn routes(tree: &mut Node) -> impl Iterator<Item = &mut Node> {
 }
 
 /// Gives all routes the names of a copy.
-pub(crate) fn rewrite_for_copy(tree: &mut Node, copy: &str) {
+pub(crate) fn rewrite_for_copy(tree: &mut Node, original: &str, copy: &str) {
     let name = |node: &Node| host::parse(node.as_text()?).ok();
     let own: BTreeSet<String> = routes(tree).filter_map(|route| name(route.get("host").unwrap_or(route))).collect();
     let rename = |node: &mut Node| {
@@ -85,6 +116,9 @@ pub(crate) fn rewrite_for_copy(tree: &mut Node, copy: &str) {
         rename(route);
         for key in ["host", "redirect"] {
             route.get_mut(key).into_iter().for_each(rename);
+        }
+        if let Some(auth) = route.get_mut("forward_auth").and_then(Node::as_map_mut) {
+            auth.retain(|key, entry| &**key != "stack" || entry.node.as_text() != Some(original));
         }
         // The only client is the host itself, and an own certificate lacks the new name.
         if let Some(map) = route.as_map_mut() {

@@ -459,6 +459,8 @@ pub enum NamespaceMode {
     Shareable,
     /// None at all (ipc: no /dev/shm).
     None,
+    /// Without root, the container's user is the one who runs orch (user).
+    KeepId,
     /// The node's.
     Host,
     /// That of a service's task.

@@ -67,6 +67,9 @@ pub struct Outline {
     pub inactive_volumes: BTreeSet<String>,
     /// A wrong or missing value, because of which its profiles are not known.
     pub error: Option<String>,
+    /// The paths of the file and its overrides.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub files: Vec<String>,
 }
 
 /// A service of an [`Outline`].
@@ -107,6 +110,8 @@ pub struct Deployed<'a> {
     pub with_tasks: BTreeSet<&'a str>,
     /// The keys of its volumes, by full name.
     pub volumes: BTreeMap<&'a str, &'a str>,
+    /// The files from which it was last applied.
+    pub files: &'a [String],
     /// It is a copy of another stack.
     pub is_copy: bool,
     /// The services whose former containers have left anonymous volumes.
@@ -171,6 +176,16 @@ impl SelectionFault {
     }
 }
 
+impl Outline {
+    /// Whether its folder is another one than that of these files.
+    fn is_elsewhere(&self, files: &[String]) -> bool {
+        fn folder(files: &[String]) -> Option<&str> {
+            Some(files.first()?.rsplit_once('/')?.0)
+        }
+        folder(&self.files).zip(folder(files)).is_some_and(|(own, other)| own != other)
+    }
+}
+
 impl Services {
     /// These names of a command line, where none means all.
     pub fn of(names: &[String]) -> Self {
@@ -204,6 +219,22 @@ impl Selection {
         let exists = |name: &str| stack.services.contains_key(name) || stack.with_tasks.contains(name);
 
         let mut selected = Selected::default();
+        if let (Effect::Down(_), Some(file)) = (effect, outline.filter(|file| file.is_elsewhere(stack.files))) {
+            let (name, files) = (stack.name, stack.files.join(", "));
+            // Two projects in folders of the same name, such as `docker`.
+            let has_own = file.services.iter().any(|(name, it)| !it.is_inactive && !exists(name));
+            if is_complete && has_own && stack.services.values().any(lacks) && self.orphans != Orphans::Remove {
+                let way = format!("`orch -p {name} down` removes it");
+                selected.warnings.push(format!(
+                    "stack {name} stays: it was applied from {files}, and has other services than {}; {way}",
+                    file.files[0]
+                ));
+                return Ok(selected);
+            }
+            selected
+                .warnings
+                .push(format!("stack {name} was last applied from {files}; is this another stack with the same name?"));
+        }
         selected.services = match &self.services {
             Services::All => {
                 let inactive: Vec<String> =

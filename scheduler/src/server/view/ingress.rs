@@ -4,7 +4,8 @@ use orch_api::clock::now_ms;
 use orch_api::ingress::{CertificateState, CertificateView, IngressView, RouteView};
 use orch_certificate::Certificate;
 use orch_core::{HostCertificate, NodeState, ServedRoute, State};
-use orch_spec::ingress::{KEY, Tls, host, image_port, users};
+use orch_spec::assignment::NodeFacts;
+use orch_spec::ingress::{KEY, Password, Tls, host, image_port, users};
 
 fn time(milliseconds: u64) -> String {
     jiff::Timestamp::from_second((milliseconds / 1000).cast_signed()).unwrap_or(jiff::Timestamp::MAX).to_string()
@@ -18,6 +19,7 @@ pub(crate) fn settings(state: &State) -> IngressView {
         acme_directory: settings.acme_directory,
         acme_ca: settings.acme_ca,
         acme_email: settings.acme_email,
+        acme_eab_kid: settings.acme_binding.map(|it| it.id).unwrap_or_default(),
         trusted_proxies: settings.trusted_proxies.iter().map(ToString::to_string).collect(),
         local_authority: authority.map(|it| String::from_utf8_lossy(&it.chain.0).into_owned()).unwrap_or_default(),
         problems: node_problems(state),
@@ -53,6 +55,23 @@ fn route(state: &State, served: &ServedRoute<'_>, mut problems: Vec<String>) -> 
     );
     let wrong_users = assigned.users.as_ref().and_then(|secret| users(&secret.0).err());
     problems.extend(wrong_users.map(|why| format!("`basic_auth` of {} refuses all users: {why}", route.host)));
+    if let Some(auth) = &route.forward_auth
+        && let (stack, service) = auth.target(served.stack)
+        && state.login_backends((stack, service), auth.port) == (false, Vec::new())
+    {
+        problems.push(format!("`forward_auth` of {} refuses all requests: {stack}/{service} does not run", route.host));
+    }
+    let mut known_users = assigned.users.iter().flat_map(|secret| users(&secret.0).unwrap_or_default());
+    let has_hashes = known_users.any(|it| !matches!(it.password, Password::Plain(_)));
+    if served.revision.has_newer_routes() || has_hashes {
+        let old = state.proxy_nodes().filter(|node| !node.has_ability(NodeFacts::ROUTE_KEYS));
+        problems.extend(old.map(|node| {
+            format!(
+                "ingress on {}: its version of orch lacks keys that service {} uses; upgrade it",
+                node.facts.hostname, served.service
+            )
+        }));
+    }
     let (scheme, own, usual) =
         if route.tls == Tls::None { ("http", settings.http_port, 80) } else { ("https", settings.https_port, 443) };
     let own = if own == usual { String::new() } else { format!(":{own}") };

@@ -118,7 +118,12 @@ pub(crate) async fn follow(client: &Client, settings: &Settings, what: &Follow) 
         last_lines.update(&observed);
         last_lines.print(&observed, stack, since).await;
     }
-    for task in faults.iter().filter_map(|fault| observed.tasks.get(fault.task.as_ref()?)) {
+    let failed: BTreeSet<&String> = faults.iter().filter_map(|fault| fault.task.as_ref()).collect();
+    // The fault of a task that waits does not name the task that it waits for.
+    let is_blocked = failed.iter().any(|id| observed.tasks.get(*id).is_some_and(|task| !task.blocked.is_empty()));
+    let is_cause =
+        |task: &&TaskView| is_blocked && task.status.health == Health::Unhealthy && !failed.contains(&task.id);
+    for task in observed.tasks.values().filter(is_cause).chain(failed.iter().filter_map(|id| observed.tasks.get(*id))) {
         print_output(client, task, shows_logs).await;
     }
     Err(with_way_back(client, what, failure(faults)).await.into())

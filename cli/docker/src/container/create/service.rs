@@ -252,6 +252,7 @@ fn namespace(kind: &str, mode: &str) -> Answer<NamespaceMode> {
         (_, "", _) => NamespaceMode::Default,
         (_, "host", _) => NamespaceMode::Host,
         (_, "private", _) | ("USER", "auto", _) => NamespaceMode::Private,
+        ("USER", "keep-id", _) => NamespaceMode::KeepId,
         ("IPC", "none", _) => NamespaceMode::None,
         ("IPC", "shareable", _) => NamespaceMode::Shareable,
         ("PID" | "IPC", _, Some(other)) => NamespaceMode::Container(other.to_owned()),
