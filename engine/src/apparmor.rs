@@ -149,10 +149,15 @@ fn load(profile: &str) -> Result<(), String> {
 
 /// The profile of a running process, for another process that joins its container; `None` when it has none.
 pub(crate) fn of_process(process: Identity) -> Option<String> {
+    label(&process.pid.to_string())
+}
+
+/// That of a folder of /proc.
+fn label(process: &str) -> Option<String> {
     if support() == Support::Off {
         return None;
     }
-    let folder = format!("/proc/{}/attr", process.pid);
+    let folder = format!("/proc/{process}/attr");
     let label = ["apparmor/current", "current"]
         .iter()
         .find_map(|file| std::fs::read_to_string(format!("{folder}/{file}")).ok())?;
@@ -165,6 +170,9 @@ pub(crate) fn of_process(process: Identity) -> Option<String> {
 fn profile(has_features: bool) -> String {
     let features = if has_features { "abi <abi/3.0>,\n" } else { "" };
     let name = DEFAULT_PROFILE;
+    // Without the package's profile, an agent has the label of its terminal.
+    let is_plain = |label: &String| label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_./".contains(&byte));
+    let own = label("self").filter(is_plain).unwrap_or_else(|| "orch".to_owned());
     format!(
         "{features}
 profile {name} flags=(attach_disconnected,mediate_deleted) {{
@@ -177,9 +185,11 @@ profile {name} flags=(attach_disconnected,mediate_deleted) {{
   # The host's processes may stop and watch the container's, which see only each other. The package's profile names the agent `orch`.
   signal (receive) peer=unconfined,
   signal (receive) peer=orch,
+  signal (receive) peer={own},
   signal (send, receive) peer={name},
   ptrace (readby, tracedby) peer=unconfined,
   ptrace (readby, tracedby) peer=orch,
+  ptrace (readby, tracedby) peer={own},
   ptrace (read, trace, readby, tracedby) peer={name},
   unix,
 

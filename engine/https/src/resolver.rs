@@ -18,7 +18,7 @@ impl Resolve for SystemResolver {
             // resolv.conf(5): without a server in the file, the one on this host is asked.
             let with_local_server = |_| parse_resolv_conf([&text[..], b"\nnameserver 127.0.0.1\n"].concat());
             let (config, mut options) = parse_resolv_conf(&text).or_else(with_local_server)?;
-            options.ip_strategy = LookupIpStrategy::Ipv4thenIpv6;
+            options.ip_strategy = LookupIpStrategy::Ipv4AndIpv6;
             // One server at a time: a public one answers sooner than a company's, and does not know its names.
             let mut failure = None;
             for server in config.name_servers() {
@@ -28,7 +28,9 @@ impl Resolve for SystemResolver {
                 options.attempts = 0;
                 match builder.with_options(options.clone()).build()?.lookup_ip(name.as_str()).await {
                     Ok(found) => {
-                        let addresses: Vec<_> = found.iter().map(|address| SocketAddr::new(address, 0)).collect();
+                        let mut addresses: Vec<_> = found.iter().map(|address| SocketAddr::new(address, 0)).collect();
+                        // The client tries the family of the first one, and the other when that fails or is slow.
+                        addresses.sort_by_key(SocketAddr::is_ipv6);
                         return Ok(Box::new(addresses.into_iter()) as Addrs);
                     }
                     Err(error) if error.is_no_records_found() => {
