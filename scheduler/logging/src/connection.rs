@@ -2,6 +2,7 @@
 
 mod datagram;
 mod http;
+mod protobuf;
 mod resolver;
 mod stream;
 
@@ -25,6 +26,8 @@ const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) struct Connection<'a> {
     destination: &'a Destination,
     open: Option<Transport>,
+    /// It outlives a failed transport.
+    server: http::Server,
 }
 
 enum Transport {
@@ -35,7 +38,12 @@ enum Transport {
 
 impl<'a> Connection<'a> {
     pub(crate) fn new(destination: &'a Destination) -> Self {
-        Self { destination, open: None }
+        Self { destination, open: None, server: http::Server::default() }
+    }
+
+    /// The pause that the server has asked for with the last error.
+    pub(crate) fn retry_after(&mut self) -> Duration {
+        std::mem::take(&mut self.server.retry_after)
     }
 
     /// Returns for each chunk the number of lines that the server will never take. After an error, all must be sent again.
@@ -56,7 +64,7 @@ impl<'a> Connection<'a> {
         };
         let refused = match &mut transport {
             Transport::Datagrams(socket) => socket.send(chunks).await?,
-            Transport::Http(http) => http.post(self.destination, chunks).await?,
+            Transport::Http(http) => http.post(self.destination, &mut self.server, chunks).await?,
             Transport::Stream(stream) => {
                 stream.send(self.destination.format, chunks).await?;
                 vec![0; chunks.len()]

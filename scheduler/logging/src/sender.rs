@@ -68,7 +68,7 @@ impl Sender {
             }
             self.sources.lock().retain(|source| source.lock().maintain(retry_delay.is_some()));
             match (retry_delay, chunks.iter().map(|chunk| chunk.bytes.len()).sum()) {
-                (Some(delay), _) => sleep(delay).await,
+                (Some(delay), _) => sleep(connection.retry_after().max(delay)).await,
                 (None, 0) if retire() => return,
                 (None, 0) => self.wait_for_work().await,
                 (None, 1..BATCH_BYTES) => sleep(BATCH_DELAY).await,

@@ -84,7 +84,8 @@ fn answer(listener: &TcpListener, status: u16) -> (String, Value) {
     let head: Vec<_> = reader.by_ref().lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
     let length = head.iter().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok()).expect("a length");
     let body = serde_json::from_reader(reader.take(length)).expect("the body is JSON");
-    write!(stream, "HTTP/1.1 {status} -\r\nConnection: close\r\nContent-Length: 0\r\n\r\n").expect("the client waits");
+    write!(stream, "HTTP/1.1 {status} -\r\nRetry-After: 0\r\nConnection: close\r\nContent-Length: 0\r\n\r\n")
+        .expect("the client waits");
     (head.join("\n"), body)
 }
 
@@ -185,6 +186,10 @@ fn loki_gets_a_batch_again_unless_it_refuses_it_and_its_password_stays_hidden() 
         assert_eq!(answer(&server, status).1, body);
     }
     wait_for_event(&host, &["lines=1,", "reason=refused"]);
+    host.exec("a", "echo poison >>/out");
+    for _ in 0..10 {
+        assert_eq!(answer(&server, 500).1["streams"][0]["values"][0][1], "poison");
+    }
     host.exec("a", "echo two >>/out");
     assert_eq!(answer(&server, 204).1["streams"][0]["values"][0][1], "two");
     host.stack(&format!(

@@ -10,6 +10,8 @@ use super::{Encode, Subject, field_name};
 
 /// RFC 5424, section 6.
 const MAX_PARAMETER_NAME_LENGTH: usize = 32;
+const MAX_APP_NAME_LENGTH: usize = 48;
+const MAX_MESSAGE_ID_LENGTH: usize = 32;
 
 pub(super) fn encoder(subject: &Subject<'_>, format: SyslogFormat) -> Encode {
     let is_rfc5424 = matches!(format, SyslogFormat::Rfc5424 | SyslogFormat::Rfc5424Micro);
@@ -20,7 +22,10 @@ pub(super) fn encoder(subject: &Subject<'_>, format: SyslogFormat) -> Encode {
     let fields = match format {
         SyslogFormat::Local => format!("{tag}[{pid}]:"),
         SyslogFormat::Rfc3164 => format!("{host} {tag}[{pid}]:"),
-        _ => format!("{host} {tag} {pid} {tag} {}", structured_data(subject)),
+        _ => format!(
+            "{host} {tag:.MAX_APP_NAME_LENGTH$} {pid} {tag:.MAX_MESSAGE_ID_LENGTH$} {}",
+            structured_data(subject)
+        ),
     };
     // RFC 5425.
     let has_length = is_rfc5424 && matches!(subject.driver.destination.address, Address::Tls(..));
