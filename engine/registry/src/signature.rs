@@ -9,12 +9,15 @@ use crate::Registries;
 use crate::endpoint::Purpose;
 use crate::failure::{Failure, PullError};
 use crate::login::Logins;
+use crate::page;
 use crate::pull::{Fetched, checked, fetch_manifest};
 use crate::retry::Retry;
 use crate::session::Session;
 
-/// The referrers of an image, and the layers of one of them, that are read: the latest.
+/// The referrers of an image, and the layers of one of them, that are read: the latest, and signatures first.
 const MAX_ENTRIES: usize = 32;
+const PREDICATE_ANNOTATION: &str = "dev.sigstore.bundle.predicateType";
+const SIGNATURE_PREDICATE: &str = "https://sigstore.dev/cosign/sign/v1";
 /// A bundle with its proofs has about 10 kB. Larger layers are SBOMs.
 const MAX_LAYER_BYTES: u64 = 256 << 10;
 const MEDIA_TYPES: [&str; 2] = ["application/vnd.dev.cosign.simplesigning", "application/vnd.dev.sigstore.bundle"];
@@ -36,7 +39,30 @@ fn present(fetched: Result<Fetched, Failure>) -> Result<Option<Fetched>, Failure
 
 fn entries(document: Option<Fetched>) -> Vec<Descriptor> {
     let listing: Listing = document.and_then(|it| serde_json::from_slice(&it.body).ok()).unwrap_or_default();
-    listing.layers.into_iter().rev().take(MAX_ENTRIES).collect()
+    likeliest(listing.layers)
+}
+
+fn likeliest(mut all: Vec<Descriptor>) -> Vec<Descriptor> {
+    all.sort_by_key(|it| it.annotations.get(PREDICATE_ANNOTATION).is_some_and(|it| it == SIGNATURE_PREDICATE));
+    all.into_iter().rev().take(MAX_ENTRIES).collect()
+}
+
+/// What the API of referrers lists.
+async fn referrers(session: &Session, image: Digest) -> Result<Vec<Descriptor>, Failure> {
+    let (mut found, mut next) = (Vec::new(), Some(session.url(&format!("referrers/{image}"))));
+    for _ in 0..page::MAX_PAGES {
+        let Some(url) = next.take() else { break };
+        match page::read::<Listing>(session, &url, "the list of signatures").await {
+            Ok((listing, link)) => {
+                found.reverse();
+                (found, next) = (likeliest([found, listing.layers].concat()), link);
+            }
+            Err(failure) if failure.is_transient() => return Err(failure),
+            // Registries without that API refuse it in many ways.
+            Err(_) => {}
+        }
+    }
+    Ok(found)
 }
 
 async fn fetch(session: &Session, path: &str, digest: Option<Digest>) -> Result<Fetched, Failure> {
@@ -50,11 +76,7 @@ async fn search(
     accepts: &mut impl FnMut(&Descriptor, &[u8]) -> bool,
 ) -> Result<bool, Failure> {
     let tag = format!("sha256-{}", image.hex());
-    let mut referrers = match fetch(session, &format!("referrers/{image}"), None).await {
-        Err(failure) if failure.is_transient() => return Err(failure),
-        // Registries without that API refuse it in many ways.
-        answer => entries(answer.ok()),
-    };
+    let mut referrers = referrers(session, image).await?;
     referrers.extend(entries(present(fetch_manifest(session, &tag).await)?));
     // The type that an index gives a referrer is often wrong.
     let mut names = vec![format!("{tag}.sig")];

@@ -1,5 +1,7 @@
 //! ring as the cryptography of Sigstore's crates.
 
+use p256::ecdsa::signature::hazmat::PrehashVerifier;
+use p256::ecdsa::{Signature, VerifyingKey};
 use ring::{digest, signature};
 use sigstore_verify::crypto::{CryptoProvider, Error, HashContext, Result, SigningScheme, install_default_provider};
 use sigstore_verify::types::HashAlgorithm;
@@ -55,8 +57,12 @@ impl CryptoProvider for Ring {
         key.verify(data, signed).map_err(|_| Error::SignatureInvalid { scheme })
     }
 
-    /// Signatures of images come with their message.
-    fn verify_prehashed(&self, scheme: SigningScheme, _: &[u8], _: &[u8], _: &[u8]) -> Result<()> {
-        Err(Error::UnsupportedAlgorithm(format!("{scheme:?} of a digest")))
+    /// ring takes no digests. Only keyless signatures of cosign 2 need that, and their keys are of P-256.
+    fn verify_prehashed(&self, scheme: SigningScheme, key: &[u8], digest: &[u8], signed: &[u8]) -> Result<()> {
+        if scheme != SigningScheme::EcdsaP256Sha256 {
+            return Err(Error::UnsupportedAlgorithm(format!("{scheme:?} of a digest")));
+        }
+        let verify = || VerifyingKey::from_sec1_bytes(key)?.verify_prehash(digest, &Signature::from_der(signed)?);
+        verify().map_err(|_| Error::SignatureInvalid { scheme })
     }
 }

@@ -76,7 +76,7 @@ pub(crate) fn check_identity(
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use std::path::Path;
 
     use serde_json::Value;
@@ -84,19 +84,20 @@ mod tests {
 
     use super::*;
 
-    /// A bundle of the public instance, which comes with the source of `sigstore-verify`.
-    fn recorded_bundle() -> String {
+    /// A bundle of the public instance or what it signs, which comes with the source of `sigstore-verify`.
+    pub(crate) fn recorded(name: &str) -> String {
         let arguments = ["metadata", "--format-version=1", "--offline", "--filter-platform=host-tuple"];
         let output = std::process::Command::new(env!("CARGO")).args(arguments).output().unwrap();
         let all: Value = serde_json::from_slice(&output.stdout).unwrap();
         let package = all["packages"].as_array().unwrap().iter().find(|it| it["name"] == "sigstore-verify").unwrap();
         let manifest = Path::new(package["manifest_path"].as_str().unwrap());
-        std::fs::read_to_string(manifest.with_file_name("test_data/bundles/conda-attestation.sigstore.json")).unwrap()
+        std::fs::read_to_string(manifest.with_file_name("test_data/bundles").join(name)).unwrap()
     }
 
     #[test]
     fn identity_needs_its_issuer_its_root_and_the_log() {
-        let (bundle, issuer) = (recorded_bundle(), "https://token.actions.githubusercontent.com");
+        let (bundle, issuer) =
+            (recorded("conda-attestation.sigstore.json"), "https://token.actions.githubusercontent.com");
         let subject = Digest::from_hex("54303491a8418fbed24344b513546182c29b43bf282ceb433af65e2299f9271f").unwrap();
         let identity = "https://github.com/prefix-dev/*";
         assert_eq!(check_identity(&bundle, subject, identity, issuer, None), Ok(()));

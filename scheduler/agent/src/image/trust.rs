@@ -51,11 +51,14 @@ pub(crate) async fn verify(
 ) -> Result<Option<String>, ErrorDetail> {
     let rules = rules(shared).await?;
     let Some((pattern, signers)) = pattern::deciding(&rules, name) else { return Ok(None) };
-    let mut refused = BTreeMap::new();
+    let (mut refused, mut attestations) = (BTreeMap::new(), BTreeSet::new());
     let search = shared.images.registries.has_signature(name, image, logins, |layer, content| {
         let verdict = orch_signature::verify(layer, content, image, &signers);
         if let Err(Mismatch::Signature(why)) = &verdict {
             refused.insert((layer.digest, layer.annotations.clone()), why.replace(char::is_control, " "));
+        }
+        if let Err(Mismatch::Attestation(kind)) = &verdict {
+            attestations.insert(format!("{kind:.100}").replace(char::is_control, " "));
         }
         verdict.is_ok()
     });
@@ -63,7 +66,8 @@ pub(crate) async fn verify(
         return Ok(Some(pattern.to_owned()));
     }
     let found = match refused.len() {
-        0 => "none".to_owned(),
+        0 if attestations.is_empty() => "none".to_owned(),
+        0 => format!("none, only attestations, which approve of nothing: {}", Vec::from_iter(attestations).join(", ")),
         count => format!("{count}, {}", Vec::from_iter(BTreeSet::from_iter(refused.into_values())).join(" or ")),
     };
     Err(ErrorDetail::new(
