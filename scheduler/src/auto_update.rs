@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use orch_api::clock::now_ms;
 use orch_api::error::{ErrorCode, ErrorDetail, Reason};
@@ -22,8 +22,39 @@ const READ_INTERVAL: Duration = Duration::from_millis(250);
 /// After a name could not be moved.
 const RETRY_DELAY: Duration = Duration::from_secs(30);
 
-/// Held from the snapshot of an update until its entry. The next update may belong to the same release, and then needs no snapshot.
-type Turn = Arc<tokio::sync::Mutex<()>>;
+/// The longest pause between two attempts at an image that was refused.
+const MAX_PAUSE: Duration = Duration::from_secs(3600);
+
+/// The digest of a tag that could not be taken. Each attempt counts as a pull at Docker Hub, so the pauses grow.
+struct Failing {
+    digest: String,
+    since: Instant,
+    next_attempt: Instant,
+}
+
+/// What the checks of a leader share.
+#[derive(Default)]
+struct Checks {
+    /// By stack and service.
+    failing: parking_lot::Mutex<HashMap<(String, String), Failing>>,
+    /// Held from the snapshot of an update until its entry. The next update may belong to the same release, and then needs no snapshot.
+    turn: tokio::sync::Mutex<()>,
+}
+
+impl Checks {
+    fn is_paused(&self, due: &Due, digest: &str) -> bool {
+        let failing = self.failing.lock();
+        failing.get(&due.key()).is_some_and(|it| it.digest == digest && Instant::now() < it.next_attempt)
+    }
+
+    fn note(&self, due: &Due, digest: String, has_failed: bool) {
+        let (mut failing, now) = (self.failing.lock(), Instant::now());
+        let since = failing.remove(&due.key()).filter(|it| it.digest == digest).map_or(now, |it| it.since);
+        if has_failed {
+            failing.insert(due.key(), Failing { digest, since, next_attempt: now + MAX_PAUSE.min((now - since) / 2) });
+        }
+    }
+}
 
 /// An image's name with the secret of its login. Services with the same share one question.
 type Tag = (String, Option<Vec<u8>>);
@@ -63,7 +94,7 @@ pub async fn run(data: Data, source: impl ImageSource) {
 
 async fn lead(data: &Data, source: &impl ImageSource) {
     let (mut applied, mut checks, mut last) = (data.control().watch(), JoinSet::new(), None);
-    let turn = Turn::default();
+    let shared = Arc::new(Checks::default());
     let mut running: HashMap<tokio::task::Id, Tag> = HashMap::new();
     loop {
         applied.mark_unchanged();
@@ -72,7 +103,7 @@ async fn lead(data: &Data, source: &impl ImageSource) {
         last = next.map(|_| now);
         for (tag, services) in due {
             if running.values().all(|other| *other != tag) {
-                let check = check(data.clone(), source.clone(), turn.clone(), tag.clone(), services);
+                let check = check(data.clone(), source.clone(), shared.clone(), tag.clone(), services);
                 running.insert(checks.spawn(check).id(), tag);
             }
         }
@@ -85,7 +116,7 @@ async fn lead(data: &Data, source: &impl ImageSource) {
     }
 }
 
-async fn check(data: Data, source: impl ImageSource, turn: Turn, (name, login): Tag, services: Vec<Due>) {
+async fn check(data: Data, source: impl ImageSource, checks: Arc<Checks>, (name, login): Tag, services: Vec<Due>) {
     let (logins, answer) =
         (login.as_deref().map_or(Ok(Vec::new()), crate::stored_login::read), tokio::sync::OnceCell::new());
     for due in services {
@@ -94,7 +125,12 @@ async fn check(data: Data, source: impl ImageSource, turn: Turn, (name, login): 
             let logins = logins.clone().map_err(|why| ErrorDetail::new(ErrorCode::Invalid, why))?;
             let Some(TaggedImage { digest, .. }) = unnamed else {
                 let digest = answer.get_or_init(|| source.resolve_tag(&name, logins.clone())).await.clone()?;
-                return due.update(&data, &source, &turn, digest, logins).await;
+                if checks.is_paused(&due, &digest) {
+                    return Ok(());
+                }
+                let updated = due.update(&data, &source, &checks, digest.clone(), logins).await;
+                checks.note(&due, digest, updated.is_err());
+                return updated;
             };
             // Another leader may have pulled it.
             source.pull(due.image(digest), logins).await?;
@@ -119,6 +155,10 @@ async fn check(data: Data, source: impl ImageSource, turn: Turn, (name, login): 
 }
 
 impl Due {
+    fn key(&self) -> (String, String) {
+        (self.stack.clone(), self.name.clone())
+    }
+
     fn image(&self, digest: &str) -> PullImage {
         let spec = &self.revision.spec;
         PullImage {
@@ -132,7 +172,7 @@ impl Due {
         &self,
         data: &Data,
         source: &impl ImageSource,
-        turn: &Turn,
+        checks: &Checks,
         digest: String,
         logins: Vec<RegistryLogin>,
     ) -> Result<(), ErrorDetail> {
@@ -145,7 +185,7 @@ impl Due {
         if self.service.takes(&found) {
             // The tag may have returned to an image from before the present rules, which is not pulled again.
             source.verify(&self.revision.spec.image, &found.digest, logins).await?;
-            let (_turn, command) = (turn.lock().await, self.command(AutoUpdateStep::Found(found)));
+            let (_turn, command) = (checks.turn.lock().await, self.command(AutoUpdateStep::Found(found)));
             data.snapshots_before(&command).await?;
             return data.control().propose(command).await.map(drop).map_err(refused);
         }
