@@ -8,6 +8,8 @@ from typing import Any
 from sides import Side, command_lines
 
 HOSTS = (1, 2, 3)
+# That of this process on the switch of `SingleHosts`.
+ADDRESS = "192.0.2.254"
 # Longer than any operation that succeeds.
 PATIENCE = 180
 
@@ -356,3 +358,13 @@ class SwarmHosts:
         subprocess.run([self.peer / "down.sh"], stdout=subprocess.DEVNULL)
         if self.filtered and self.switch.exists():
             self.switch.write_text(self.filtered)
+
+
+class SingleHosts(OrchHosts):
+    """Hosts that know nothing of each other. This process is on their switch, too."""
+
+    def form_cluster(self) -> None:
+        ip("link", "add", "eth0", "type", "veth", "peer", "name", "outside", "netns", self.switch)
+        self.inside("ip", "link", "set", "outside", "master", "switch", "up")
+        ip("address", "add", f"{ADDRESS}/24", "dev", "eth0")
+        ip("link", "set", "eth0", "up")
