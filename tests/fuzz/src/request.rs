@@ -97,9 +97,11 @@ pub(crate) fn path_seeds() -> Vec<Vec<u8>> {
 
 /// What hyper and h2 get does not depend on how the bytes arrive, as long as it is no refusal.
 pub(crate) fn stream(input: &[u8]) -> bool {
-    let whole = http1::checked([input].into_iter());
+    // A line is judged at its end at the latest.
+    let lines = [input, b"\n"].concat();
+    let whole = http1::checked([&lines[..]].into_iter());
     let is_refused = whole.windows(17).any(|it| it == b"Connection: close");
-    assert!(is_refused || http1::checked(input.chunks(3)) == whole);
+    assert!(is_refused || http1::checked(lines.chunks(3)) == whole);
     let frames = [&[0; 24], input].concat();
     assert!(http2::checked(frames.chunks(3)) == http2::checked([&frames[..]].into_iter()));
     !is_refused || input.first() == Some(&0)
