@@ -8,8 +8,30 @@ use super::promise::quoted;
 /// Top folders of any Linux machine; a page that names another one names somebody's own machine. The rest are routes of the API and
 /// folders inside the examples' containers.
 const KNOWN_ROOTS: &[&str] = &[
-    "bin", "boot", "dev", "etc", "lib", "lib64", "media", "mnt", "opt", "proc", "run", "sbin", "srv", "sys", "tmp",
-    "usr", "var", "v1", "data", "app", "www", "state", "api", ".well-known",
+    "bin",
+    "boot",
+    "dev",
+    "etc",
+    "lib",
+    "lib64",
+    "media",
+    "mnt",
+    "opt",
+    "proc",
+    "run",
+    "sbin",
+    "srv",
+    "sys",
+    "tmp",
+    "usr",
+    "var",
+    "v1",
+    "data",
+    "app",
+    "www",
+    "state",
+    "api",
+    ".well-known",
 ];
 
 fn pages(files: &[File]) -> impl Iterator<Item = &File> {
